@@ -23,19 +23,9 @@ import grpc.aio
 
 from benchmarks import processes
 from benchmarks.network import Network
-from swarm.api.v1 import control_pb2 as control
+from swarm import api
 from swarm.api.v1.control_pb2_grpc import ControlStub
-from swarm.api.v1.daemon_pb2 import (
-    InfoRequest,
-    InfoResponse,
-    InitRequest,
-    JoinRequest,
-    LeaveRequest,
-)
 from swarm.api.v1.daemon_pb2_grpc import DaemonStub
-from swarm.api.v1.node_pb2 import NODE_STATE_READY
-from swarm.api.v1.service_pb2 import ServiceSpec
-from swarm.api.v1.task_pb2 import TASK_STATE_RUNNING, Task
 from swarm.worker.runtime.powercut import kill_node
 
 DEMO = "swarm/demo:latest"
@@ -61,7 +51,9 @@ def channel_to(path: Path) -> grpc.aio.Channel:
     )
 
 
-async def until(condition: Callable[[], Awaitable[bool]], timeout_s: float, every_s: float) -> None:
+async def wait_until(
+    condition: Callable[[], Awaitable[bool]], timeout_s: float, every_s: float
+) -> None:
     """TimeoutError where it does not come true."""
     deadline = time.monotonic() + timeout_s
     while not await condition():
@@ -70,9 +62,9 @@ async def until(condition: Callable[[], Awaitable[bool]], timeout_s: float, ever
         await asyncio.sleep(every_s)
 
 
-def sleeping_service(name: str, replicas: int) -> ServiceSpec:
+def sleeping_service(name: str, replicas: int) -> api.ServiceSpec:
     """`docker service create --restart-delay 0s --stop-grace-period 0s IMAGE sleep 100000`."""
-    spec = ServiceSpec()
+    spec = api.ServiceSpec()
     spec.annotations.name = name
     spec.task.container.image = DEMO
     spec.task.container.command.extend(("sleep", "100000"))
@@ -135,7 +127,7 @@ class Cluster:
     # Every node on a machine of its own there; else all on loopback addresses.
     network: Network | None = None
     # How the first manager makes the cluster.
-    init: InitRequest = field(default_factory=InitRequest)
+    init: api.InitRequest = field(default_factory=api.InitRequest)
     # What the first node, which makes the cluster and leads it first, runs in swarmd's place.
     leader_program: str = "swarm.node.main"
     folder: Path = field(init=False)
@@ -163,7 +155,7 @@ class Cluster:
         self.nodes.append(node)
         return node
 
-    def spare(self) -> NodeProcess:
+    def add_spare(self) -> NodeProcess:
         """One more node, in no cluster and not started; its end is the cluster's."""
         return self._add_node(f"s{len(self.nodes) + 1}")
 
@@ -171,7 +163,7 @@ class Cluster:
         try:
             for node in self.nodes:
                 await self.start(node)
-            await self._form()
+            await self._init_and_join()
         except BaseException:
             await self.close()
             raise
@@ -191,7 +183,7 @@ class Cluster:
         deadline = time.monotonic() + _START_TIMEOUT_S
         while True:
             with contextlib.suppress(grpc.aio.AioRpcError):
-                await node.daemon.Info(InfoRequest(), timeout=1)
+                await node.daemon.Info(api.InfoRequest(), timeout=1)
                 return
             if (
                 node.process is None
@@ -207,7 +199,7 @@ class Cluster:
             [
                 *before,
                 *(self.network.machine(node.number).inside() if self.network is not None else ()),
-                *(sys.executable, "-m", self._program(node)),
+                *(sys.executable, "-m", self._module_of(node)),
                 *("--state-dir", node.folder / "state", "--socket", node.socket),
                 *("--listen-addr", node.address, "--hostname", node.name),
                 *("--runtime", self.runtime),
@@ -216,7 +208,7 @@ class Cluster:
             self.environment,
         )
 
-    def _program(self, node: NodeProcess) -> str:
+    def _module_of(self, node: NodeProcess) -> str:
         return self.leader_program if node is self.nodes[0] else "swarm.node.main"
 
     def power_cut(self, node: NodeProcess) -> None:
@@ -226,8 +218,8 @@ class Cluster:
         node.process.wait()
         kill_node(node.folder / "state" / "worker" / "runtime")
 
-    async def info(self, node: NodeProcess) -> InfoResponse:
-        return await node.daemon.Info(InfoRequest(), timeout=2)
+    async def info(self, node: NodeProcess) -> api.InfoResponse:
+        return await node.daemon.Info(api.InfoRequest(), timeout=2)
 
     async def leader(self) -> NodeProcess:
         """The manager that leads, as the running ones see it."""
@@ -248,10 +240,10 @@ class Cluster:
             found.extend([node] if node is not None else [])
             return bool(found)
 
-        await until(look, 30, 0.02)
+        await wait_until(look, 30, 0.02)
         return found[-1]
 
-    def others(self, node: NodeProcess) -> list[NodeProcess]:
+    def other_managers(self, node: NodeProcess) -> list[NodeProcess]:
         """The other managers."""
         return [n for n in self.nodes[: self.managers] if n is not node]
 
@@ -261,21 +253,20 @@ class Cluster:
         async def ready() -> bool:
             leader = await self.leader()
             try:
-                listed = await leader.control.ListNodes(control.ListNodesRequest(), timeout=2)
+                listed = await leader.control.ListNodes(api.ListNodesRequest(), timeout=2)
             except grpc.aio.AioRpcError:
                 return False
-            up = [v for v in listed.nodes if v.node.status.state == NODE_STATE_READY]
+            up = [v for v in listed.nodes if v.node.status.state == api.NODE_STATE_READY]
             reachable = [
                 v
                 for v in listed.nodes
-                if v.manager.reachability == control.REACHABILITY_REACHABLE
-                and not v.manager.learner
+                if v.manager.reachability == api.REACHABILITY_REACHABLE and not v.manager.learner
             ]
             return len(up) == len(self.nodes) and len(reachable) == self.managers
 
-        await until(ready, 60, 0.05)
+        await wait_until(ready, 60, 0.05)
 
-    async def _form(self) -> None:
+    async def _init_and_join(self) -> None:
         first = self.nodes[0]
         answer = await first.daemon.Init(self.init, timeout=30)
         first.node_id = answer.node_id
@@ -283,7 +274,7 @@ class Cluster:
         self.manager_token, self.worker_token = answer.manager_token, answer.worker_token
         for node in self.nodes[1:]:
             is_manager = self.nodes.index(node) < self.managers
-            request = JoinRequest(
+            request = api.JoinRequest(
                 token=self.manager_token if is_manager else self.worker_token,
                 remote_addresses=[self.join_address],
             )
@@ -292,69 +283,70 @@ class Cluster:
 
     # Services
 
-    async def create(self, node: NodeProcess, spec: ServiceSpec) -> str:
-        request = control.CreateServiceRequest(request_id=secrets.token_hex(16), spec=spec)
+    async def create_service(self, node: NodeProcess, spec: api.ServiceSpec) -> str:
+        request = api.CreateServiceRequest(request_id=secrets.token_hex(16), spec=spec)
         answer = await node.control.CreateService(request, timeout=30)
         return answer.service.service.id
 
-    async def running(self, node: NodeProcess, service_id: str) -> list[Task]:
+    async def running_tasks(self, node: NodeProcess, service_id: str) -> list[api.Task]:
         """Tasks of a service that run, and are to."""
-        request = control.ListTasksRequest(service_ids=[service_id])
+        request = api.ListTasksRequest(service_ids=[service_id])
         listed = await node.control.ListTasks(request, timeout=5)
         tasks = [view.task for view in listed.tasks]
         return [
             task
             for task in tasks
-            if task.desired_state == TASK_STATE_RUNNING and task.status.state == TASK_STATE_RUNNING
+            if task.desired_state == api.TASK_STATE_RUNNING
+            and task.status.state == api.TASK_STATE_RUNNING
         ]
 
     async def wait_running(
         self, node: NodeProcess, service_id: str, count: int, timeout_s: float = 120
     ) -> None:
         async def all_run() -> bool:
-            return len(await self.running(node, service_id)) >= count
+            return len(await self.running_tasks(node, service_id)) >= count
 
-        await until(all_run, timeout_s, 0.02)
+        await wait_until(all_run, timeout_s, 0.02)
 
-    async def remove(self, node: NodeProcess, service_id: str) -> None:
+    async def remove_and_wait(self, node: NodeProcess, service_id: str) -> None:
         """Remove a service, and wait until its tasks are gone."""
         await self.remove_service(node, service_id)
 
         async def gone() -> bool:
-            listing = control.ListTasksRequest(service_ids=[service_id])
+            listing = api.ListTasksRequest(service_ids=[service_id])
             return not (await node.control.ListTasks(listing, timeout=5)).tasks
 
-        await until(gone, 120, 0.1)
+        await wait_until(gone, 120, 0.1)
 
     async def remove_service(self, node: NodeProcess, service_id: str) -> None:
         """Its tasks go behind it; those of a node that is down once that is back."""
-        request = control.RemoveServiceRequest(
-            request_id=secrets.token_hex(16), reference=service_id
-        )
+        request = api.RemoveServiceRequest(request_id=secrets.token_hex(16), reference=service_id)
         await node.control.RemoveService(request, timeout=30)
 
     # The end
 
     async def close(self) -> None:
         """Tasks, daemons and files go."""
-        await asyncio.gather(*(self._leave(node) for node in self.nodes), return_exceptions=True)
+        await asyncio.gather(
+            *(self._leave_cluster(node) for node in self.nodes), return_exceptions=True
+        )
         for node in self.nodes:
             if node.channel is not None:
                 await node.channel.close()
             if node.process is not None:
-                await asyncio.to_thread(processes.end, node.process)
+                await asyncio.to_thread(processes.stop_process, node.process)
             kill_node(node.folder / "state" / "worker" / "runtime")
         _unmount_below(self.folder)
         shutil.rmtree(self.folder, ignore_errors=True)
 
-    async def _leave(self, node: NodeProcess) -> None:
+    async def _leave_cluster(self, node: NodeProcess) -> None:
         """A daemon that was killed comes back for this: it knows best what it left behind."""
         if node.process is None:
             return
         if not node.running and self.runtime == "oci":
             await self.start(node)
         if node.running:
-            await node.daemon.Leave(LeaveRequest(force=True), timeout=40)
+            await node.daemon.Leave(api.LeaveRequest(force=True), timeout=40)
 
 
 def _free_block() -> str:

@@ -10,21 +10,7 @@ import time
 from collections.abc import Callable, Sequence
 from typing import TypeVar
 
-from swarm.api.v1.cluster_pb2 import Cluster, ClusterSpec
-from swarm.api.v1.managers_pb2 import NodeHeartbeat
-from swarm.api.v1.node_pb2 import (
-    NODE_AVAILABILITY_ACTIVE,
-    NODE_STATE_READY,
-    Node,
-    NodeDescription,
-    NodeSpec,
-    NodeStatus,
-)
-from swarm.api.v1.raft_pb2 import ConfState
-from swarm.api.v1.service_pb2 import Service, ServiceRevision, ServiceSpec
-from swarm.api.v1.store_pb2 import Change, LogPayload, TaskStatusChange, Transaction
-from swarm.api.v1.task_pb2 import Task, TaskState, TaskStatus
-from swarm.api.v1.types_pb2 import Annotations, Platform, Resources
+from swarm import api
 from swarm.manager.core.raft import Role, Status
 from swarm.manager.core.reconciler import Reconciler
 from swarm.manager.core.store import Draft, RandomIds, Store, StoreChange
@@ -32,25 +18,25 @@ from swarm.manager.garbage import NewRows
 
 _NOW_NS = 1_800_000_000_000_000_000
 _TERM = 1
-_TOGETHER = 400
+_BATCH = 400
 
 _Result = TypeVar("_Result")
 
 
-def node_of(number: int) -> Node:
+def node_of(number: int) -> api.Node:
     """32 CPUs and 64 GiB, in one of 5 zones, 4 racks and 3 kinds of disk."""
     labels = {"zone": f"z{number % 5}", "rack": f"r{number % 4}", "disk": f"d{number % 3}"}
-    return Node(
+    return api.Node(
         id=f"node{number}",
-        spec=NodeSpec(
-            annotations=Annotations(labels=labels), availability=NODE_AVAILABILITY_ACTIVE
+        spec=api.NodeSpec(
+            annotations=api.Annotations(labels=labels), availability=api.NODE_AVAILABILITY_ACTIVE
         ),
-        description=NodeDescription(
+        description=api.NodeDescription(
             hostname=f"node{number}",
-            platform=Platform(os="linux", architecture="x86_64"),
-            resources=Resources(nano_cpus=32_000_000_000, memory_bytes=64 << 30),
+            platform=api.Platform(os="linux", architecture="x86_64"),
+            resources=api.Resources(nano_cpus=32_000_000_000, memory_bytes=64 << 30),
         ),
-        status=NodeStatus(state=NODE_STATE_READY),
+        status=api.NodeStatus(state=api.NODE_STATE_READY),
     )
 
 
@@ -66,72 +52,76 @@ class ControlLoop:
         # CPU seconds of the reconciler's turns and of applied entries, since the last reading.
         self.thought: list[float] = []
         self.applied: list[float] = []
-        self.create([Cluster(id="cluster", spec=ClusterSpec(task_history_limit=5))])
-        for start in range(0, nodes, _TOGETHER):
-            self.create([node_of(n) for n in range(start, min(nodes, start + _TOGETHER))])
+        self.create_rows([api.Cluster(id="cluster", spec=api.ClusterSpec(task_history_limit=5))])
+        for start in range(0, nodes, _BATCH):
+            self.create_rows([node_of(n) for n in range(start, min(nodes, start + _BATCH))])
         ids = RandomIds(self._draws.getrandbits)
         self._reconciler = Reconciler(ids, _raft_status)
         self._reconciler.start(self.store, _TERM, self._now)
         for node in self.store.nodes():
-            self._reconciler.heard(NodeHeartbeat(node_id=node.id), self._now)
-        self.settle([])
+            self._reconciler.record_heartbeat(api.NodeHeartbeat(node_id=node.id), self._now)
+        self.run_until_idle([])
 
-    def create(self, rows: Sequence[Cluster | Node | Service | ServiceRevision]) -> None:
+    def create_rows(
+        self, rows: Sequence[api.Cluster | api.Node | api.Service | api.ServiceRevision]
+    ) -> None:
         """Rows that the reconciler does not hear of: for the beginning."""
         draft = Draft(self.store)
         for row in rows:
             draft.create(row)
-        self.apply(draft.transactions("user"))
+        self.apply_entry(draft.transactions("user"))
 
-    def create_service(self, service_id: str, spec: ServiceSpec) -> None:
+    def create_service(self, service_id: str, spec: api.ServiceSpec) -> None:
         """As a user does, until the reconciler is at rest."""
         draft = Draft(self.store)
         with draft.group("service"):
-            draft.create(Service(id=service_id, name=service_id, revision=1, task_revision=1))
+            draft.create(api.Service(id=service_id, name=service_id, revision=1, task_revision=1))
             draft.create(
-                ServiceRevision(
+                api.ServiceRevision(
                     id=f"{service_id}.1", service_id=service_id, revision=1, spec=spec, who="user"
                 )
             )
-        self.settle(self.apply(draft.transactions("user")))
+        self.run_until_idle(self.apply_entry(draft.transactions("user")))
 
-    def report(self, tasks: Sequence[Task], state: TaskState.ValueType) -> list[StoreChange]:
+    def report_state(
+        self, tasks: Sequence[api.Task], state: api.TaskState.ValueType
+    ) -> list[StoreChange]:
         """Their agents say so; the changes are for `settle`."""
         changes: list[StoreChange] = []
-        for start in range(0, len(tasks), _TOGETHER):
+        for start in range(0, len(tasks), _BATCH):
             together = [
-                Change(
-                    task_status=TaskStatusChange(
-                        task_id=task.id, status=TaskStatus(state=state, timestamp_ns=_NOW_NS)
+                api.Change(
+                    task_status=api.TaskStatusChange(
+                        task_id=task.id, status=api.TaskStatus(state=state, timestamp_ns=_NOW_NS)
                     )
                 )
-                for task in tasks[start : start + _TOGETHER]
+                for task in tasks[start : start + _BATCH]
             ]
-            changes += self.apply([Transaction(who="agents", changes=together)])
+            changes += self.apply_entry([api.Transaction(who="agents", changes=together)])
         return changes
 
-    def apply(self, transactions: Sequence[Transaction]) -> list[StoreChange]:
+    def apply_entry(self, transactions: Sequence[api.Transaction]) -> list[StoreChange]:
         """One entry."""
         self._index += 1
-        payload = LogPayload(proposed_at_ns=_NOW_NS, transactions=transactions)
-        applied, taken = _timed(lambda: self.store.apply(self._index, _TERM, payload))
+        payload = api.LogPayload(proposed_at_ns=_NOW_NS, transactions=transactions)
+        applied, taken = _time_cpu(lambda: self.store.apply(self._index, _TERM, payload))
         self.applied.append(taken)
         self._verdicts = applied.verdicts
-        self._new_rows.came(len(applied.changes))
+        self._new_rows.count_rows(len(applied.changes))
         return list(applied.changes)
 
-    def settle(self, changes: Sequence[StoreChange]) -> None:
+    def run_until_idle(self, changes: Sequence[StoreChange]) -> None:
         """Turns of the reconciler, each proposal applied at once, until there is nothing to do."""
         while True:
-            output, taken = _timed(
+            output, taken = _time_cpu(
                 lambda changes=changes: self._reconciler.handle(
                     changes, self.store, self._now, _NOW_NS
                 )
             )
             self.thought.append(taken)
             for number, piece in enumerate(output.proposals):
-                changes = self.apply(piece)
-                self._reconciler.settled(piece, self._verdicts, self.store)
+                changes = self.apply_entry(piece)
+                self._reconciler.proposal_done(piece, self._verdicts, self.store)
                 if number + 1 < len(output.proposals):
                     self._reconciler.handle(changes, self.store, self._now, _NOW_NS)
             if not output.proposals:
@@ -140,11 +130,11 @@ class ControlLoop:
                     return
 
 
-def _timed(work: Callable[[], _Result]) -> tuple[_Result, float]:
+def _time_cpu(work: Callable[[], _Result]) -> tuple[_Result, float]:
     started = time.process_time()
     result = work()
     return result, time.process_time() - started
 
 
 def _raft_status() -> Status:
-    return Status(1, Role.LEADER, _TERM, 1, 1, 0, 9, 9, 9, ConfState(voters=[1]), {})
+    return Status(1, Role.LEADER, _TERM, 1, 1, 0, 9, 9, 9, api.ConfState(voters=[1]), {})

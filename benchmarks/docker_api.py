@@ -59,7 +59,7 @@ class EngineApi:
             for task in tasks
         )
 
-    def containers(self) -> int:
+    def count_containers(self) -> int:
         return len(self.call("GET", "/containers/json?all=1"))
 
     def close(self) -> None:

@@ -16,7 +16,7 @@ from benchmarks.docker_api import EngineApi, EngineError
 from benchmarks.engines import Engine
 from benchmarks.network import Network
 from benchmarks.report import Report
-from benchmarks.writes import CREATIONS, SWARM, UPDATES, Used, row_of
+from benchmarks.writes import CREATIONS, SWARM, UPDATES, CpuMeter, row_of
 
 _READY_TIMEOUT_S = 60.0
 _RECOVERY_TIMEOUT_S = 180.0
@@ -48,21 +48,21 @@ def three_managers() -> Generator[list[Engine], None, None]:
             }
             engines[number - 1].api.call("POST", "/swarm/join", join)
         deadline = time.monotonic() + _READY_TIMEOUT_S
-        while _reachable(first) < len(engines):
+        while _count_reachable(first) < len(engines):
             if time.monotonic() > deadline:
                 raise TimeoutError("Docker Swarm's managers do not reach each other")
             time.sleep(0.1)
         yield engines
 
 
-def _reachable(api: EngineApi) -> int:
+def _count_reachable(api: EngineApi) -> int:
     managers: list[dict[str, Any]] = [
         node.get("ManagerStatus") or {} for node in api.call("GET", "/nodes")
     ]
     return sum(manager.get("Reachability") == "reachable" for manager in managers)
 
 
-def _service(name: str, replicas: int = 0) -> dict[str, object]:
+def _service_json(name: str, replicas: int = 0) -> dict[str, object]:
     container = {"Image": DEMO, "Command": ["sleep", "100000"], "StopGracePeriod": 0}
     return {
         "Name": name,
@@ -75,23 +75,23 @@ def _service(name: str, replicas: int = 0) -> dict[str, object]:
 _Write = Callable[[EngineApi, int], None]
 
 
-def _creations(client: int) -> _Write:
+def _service_creator(client: int) -> _Write:
     run = f"{secrets.token_hex(4)}-{client}"
 
     def create(api: EngineApi, number: int) -> None:
-        api.call("POST", "/services/create", _service(f"{run}-{number}"))
+        api.call("POST", "/services/create", _service_json(f"{run}-{number}"))
 
     return create
 
 
-def _updates(client: int) -> _Write:
+def _service_updater(client: int) -> _Write:
     """A label of a service of the client's own."""
     name = f"{secrets.token_hex(4)}-{client}"
     found: dict[str, Any] = {}
 
     def update(api: EngineApi, number: int) -> None:
         if not found:
-            found.update(api.call("POST", "/services/create", _service(name)))
+            found.update(api.call("POST", "/services/create", _service_json(name)))
         current = api.call("GET", f"/services/{found['ID']}")
         version = current["Version"]["Index"]
         spec = {**current["Spec"], "Labels": {"x": str(number)}}
@@ -109,7 +109,7 @@ def _closed_loop(
 
     def client(number: int) -> None:
         api = engine.api
-        write = _creations(number) if kind == CREATIONS else _updates(number)
+        write = _service_creator(number) if kind == CREATIONS else _service_updater(number)
         count = 0
         while (begun := time.perf_counter()) < started + seconds:
             write(api, count)
@@ -125,13 +125,13 @@ def _closed_loop(
     return latencies, time.perf_counter() - started
 
 
-async def writes(counts: list[int], seconds: float, rounds: int, report: Report) -> None:
+async def measure_writes(counts: list[int], seconds: float, rounds: int, report: Report) -> None:
     with three_managers() as engines:
         await asyncio.sleep(1)
         pids = [pid for engine in engines for pid in engine.pids()]
         for clients in counts:
             for kind in (CREATIONS, UPDATES):
-                used = Used(pids)
+                used = CpuMeter(pids)
                 runs = [_closed_loop(engines[0], kind, clients, seconds) for _ in range(rounds)]
                 report.add(row_of(kind, clients, SWARM, runs, used))
 
@@ -167,25 +167,25 @@ def _lose_leader(engines: list[Engine], replicas: int, times: LeaderLost) -> Non
     leader = ids.pop(leader_id)
     survivors = [engine.api for engine in ids.values()]
     name = f"lost-{secrets.token_hex(4)}"
-    service_id = survivors[0].call("POST", "/services/create", _service(name, replicas))["ID"]
-    _until(lambda: survivors[0].running_tasks(name) == replicas)
+    service_id = survivors[0].call("POST", "/services/create", _service_json(name, replicas))["ID"]
+    _wait_until(lambda: survivors[0].running_tasks(name) == replicas)
     started = time.perf_counter()
     leader.kill()
-    _until(lambda: any(_accepts_write(api) for api in survivors))
+    _wait_until(lambda: any(_accepts_write(api) for api in survivors))
     times.first_write.append(time.perf_counter() - started)
-    _until(lambda: survivors[0].running_tasks(name, leader_id) >= replicas)
+    _wait_until(lambda: survivors[0].running_tasks(name, leader_id) >= replicas)
     times.replaced.append(time.perf_counter() - started)
     leader.start()
-    _until(lambda: _reachable(survivors[0]) == len(engines))
+    _wait_until(lambda: _count_reachable(survivors[0]) == len(engines))
     survivors[0].call("DELETE", f"/services/{service_id}")
 
 
 def _accepts_write(api: EngineApi) -> bool:
-    api.call("POST", "/services/create", _service(f"w-{secrets.token_hex(8)}"))
+    api.call("POST", "/services/create", _service_json(f"w-{secrets.token_hex(8)}"))
     return True
 
 
-def _until(is_so: Callable[[], bool]) -> None:
+def _wait_until(is_so: Callable[[], bool]) -> None:
     """Ask again until the answer is yes. Without a leader every answer is an error."""
     deadline = time.monotonic() + _RECOVERY_TIMEOUT_S
     while time.monotonic() < deadline:

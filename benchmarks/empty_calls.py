@@ -12,22 +12,22 @@ import sys
 import grpc
 import grpc.aio
 
-from swarm.api.v1.control_pb2 import CreateServiceRequest, CreateServiceResponse
+from swarm import api
 from swarm.daemon.priority import prefer_this_process
 from swarm.security.tls import local_server_credentials
 
 
-async def _create(request: CreateServiceRequest, context: object) -> CreateServiceResponse:
+async def _create(request: api.CreateServiceRequest, context: object) -> api.CreateServiceResponse:
     del request, context
-    return CreateServiceResponse()
+    return api.CreateServiceResponse()
 
 
 async def serve(socket: str) -> None:
     server = grpc.aio.server()
     handler = grpc.unary_unary_rpc_method_handler(
         _create,
-        request_deserializer=CreateServiceRequest.FromString,
-        response_serializer=CreateServiceResponse.SerializeToString,
+        request_deserializer=api.CreateServiceRequest.FromString,
+        response_serializer=api.CreateServiceResponse.SerializeToString,
     )
     methods = grpc.method_handlers_generic_handler(
         "swarm.api.v1.Control", {"CreateService": handler}

@@ -23,7 +23,7 @@ _START_TIMEOUT_S = 30.0
 _PROGRAMS = ("dockerd", "containerd", "runc", "docker", "unshare", "nsenter", "ip")
 
 
-def missing() -> str:
+def why_unavailable() -> str:
     """Why no engine can be run here; "" where one can."""
     if os.geteuid() != 0:
         return "an engine needs root"
@@ -80,7 +80,7 @@ class Engine:
             self.folder / "log",
         )
         deadline = time.monotonic() + _START_TIMEOUT_S
-        while not self._answers():
+        while not self._is_ready():
             if self._process.poll() is not None or time.monotonic() > deadline:
                 raise RuntimeError(f"dockerd: {processes.last_lines(self.folder / 'log')}")
             time.sleep(0.05)
@@ -121,9 +121,9 @@ class Engine:
         self.kill()
         if self._own_place is not None:
             self._own_place.close()
-        _remove(self.folder)
+        _remove_folder(self.folder)
 
-    def _answers(self) -> bool:
+    def _is_ready(self) -> bool:
         try:
             self.api.call("GET", "/info")
         except OSError:
@@ -131,7 +131,7 @@ class Engine:
         return True
 
 
-def _remove(folder: Path) -> None:
+def _remove_folder(folder: Path) -> None:
     """Its last processes may still be on the way out."""
     for _ in range(20):
         shutil.rmtree(folder, ignore_errors=True)

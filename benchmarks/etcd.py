@@ -17,7 +17,7 @@ import grpc.aio
 from benchmarks import processes
 from benchmarks.closed_loop import Act, closed_loop
 from benchmarks.report import Report
-from benchmarks.writes import CREATIONS, ETCD, UPDATES, Used, row_of
+from benchmarks.writes import CREATIONS, ETCD, UPDATES, CpuMeter, row_of
 
 _VALUE = b"v" * 256
 
@@ -64,10 +64,12 @@ class Etcd:
             address = f"127.0.0.1:{port}"
             with contextlib.suppress(grpc.aio.AioRpcError):
                 async with grpc.aio.insecure_channel(address) as channel:
-                    answer = fields(await _call(channel, "Maintenance/Status")(b"", timeout=1))
+                    answer = decode_fields(
+                        await _unary_call(channel, "Maintenance/Status")(b"", timeout=1)
+                    )
                 # StatusResponse: header 1 (member_id 2), leader 4.
                 header = answer.get(1)
-                if isinstance(header, bytes) and answer.get(4) == fields(header).get(2):
+                if isinstance(header, bytes) and answer.get(4) == decode_fields(header).get(2):
                     return address
         return ""
 
@@ -78,7 +80,9 @@ class Etcd:
         shutil.rmtree(self.folder, ignore_errors=True)
 
 
-def _call(channel: grpc.aio.Channel, method: str) -> grpc.aio.UnaryUnaryMultiCallable[bytes, bytes]:
+def _unary_call(
+    channel: grpc.aio.Channel, method: str
+) -> grpc.aio.UnaryUnaryMultiCallable[bytes, bytes]:
     call: grpc.aio.UnaryUnaryMultiCallable[bytes, bytes] = channel.unary_unary(
         f"/etcdserverpb.{method}"
     )
@@ -87,15 +91,15 @@ def _call(channel: grpc.aio.Channel, method: str) -> grpc.aio.UnaryUnaryMultiCal
 
 def put_request(key: bytes, value: bytes) -> bytes:
     """etcd's PutRequest: key 1, value 2."""
-    return b"\x0a" + _varint(len(key)) + key + b"\x12" + _varint(len(value)) + value
+    return b"\x0a" + _encode_varint(len(key)) + key + b"\x12" + _encode_varint(len(value)) + value
 
 
-def fields(message: bytes) -> dict[int, int | bytes]:
+def decode_fields(message: bytes) -> dict[int, int | bytes]:
     """The last value of each field of a protobuf message of numbers and messages."""
     found: dict[int, int | bytes] = {}
     position = 0
 
-    def number() -> int:
+    def read_varint() -> int:
         nonlocal position
         value = shift = 0
         while True:
@@ -107,8 +111,8 @@ def fields(message: bytes) -> dict[int, int | bytes]:
                 return value
 
     while position < len(message):
-        tag = number()
-        size_or_value = number()
+        tag = read_varint()
+        size_or_value = read_varint()
         if tag & 7 == 2:
             found[tag >> 3] = message[position : position + size_or_value]
             position += size_or_value
@@ -117,7 +121,7 @@ def fields(message: bytes) -> dict[int, int | bytes]:
     return found
 
 
-def _varint(number: int) -> bytes:
+def _encode_varint(number: int) -> bytes:
     encoded = bytearray()
     while number > 0x7F:
         encoded.append(number & 0x7F | 0x80)
@@ -132,9 +136,9 @@ def _free_port() -> int:
         return int(probe.getsockname()[1])
 
 
-def _puts(channels: list[grpc.aio.Channel], kind: str) -> Act:
+def _put_action(channels: list[grpc.aio.Channel], kind: str) -> Act:
     """New keys, or each client's own one again and again."""
-    calls = [_call(channel, "KV/Put") for channel in channels]
+    calls = [_unary_call(channel, "KV/Put") for channel in channels]
 
     async def put(client: int, number: int) -> None:
         key = f"{client}-{number}" if kind == CREATIONS else str(client)
@@ -143,7 +147,7 @@ def _puts(channels: list[grpc.aio.Channel], kind: str) -> Act:
     return put
 
 
-async def writes(counts: list[int], seconds: float, rounds: int, report: Report) -> None:
+async def measure_writes(counts: list[int], seconds: float, rounds: int, report: Report) -> None:
     etcd = Etcd()
     try:
         await etcd.start()
@@ -154,8 +158,8 @@ async def writes(counts: list[int], seconds: float, rounds: int, report: Report)
                 for _ in range(clients)
             ]
             for kind in (CREATIONS, UPDATES):
-                used = Used([process.pid for process in etcd.processes])
-                put = _puts(channels, kind)
+                used = CpuMeter([process.pid for process in etcd.processes])
+                put = _put_action(channels, kind)
                 runs = [await closed_loop(clients, seconds, put) for _ in range(rounds)]
                 report.add(row_of(kind, clients, ETCD, runs, used))
             for channel in channels:

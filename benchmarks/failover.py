@@ -20,16 +20,11 @@ import grpc
 import grpc.aio
 
 from benchmarks import processes
-from benchmarks.cluster import Cluster, NodeProcess, channel_to, sleeping_service, until
+from benchmarks.cluster import Cluster, NodeProcess, channel_to, sleeping_service, wait_until
 from benchmarks.network import Network
 from benchmarks.report import Report, Row, finish
-from swarm.api.v1.control_pb2 import (
-    CreateServiceRequest,
-    GetNodeRequest,
-    ListServicesRequest,
-)
+from swarm import api
 from swarm.api.v1.control_pb2_grpc import ControlStub
-from swarm.api.v1.node_pb2 import NODE_STATE_DOWN
 
 OURS = "ours"
 DOCKER_SWARM = "Docker Swarm"
@@ -53,18 +48,18 @@ class Writers:
     _stopping: bool = False
 
     def start(self, count: int, pause_s: float) -> None:
-        self._tasks = [asyncio.create_task(self._write(n, pause_s)) for n in range(count)]
+        self._tasks = [asyncio.create_task(self._write_loop(n, pause_s)) for n in range(count)]
 
     async def stop(self) -> None:
         self._stopping = True
         await asyncio.gather(*self._tasks)
 
-    async def _write(self, number: int, pause_s: float) -> None:
+    async def _write_loop(self, number: int, pause_s: float) -> None:
         managers = self.cluster.nodes[: self.cluster.managers]
         turn = number
         while not self._stopping:
             name = f"w-{secrets.token_hex(8)}"
-            request = CreateServiceRequest(
+            request = api.CreateServiceRequest(
                 request_id=secrets.token_hex(16), spec=sleeping_service(name, 0)
             )
             started = time.perf_counter()
@@ -80,10 +75,10 @@ class Writers:
             self.longest_s = max(self.longest_s, time.perf_counter() - started)
             await asyncio.sleep(pause_s)
 
-    async def lost(self) -> list[str]:
+    async def lost_writes(self) -> list[str]:
         """Acknowledged, and not there."""
         leader = await self.cluster.leader()
-        listed = await leader.control.ListServices(ListServicesRequest(), timeout=30)
+        listed = await leader.control.ListServices(api.ListServicesRequest(), timeout=30)
         there = {view.service.name for view in listed.services}
         return [name for name in self.acknowledged if name not in there]
 
@@ -91,7 +86,7 @@ class Writers:
 async def write_accepted(node: NodeProcess) -> float:
     """Ask one manager until it has accepted a write. When that was."""
     channel = channel_to(node.socket)
-    request = CreateServiceRequest(
+    request = api.CreateServiceRequest(
         request_id=secrets.token_hex(16), spec=sleeping_service(f"p-{secrets.token_hex(8)}", 0)
     )
     while True:
@@ -106,8 +101,8 @@ async def write_accepted(node: NodeProcess) -> float:
 
 async def is_down(node: NodeProcess, lost: NodeProcess) -> bool:
     with contextlib.suppress(grpc.aio.AioRpcError):
-        answer = await node.control.GetNode(GetNodeRequest(reference=lost.node_id), timeout=1)
-        return answer.node.node.status.state == NODE_STATE_DOWN
+        answer = await node.control.GetNode(api.GetNodeRequest(reference=lost.node_id), timeout=1)
+        return answer.node.node.status.state == api.NODE_STATE_DOWN
     return False
 
 
@@ -122,13 +117,13 @@ class Times:
     replaced: list[float] = field(default_factory=list[float])
 
 
-async def lose(
+async def lose_node(
     cluster: Cluster, lost: NodeProcess, cut: Callable[[], None], writers: Writers, times: Times
 ) -> None:
     """One round: a service over all nodes, one node lost, and how it goes on. The service goes with
     the round: the next node to be lost has tasks of its own round alone."""
     asked = next(node for node in cluster.nodes[: cluster.managers] if node is not lost)
-    service_id = await cluster.create(
+    service_id = await cluster.create_service(
         asked, sleeping_service(f"s-{secrets.token_hex(4)}", _REPLICAS)
     )
     await cluster.wait_running(asked, service_id, _REPLICAS)
@@ -137,26 +132,26 @@ async def lose(
     cut()
     was_leader = lost in cluster.nodes[: cluster.managers]
     if was_leader:
-        survivors = cluster.others(lost)
+        survivors = cluster.other_managers(lost)
         accepted = await asyncio.gather(*(write_accepted(node) for node in survivors))
         times.first_write.append(min(accepted) - started)
         times.every_survivor.append(max(accepted) - started)
-    await until(lambda: is_down(asked, lost), _LOST_S, 0.02)
+    await wait_until(lambda: is_down(asked, lost), _LOST_S, 0.02)
     times.down.append(time.perf_counter() - started)
 
-    async def replaced() -> bool:
+    async def is_replaced() -> bool:
         with contextlib.suppress(grpc.aio.AioRpcError):
-            tasks = await cluster.running(asked, service_id)
+            tasks = await cluster.running_tasks(asked, service_id)
             return sum(task.node_id != lost.node_id for task in tasks) >= _REPLICAS
         return False
 
-    await until(replaced, _LOST_S, 0.02)
+    await wait_until(is_replaced, _LOST_S, 0.02)
     times.replaced.append(time.perf_counter() - started)
     times.longest_write.append(writers.longest_s)
     await cluster.remove_service(asked, service_id)
 
 
-async def rounds(
+async def run_rounds(
     cluster: Cluster, arguments: argparse.Namespace, report: Report, writers: Writers
 ) -> None:
     network = cluster.network
@@ -166,17 +161,17 @@ async def rounds(
         for number in range(count):
             lost = await cluster.leader() if what == "leader" else cluster.nodes[-1]
             if network is not None:
-                await lose(cluster, lost, lambda: network.cut(lost.number), writers, times)  # noqa: B023
+                await lose_node(cluster, lost, lambda: network.cut(lost.number), writers, times)  # noqa: B023
                 network.heal(lost.number)
             else:
-                await lose(cluster, lost, lambda: cluster.power_cut(lost), writers, times)  # noqa: B023
+                await lose_node(cluster, lost, lambda: cluster.power_cut(lost), writers, times)  # noqa: B023
                 await cluster.start(lost)
             await cluster.all_ready()
-            print(f"  {what} {number + 1}/{count}: {_line(times)}", flush=True)
+            print(f"  {what} {number + 1}/{count}: {_format_round(times)}", flush=True)
         _add_rows(report, f"{what} lost, {how}", times)
 
 
-def _line(times: Times) -> str:
+def _format_round(times: Times) -> str:
     shown = {
         "write": times.first_write,
         "all survivors": times.every_survivor,
@@ -205,10 +200,10 @@ async def measure(arguments: argparse.Namespace, report: Report) -> None:
             writers = Writers(cluster)
             writers.start(arguments.writers, 0.1)
             try:
-                await rounds(cluster, arguments, report, writers)
+                await run_rounds(cluster, arguments, report, writers)
             finally:
                 await writers.stop()
-            lost = await writers.lost()
+            lost = await writers.lost_writes()
             extra: dict[str, float | int | str] = {"acknowledged": len(writers.acknowledged)}
             report.add(Row("acknowledged writes lost", OURS, "", [float(len(lost))], extra))
     finally:

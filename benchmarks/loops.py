@@ -14,8 +14,7 @@ from pathlib import Path
 from benchmarks.control_loop import ControlLoop
 from benchmarks.report import Report, Row, finish, quantile
 from benchmarks.scheduler import constrained_spec, plain_spec
-from swarm.api.v1.service_pb2 import ServiceSpec
-from swarm.api.v1.task_pb2 import TASK_STATE_FAILED, TASK_STATE_RUNNING
+from swarm import api
 from swarm.manager.core.store import is_desired_running
 
 _FAILURES = 300
@@ -24,7 +23,7 @@ _OURS = "ours"
 _CONSTRAINED_FROM = 100
 
 
-def specs_of(nodes: int, tasks: int, services: int) -> list[ServiceSpec]:
+def specs_of(nodes: int, tasks: int, services: int) -> list[api.ServiceSpec]:
     if services == 1:
         return [plain_spec(tasks)]
     each = tasks // services
@@ -33,24 +32,24 @@ def specs_of(nodes: int, tasks: int, services: int) -> list[ServiceSpec]:
     return [constrained_spec(number, each) for number in range(services)]
 
 
-def repair(nodes: int, tasks: int, services: int) -> Row:
+def measure_repair(nodes: int, tasks: int, services: int) -> Row:
     """Failures of tasks picked by chance, one after the other, each repaired before the next."""
     loop = ControlLoop(nodes)
     for number, spec in enumerate(specs_of(nodes, tasks, services)):
         loop.create_service(f"service{number}", spec)
     running = list(loop.store.tasks())
-    loop.settle(loop.report(running, TASK_STATE_RUNNING))
+    loop.run_until_idle(loop.report_state(running, api.TASK_STATE_RUNNING))
     # One of each service first: what is worked out once in a while is worked out then.
     firsts = list({task.service_id: task for task in running}.values())
     picked = firsts + random.Random(2).sample(sorted(running, key=lambda t: t.id), _FAILURES)
     spent: list[float] = []
     for task in picked:
         stored = loop.store.task(task.id)
-        if stored is None or stored.status.state == TASK_STATE_FAILED:
+        if stored is None or stored.status.state == api.TASK_STATE_FAILED:
             continue
         loop.thought.clear()
         loop.applied.clear()
-        loop.settle(loop.report([task], TASK_STATE_FAILED))
+        loop.run_until_idle(loop.report_state([task], api.TASK_STATE_FAILED))
         spent.append(1e3 * (sum(loop.thought) + sum(loop.applied)))
         in_slot = loop.store.tasks_of_slot(task.service_id, task.slot)
         if sum(is_desired_running(t) and bool(t.node_id) for t in in_slot) != 1:
@@ -73,7 +72,7 @@ def main() -> None:
     for services in arguments.services:
         for nodes in arguments.nodes:
             for tasks in arguments.tasks:
-                report.add(repair(nodes, tasks, services))
+                report.add(measure_repair(nodes, tasks, services))
     finish(report, arguments.json)
 
 

@@ -50,7 +50,7 @@ def start(
     return process
 
 
-def end(process: subprocess.Popen[bytes], timeout_s: float = 20.0) -> None:
+def stop_process(process: subprocess.Popen[bytes], timeout_s: float = 20.0) -> None:
     """SIGTERM, and SIGKILL where that is not heeded."""
     if process.poll() is None:
         process.terminate()
@@ -91,7 +91,7 @@ def resident_mib(pid: int) -> float:
     return 0.0
 
 
-def forget_peak(pid: int) -> None:
+def reset_peak(pid: int) -> None:
     """Let `peak_mib` count from now on."""
     with contextlib.suppress(OSError):
         Path(f"/proc/{pid}/clear_refs").write_text("5")

@@ -15,7 +15,7 @@ from pathlib import Path
 
 import swarm.node.node as node_module
 from benchmarks.closed_loop import closed_loop
-from swarm.api.v1.store_pb2 import Transaction
+from swarm import api
 from swarm.node.main import main
 from swarm.node.node import Node
 
@@ -28,18 +28,20 @@ class ProposingNode(Node):
     async def start(self) -> None:
         await super().start()
         path = Path(self.membership.config.socket).with_name(SOCKET)
-        self._proposals = await asyncio.start_unix_server(self._asked, path)
+        self._proposals = await asyncio.start_unix_server(self._handle_client, path)
 
-    async def _asked(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async def _handle_client(
+        self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
+    ) -> None:
         clients, seconds = (await reader.readline()).split()
-        result = await closed_loop(int(clients), float(seconds), self._propose)
+        result = await closed_loop(int(clients), float(seconds), self._propose_once)
         writer.write(json.dumps(result).encode() + b"\n")
         writer.close()
 
-    async def _propose(self, client: int, number: int) -> None:
+    async def _propose_once(self, client: int, number: int) -> None:
         del client, number
-        assert self.manager_role is not None
-        await self.manager_role.manager.propose(Transaction(who=_PAYLOAD))
+        assert self.manager_server is not None
+        await self.manager_server.manager.propose(api.Transaction(who=_PAYLOAD))
 
 
 if __name__ == "__main__":

@@ -45,21 +45,21 @@ def _docker_swarm(engine: Engine, replicas: int) -> float:
         time.sleep(_POLL_S)
     took = time.perf_counter() - started
     engine.docker("service", "rm", "bench")
-    while api.containers():
+    while api.count_containers():
         _check_time(started)
         time.sleep(0.1)
     api.close()
     return took
 
 
-async def ours(cluster: Cluster, replicas: int) -> float:
+async def time_ours(cluster: Cluster, replicas: int) -> float:
     """`swarmctl service create` without its start; that of Docker's client takes 20 ms."""
     node = cluster.nodes[0]
     started = time.perf_counter()
-    service_id = await cluster.create(node, sleeping_service("bench", replicas))
+    service_id = await cluster.create_service(node, sleeping_service("bench", replicas))
     await cluster.wait_running(node, service_id, replicas, _TIMEOUT_S)
     took = time.perf_counter() - started
-    await cluster.remove(node, service_id)
+    await cluster.remove_and_wait(node, service_id)
     return took
 
 
@@ -81,7 +81,7 @@ async def measure(arguments: argparse.Namespace, report: Report) -> None:
             cluster = await stack.enter_async_context(
                 Cluster(managers=1, runtime=runtime, environment=environment)
             )
-            systems[f"ours on {runtime}"] = lambda n, cluster=cluster: ours(cluster, n)
+            systems[f"ours on {runtime}"] = lambda n, cluster=cluster: time_ours(cluster, n)
         await _warm_up(systems)
         for replicas in arguments.replicas:
             await _take_turns(systems, replicas, arguments.rounds, report)
@@ -112,7 +112,7 @@ async def _take_turns(
     what = f"{replicas} replicas running"
     for name, taken in values.items():
         row = Row(what, name, "s", taken, {"tasks/s": round(replicas / min(taken), 1)})
-        swarm = report.find(what, SWARM)
+        swarm = report.find_row(what, SWARM)
         if swarm is not None:
             row.extra["times Docker Swarm"] = round(swarm.median / row.median, 2)
         report.add(row)
@@ -131,7 +131,7 @@ def main() -> None:
     )
     parser.add_argument("--json", type=Path, metavar="FILE")
     arguments = parser.parse_args()
-    if "docker" in arguments.on and (why := engines.missing()):
+    if "docker" in arguments.on and (why := engines.why_unavailable()):
         parser.error(f"--on docker: {why}")
     report = Report("From create to all replicas running, one node")
     processes.run(measure(arguments, report))

@@ -47,46 +47,46 @@ class Report:
     def add(self, row: Row) -> None:
         """Taken in, and said at once: a long run shows where it is."""
         self.rows.append(row)
-        extra = ", ".join(f"{key} {_shown(value)}" for key, value in row.extra.items())
+        extra = ", ".join(f"{key} {_format_value(value)}" for key, value in row.extra.items())
         print(
-            f"  {row.what} · {row.system}: {_shown(row.median)} {row.unit}"
+            f"  {row.what} · {row.system}: {_format_value(row.median)} {row.unit}"
             + (f" (n={len(row.values)})" if len(row.values) > 1 else "")
             + (f"; {extra}" if extra else ""),
             flush=True,
         )
 
-    def find(self, what: str, system: str) -> Row | None:
+    def find_row(self, what: str, system: str) -> Row | None:
         found = [row for row in self.rows if row.what == what and row.system == system]
         return found[0] if found else None
 
     def compare(self, what: str, ours: str, theirs: str, *, more_is_better: bool = False) -> None:
         """Write how many times better ours is into our row."""
-        mine, other = self.find(what, ours), self.find(what, theirs)
+        mine, other = self.find_row(what, ours), self.find_row(what, theirs)
         if mine is None or other is None or not mine.median or not other.median:
             return
         ratio = mine.median / other.median if more_is_better else other.median / mine.median
         mine.extra[f"times {theirs}"] = round(ratio, 2)
 
-    def show(self) -> None:
+    def print_table(self) -> None:
         table = Table(title=self.title, title_justify="left")
         for column in ("what", "system", "median", "best", "worst", "n", "more"):
             table.add_column(column, justify="left" if column in ("what", "system") else "right")
         for row in self.rows:
-            extra = ", ".join(f"{key} {_shown(value)}" for key, value in row.extra.items())
+            extra = ", ".join(f"{key} {_format_value(value)}" for key, value in row.extra.items())
             table.add_row(
                 row.what,
                 row.system,
-                f"{_shown(row.median)} {row.unit}",
-                _shown(min(row.values)),
-                _shown(max(row.values)),
+                f"{_format_value(row.median)} {row.unit}",
+                _format_value(min(row.values)),
+                _format_value(max(row.values)),
                 str(len(row.values)),
                 extra,
             )
         console = Console(width=None if os.isatty(1) else 140)
         console.print(table)
-        print(self._machine())
+        print(self._describe_machine())
 
-    def _machine(self) -> str:
+    def _describe_machine(self) -> str:
         load = os.getloadavg()[0]
         return (
             f"{self.started}, {os.cpu_count()} CPUs, Python {platform.python_version()}, "
@@ -94,22 +94,22 @@ class Report:
             f"{load:.1f} at the end"
         )
 
-    def write(self, path: Path) -> None:
+    def write_json(self, path: Path) -> None:
         content: dict[str, Any] = {
             "title": self.title,
-            "machine": self._machine(),
+            "machine": self._describe_machine(),
             "rows": [asdict(row) for row in self.rows],
         }
         path.write_text(json.dumps(content, indent=2, ensure_ascii=False) + "\n")
 
 
 def finish(report: Report, json_file: Path | None) -> None:
-    report.show()
+    report.print_table()
     if json_file is not None:
-        report.write(json_file)
+        report.write_json(json_file)
 
 
-def _shown(value: float | int | str) -> str:
+def _format_value(value: float | int | str) -> str:
     if isinstance(value, str):
         return value
     return f"{value:.0f}" if abs(value) >= 100 or value == int(value) else f"{value:.3g}"

@@ -27,20 +27,13 @@ from benchmarks import processes
 from benchmarks.cluster import Cluster, NodeProcess, sleeping_service
 from benchmarks.report import Report, Row, finish
 from benchmarks.stopped_manager import stopped_manager, write_entries
-from swarm.api.v1.control_pb2 import ListNodesRequest
-from swarm.api.v1.store_pb2 import (
-    TABLE_SERVICE,
-    TABLE_SERVICE_REVISION,
-    Change,
-    Deletion,
-    LogPayload,
-)
+from swarm import api
 from swarm.manager.core.store import RandomIds, View, revision_id
 from swarm.manager.core.validate import service
 from swarm.manager.wal_segments import list_segments
 
 OURS = "ours"
-_TOGETHER = 200
+_BATCH = 200
 _SINGLE = 10_000
 _SERVICES = 1_000
 _INTERVAL = 10_000
@@ -48,7 +41,7 @@ _SPARED = 100
 _ANSWER_S = 60.0
 
 
-def creations(view: View, count: int) -> Iterator[LogPayload]:
+def create_payloads(view: View, count: int) -> Iterator[api.LogPayload]:
     """Each creates a service, as the API would; the one of a thousand entries ago goes."""
     ids = RandomIds(secrets.randbits)
     run = secrets.token_hex(4)
@@ -56,7 +49,7 @@ def creations(view: View, count: int) -> Iterator[LogPayload]:
     first = service.create(view, spec, ids, time.time_ns(), "benchmark")
     made: list[str] = []
     for number in range(count):
-        payload = LogPayload(proposed_at_ns=time.time_ns(), transactions=[first])
+        payload = api.LogPayload(proposed_at_ns=time.time_ns(), transactions=[first])
         transaction = payload.transactions[0]
         transaction.request_id = secrets.token_hex(16)
         created = transaction.changes[0].create.service
@@ -66,19 +59,19 @@ def creations(view: View, count: int) -> Iterator[LogPayload]:
         row.id = revision_id(created.id, 1)
         made.append(created.id)
         if number >= _SERVICES:
-            transaction.changes.extend(_removal(made[number - _SERVICES]))
+            transaction.changes.extend(_removal_changes(made[number - _SERVICES]))
         yield payload
 
 
-def _removal(service_id: str) -> list[Change]:
+def _removal_changes(service_id: str) -> list[api.Change]:
     first = revision_id(service_id, 1)
     return [
-        Change(delete=Deletion(table=TABLE_SERVICE, id=service_id)),
-        Change(delete=Deletion(table=TABLE_SERVICE_REVISION, id=first)),
+        api.Change(delete=api.Deletion(table=api.TABLE_SERVICE, id=service_id)),
+        api.Change(delete=api.Deletion(table=api.TABLE_SERVICE_REVISION, id=first)),
     ]
 
 
-async def fill(node: NodeProcess, entries: int, report: Report) -> int:
+async def fill_log(node: NodeProcess, entries: int, report: Report) -> int:
     """Returns the index of the last entry."""
     started, cpu = time.perf_counter(), time.process_time()
     async with stopped_manager(node.folder / "state") as manager:
@@ -87,8 +80,8 @@ async def fill(node: NodeProcess, entries: int, report: Report) -> int:
         last = (entries - 1) // _INTERVAL * _INTERVAL + _INTERVAL - _SPARED
         rest = last - consensus.applied_index
         single = min(_SINGLE, rest)
-        payloads = creations(manager.store, rest)
-        await write_entries(manager, _first(payloads, rest - single), _TOGETHER)
+        payloads = create_payloads(manager.store, rest)
+        await write_entries(manager, _first(payloads, rest - single), _BATCH)
         await write_entries(manager, payloads, 1)
         last = consensus.applied_index
         took, used = time.perf_counter() - started, time.process_time() - cpu
@@ -98,7 +91,7 @@ async def fill(node: NodeProcess, entries: int, report: Report) -> int:
     return last
 
 
-def _first(payloads: Iterator[LogPayload], count: int) -> Iterator[LogPayload]:
+def _first(payloads: Iterator[api.LogPayload], count: int) -> Iterator[api.LogPayload]:
     for _ in range(count):
         yield next(payloads)
 
@@ -122,7 +115,7 @@ async def start_and_read(cluster: Cluster, node: NodeProcess, *before: str) -> t
     cluster.launch(node, *before)
     while True:
         with contextlib.suppress(grpc.aio.AioRpcError):
-            await node.control.ListNodes(ListNodesRequest(), timeout=_ANSWER_S)
+            await node.control.ListNodes(api.ListNodesRequest(), timeout=_ANSWER_S)
             break
         if not node.running:
             raise RuntimeError(f"{node.name}: {processes.last_lines(node.log)}")
@@ -131,17 +124,19 @@ async def start_and_read(cluster: Cluster, node: NodeProcess, *before: str) -> t
     return time.perf_counter() - started, processes.cpu_seconds([node.process.pid])
 
 
-async def stop(node: NodeProcess) -> None:
+async def stop_node(node: NodeProcess) -> None:
     assert node.process is not None
-    await asyncio.to_thread(processes.end, node.process)
+    await asyncio.to_thread(processes.stop_process, node.process)
 
 
-async def restarts(cluster: Cluster, node: NodeProcess, rounds: int) -> tuple[list[float], float]:
+async def time_restarts(
+    cluster: Cluster, node: NodeProcess, rounds: int
+) -> tuple[list[float], float]:
     """Seconds of each start, and the mean CPU seconds."""
     took: list[float] = []
     cpu = 0.0
     for _ in range(rounds):
-        await stop(node)
+        await stop_node(node)
         seconds, used = await start_and_read(cluster, node)
         took.append(seconds)
         cpu += used / rounds
@@ -150,14 +145,14 @@ async def restarts(cluster: Cluster, node: NodeProcess, rounds: int) -> tuple[li
 
 async def opened_files(cluster: Cluster, node: NodeProcess) -> list[str]:
     """Names of the log's and the snapshots' files that a start opens."""
-    await stop(node)
+    await stop_node(node)
     trace = cluster.folder / "trace"
     await start_and_read(
         cluster, node, "strace", "-f", "-qq", "-e", "trace=openat", "-o", str(trace)
     )
     for pid in node.pids()[1:]:
         os.kill(pid, signal.SIGTERM)
-    await stop(node)
+    await stop_node(node)
     paths = re.findall(r'openat\(.*?"([^"]*\.(?:wal|snap))"', trace.read_text(errors="replace"))
     return sorted({Path(path).name for path in paths})
 
@@ -165,11 +160,11 @@ async def opened_files(cluster: Cluster, node: NodeProcess) -> list[str]:
 async def measure(arguments: argparse.Namespace, report: Report) -> None:
     async with Cluster(managers=1) as cluster:
         node = cluster.nodes[0]
-        await stop(node)
-        last = await fill(node, arguments.entries, report)
+        await stop_node(node)
+        last = await fill_log(node, arguments.entries, report)
         kept = on_disk(node)
         await start_and_read(cluster, node)
-        took, cpu = await restarts(cluster, node, arguments.rounds)
+        took, cpu = await time_restarts(cluster, node, arguments.rounds)
         row = Row(
             f"start after {last:,} entries", OURS, "s", took, {"CPU s": round(cpu, 2), **kept}
         )

@@ -14,7 +14,7 @@ from pathlib import Path
 
 from benchmarks.control_loop import ControlLoop, node_of
 from benchmarks.report import Report, Row, finish, quantile
-from swarm.api.v1.service_pb2 import ContainerSpec, Placement, ServiceSpec, TaskSpec
+from swarm import api
 from swarm.manager.core.reconciler import Budget
 from swarm.manager.core.scheduler.nodes import NodeSet
 from swarm.manager.core.scheduler.place import Rankings
@@ -24,27 +24,29 @@ _TASKS = 100_000
 _OURS = "ours"
 
 
-def constrained_spec(number: int, replicas: int) -> ServiceSpec:
+def constrained_spec(number: int, replicas: int) -> api.ServiceSpec:
     """Three constraints, in one of sixty ways."""
     constraints = [
         f"node.labels.zone==z{number % 5}",
         f"node.labels.disk!=d{number % 3}",
         f"node.labels.rack!=r{number % 4}",
     ]
-    return _spec(replicas, Placement(constraints=constraints))
+    return _service_spec(replicas, api.Placement(constraints=constraints))
 
 
-def plain_spec(replicas: int) -> ServiceSpec:
-    return _spec(replicas, Placement())
+def plain_spec(replicas: int) -> api.ServiceSpec:
+    return _service_spec(replicas, api.Placement())
 
 
-def _spec(replicas: int, placement: Placement) -> ServiceSpec:
-    spec = ServiceSpec(task=TaskSpec(container=ContainerSpec(image="demo"), placement=placement))
+def _service_spec(replicas: int, placement: api.Placement) -> api.ServiceSpec:
+    spec = api.ServiceSpec(
+        task=api.TaskSpec(container=api.ContainerSpec(image="demo"), placement=placement)
+    )
     spec.replicated.replicas = replicas
     return spec
 
 
-def workloads() -> dict[str, list[ServiceSpec]]:
+def workloads() -> dict[str, list[api.ServiceSpec]]:
     return {
         "1 service": [plain_spec(_TASKS)],
         "100 services, 3 constraints": [constrained_spec(n, _TASKS // 100) for n in range(100)],
@@ -54,15 +56,15 @@ def workloads() -> dict[str, list[ServiceSpec]]:
 class _Specs(Draft):
     """A view with nothing in it but specs."""
 
-    def __init__(self, specs: list[ServiceSpec]) -> None:
+    def __init__(self, specs: list[api.ServiceSpec]) -> None:
         super().__init__(Store())
         self._specs = specs
 
-    def spec(self, service_id: str, revision: int) -> ServiceSpec:
+    def spec(self, service_id: str, revision: int) -> api.ServiceSpec:
         return self._specs[int(service_id)]
 
 
-def placed_per_second(nodes: int, specs: list[ServiceSpec], together: int) -> float:
+def placed_per_second(nodes: int, specs: list[api.ServiceSpec], together: int) -> float:
     """Of groups, `together` tasks of a service at a time."""
     view = _Specs(specs)
     node_set = NodeSet()
@@ -78,27 +80,27 @@ def placed_per_second(nodes: int, specs: list[ServiceSpec], together: int) -> fl
     for service, task_ids in enumerate(ids):
         key = (str(service), 1)
         demand = node_set.demand(view, *key)
-        claim = node_set.claim(view, *key, active=True)
+        claim = node_set.claim_for(view, *key, active=True)
         for start in range(0, len(task_ids), together):
-            ranking = rankings.of(key, demand, 0)
-            ranking.take(task_ids[start : start + together], claim)
+            ranking = rankings.ranking_for(key, demand, 0)
+            ranking.place_tasks(task_ids[start : start + together], claim)
     taken = time.process_time() - started
     _check_spread(node_set, specs)
     return _TASKS / taken
 
 
-def _check_spread(node_set: NodeSet, specs: list[ServiceSpec]) -> None:
+def _check_spread(node_set: NodeSet, specs: list[api.ServiceSpec]) -> None:
     """Every task is placed, and no node has two more of a service than another that it may use."""
     for service, spec in enumerate(specs):
         demand = node_set.known_demand(str(service), 1)
         counts = [
-            info.tasks_of.get(str(service), 0) for info in node_set if demand.suits(info.node)
+            info.tasks_of.get(str(service), 0) for info in node_set if demand.allows_node(info.node)
         ]
         if sum(counts) != spec.replicated.replicas or max(counts) - min(counts) > 1:
             raise SystemExit(f"service {service} is not spread: {min(counts)} to {max(counts)}")
 
 
-def made_and_committed(nodes: int, specs: list[ServiceSpec]) -> Row:
+def measure_pipeline(nodes: int, specs: list[api.ServiceSpec]) -> Row:
     """Through the reconciler and the store."""
     loop = ControlLoop(nodes)
     loop.thought.clear()
@@ -129,7 +131,7 @@ def measure(report: Report, nodes: list[int], rounds: int, *, whole: bool) -> No
                 rates = [placed_per_second(count, specs, together) for _ in range(rounds)]
                 report.add(Row(f"placed: {what}, {how}", _OURS, "tasks/s", rates))
             if whole:
-                row = made_and_committed(count, specs)
+                row = measure_pipeline(count, specs)
                 row.what = f"made, placed and committed: {what}"
                 report.add(row)
 

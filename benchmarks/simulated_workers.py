@@ -13,25 +13,8 @@ from dataclasses import dataclass, field
 import grpc
 import grpc.aio
 
-from swarm.api.v1.dispatcher_pb2 import (
-    AgentMessage,
-    Assignments,
-    SessionHeartbeat,
-    SessionHello,
-    StatusReport,
-    TaskStatusUpdate,
-)
+from swarm import api
 from swarm.api.v1.dispatcher_pb2_grpc import DispatcherStub
-from swarm.api.v1.join_pb2 import JoinClusterRequest, JoinClusterResponse
-from swarm.api.v1.node_pb2 import NodeDescription
-from swarm.api.v1.task_pb2 import (
-    TASK_STATE_RUNNING,
-    TASK_STATE_SHUTDOWN,
-    ContainerStatus,
-    Task,
-    TaskState,
-    TaskStatus,
-)
 from swarm.node.joining import JoinError, join_cluster
 from swarm.node.listeners import CHANNEL_OPTIONS
 from swarm.security.certificates import Request, create_request
@@ -40,8 +23,8 @@ from swarm.security.tls import manager_channel
 
 _HEARTBEAT_S = 1.0
 _RECONNECT_S = 0.2
-_JOINING_AT_ONCE = 4
-_JOIN_PATIENCE_S = 60.0
+_CONCURRENT_JOINS = 4
+_JOIN_TIMEOUT_S = 60.0
 
 
 @dataclass(slots=True)
@@ -52,7 +35,9 @@ class _Worker:
     managers: Sequence[str]
     # Ids of tasks whose RUNNING is committed.
     running: set[str] = field(default_factory=set[str])
-    _outgoing: asyncio.Queue[AgentMessage] = field(default_factory=asyncio.Queue[AgentMessage])
+    _outgoing: asyncio.Queue[api.AgentMessage] = field(
+        default_factory=asyncio.Queue[api.AgentMessage]
+    )
     _incarnation: int = 0
     _revision: int = 0
     # A call may answer to its cancellation with an error of its own.
@@ -67,22 +52,22 @@ class _Worker:
                 return
             try:
                 async with manager_channel(address, self.bundle, CHANNEL_OPTIONS) as channel:
-                    await self._session(channel)
+                    await self._run_session(channel)
             except grpc.aio.AioRpcError:
                 await asyncio.sleep(_RECONNECT_S)
 
-    async def _session(self, channel: grpc.aio.Channel) -> None:
+    async def _run_session(self, channel: grpc.aio.Channel) -> None:
         self._outgoing = asyncio.Queue()
-        async for message in DispatcherStub(channel).Session(self._messages()):
+        async for message in DispatcherStub(channel).Session(self._agent_messages()):
             if message.HasField("assignments"):
-                self._assigned(message.assignments)
+                self._on_assignments(message.assignments)
             elif message.HasField("acknowledged"):
-                self._acknowledged(message.acknowledged.updates)
+                self._on_acknowledged(message.acknowledged.updates)
 
-    async def _messages(self) -> AsyncIterator[AgentMessage]:
-        yield AgentMessage(
-            hello=SessionHello(
-                description=_described(self.hostname),
+    async def _agent_messages(self) -> AsyncIterator[api.AgentMessage]:
+        yield api.AgentMessage(
+            hello=api.SessionHello(
+                description=_describe_node(self.hostname),
                 address="127.0.0.1",
                 incarnation=self._incarnation,
                 revision=self._revision,
@@ -93,45 +78,45 @@ class _Worker:
                 async with asyncio.timeout(_HEARTBEAT_S):
                     message = await self._outgoing.get()
             except TimeoutError:
-                message = AgentMessage(heartbeat=SessionHeartbeat())
+                message = api.AgentMessage(heartbeat=api.SessionHeartbeat())
             yield message
 
-    def _assigned(self, assignments: Assignments) -> None:
+    def _on_assignments(self, assignments: api.Assignments) -> None:
         self._incarnation, self._revision = assignments.incarnation, assignments.revision
         self.running.difference_update(assignments.removed_task_ids)
-        updates: list[TaskStatusUpdate] = []
+        updates: list[api.TaskStatusUpdate] = []
         for task in assignments.tasks:
             state = _next_state(task)
             if state is not None:
-                updates.append(TaskStatusUpdate(task_id=task.id, status=_status(state)))
-            elif task.status.state == TASK_STATE_RUNNING:
+                updates.append(api.TaskStatusUpdate(task_id=task.id, status=_new_status(state)))
+            elif task.status.state == api.TASK_STATE_RUNNING:
                 self.running.add(task.id)
         if updates:
-            self._outgoing.put_nowait(AgentMessage(statuses=StatusReport(updates=updates)))
+            self._outgoing.put_nowait(api.AgentMessage(statuses=api.StatusReport(updates=updates)))
 
-    def _acknowledged(self, updates: Sequence[TaskStatusUpdate]) -> None:
+    def _on_acknowledged(self, updates: Sequence[api.TaskStatusUpdate]) -> None:
         for update in updates:
-            if update.status.state == TASK_STATE_RUNNING:
+            if update.status.state == api.TASK_STATE_RUNNING:
                 self.running.add(update.task_id)
             else:
                 self.running.discard(update.task_id)
 
 
-def _next_state(task: Task) -> TaskState.ValueType | None:
-    if task.desired_state > TASK_STATE_RUNNING:
-        return TASK_STATE_SHUTDOWN if task.status.state <= TASK_STATE_RUNNING else None
-    return TASK_STATE_RUNNING if task.status.state < TASK_STATE_RUNNING else None
+def _next_state(task: api.Task) -> api.TaskState.ValueType | None:
+    if task.desired_state > api.TASK_STATE_RUNNING:
+        return api.TASK_STATE_SHUTDOWN if task.status.state <= api.TASK_STATE_RUNNING else None
+    return api.TASK_STATE_RUNNING if task.status.state < api.TASK_STATE_RUNNING else None
 
 
-def _status(state: TaskState.ValueType) -> TaskStatus:
-    container = ContainerStatus(container_id=secrets.token_hex(32), pid=1)
-    return TaskStatus(
+def _new_status(state: api.TaskState.ValueType) -> api.TaskStatus:
+    container = api.ContainerStatus(container_id=secrets.token_hex(32), pid=1)
+    return api.TaskStatus(
         state=state, timestamp_ns=time.time_ns(), message="started", container=container
     )
 
 
-def _described(hostname: str) -> NodeDescription:
-    description = NodeDescription(hostname=hostname)
+def _describe_node(hostname: str) -> api.NodeDescription:
+    description = api.NodeDescription(hostname=hostname)
     description.platform.os, description.platform.architecture = "linux", "x86_64"
     description.resources.nano_cpus = 64 * 10**9
     description.resources.memory_bytes = 256 << 30
@@ -155,8 +140,10 @@ class SimulatedWorkers:
         return sum(len(worker.running) for worker in self._workers)
 
     async def __aenter__(self) -> SimulatedWorkers:
-        gate = asyncio.Semaphore(_JOINING_AT_ONCE)
-        self._workers = await asyncio.gather(*(self._join(n, gate) for n in range(self._count)))
+        gate = asyncio.Semaphore(_CONCURRENT_JOINS)
+        self._workers = await asyncio.gather(
+            *(self._join_worker(n, gate) for n in range(self._count))
+        )
         self._tasks = [asyncio.create_task(worker.run()) for worker in self._workers]
         return self
 
@@ -167,26 +154,26 @@ class SimulatedWorkers:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
 
-    async def _join(self, number: int, gate: asyncio.Semaphore) -> _Worker:
+    async def _join_worker(self, number: int, gate: asyncio.Semaphore) -> _Worker:
         hostname = f"simulated-{number}"
         keys = create_request()
-        request = JoinClusterRequest(
+        request = api.JoinClusterRequest(
             token=self._token,
             csr_pem=keys.csr_pem,
-            description=_described(hostname),
+            description=_describe_node(hostname),
             address="127.0.0.1",
         )
         async with gate:
-            bundle, answer = await self._ask(request, keys)
+            bundle, answer = await self._request_join(request, keys)
         managers = [manager.address for manager in answer.managers]
         turn = number % len(managers)
         return _Worker(hostname, bundle, [*managers[turn:], *managers[:turn]])
 
-    async def _ask(
-        self, request: JoinClusterRequest, keys: Request
-    ) -> tuple[NodeBundle, JoinClusterResponse]:
+    async def _request_join(
+        self, request: api.JoinClusterRequest, keys: Request
+    ) -> tuple[NodeBundle, api.JoinClusterResponse]:
         """Asked again, it is the same node: managers let in so many a second."""
-        deadline = time.monotonic() + _JOIN_PATIENCE_S
+        deadline = time.monotonic() + _JOIN_TIMEOUT_S
         while True:
             try:
                 return await join_cluster([self._join_address], request, keys)

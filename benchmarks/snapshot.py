@@ -23,22 +23,13 @@ import grpc
 import grpc.aio
 
 from benchmarks import processes
-from benchmarks.cluster import Cluster, NodeProcess, channel_to, sleeping_service, until
+from benchmarks.cluster import Cluster, NodeProcess, channel_to, sleeping_service, wait_until
 from benchmarks.report import Report, Row, finish, quantile
-from benchmarks.restart import restarts
+from benchmarks.restart import time_restarts
 from benchmarks.simulated_workers import SimulatedWorkers
-from swarm.api.v1.control_pb2 import (
-    REACHABILITY_REACHABLE,
-    CreateServiceRequest,
-    GetClusterRequest,
-    GetNodeRequest,
-    UpdateClusterRequest,
-    UpdateNodeRequest,
-)
+from swarm import api
 from swarm.api.v1.control_pb2_grpc import ControlStub
-from swarm.api.v1.daemon_pb2 import InfoRequest, JoinRequest, LeaveRequest
 from swarm.api.v1.daemon_pb2_grpc import DaemonStub
-from swarm.api.v1.node_pb2 import NODE_ROLE_WORKER, NodeRole
 
 if TYPE_CHECKING:
     from swarm.api.v1.control_pb2_grpc import ControlAsyncStub
@@ -67,30 +58,30 @@ class Writers:
     _stopping: bool = False
 
     def start(self, count: int) -> None:
-        self._tasks = [asyncio.create_task(self._write()) for _ in range(count)]
-        self._tasks.append(asyncio.create_task(self._ping()))
+        self._tasks = [asyncio.create_task(self._write_loop()) for _ in range(count)]
+        self._tasks.append(asyncio.create_task(self._ping_loop()))
 
     async def stop(self) -> None:
         self._stopping = True
         await asyncio.gather(*self._tasks)
 
-    async def _write(self) -> None:
+    async def _write_loop(self) -> None:
         async with channel_to(self.socket) as channel:
             stub = ControlStub(channel)
             while not self._stopping:
                 spec = sleeping_service(f"w-{secrets.token_hex(8)}", 0)
-                request = CreateServiceRequest(request_id=secrets.token_hex(16), spec=spec)
+                request = api.CreateServiceRequest(request_id=secrets.token_hex(16), spec=spec)
                 begun = time.perf_counter()
-                await _acknowledged(stub, request)
+                await _create_with_retry(stub, request)
                 self.begun.append(begun)
                 self.took.append(time.perf_counter() - begun)
 
-    async def _ping(self) -> None:
+    async def _ping_loop(self) -> None:
         async with channel_to(self.socket) as channel:
             stub = DaemonStub(channel)
             while not self._stopping:
                 begun = time.perf_counter()
-                await stub.Info(InfoRequest(), timeout=60)
+                await stub.Info(api.InfoRequest(), timeout=60)
                 self.pings.append(time.perf_counter() - begun)
                 await asyncio.sleep(_PING_S)
 
@@ -103,7 +94,7 @@ class Writers:
         ]
 
 
-async def _acknowledged(stub: ControlAsyncStub, request: CreateServiceRequest) -> None:
+async def _create_with_retry(stub: ControlAsyncStub, request: api.CreateServiceRequest) -> None:
     """Asked again with the same id while leadership changes: that is part of the latency."""
     while True:
         try:
@@ -128,7 +119,7 @@ def row_of(what: str, latencies: Sequence[float], seconds: float) -> Row:
     )
 
 
-async def fill(
+async def create_tasks(
     cluster: Cluster, leader: NodeProcess, workers: SimulatedWorkers, tasks: int, services: int
 ) -> None:
     run = secrets.token_hex(3)
@@ -136,12 +127,12 @@ async def fill(
         spec = sleeping_service(f"s-{run}-{number}", tasks // services)
         # The managers' own agents are real ones.
         spec.task.placement.constraints.append("node.role==worker")
-        await cluster.create(leader, spec)
+        await cluster.create_service(leader, spec)
 
     async def all_run() -> bool:
         return workers.running >= tasks // services * services
 
-    await until(all_run, _RUNNING_S, 0.5)
+    await wait_until(all_run, _RUNNING_S, 0.5)
 
 
 def newest_snapshot(node: NodeProcess) -> Path:
@@ -150,9 +141,11 @@ def newest_snapshot(node: NodeProcess) -> Path:
 
 async def set_interval(leader: NodeProcess, entries: int) -> None:
     """As `swarmctl update --snapshot-interval` does."""
-    spec = (await leader.control.GetCluster(GetClusterRequest(), timeout=10)).cluster.cluster.spec
+    spec = (
+        await leader.control.GetCluster(api.GetClusterRequest(), timeout=10)
+    ).cluster.cluster.spec
     spec.snapshot_interval = entries
-    request = UpdateClusterRequest(request_id=secrets.token_hex(16), spec=spec)
+    request = api.UpdateClusterRequest(request_id=secrets.token_hex(16), spec=spec)
     await leader.control.UpdateCluster(request, timeout=30)
 
 
@@ -170,9 +163,9 @@ async def until_saved(leader: NodeProcess, report: Report) -> None:
     await set_interval(leader, _FIRST_INTERVAL)
     writers = Writers(leader.socket)
     writers.start(1)
-    await until(is_saving, _SAVED_S, 0.005)
+    await wait_until(is_saving, _SAVED_S, 0.005)
     started = time.perf_counter()
-    await until(is_saved, _SAVED_S, 0.005)
+    await wait_until(is_saved, _SAVED_S, 0.005)
     saved = time.perf_counter()
     await set_interval(leader, _INTERVAL)
     await asyncio.sleep(1)
@@ -183,19 +176,19 @@ async def until_saved(leader: NodeProcess, report: Report) -> None:
     report.add(row)
 
 
-async def joined(leader: NodeProcess, node_id: str) -> bool:
+async def is_voter(leader: NodeProcess, node_id: str) -> bool:
     with contextlib.suppress(grpc.aio.AioRpcError):
-        answer = await leader.control.GetNode(GetNodeRequest(reference=node_id), timeout=5)
+        answer = await leader.control.GetNode(api.GetNodeRequest(reference=node_id), timeout=5)
         manager = answer.node.manager
-        return manager.reachability == REACHABILITY_REACHABLE and not manager.learner
+        return manager.reachability == api.REACHABILITY_REACHABLE and not manager.learner
     return False
 
 
-async def compare(
+async def measure_join(
     cluster: Cluster, leader: NodeProcess, clients: int, seconds: float, report: Report
 ) -> None:
     name = f"{clients} client{'s' if clients > 1 else ''}"
-    newcomer = cluster.spare()
+    newcomer = cluster.add_spare()
     await cluster.start(newcomer)
     writers = Writers(leader.socket)
     writers.start(clients)
@@ -203,17 +196,17 @@ async def compare(
     begun = time.perf_counter()
     await asyncio.sleep(seconds)
     for node in (leader, newcomer):
-        processes.forget_peak(node.pids()[0])
+        processes.reset_peak(node.pids()[0])
     resident = [processes.resident_mib(node.pids()[0]) for node in (leader, newcomer)]
     pings_without, writers.pings = writers.pings, []
     asked = time.perf_counter()
-    request = JoinRequest(token=cluster.manager_token, remote_addresses=[cluster.join_address])
+    request = api.JoinRequest(token=cluster.manager_token, remote_addresses=[cluster.join_address])
     newcomer.node_id = (await newcomer.daemon.Join(request, timeout=_JOINED_S)).node_id
 
     async def has_joined() -> bool:
-        return await joined(leader, newcomer.node_id)
+        return await is_voter(leader, newcomer.node_id)
 
-    await until(has_joined, _JOINED_S, 0.1)
+    await wait_until(has_joined, _JOINED_S, 0.1)
     done = time.perf_counter()
     pings_with = writers.pings
     await writers.stop()
@@ -230,28 +223,30 @@ async def compare(
     }
     report.add(without)
     report.add(joining)
-    await remove(leader, newcomer)
+    await remove_manager(leader, newcomer)
 
 
-async def remove(leader: NodeProcess, node: NodeProcess) -> None:
+async def remove_manager(leader: NodeProcess, node: NodeProcess) -> None:
     """No manager any more, and then no node."""
-    view = (await leader.control.GetNode(GetNodeRequest(reference=node.node_id), timeout=5)).node
-    request = UpdateNodeRequest(
+    view = (
+        await leader.control.GetNode(api.GetNodeRequest(reference=node.node_id), timeout=5)
+    ).node
+    request = api.UpdateNodeRequest(
         request_id=secrets.token_hex(16),
         node_id=node.node_id,
         version=view.node.meta.version,
         spec=view.node.spec,
     )
-    request.spec.role = NODE_ROLE_WORKER
+    request.spec.role = api.NODE_ROLE_WORKER
     await leader.control.UpdateNode(request, timeout=30)
 
-    async def let_go() -> bool:
-        listed = await leader.control.GetNode(GetNodeRequest(reference=node.node_id), timeout=5)
-        role: NodeRole.ValueType = listed.node.node.role
-        return role == NODE_ROLE_WORKER
+    async def is_demoted() -> bool:
+        listed = await leader.control.GetNode(api.GetNodeRequest(reference=node.node_id), timeout=5)
+        role: api.NodeRole.ValueType = listed.node.node.role
+        return role == api.NODE_ROLE_WORKER
 
-    await until(let_go, 60, 0.1)
-    await node.daemon.Leave(LeaveRequest(force=True), timeout=40)
+    await wait_until(is_demoted, 60, 0.1)
+    await node.daemon.Leave(api.LeaveRequest(force=True), timeout=40)
 
 
 async def measure(arguments: argparse.Namespace, report: Report) -> None:
@@ -261,7 +256,7 @@ async def measure(arguments: argparse.Namespace, report: Report) -> None:
     ):
         leader = await cluster.leader()
         started = time.perf_counter()
-        await fill(cluster, leader, workers, arguments.tasks, arguments.services)
+        await create_tasks(cluster, leader, workers, arguments.tasks, arguments.services)
         took = time.perf_counter() - started
         report.add(Row("tasks made and running", OURS, "/s", [workers.running / took]))
         # This process holds a message for each task: see swarm.manager.garbage.
@@ -269,9 +264,9 @@ async def measure(arguments: argparse.Namespace, report: Report) -> None:
         leader = await cluster.leader()
         await until_saved(leader, report)
         for clients in arguments.clients:
-            await compare(cluster, leader, clients, arguments.seconds, report)
-        follower = cluster.others(leader)[0]
-        times, cpu = await restarts(cluster, follower, arguments.rounds)
+            await measure_join(cluster, leader, clients, arguments.seconds, report)
+        follower = cluster.other_managers(leader)[0]
+        times, cpu = await time_restarts(cluster, follower, arguments.rounds)
         what = f"start with {workers.running:,} tasks"
         mib = round(processes.resident_mib(follower.pids()[0]))
         report.add(Row(what, OURS, "s", times, {"CPU s": round(cpu, 2), "MiB": mib}))

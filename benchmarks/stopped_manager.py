@@ -17,8 +17,8 @@ from typing import NoReturn
 
 import grpc.aio
 
-from benchmarks.cluster import until
-from swarm.api.v1.store_pb2 import LogPayload
+from benchmarks.cluster import wait_until
+from swarm import api
 from swarm.manager.core import events as ev
 from swarm.manager.core.consensus import Consensus
 from swarm.manager.core.state_machine import ManagerCore
@@ -41,16 +41,18 @@ async def stopped_manager(state_dir: Path) -> AsyncGenerator[Manager]:
         ids=RandomIds(secrets.randbits),
         nonce=os.urandom(8),
     )
-    manager = Manager(core, opened.disk, "", _no_peers, _let_go, _failed)
+    manager = Manager(core, opened.disk, "", _no_peers, _on_removed, _on_failure)
     await manager.start()
     try:
-        await _leading(core)
+        await _wait_for_leader(core)
         yield manager
     finally:
         await manager.stop()
 
 
-async def write_entries(manager: Manager, payloads: Iterable[LogPayload], together: int) -> None:
+async def write_entries(
+    manager: Manager, payloads: Iterable[api.LogPayload], together: int
+) -> None:
     """Each payload is an entry of its own; so many share one fsync."""
     consensus = manager.core.consensus
     waiting = iter(payloads)
@@ -61,30 +63,30 @@ async def write_entries(manager: Manager, payloads: Iterable[LogPayload], togeth
             assert proposed is not None, "the only manager leads"
             index = proposed
         manager.submit(ev.Resume())
-        await _applied(consensus, index)
+        await _wait_applied(consensus, index)
 
 
-async def _leading(core: ManagerCore) -> None:
+async def _wait_for_leader(core: ManagerCore) -> None:
     async def leads() -> bool:
         return core.is_leader_ready
 
-    await until(leads, 30, 0.05)
+    await wait_until(leads, 30, 0.05)
 
 
-async def _applied(consensus: Consensus, index: int) -> None:
+async def _wait_applied(consensus: Consensus, index: int) -> None:
     async def applied() -> bool:
         return consensus.applied_index >= index
 
-    await until(applied, 60, 0)
+    await wait_until(applied, 60, 0)
 
 
 def _no_peers(address: str) -> grpc.aio.Channel:
     raise RuntimeError(f"a manager at {address}: this is for clusters of one")
 
 
-def _failed(reason: str) -> NoReturn:
+def _on_failure(reason: str) -> NoReturn:
     raise SystemExit(reason)
 
 
-def _let_go(why: RemovedFromCluster) -> NoReturn:
+def _on_removed(why: RemovedFromCluster) -> NoReturn:
     raise SystemExit(why.reason)

@@ -25,7 +25,7 @@ from benchmarks import processes
 from benchmarks.closed_loop import Act, closed_loop
 from benchmarks.cluster import Cluster, NodeProcess, channel_to, sleeping_service
 from benchmarks.report import Report, Row, finish, quantile
-from swarm.api.v1.control_pb2 import CreateServiceRequest, ServiceView, UpdateServiceRequest
+from swarm import api
 from swarm.api.v1.control_pb2_grpc import ControlStub
 from swarm.manager.api.calls import CallStream
 from swarm.node.main import GRPC_SETTINGS
@@ -42,12 +42,12 @@ _IDLE_S = 3.0
 Runs = list[tuple[list[float], float]]
 
 
-def what_of(kind: str, clients: int) -> str:
+def row_title(kind: str, clients: int) -> str:
     return f"{kind}, {clients} client{'s' if clients > 1 else ''}"
 
 
 @dataclass(slots=True)
-class Used:
+class CpuMeter:
     """CPU time that servers and this process have used since this was made."""
 
     pids: list[int]
@@ -65,10 +65,10 @@ class Used:
         return time.process_time() - self._own_s
 
 
-def row_of(kind: str, clients: int, system: str, runs: Runs, used: Used) -> Row:
+def row_of(kind: str, clients: int, system: str, runs: Runs, used: CpuMeter) -> Row:
     latencies = [latency for run, _ in runs for latency in run]
     return Row(
-        what_of(kind, clients),
+        row_title(kind, clients),
         system,
         "/s",
         [len(run) / took for run, took in runs],
@@ -82,37 +82,37 @@ def row_of(kind: str, clients: int, system: str, runs: Runs, used: Used) -> Row:
     )
 
 
-async def ours(counts: list[int], seconds: float, rounds: int, report: Report) -> None:
+async def measure_ours(counts: list[int], seconds: float, rounds: int, report: Report) -> None:
     async with Cluster(
         managers=3, leader_program="benchmarks.proposing_daemon", environment=GRPC_SETTINGS
     ) as cluster:
         leader = await cluster.leader()
-        await _idle(cluster, leader, report)
+        await _measure_idle(cluster, leader, report)
         pids = [pid for node in cluster.nodes for pid in node.pids()]
         for clients in counts:
             channels = [channel_to(leader.socket) for _ in range(clients)]
             for channel in channels:
                 await channel.channel_ready()
-            for system, stubs in _ways_to_ask(channels).items():
-                create = [_creations(stubs) for _ in range(rounds)]
-                used = Used(pids)
+            for system, stubs in _stubs_by_transport(channels).items():
+                create = [_create_action(stubs) for _ in range(rounds)]
+                used = CpuMeter(pids)
                 runs = [await closed_loop(clients, seconds, act) for act in create]
                 report.add(row_of(CREATIONS, clients, system, runs, used))
-                update = await _updates(stubs)
-                used = Used(pids)
+                update = await _update_action(stubs)
+                used = CpuMeter(pids)
                 runs = [await closed_loop(clients, seconds, update) for _ in range(rounds)]
                 report.add(row_of(UPDATES, clients, system, runs, used))
             for channel in channels:
                 await channel.close()
-            used = Used(pids)
-            runs = [await _propose(leader, clients, seconds) for _ in range(rounds)]
+            used = CpuMeter(pids)
+            runs = [await _run_proposals(leader, clients, seconds) for _ in range(rounds)]
             report.add(row_of(PROPOSALS, clients, OURS, runs, used))
 
 
-def _ways_to_ask(channels: list[grpc.aio.Channel]) -> dict[str, list[ControlAsyncStub]]:
+def _stubs_by_transport(channels: list[grpc.aio.Channel]) -> dict[str, list[ControlAsyncStub]]:
     """A stub for each client: with gRPC's own calls, with a stream in their place, and with one
     stream for all of them, as a program with many requests has."""
-    streams = [_stub(CallStream(channel)) for channel in channels]
+    streams = [_stream_stub(CallStream(channel)) for channel in channels]
     return {
         OURS: [ControlStub(channel) for channel in channels],
         f"{OURS}, a stream each": streams,
@@ -120,7 +120,7 @@ def _ways_to_ask(channels: list[grpc.aio.Channel]) -> dict[str, list[ControlAsyn
     }
 
 
-def _stub(calls: CallStream) -> ControlAsyncStub:
+def _stream_stub(calls: CallStream) -> ControlAsyncStub:
     return ControlStub(cast("grpc.aio.Channel", calls))
 
 
@@ -135,39 +135,41 @@ async def empty_calls(counts: list[int], seconds: float, rounds: int, report: Re
                 channels = [channel_to(socket) for _ in range(clients)]
                 for channel in channels:
                     await channel.channel_ready()
-                create = _creations([ControlStub(channel) for channel in channels])
-                used = Used([server.pid])
+                create = _create_action([ControlStub(channel) for channel in channels])
+                used = CpuMeter([server.pid])
                 runs = [await closed_loop(clients, seconds, create) for _ in range(rounds)]
                 report.add(row_of(EMPTY, clients, OURS, runs, used))
                 for channel in channels:
                     await channel.close()
         finally:
-            processes.end(server)
+            processes.stop_process(server)
 
 
-def _creations(stubs: list[ControlAsyncStub]) -> Act:
+def _create_action(stubs: list[ControlAsyncStub]) -> Act:
     run = secrets.token_hex(4)
 
     async def create(client: int, number: int) -> None:
-        await _create(stubs[client], f"{run}-{client}-{number}")
+        await _create_service(stubs[client], f"{run}-{client}-{number}")
 
     return create
 
 
-async def _create(stub: ControlAsyncStub, name: str) -> ServiceView:
-    request = CreateServiceRequest(request_id=secrets.token_hex(16), spec=sleeping_service(name, 0))
+async def _create_service(stub: ControlAsyncStub, name: str) -> api.ServiceView:
+    request = api.CreateServiceRequest(
+        request_id=secrets.token_hex(16), spec=sleeping_service(name, 0)
+    )
     return (await stub.CreateService(request, timeout=30)).service
 
 
-async def _updates(stubs: list[ControlAsyncStub]) -> Act:
+async def _update_action(stubs: list[ControlAsyncStub]) -> Act:
     """Each client changes a label of a service of its own, again and again."""
     run = secrets.token_hex(4)
-    views = [await _create(stub, f"{run}-{number}") for number, stub in enumerate(stubs)]
+    views = [await _create_service(stub, f"{run}-{number}") for number, stub in enumerate(stubs)]
 
     async def update(client: int, number: int) -> None:
         view = views[client]
         view.spec.annotations.labels["x"] = str(number)
-        request = UpdateServiceRequest(
+        request = api.UpdateServiceRequest(
             request_id=secrets.token_hex(16),
             service_id=view.service.id,
             version=view.service.meta.version,
@@ -178,7 +180,9 @@ async def _updates(stubs: list[ControlAsyncStub]) -> Act:
     return update
 
 
-async def _propose(leader: NodeProcess, clients: int, seconds: float) -> tuple[list[float], float]:
+async def _run_proposals(
+    leader: NodeProcess, clients: int, seconds: float
+) -> tuple[list[float], float]:
     from benchmarks.proposing_daemon import SOCKET
 
     reader, writer = await asyncio.open_unix_connection(
@@ -190,9 +194,9 @@ async def _propose(leader: NodeProcess, clients: int, seconds: float) -> tuple[l
     return latencies, took
 
 
-async def _idle(cluster: Cluster, leader: NodeProcess, report: Report) -> None:
+async def _measure_idle(cluster: Cluster, leader: NodeProcess, report: Report) -> None:
     for node in cluster.nodes:
-        used = Used(node.pids())
+        used = CpuMeter(node.pids())
         await asyncio.sleep(_IDLE_S)
         daemon, *agents = node.pids()
         report.add(
@@ -213,17 +217,19 @@ async def measure(arguments: argparse.Namespace, report: Report) -> None:
     if arguments.etcd:
         from benchmarks import etcd
 
-        await etcd.writes(arguments.clients, arguments.seconds, arguments.rounds, report)
+        await etcd.measure_writes(arguments.clients, arguments.seconds, arguments.rounds, report)
     if arguments.swarm:
         from benchmarks import docker_swarm
 
-        await docker_swarm.writes(arguments.clients, arguments.seconds, arguments.rounds, report)
+        await docker_swarm.measure_writes(
+            arguments.clients, arguments.seconds, arguments.rounds, report
+        )
     await empty_calls(arguments.clients, arguments.seconds, arguments.rounds, report)
-    await ours(arguments.clients, arguments.seconds, arguments.rounds, report)
+    await measure_ours(arguments.clients, arguments.seconds, arguments.rounds, report)
     for clients in arguments.clients:
         for kind in (CREATIONS, UPDATES):
             for peer in (SWARM, ETCD):
-                report.compare(what_of(kind, clients), OURS, peer, more_is_better=True)
+                report.compare(row_title(kind, clients), OURS, peer, more_is_better=True)
 
 
 def main() -> None:

@@ -23,7 +23,7 @@ def main() -> int:
         if done.returncode != 0:
             print(done.stderr, file=sys.stderr)
             return done.returncode
-        fresh, committed = contents(Path(name) / GENERATED), contents(GENERATED)
+        fresh, committed = read_generated(Path(name) / GENERATED), read_generated(GENERATED)
     stale = sorted(
         file for file in fresh.keys() | committed.keys() if fresh.get(file) != committed.get(file)
     )
@@ -32,7 +32,7 @@ def main() -> int:
     return 1 if stale else 0
 
 
-def contents(folder: Path) -> dict[str, bytes]:
+def read_generated(folder: Path) -> dict[str, bytes]:
     return {path.name: path.read_bytes() for path in folder.glob("*_pb2*.py*")}
 
 

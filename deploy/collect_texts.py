@@ -46,7 +46,7 @@ def main() -> int:
             name = file.relative_to(SOURCE).as_posix()
             if name.startswith(_NOT_FOR_USERS):
                 continue
-            if messages := list(dict.fromkeys(_messages(ast.parse(file.read_text())))):
+            if messages := list(dict.fromkeys(_find_messages(ast.parse(file.read_text())))):
                 print(f"## swarm/{name}\n")
                 print("\n\n".join(messages) + "\n")
     return 0
@@ -67,38 +67,38 @@ def _help_texts(command: click.Command, name: str, parent: click.Context | None)
                 yield from _help_texts(below, verb, context)
 
 
-def _messages(node: ast.AST) -> Iterator[str]:
+def _find_messages(node: ast.AST) -> Iterator[str]:
     """Yield the sentences below a syntax node, in the order of the source."""
-    if isinstance(node, ast.Call) and _called(node) in _OTHER_CALLS:
+    if isinstance(node, ast.Call) and _callee_name(node) in _OTHER_CALLS:
         return
     if isinstance(node, ast.Assert) or _is_docstring(node):
         return
     if isinstance(node, ast.keyword) and node.arg in _HELP_KEYWORDS:
         return
     if isinstance(node, ast.Constant | ast.JoinedStr):
-        text = _one_line(_text(node))
+        text = _one_line(_string_text(node))
         if len(_WORD.findall(text)) >= _WORDS_MIN and not _CODE.search(text):
             yield text
         return
     for child in ast.iter_child_nodes(node):
-        yield from _messages(child)
+        yield from _find_messages(child)
 
 
 def _is_docstring(node: ast.AST) -> bool:
     return isinstance(node, ast.Expr) and isinstance(node.value, ast.Constant)
 
 
-def _text(node: ast.AST) -> str:
+def _string_text(node: ast.AST) -> str:
     """Return the text of a string, or of an f-string with the names of its fields in capitals."""
     if isinstance(node, ast.JoinedStr):
-        return "".join(map(_text, node.values))
+        return "".join(map(_string_text, node.values))
     if isinstance(node, ast.FormattedValue):
         names = re.findall(r"[A-Za-z]+", ast.unparse(node.value))
         return (names[-1] if names else "value").upper()
     return node.value if isinstance(node, ast.Constant) and isinstance(node.value, str) else ""
 
 
-def _called(call: ast.Call) -> str:
+def _callee_name(call: ast.Call) -> str:
     function = call.func
     return getattr(function, "attr", None) or getattr(function, "id", "")
 

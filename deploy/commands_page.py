@@ -17,7 +17,7 @@ _WIDTH = 80
 
 
 def main() -> int:
-    pages = {FOLDER / name: text for name, text in _pages()}
+    pages = {FOLDER / name: text for name, text in _render_pages()}
     if "--check" in sys.argv[1:]:
         existing = {file: file.read_text() for file in FOLDER.glob("*.md")}
         if existing != pages:
@@ -31,17 +31,17 @@ def main() -> int:
     return 0
 
 
-def _pages() -> Iterator[tuple[str, str]]:
+def _render_pages() -> Iterator[tuple[str, str]]:
     """Yield the name and the text of each page."""
-    context = _context(cli, "swarmctl", None)
+    context = _new_context(cli, "swarmctl", None)
     verbs: list[str] = []
     nouns: list[tuple[str, str]] = []
-    for name, command in _commands(cli, context):
+    for name, command in _visible_commands(cli, context):
         if isinstance(command, click.Group):
-            nouns.append((name, _about(command)))
-            yield f"{name}.md", _page(command, name, context)
+            nouns.append((name, _short_help(command)))
+            yield f"{name}.md", _render_page(command, name, context)
         else:
-            verbs += _sections(command, name, context)
+            verbs += _help_sections(command, name, context)
     table = [f"| [`swarmctl {name}`]({name}.md) | {about} |" for name, about in nouns]
     index = [
         "# Commands",
@@ -52,33 +52,33 @@ def _pages() -> Iterator[tuple[str, str]]:
         *verbs,
     ]
     yield "index.md", "\n\n".join(index) + "\n"
-    yield "swarmd.md", _page(swarmd, "swarmd", None)
+    yield "swarmd.md", _render_page(swarmd, "swarmd", None)
 
 
-def _page(command: click.Command, name: str, parent: click.Context | None) -> str:
-    path = _context(command, name, parent).command_path
-    return "\n\n".join([f"# {path}", *_sections(command, name, parent)[1:]]) + "\n"
+def _render_page(command: click.Command, name: str, parent: click.Context | None) -> str:
+    path = _new_context(command, name, parent).command_path
+    return "\n\n".join([f"# {path}", *_help_sections(command, name, parent)[1:]]) + "\n"
 
 
-def _sections(command: click.Command, name: str, parent: click.Context | None) -> list[str]:
+def _help_sections(command: click.Command, name: str, parent: click.Context | None) -> list[str]:
     """Return heading and help of a command, then those of all commands below it."""
-    context = _context(command, name, parent)
+    context = _new_context(command, name, parent)
     with context:
         text = "\n".join(line.rstrip() for line in command.get_help(context).splitlines())
     sections = [f"## {context.command_path}", f"```text\n{text}\n```"]
-    for child, found in _commands(command, context):
-        sections += _sections(found, child, context)
+    for child, found in _visible_commands(command, context):
+        sections += _help_sections(found, child, context)
     return sections
 
 
-def _context(command: click.Command, name: str, parent: click.Context | None) -> click.Context:
+def _new_context(command: click.Command, name: str, parent: click.Context | None) -> click.Context:
     # click wraps swarmd's help to the terminal. The pages always have the same width.
     return click.Context(
         command, info_name=name, parent=parent, terminal_width=_WIDTH, max_content_width=_WIDTH
     )
 
 
-def _commands(
+def _visible_commands(
     command: click.Command, context: click.Context
 ) -> Iterator[tuple[str, click.Command]]:
     if isinstance(command, click.Group):
@@ -88,7 +88,7 @@ def _commands(
                 yield name, found
 
 
-def _about(command: click.Command) -> str:
+def _short_help(command: click.Command) -> str:
     return (command.short_help or command.help or "").strip().partition("\n")[0]
 
 

@@ -63,31 +63,33 @@ class Environment:
         self.stamp = folder / "swarm-stamp"
 
     def make(self, *, dev: bool) -> None:
-        packages = digest([ROOT / name for name in requirements(dev)])
-        source = "checkout" if dev else digest(sources())
-        if self.holds(packages, source):
+        packages = hash_files([ROOT / name for name in requirements(dev)])
+        source = "checkout" if dev else hash_files(source_files())
+        if self.is_current(packages, source):
             return
-        if not self.works():
+        if not self.is_usable():
             self.create()
         self.stamp.unlink(missing_ok=True)
         names = [word for name in requirements(dev) for word in ("-r", str(ROOT / name))]
         print(f"Installing the packages of {requirements(dev)[-1]} into {self.folder}", flush=True)
-        self.pip("--require-hashes", "--only-binary=:all:", *names)
+        self.pip_install("--require-hashes", "--only-binary=:all:", *names)
         editable = ["--editable"] if dev else []
-        self.pip("--no-deps", "--no-build-isolation", "--force-reinstall", *editable, str(ROOT))
+        self.pip_install(
+            "--no-deps", "--no-build-isolation", "--force-reinstall", *editable, str(ROOT)
+        )
         self.stamp.write_text(f"{packages}\n{source}\n")
 
-    def holds(self, packages: str, source: str) -> bool:
+    def is_current(self, packages: str, source: str) -> bool:
         """An environment for development serves those who only use it, too."""
-        if not self.stamp.exists() or not self.works():
+        if not self.stamp.exists() or not self.is_usable():
             return False
         found_packages, found_source = self.stamp.read_text().split()
-        dev_packages = digest([ROOT / name for name in requirements(dev=True)])
+        dev_packages = hash_files([ROOT / name for name in requirements(dev=True)])
         if (found_packages, found_source) == (dev_packages, "checkout"):
             return True
         return (found_packages, found_source) == (packages, source)
 
-    def works(self) -> bool:
+    def is_usable(self) -> bool:
         """Whether it has a Python that runs, of the version that was asked for."""
         if not self.python.exists():
             return False
@@ -116,7 +118,7 @@ class Environment:
         run(sys.executable, "-m", "venv", "--without-pip", str(self.folder))
         run(sys.executable, "-m", "pip", "--python", str(self.python), "install", "--quiet", "pip")
 
-    def pip(self, *words: str) -> None:
+    def pip_install(self, *words: str) -> None:
         # Nothing is written outside of the environment, no cache in the home folder either.
         wheels = ("--no-index", "--find-links", str(self.wheelhouse)) if self.wheelhouse else ()
         run(str(self.python), *PIP, "install", "--no-cache-dir", *wheels, *words)
@@ -135,11 +137,11 @@ def requirements(dev: bool) -> list[str]:
     return ["requirements-dev.txt" if dev else "requirements.txt"]
 
 
-def sources() -> list[Path]:
+def source_files() -> list[Path]:
     return [ROOT / "pyproject.toml", *sorted((ROOT / "swarm").rglob("*.py"))]
 
 
-def digest(paths: list[Path]) -> str:
+def hash_files(paths: list[Path]) -> str:
     found = hashlib.sha256()
     for path in paths:
         found.update(bytes(path.relative_to(ROOT)) + b"\0" + path.read_bytes() + b"\0")

@@ -6,32 +6,32 @@ Both moments are this machine's, so that no two clocks are compared. Used by dem
 import sys
 import time
 
-from swarm.api.v1 import control_pb2, daemon_pb2
+from swarm import api
 from swarm.cli.framework.errors import CliError
 from swarm.cli.framework.session import Session
 
 PAUSE_S = 0.005
-PATIENCE_S = 60.0
+TIMEOUT_S = 60.0
 
 
 def main() -> int:
     client = Session().client
 
-    def leader() -> int:
-        info = client.ask(lambda stubs: stubs.daemon.Info, daemon_pb2.InfoRequest())
+    def leader_id() -> int:
+        info = client.ask(lambda stubs: stubs.daemon.Info, api.InfoRequest())
         return info.leader_raft_id
 
-    old = leader()
+    old = leader_id()
     print("watching", flush=True)
     sys.stdin.readline()
     moment = time.monotonic()
-    while leader() in (0, old):
-        if time.monotonic() - moment > PATIENCE_S:
-            print(f"there was no leader within {PATIENCE_S:g} s", file=sys.stderr)
+    while leader_id() in (0, old):
+        if time.monotonic() - moment > TIMEOUT_S:
+            print(f"there was no leader within {TIMEOUT_S:g} s", file=sys.stderr)
             return 1
         time.sleep(PAUSE_S)
     took_ms = (time.monotonic() - moment) * 1000
-    nodes = client.ask(lambda stubs: stubs.control.ListNodes, control_pb2.ListNodesRequest()).nodes
+    nodes = client.ask(lambda stubs: stubs.control.ListNodes, api.ListNodesRequest()).nodes
     name = next(view.node.description.hostname for view in nodes if view.manager.leader)
     print(f"{name} {took_ms:.0f}", flush=True)
     return 0

@@ -19,18 +19,9 @@ from typing import Any, TypeVar
 
 import grpc
 
-from swarm.api.v1 import control_pb2 as control
-from swarm.api.v1 import daemon_pb2 as daemon
+from swarm import api
 from swarm.api.v1.control_pb2_grpc import ControlStub
 from swarm.api.v1.daemon_pb2_grpc import DaemonStub
-from swarm.api.v1.node_pb2 import (
-    NODE_ROLE_MANAGER,
-    NODE_ROLE_WORKER,
-    NODE_STATE_READY,
-    NodeSpec,
-)
-from swarm.api.v1.service_pb2 import ServiceSpec
-from swarm.api.v1.task_pb2 import TASK_STATE_RUNNING, Task
 from swarm.local.tasks import remove_all
 from swarm.worker.runtime.powercut import kill_node
 
@@ -195,39 +186,39 @@ class Daemon:
     def daemon(self) -> Any:
         return DaemonStub(self.channel())
 
-    def info(self) -> daemon.InfoResponse:
-        return self.daemon.Info(daemon.InfoRequest(), timeout=3)
+    def info(self) -> api.InfoResponse:
+        return self.daemon.Info(api.InfoRequest(), timeout=3)
 
-    def init(self, **fields: Any) -> daemon.InitResponse:
-        return self.daemon.Init(daemon.InitRequest(**fields), timeout=CALL_TIMEOUT_S)
+    def init(self, **fields: Any) -> api.InitResponse:
+        return self.daemon.Init(api.InitRequest(**fields), timeout=CALL_TIMEOUT_S)
 
-    def join(self, token: str, *remotes: str, timeout: float = 60) -> daemon.JoinResponse:
-        request = daemon.JoinRequest(token=token, remote_addresses=remotes)
+    def join(self, token: str, *remotes: str, timeout: float = 60) -> api.JoinResponse:
+        request = api.JoinRequest(token=token, remote_addresses=remotes)
         return self.daemon.Join(request, timeout=timeout)
 
     def leave(self, *, force: bool = False) -> None:
-        self.daemon.Leave(daemon.LeaveRequest(force=force), timeout=70)
+        self.daemon.Leave(api.LeaveRequest(force=force), timeout=70)
 
-    def tokens(self, **fields: Any) -> control.JoinTokensResponse:
-        request = control.JoinTokensRequest(request_id=secrets.token_hex(8), **fields)
+    def tokens(self, **fields: Any) -> api.JoinTokensResponse:
+        request = api.JoinTokensRequest(request_id=secrets.token_hex(8), **fields)
         return self.control.JoinTokens(request, timeout=CALL_TIMEOUT_S)
 
-    def nodes(self) -> dict[str, control.NodeView]:
+    def nodes(self) -> dict[str, api.NodeView]:
         """By hostname; of several with one name, the last."""
-        found = self.control.ListNodes(control.ListNodesRequest(), timeout=CALL_TIMEOUT_S).nodes
+        found = self.control.ListNodes(api.ListNodesRequest(), timeout=CALL_TIMEOUT_S).nodes
         return {view.node.description.hostname: view for view in found}
 
-    def node(self, reference: str) -> control.NodeView:
-        request = control.GetNodeRequest(reference=reference)
+    def node(self, reference: str) -> api.NodeView:
+        request = api.GetNodeRequest(reference=reference)
         return self.control.GetNode(request, timeout=CALL_TIMEOUT_S).node
 
     def set_role(self, reference: str, *, manager: bool, timeout: float = CALL_TIMEOUT_S) -> None:
         view = self.node(reference)
-        spec = NodeSpec()
+        spec = api.NodeSpec()
         spec.CopyFrom(view.node.spec)
-        spec.role = NODE_ROLE_MANAGER if manager else NODE_ROLE_WORKER
+        spec.role = api.NODE_ROLE_MANAGER if manager else api.NODE_ROLE_WORKER
         self.control.UpdateNode(
-            control.UpdateNodeRequest(
+            api.UpdateNodeRequest(
                 request_id=secrets.token_hex(8),
                 node_id=view.node.id,
                 version=view.node.meta.version,
@@ -238,7 +229,7 @@ class Daemon:
 
     def remove_node(self, reference: str, *, force: bool = False) -> None:
         self.control.RemoveNode(
-            control.RemoveNodeRequest(
+            api.RemoveNodeRequest(
                 request_id=secrets.token_hex(8), reference=reference, force=force
             ),
             timeout=CALL_TIMEOUT_S,
@@ -246,15 +237,15 @@ class Daemon:
 
     def create_service(self, name: str, replicas: int, timeout: float = CALL_TIMEOUT_S) -> str:
         """The id of a service whose tasks sleep."""
-        spec = ServiceSpec()
+        spec = api.ServiceSpec()
         spec.annotations.name = name
         spec.task.container.image = "swarm/demo"
         spec.replicated.replicas = replicas
-        request = control.CreateServiceRequest(request_id=secrets.token_hex(8), spec=spec)
+        request = api.CreateServiceRequest(request_id=secrets.token_hex(8), spec=spec)
         return self.control.CreateService(request, timeout=timeout).service.service.id
 
-    def tasks(self) -> list[Task]:
-        answer = self.control.ListTasks(control.ListTasksRequest(), timeout=CALL_TIMEOUT_S)
+    def tasks(self) -> list[api.Task]:
+        answer = self.control.ListTasks(api.ListTasksRequest(), timeout=CALL_TIMEOUT_S)
         return [view.task for view in answer.tasks]
 
     def running(self) -> set[str]:
@@ -262,7 +253,8 @@ class Daemon:
         return {
             task.id
             for task in self.tasks()
-            if task.status.state == TASK_STATE_RUNNING and task.desired_state <= TASK_STATE_RUNNING
+            if task.status.state == api.TASK_STATE_RUNNING
+            and task.desired_state <= api.TASK_STATE_RUNNING
         }
 
     def task_processes(self) -> dict[str, list[int]]:
@@ -273,7 +265,7 @@ class Daemon:
         folder = self.state_dir / "worker" / "runtime" / "process" / "tasks"
         found: dict[str, list[int]] = {}
         for path in folder.iterdir() if folder.is_dir() else ():
-            started = TaskDir(path).started()
+            started = TaskDir(path).read_started()
             if started is not None and is_alive(started.process):
                 found[path.name] = [started.process.pid]
         return found
@@ -330,8 +322,8 @@ def settled(manager: Daemon, managers: int, nodes: int) -> bool:
     """All nodes ready, so many managers that vote and are reachable."""
     views = list(manager.nodes().values())
     voting = [v for v in views if v.HasField("manager") and not v.manager.learner]
-    reachable = [v for v in voting if v.manager.reachability == control.REACHABILITY_REACHABLE]
-    ready = [v for v in views if v.node.status.state == NODE_STATE_READY]
+    reachable = [v for v in voting if v.manager.reachability == api.REACHABILITY_REACHABLE]
+    ready = [v for v in views if v.node.status.state == api.NODE_STATE_READY]
     return len(reachable) == len(voting) == managers and len(ready) == len(views) == nodes
 
 

@@ -8,9 +8,7 @@ from typing import Any, TypeVar, cast
 from google.protobuf.descriptor import FieldDescriptor
 from google.protobuf.message import Message
 
-from swarm.api.v1.node_pb2 import Member
-from swarm.api.v1.service_pb2 import ServiceRevision
-from swarm.api.v1.store_pb2 import Change, Deletion, LogPayload, Object, Transaction
+from swarm import api
 from swarm.manager.core.store import FEATURE_LEVEL, Store, StoreObject, wrap
 from swarm.manager.core.store.objects import TABLES, revision_id
 
@@ -86,15 +84,15 @@ class Transactions:
         self.messages = ExtremeMessages(self.rng)
         self.store = store
 
-    def payload(self) -> LogPayload:
-        payload = self.messages.fill(LogPayload())
+    def payload(self) -> api.LogPayload:
+        payload = self.messages.fill(api.LogPayload())
         payload.only_in_term = self.rng.choice((0, 0, 0, payload.only_in_term))
         del payload.transactions[:]
         payload.transactions.extend(self.transaction() for _ in range(self.rng.randrange(1, 4)))
         return payload
 
-    def transaction(self) -> Transaction:
-        made = Transaction(request_id=self.rng.choice(("", "", "", "r1", "r2")))
+    def transaction(self) -> api.Transaction:
+        made = api.Transaction(request_id=self.rng.choice(("", "", "", "r1", "r2")))
         if self.rng.random() < 0.1:
             self.messages.fill(made)
         made.changes.extend(self.change() for _ in range(self.rng.choice((1, 1, 1, 2, 3))))
@@ -105,13 +103,13 @@ class Transactions:
                     wrapped.cluster.feature_level = FEATURE_LEVEL
         return made
 
-    def change(self) -> Change:
-        change = Change()
+    def change(self) -> api.Change:
+        change = api.Change()
         rows, chance = self.rows(), self.rng.random()
         if chance < 0.2:
             return self.messages.fill(change)
         if chance < 0.5 or not rows:
-            field = self.rng.choice(Object.DESCRIPTOR.fields)
+            field = self.rng.choice(api.Object.DESCRIPTOR.fields)
             new = self.messages.fill(getattr(change.create, field.name))
             self.name(new)
             change.create.SetInParent()
@@ -120,7 +118,7 @@ class Transactions:
         table, row = self.rng.choice(rows)
         change.expected_version = row.meta.version
         if chance < 0.65:
-            change.delete.CopyFrom(Deletion(table=table, id=row.id))  # type: ignore[arg-type]
+            change.delete.CopyFrom(api.Deletion(table=table, id=row.id))  # type: ignore[arg-type]
         else:
             change.replace.CopyFrom(wrap(row))
             new = getattr(change.replace, str(change.replace.WhichOneof("kind")))
@@ -130,9 +128,9 @@ class Transactions:
 
     def name(self, row: Any) -> None:
         """Give a row the id by which it is looked up, mostly."""
-        if isinstance(row, ServiceRevision) and self.rng.random() < 0.9:
+        if isinstance(row, api.ServiceRevision) and self.rng.random() < 0.9:
             row.id = revision_id(row.service_id, row.revision)
-        elif isinstance(row, Member) and self.rng.random() < 0.9:
+        elif isinstance(row, api.Member) and self.rng.random() < 0.9:
             row.id = str(row.raft_id)
 
     def rows(self) -> list[tuple[int, StoreObject]]:

@@ -11,7 +11,7 @@ import sys
 from pathlib import Path
 from typing import Any
 
-from swarm.api.v1.image_pb2 import FindImageResponse, Image, ImagePeerAddress
+from swarm import api
 from swarm.security.node_keys import NodeBundle
 from swarm.security.tls import node_channel
 from swarm.worker.images import serving
@@ -49,9 +49,9 @@ async def main() -> None:
     if settings["lies"]:
         lie()
     store = ImageStore(Layout(Path(settings["folder"])))
-    found = FindImageResponse()
+    found = api.FindImageResponse()
 
-    async def find(digest: str) -> FindImageResponse:
+    async def find(digest: str) -> api.FindImageResponse:
         assert digest == found.image.id
         return found
 
@@ -64,11 +64,11 @@ async def main() -> None:
     say(port=port, image=images[0].SerializeToString().hex() if images else "")
     async for line in lines:
         take = json.loads(line)
-        found.image.CopyFrom(Image.FromString(bytes.fromhex(take["image"])))
+        found.image.CopyFrom(api.Image.FromString(bytes.fromhex(take["image"])))
         found.ticket = bytes.fromhex(take["ticket"])
-        found.peers.extend(ImagePeerAddress(node_id=i, address=a) for i, a in take["peers"])
+        found.peers.extend(api.ImagePeerAddress(node_id=i, address=a) for i, a in take["peers"])
         watching = asyncio.create_task(tell_of_half(store))
-        await fetcher.ensure(found.image.id)
+        await fetcher.ensure_image(found.image.id)
         watching.cancel()
         say(
             event="done",

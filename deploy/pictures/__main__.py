@@ -67,14 +67,14 @@ def main() -> None:
     OUT.mkdir(exist_ok=True)
     figures = OUT / "recovery.json"
     if not given.keep_figures:
-        measure(figures, given.rounds)
+        run_benchmark(figures, given.rounds)
     write_charts(figures)
-    with tempfile.TemporaryDirectory() as folder, cluster(folder):
+    with tempfile.TemporaryDirectory() as folder, demo_cluster(folder):
         write_stills()
         write_recording()
 
 
-def measure(figures: Path, rounds: int) -> None:
+def run_benchmark(figures: Path, rounds: int) -> None:
     """Lose the leaders of both systems, in one run."""
     subprocess.run(
         [
@@ -101,7 +101,7 @@ def write_charts(figures: Path) -> None:
 
 
 @contextmanager
-def cluster(folder: str) -> Iterator[None]:
+def demo_cluster(folder: str) -> Iterator[None]:
     """Five nodes on this machine, with a service `web` and a service `db` that can't run."""
     os.environ["SWARM_LOCAL_DIR"] = f"{folder}/cluster"
     os.environ["PATH"] = f"{BINARIES}:{os.environ['PATH']}"

@@ -32,25 +32,25 @@ class Recorder:
             os.execvp("bash", ["bash", "--norc", "--noprofile", "--noediting"])
         size = struct.pack("HHHH", rows, columns, 0, 0)
         fcntl.ioctl(self._shell, termios.TIOCSWINSZ, size)
-        self._run("stty -echo", is_hidden=True)
+        self._run_command("stty -echo", is_hidden=True)
 
     def play(self, scenario: str) -> None:
         """Type each line. `@ COMMAND` runs unseen, `# TEXT` is only typed, an empty line is a
         pause."""
         for line in scenario.splitlines():
             if line.startswith("@ "):
-                self._run(line[2:], is_hidden=True)
+                self._run_command(line[2:], is_hidden=True)
                 continue
             if not line:
-                self._show("\r\n", 2 * _LINE_S)
+                self._add_frame("\r\n", 2 * _LINE_S)
                 continue
-            self._show("\x1b[32m$\x1b[0m ", _LINE_S)
+            self._add_frame("\x1b[32m$\x1b[0m ", _LINE_S)
             for key in line:
-                self._show(key, _KEY_S)
-            self._show("\r\n", _LINE_S)
+                self._add_frame(key, _KEY_S)
+            self._add_frame("\r\n", _LINE_S)
             if not line.startswith("#"):
-                self._run(line)
-        self._show("", _LAST_PICTURE_S)
+                self._run_command(line)
+        self._add_frame("", _LAST_PICTURE_S)
 
     def write(self, file: Path) -> None:
         """Write the recording as an asciicast, version 2."""
@@ -62,7 +62,7 @@ class Recorder:
         os.close(self._shell)
         os.waitpid(self._pid, 0)
 
-    def _run(self, command: str, *, is_hidden: bool = False) -> None:
+    def _run_command(self, command: str, *, is_hidden: bool = False) -> None:
         os.write(self._shell, f"{command}\nprintf '\\033]9;done\\007'\n".encode())
         output, last = "", time.monotonic()
         while _DONE not in output:
@@ -71,9 +71,9 @@ class Recorder:
             chunk, now = os.read(self._shell, 65536).decode(errors="replace"), time.monotonic()
             output += chunk
             if not is_hidden and chunk != _DONE:
-                self._show(chunk.replace(_DONE, ""), min(now - last, _SHOWN_PAUSE_MAX_S))
+                self._add_frame(chunk.replace(_DONE, ""), min(now - last, _SHOWN_PAUSE_MAX_S))
             last = now
 
-    def _show(self, text: str, after_s: float) -> None:
+    def _add_frame(self, text: str, after_s: float) -> None:
         self._clock_s += after_s
         self._events.append((round(self._clock_s, 3), "o", text))

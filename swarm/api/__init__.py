@@ -1,0 +1,26 @@
+"""All messages and enum values of the API: `from swarm import api`, then `api.ServiceSpec`.
+
+The gRPC stubs stay in `swarm.api.v1`, so that the cores can import this module without gRPC.
+"""
+
+# ruff: noqa: F403
+from swarm.api.v1.attach_pb2 import *
+from swarm.api.v1.calls_pb2 import *
+from swarm.api.v1.cluster_pb2 import *
+from swarm.api.v1.config_pb2 import *
+from swarm.api.v1.control_pb2 import *
+from swarm.api.v1.daemon_pb2 import *
+from swarm.api.v1.dispatcher_pb2 import *
+from swarm.api.v1.image_pb2 import *
+from swarm.api.v1.join_pb2 import *
+from swarm.api.v1.logs_pb2 import *
+from swarm.api.v1.managers_pb2 import *
+from swarm.api.v1.node_pb2 import *
+from swarm.api.v1.raft_pb2 import *
+from swarm.api.v1.secret_pb2 import *
+from swarm.api.v1.service_pb2 import *
+from swarm.api.v1.store_pb2 import *
+from swarm.api.v1.task_pb2 import *
+from swarm.api.v1.types_pb2 import *
+from swarm.api.v1.usage_pb2 import *
+from swarm.api.v1.volume_pb2 import *

@@ -27,10 +27,10 @@ class UnusableArchive(Exception):  # noqa: N818 - a verdict on what was sent
 def unpack(archive: IO[bytes], folder: Path) -> None:
     """Files as they are in it. Raises UnusableArchive, or OSError."""
 
-    def looked_at(tar: tarfile.TarFile) -> Iterator[tarfile.TarInfo]:
+    def checked_members(tar: tarfile.TarFile) -> Iterator[tarfile.TarInfo]:
         # Each one just before it is written: an earlier one may be a link.
         for member in tar:
-            _check(member, folder)
+            _check_member(member, folder)
             yield member
 
     # Debian 12 has Python 3.11.2, where nothing is filtered and there is no word for it.
@@ -39,14 +39,14 @@ def unpack(archive: IO[bytes], folder: Path) -> None:
         trusting = {}
     try:
         with tarfile.open(fileobj=archive) as tar:
-            tar.extractall(folder, members=looked_at(tar), **trusting)  # noqa: S202 - looked at
+            tar.extractall(folder, members=checked_members(tar), **trusting)  # noqa: S202 - looked at
     except _DAMAGED as error:
         raise UnusableArchive(str(error)) from None
 
 
-def _check(member: tarfile.TarInfo, folder: Path) -> None:
+def _check_member(member: tarfile.TarInfo, folder: Path) -> None:
     names = [member.name, *([member.linkname] if member.islnk() else [])]
-    if any(_leads_out(folder, name) for name in names):
+    if any(_escapes_folder(folder, name) for name in names):
         raise UnusableArchive(f"{member.name} points outside the archive")
     if member.ischr() or member.isblk():
         raise UnusableArchive(f"{member.name} is a device")
@@ -55,7 +55,7 @@ def _check(member: tarfile.TarInfo, folder: Path) -> None:
         raise UnusableArchive(f"{member.name} appears twice")
 
 
-def _leads_out(folder: Path, name: str) -> bool:
+def _escapes_folder(folder: Path, name: str) -> bool:
     """Also by way of a link: `tarfile`'s own look at it gives up on names that are long enough."""
     parts = name.split("/")
     above = ("/".join(parts[:count]) for count in range(1, len(parts)))

@@ -53,7 +53,7 @@ class Instruction:
 def parse(text: str) -> list[Instruction]:
     """The instructions, each with the line that it begins on. Raises DockerfileError."""
     lines = text.removeprefix("\ufeff").splitlines()
-    escape = _escape(lines)
+    escape = _escape_char(lines)
     found: list[Instruction] = []
     at = 0
     while at < len(lines):
@@ -70,7 +70,7 @@ def parse(text: str) -> list[Instruction]:
                 break
         if not logical.strip():
             continue
-        found.append(_instruction(start, logical))
+        found.append(_parse_instruction(start, logical))
         if found[-1].keyword in ("RUN", "COPY", "ADD"):
             for _, end in _HEREDOC.findall(logical):
                 while at < len(lines) and lines[at].strip() != end:
@@ -84,7 +84,7 @@ def parse(text: str) -> list[Instruction]:
     return found
 
 
-def bases(instructions: list[Instruction], build_args: Mapping[str, str]) -> list[str]:
+def base_images(instructions: list[Instruction], build_args: Mapping[str, str]) -> list[str]:
     """The images that it begins with or copies from, none of its own stages, each once."""
     values: dict[str, str] = {}
     stages: set[str] = {"scratch"}
@@ -92,14 +92,14 @@ def bases(instructions: list[Instruction], build_args: Mapping[str, str]) -> lis
     is_before = True
     for one in instructions:
         if one.keyword == "ARG" and is_before:
-            for word in _words(one.rest):
+            for word in _split_words(one.rest):
                 name, _, default = word.partition("=")
-                values[name] = build_args.get(name, _expanded(default, values))
+                values[name] = build_args.get(name, _expand_args(default, values))
         elif one.keyword == "FROM":
             is_before = False
             words = [word for word in one.rest.split() if not word.startswith("--")]
             if words:
-                name = _expanded(words[0], values)
+                name = _expand_args(words[0], values)
                 if name.lower() not in stages:
                     found[name] = None
             if len(words) == 3 and words[1].lower() == "as":
@@ -121,7 +121,7 @@ def line_of(instructions: list[Instruction], step: str) -> int:
     return 0
 
 
-def _instruction(line: int, logical: str) -> Instruction:
+def _parse_instruction(line: int, logical: str) -> Instruction:
     keyword, *others = logical.split(None, 1)
     rest = "".join(others)
     if keyword.upper() not in INSTRUCTIONS:
@@ -135,14 +135,14 @@ def _instruction(line: int, logical: str) -> Instruction:
     return Instruction(line, keyword.upper(), rest.strip())
 
 
-def _words(text: str) -> list[str]:
+def _split_words(text: str) -> list[str]:
     try:
         return shlex.split(text)
     except ValueError:
         return text.split()
 
 
-def _escape(lines: list[str]) -> str:
+def _escape_char(lines: list[str]) -> str:
     for line in lines:
         directive = _DIRECTIVE.fullmatch(line.strip())
         if directive is None:
@@ -152,8 +152,8 @@ def _escape(lines: list[str]) -> str:
     return "\\"
 
 
-def _expanded(text: str, values: Mapping[str, str]) -> str:
-    def value(match: re.Match[str]) -> str:
+def _expand_args(text: str, values: Mapping[str, str]) -> str:
+    def look_up(match: re.Match[str]) -> str:
         known = values.get(match[1] or match[4], "")
         if match[2] == "-":
             return known or match[3]
@@ -161,4 +161,4 @@ def _expanded(text: str, values: Mapping[str, str]) -> str:
             return match[3] if known else ""
         return known
 
-    return _VARIABLE.sub(value, text)
+    return _VARIABLE.sub(look_up, text)

@@ -35,13 +35,13 @@ class Ignore:
             if pattern in ("", "."):
                 continue
             try:
-                regex = re.compile(_regex(pattern))
+                regex = re.compile(_to_regex(pattern))
             except (re.error, IndexError):
                 raise BadPattern(f"{number}: syntax error in pattern: {line.strip()}") from None
             self._patterns.append(_Pattern(regex, takes_back))
 
     @property
-    def takes_back(self) -> bool:
+    def has_exceptions(self) -> bool:
         """Whether a file below an ignored folder may have to be sent all the same."""
         return any(pattern.takes_back for pattern in self._patterns)
 
@@ -56,7 +56,7 @@ class Ignore:
         return ignored
 
 
-def _regex(pattern: str) -> str:
+def _to_regex(pattern: str) -> str:
     out = ""
     at = 0
     while at < len(pattern):

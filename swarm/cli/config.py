@@ -6,9 +6,7 @@ from collections.abc import Sequence
 
 import click
 
-from swarm.api.v1 import control_pb2 as pb
-from swarm.api.v1.config_pb2 import Config, ConfigSpec
-from swarm.api.v1.types_pb2 import Annotations
+from swarm import api
 from swarm.cli.client.client import Client, new_request_id
 from swarm.cli.file_commands import FileNoun, add_verbs
 from swarm.cli.framework.command import DockerGroup
@@ -30,23 +28,25 @@ def config() -> None:
     pass
 
 
-def _create(client: Client, annotations: Annotations, data: bytes, template_driver: str) -> Config:
-    spec = ConfigSpec(annotations=annotations, data=data, template_driver=template_driver)
-    request = pb.CreateConfigRequest(request_id=new_request_id(), spec=spec)
+def _create(
+    client: Client, annotations: api.Annotations, data: bytes, template_driver: str
+) -> api.Config:
+    spec = api.ConfigSpec(annotations=annotations, data=data, template_driver=template_driver)
+    request = api.CreateConfigRequest(request_id=new_request_id(), spec=spec)
     return client.ask(lambda stubs: stubs.control.CreateConfig, request).config
 
 
-def _all(client: Client) -> Sequence[Config]:
-    return client.ask(lambda stubs: stubs.control.ListConfigs, pb.ListConfigsRequest()).configs
+def _all(client: Client) -> Sequence[api.Config]:
+    return client.ask(lambda stubs: stubs.control.ListConfigs, api.ListConfigsRequest()).configs
 
 
-def _get(client: Client, reference: str) -> Config:
-    request = pb.GetConfigRequest(reference=reference)
+def _get(client: Client, reference: str) -> api.Config:
+    request = api.GetConfigRequest(reference=reference)
     return client.ask(lambda stubs: stubs.control.GetConfig, request).config
 
 
 def _remove(client: Client, reference: str) -> None:
-    request = pb.RemoveConfigRequest(request_id=new_request_id(), reference=reference)
+    request = api.RemoveConfigRequest(request_id=new_request_id(), reference=reference)
     client.ask(lambda stubs: stubs.control.RemoveConfig, request)
 
 

@@ -8,13 +8,13 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 import click
 
-from swarm.api.v1 import control_pb2 as pb
+from swarm import api
 from swarm.cli.client.client import Client
 from swarm.cli.framework.command import DockerCommand
 from swarm.cli.framework.errors import EXIT_TEMPLATE, CliError
 from swarm.cli.framework.flags import STRING, filter_option, parse_filters
 from swarm.cli.framework.session import Session
-from swarm.cli.output.moment import fixed_nano, parse_moment
+from swarm.cli.output.moment import fixed_nano, parse_time
 from swarm.gotemplate import Template, TemplateError, to_json
 from swarm.gotemplate.values import TextMap
 from swarm.manager.core.cluster_events import KINDS
@@ -49,20 +49,20 @@ def events(
     until: str | None,
 ) -> None:
     filters = parse_filters(filter, FILTERS)
-    template = _template(format)
+    template = _parse_format(format)
     now_ns = time.time_ns()
-    request = pb.EventsRequest(
-        since_ns=parse_moment("since", since, now_ns),
-        until_ns=parse_moment("until", until, now_ns),
+    request = api.EventsRequest(
+        since_ns=parse_time("since", since, now_ns),
+        until_ns=parse_time("until", until, now_ns),
         kinds=kinds_of(filters),
     )
     for event in follow_events(session.client, request):
-        if is_chosen(event, filters):
-            click.echo(_line(event) if template is None else _rendered(template, event))
+        if matches_filters(event, filters):
+            click.echo(_format_event(event) if template is None else _render_event(template, event))
             sys.stdout.flush()
 
 
-def _template(format: str | None) -> Template | str | None:  # noqa: A002
+def _parse_format(format: str | None) -> Template | str | None:  # noqa: A002
     """Raises CliError."""
     if not format:
         return None
@@ -83,10 +83,10 @@ def kinds_of(filters: Mapping[str, Sequence[str]]) -> Sequence[str]:
     return kinds
 
 
-def follow_events(client: Client, request: pb.EventsRequest) -> Iterator[pb.ClusterEvent]:
+def follow_events(client: Client, request: api.EventsRequest) -> Iterator[api.ClusterEvent]:
     """Where a manager is lost the next one goes on after the last event."""
 
-    def again() -> pb.EventsRequest:
+    def again() -> api.EventsRequest:
         return request
 
     for answer in client.follow(lambda stubs: stubs.control.Events, again):
@@ -97,7 +97,7 @@ def follow_events(client: Client, request: pb.EventsRequest) -> Iterator[pb.Clus
             request.after_revision = answer.revision
 
 
-def is_chosen(event: pb.ClusterEvent, filters: Mapping[str, Sequence[str]]) -> bool:
+def matches_filters(event: api.ClusterEvent, filters: Mapping[str, Sequence[str]]) -> bool:
     actions, scopes = filters.get("event", ()), filters.get("scope", ())
     if (actions and event.action not in actions) or (scopes and "swarm" not in scopes):
         return False
@@ -106,7 +106,7 @@ def is_chosen(event: pb.ClusterEvent, filters: Mapping[str, Sequence[str]]) -> b
     return all(_is_about(event, kind, filters[kind]) for kind in KINDS if kind in filters)
 
 
-def _is_about(event: pb.ClusterEvent, kind: str, references: Iterable[str]) -> bool:
+def _is_about(event: api.ClusterEvent, kind: str, references: Iterable[str]) -> bool:
     """Of the object itself; a task's also of its service and of its node."""
     attributes = event.attributes
     known = [event.id, attributes.get("name", "")] if event.kind == kind else []
@@ -115,7 +115,7 @@ def _is_about(event: pb.ClusterEvent, kind: str, references: Iterable[str]) -> b
     return any(reference in known for reference in references)
 
 
-def event_to_json(event: pb.ClusterEvent) -> Json:
+def event_to_json(event: api.ClusterEvent) -> Json:
     """As the Engine API writes it."""
     return {
         "Type": event.kind,
@@ -127,13 +127,13 @@ def event_to_json(event: pb.ClusterEvent) -> Json:
     }
 
 
-def _line(event: pb.ClusterEvent) -> str:
+def _format_event(event: api.ClusterEvent) -> str:
     attributes = ", ".join(f"{key}={value}" for key, value in sorted(event.attributes.items()))
     shown = f" ({attributes})" if attributes else ""
     return f"{fixed_nano(event.at_ns)} {event.kind} {event.action} {event.id}{shown}"
 
 
-def _rendered(template: Template | str, event: pb.ClusterEvent) -> str:
+def _render_event(template: Template | str, event: api.ClusterEvent) -> str:
     """Raises CliError."""
     shown = event_to_json(event)
     if isinstance(template, str):

@@ -7,8 +7,7 @@ from collections.abc import Iterable
 
 import click
 
-from swarm.api.v1 import control_pb2 as pb
-from swarm.api.v1.logs_pb2 import LogOptions
+from swarm import api
 from swarm.cli.client.client import Client
 from swarm.cli.framework.command import DockerGroup
 from swarm.cli.framework.errors import CliError
@@ -42,7 +41,7 @@ def explain() -> None:
 @click.argument("reference", metavar="SERVICE")
 @click.pass_obj
 def service(session: Session, reference: str) -> None:
-    answer = _ask(session.client, pb.ExplainRequest(service=reference))
+    answer = _ask(session.client, api.ExplainRequest(service=reference))
     head = f"service {answer.name}: {answer.running} of {answer.wanted} tasks run"
     _show_tasks(session.client, answer, head)
 
@@ -55,7 +54,7 @@ def service(session: Session, reference: str) -> None:
 @click.argument("reference", metavar="TASK")
 @click.pass_obj
 def task(session: Session, reference: str) -> None:
-    answer = _ask(session.client, pb.ExplainRequest(task=reference))
+    answer = _ask(session.client, api.ExplainRequest(task=reference))
     _show_tasks(session.client, answer, f"task {answer.name}")
 
 
@@ -69,22 +68,22 @@ def task(session: Session, reference: str) -> None:
 def node(session: Session, reference: str) -> None:
     client = session.client
     if reference == "self":
-        request = pb.GetNodeRequest(reference=reference)
+        request = api.GetNodeRequest(reference=reference)
         reference = client.ask(lambda stubs: stubs.control.GetNode, request).node.node.id
-    answer = _ask(client, pb.ExplainRequest(node=reference))
+    answer = _ask(client, api.ExplainRequest(node=reference))
     found = answer.node.node
-    state = NODE_STATE.word(found.status.state)
-    availability = AVAILABILITY.word(found.spec.availability)
+    state = NODE_STATE.name_of(found.status.state)
+    availability = AVAILABILITY.name_of(found.spec.availability)
     run = f"{answer.running} of {answer.wanted} tasks run"
     lines = [f"node {answer.name}: {state}, {availability}, {run}"]
     if answer.quarantine:
         lines.append(f"  {answer.quarantine}")
     if answer.node.refusal:
         lines.append(f"  gets no new tasks, because it {answer.node.refusal}")
-    lines += [f"  {_use(use)}" for use in answer.node.resources]
+    lines += [f"  {_format_usage(use)}" for use in answer.node.resources]
     if answer.placed:
         lines += ["", "tasks"]
-        lines += [f"  {_name(placed)}  {placed.reason}" for placed in answer.placed]
+        lines += [f"  {_task_name(placed)}  {placed.reason}" for placed in answer.placed]
     if answer.waiting:
         lines += ["", "can't run here"]
         for group in answer.waiting:
@@ -94,11 +93,11 @@ def node(session: Session, reference: str) -> None:
     click.echo("\n".join(lines))
 
 
-def _ask(client: Client, request: pb.ExplainRequest) -> pb.ExplainResponse:
+def _ask(client: Client, request: api.ExplainRequest) -> api.ExplainResponse:
     return client.ask(lambda stubs: stubs.control.Explain, request)
 
 
-def _show_tasks(client: Client, answer: pb.ExplainResponse, head: str) -> None:
+def _show_tasks(client: Client, answer: api.ExplainResponse, head: str) -> None:
     lines = [head]
     if answer.quarantine:
         lines += ["", f"The service is {answer.quarantine}.", "See the leader's log."]
@@ -109,32 +108,32 @@ def _show_tasks(client: Client, answer: pb.ExplainResponse, head: str) -> None:
         lines += ["", *waiting_lines(answer.waiting, "")]
         lines.append("It starts as soon as one of these nodes can run it.")
     for number, slot in enumerate(answer.failing):
-        lines += ["", *_failing(slot)]
+        lines += ["", *_failure_lines(slot)]
         if number < _LOGS_MAX:
             lines += _last_lines(client, slot.attempts[0].task_id)
     if answer.placed:
         lines.append("")
     for placed in answer.placed:
-        state = TASK_STATE.word(placed.task.status.state)
+        state = TASK_STATE.name_of(placed.task.status.state)
         verb = "runs" if state == "running" else f"is {state}"
-        lines.append(f"{_name(placed)} {verb} on {placed.hostname}. {placed.reason}")
+        lines.append(f"{_task_name(placed)} {verb} on {placed.hostname}. {placed.reason}")
         lines += [f"    {refused.hostname}: {refused.reason}" for refused in placed.refusals]
     click.echo("\n".join(lines))
 
 
-def _name(placed: pb.PlacedTask) -> str:
+def _task_name(placed: api.PlacedTask) -> str:
     task = placed.task
     return f"{task.service_name}.{task.slot}" if task.slot else task.service_name
 
 
-def _failing(slot: pb.FailingSlot) -> Iterable[str]:
+def _failure_lines(slot: api.FailingSlot) -> Iterable[str]:
     name = f"{slot.service_name}.{slot.slot}" if slot.slot else slot.service_name
     yield f"{name} failed. The last attempts:"
     now_ns = time.time_ns()
     for attempt in slot.attempts:
         status = attempt.status
         ago = human_duration(max(0, now_ns - status.timestamp_ns)).lower()
-        reason = status.err or status.message or TASK_STATE.word(status.state)
+        reason = status.err or status.message or TASK_STATE.name_of(status.state)
         code = status.container.exit_code if status.container.HasField("exit_code") else None
         shown = "" if code is None or f"({code})" in reason else f", exit code {code}"
         yield f"    {ago} ago on {attempt.hostname}: {' '.join(reason.split())}{shown}"
@@ -147,8 +146,8 @@ def _failing(slot: pb.FailingSlot) -> Iterable[str]:
 
 def _last_lines(client: Client, task_id: str) -> list[str]:
     """Of the attempt's log. Where it can't be had, that is said in its stead."""
-    request = pb.ServiceLogsRequest(
-        references=[task_id], options=LogOptions(tail=_LOG_LINES, stdout=True, stderr=True)
+    request = api.ServiceLogsRequest(
+        references=[task_id], options=api.LogOptions(tail=_LOG_LINES, stdout=True, stderr=True)
     )
     lines: list[str] = []
     try:
@@ -161,7 +160,7 @@ def _last_lines(client: Client, task_id: str) -> list[str]:
     return ["    The last lines of its log:", *lines] if lines else []
 
 
-def _use(use: pb.ResourceUse) -> str:
+def _format_usage(use: api.ResourceUse) -> str:
     show = {"CPUs": format_cpus, "memory": bytes_size}.get(use.kind, str)
     free = max(0, use.total - use.reserved)
     return f"{use.kind}: {show(use.reserved)} of {show(use.total)} reserved, {show(free)} free"

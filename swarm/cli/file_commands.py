@@ -11,9 +11,7 @@ from typing import Any
 
 import click
 
-from swarm.api.v1.config_pb2 import Config
-from swarm.api.v1.secret_pb2 import Secret
-from swarm.api.v1.types_pb2 import Annotations
+from swarm import api
 from swarm.cli.client.client import Client, find_each
 from swarm.cli.framework.command import DockerGroup
 from swarm.cli.framework.errors import CliError, act_on_each
@@ -30,7 +28,7 @@ from swarm.cli.framework.flags import (
 )
 from swarm.cli.framework.session import Session
 from swarm.cli.output.inspect import print_inspect
-from swarm.cli.output.names import has_label, natural
+from swarm.cli.output.names import has_label, natural_key
 from swarm.cli.output.tables import Column, print_list
 from swarm.cli.service.values import to_map
 from swarm.model.units import human_duration
@@ -45,9 +43,9 @@ class FileNoun:
     """What differs between the two."""
 
     noun: str
-    create: Callable[[Client, Annotations, bytes, str], Secret | Config]
-    all: Callable[[Client], Sequence[Secret | Config]]
-    get: Callable[[Client, str], Secret | Config]
+    create: Callable[[Client, api.Annotations, bytes, str], api.Secret | api.Config]
+    all: Callable[[Client], Sequence[api.Secret | api.Config]]
+    get: Callable[[Client, str], api.Secret | api.Config]
     remove: Callable[[Client, str], None]
     to_json: Callable[[Any], Mapping[str, Any]]
     to_text: Callable[[Mapping[str, Any]], str]
@@ -73,8 +71,8 @@ def add_verbs(group: DockerGroup, noun: FileNoun) -> None:
     def create(
         session: Session, label: tuple[str, ...], template_driver: str | None, name: str, file: str
     ) -> None:
-        annotations = Annotations(name=name, labels=to_map(label))
-        made = noun.create(session.client, annotations, _read(file), template_driver or "")
+        annotations = api.Annotations(name=name, labels=to_map(label))
+        made = noun.create(session.client, annotations, _read_content(file), template_driver or "")
         click.echo(made.id)
 
     @group.command("ls", aliases=("list",), help=f"List {word}s")
@@ -89,9 +87,9 @@ def add_verbs(group: DockerGroup, noun: FileNoun) -> None:
         quiet: bool,
     ) -> None:
         filters = parse_filters(filter, FILTERS)
-        found = [row for row in noun.all(session.client) if is_chosen(row, filters)]
-        found.sort(key=lambda row: natural(row.spec.annotations.name))
-        print_list([_row(row) for row in found], noun.columns, format=format, quiet=quiet)
+        found = [row for row in noun.all(session.client) if matches_filters(row, filters)]
+        found.sort(key=lambda row: natural_key(row.spec.annotations.name))
+        print_list([_to_row(row) for row in found], noun.columns, format=format, quiet=quiet)
 
     @group.command(
         "inspect",
@@ -132,7 +130,7 @@ def add_verbs(group: DockerGroup, noun: FileNoun) -> None:
     del create, ls, inspect, rm
 
 
-def _read(name: str) -> bytes:
+def _read_content(name: str) -> bytes:
     """Raises CliError."""
     if name == "-":
         return sys.stdin.buffer.read(_READ_BYTES_MAX)
@@ -146,13 +144,13 @@ def _read(name: str) -> bytes:
 
 def _find(
     client: Client, noun: FileNoun, references: Sequence[str]
-) -> tuple[list[Secret | Config], list[str]]:
+) -> tuple[list[api.Secret | api.Config], list[str]]:
     """Each once, and a line for each that is not there."""
     found, errors = find_each(references, lambda reference: noun.get(client, reference))
     return list({row.id: row for row in found}.values()), errors
 
 
-def _row(row: Secret | Config) -> dict[str, object]:
+def _to_row(row: api.Secret | api.Config) -> dict[str, object]:
     labels = dict(row.spec.annotations.labels)
 
     def label(name: str) -> str:
@@ -173,7 +171,7 @@ def _ago(at_ns: int) -> str:
     return f"{human_duration(max(time.time_ns() - at_ns, 0))} ago"
 
 
-def is_chosen(row: Secret | Config, filters: Mapping[str, Sequence[str]]) -> bool:
+def matches_filters(row: api.Secret | api.Config, filters: Mapping[str, Sequence[str]]) -> bool:
     """Do all filters of `ls` let it through?"""
     for key, value in (("id", row.id), ("name", row.spec.annotations.name)):
         wanted = filters.get(key, ())

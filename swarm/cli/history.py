@@ -7,12 +7,11 @@ from collections.abc import Sequence
 
 import click
 
-from swarm.api.v1 import control_pb2 as pb
-from swarm.api.v1.service_pb2 import ServiceRevision, ServiceSpec
+from swarm import api
 from swarm.cli.framework.command import DockerGroup
 from swarm.cli.framework.flags import format_option, no_trunc_option, quiet_option
 from swarm.cli.framework.session import Session
-from swarm.cli.output.specdiff import differences
+from swarm.cli.output.specdiff import diff_specs
 from swarm.cli.output.tables import Column, print_list
 from swarm.model.docker.json_values import rfc3339_nano
 from swarm.model.docker.service import service_spec_to_json
@@ -54,9 +53,9 @@ def service(
     no_trunc: bool,
     quiet: bool,
 ) -> None:
-    request = pb.ServiceHistoryRequest(reference=reference)
+    request = api.ServiceHistoryRequest(reference=reference)
     answer = session.client.ask(lambda stubs: stubs.control.ServiceHistory, request)
-    rows = _rows(answer, time.time_ns())
+    rows = _revision_rows(answer, time.time_ns())
     if not quiet and format in (None, "table"):
         format = _TABLE  # noqa: A001
     print_list(
@@ -64,10 +63,10 @@ def service(
     )
 
 
-def _rows(answer: pb.ServiceHistoryResponse, now_ns: int) -> list[dict[str, object]]:
+def _revision_rows(answer: api.ServiceHistoryResponse, now_ns: int) -> list[dict[str, object]]:
     """Newest first."""
     rows: list[dict[str, object]] = []
-    earlier: list[ServiceRevision] = []
+    earlier: list[api.ServiceRevision] = []
     for row in answer.revisions:
         at_ns = row.meta.created_at_ns
         rows.append(
@@ -76,22 +75,22 @@ def _rows(answer: pb.ServiceHistoryResponse, now_ns: int) -> list[dict[str, obje
                 "Current": row.revision == answer.service.revision,
                 "CreatedAt": rfc3339_nano(at_ns),
                 "CreatedSince": f"{human_duration(max(0, now_ns - at_ns))} ago",
-                "CreatedBy": _who(row),
-                "Changes": _changes(row, earlier),
+                "CreatedBy": _author_of(row),
+                "Changes": _describe_changes(row, earlier),
             }
         )
         earlier.append(row)
     return rows[::-1]
 
 
-def _who(row: ServiceRevision) -> str:
+def _author_of(row: api.ServiceRevision) -> str:
     return "swarm (automatic rollback)" if row.who == "reconciler" else row.who
 
 
-def _changes(row: ServiceRevision, earlier: Sequence[ServiceRevision]) -> str:
+def _describe_changes(row: api.ServiceRevision, earlier: Sequence[api.ServiceRevision]) -> str:
     if not earlier:
         return "created" if row.revision == 1 else "earlier revisions are no longer stored"
-    found = differences(_json(earlier[-1].spec), _json(row.spec))
+    found = diff_specs(_json(earlier[-1].spec), _json(row.spec))
     if not found:
         return "none"
     text = "; ".join(map(str, found))
@@ -99,5 +98,5 @@ def _changes(row: ServiceRevision, earlier: Sequence[ServiceRevision]) -> str:
     return text if same is None else f"as revision {same}: {text}"
 
 
-def _json(spec: ServiceSpec) -> dict[str, object]:
+def _json(spec: api.ServiceSpec) -> dict[str, object]:
     return service_spec_to_json(spec)

@@ -69,8 +69,8 @@ def dir_option() -> Callable[[Function], Function]:
 def up(managers: int, workers: int, runtime: str, folder: str | None) -> None:
     if managers < 1:
         raise CliError("A cluster needs at least one manager. Use --managers 1 or more.")
-    with _in_words(), _ended_in_order():
-        made = clusters.up(_folder(folder), managers, workers, runtime, click.echo)
+    with _as_cli_errors(), _sigterm_interrupts():
+        made = clusters.up(_cluster_dir(folder), managers, workers, runtime, click.echo)
     click.echo(f"The cluster is ready: {len(made.nodes)} nodes, runtime {made.runtime}")
     option = f" --dir {shlex.quote(folder)}" if folder else ""
     click.echo(f'To use it: eval "$(swarmctl local env{option})"')
@@ -80,8 +80,8 @@ def up(managers: int, workers: int, runtime: str, folder: str | None) -> None:
 @local.command("down", aliases=("rm",), help="Stop and delete the test cluster")
 @dir_option()
 def down(folder: str | None) -> None:
-    with _in_words(), _ended_in_order():
-        clusters.down(_folder(folder))
+    with _as_cli_errors(), _sigterm_interrupts():
+        clusters.down(_cluster_dir(folder))
 
 
 @local.command("ps", aliases=("ls",), help="List the nodes of the test cluster")
@@ -89,8 +89,8 @@ def down(folder: str | None) -> None:
 @quiet_option("Only display names")
 @dir_option()
 def ps(format: str | None, quiet: bool, folder: str | None) -> None:  # noqa: A002
-    with _in_words():
-        states = clusters.states(_load(folder))
+    with _as_cli_errors():
+        states = clusters.node_states(_load_cluster(folder))
     rows = [
         {
             "Name": state.node.name,
@@ -110,8 +110,8 @@ def ps(format: str | None, quiet: bool, folder: str | None) -> None:  # noqa: A0
 @local.command("env", help="Print the commands that connect a shell to the test cluster")
 @dir_option()
 def env(folder: str | None) -> None:
-    with _in_words():
-        hosts = ",".join(_load(folder).hosts)
+    with _as_cli_errors():
+        hosts = ",".join(_load_cluster(folder).hosts)
     click.echo(f"export SWARM_HOST={shlex.quote(hosts)}")
     option = f" --dir {shlex.quote(folder)}" if folder else ""
     click.echo(f'# Run this: eval "$(swarmctl local env{option})"')
@@ -179,8 +179,8 @@ def cut(nodes: tuple[str, ...], folder: str | None) -> None:
 @local.command("heal", help="Reconnect all nodes")
 @dir_option()
 def heal(folder: str | None) -> None:
-    with _in_words():
-        cluster = _load(folder)
+    with _as_cli_errors():
+        cluster = _load_cluster(folder)
         with record.locked(cluster.folder):
             partition.heal(cluster)
 
@@ -200,8 +200,8 @@ def demo() -> None: ...
 def failover(runtime: str, folder: str | None) -> None:
     from swarm.local.demonstration import run
 
-    with _in_words(), _ended_in_order():
-        run(_folder(folder), runtime, click.echo)
+    with _as_cli_errors(), _sigterm_interrupts():
+        run(_cluster_dir(folder), runtime, click.echo)
 
 
 def _on_nodes(
@@ -215,8 +215,8 @@ def _on_nodes(
     """Print the name of each node that it was done to, as Docker does."""
     if every == bool(nodes):
         raise CliError("Give the names of the nodes, or --all.")
-    with _in_words():
-        cluster = _load(folder)
+    with _as_cli_errors():
+        cluster = _load_cluster(folder)
         with record.locked(cluster.folder):
             names = list(dict.fromkeys(nodes)) or _all_names(cluster, running=running)
             done = act(cluster, names)
@@ -228,19 +228,21 @@ def _all_names(cluster: LocalCluster, *, running: bool) -> list[str]:
     from swarm.local import processes
 
     return [
-        node.name for node in cluster.nodes if not running or processes.daemon(node) is not None
+        node.name
+        for node in cluster.nodes
+        if not running or processes.find_daemon(node) is not None
     ]
 
 
-def _load(folder: str | None) -> LocalCluster:
-    return record.load(_folder(folder))
+def _load_cluster(folder: str | None) -> LocalCluster:
+    return record.load(_cluster_dir(folder))
 
 
-def _folder(folder: str | None) -> Path:
+def _cluster_dir(folder: str | None) -> Path:
     return Path(os.path.abspath(folder)) if folder else clusters.default_folder()  # noqa: PTH100
 
 
-class _in_words:  # noqa: N801 - reads as a statement where it is used
+class _as_cli_errors:  # noqa: N801 - reads as a statement where it is used
     def __enter__(self) -> None: ...
 
     def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
@@ -248,7 +250,7 @@ class _in_words:  # noqa: N801 - reads as a statement where it is used
             raise CliError(str(error)) from error
 
 
-class _ended_in_order:  # noqa: N801
+class _sigterm_interrupts:  # noqa: N801
     """SIGTERM is like Ctrl-C: what was begun is taken back."""
 
     def __enter__(self) -> None:

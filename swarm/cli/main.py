@@ -229,7 +229,7 @@ def cli(
     ctx.call_on_close(session.close)
 
 
-def translate(error: Exception) -> CliError | None:
+def translate_error(error: Exception) -> CliError | None:
     """What libraries raise, in words for the user."""
     if isinstance(error, OSError) and error.filename is not None:
         return CliError(f"{error.filename}: {error.strerror}")
@@ -242,4 +242,4 @@ def translate(error: Exception) -> CliError | None:
 
 
 def main(argv: Sequence[str] | None = None) -> int:
-    return run(cli, argv, translate=translate)
+    return run(cli, argv, translate=translate_error)

@@ -31,7 +31,7 @@ def read(path: str | Path) -> bytes:
         return read_all(file)
 
 
-def replaced_by(path: str | Path) -> Path:
+def resolve_target(path: str | Path) -> Path:
     """Where a new file has to go to be found at `path`. Raises OSError for a device and the like,
     which are not to be replaced: /dev/null is everybody's."""
     named = Path(path)
@@ -48,7 +48,7 @@ def read_all(file: BinaryIO) -> bytes:
     return content
 
 
-def write_whole(path: Path, content: bytes, mode: int) -> None:
+def write_atomically(path: Path, content: bytes, mode: int) -> None:
     """Whole or not at all, never readable by more than `mode` says. Raises CliError."""
     fresh = path.with_name(f".{path.name}.new")
     try:

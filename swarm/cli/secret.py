@@ -6,9 +6,7 @@ from collections.abc import Sequence
 
 import click
 
-from swarm.api.v1 import control_pb2 as pb
-from swarm.api.v1.secret_pb2 import Secret, SecretSpec
-from swarm.api.v1.types_pb2 import Annotations
+from swarm import api
 from swarm.cli.client.client import Client, new_request_id
 from swarm.cli.file_commands import FileNoun, add_verbs
 from swarm.cli.framework.command import DockerGroup
@@ -31,23 +29,25 @@ def secret() -> None:
     pass
 
 
-def _create(client: Client, annotations: Annotations, data: bytes, template_driver: str) -> Secret:
-    spec = SecretSpec(annotations=annotations, data=data, template_driver=template_driver)
-    request = pb.CreateSecretRequest(request_id=new_request_id(), spec=spec)
+def _create(
+    client: Client, annotations: api.Annotations, data: bytes, template_driver: str
+) -> api.Secret:
+    spec = api.SecretSpec(annotations=annotations, data=data, template_driver=template_driver)
+    request = api.CreateSecretRequest(request_id=new_request_id(), spec=spec)
     return client.ask(lambda stubs: stubs.control.CreateSecret, request).secret
 
 
-def _all(client: Client) -> Sequence[Secret]:
-    return client.ask(lambda stubs: stubs.control.ListSecrets, pb.ListSecretsRequest()).secrets
+def _all(client: Client) -> Sequence[api.Secret]:
+    return client.ask(lambda stubs: stubs.control.ListSecrets, api.ListSecretsRequest()).secrets
 
 
-def _get(client: Client, reference: str) -> Secret:
-    request = pb.GetSecretRequest(reference=reference)
+def _get(client: Client, reference: str) -> api.Secret:
+    request = api.GetSecretRequest(reference=reference)
     return client.ask(lambda stubs: stubs.control.GetSecret, request).secret
 
 
 def _remove(client: Client, reference: str) -> None:
-    request = pb.RemoveSecretRequest(request_id=new_request_id(), reference=reference)
+    request = api.RemoveSecretRequest(request_id=new_request_id(), reference=reference)
     client.ask(lambda stubs: stubs.control.RemoveSecret, request)
 
 

@@ -5,24 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Literal
 
-from swarm.api.v1.service_pb2 import (
-    ENDPOINT_MODE_DNSRR,
-    ENDPOINT_MODE_VIP,
-    RESTART_CONDITION_ANY,
-    RESTART_CONDITION_NONE,
-    RESTART_CONDITION_ON_FAILURE,
-    UPDATE_FAILURE_ACTION_CONTINUE,
-    UPDATE_FAILURE_ACTION_PAUSE,
-    UPDATE_FAILURE_ACTION_ROLLBACK,
-    UPDATE_ORDER_START_FIRST,
-    UPDATE_ORDER_STOP_FIRST,
-    PlacementPreference,
-    RestartPolicy,
-    ServiceSpec,
-    TaskSpec,
-    UpdateConfig,
-)
-from swarm.api.v1.types_pb2 import GenericResource, Resources
+from swarm import api
 from swarm.compose.errors import ComposeError
 from swarm.compose.fields import Fields
 from swarm.compose.tree import Scalar, at_path
@@ -33,20 +16,20 @@ _SECOND_NS = 1_000_000_000
 _RESTART_DELAY_NS = 5 * _SECOND_NS
 _MONITOR_NS = 5 * _SECOND_NS
 _CONDITIONS = {
-    "any": RESTART_CONDITION_ANY,
-    "on-failure": RESTART_CONDITION_ON_FAILURE,
-    "none": RESTART_CONDITION_NONE,
+    "any": api.RESTART_CONDITION_ANY,
+    "on-failure": api.RESTART_CONDITION_ON_FAILURE,
+    "none": api.RESTART_CONDITION_NONE,
     # As docker stack takes it too.
-    "": RESTART_CONDITION_ANY,
+    "": api.RESTART_CONDITION_ANY,
 }
 _FAILURE_ACTIONS = {
-    "pause": UPDATE_FAILURE_ACTION_PAUSE,
-    "continue": UPDATE_FAILURE_ACTION_CONTINUE,
-    "rollback": UPDATE_FAILURE_ACTION_ROLLBACK,
+    "pause": api.UPDATE_FAILURE_ACTION_PAUSE,
+    "continue": api.UPDATE_FAILURE_ACTION_CONTINUE,
+    "rollback": api.UPDATE_FAILURE_ACTION_ROLLBACK,
 }
-_ORDERS = {"start-first": UPDATE_ORDER_START_FIRST, "stop-first": UPDATE_ORDER_STOP_FIRST}
-_ENDPOINT_MODES = {"vip": ENDPOINT_MODE_VIP, "dnsrr": ENDPOINT_MODE_DNSRR}
-_SAME: dict[str, tuple[str, ...]] = {
+_ORDERS = {"start-first": api.UPDATE_ORDER_START_FIRST, "stop-first": api.UPDATE_ORDER_STOP_FIRST}
+_ENDPOINT_MODES = {"vip": api.ENDPOINT_MODE_VIP, "dnsrr": api.ENDPOINT_MODE_DNSRR}
+_DEPLOY_PATH_BY_LEGACY_KEY: dict[str, tuple[str, ...]] = {
     "scale": ("deploy", "replicas"),
     "cpus": ("deploy", "resources", "limits", "cpus"),
     "mem_limit": ("deploy", "resources", "limits", "memory"),
@@ -62,7 +45,7 @@ _AMOUNTS: dict[str, Callable[[str], int]] = {
 _MODES = {m: m for m in ("replicated", "global", "replicated-job", "global-job")}
 
 
-def apply_restart(task: TaskSpec, fields: Fields, *, completes: bool) -> None:
+def apply_restart(task: api.TaskSpec, fields: Fields, *, completes: bool) -> None:
     """`restart`, which deploy.restart_policy overrules; without it, what `completes` is begun
     anew after a failure alone. Raises ComposeError."""
     written = fields.text("restart") or ("on-failure" if completes else "")
@@ -74,46 +57,46 @@ def apply_restart(task: TaskSpec, fields: Fields, *, completes: bool) -> None:
         raise fields.error("restart", f"is {written}: {error}") from None
 
 
-def apply_deploy(spec: ServiceSpec, fields: Fields) -> None:
+def apply_deploy(spec: api.ServiceSpec, fields: Fields) -> None:
     """Raises ComposeError."""
     scale = fields.count("scale")
     _apply_old_resources(spec.task, fields)
-    deploy = fields.fields("deploy")
-    _refuse_two_answers(fields)
+    deploy = fields.section("deploy")
+    _check_legacy_keys(fields)
     if deploy is None:
         spec.replicated.replicas = 1 if scale is None else scale
         return
     _apply_mode(spec, deploy, scale)
-    spec.annotations.labels.update(deploy.pairs("labels"))
-    spec.endpoint.mode = deploy.word("endpoint_mode", _ENDPOINT_MODES) or ENDPOINT_MODE_VIP
-    _apply_update(spec, "update", deploy.fields("update_config"))
-    _apply_update(spec, "rollback", deploy.fields("rollback_config"))
-    _apply_resources(spec.task, deploy.fields("resources"))
-    _apply_restart_policy(spec.task, deploy.fields("restart_policy"))
-    _apply_placement(spec.task, deploy.fields("placement"))
+    spec.annotations.labels.update(deploy.text_map("labels"))
+    spec.endpoint.mode = deploy.one_of("endpoint_mode", _ENDPOINT_MODES) or api.ENDPOINT_MODE_VIP
+    _apply_update(spec, "update", deploy.section("update_config"))
+    _apply_update(spec, "rollback", deploy.section("rollback_config"))
+    _apply_resources(spec.task, deploy.section("resources"))
+    _apply_restart_policy(spec.task, deploy.section("restart_policy"))
+    _apply_placement(spec.task, deploy.section("placement"))
 
 
-def _refuse_two_answers(fields: Fields) -> None:
+def _check_legacy_keys(fields: Fields) -> None:
     """An older key beside the one of `deploy` may only say the same."""
-    for key, path in _SAME.items():
+    for key, path in _DEPLOY_PATH_BY_LEGACY_KEY.items():
         older, newer = fields.node.get(key), at_path(fields.node, path)
         if not isinstance(older, Scalar) or not isinstance(newer, Scalar):
             continue
-        if _meant(key, older.text) != _meant(key, newer.text):
+        if _parse_amount(key, older.text) != _parse_amount(key, newer.text):
             raise fields.error(
                 key, f"is {older.text}, but {'.'.join(path)} is {newer.text}. Use only one of them."
             )
 
 
-def _meant(key: str, text: str) -> int | str:
+def _parse_amount(key: str, text: str) -> int | str:
     try:
         return _AMOUNTS[key](text) if key in _AMOUNTS else text
     except ValueError:
         return text  # whoever reads it says so
 
 
-def _apply_mode(spec: ServiceSpec, deploy: Fields, scale: int | None) -> None:
-    mode = deploy.word("mode", _MODES) or "replicated"
+def _apply_mode(spec: api.ServiceSpec, deploy: Fields, scale: int | None) -> None:
+    mode = deploy.one_of("mode", _MODES) or "replicated"
     replicas = deploy.count("replicas")
     if replicas is not None and mode.startswith("global"):
         raise deploy.error("replicas", f"can't be used with mode {mode}")
@@ -132,15 +115,15 @@ def _apply_mode(spec: ServiceSpec, deploy: Fields, scale: int | None) -> None:
 
 
 def _apply_update(
-    spec: ServiceSpec, which: Literal["update", "rollback"], fields: Fields | None
+    spec: api.ServiceSpec, which: Literal["update", "rollback"], fields: Fields | None
 ) -> None:
     if fields is None:
         return
     parallelism = fields.count("parallelism")
     monitor = fields.duration_ns("monitor")
-    config: UpdateConfig = getattr(spec, which)
+    config: api.UpdateConfig = getattr(spec, which)
     config.CopyFrom(
-        UpdateConfig(
+        api.UpdateConfig(
             parallelism=1 if parallelism is None else parallelism,
             delay_ns=fields.duration_ns("delay") or 0,
             monitor_ns=_MONITOR_NS if monitor is None else monitor,
@@ -148,65 +131,65 @@ def _apply_update(
         )
     )
     config.failure_action = (
-        fields.word("failure_action", _FAILURE_ACTIONS) or UPDATE_FAILURE_ACTION_PAUSE
+        fields.one_of("failure_action", _FAILURE_ACTIONS) or api.UPDATE_FAILURE_ACTION_PAUSE
     )
-    config.order = fields.word("order", _ORDERS) or UPDATE_ORDER_STOP_FIRST
+    config.order = fields.one_of("order", _ORDERS) or api.UPDATE_ORDER_STOP_FIRST
 
 
-def _apply_restart_policy(task: TaskSpec, fields: Fields | None) -> None:
+def _apply_restart_policy(task: api.TaskSpec, fields: Fields | None) -> None:
     if fields is None:
         return
     delay = fields.duration_ns("delay")
     task.restart.CopyFrom(
-        RestartPolicy(
+        api.RestartPolicy(
             delay_ns=_RESTART_DELAY_NS if delay is None else delay,
             max_attempts=fields.count("max_attempts") or 0,
             window_ns=fields.duration_ns("window") or 0,
         )
     )
-    task.restart.condition = fields.word("condition", _CONDITIONS) or RESTART_CONDITION_ANY
+    task.restart.condition = fields.one_of("condition", _CONDITIONS) or api.RESTART_CONDITION_ANY
 
 
-def _apply_placement(task: TaskSpec, fields: Fields | None) -> None:
+def _apply_placement(task: api.TaskSpec, fields: Fields | None) -> None:
     if fields is None:
         return
-    task.placement.constraints.extend(fields.texts("constraints"))
-    for preference in fields.each("preferences"):
+    task.placement.constraints.extend(fields.text_list("constraints"))
+    for preference in fields.section_list("preferences"):
         spread = preference.text("spread")
-        task.placement.preferences.append(PlacementPreference(spread_descriptor=spread))
+        task.placement.preferences.append(api.PlacementPreference(spread_descriptor=spread))
     task.placement.max_replicas_per_node = fields.count("max_replicas_per_node") or 0
 
 
-def _apply_resources(task: TaskSpec, fields: Fields | None) -> None:
+def _apply_resources(task: api.TaskSpec, fields: Fields | None) -> None:
     if fields is None:
         return
-    limits, reservations = fields.fields("limits"), fields.fields("reservations")
+    limits, reservations = fields.section("limits"), fields.section("reservations")
     if limits is not None:
         _apply_amounts(task.resources.limits, limits)
         task.resources.pids_limit = limits.integer("pids") or task.resources.pids_limit
     if reservations is None:
         return
     _apply_amounts(task.resources.reservations, reservations)
-    for generic in reservations.each("generic_resources"):
-        discrete = generic.fields("discrete_resource_spec")
+    for generic in reservations.section_list("generic_resources"):
+        discrete = generic.section("discrete_resource_spec")
         if discrete is None:
             continue
         count = discrete.integer("value")
         if count is None:
             raise ComposeError(discrete.node.place, f"{discrete.path} needs a value")
         task.resources.reservations.generic.append(
-            GenericResource(kind=discrete.text("kind"), count=count)
+            api.GenericResource(kind=discrete.text("kind"), count=count)
         )
 
 
-def _apply_amounts(amounts: Resources, fields: Fields) -> None:
+def _apply_amounts(amounts: api.Resources, fields: Fields) -> None:
     amounts.nano_cpus = fields.nano_cpus("cpus") or amounts.nano_cpus
-    amounts.memory_bytes = fields.size("memory") or amounts.memory_bytes
+    amounts.memory_bytes = fields.size_bytes("memory") or amounts.memory_bytes
 
 
-def _apply_old_resources(task: TaskSpec, fields: Fields) -> None:
+def _apply_old_resources(task: api.TaskSpec, fields: Fields) -> None:
     """What version 2 files have; deploy.resources overrules it."""
     task.resources.limits.nano_cpus = fields.nano_cpus("cpus") or 0
-    task.resources.limits.memory_bytes = fields.size("mem_limit") or 0
-    task.resources.reservations.memory_bytes = fields.size("mem_reservation") or 0
+    task.resources.limits.memory_bytes = fields.size_bytes("mem_limit") or 0
+    task.resources.reservations.memory_bytes = fields.size_bytes("mem_reservation") or 0
     task.resources.pids_limit = fields.integer("pids_limit") or 0

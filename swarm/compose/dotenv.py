@@ -58,7 +58,7 @@ def parse(
                 raise ComposeError(place, f"the closing quote of {name} is missing")
             value = "\n".join([value, *lines[number : number + count]])
             number += count
-        found[name] = known[name] = _value(value, seen, place, unset)
+        found[name] = known[name] = _parse_value(value, seen, place, unset)
         size += len(known[name])
         if size > CHARACTERS_MAX:
             raise ComposeError(place, str(TooLongError()))
@@ -86,14 +86,16 @@ def _end_of_quotes(text: str, quote: str, start: int) -> int:
     return -1
 
 
-def _value(value: str, variables: Mapping[str, str], place: Place, unset: dict[str, Place]) -> str:
+def _parse_value(
+    value: str, variables: Mapping[str, str], place: Place, unset: dict[str, Place]
+) -> str:
     if value.startswith("'"):
         # As it stands, but for the quote itself.
         return value[1 : _end_of_quotes(value, value[0], 1)].replace("\\'", "'")
     if value.startswith('"'):
         inner = value[1 : _end_of_quotes(value, value[0], 1)]
         # $$ is a dollar that names no variable.
-        value, as_it_stands = _unescaped(inner, "$$"), _unescaped(inner, "$")
+        value, as_it_stands = _decode_escapes(inner, "$$"), _decode_escapes(inner, "$")
     else:
         value = as_it_stands = re.split(r"\s#", value, maxsplit=1)[0].rstrip()
     try:
@@ -104,6 +106,6 @@ def _value(value: str, variables: Mapping[str, str], place: Place, unset: dict[s
         return as_it_stands
 
 
-def _unescaped(text: str, dollar: str) -> str:
+def _decode_escapes(text: str, dollar: str) -> str:
     escapes = _ESCAPES | {"$": dollar}
     return re.sub(r"\\(.)", lambda m: escapes.get(m[1], m[0]), text, flags=re.DOTALL)

@@ -11,7 +11,7 @@ from swarm.compose import dotenv, envfile
 from swarm.compose.errors import ComposeError, Place
 from swarm.compose.project import Contents, Note
 from swarm.compose.reading import Files
-from swarm.compose.references import sources
+from swarm.compose.references import source_names
 from swarm.compose.tree import Mapping, Node, Scalar, as_listing, as_mapping, as_text
 
 # What the variable in this place, of this name, held where its file was included.
@@ -36,7 +36,7 @@ class Environment:
         self._values = values
         self._unset = unset
 
-    def looked_up(self, tree: Mapping) -> Mapping:
+    def resolve_included(self, tree: Mapping) -> Mapping:
         """An included file, with what only its own variables hold."""
         for section in _FILES:
             for node in as_mapping(tree.get(section), section).entries.values():
@@ -50,17 +50,17 @@ class Environment:
             name: self._with_variables(service) if isinstance(service, Mapping) else service
             for name, service in services.entries.items()
         }
-        return tree.having("services", replace(services, entries=entries))
+        return tree.with_key("services", replace(services, entries=entries))
 
-    def of_service(self, service: Mapping) -> Mapping:
+    def resolve_service(self, service: Mapping) -> Mapping:
         """`env_file` and `label_file` read, names without a value looked up.
 
         Raises ComposeError."""
         own = as_mapping(service.get("environment"), "environment")
         entries: dict[str, Node] = {}
         for item in as_listing(service.get("env_file"), "env_file"):
-            known = _texts(own.entries) | dict(self._variables)
-            entries |= self._env_file(as_mapping(item, "env_file"), known, _texts(entries))
+            known = _scalar_texts(own.entries) | dict(self._variables)
+            entries |= self._env_file(as_mapping(item, "env_file"), known, _scalar_texts(entries))
         for name, value in own.entries.items():
             if isinstance(value, Scalar) and value.value is None:
                 # Without a value here, it is the caller's own; without one there, none at all.
@@ -72,10 +72,10 @@ class Environment:
                 entries[name] = value
         result = service.without("env_file", "label_file", "profiles")
         if entries or "environment" in service.entries:
-            result = result.having("environment", Mapping(entries, own.place, "", own.keys))
+            result = result.with_key("environment", Mapping(entries, own.place, "", own.keys))
         return self._with_labels(service, result)
 
-    def contents(
+    def read_contents(
         self, sections: Variables[str, dict[str, Mapping]], services: Variables[str, Mapping]
     ) -> tuple[Contents, list[Note]]:
         """Of the secrets and configs. One whose file is not there is an error where a service
@@ -83,10 +83,10 @@ class Environment:
         found: Contents = {}
         left_out: list[Note] = []
         for section in _FILES:
-            needed = {n for service in services.values() for n in sources(service, section)}
+            needed = {n for service in services.values() for n in source_names(service, section)}
             for name, node in [*sections[section].items()]:
                 try:
-                    content = self._content(node)
+                    content = self._read_content(node)
                 except ComposeError as error:
                     if name in needed:
                         raise
@@ -107,14 +107,14 @@ class Environment:
                     left_out.append(Note(node.place, text))
         return found, left_out
 
-    def _content(self, node: Mapping) -> bytes | None:
+    def _read_content(self, node: Mapping) -> bytes | None:
         file, named = node.get("file"), node.get("environment")
         if file is not None:
             path = as_text(file, "file")
             try:
-                return self._files.bytes(path)
+                return self._files.read_bytes(path)
             except OSError as error:
-                raise self._files.unreadable(path, error, file.place) from None
+                raise self._files.read_error(path, error, file.place) from None
         if isinstance(named, Scalar):
             known = self._values.get((named.place, named.text), self._variables.get(named.text))
             return None if known is None else known.encode()
@@ -129,7 +129,7 @@ class Environment:
             unset = isinstance(value, Scalar) and value.value is None and not value.tag
             known = self._variables.get(name) if unset else None
             entries[name] = value if known is None else Scalar(known, value.place)
-        return service.having("environment", replace(written, entries=entries))
+        return service.with_key("environment", replace(written, entries=entries))
 
     def _env_file(
         self, item: Mapping, known: Variables[str, str], earlier: Variables[str, str]
@@ -143,17 +143,17 @@ class Environment:
         required = item.get("required")
         optional = isinstance(required, Scalar) and required.text.lower() == "false"
         try:
-            content = self._files.bytes(path)
+            content = self._files.read_bytes(path)
         except FileNotFoundError:
             if optional:
                 return {}
             raise ComposeError(
-                path_node.place, f"env file {self._files.shown(path)} not found"
+                path_node.place, f"env file {self._files.short_path(path)} not found"
             ) from None
         except OSError as error:
-            raise self._files.unreadable(path, error, path_node.place) from None
-        text = self._files.decoded(path, content)
-        place = Place(self._files.shown(path))
+            raise self._files.read_error(path, error, path_node.place) from None
+        text = self._files.decode_text(path, content)
+        place = Place(self._files.short_path(path))
         if isinstance(form, Scalar) and form.text == "raw":
             try:
                 lines = envfile.parse(text, self._variables)
@@ -161,7 +161,7 @@ class Environment:
                 raise ComposeError(place, str(error)) from None
             split = (line.partition("=") for line in lines)
             return {name: Scalar(value, place) for name, _, value in split}
-        found = dotenv.parse(text, self._files.shown(path), known, self._unset, earlier)
+        found = dotenv.parse(text, self._files.short_path(path), known, self._unset, earlier)
         values = {n: self._variables.get(n) if v is None else v for n, v in found.items()}
         return {n: Scalar(v, place) for n, v in values.items() if v is not None}
 
@@ -169,16 +169,16 @@ class Environment:
         entries: dict[str, Node] = {}
         for item in as_listing(service.get("label_file"), "label_file"):
             path = as_text(item, "label_file")
-            text = self._files.text(path, item.place)
-            found = dotenv.parse(text, self._files.shown(path), {}, self._unset)
+            text = self._files.read_text(path, item.place)
+            found = dotenv.parse(text, self._files.short_path(path), {}, self._unset)
             entries |= {n: Scalar(v or "", item.place) for n, v in found.items()}
         if not entries:
             return result
         own = as_mapping(service.get("labels"), "labels")
-        return result.having("labels", replace(own, entries=entries | own.entries))
+        return result.with_key("labels", replace(own, entries=entries | own.entries))
 
 
-def _texts(entries: Variables[str, Node]) -> dict[str, str]:
+def _scalar_texts(entries: Variables[str, Node]) -> dict[str, str]:
     return {
         name: node.text
         for name, node in entries.items()

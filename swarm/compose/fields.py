@@ -30,7 +30,7 @@ class Fields:
         self._left = {k: v for k, v in node.entries.items() if not k.startswith("x-")}
         self._inner: list[Fields] = []
 
-    def take(self, key: str) -> Node | None:
+    def pop_node(self, key: str) -> Node | None:
         """The value, or None where there is none or nothing is written, as of a variable that is
         not set."""
         node = self._left.pop(key, None)
@@ -38,20 +38,20 @@ class Fields:
 
     def text(self, key: str) -> str:
         """Empty where it is not set."""
-        node = self.take(key)
-        return "" if node is None else as_text(node, self.named(key))
+        node = self.pop_node(key)
+        return "" if node is None else as_text(node, self.path_of(key))
 
-    def texts(self, key: str) -> list[str]:
-        listing = as_listing(self.take(key), self.named(key))
-        return [as_text(item, self.named(key)) for item in listing]
+    def text_list(self, key: str) -> list[str]:
+        listing = as_listing(self.pop_node(key), self.path_of(key))
+        return [as_text(item, self.path_of(key)) for item in listing]
 
-    def pairs(self, key: str) -> dict[str, str]:
+    def text_map(self, key: str) -> dict[str, str]:
         """A mapping of texts; nothing is the empty text."""
-        mapping = as_mapping(self.take(key), self.named(key))
-        return {k: as_text(v, f"{self.named(key)}.{k}") for k, v in mapping.entries.items()}
+        mapping = as_mapping(self.pop_node(key), self.path_of(key))
+        return {k: as_text(v, f"{self.path_of(key)}.{k}") for k, v in mapping.entries.items()}
 
     def integer(self, key: str, low: int = _INT64_MIN, high: int = _INT64_MAX) -> int | None:
-        def within(value: Plain) -> int:
+        def parse_in_range(value: Plain) -> int:
             number = int(str(value))
             if not low <= number <= high:
                 raise ValueError
@@ -62,119 +62,119 @@ class Fields:
             wanted += f" from {low} to {high}"
         elif not low:
             wanted += ", 0 or more"
-        return self._read(key, wanted, within)
+        return self._read_scalar(key, wanted, parse_in_range)
 
     def count(self, key: str, high: int = _INT64_MAX) -> int | None:
         """Of things."""
         return self.integer(key, 0, high)
 
     def number(self, key: str) -> float | None:
-        return self._read(key, "a number", _finite)
+        return self._read_scalar(key, "a number", _parse_finite)
 
     def boolean(self, key: str) -> bool | None:
-        return self._read(key, "true or false", _as_bool)
+        return self._read_scalar(key, "true or false", _as_bool)
 
     def duration_ns(self, key: str) -> int | None:
-        return self._read(key, 'a duration such as "1m30s"', _duration)
+        return self._read_scalar(key, 'a duration such as "1m30s"', _parse_duration)
 
-    def size(self, key: str) -> int | None:
-        return self._read(key, 'a size such as "512M"', lambda v: parse_bytes(str(v)))
+    def size_bytes(self, key: str) -> int | None:
+        return self._read_scalar(key, 'a size such as "512M"', lambda v: parse_bytes(str(v)))
 
     def nano_cpus(self, key: str) -> int | None:
-        return self._read(key, "a number of CPUs", lambda v: parse_cpus(str(v)))
+        return self._read_scalar(key, "a number of CPUs", lambda v: parse_cpus(str(v)))
 
-    def word(self, key: str, words: dict[str, _T]) -> _T | None:
+    def one_of(self, key: str, words: dict[str, _T]) -> _T | None:
         """One of these words."""
-        node = self.take(key)
+        node = self.pop_node(key)
         if node is None:
             return None
-        written = as_text(node, self.named(key))
+        written = as_text(node, self.path_of(key))
         if written not in words:
             raise ComposeError(
-                node.place, f"{self.named(key)} is {written}. Use one of {', '.join(words)}."
+                node.place, f"{self.path_of(key)} is {written}. Use one of {', '.join(words)}."
             )
         return words[written]
 
-    def mode(self, key: str) -> int | None:
+    def file_mode(self, key: str) -> int | None:
         """Of a file: written in octal, whether as a number (which YAML has read already) or as
         a text."""
-        return self._read(key, "a file's mode", _mode)
+        return self._read_scalar(key, "a file's mode", _parse_mode)
 
-    def fields(self, key: str) -> Fields | None:
+    def section(self, key: str) -> Fields | None:
         """The mapping at `key`; what is not read of it is named as of this one."""
-        node = self.take(key)
+        node = self.pop_node(key)
         if node is None:
             return None
-        return self._within(as_mapping(node, self.named(key)), self.named(key))
+        return self._add_child(as_mapping(node, self.path_of(key)), self.path_of(key))
 
-    def each(self, key: str) -> list[Fields]:
+    def section_list(self, key: str) -> list[Fields]:
         """The mappings in the list at `key`."""
-        listing = as_listing(self.take(key), self.named(key))
+        listing = as_listing(self.pop_node(key), self.path_of(key))
         return [
-            self._within(as_mapping(item, self.named(key)), f"{self.named(key)}[{number}]")
+            self._add_child(as_mapping(item, self.path_of(key)), f"{self.path_of(key)}[{number}]")
             for number, item in enumerate(listing.items)
         ]
 
-    def named(self, key: str) -> str:
+    def path_of(self, key: str) -> str:
         return f"{self.path}.{key}"
 
     def error(self, key: str, reason: str) -> ComposeError:
-        return ComposeError(self.node.place_of(key), f"{self.named(key)} {reason}")
+        return ComposeError(self.node.place_of(key), f"{self.path_of(key)} {reason}")
 
     def note(self, key: str, text: str) -> Note:
-        return Note(self.node.place_of(key), f"{self.named(key)} {text}")
+        return Note(self.node.place_of(key), f"{self.path_of(key)} {text}")
 
-    def unread(self, why: dict[str, str]) -> list[Note]:
+    def unread_notes(self, why: dict[str, str]) -> list[Note]:
         """A note for every key that was not taken, here and within, in the file's order."""
-        notes = [self.note(key, _unused(why.get(key))) for key in self._left]
+        notes = [self.note(key, _ignored_text(why.get(key))) for key in self._left]
         for inner in self._inner:
-            notes += inner.unread({})
+            notes += inner.unread_notes({})
         return sorted(notes, key=lambda note: note.place.line)
 
-    def leave(self) -> None:
+    def ignore_rest(self) -> None:
         """What is not read of it needs no note: the whole has one."""
         self._left.clear()
 
-    def _within(self, node: Mapping, path: str) -> Fields:
+    def _add_child(self, node: Mapping, path: str) -> Fields:
         inner = Fields(node, path)
         self._inner.append(inner)
         return inner
 
-    def _read(self, key: str, wanted: str, convert: Callable[[Plain], _T]) -> _T | None:
-        node = self.take(key)
+    def _read_scalar(self, key: str, wanted: str, convert: Callable[[Plain], _T]) -> _T | None:
+        node = self.pop_node(key)
         if node is None:
             return None
         if not isinstance(node, Scalar):
-            raise ComposeError(node.place, f"{self.named(key)} must be {wanted}")
+            raise ComposeError(node.place, f"{self.path_of(key)} must be {wanted}")
         try:
             return convert(node.value)
         except (ValueError, TypeError):
             raise ComposeError(
-                node.place, f"{self.named(key)} is {node.text}, but it must be {wanted}"
+                node.place, f"{self.path_of(key)} is {node.text}, but it must be {wanted}"
             ) from None
 
 
-def _unused(reason: str | None) -> str:
+def _ignored_text(reason: str | None) -> str:
     return f"is ignored: {reason}" if reason else "is ignored"
 
 
-def _finite(value: Plain) -> float:
+def _parse_finite(value: Plain) -> float:
     number = float(str(value))
     if not isfinite(number):
         raise ValueError
     return number
 
 
-def _duration(value: Plain) -> int:
+def _parse_duration(value: Plain) -> int:
     """Go's, with days and weeks as compose files may have them."""
 
-    def hours(match: re.Match[str]) -> str:
+    def to_nanoseconds(match: re.Match[str]) -> str:
         return f"{int(Fraction(match[1]) * _HOURS[match[2]] * NS_PER_HOUR)}ns"
 
-    return parse_duration(_DAYS.sub(hours, str(value)))
+    return parse_duration(_DAYS.sub(to_nanoseconds, str(value)))
 
 
-def _mode(value: Plain) -> int:
+def _parse_mode(value: Plain) -> int:
     mode = value if isinstance(value, int) else int(str(value), 8)
     if not 0 <= mode <= _MODE_MAX:
         raise ValueError

@@ -17,21 +17,25 @@ from swarm.compose.tree import Listing, Mapping, Node, Scalar, as_mapping
 _Form = Callable[[Node], Node]
 
 
-def canonical(tree: Mapping, folder: str, home: str) -> Mapping:
+def to_canonical(tree: Mapping, folder: str, home: str) -> Mapping:
     """The file in its one form; `folder` is what its relative paths start from.
 
     Raises ComposeError.
     """
     paths = _Paths(folder, home)
     sections: dict[str, _Form] = {
-        "services": lambda node: _each(node, lambda service: _service(service, paths)),
-        "secrets": lambda node: _each(node, lambda file: _named_file(file, paths)),
-        "configs": lambda node: _each(node, lambda file: _named_file(file, paths)),
-        "volumes": lambda node: _each(node, lambda volume: _apply(volume, _LABELLED)),
-        "networks": lambda node: _each(node, lambda network: _apply(network, _LABELLED)),
-        "include": lambda node: _included(node, paths),
+        "services": lambda node: _map_entries(
+            node, lambda service: _expand_service(service, paths)
+        ),
+        "secrets": lambda node: _map_entries(node, lambda file: _named_file(file, paths)),
+        "configs": lambda node: _map_entries(node, lambda file: _named_file(file, paths)),
+        "volumes": lambda node: _map_entries(node, lambda volume: _apply_forms(volume, _LABELLED)),
+        "networks": lambda node: _map_entries(
+            node, lambda network: _apply_forms(network, _LABELLED)
+        ),
+        "include": lambda node: _expand_includes(node, paths),
     }
-    return _apply(tree, sections)
+    return _apply_forms(tree, sections)
 
 
 class _Paths:
@@ -39,35 +43,35 @@ class _Paths:
         self._folder = folder
         self._home = home
 
-    def absolute(self, node: Node) -> Node:
+    def make_absolute(self, node: Node) -> Node:
         """Nodes that are no text are the schema's business."""
         if not isinstance(node, Scalar) or not isinstance(node.value, str) or not node.value:
             return node
-        return replace(node, value=self.of(node.value))
+        return replace(node, value=self.resolve_path(node.value))
 
-    def of(self, path: str) -> str:
+    def resolve_path(self, path: str) -> str:
         if path == "~" or path.startswith("~/"):
             return posixpath.normpath(self._home + path[1:])
         return posixpath.normpath(posixpath.join(self._folder, path))
 
-    def local(self, node: Node) -> Node:
+    def local_file(self, node: Node) -> Node:
         """Of a compose file: docker compose fetches some from elsewhere."""
         written = node.value if isinstance(node, Scalar) else None
         if isinstance(written, str) and ("://" in written or written.startswith("git@")):
             raise ComposeError(
                 node.place, f"{written}: Compose files can only be read from this machine"
             )
-        return self.absolute(node)
+        return self.make_absolute(node)
 
-    def context(self, node: Node) -> Node:
+    def build_context(self, node: Node) -> Node:
         """Of a build: a folder, unless it is a URL."""
         written = node.value if isinstance(node, Scalar) else None
         if isinstance(written, str) and ("://" in written or written.startswith("git@")):
             return node
-        return self.absolute(node)
+        return self.make_absolute(node)
 
 
-def _each(node: Node, form: Callable[[Mapping], Mapping]) -> Node:
+def _map_entries(node: Node, form: Callable[[Mapping], Mapping]) -> Node:
     if not isinstance(node, Mapping):
         return node
     entries: dict[str, Node] = {}
@@ -78,14 +82,14 @@ def _each(node: Node, form: Callable[[Mapping], Mapping]) -> Node:
     return replace(node, entries=entries)
 
 
-def _apply(node: Mapping, forms: dict[str, _Form]) -> Mapping:
+def _apply_forms(node: Mapping, forms: dict[str, _Form]) -> Mapping:
     entries = {
         key: forms[key](value) if key in forms else value for key, value in node.entries.items()
     }
     return replace(node, entries=entries)
 
 
-def pairs(node: Node) -> Node:
+def _as_pairs(node: Node) -> Node:
     """NAME=VALUE lines as a mapping; a NAME alone has no value."""
     if not isinstance(node, Listing):
         return node
@@ -98,14 +102,14 @@ def pairs(node: Node) -> Node:
     return Mapping(entries, node.place, node.tag)
 
 
-def _words(node: Node) -> Node:
+def _as_list(node: Node) -> Node:
     """A word as a list of one."""
     if isinstance(node, Scalar) and node.value is not None:
         return Listing((replace(node, tag=""),), node.place, node.tag)
     return node
 
 
-def _keyed(empty: Callable[[Place], Node]) -> _Form:
+def _names_form(empty: Callable[[Place], Node]) -> _Form:
     """A list of names as a mapping."""
 
     def form(node: Node) -> Node:
@@ -117,14 +121,14 @@ def _keyed(empty: Callable[[Place], Node]) -> _Form:
     return form
 
 
-def _started(place: Place) -> Node:
+def _started_condition(place: Place) -> Node:
     return Mapping({"condition": Scalar("service_started", place)}, place)
 
 
-def _hosts(node: Node) -> Node:
+def _expand_hosts(node: Node) -> Node:
     """NAME=IP, or NAME:IP as it used to be: a mapping of names to lists of addresses."""
     if isinstance(node, Mapping):
-        return replace(node, entries={k: _words(v) for k, v in node.entries.items()})
+        return replace(node, entries={k: _as_list(v) for k, v in node.entries.items()})
     if not isinstance(node, Listing):
         return node
     entries: dict[str, Node] = {}
@@ -142,7 +146,7 @@ def _hosts(node: Node) -> Node:
     return Mapping(entries, node.place, node.tag)
 
 
-def _ports(node: Node) -> Node:
+def _expand_ports(node: Node) -> Node:
     if not isinstance(node, Listing):
         return node
     items: list[Node] = []
@@ -154,36 +158,36 @@ def _ports(node: Node) -> Node:
     return replace(node, items=tuple(items))
 
 
-def _volumes(paths: _Paths) -> _Form:
-    def one(item: Node) -> Node:
+def _volumes_form(paths: _Paths) -> _Form:
+    def expand_item(item: Node) -> Node:
         mount = volume_mapping(item.text, item.place) if isinstance(item, Scalar) else item
         if not isinstance(mount, Mapping):
             return mount
         kind, source = mount.get("type"), mount.get("source")
         if source is not None and isinstance(kind, Scalar) and kind.value == "bind":
-            return mount.having("source", paths.absolute(source))
+            return mount.with_key("source", paths.make_absolute(source))
         return mount
 
-    return _items(one)
+    return _map_items(expand_item)
 
 
-def _files(node: Node) -> Node:
+def _expand_sources(node: Node) -> Node:
     """Secrets or configs of a service: a name stands for its source."""
-    return _items(
+    return _map_items(
         lambda item: Mapping({"source": item}, item.place) if isinstance(item, Scalar) else item
     )(node)
 
 
 def _env_files(paths: _Paths) -> _Form:
-    def one(item: Node) -> Node:
+    def expand_item(item: Node) -> Node:
         if isinstance(item, Mapping):
-            return _apply(item, {"path": paths.absolute})
-        return Mapping({"path": paths.absolute(item)}, item.place)
+            return _apply_forms(item, {"path": paths.make_absolute})
+        return Mapping({"path": paths.make_absolute(item)}, item.place)
 
-    return lambda node: _items(one)(_words(node))
+    return lambda node: _map_items(expand_item)(_as_list(node))
 
 
-def _items(one: _Form) -> _Form:
+def _map_items(one: _Form) -> _Form:
     def form(node: Node) -> Node:
         if not isinstance(node, Listing):
             return node
@@ -192,84 +196,84 @@ def _items(one: _Form) -> _Form:
     return form
 
 
-def _build(paths: _Paths) -> _Form:
+def _build_form(paths: _Paths) -> _Form:
     forms: dict[str, _Form] = {
-        "context": paths.context,
-        "args": pairs,
-        "labels": pairs,
-        "additional_contexts": pairs,
-        "ssh": pairs,
-        "extra_hosts": _hosts,
-        "secrets": _files,
+        "context": paths.build_context,
+        "args": _as_pairs,
+        "labels": _as_pairs,
+        "additional_contexts": _as_pairs,
+        "ssh": _as_pairs,
+        "extra_hosts": _expand_hosts,
+        "secrets": _expand_sources,
     }
 
     def form(node: Node) -> Node:
         if isinstance(node, Scalar) and node.value is not None:
             node = Mapping({"context": node}, node.place, node.tag)
         if isinstance(node, Mapping) and "context" not in node.entries and not node.tag:
-            node = node.having("context", Scalar(".", node.place))
-        return _apply(node, forms) if isinstance(node, Mapping) else node
+            node = node.with_key("context", Scalar(".", node.place))
+        return _apply_forms(node, forms) if isinstance(node, Mapping) else node
 
     return form
 
 
-def _extends(paths: _Paths) -> _Form:
+def _extends_form(paths: _Paths) -> _Form:
     def form(node: Node) -> Node:
         if isinstance(node, Scalar):
             return Mapping({"service": node}, node.place)
-        return _apply(node, {"file": paths.local}) if isinstance(node, Mapping) else node
+        return _apply_forms(node, {"file": paths.local_file}) if isinstance(node, Mapping) else node
 
     return form
 
 
-def _service(service: Mapping, paths: _Paths) -> Mapping:
-    return _apply(
+def _expand_service(service: Mapping, paths: _Paths) -> Mapping:
+    return _apply_forms(
         service,
         {
-            "annotations": pairs,
-            "build": _build(paths),
-            "configs": _files,
-            "depends_on": _keyed(_started),
+            "annotations": _as_pairs,
+            "build": _build_form(paths),
+            "configs": _expand_sources,
+            "depends_on": _names_form(_started_condition),
             "deploy": lambda node: (
-                _apply(node, {"labels": pairs}) if isinstance(node, Mapping) else node
+                _apply_forms(node, {"labels": _as_pairs}) if isinstance(node, Mapping) else node
             ),
-            "dns": _words,
-            "dns_search": _words,
+            "dns": _as_list,
+            "dns_search": _as_list,
             "env_file": _env_files(paths),
-            "environment": pairs,
-            "extends": _extends(paths),
-            "extra_hosts": _hosts,
-            "label_file": lambda node: _items(paths.absolute)(_words(node)),
-            "labels": pairs,
-            "networks": _keyed(lambda place: Scalar(None, place)),
-            "ports": _ports,
-            "secrets": _files,
-            "sysctls": pairs,
-            "tmpfs": _words,
-            "volumes": _volumes(paths),
+            "environment": _as_pairs,
+            "extends": _extends_form(paths),
+            "extra_hosts": _expand_hosts,
+            "label_file": lambda node: _map_items(paths.make_absolute)(_as_list(node)),
+            "labels": _as_pairs,
+            "networks": _names_form(lambda place: Scalar(None, place)),
+            "ports": _expand_ports,
+            "secrets": _expand_sources,
+            "sysctls": _as_pairs,
+            "tmpfs": _as_list,
+            "volumes": _volumes_form(paths),
         },
     )
 
 
 def _named_file(node: Mapping, paths: _Paths) -> Mapping:
-    return _apply(node, {"file": paths.absolute, "labels": pairs})
+    return _apply_forms(node, {"file": paths.make_absolute, "labels": _as_pairs})
 
 
-_LABELLED: dict[str, _Form] = {"labels": pairs}
+_LABELLED: dict[str, _Form] = {"labels": _as_pairs}
 
 
-def _included(node: Node, paths: _Paths) -> Node:
-    def one(item: Node) -> Node:
+def _expand_includes(node: Node, paths: _Paths) -> Node:
+    def expand_item(item: Node) -> Node:
         if isinstance(item, Scalar):
             item = Mapping({"path": item}, item.place)
-        listed = _apply(as_mapping(item, "include"), {"path": _words, "env_file": _words})
-        return _apply(
+        listed = _apply_forms(as_mapping(item, "include"), {"path": _as_list, "env_file": _as_list})
+        return _apply_forms(
             listed,
             {
-                "path": _items(paths.local),
-                "env_file": _items(paths.absolute),
-                "project_directory": paths.absolute,
+                "path": _map_items(paths.local_file),
+                "env_file": _map_items(paths.make_absolute),
+                "project_directory": paths.make_absolute,
             },
         )
 
-    return _items(one)(node)
+    return _map_items(expand_item)(node)

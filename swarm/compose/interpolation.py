@@ -57,11 +57,11 @@ def substitute(
             parts.append("$")
             start = after + 1
         elif text.startswith("{", after):
-            end = _closing(text, after)
-            parts.append(_braced(text[after + 1 : end], variables, unset, depth))
+            end = _closing_brace(text, after)
+            parts.append(_expand_braced(text[after + 1 : end], variables, unset, depth))
             start = end + 1
         elif match := _NAME.match(text, after):
-            parts.append(_value(match[0], variables, unset))
+            parts.append(_look_up(match[0], variables, unset))
             start = match.end()
         else:
             # As the specification has it: $(date), and the end of a pattern, stay what they are.
@@ -73,7 +73,7 @@ def substitute(
     return "".join([*parts, text[start:]])
 
 
-def _closing(text: str, opening: int) -> int:
+def _closing_brace(text: str, opening: int) -> int:
     """Where the brace at `opening` is closed; ${ within it opens another."""
     depth = 0
     position = opening
@@ -91,7 +91,7 @@ def _closing(text: str, opening: int) -> int:
     raise InvalidTemplateError(text)
 
 
-def _braced(
+def _expand_braced(
     inner: str, variables: Variables[str, str], unset: Callable[[str], object], depth: int
 ) -> str:
     match = _NAME.match(inner)
@@ -99,30 +99,30 @@ def _braced(
         raise InvalidTemplateError("${" + inner + "}")
     name, rest = match[0], inner[match.end() :]
     if not rest:
-        return _value(name, variables, unset)
+        return _look_up(name, variables, unset)
     operator = next((o for o in _OPERATORS if rest.startswith(o)), None)
     if operator is None:
         raise InvalidTemplateError("${" + inner + "}")
 
-    def word() -> str:
+    def expand_operand() -> str:
         return substitute(rest[len(operator) :], variables, unset, depth + 1)
 
     value = variables.get(name)
     there = value is not None and (value != "" or not operator.startswith(":"))
     match operator[-1]:
         case "-":
-            return value if there and value is not None else word()
+            return value if there and value is not None else expand_operand()
         case "+":
-            return word() if there else ""
+            return expand_operand() if there else ""
         case _:
             if there and value is not None:
                 return value
             said = f"required variable {name} is missing a value"
-            message = word()
+            message = expand_operand()
             raise MissingVariableError(f"{said}: {message}" if message else said)
 
 
-def _value(name: str, variables: Variables[str, str], unset: Callable[[str], object]) -> str:
+def _look_up(name: str, variables: Variables[str, str], unset: Callable[[str], object]) -> str:
     value = variables.get(name)
     if value is None:
         unset(name)
@@ -138,20 +138,22 @@ class Interpolator:
     unset: dict[str, Place] = field(default_factory=dict[str, Place])
     _characters: int = 0
 
-    def tree(self, node: Node, path: str = "") -> Node:
+    def expand_tree(self, node: Node, path: str = "") -> Node:
         """Raises ComposeError."""
         if isinstance(node, Mapping):
             entries = {
-                key: self.tree(value, f"{path}.{key}" if path else key)
+                key: self.expand_tree(value, f"{path}.{key}" if path else key)
                 for key, value in node.entries.items()
             }
             return replace(node, entries=entries)
         if isinstance(node, Listing):
-            items = tuple(self.tree(item, f"{path}[{n}]") for n, item in enumerate(node.items))
+            items = tuple(
+                self.expand_tree(item, f"{path}[{n}]") for n, item in enumerate(node.items)
+            )
             return replace(node, items=items)
-        return self._scalar(node, path)
+        return self._expand_scalar(node, path)
 
-    def _scalar(self, node: Scalar, path: str) -> Scalar:
+    def _expand_scalar(self, node: Scalar, path: str) -> Scalar:
         if not isinstance(node.value, str) or "$" not in node.value:
             return node
         try:
@@ -169,11 +171,11 @@ class Interpolator:
         except InvalidTemplateError:
             raise ComposeError(
                 node.place,
-                f'invalid interpolation format for {path}: "{_short(node.value)}". Write a '
+                f'invalid interpolation format for {path}: "{_shorten_text(node.value)}". Write a '
                 "literal $ as $$.",
             ) from None
 
 
-def _short(text: str) -> str:
+def _shorten_text(text: str) -> str:
     line = text.replace("\n", "\\n")
     return line if len(line) <= 60 else line[:57] + "..."

@@ -10,15 +10,15 @@ from dataclasses import replace
 from swarm.compose import dotenv, schema
 from swarm.compose.environment import Environment, Values
 from swarm.compose.errors import ComposeError, Place
-from swarm.compose.forms import canonical
+from swarm.compose.forms import to_canonical
 from swarm.compose.interpolation import Interpolator
-from swarm.compose.merging import merge, merge_services, settled, without_repeats
+from swarm.compose.merging import merge, merge_services, strip_tags, without_repeats
 from swarm.compose.names import project_name_of
 from swarm.compose.project import Note, Project
 from swarm.compose.reading import Files
 from swarm.compose.references import check_references
-from swarm.compose.selection import Selection, select
-from swarm.compose.tree import Mapping, Node, Scalar, as_listing, as_mapping, as_text, plain
+from swarm.compose.selection import Selection, select_services
+from swarm.compose.tree import Mapping, Node, Scalar, as_listing, as_mapping, as_text, to_plain
 
 DEFAULT_FILES = ("compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml")
 OVERRIDE_FILES = (
@@ -70,66 +70,68 @@ class Loader:
         is COMPOSE_PROJECT_NAME, the files' own, or the folder's. `services`, if any, are all that
         is looked at, with what they depend on and what they use.
         """
-        paths, folder, variables = self._given(files, env_files, project_folder)
-        name = name or self._name(paths, folder, variables)
+        paths, folder, variables = self._resolve_inputs(files, env_files, project_folder)
+        name = name or self._find_name(paths, folder, variables)
         variables = {**variables, _NAME_VARIABLE: name}
-        tree = self._merged(paths, folder, variables, ())
-        tree = settled(tree)
+        tree = self._merge_files(paths, folder, variables, ())
+        tree = strip_tags(tree)
         assert isinstance(tree, Mapping), "a file is a mapping"
         profiles = {*profiles} or {*filter(None, variables.get("COMPOSE_PROFILES", "").split(","))}
-        return self._project(tree, name, folder, variables, Selection(profiles, tuple(services)))
+        return self._build_project(
+            tree, name, folder, variables, Selection(profiles, tuple(services))
+        )
 
-    def name(
+    def project_name(
         self, files: Sequence[str], *, env_files: Sequence[str] = (), project_folder: str = ""
     ) -> str:
         """What the project is called, when nobody says: all else in the files may be wrong.
 
         Raises ComposeError."""
-        return self._name(*self._given(files, env_files, project_folder))
+        return self._find_name(*self._resolve_inputs(files, env_files, project_folder))
 
-    def _given(
+    def _resolve_inputs(
         self, files: Sequence[str], env_files: Sequence[str], project_folder: str
     ) -> tuple[list[str], str, dict[str, str]]:
         paths = [name if name == "-" else posixpath.join(self._folder, name) for name in files]
         folder = posixpath.join(self._folder, project_folder or posixpath.dirname(files[0]))
         folder = posixpath.normpath(folder)
-        return paths, folder, self.variables(folder, env_files)
+        return paths, folder, self.read_variables(folder, env_files)
 
-    def _name(self, paths: Sequence[str], folder: str, variables: Variables[str, str]) -> str:
+    def _find_name(self, paths: Sequence[str], folder: str, variables: Variables[str, str]) -> str:
         if variables.get(_NAME_VARIABLE):
             return variables[_NAME_VARIABLE]
         named = ""
         for path in paths:
-            for document in self._files.documents(path):
+            for document in self._files.read_documents(path):
                 written = document.get("name")
-                known = Interpolator(variables).tree(written, "name") if written else None
+                known = Interpolator(variables).expand_tree(written, "name") if written else None
                 named = known.text if isinstance(known, Scalar) and known.value else named
         return named or project_name_of(folder)
 
     # Files
 
-    def variables(self, folder: str, env_files: Sequence[str]) -> dict[str, str]:
+    def read_variables(self, folder: str, env_files: Sequence[str]) -> dict[str, str]:
         """The caller's own win over those of files. Raises ComposeError."""
         found: dict[str, str] = {}
         names = [posixpath.join(self._folder, name) for name in env_files]
         for path in names or [posixpath.join(folder, ".env")]:
             try:
-                content = self._files.bytes(path)
+                content = self._files.read_bytes(path)
             except FileNotFoundError:
                 if env_files:
                     raise ComposeError(
-                        Place(self._files.shown(path)), "this env file doesn't exist"
+                        Place(self._files.short_path(path)), "this env file doesn't exist"
                     ) from None
                 continue
             except OSError as error:
-                raise self._files.unreadable(path, error) from None
-            text = self._files.decoded(path, content)
-            shown = self._files.shown(path)
+                raise self._files.read_error(path, error) from None
+            text = self._files.decode_text(path, content)
+            shown = self._files.short_path(path)
             parsed = dotenv.parse(text, shown, self._environment, self._unset, found)
             found |= {name: value for name, value in parsed.items() if value is not None}
         return found | dict(self._environment)
 
-    def _merged(
+    def _merge_files(
         self,
         paths: Sequence[str],
         folder: str,
@@ -140,29 +142,31 @@ class Loader:
         merged: Mapping | None = None
         for path in paths:
             if path in including or len(including) > _DEPTH_MAX:
-                chain = " includes ".join(self._files.shown(p) for p in (*including, path))
-                place = asked or Place(self._files.shown(path))
+                chain = " includes ".join(self._files.short_path(p) for p in (*including, path))
+                place = asked or Place(self._files.short_path(path))
                 raise ComposeError(place, f"files include each other in a circle: {chain}")
-            tree = self._file(path, folder, variables, asked)
-            tree = self._extended(tree, path, folder, variables)
+            tree = self._load_file(path, folder, variables, asked)
+            tree = self._apply_extends(tree, path, folder, variables)
             tree = self._with_included(tree, variables, (*including, path))
             merged = tree if merged is None else merge(merged, tree)
         assert merged is not None, "there is at least one file"
         return merged
 
-    def _file(
+    def _load_file(
         self, path: str, folder: str, variables: Variables[str, str], asked: Place | None
     ) -> Mapping:
         """One file: its documents interpolated, checked, in canonical form; tags are kept."""
         merged: Mapping | None = None
-        for document in self._files.documents(path, asked):
-            _refuse_version_1(document)
-            known = Interpolator(variables, self._unset).tree(_with_version_as_text(document))
-            checked = settled(known)
+        for document in self._files.read_documents(path, asked):
+            _reject_version_1(document)
+            known = Interpolator(variables, self._unset).expand_tree(
+                _with_version_as_text(document)
+            )
+            checked = strip_tags(known)
             assert isinstance(known, Mapping), "a file is a mapping"
             assert isinstance(checked, Mapping), "a file is a mapping"
             schema.check(checked)
-            tree = without_repeats(canonical(known, folder, self._home))
+            tree = without_repeats(to_canonical(known, folder, self._home))
             merged = tree if merged is None else merge(merged, tree)
         assert merged is not None, "there is at least one document"
         return merged
@@ -179,10 +183,10 @@ class Loader:
             own = entry.get("project_directory")
             folder = as_text(own, "project_directory") if own else posixpath.dirname(paths[0])
             env_files = as_listing(entry.get("env_file"), "env_file")
-            inner = self.variables(folder, [as_text(e, "env_file") for e in env_files])
+            inner = self.read_variables(folder, [as_text(e, "env_file") for e in env_files])
             inner |= dict(variables)
-            included = self._merged(paths, folder, inner, including, item.place)
-            result = _united(result, self._environment_of(inner).looked_up(included))
+            included = self._merge_files(paths, folder, inner, including, item.place)
+            result = _add_included(result, self._environment_of(inner).resolve_included(included))
         return result
 
     def _environment_of(self, variables: Variables[str, str]) -> Environment:
@@ -190,19 +194,19 @@ class Loader:
 
     # extends
 
-    def _extended(
+    def _apply_extends(
         self, tree: Mapping, path: str, folder: str, variables: Variables[str, str]
     ) -> Mapping:
         services = as_mapping(tree.get("services"), "services")
         entries = dict(services.entries)
         for name, service in services.entries.items():
             if isinstance(service, Mapping) and service.get("extends") is not None:
-                entries[name] = self._resolved(tree, path, folder, name, variables, ())
+                entries[name] = self._resolve_extends(tree, path, folder, name, variables, ())
         if "services" not in tree.entries:
             return tree
-        return tree.having("services", replace(services, entries=entries))
+        return tree.with_key("services", replace(services, entries=entries))
 
-    def _resolved(
+    def _resolve_extends(
         self,
         tree: Mapping,
         path: str,
@@ -232,21 +236,21 @@ class Loader:
             base_path = as_text(file, "extends.file")
             base_folder = posixpath.dirname(base_path)
             if base_path != path:
-                base_tree = self._file(base_path, base_folder, variables, file.place)
+                base_tree = self._load_file(base_path, base_folder, variables, file.place)
         base = as_mapping(base_tree.get("services"), "services").get(base_name)
         if not isinstance(base, Mapping):
-            where = f" in {self._files.shown(base_path)}" if file is not None else ""
+            where = f" in {self._files.short_path(base_path)}" if file is not None else ""
             raise ComposeError(
                 place, f"service {name} extends {base_name}, which doesn't exist{where}"
             )
-        resolved = self._resolved(
+        resolved = self._resolve_extends(
             base_tree, base_path, base_folder, base_name, variables, (*chain, (path, name))
         )
         return merge_services(resolved, service.without("extends"))
 
     # The project
 
-    def _project(
+    def _build_project(
         self,
         tree: Mapping,
         name: str,
@@ -254,16 +258,17 @@ class Loader:
         variables: Variables[str, str],
         selection: Selection,
     ) -> Project:
-        every = _named(tree, "services")
+        every = _section_entries(tree, "services")
         if not every:
             raise ComposeError(tree.place, "the file contains no services")
-        chosen = select(every, selection)
+        chosen = select_services(every, selection)
         environment = self._environment_of(variables)
-        services = {n: environment.of_service(s) for n, s in chosen.services.items()}
+        services = {n: environment.resolve_service(s) for n, s in chosen.services.items()}
         sections = {
-            section: chosen.used(section, _named(tree, section)) for section in _SECTIONS[1:]
+            section: chosen.filter_used(section, _section_entries(tree, section))
+            for section in _SECTIONS[1:]
         }
-        contents, left_out = environment.contents(sections, chosen.services)
+        contents, left_out = environment.read_contents(sections, chosen.services)
         unset = [
             Note(place, f'The "{variable}" variable is not set. Defaulting to a blank string.')
             for variable, place in self._unset.items()
@@ -290,11 +295,11 @@ def _with_version_as_text(tree: Mapping) -> Mapping:
     """`version: 3` is meant as "3"."""
     version = tree.get("version")
     if isinstance(version, Scalar) and isinstance(version.value, int | float):
-        return tree.having("version", replace(version, value=str(version.value)))
+        return tree.with_key("version", replace(version, value=str(version.value)))
     return tree
 
 
-def _refuse_version_1(tree: Mapping) -> None:
+def _reject_version_1(tree: Mapping) -> None:
     services = [n for n in tree.entries.values() if isinstance(n, Mapping)]
     known = {*_SECTIONS, "include", "name", "version", "models", "jobs"}
     if known & tree.entries.keys() or len(services) < len(tree.entries) or not services:
@@ -306,7 +311,7 @@ def _refuse_version_1(tree: Mapping) -> None:
         )
 
 
-def _named(tree: Mapping, section: str) -> dict[str, Mapping]:
+def _section_entries(tree: Mapping, section: str) -> dict[str, Mapping]:
     nodes = as_mapping(tree.get(section), section)
     found: dict[str, Mapping] = {}
     for name, node in nodes.entries.items():
@@ -319,11 +324,11 @@ def _with_sections(tree: Mapping, sections: dict[str, dict[str, Mapping]]) -> Ma
     for section, nodes in sections.items():
         known = as_mapping(tree.get(section), section)
         if known.entries:
-            tree = tree.having(section, replace(known, entries=dict[str, Node](nodes)))
+            tree = tree.with_key(section, replace(known, entries=dict[str, Node](nodes)))
     return tree
 
 
-def _united(tree: Mapping, included: Mapping) -> Mapping:
+def _add_included(tree: Mapping, included: Mapping) -> Mapping:
     """Both. What is in both must be the same in both, as where two files include a third."""
     result = tree
     for section in _SECTIONS:
@@ -332,12 +337,12 @@ def _united(tree: Mapping, included: Mapping) -> Mapping:
         if not theirs.entries:
             continue
         for name, own in ours.entries.items():
-            if name in theirs.entries and plain(own) != plain(theirs.entries[name]):
+            if name in theirs.entries and to_plain(own) != to_plain(theirs.entries[name]):
                 raise ComposeError(
                     ours.place_of(name),
                     f"{section[:-1]} {name} is defined differently in an included file "
                     f"({theirs.place_of(name)})",
                 )
         both = replace(theirs, entries=theirs.entries | ours.entries, keys=theirs.keys | ours.keys)
-        result = result.having(section, both)
+        result = result.with_key(section, both)
     return result

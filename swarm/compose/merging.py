@@ -41,14 +41,14 @@ _NAMED: frozenset[_Path] = frozenset(
 
 def merge(base: Mapping, over: Mapping) -> Mapping:
     """The content of both files, `over`'s where they disagree."""
-    merged = _merge(base, over, ())
+    merged = _merge_nodes(base, over, ())
     assert isinstance(merged, Mapping), "two mappings merge into one"
     return merged
 
 
 def merge_services(base: Mapping, over: Mapping) -> Mapping:
     """A service over the one that it extends."""
-    merged = _merge(base, over, ("services", "*"))
+    merged = _merge_nodes(base, over, ("services", "*"))
     assert isinstance(merged, Mapping), "two mappings merge into one"
     return merged
 
@@ -59,42 +59,44 @@ def without_repeats(tree: Mapping) -> Mapping:
     if not isinstance(services, Mapping):
         return tree
     entries = {
-        name: _said_once(service) if isinstance(service, Mapping) else service
+        name: _deduplicate_lists(service) if isinstance(service, Mapping) else service
         for name, service in services.entries.items()
     }
-    return tree.having("services", replace(services, entries=entries))
+    return tree.with_key("services", replace(services, entries=entries))
 
 
-def _said_once(service: Mapping) -> Mapping:
+def _deduplicate_lists(service: Mapping) -> Mapping:
     entries = dict(service.entries)
     for key, value in entries.items():
         path = ("services", "*", key)
         if not isinstance(value, Listing):
             continue
         if path in _UNIQUE:
-            entries[key] = replace(value, items=_named_once(value, _UNIQUE[path]))
+            entries[key] = replace(value, items=_unique_items(value, _UNIQUE[path]))
         elif key in _SETS:
             words = {item.text if isinstance(item, Scalar) else id(item): item for item in value}
             entries[key] = replace(value, items=tuple(words.values()))
     return replace(service, entries=entries)
 
 
-def settled(node: Node) -> Node:
+def strip_tags(node: Node) -> Node:
     """Without tags: what they asked for is done, or there was nothing below to do it to."""
     if isinstance(node, Mapping):
-        entries = {k: settled(v) for k, v in node.entries.items() if v.tag != RESET}
+        entries = {k: strip_tags(v) for k, v in node.entries.items() if v.tag != RESET}
         return replace(node, entries=entries, tag="")
     if isinstance(node, Listing):
-        items = tuple(settled(item) for item in node if item.tag != RESET)
+        items = tuple(strip_tags(item) for item in node if item.tag != RESET)
         return replace(node, items=items, tag="")
     return replace(node, tag="")
 
 
-def _merge(base: Node, over: Node, path: _Path) -> Node:
+def _merge_nodes(base: Node, over: Node, path: _Path) -> Node:
     if over.tag == OVERRIDE or path in _REPLACED:
         return over
     if isinstance(base, Mapping) and isinstance(over, Mapping):
-        if path == ("services", "*", "logging") and _differ(base.get("driver"), over.get("driver")):
+        if path == ("services", "*", "logging") and _scalars_differ(
+            base.get("driver"), over.get("driver")
+        ):
             return over
         return _merge_mappings(base, over, path)
     if isinstance(base, Listing) and isinstance(over, Listing):
@@ -105,7 +107,7 @@ def _merge(base: Node, over: Node, path: _Path) -> Node:
     return over
 
 
-def _differ(one: Node | None, other: Node | None) -> bool:
+def _scalars_differ(one: Node | None, other: Node | None) -> bool:
     if not isinstance(one, Scalar) or not isinstance(other, Scalar):
         return False
     return one.value != other.value
@@ -124,14 +126,14 @@ def _merge_mappings(base: Mapping, over: Mapping, path: _Path) -> Mapping:
         if known is None or known.tag == RESET:
             entries[key] = value
         else:
-            entries[key] = _merge(known, value, (*path, step))
+            entries[key] = _merge_nodes(known, value, (*path, step))
         keys[key] = over.place_of(key)
     return Mapping(entries, over.place, base.tag, keys)
 
 
 def _merge_lists(base: Listing, over: Listing, path: _Path) -> Listing:
     if path in _UNIQUE:
-        items = _named_once((*base, *over), _UNIQUE[path])
+        items = _unique_items((*base, *over), _UNIQUE[path])
         return replace(over, items=items, tag=base.tag)
     joined = list(base.items)
     seen = {item.value for item in base if isinstance(item, Scalar)}
@@ -139,11 +141,11 @@ def _merge_lists(base: Listing, over: Listing, path: _Path) -> Listing:
     return replace(over, items=tuple(joined), tag=base.tag)
 
 
-def _named_once(items: Iterable[Node], keys: tuple[str, ...]) -> tuple[Node, ...]:
-    return tuple({_identity(item, keys): item for item in items}.values())
+def _unique_items(items: Iterable[Node], keys: tuple[str, ...]) -> tuple[Node, ...]:
+    return tuple({_item_key(item, keys): item for item in items}.values())
 
 
-def _identity(item: Node, keys: tuple[str, ...]) -> object:
+def _item_key(item: Node, keys: tuple[str, ...]) -> object:
     if not isinstance(item, Mapping):
         return item.value if isinstance(item, Scalar) else id(item)
     if keys == ("target", "source"):

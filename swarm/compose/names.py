@@ -10,7 +10,15 @@ from swarm.compose.fields import Fields
 from swarm.compose.tree import Mapping
 
 # What only their maker says of them.
-_MADE_BY = ("content", "driver", "driver_opts", "environment", "file", "labels", "template_driver")
+_CREATION_KEYS = (
+    "content",
+    "driver",
+    "driver_opts",
+    "environment",
+    "file",
+    "labels",
+    "template_driver",
+)
 _NOT_IN_A_NAME = re.compile(r"[^a-z0-9_-]")
 
 
@@ -33,12 +41,12 @@ class Names:
         external = fields.node.get("external")
         own = fields.text("name")
         if isinstance(external, Mapping):
-            inner = fields.fields("external")
+            inner = fields.section("external")
             assert inner is not None, "it is there"
             own = inner.text("name") or own
         elif not fields.boolean("external"):
             return own or self.scoped(name), False
-        for key in _MADE_BY:
+        for key in _CREATION_KEYS:
             if key in fields.node.entries:
                 raise fields.error(key, "can't be used together with external")
         return own or name, True

@@ -4,31 +4,23 @@ from __future__ import annotations
 
 import re
 
-from swarm.api.v1.service_pb2 import ServiceSpec
-from swarm.api.v1.types_pb2 import (
-    PROTOCOL_SCTP,
-    PROTOCOL_TCP,
-    PROTOCOL_UDP,
-    PUBLISH_MODE_HOST,
-    PUBLISH_MODE_INGRESS,
-    PortConfig,
-)
+from swarm import api
 from swarm.compose.fields import Fields
 from swarm.compose.project import Note
 
-_PROTOCOLS = {"tcp": PROTOCOL_TCP, "udp": PROTOCOL_UDP, "sctp": PROTOCOL_SCTP}
-_MODES = {"ingress": PUBLISH_MODE_INGRESS, "host": PUBLISH_MODE_HOST}
+_PROTOCOLS = {"tcp": api.PROTOCOL_TCP, "udp": api.PROTOCOL_UDP, "sctp": api.PROTOCOL_SCTP}
+_MODES = {"ingress": api.PUBLISH_MODE_INGRESS, "host": api.PUBLISH_MODE_HOST}
 _PORT_MAX = 65_535
 _ANY_ADDRESS = ("", "0.0.0.0", "::")  # noqa: S104  (nothing listens here)
 _PUBLISHED = re.compile(r"([0-9]{1,5})(?:-([0-9]{1,5}))?")
 
 
-def apply_ports(spec: ServiceSpec, fields: Fields, notes: list[Note]) -> None:
+def apply_ports(spec: api.ServiceSpec, fields: Fields, notes: list[Note]) -> None:
     """Raises ComposeError."""
-    fields.take("expose")  # every port of a service is open to the others
-    path = fields.named("ports")
-    for port in fields.each("ports"):
-        config = _config(port)
+    fields.pop_node("expose")  # every port of a service is open to the others
+    path = fields.path_of("ports")
+    for port in fields.section_list("ports"):
+        config = _parse_port(port)
         if (address := port.text("host_ip")) not in _ANY_ADDRESS:
             # One line of a file may be many ports, and is named once.
             text = (
@@ -36,33 +28,33 @@ def apply_ports(spec: ServiceSpec, fields: Fields, notes: list[Note]) -> None:
                 "every node. Close it in your firewall if others must not reach it."
             )
             notes.append(Note(port.node.place_of("host_ip"), text))
-        if config.protocol == PROTOCOL_SCTP:
+        if config.protocol == api.PROTOCOL_SCTP:
             # One such port is no reason to refuse all that a file has; `endpoint_spec` would.
             text = (
                 f"{path}: {config.target_port}/sctp is not published. Only tcp and udp are "
                 "supported."
             )
             notes.append(Note(port.node.place, text))
-            port.leave()
+            port.ignore_rest()
             continue
-        for published in _published(port):
+        for published in _published_ports(port):
             config.published_port = published
             # Two addresses of a node, which are one here.
             if config not in spec.endpoint.ports or not published:
                 spec.endpoint.ports.append(config)
 
 
-def _config(port: Fields) -> PortConfig:
+def _parse_port(port: Fields) -> api.PortConfig:
     target = port.integer("target")
     if target is None or not 0 < target <= _PORT_MAX:
         raise port.error("target" if target is not None else "published", "needs a target port")
-    config = PortConfig(name=port.text("name"), target_port=target)
-    config.protocol = port.word("protocol", _PROTOCOLS) or PROTOCOL_TCP
-    config.publish_mode = port.word("mode", _MODES) or PUBLISH_MODE_INGRESS
+    config = api.PortConfig(name=port.text("name"), target_port=target)
+    config.protocol = port.one_of("protocol", _PROTOCOLS) or api.PROTOCOL_TCP
+    config.publish_mode = port.one_of("mode", _MODES) or api.PUBLISH_MODE_INGRESS
     return config
 
 
-def _published(port: Fields) -> list[int]:
+def _published_ports(port: Fields) -> list[int]:
     """0: one is picked."""
     written = port.text("published")
     if not written:

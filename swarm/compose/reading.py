@@ -25,12 +25,13 @@ class Files:
         self._folder = folder
         self._documents: dict[str, list[Mapping]] = {}
 
-    def bytes(self, path: str) -> bytes:
+    def read_bytes(self, path: str) -> bytes:
         """Raises OSError."""
         self._reads += 1
         if self._reads > _READS_MAX:
             raise ComposeError(
-                Place(self.shown(path)), f"more than {_READS_MAX} files are read: include fewer"
+                Place(self.short_path(path)),
+                f"more than {_READS_MAX} files are read: include fewer",
             )
         try:
             return self._read(path)
@@ -38,35 +39,35 @@ class Files:
             # A name that no file can have.
             raise OSError(errno.EINVAL, "invalid file name") from None
 
-    def text(self, path: str, asked: Place | None = None) -> str:
+    def read_text(self, path: str, asked: Place | None = None) -> str:
         """Raises ComposeError."""
         try:
-            return self.decoded(path, self.bytes(path))
+            return self.decode_text(path, self.read_bytes(path))
         except OSError as error:
-            raise self.unreadable(path, error, asked) from None
+            raise self.read_error(path, error, asked) from None
 
-    def documents(self, path: str, asked: Place | None = None) -> list[Mapping]:
+    def read_documents(self, path: str, asked: Place | None = None) -> list[Mapping]:
         """A compose file's documents; read once. Raises ComposeError."""
         if path not in self._documents:
-            text = self.text(path, asked)
-            self._documents[path] = yaml_text.parse(text, self.shown(path))
+            text = self.read_text(path, asked)
+            self._documents[path] = yaml_text.parse(text, self.short_path(path))
         return self._documents[path]
 
-    def decoded(self, path: str, content: bytes) -> str:
+    def decode_text(self, path: str, content: read_bytes) -> str:
         """Raises ComposeError."""
         try:
             return content.decode()
         except UnicodeDecodeError as error:
             line = content.count(b"\n", 0, error.start) + 1
-            raise ComposeError(Place(self.shown(path), line), "this is not UTF-8") from None
+            raise ComposeError(Place(self.short_path(path), line), "this is not UTF-8") from None
 
-    def unreadable(self, path: str, error: OSError, asked: Place | None = None) -> ComposeError:
+    def read_error(self, path: str, error: OSError, asked: Place | None = None) -> ComposeError:
         reason = (error.strerror or str(error)).lower()
         if asked is None:
-            return ComposeError(Place(self.shown(path)), reason)
-        return ComposeError(asked, f"{self.shown(path)}: {reason}")
+            return ComposeError(Place(self.short_path(path)), reason)
+        return ComposeError(asked, f"{self.short_path(path)}: {reason}")
 
-    def shown(self, path: str) -> str:
+    def short_path(self, path: str) -> str:
         """As short as it can be said from where the user is."""
         if path == "-":
             return "stdin"

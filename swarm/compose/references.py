@@ -18,31 +18,31 @@ def check_references(project: Project, every: dict[str, Mapping]) -> Project:
         name: _with_dependencies(name, service, project.services, every)
         for name, service in project.services.items()
     }
-    _refuse_cycles(services)
+    _reject_cycles(services)
     for name, service in services.items():
         _check_named(name, service, project)
     return replace(project, services=services)
 
 
-def dependencies(service: Mapping) -> dict[str, Place]:
+def dependencies_of(service: Mapping) -> dict[str, Place]:
     """Names of the services that must come first."""
     node = as_mapping(service.get("depends_on"), "depends_on")
     return {name: node.place_of(name) for name in node.entries}
 
 
-def sources(service: Mapping, section: str) -> set[str]:
+def source_names(service: Mapping, section: str) -> set[str]:
     """Names of the volumes, secrets or configs that a service uses."""
     items = [as_mapping(item, section) for item in as_listing(service.get(section), section)]
     found = {
         source.text
         for item in items
-        if isinstance(source := item.get("source"), Scalar) and not _is_other(section, item)
+        if isinstance(source := item.get("source"), Scalar) and not _is_non_volume(section, item)
     }
     build = service.get("build")
-    return found | (sources(build, section) if isinstance(build, Mapping) else set())
+    return found | (source_names(build, section) if isinstance(build, Mapping) else set())
 
 
-def _is_other(section: str, item: Mapping) -> bool:
+def _is_non_volume(section: str, item: Mapping) -> bool:
     """A mount that is of no volume."""
     kind = item.get("type")
     return section == "volumes" and not (isinstance(kind, Scalar) and kind.value == "volume")
@@ -69,16 +69,16 @@ def _with_dependencies(
             raise ComposeError(
                 node.place_of(other), f"service {name} depends on {other}, which doesn't exist"
             )
-    return service.having("depends_on", node.without(*dropped)) if dropped else service
+    return service.with_key("depends_on", node.without(*dropped)) if dropped else service
 
 
-def _refuse_cycles(services: dict[str, Mapping]) -> None:
+def _reject_cycles(services: dict[str, Mapping]) -> None:
     done: set[str] = set()
 
     def visit(name: str, chain: tuple[str, ...]) -> None:
         if name in done:
             return
-        for other, place in dependencies(services[name]).items():
+        for other, place in dependencies_of(services[name]).items():
             if other in (*chain, name):
                 cycle = (*chain, name)[(*chain, name).index(other) :]
                 shown = " -> ".join((*cycle, other))
@@ -101,7 +101,7 @@ def _check_named(name: str, service: Mapping, project: Project) -> None:
             source = entry.get("source")
             if not isinstance(source, Scalar) or source.value is None:
                 continue
-            if _is_other(section, entry):
+            if _is_non_volume(section, entry):
                 continue
             if source.text not in known:
                 raise ComposeError(

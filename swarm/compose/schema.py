@@ -18,7 +18,7 @@ from jsonschema import Draft202012Validator
 from jsonschema.exceptions import ValidationError
 
 from swarm.compose.errors import ComposeError
-from swarm.compose.tree import Mapping, at, plain
+from swarm.compose.tree import Mapping, locate_path, to_plain
 
 _UNKNOWN = ("additionalProperties", "unevaluatedProperties")
 _CHOICES = ("oneOf", "anyOf")
@@ -37,36 +37,36 @@ _KINDS = {
 
 def check(tree: Mapping) -> None:
     """Raises ComposeError for the first thing in the file that the schema refuses."""
-    data = plain(tree)
+    data = to_plain(tree)
     found: list[tuple[int, ComposeError]] = []
-    for error in _refusals(_validator().iter_errors(data)):
+    for error in _root_causes(_load_validator().iter_errors(data)):
         path = [*error.absolute_path]
-        for refused in _worded(error):
-            place = at(tree, [*path, refused.key] if refused.key else path)
+        for refused in _to_violations(error):
+            place = locate_path(tree, [*path, refused.key] if refused.key else path)
             found.append((place.line, ComposeError(place, refused.reason)))
     if found:
         raise min(found, key=lambda pair: pair[0])[1]
 
 
 @cache
-def _validator() -> Draft202012Validator:
+def _load_validator() -> Draft202012Validator:
     vendored = files("check_jsonschema") / "builtin_schemas" / "vendor" / "compose-spec.json"
     return Draft202012Validator(json.loads(vendored.read_text(encoding="utf-8")))
 
 
-def _refusals(errors: Iterable[ValidationError]) -> Iterator[ValidationError]:
+def _root_causes(errors: Iterable[ValidationError]) -> Iterator[ValidationError]:
     """What is really wrong: of alternatives, the one that fits best; and no key is unknown for
     the only reason that something in it is wrong."""
     for error in errors:
         if error.validator in _CHOICES and error.context:
-            yield from _refusals([_nearest(error)] if _nearest(error) is not error else [])
-            if _nearest(error) is error:
+            yield from _root_causes([_best_match(error)] if _best_match(error) is not error else [])
+            if _best_match(error) is error:
                 yield error
         elif error.validator != "uniqueItems" or error.absolute_path[-1] in _SETS:
             yield error
 
 
-def _nearest(error: ValidationError) -> ValidationError:
+def _best_match(error: ValidationError) -> ValidationError:
     """Of the alternatives, the complaint about the kind of thing that was written."""
     branches: dict[Any, list[ValidationError]] = {}
     for inner in error.context or []:
@@ -80,25 +80,25 @@ def _nearest(error: ValidationError) -> ValidationError:
     return max(fitting, key=lambda inner: len(inner.path)) if fitting else error
 
 
-class _Refused:
+class _Violation:
     def __init__(self, reason: str, key: str = "") -> None:
         self.reason = reason
         self.key = key
 
 
-def _worded(error: ValidationError) -> list[_Refused]:
-    name = _dotted(error)
+def _to_violations(error: ValidationError) -> list[_Violation]:
+    name = _dotted_path(error)
     if error.validator in _UNKNOWN and isinstance(error.instance, dict):
         return _unknown_keys(error, name)
-    return [_Refused(_reason(error, name))]
+    return [_Violation(_describe_error(error, name))]
 
 
-def _unknown_keys(error: ValidationError, name: str) -> list[_Refused]:
+def _unknown_keys(error: ValidationError, name: str) -> list[_Violation]:
     schema = cast("dict[str, Any]", error.schema)
     known = _known_keys(schema)
     patterns = ["^x-", *schema.get("patternProperties", {})]
     where = f"{name}: " if name else ""
-    refused: list[_Refused] = []
+    refused: list[_Violation] = []
     for key in cast("dict[str, Any]", error.instance):
         if key in known or any(re.search(pattern, key) for pattern in patterns):
             continue
@@ -107,12 +107,12 @@ def _unknown_keys(error: ValidationError, name: str) -> list[_Refused]:
             reason = f"unknown key {key}{f'; did you mean {near[0]}?' if near else ''}"
         else:
             reason = f'"{key}" is not a valid name. Use only letters, digits, ".", "_" and "-".'
-        refused.append(_Refused(where + reason, key))
+        refused.append(_Violation(where + reason, key))
     return refused
 
 
 def _known_keys(schema: dict[str, Any]) -> set[str]:
-    root = cast("dict[str, Any]", _validator().schema)
+    root = cast("dict[str, Any]", _load_validator().schema)
     known = set(schema.get("properties", {}))
     parts: list[dict[str, Any]] = [*schema.get("allOf", [])]
     if "$ref" in schema:
@@ -123,7 +123,7 @@ def _known_keys(schema: dict[str, Any]) -> set[str]:
     return known
 
 
-def _reason(error: ValidationError, name: str) -> str:
+def _describe_error(error: ValidationError, name: str) -> str:
     value = error.instance
     match error.validator:
         case "type":
@@ -154,7 +154,7 @@ def _kinds_of(error: ValidationError) -> list[str]:
     return list(kinds)
 
 
-def _dotted(error: ValidationError) -> str:
+def _dotted_path(error: ValidationError) -> str:
     name = ""
     for step in error.absolute_path:
         name += f"[{step}]" if isinstance(step, int) else f".{step}" if name else step

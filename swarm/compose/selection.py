@@ -8,7 +8,7 @@ from dataclasses import dataclass
 
 from swarm.compose.errors import NoSuchServiceError, Place
 from swarm.compose.project import Note
-from swarm.compose.references import dependencies, sources
+from swarm.compose.references import dependencies_of, source_names
 from swarm.compose.tree import Mapping, Scalar, as_listing, as_mapping
 
 _SHARED = ("network_mode", "ipc", "pid")
@@ -29,7 +29,7 @@ class Chosen:
     # Not all were asked for: what only the others use is not meant either.
     partly: bool
 
-    def used(self, section: str, named: dict[str, Mapping]) -> dict[str, Mapping]:
+    def filter_used(self, section: str, named: dict[str, Mapping]) -> dict[str, Mapping]:
         """Of the volumes, networks, secrets or configs those that are meant."""
         if not self.partly:
             return named
@@ -38,67 +38,67 @@ class Chosen:
             wanted = {n for s in services for n in as_mapping(s.get(section), section).entries}
             wanted.add("default")
         else:
-            wanted = {name for service in services for name in sources(service, section)}
+            wanted = {name for service in services for name in source_names(service, section)}
         return {name: node for name, node in named.items() if name in wanted}
 
 
-def select(every: dict[str, Mapping], selection: Selection) -> Chosen:
+def select_services(every: dict[str, Mapping], selection: Selection) -> Chosen:
     """Raises NoSuchServiceError."""
     for name in selection.services:
         if name not in every:
             raise NoSuchServiceError(name)
     wanted = set(selection.profiles)
     for name in selection.services:
-        if not _is_wanted(every[name], wanted):
+        if not _is_enabled(every[name], wanted):
             # Whoever is called by name comes, and all that is of the same profile may.
-            wanted |= _profiles(every[name])
+            wanted |= _profiles_of(every[name])
     enabled = {
-        name: _after_needed(service)
+        name: _add_implied_depends(service)
         for name, service in every.items()
-        if _is_wanted(service, wanted)
+        if _is_enabled(service, wanted)
     }
     if selection.services:
-        meant = _with_needed(selection.services, enabled)
+        meant = _with_dependencies(selection.services, enabled)
         enabled = {name: service for name, service in enabled.items() if name in meant}
     return _without_providers(enabled, partly=bool(selection.services))
 
 
-def _profiles(service: Mapping) -> set[str]:
+def _profiles_of(service: Mapping) -> set[str]:
     profiles = as_listing(service.get("profiles"), "profiles")
     return {item.text for item in profiles if isinstance(item, Scalar)}
 
 
-def _is_wanted(service: Mapping, wanted: set[str]) -> bool:
-    profiles = _profiles(service)
+def _is_enabled(service: Mapping, wanted: set[str]) -> bool:
+    profiles = _profiles_of(service)
     return not profiles or bool(profiles & wanted) or "*" in wanted
 
 
-def _with_needed(names: Iterable[str], services: dict[str, Mapping]) -> set[str]:
+def _with_dependencies(names: Iterable[str], services: dict[str, Mapping]) -> set[str]:
     found: set[str] = set()
     waiting = [*names]
     while waiting:
         name = waiting.pop()
         if name in services and name not in found:
             found.add(name)
-            waiting += dependencies(services[name])
+            waiting += dependencies_of(services[name])
     return found
 
 
-def _after_needed(service: Mapping) -> Mapping:
+def _add_implied_depends(service: Mapping) -> Mapping:
     """As docker compose has it, a service comes after those that it is linked to or shares
     something with."""
     depends = as_mapping(service.get("depends_on"), "depends_on")
     entries, keys = dict(depends.entries), dict(depends.keys)
-    for name, place in _needed(service):
+    for name, place in _implied_depends(service):
         if name not in entries:
             entries[name] = Mapping({"condition": Scalar("service_started", place)}, place)
             keys[name] = place
     if len(entries) == len(depends.entries):
         return service
-    return service.having("depends_on", Mapping(entries, depends.place, "", keys))
+    return service.with_key("depends_on", Mapping(entries, depends.place, "", keys))
 
 
-def _needed(service: Mapping) -> Iterator[tuple[str, Place]]:
+def _implied_depends(service: Mapping) -> Iterator[tuple[str, Place]]:
     for key in ("links", "volumes_from"):
         for item in as_listing(service.get(key), key):
             if isinstance(item, Scalar) and not item.text.startswith(_CONTAINER):
@@ -121,18 +121,18 @@ def _without_providers(services: dict[str, Mapping], *, partly: bool) -> Chosen:
         for name in provided
     )
     kept = {
-        name: _not_after(provided, service)
+        name: _drop_depends(provided, service)
         for name, service in services.items()
         if name not in provided
     }
     return Chosen(kept, notes, partly)
 
 
-def _not_after(provided: set[str], service: Mapping) -> Mapping:
+def _drop_depends(provided: set[str], service: Mapping) -> Mapping:
     needs = as_mapping(service.get("depends_on"), "depends_on")
     if not provided & needs.entries.keys():
         return service
-    return service.having("depends_on", needs.without(*provided))
+    return service.with_key("depends_on", needs.without(*provided))
 
 
 def _is_provided(service: Mapping) -> bool:

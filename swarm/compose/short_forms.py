@@ -23,10 +23,10 @@ def port_mappings(written: str, place: Place) -> list[Mapping]:
         raise ComposeError(place, f"port {written}: the protocol must be tcp, udp or sctp")
     address, _, target_text = ports.rpartition(":")
     host_ip, _, published_text = address.rpartition(":")
-    targets = _range(target_text, written, place)
+    targets = _parse_range(target_text, written, place)
     # 0: one is picked, as without any.
     wished = published_text.strip("0")
-    published = _range(published_text, written, place) if wished else None
+    published = _parse_range(published_text, written, place) if wished else None
     if published is None:
         pairs = [(str(target), "") for target in targets]
     elif len(published) == len(targets):
@@ -36,10 +36,12 @@ def port_mappings(written: str, place: Place) -> list[Mapping]:
         pairs = [(str(targets[0]), f"{published[0]}-{published[-1]}")]
     else:
         raise ComposeError(place, f"port {written}: the two ranges have different lengths")
-    return [_port(target, number, protocol, host_ip.strip("[]"), place) for target, number in pairs]
+    return [
+        _long_port(target, number, protocol, host_ip.strip("[]"), place) for target, number in pairs
+    ]
 
 
-def _port(target: str, published: str, protocol: str, host_ip: str, place: Place) -> Mapping:
+def _long_port(target: str, published: str, protocol: str, host_ip: str, place: Place) -> Mapping:
     entries: dict[str, Node] = {
         "target": Scalar(int(target), place),
         "protocol": Scalar(protocol, place),
@@ -51,7 +53,7 @@ def _port(target: str, published: str, protocol: str, host_ip: str, place: Place
     return Mapping(entries, place)
 
 
-def _range(text: str, written: str, place: Place) -> range:
+def _parse_range(text: str, written: str, place: Place) -> range:
     first, dash, last = text.partition("-")
     numbers = [first, last] if dash else [first, first]
     if not all(_NUMBER.fullmatch(n) and 0 < int(n) <= _PORT_MAX for n in numbers):
@@ -78,28 +80,30 @@ def volume_mapping(written: str, place: Place) -> Mapping:
     entries["source"] = Scalar(parts[0], place)
     entries["target"] = Scalar(parts[1], place)
     for option in parts[2].split(",") if len(parts) == 3 else ():
-        _apply(option, entries, is_bind, place)
+        _apply_option(option, entries, is_bind, place)
     return Mapping(entries, place)
 
 
-def _apply(option: str, entries: dict[str, Node], is_bind: bool, place: Place) -> None:
+def _apply_option(option: str, entries: dict[str, Node], is_bind: bool, place: Place) -> None:
     if option == "ro":
         entries["read_only"] = Scalar(value=True, place=place)
     elif option in ("rw", ""):
         pass
     elif option in ("z", "Z"):
         # Of a volume too, as docker compose has it.
-        _set(entries, "bind", "selinux", option, place)
+        _set_nested(entries, "bind", "selinux", option, place)
     elif option in _PROPAGATIONS and is_bind:
-        _set(entries, "bind", "propagation", option, place)
+        _set_nested(entries, "bind", "propagation", option, place)
     elif option == "nocopy":
-        _set(entries, "volume", "nocopy", True, place)
+        _set_nested(entries, "volume", "nocopy", True, place)
     else:
         # Docker takes what it does not know; it is named as not used.
         entries["consistency"] = Scalar(option, place)
 
 
-def _set(entries: dict[str, Node], group: str, key: str, value: str | bool, place: Place) -> None:
+def _set_nested(
+    entries: dict[str, Node], group: str, key: str, value: str | bool, place: Place
+) -> None:
     known = entries.get(group)
     before = known.entries if isinstance(known, Mapping) else {}
     entries[group] = Mapping(before | {key: Scalar(value, place)}, place)

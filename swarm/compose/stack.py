@@ -5,14 +5,12 @@ from __future__ import annotations
 import re
 from dataclasses import dataclass
 
-from swarm.api.v1.config_pb2 import ConfigSpec
-from swarm.api.v1.secret_pb2 import SecretSpec
-from swarm.api.v1.service_pb2 import ServiceSpec
+from swarm import api
 from swarm.compose.errors import ComposeError, Place
 from swarm.compose.fields import Fields
 from swarm.compose.names import Names
 from swarm.compose.project import Note, Project
-from swarm.compose.references import dependencies
+from swarm.compose.references import dependencies_of
 from swarm.compose.service_spec import image_of, service_spec
 from swarm.compose.stack_files import config_specs, secret_specs
 from swarm.compose.tree import Mapping, Scalar, as_mapping
@@ -46,9 +44,9 @@ class Stack:
     """In the order in which services depend on each other."""
 
     name: str
-    services: list[ServiceSpec]
-    secrets: list[SecretSpec]
-    configs: list[ConfigSpec]
+    services: list[api.ServiceSpec]
+    secrets: list[api.SecretSpec]
+    configs: list[api.ConfigSpec]
     builds: list[Build]
     notes: list[Note]
     # Where a part is written, by its noun and its name in the cluster: "service shop_web".
@@ -67,12 +65,12 @@ def stack_of(project: Project, name: str) -> Stack:
     """Raises ComposeError for what can't be run as it is written."""
     names = Names(name)
     notes = list(project.notes)
-    services: list[ServiceSpec] = []
+    services: list[api.ServiceSpec] = []
     builds: list[Build] = []
-    completing = _completing(project.services)
+    completing = _awaited_services(project.services)
     for key in _in_order(project.services):
         node = project.services[key]
-        if (build := _build(key, node, project, name, notes)) is not None:
+        if (build := _parse_build(key, node, project, name, notes)) is not None:
             builds.append(build)
         spec, found = service_spec(key, node, project, names, completes=key in completing)
         services.append(spec)
@@ -94,7 +92,7 @@ def _in_order(services: dict[str, Mapping]) -> list[str]:
     def visit(name: str) -> None:
         if name in ordered:
             return
-        for other in dependencies(services[name]):
+        for other in dependencies_of(services[name]):
             visit(other)
         ordered[name] = None
 
@@ -103,7 +101,7 @@ def _in_order(services: dict[str, Mapping]) -> list[str]:
     return list(ordered)
 
 
-def _completing(services: dict[str, Mapping]) -> set[str]:
+def _awaited_services(services: dict[str, Mapping]) -> set[str]:
     """Services that others wait for to complete."""
     found: set[str] = set()
     for service in services.values():
@@ -114,7 +112,7 @@ def _completing(services: dict[str, Mapping]) -> set[str]:
     return found
 
 
-def _build(
+def _parse_build(
     key: str, node: Mapping, project: Project, stack: str, notes: list[Note]
 ) -> Build | None:
     written = node.get("build")
@@ -122,7 +120,7 @@ def _build(
         return None
     fields = Fields(written, f"services.{key}.build")
     arguments: dict[str, str] = {}
-    mapping = fields.take("args")
+    mapping = fields.pop_node("args")
     for name, value in mapping.entries.items() if isinstance(mapping, Mapping) else ():
         if isinstance(value, Scalar) and value.value is None:
             if name in project.environment:
@@ -137,8 +135,8 @@ def _build(
         inline=fields.text("dockerfile_inline"),
         target=fields.text("target"),
         arguments=arguments,
-        labels=fields.pairs("labels"),
-        tags=fields.texts("tags"),
+        labels=fields.text_map("labels"),
+        tags=fields.text_list("tags"),
         no_cache=bool(fields.boolean("no_cache")),
         place=written.place,
     )
@@ -148,7 +146,7 @@ def _build(
         raise ComposeError(
             written.place, f"services.{key}.build: the context must be a folder on this machine"
         )
-    notes += fields.unread({})
+    notes += fields.unread_notes({})
     return build
 
 
@@ -164,21 +162,21 @@ def _network_notes(project: Project) -> list[Note]:
     ][:1]
     for name, node in project.networks.items():
         fields = Fields(node, f"networks.{name}")
-        if _is_the_nodes(name, node):
+        if _is_host_network(name, node):
             text = f"{fields.path} is ignored: every task has its own network"
             notes.append(Note(node.place, text))
         for key in ("name", "external", "driver", "attachable", "labels"):
-            fields.take(key)
+            fields.pop_node(key)
         if fields.node.entries.get("internal") is not None:
-            fields.take("internal")
+            fields.pop_node("internal")
             notes.append(
                 fields.note("internal", "is ignored: services can still connect to the outside")
             )
-        notes += fields.unread({})
+        notes += fields.unread_notes({})
     return notes
 
 
-def _is_the_nodes(name: str, node: Mapping) -> bool:
+def _is_host_network(name: str, node: Mapping) -> bool:
     """Stacks ask for it by an external network that is called host."""
     external = node.get("external")
     if isinstance(external, Scalar) and external.value is not True:

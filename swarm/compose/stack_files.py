@@ -2,10 +2,7 @@
 
 from __future__ import annotations
 
-from swarm.api.v1.config_pb2 import ConfigSpec
-from swarm.api.v1.secret_pb2 import SecretSpec
-from swarm.api.v1.service_pb2 import ConfigReference, ContainerSpec, FileTarget, SecretReference
-from swarm.api.v1.types_pb2 import Annotations
+from swarm import api
 from swarm.compose.errors import ComposeError
 from swarm.compose.fields import Fields
 from swarm.compose.names import Names
@@ -17,70 +14,72 @@ _SOURCES = ("file", "environment", "content")
 _ID_MAX = 2**32 - 1
 
 
-def apply_files(container: ContainerSpec, fields: Fields, project: Project, names: Names) -> None:
+def apply_files(
+    container: api.ContainerSpec, fields: Fields, project: Project, names: Names
+) -> None:
     """Raises ComposeError."""
-    for entry in fields.each("secrets"):
-        name, file = _reference(entry, "secrets", project.secrets, names)
-        container.secrets.append(SecretReference(secret_name=name, file=file))
-    for entry in fields.each("configs"):
-        name, file = _reference(entry, "configs", project.configs, names, folder="/")
-        container.configs.append(ConfigReference(config_name=name, file=file))
+    for entry in fields.section_list("secrets"):
+        name, file = _parse_reference(entry, "secrets", project.secrets, names)
+        container.secrets.append(api.SecretReference(secret_name=name, file=file))
+    for entry in fields.section_list("configs"):
+        name, file = _parse_reference(entry, "configs", project.configs, names, folder="/")
+        container.configs.append(api.ConfigReference(config_name=name, file=file))
 
 
-def _reference(
+def _parse_reference(
     entry: Fields, section: str, defined: dict[str, Mapping], names: Names, folder: str = ""
-) -> tuple[str, FileTarget]:
+) -> tuple[str, api.FileTarget]:
     source = entry.text("source")
     if not source:
         raise entry.error("source", "is missing. Name a secret or config.")
     name, _ = names.of_resource(source, Fields(defined[source], f"{section}.{source}"))
-    file = FileTarget(
+    file = api.FileTarget(
         name=entry.text("target") or folder + source,
         uid=entry.count("uid", _ID_MAX) or 0,
         gid=entry.count("gid", _ID_MAX) or 0,
     )
-    mode = entry.mode("mode")
+    mode = entry.file_mode("mode")
     if mode is not None:
         file.mode = mode
     return name, file
 
 
-def secret_specs(project: Project, names: Names, notes: list[Note]) -> list[SecretSpec]:
+def secret_specs(project: Project, names: Names, notes: list[Note]) -> list[api.SecretSpec]:
     """Those that are the stack's own. Raises ComposeError."""
-    specs: list[SecretSpec] = []
+    specs: list[api.SecretSpec] = []
     for key, node in project.secrets.items():
         annotations, data, driver = _own(key, node, "secrets", project, names, notes)
         if annotations is not None:
-            specs.append(SecretSpec(annotations=annotations, data=data, template_driver=driver))
+            specs.append(api.SecretSpec(annotations=annotations, data=data, template_driver=driver))
     return specs
 
 
-def config_specs(project: Project, names: Names, notes: list[Note]) -> list[ConfigSpec]:
+def config_specs(project: Project, names: Names, notes: list[Note]) -> list[api.ConfigSpec]:
     """Those that are the stack's own. Raises ComposeError."""
-    specs: list[ConfigSpec] = []
+    specs: list[api.ConfigSpec] = []
     for key, node in project.configs.items():
         annotations, data, driver = _own(key, node, "configs", project, names, notes)
         if annotations is not None:
-            specs.append(ConfigSpec(annotations=annotations, data=data, template_driver=driver))
+            specs.append(api.ConfigSpec(annotations=annotations, data=data, template_driver=driver))
     return specs
 
 
 def _own(
     key: str, node: Mapping, section: str, project: Project, names: Names, notes: list[Note]
-) -> tuple[Annotations | None, bytes, str]:
+) -> tuple[api.Annotations | None, bytes, str]:
     fields = Fields(node, f"{section}.{key}")
     name, external = names.of_resource(key, fields)
-    labels = fields.pairs("labels")
+    labels = fields.text_map("labels")
     driver = fields.text("template_driver")
-    data = b"" if external else _data(fields, project.contents.get((section, key)))
-    notes += fields.unread({"driver": "the cluster stores all secrets itself"})
+    data = b"" if external else _read_data(fields, project.contents.get((section, key)))
+    notes += fields.unread_notes({"driver": "the cluster stores all secrets itself"})
     if external:
         return None, b"", ""
     labels[STACK_LABEL] = names.stack
-    return Annotations(name=name, labels=labels), data, driver
+    return api.Annotations(name=name, labels=labels), data, driver
 
 
-def _data(fields: Fields, known: bytes | None) -> bytes:
+def _read_data(fields: Fields, known: bytes | None) -> bytes:
     """`known`: of the file, or of the variable that is named."""
     given = [key for key in _SOURCES if key in fields.node.entries]
     if len(given) > 1:

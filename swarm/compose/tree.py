@@ -62,7 +62,7 @@ class Mapping:
         known = self.entries.get(key)
         return self.keys.get(key) or (self.place if known is None else known.place)
 
-    def having(self, key: str, value: Node, place: Place | None = None) -> Mapping:
+    def with_key(self, key: str, value: Node, place: Place | None = None) -> Mapping:
         """The same with `key` set."""
         keys = (
             self.keys
@@ -78,17 +78,17 @@ class Mapping:
 Node: TypeAlias = Scalar | Listing | Mapping
 
 
-def plain(node: Node, dollar: str = "$") -> Any:
+def to_plain(node: Node, dollar: str = "$") -> Any:
     """As a JSON parser would give it. `dollar`: what stands for one in values; in a file that is
     to be read again it is $$."""
     if isinstance(node, Mapping):
-        return {key: plain(value, dollar) for key, value in node.entries.items()}
+        return {key: to_plain(value, dollar) for key, value in node.entries.items()}
     if isinstance(node, Listing):
-        return [plain(item, dollar) for item in node.items]
+        return [to_plain(item, dollar) for item in node.items]
     return node.value.replace("$", dollar) if isinstance(node.value, str) else node.value
 
 
-def at(node: Node, path: list[str | int]) -> Place:
+def locate_path(node: Node, path: list[str | int]) -> Place:
     """Where the value at `path` is written, or the last on the way that there is."""
     place = node.place
     for step in path:

@@ -16,7 +16,7 @@ from ruamel.yaml.nodes import MappingNode, ScalarNode, SequenceNode
 from ruamel.yaml.reader import ReaderError
 
 from swarm.compose.errors import ComposeError, Place
-from swarm.compose.tree import OVERRIDE, RESET, Listing, Mapping, Node, Plain, Scalar, plain
+from swarm.compose.tree import OVERRIDE, RESET, Listing, Mapping, Node, Plain, Scalar, to_plain
 
 BYTES_MAX = 1 << 20
 VALUES_MAX = 100_000
@@ -34,13 +34,13 @@ def parse(text: str, file: str) -> list[Mapping]:
     """Its documents, at least one. Raises ComposeError, with the line."""
     if len(text) > BYTES_MAX:
         raise ComposeError(Place(file), f"the file is larger than {BYTES_MAX >> 20} MiB")
-    documents = [_document(root, file) for root in _composed(text, file)]
+    documents = [_read_document(root, file) for root in _compose_nodes(text, file)]
     if not documents:
         raise ComposeError(Place(file), "the file is empty")
     return documents
 
 
-def _composed(text: str, file: str) -> list[Any]:
+def _compose_nodes(text: str, file: str) -> list[Any]:
     """The nodes of documents in which there is something."""
     try:
         roots: Any = YAML(typ="safe", pure=True).compose_all(text)  # pyright: ignore
@@ -68,9 +68,9 @@ def _is_empty(root: Any) -> bool:
     return isinstance(root, ScalarNode) and root.style is None and root.value in _NULL
 
 
-def _document(root: Any, file: str) -> Mapping:
-    _Sizes(file).of(root)
-    node = _Reader(file).node(root)
+def _read_document(root: Any, file: str) -> Mapping:
+    _Sizes(file).count_values(root)
+    node = _Reader(file).read_node(root)
     if not isinstance(node, Mapping):
         raise ComposeError(node.place, "the top level must be a mapping")
     return node
@@ -84,17 +84,17 @@ class _Sizes:
         self._known: dict[int, int] = {}
         self._open: set[int] = set()
 
-    def of(self, node: Any) -> int:
+    def count_values(self, node: Any) -> int:
         key = id(node)
         if key in self._known:
             return self._known[key]
-        place = _place(self._file, node)
+        place = _locate_node(self._file, node)
         if key in self._open:
             raise ComposeError(place, "an alias refers to itself")
         self._open.add(key)
         size = 1
-        for child in _children(node):
-            size += self.of(child)
+        for child in _child_nodes(node):
+            size += self.count_values(child)
             if size > VALUES_MAX:
                 raise ComposeError(
                     place,
@@ -105,17 +105,17 @@ class _Sizes:
         return size
 
 
-def _children(node: Any) -> list[Any]:
+def _child_nodes(node: Any) -> list[Any]:
     if isinstance(node, MappingNode):
         return [part for pair in cast("list[tuple[Any, Any]]", node.value) for part in pair]
-    return _values(node) if isinstance(node, SequenceNode) else []
+    return _items_of(node) if isinstance(node, SequenceNode) else []
 
 
-def _values(node: Any) -> list[Any]:
+def _items_of(node: Any) -> list[Any]:
     return cast("list[Any]", node.value)
 
 
-def _place(file: str, node: Any) -> Place:
+def _locate_node(file: str, node: Any) -> Place:
     return Place(file, node.start_mark.line + 1)
 
 
@@ -123,40 +123,40 @@ class _Reader:
     def __init__(self, file: str) -> None:
         self._file = file
 
-    def node(self, node: Any) -> Node:
-        place = _place(self._file, node)
+    def read_node(self, node: Any) -> Node:
+        place = _locate_node(self._file, node)
         tag = str(node.tag)
         own = tag if tag in _TAGS else ""
         if not own and not tag.startswith(_CORE) and tag != "!":
             raise ComposeError(place, f"unknown tag {tag}. Use !reset or !override.")
         if isinstance(node, ScalarNode):
-            return Scalar(_value(node, place), place, own)
+            return Scalar(_scalar_value(node, place), place, own)
         if isinstance(node, SequenceNode):
-            return Listing(tuple(self.node(item) for item in _values(node)), place, own)
-        return self._mapping(node, place, own)
+            return Listing(tuple(self.read_node(item) for item in _items_of(node)), place, own)
+        return self._read_mapping(node, place, own)
 
-    def _mapping(self, node: Any, place: Place, own: str) -> Mapping:
+    def _read_mapping(self, node: Any, place: Place, own: str) -> Mapping:
         entries: dict[str, Node] = {}
         keys: dict[str, Place] = {}
         merged: list[Any] = []
         for key_node, value_node in cast("list[tuple[Any, Any]]", node.value):
-            at = _place(self._file, key_node)
-            if _children(key_node):
+            at = _locate_node(self._file, key_node)
+            if _child_nodes(key_node):
                 raise ComposeError(at, "a key must be a simple word")
-            key = _text(key_node, at)
+            key = _scalar_text(key_node, at)
             if key == "<<" and key_node.style is None:
                 merged += (
-                    _values(value_node) if isinstance(value_node, SequenceNode) else [value_node]
+                    _items_of(value_node) if isinstance(value_node, SequenceNode) else [value_node]
                 )
                 continue
             if key in entries:
                 raise ComposeError(
                     at, f"the key {key} appears twice, first in line {keys[key].line}"
                 )
-            entries[key] = self.node(value_node)
+            entries[key] = self.read_node(value_node)
             keys[key] = at
         for source in merged:
-            below = self.node(source)
+            below = self.read_node(source)
             if not isinstance(below, Mapping):
                 raise ComposeError(below.place, "<< needs a mapping, or a list of mappings")
             for key, value in below.entries.items():
@@ -166,7 +166,7 @@ class _Reader:
         return Mapping(entries, place, own, keys)
 
 
-def _text(node: Any, place: Place) -> str:
+def _scalar_text(node: Any, place: Place) -> str:
     """JSON writes what is beyond 16 bits as two escapes, which ruamel leaves apart."""
     written = str(node.value)
     try:
@@ -177,17 +177,17 @@ def _text(node: Any, place: Place) -> str:
         ) from None
 
 
-def _value(node: Any, place: Place) -> Plain:
-    written = _text(node, place)
+def _scalar_value(node: Any, place: Place) -> Plain:
+    written = _scalar_text(node, place)
     if node.style is not None or str(node.tag) in _STRING_TAGS:
         return written
     try:
-        return _resolve(written)
+        return _resolve_plain(written)
     except ValueError:
         raise ComposeError(place, f"the number {written[:40]} is too long") from None
 
 
-def _resolve(written: str) -> Plain:
+def _resolve_plain(written: str) -> Plain:
     if written in _NULL:
         return None
     if written in _TRUE:
@@ -195,13 +195,13 @@ def _resolve(written: str) -> Plain:
     if written in _FALSE:
         return False
     if _INT.fullmatch(written):
-        return _integer(written)
+        return _parse_integer(written)
     if _FLOAT.fullmatch(written):
         return float(written)
     return written
 
 
-def _integer(written: str) -> Plain:
+def _parse_integer(written: str) -> Plain:
     sign = -1 if written.startswith("-") else 1
     digits = written.lstrip("+-").replace("_", "")
     if digits.startswith(("0o", "0x")):
@@ -219,5 +219,5 @@ def dump(tree: Node) -> str:
     writer.default_flow_style = False
     writer.width = BYTES_MAX  # no line is folded
     writer.sort_base_mapping_type_on_output = False
-    writer.dump(plain(tree, "$$"), out)
+    writer.dump(to_plain(tree, "$$"), out)
     return out.getvalue()

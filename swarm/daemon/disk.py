@@ -38,11 +38,11 @@ class CorruptFileError(Exception):
         self.offset = offset
 
 
-def _size(fd: int) -> int:
+def _file_size(fd: int) -> int:
     return os.fstat(fd).st_size
 
 
-def _reader(path: Path) -> BinaryIO:
+def _open_reader(path: Path) -> BinaryIO:
     return path.open("rb")
 
 
@@ -57,9 +57,9 @@ class Disk:
     pwrite: Callable[[int, bytes, int], int] = os.pwrite
     open: Callable[[Path, int, int], int] = os.open
     close: Callable[[int], None] = os.close
-    size: Callable[[int], int] = _size
+    size: Callable[[int], int] = _file_size
     cut: Callable[[int, int], None] = os.ftruncate
-    reader: Callable[[Path], BinaryIO] = _reader
+    reader: Callable[[Path], BinaryIO] = _open_reader
     names: Callable[[Path], list[str]] = os.listdir
     rename: Callable[[Path, Path], None] = os.replace
     unlink: Callable[[Path], None] = os.unlink
@@ -75,7 +75,7 @@ def is_no_space(error: OSError) -> bool:
     return error.errno in _NO_SPACE_CODES
 
 
-def fatal(doing: str, path: Path, error: OSError) -> FatalDiskError:
+def fatal_error(doing: str, path: Path, error: OSError) -> FatalDiskError:
     """The error to raise when a write or fsync has failed."""
     what_to_do = "Check the disk with dmesg and smartctl"
     if is_no_space(error):
@@ -102,7 +102,7 @@ def sync_file(fd: int, path: Path, disk: Disk = REAL_DISK) -> None:
     try:
         disk.fsync(fd)
     except OSError as error:
-        raise fatal("fsync of", path, error) from error
+        raise fatal_error("fsync of", path, error) from error
 
 
 def fsync_folder(folder: Path, disk: Disk = REAL_DISK) -> None:
@@ -115,12 +115,12 @@ def fsync_folder(folder: Path, disk: Disk = REAL_DISK) -> None:
     try:
         disk.fsync(fd)
     except OSError as error:
-        raise fatal("fsync of the folder", folder, error) from error
+        raise fatal_error("fsync of the folder", folder, error) from error
     finally:
         disk.close(fd)
 
 
-def remove(path: Path, disk: Disk = REAL_DISK) -> None:
+def remove_file(path: Path, disk: Disk = REAL_DISK) -> None:
     """Remove a file, if it is there; the folder is the caller's to fsync."""
     try:
         disk.unlink(path)
@@ -163,7 +163,7 @@ def write_synced(path: Path, data: bytes, mode: int = 0o600, disk: Disk = REAL_D
         path.unlink(missing_ok=True)
         if is_no_space(error):
             raise _no_space(path) from error
-        raise fatal("writing", path, error) from error
+        raise fatal_error("writing", path, error) from error
     finally:
         os.close(fd)
 

@@ -15,7 +15,7 @@ Filters = dict[str, list[str]]
 
 
 @dataclass(frozen=True)
-class Asked:
+class Request:
     """`path`: the parts of it that vary, by their names in the route."""
 
     client: Client
@@ -24,22 +24,22 @@ class Asked:
     headers: Mapping[str, str]
     body: Json
 
-    def flag(self, name: str) -> bool:
+    def get_bool(self, name: str) -> bool:
         """As Docker reads a bool in a query."""
         return self.query.get(name, "").strip().lower() not in ("", "0", "no", "false", "none")
 
-    def number(self, name: str) -> int:
+    def get_int(self, name: str) -> int:
         """Raises ApiError."""
         text = self.query.get(name, "")
         if not (text.isascii() and text.isdigit()) or int(text[:20]) >= 2**64:
             raise ApiError(f"invalid {name} '{text}': it must be a whole number")
         return int(text)
 
-    def most(self, name: str) -> int | None:
+    def get_limit(self, name: str) -> int | None:
         """None for no limit, which clients write as 0, as -1 or not at all. Raises ApiError."""
-        return None if self.query.get(name, "") in ("", "-1") else self.number(name) or None
+        return None if self.query.get(name, "") in ("", "-1") else self.get_int(name) or None
 
-    def filters(self, allowed: Collection[str]) -> Filters:
+    def get_filters(self, allowed: Collection[str]) -> Filters:
         """`{"name": ["web"]}`, or `{"name": {"web": true}}` as older clients write it.
 
         Raises ApiError, also for one that is not `allowed`: to leave it out would show too much.
@@ -53,14 +53,14 @@ class Asked:
             found = None
         if not isinstance(found, dict):
             raise ApiError(f"invalid filters '{text[:200]}': they must be a JSON object")
-        filters = {key: _values(key, value) for key, value in cast("Json", found).items()}
+        filters = {key: _filter_values(key, value) for key, value in cast("Json", found).items()}
         for key in filters:
             if key not in allowed:
                 raise ApiError(f"invalid filter '{key}': choose from {', '.join(sorted(allowed))}")
         return {key: values for key, values in filters.items() if values}
 
 
-def _values(key: str, value: Any) -> list[str]:
+def _filter_values(key: str, value: Any) -> list[str]:
     if isinstance(value, dict):
         return [text for text, is_set in cast("Json", value).items() if is_set]
     if isinstance(value, list):
@@ -71,7 +71,7 @@ def _values(key: str, value: Any) -> list[str]:
 
 
 @dataclass(frozen=True)
-class Made:
+class Response:
     """An answer with a status of its own."""
 
     status: int
@@ -88,7 +88,7 @@ class Stream:
 
 
 @dataclass(frozen=True)
-class Conversation:
+class Hijack:
     """From here on the connection is `run`'s, which returns at its end. `client` is its own."""
 
     client: Client
@@ -96,7 +96,7 @@ class Conversation:
     run: Callable[[socket.socket], None]
 
 
-class NotHereError(ApiError):
+class UnsupportedError(ApiError):
     """What an engine does and a swarm does not, and what to do instead; one line."""
 
 
@@ -106,4 +106,4 @@ class Route:
 
     method: str
     path: str
-    answer: Callable[[Asked], Any]
+    answer: Callable[[Request], Any]

@@ -14,128 +14,131 @@ from collections import OrderedDict
 from collections.abc import Iterator
 from contextlib import suppress
 
-from swarm.api.v1.attach_pb2 import (
-    AttachExit,
-    AttachInput,
-    AttachOutput,
-    AttachStart,
-    ExecCommand,
-    StdinEnd,
-    TerminalSize,
-)
+from swarm import api
 from swarm.cli.client.client import Client, NotFoundError
 from swarm.cli.container.exec import container_task
 from swarm.cli.framework.errors import CliError
-from swarm.engine_api.asked import Asked, Conversation, Made, Route
+from swarm.engine_api.asked import Hijack, Request, Response, Route
 from swarm.engine_api.containers import plain_reference
 from swarm.engine_api.frames import MULTIPLEXED, RAW, STDERR, STDOUT, frame
-from swarm.model.docker.json_values import ApiError, Json, get_bool, get_text, get_texts, refuse
+from swarm.model.docker.json_values import (
+    ApiError,
+    Json,
+    get_bool,
+    get_text,
+    get_texts,
+    reject_keys,
+)
 
 _READ_BYTES = 32 * 1024
 # Frames typed and not sent yet: then nothing more is read of the client.
-_WAITING_MAX = 4
+_QUEUED_FRAMES_MAX = 4
 # A client asks for the exit code a moment after the end.
-_KEPT = 1000
-_LOOK_FOR_CLIENT_S = 1.0
+_INSTANCES_MAX = 1000
+_DISCONNECT_POLL_S = 1.0
 # So long a client may take to close what has ended.
-_FAREWELL_S = 5.0
+_CLOSE_TIMEOUT_S = 5.0
 _CANNOT_RUN = 126
 
 
-class Command:
+class ExecInstance:
     """One that was asked for, before, while and after it runs."""
 
-    def __init__(self, task_id: str, command: ExecCommand) -> None:
+    def __init__(self, task_id: str, command: api.ExecCommand) -> None:
         self.task_id = task_id
         self.command = command
         self.is_running = False
         self.exit_code: int | None = None
-        self._begun = threading.Lock()
-        self._size = TerminalSize()
-        self._typed: queue.Queue[AttachInput | None] = queue.Queue(_WAITING_MAX)
+        self._started = threading.Lock()
+        self._size = api.TerminalSize()
+        self._input: queue.Queue[api.AttachInput | None] = queue.Queue(_QUEUED_FRAMES_MAX)
         self._is_attached = threading.Event()
 
-    def begin(self) -> None:
+    def mark_started(self) -> None:
         """Before `run` or `run_for`, which are for once. Raises ApiError."""
-        if not self._begun.acquire(blocking=False):
+        if not self._started.acquire(blocking=False):
             raise ApiError("This command has already run. Create a new exec instance.")
 
     def resize(self, rows: int, columns: int) -> None:
         """Of the client's terminal. It may be told before there is anybody to tell."""
-        self._size = TerminalSize(rows=rows, columns=columns)
+        self._size = api.TerminalSize(rows=rows, columns=columns)
         if self._is_attached.is_set():
             with suppress(queue.Full):  # there will be another
-                self._typed.put_nowait(AttachInput(size=self._size))
+                self._input.put_nowait(api.AttachInput(size=self._size))
 
-    def run_for(self, client: Client, connection: socket.socket) -> None:
+    def run_attached(self, client: Client, connection: socket.socket) -> None:
         """To its end, or until who has the connection is gone. What goes wrong is said there."""
-        typing = threading.Thread(target=self._type, args=(client, connection), daemon=True)
+        typing = threading.Thread(
+            target=self._forward_stdin, args=(client, connection), daemon=True
+        )
         typing.start()
         try:
             self.run(client, connection)
         except CliError as error:
             self.exit_code = _CANNOT_RUN
-            connection.sendall(self._shown(_said(error.message)))
+            connection.sendall(self._encode_output(_error_output(error.message)))
         finally:
-            _see_off(connection)
+            _close_gracefully(connection)
             typing.join()
-            self._typed = queue.Queue()
+            self._input = queue.Queue()
 
     def run(self, client: Client, connection: socket.socket | None = None) -> None:
         """Raises CliError."""
         self.is_running = True
         try:
-            for output in client.converse(lambda stubs: stubs.control.Attach, self._requests()):
+            for output in client.converse(
+                lambda stubs: stubs.control.Attach, self._input_messages()
+            ):
                 if output.HasField("exit"):
-                    self._has_ended(output.exit, connection)
+                    self._handle_exit(output.exit, connection)
                     return
                 if output.HasField("attached"):
                     self._is_attached.set()
                 elif connection is not None:
-                    connection.sendall(self._shown(output))
+                    connection.sendall(self._encode_output(output))
         finally:
             self.is_running = False
             # Or gRPC's thread would wait for requests for ever.
             self._is_attached.set()
             with suppress(queue.Full):
-                self._typed.put_nowait(None)
+                self._input.put_nowait(None)
 
-    def _has_ended(self, end: AttachExit, connection: socket.socket | None) -> None:
+    def _handle_exit(self, end: api.AttachExit, connection: socket.socket | None) -> None:
         if not end.HasField("exit_code") or (end.message and connection is None):
             raise CliError(end.message)
         self.exit_code = end.exit_code
         if end.message and connection is not None:
-            connection.sendall(self._shown(_said(end.message)))
+            connection.sendall(self._encode_output(_error_output(end.message)))
 
-    def _requests(self) -> Iterator[AttachInput]:
-        yield AttachInput(start=AttachStart(reference=self.task_id, exec=self.command))
+    def _input_messages(self) -> Iterator[api.AttachInput]:
+        yield api.AttachInput(start=api.AttachStart(reference=self.task_id, exec=self.command))
         self._is_attached.wait()
-        yield AttachInput(size=self._size)
-        typed = self._typed
+        yield api.AttachInput(size=self._size)
+        typed = self._input
         while (message := typed.get()) is not None:
             yield message
 
-    def _type(self, client: Client, connection: socket.socket) -> None:
+    def _forward_stdin(self, client: Client, connection: socket.socket) -> None:
         """What the client sends. Its last word is no farewell: it may go on listening."""
         with suppress(OSError):
             while data := connection.recv(_READ_BYTES):
-                self._pass_on(AttachInput(stdin=data), connection)
-            self._pass_on(AttachInput(stdin_end=StdinEnd()), connection)
-            while not _is_gone(connection, _LOOK_FOR_CLIENT_S):
+                self._queue_input(api.AttachInput(stdin=data), connection)
+            self._queue_input(api.AttachInput(stdin_end=api.StdinEnd()), connection)
+            while not _is_closed(connection, _DISCONNECT_POLL_S):
                 pass
         client.close()
 
-    def _pass_on(self, message: AttachInput, connection: socket.socket) -> None:
+    def _queue_input(self, message: api.AttachInput, connection: socket.socket) -> None:
         """Once there is room. Raises OSError where the client is gone before."""
         while True:
             try:
-                self._typed.put(message, timeout=_LOOK_FOR_CLIENT_S)
+                self._input.put(message, timeout=_DISCONNECT_POLL_S)
                 return
             except queue.Full:
-                if _is_gone(connection):
+                if _is_closed(connection):
                     raise BrokenPipeError from None
 
-    def _shown(self, output: AttachOutput) -> bytes:
+    def _encode_output(self, output: api.AttachOutput) -> bytes:
         if self.command.tty:
             return output.stdout or output.stderr
         return b"".join(
@@ -145,54 +148,54 @@ class Command:
         )
 
 
-def _said(message: str) -> AttachOutput:
-    return AttachOutput(stderr=f"{message}\n".encode())
+def _error_output(message: str) -> api.AttachOutput:
+    return api.AttachOutput(stderr=f"{message}\n".encode())
 
 
-def _is_gone(connection: socket.socket, within_s: float = 0.0) -> bool:
+def _is_closed(connection: socket.socket, within_s: float = 0.0) -> bool:
     """Has the client, or this end, closed it altogether?"""
     waiting = select.poll()
     waiting.register(connection, 0)  # POLLHUP, POLLERR and POLLNVAL are always told
     return bool(waiting.poll(within_s * 1000))
 
 
-def _see_off(connection: socket.socket) -> None:
+def _close_gracefully(connection: socket.socket) -> None:
     """Let the client read to the end: closed while it still types, it would lose the rest."""
     with suppress(OSError):
         connection.shutdown(socket.SHUT_WR)
-        _is_gone(connection, _FAREWELL_S)
+        _is_closed(connection, _CLOSE_TIMEOUT_S)
         connection.shutdown(socket.SHUT_RDWR)
 
 
-class Commands:
+class ExecStore:
     """Those that were asked for of late, by their ids."""
 
     def __init__(self) -> None:
-        self._known: OrderedDict[str, Command] = OrderedDict()
+        self._by_id: OrderedDict[str, ExecInstance] = OrderedDict()
 
-    def add(self, command: Command) -> str:
+    def add(self, command: ExecInstance) -> str:
         command_id = secrets.token_hex(32)
-        self._known[command_id] = command
-        while len(self._known) > _KEPT:
-            self._known.popitem(last=False)
+        self._by_id[command_id] = command
+        while len(self._by_id) > _INSTANCES_MAX:
+            self._by_id.popitem(last=False)
         return command_id
 
-    def get(self, command_id: str) -> Command:
+    def get(self, command_id: str) -> ExecInstance:
         """Raises NotFoundError."""
         try:
-            return self._known[command_id]
+            return self._by_id[command_id]
         except KeyError:
             raise NotFoundError(f"No such exec instance: {command_id}") from None
 
 
-_commands = Commands()
+_instances = ExecStore()
 
 
-def _create(asked: Asked) -> Made:
+def _create_exec(asked: Request) -> Response:
     body = asked.body
-    refuse(body, ("Privileged",))
+    reject_keys(body, ("Privileged",))
     task = container_task(asked.client, plain_reference(asked.path["id"]))
-    command = ExecCommand(
+    command = api.ExecCommand(
         command=get_texts(body, "Cmd"),
         env=get_texts(body, "Env"),
         user=get_text(body, "User"),
@@ -200,12 +203,12 @@ def _create(asked: Asked) -> Made:
         tty=get_bool(body, "Tty"),
         stdin=get_bool(body, "AttachStdin"),
     )
-    return Made(201, {"Id": _commands.add(Command(task.id, command))})
+    return Response(201, {"Id": _instances.add(ExecInstance(task.id, command))})
 
 
-def _start(asked: Asked) -> Conversation | None:
-    command = _commands.get(asked.path["id"])
-    command.begin()
+def _start_exec(asked: Request) -> Hijack | None:
+    command = _instances.get(asked.path["id"])
+    command.mark_started()
     client = asked.client.clone()
     if get_bool(asked.body, "Detach"):
         command.command.detach = True
@@ -213,13 +216,11 @@ def _start(asked: Asked) -> Conversation | None:
             command.run(client)
         return None
     content_type = RAW if command.command.tty else MULTIPLEXED
-    return Conversation(
-        client, content_type, lambda connection: command.run_for(client, connection)
-    )
+    return Hijack(client, content_type, lambda connection: command.run_attached(client, connection))
 
 
-def _inspect(asked: Asked) -> Json:
-    command = _commands.get(asked.path["id"])
+def _inspect_exec(asked: Request) -> Json:
+    command = _instances.get(asked.path["id"])
     return {
         "ID": asked.path["id"],
         "Running": command.is_running,
@@ -234,13 +235,13 @@ def _inspect(asked: Asked) -> Json:
     }
 
 
-def _resize(asked: Asked) -> None:
-    _commands.get(asked.path["id"]).resize(asked.number("h"), asked.number("w"))
+def _resize_exec(asked: Request) -> None:
+    _instances.get(asked.path["id"]).resize(asked.get_int("h"), asked.get_int("w"))
 
 
 ROUTES = (
-    Route("POST", "/containers/{id}/exec", _create),
-    Route("POST", "/exec/{id}/start", _start),
-    Route("GET", "/exec/{id}/json", _inspect),
-    Route("POST", "/exec/{id}/resize", _resize),
+    Route("POST", "/containers/{id}/exec", _create_exec),
+    Route("POST", "/exec/{id}/start", _start_exec),
+    Route("GET", "/exec/{id}/json", _inspect_exec),
+    Route("POST", "/exec/{id}/resize", _resize_exec),
 )

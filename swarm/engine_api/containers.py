@@ -5,16 +5,13 @@ from __future__ import annotations
 import time
 from collections.abc import Callable
 
-from swarm.api.v1 import control_pb2 as pb
-from swarm.api.v1.attach_pb2 import TaskSignal
-from swarm.api.v1.service_pb2 import Service
-from swarm.api.v1.task_pb2 import TASK_STATE_RUNNING, Task
+from swarm import api
 from swarm.cli.client.client import Client, NotFoundError
 from swarm.cli.container.exec import container_task
 from swarm.cli.container.list import FILTERS
 from swarm.cli.container.stop import grace_of, send_signal
-from swarm.cli.output.names import display_image, hostnames, is_named, passes
-from swarm.engine_api.asked import Asked, Filters, Made, Route
+from swarm.cli.output.names import display_image, hostnames, matches_name, passes_filters
+from swarm.engine_api.asked import Filters, Request, Response, Route
 from swarm.model.docker.engine import engine_json
 from swarm.model.docker.json_values import Json, map_to_json, rfc3339_nano
 from swarm.model.docker.task import host_ports
@@ -24,36 +21,36 @@ from swarm.model.units import NS_PER_SECOND, human_duration
 _NEVER = "0001-01-01T00:00:00Z"
 
 
-def _all(asked: Asked) -> list[Json]:
-    filters = asked.filters(FILTERS)
+def _list_containers(asked: Request) -> list[Json]:
+    filters = asked.get_filters(FILTERS)
     nodes = hostnames(asked.client)
-    tasks = asked.client.ask(lambda s: s.control.ListTasks, pb.ListTasksRequest()).tasks
-    every = asked.flag("all") or "status" in filters
-    begun = [view for view in tasks if view.task.status.state >= TASK_STATE_RUNNING]
+    tasks = asked.client.ask(lambda s: s.control.ListTasks, api.ListTasksRequest()).tasks
+    every = asked.get_bool("all") or "status" in filters
+    begun = [view for view in tasks if view.task.status.state >= api.TASK_STATE_RUNNING]
     newest_first = sorted(begun, key=lambda view: -view.task.meta.created_at_ns)
     shown = [
-        _shown(view, nodes.get(view.task.node_id, ""))
+        _to_summary(view, nodes.get(view.task.node_id, ""))
         for view in newest_first
-        if every or _state(view) == "running"
+        if every or _state_of(view) == "running"
     ]
-    chosen = [container for container in shown if _is_chosen(container, filters)]
-    return chosen[: asked.most("limit")]
+    chosen = [container for container in shown if _matches_filters(container, filters)]
+    return chosen[: asked.get_limit("limit")]
 
 
-def _is_chosen(container: Json, filters: Filters) -> bool:
+def _matches_filters(container: Json, filters: Filters) -> bool:
     [name] = container["Names"]
     fits: dict[str, Callable[[str], bool]] = {
         "ancestor": lambda text: display_image(text) == display_image(container["Image"]),
         "id": lambda text: container["Id"].startswith(text),
-        "name": lambda text: is_named(name, text) or is_named(name[1:], text),
+        "name": lambda text: matches_name(name, text) or matches_name(name[1:], text),
         "status": lambda text: text == container["State"],
     }
-    return passes(filters, fits, container["Labels"])
+    return passes_filters(filters, fits, container["Labels"])
 
 
-def _shown(view: pb.TaskView, hostname: str) -> Json:
+def _to_summary(view: api.TaskView, hostname: str) -> Json:
     task, container = view.task, view.spec.task.container
-    state = _state(view)
+    state = _state_of(view)
     since = human_duration(max(time.time_ns() - task.status.timestamp_ns, 0))
     status = {
         "running": f"Up {since}",
@@ -62,7 +59,7 @@ def _shown(view: pb.TaskView, hostname: str) -> Json:
     }
     return {
         "Id": task.id,
-        "Names": [f"/{_name(task)}"],
+        "Names": [f"/{_name_of(task)}"],
         "Image": display_image(container.image),
         "ImageID": "",
         "Command": " ".join([*container.command, *container.args]),
@@ -71,11 +68,11 @@ def _shown(view: pb.TaskView, hostname: str) -> Json:
             {
                 "PrivatePort": port.target_port,
                 "PublicPort": port.published_port,
-                "Type": PROTOCOL.word(port.protocol),
+                "Type": PROTOCOL.name_of(port.protocol),
             }
             for port in host_ports(view)
         ],
-        "Labels": _labels(view, hostname),
+        "Labels": _labels_of(view, hostname),
         "State": state,
         "Status": status[state],
         "HostConfig": {"NetworkMode": "default"},
@@ -84,7 +81,7 @@ def _shown(view: pb.TaskView, hostname: str) -> Json:
     }
 
 
-def _labels(view: pb.TaskView, hostname: str) -> dict[str, str]:
+def _labels_of(view: api.TaskView, hostname: str) -> dict[str, str]:
     """With those by which Docker's engines mark the containers of a swarm."""
     task = view.task
     return map_to_json(view.spec.task.container.labels) | {
@@ -93,17 +90,17 @@ def _labels(view: pb.TaskView, hostname: str) -> dict[str, str]:
         "com.docker.swarm.service.id": task.service_id,
         "com.docker.swarm.service.name": task.service_name,
         "com.docker.swarm.task.id": task.id,
-        "com.docker.swarm.task.name": _name(task),
+        "com.docker.swarm.task.name": _name_of(task),
     }
 
 
-def _name(task: Task) -> str:
+def _name_of(task: api.Task) -> str:
     return f"{task.service_name}.{task.slot or task.node_id}.{task.id}"
 
 
-def _state(view: pb.TaskView) -> str:
+def _state_of(view: api.TaskView) -> str:
     """Return Docker's word; "dead" if the container is on a node that is down."""
-    if view.task.status.state != TASK_STATE_RUNNING:
+    if view.task.status.state != api.TASK_STATE_RUNNING:
         return "exited"
     return "dead" if view.node_down else "running"
 
@@ -113,22 +110,22 @@ def plain_reference(text: str) -> str:
     return text.rpartition(".")[2] if text.count(".") == 2 else text
 
 
-def get_task(client: Client, reference: str) -> pb.TaskView:
+def get_task(client: Client, reference: str) -> api.TaskView:
     """Raises CliError."""
-    request = pb.GetTaskRequest(reference=plain_reference(reference))
+    request = api.GetTaskRequest(reference=plain_reference(reference))
     try:
         return client.ask(lambda stubs: stubs.control.GetTask, request).task
     except NotFoundError:
         raise NotFoundError(f"No such container: {reference}") from None
 
 
-def _one(asked: Asked) -> Json:
+def _inspect_container(asked: Request) -> Json:
     view = get_task(asked.client, asked.path["id"])
     task, status = view.task, view.task.status
-    service = Service(id=task.id, name=_name(task), meta=task.meta)
-    state = _state(view)
+    service = api.Service(id=task.id, name=_name_of(task), meta=task.meta)
+    state = _state_of(view)
     is_running = state == "running"
-    shown = engine_json(pb.ServiceView(service=service, spec=view.spec))
+    shown = engine_json(api.ServiceView(service=service, spec=view.spec))
     shown["State"] = {
         "Status": state,
         "Running": is_running,
@@ -142,27 +139,27 @@ def _one(asked: Asked) -> Json:
         "StartedAt": rfc3339_nano(task.running_at_ns),
         "FinishedAt": _NEVER if is_running else rfc3339_nano(status.timestamp_ns),
     }
-    shown["Config"]["Labels"] |= _labels(view, "")
+    shown["Config"]["Labels"] |= _labels_of(view, "")
     return shown
 
 
-def _kill(asked: Asked) -> Made:
+def _kill_container(asked: Request) -> Response:
     task = container_task(asked.client, plain_reference(asked.path["id"]))
-    send_signal(asked.client, task, TaskSignal(name=asked.query.get("signal") or "KILL"))
-    return Made(204)
+    send_signal(asked.client, task, api.TaskSignal(name=asked.query.get("signal") or "KILL"))
+    return Response(204)
 
 
-def _stop(asked: Asked) -> Made:
+def _stop_container(asked: Request) -> Response:
     """What is to run is started anew by its service, as on an engine in a swarm of Docker's."""
     task = container_task(asked.client, plain_reference(asked.path["id"]))
     container = get_task(asked.client, task.id).spec.task.container
     grace_ns = grace_of(container, _timeout_s(asked))
-    signal = TaskSignal(name=asked.query.get("signal", ""), kill_after_ns=grace_ns)
+    signal = api.TaskSignal(name=asked.query.get("signal", ""), kill_after_ns=grace_ns)
     send_signal(asked.client, task, signal)
-    return Made(204)
+    return Response(204)
 
 
-def _timeout_s(asked: Asked) -> int | None:
+def _timeout_s(asked: Request) -> int | None:
     """Raises ApiError."""
     match asked.query.get("t", ""):
         case "":
@@ -170,13 +167,13 @@ def _timeout_s(asked: Asked) -> int | None:
         case "-1":
             return -1
         case _:
-            return asked.number("t")
+            return asked.get_int("t")
 
 
 ROUTES = (
-    Route("GET", "/containers/json", _all),
-    Route("GET", "/containers/{id}/json", _one),
-    Route("POST", "/containers/{id}/kill", _kill),
-    Route("POST", "/containers/{id}/stop", _stop),
-    Route("POST", "/containers/{id}/restart", _stop),
+    Route("GET", "/containers/json", _list_containers),
+    Route("GET", "/containers/{id}/json", _inspect_container),
+    Route("POST", "/containers/{id}/kill", _kill_container),
+    Route("POST", "/containers/{id}/stop", _stop_container),
+    Route("POST", "/containers/{id}/restart", _stop_container),
 )

@@ -5,10 +5,9 @@ from __future__ import annotations
 from itertools import groupby
 from typing import Any
 
-from swarm.api.v1 import control_pb2 as pb
-from swarm.api.v1.image_pb2 import Image
-from swarm.cli.image.group import FILTERS, chosen
-from swarm.engine_api.asked import Asked, Route
+from swarm import api
+from swarm.cli.image.group import FILTERS, filter_images
+from swarm.engine_api.asked import Request, Route
 from swarm.model.docker.image import image_to_json, size_of
 from swarm.model.docker.json_values import Json, map_to_json
 from swarm.model.units import NS_PER_SECOND
@@ -16,14 +15,14 @@ from swarm.model.units import NS_PER_SECOND
 _MANIFEST = "application/vnd.oci.image.manifest.v1+json"
 
 
-def _all(asked: Asked) -> list[Json]:
-    filters = asked.filters(FILTERS)
-    answer = asked.client.ask(lambda stubs: stubs.control.ListImages, pb.ListImagesRequest())
-    named = groupby(chosen(answer.images, filters), key=lambda pair: pair[0].id)
-    return [_shown([*pairs]) for _, pairs in named]
+def _list_images(asked: Request) -> list[Json]:
+    filters = asked.get_filters(FILTERS)
+    answer = asked.client.ask(lambda stubs: stubs.control.ListImages, api.ListImagesRequest())
+    named = groupby(filter_images(answer.images, filters), key=lambda pair: pair[0].id)
+    return [_to_summary([*pairs]) for _, pairs in named]
 
 
-def _shown(pairs: list[tuple[Image, str]]) -> Json:
+def _to_summary(pairs: list[tuple[api.Image, str]]) -> Json:
     """One image, with those of its names that are asked for."""
     image, names = pairs[0][0], [name for _, name in pairs if name]
     return {
@@ -39,17 +38,17 @@ def _shown(pairs: list[tuple[Image, str]]) -> Json:
     }
 
 
-def _get(asked: Asked) -> pb.GetImageResponse:
-    request = pb.GetImageRequest(reference=asked.path["id"])
+def _get(asked: Request) -> api.GetImageResponse:
+    request = api.GetImageRequest(reference=asked.path["id"])
     return asked.client.ask(lambda stubs: stubs.control.GetImage, request)
 
 
-def _one(asked: Asked) -> Any:
+def _inspect_image(asked: Request) -> Any:
     answer = _get(asked)
     return image_to_json(answer.image, answer.config)
 
 
-def _distribution(asked: Asked) -> Json:
+def _inspect_distribution(asked: Request) -> Json:
     """Of an image that the swarm has: for others the client says that no digest is recorded."""
     image = _get(asked).image
     return {
@@ -59,7 +58,7 @@ def _distribution(asked: Asked) -> Json:
 
 
 ROUTES = (
-    Route("GET", "/images/json", _all),
-    Route("GET", "/images/{id:.+}/json", _one),
-    Route("GET", "/distribution/{id:.+}/json", _distribution),
+    Route("GET", "/images/json", _list_images),
+    Route("GET", "/images/{id:.+}/json", _inspect_image),
+    Route("GET", "/distribution/{id:.+}/json", _inspect_distribution),
 )

@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import Any
 
 from swarm.cli.client.client import NotFoundError
-from swarm.engine_api.asked import Asked, Made, Route
+from swarm.engine_api.asked import Request, Response, Route
 from swarm.model.docker.json_values import (
     ApiError,
     Json,
@@ -37,7 +37,7 @@ _INGRESS: Json = {
 }
 
 # What a filter says of it.
-_OF_INGRESS = {
+_FILTER_VALUES = {
     "dangling": "false",
     "driver": "overlay",
     "id": "ingress",
@@ -53,7 +53,7 @@ def without_networks(spec: Json) -> tuple[Json, list[str]]:
     Raises ApiError for any other network.
     """
     stack = stack_of(get_map(spec, "Labels"))
-    networks = _networks(spec)
+    networks = _networks_of(spec)
     for network in networks:
         if not stack or not str(network.get("Target", "")).startswith(f"{stack}_"):
             raise ApiError(
@@ -70,44 +70,44 @@ def without_networks(spec: Json) -> tuple[Json, list[str]]:
 
 def has_networks(spec: Json) -> bool:
     """`docker service update` writes back none, as it read none. Raises ApiError."""
-    return bool(_networks(spec))
+    return bool(_networks_of(spec))
 
 
-def _networks(spec: Json) -> list[Json]:
+def _networks_of(spec: Json) -> list[Json]:
     task = get_object(spec, "TaskTemplate") or {}
     return [*get_objects(spec, "Networks"), *get_objects(task, "Networks")]
 
 
-def _all(asked: Asked) -> list[Json]:
-    filters = asked.filters((*_OF_INGRESS, "label"))
-    is_chosen = all(value in filters.get(key, [value]) for key, value in _OF_INGRESS.items())
+def _list_networks(asked: Request) -> list[Json]:
+    filters = asked.get_filters((*_FILTER_VALUES, "label"))
+    is_chosen = all(value in filters.get(key, [value]) for key, value in _FILTER_VALUES.items())
     return [_INGRESS] if is_chosen and "label" not in filters else []
 
 
-def _one(asked: Asked) -> Any:
+def _inspect_network(asked: Request) -> Any:
     if asked.path["id"] == "ingress":
         return _INGRESS
     raise NotFoundError(f"network {asked.path['id']} not found")
 
 
-def _create(asked: Asked) -> Made:
+def _create_network(asked: Request) -> Response:
     name = str(asked.body.get("Name", ""))
     if not get_map(asked.body, "Labels").get(STACK_LABEL):
         raise ApiError(
             f"Network {name} is not supported yet. Services of a stack can reach each other "
             "by name without one."
         )
-    return Made(201, {"Id": name, "Warning": ""})
+    return Response(201, {"Id": name, "Warning": ""})
 
 
-def _remove(asked: Asked) -> None:
-    _one(asked)
+def _remove_network(asked: Request) -> None:
+    _inspect_network(asked)
     raise ApiError("Network ingress can't be removed, because published ports need it.")
 
 
 ROUTES = (
-    Route("GET", "/networks", _all),
-    Route("POST", "/networks/create", _create),
-    Route("GET", "/networks/{id}", _one),
-    Route("DELETE", "/networks/{id}", _remove),
+    Route("GET", "/networks", _list_networks),
+    Route("POST", "/networks/create", _create_network),
+    Route("GET", "/networks/{id}", _inspect_network),
+    Route("DELETE", "/networks/{id}", _remove_network),
 )

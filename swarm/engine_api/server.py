@@ -29,7 +29,7 @@ from swarm.engine_api import (
     tasks,
     volumes,
 )
-from swarm.engine_api.asked import Asked, Conversation, Made, NotHereError, Route, Stream
+from swarm.engine_api.asked import Hijack, Request, Response, Route, Stream, UnsupportedError
 from swarm.model.docker.json_values import ApiError, Json
 
 _NOUNS = (
@@ -43,7 +43,7 @@ THREADS, FOLLOWERS = 64, 1024
 _STATUS_WITHIN_S = 0.5
 # What managers take in one request is less.
 _BODY_BYTES_MAX = 4 << 20
-_FOR_EVER_S = 1e9
+_FOREVER_S = 1e9
 _PING = {
     "Api-Version": system.API_VERSION,
     "Docker-Experimental": "false",
@@ -72,39 +72,42 @@ class Server:
         self.app = web.Application(client_max_size=_BODY_BYTES_MAX)
         # As clients ask before they know the version, and after.
         for version in ("", "/v{version:[0-9]+[.][0-9]+}"):
-            self.app.router.add_get(f"{version}/_ping", _ping)
+            self.app.router.add_get(f"{version}/_ping", _handle_ping)
             for route in (route for noun in _NOUNS for route in noun.ROUTES):
                 self.app.router.add_route(
-                    route.method, version + route.path, self._handler(route), expect_handler=None
+                    route.method,
+                    version + route.path,
+                    self._make_handler(route),
+                    expect_handler=None,
                 )
-        self.app.router.add_route("*", "/{path:.*}", _unknown)
+        self.app.router.add_route("*", "/{path:.*}", _handle_unknown)
 
-    def _handler(self, route: Route) -> Callable[[web.Request], Any]:
+    def _make_handler(self, route: Route) -> Callable[[web.Request], Any]:
         async def handle(request: web.Request) -> web.StreamResponse:
             try:
                 _check_version(request.match_info.get("version", system.API_VERSION))
-                asked = Asked(
+                asked = Request(
                     self._client,
                     request.match_info,
                     request.query,
                     request.headers,
-                    await _body(request),
+                    await _read_body(request),
                 )
                 answer = await _in_thread(self._threads, route.answer, asked)
                 if isinstance(answer, Stream):
-                    return await self._stream(request, answer)
-                if isinstance(answer, Conversation):
-                    return await self._converse(request, answer)
-                return _response(answer)
+                    return await self._send_stream(request, answer)
+                if isinstance(answer, Hijack):
+                    return await self._hijack_connection(request, answer)
+                return _to_response(answer)
             except (CliError, ApiError) as error:
-                return _refusal(error)
+                return _error_response(error)
             except ValueError as error:
                 # A number that its field has no room for, or text that is no Unicode.
-                return _json({"message": f"invalid request: {error}"}, 400)
+                return _json_response({"message": f"invalid request: {error}"}, 400)
 
         return handle
 
-    async def _stream(self, request: web.Request, answer: Stream) -> web.StreamResponse:
+    async def _send_stream(self, request: web.Request, answer: Stream) -> web.StreamResponse:
         response = web.StreamResponse(headers={"Content-Type": answer.content_type})
         next_piece = _in_thread(self._followers, next, answer.pieces, None)
         try:
@@ -129,7 +132,7 @@ class Server:
             answer.client.close()
         return response
 
-    async def _converse(self, request: web.Request, answer: Conversation) -> web.StreamResponse:
+    async def _hijack_connection(self, request: web.Request, answer: Hijack) -> web.StreamResponse:
         response = web.Response()
         transport = request.transport
         if transport is None:
@@ -138,11 +141,11 @@ class Server:
         cast("asyncio.ReadTransport", transport).pause_reading()
         connection = cast("socket.socket", transport.get_extra_info("socket")).dup()
         # Not None: that would have the descriptor itself block, which the loop has as well.
-        connection.settimeout(_FOR_EVER_S)
+        connection.settimeout(_FOREVER_S)
 
         def talk() -> None:
             with connection:
-                connection.sendall(_head(request, answer.content_type))
+                connection.sendall(_hijack_header(request, answer.content_type))
                 answer.run(connection)
 
         try:
@@ -164,7 +167,7 @@ def _in_thread(
     return asyncio.get_running_loop().run_in_executor(threads, function, *args)
 
 
-def _head(request: web.Request, content_type: str) -> bytes:
+def _hijack_header(request: web.Request, content_type: str) -> bytes:
     """Before what has no length and is in no chunks. Not all clients ask for another protocol."""
     if "Upgrade" in request.headers:
         status = "101 UPGRADED\r\nConnection: Upgrade\r\nUpgrade: tcp"
@@ -173,23 +176,25 @@ def _head(request: web.Request, content_type: str) -> bytes:
     return f"HTTP/1.1 {status}\r\nContent-Type: {content_type}\r\n\r\n".encode()
 
 
-async def _ping(request: web.Request) -> web.Response:
+async def _handle_ping(request: web.Request) -> web.Response:
     del request
     return web.Response(text="OK", headers=_PING)
 
 
-async def _unknown(request: web.Request) -> web.Response:
+async def _handle_unknown(request: web.Request) -> web.Response:
     del request
     message = (
         "This socket serves the whole cluster, which doesn't support this request. See "
         "'docker service', 'docker stack' and 'swarmctl --help'."
     )
-    return _json({"message": message}, 501)
+    return _json_response({"message": message}, 501)
 
 
 def _check_version(version: str) -> None:
     """Raises ApiError, as Docker says it."""
-    asked, newest, oldest = map(_number, (version, system.API_VERSION, system.MIN_API_VERSION))
+    asked, newest, oldest = map(
+        _parse_version, (version, system.API_VERSION, system.MIN_API_VERSION)
+    )
     if asked > newest:
         raise ApiError(
             f"client version {version} is too new. Maximum supported API version is "
@@ -202,11 +207,11 @@ def _check_version(version: str) -> None:
         )
 
 
-def _number(version: str) -> tuple[int, ...]:
+def _parse_version(version: str) -> tuple[int, ...]:
     return tuple(map(int, version.split(".")))
 
 
-async def _body(request: web.Request) -> Json:
+async def _read_body(request: web.Request) -> Json:
     """Raises ApiError."""
     text = await request.read()
     try:
@@ -218,24 +223,24 @@ async def _body(request: web.Request) -> Json:
     return cast("Json", found)
 
 
-def _response(answer: Any) -> web.Response:
-    made = answer if isinstance(answer, Made) else Made(200, answer)
+def _to_response(answer: Any) -> web.Response:
+    made = answer if isinstance(answer, Response) else Response(200, answer)
     if made.content is None:
         return web.Response(status=made.status)
-    return _json(made.content, made.status)
+    return _json_response(made.content, made.status)
 
 
-def _json(content: Any, status: int) -> web.Response:
+def _json_response(content: Any, status: int) -> web.Response:
     # With a charset behind it Docker's client takes an error for text.
     body = json.dumps(content).encode() + b"\n"
     return web.Response(body=body, status=status, content_type="application/json")
 
 
-def _refusal(error: CliError | ApiError) -> web.Response:
+def _error_response(error: CliError | ApiError) -> web.Response:
     """Without what swarmctl puts before it: Docker's client does that, too."""
     cause = error.__cause__
     message, status = str(error), 400
-    if isinstance(error, NotHereError):
+    if isinstance(error, UnsupportedError):
         status = 501
     elif isinstance(error, CliError):
         message = error.message.removeprefix("Error response from daemon: ")
@@ -247,4 +252,4 @@ def _refusal(error: CliError | ApiError) -> web.Response:
             status = _STATUSES.get(refused.code(), 500)
             if refused.code() in _STATUSES:
                 message = refused.details() or message
-    return _json({"message": " ".join(message.split())}, status)
+    return _json_response({"message": " ".join(message.split())}, status)

@@ -2,86 +2,87 @@
 
 from __future__ import annotations
 
-from swarm.api.v1 import control_pb2 as pb
-from swarm.api.v1.service_pb2 import ServiceSpec
+from swarm import api
 from swarm.cli.client.client import Client, new_request_id
 from swarm.cli.output.names import random_name
-from swarm.cli.service.list import FILTERS, is_chosen
-from swarm.engine_api.asked import Asked, Made, Route
+from swarm.cli.service.list import FILTERS, matches_filters
+from swarm.engine_api.asked import Request, Response, Route
 from swarm.engine_api.networks import has_networks, without_networks
 from swarm.model.docker.json_values import ApiError, Json
 from swarm.model.docker.service import service_spec_from_json, service_to_json
-from swarm.model.docker.unsaid import keep_of_service
+from swarm.model.docker.unsaid import preserve_service_fields
 
 _LOGIN = "X-Registry-Auth"
 
 
-def _all(asked: Asked) -> list[Json]:
-    filters, with_status = asked.filters(FILTERS), asked.flag("status")
-    request = pb.ListServicesRequest()
+def _list_services(asked: Request) -> list[Json]:
+    filters, with_status = asked.get_filters(FILTERS), asked.get_bool("status")
+    request = api.ListServicesRequest()
     services = asked.client.ask(lambda stubs: stubs.control.ListServices, request).services
     return [
         service_to_json(view, with_status=with_status)
         for view in services
-        if is_chosen(view, filters)
+        if matches_filters(view, filters)
     ]
 
 
-def get_service(client: Client, reference: str) -> pb.ServiceView:
+def get_service(client: Client, reference: str) -> api.ServiceView:
     """Raises CliError."""
-    request = pb.GetServiceRequest(reference=reference)
+    request = api.GetServiceRequest(reference=reference)
     return client.ask(lambda stubs: stubs.control.GetService, request).service
 
 
-def _one(asked: Asked) -> Json:
+def _inspect_service(asked: Request) -> Json:
     return service_to_json(get_service(asked.client, asked.path["id"]))
 
 
-def _create(asked: Asked) -> Made:
-    spec = _spec(asked.body)
+def _create_service(asked: Request) -> Response:
+    spec = _parse_spec(asked.body)
     # Docker's client leaves it to the daemon to think of one.
     spec.annotations.name = spec.annotations.name or random_name()
-    request = pb.CreateServiceRequest(
+    request = api.CreateServiceRequest(
         request_id=new_request_id(),
         spec=spec,
         registry_auth=asked.headers.get(_LOGIN, ""),
     )
     answer = asked.client.ask(lambda stubs: stubs.control.CreateService, request)
-    return Made(201, {"ID": answer.service.service.id, "Warnings": list(answer.warnings) or None})
+    return Response(
+        201, {"ID": answer.service.service.id, "Warnings": list(answer.warnings) or None}
+    )
 
 
-def _update(asked: Asked) -> Json:
+def _update_service(asked: Request) -> Json:
     current = get_service(asked.client, asked.path["id"])
     rollback = asked.query.get("rollback", "")
     if rollback not in ("", "none", "previous"):
         raise ApiError(f"unrecognized rollback option {rollback}")
-    request = pb.UpdateServiceRequest(
+    request = api.UpdateServiceRequest(
         request_id=new_request_id(),
         service_id=current.service.id,
-        version=asked.number("version"),
+        version=asked.get_int("version"),
         registry_auth=asked.headers.get(_LOGIN, ""),
     )
     if rollback == "previous":
         request.rollback = True
     else:
-        request.spec.CopyFrom(changed(asked.body, current.spec))
+        request.spec.CopyFrom(updated_spec(asked.body, current.spec))
     answer = asked.client.ask(lambda stubs: stubs.control.UpdateService, request)
     return {"Warnings": list(answer.warnings) or None}
 
 
-def changed(body: Json, current: ServiceSpec) -> ServiceSpec:
+def updated_spec(body: Json, current: api.ServiceSpec) -> api.ServiceSpec:
     """What a client makes of `current`: it names networks anew, or says nothing of them.
 
     Raises ApiError.
     """
-    spec = _spec(body)
-    keep_of_service(spec, current)
+    spec = _parse_spec(body)
+    preserve_service_fields(spec, current)
     if not has_networks(body):
         spec.aliases.extend(current.aliases)
     return spec
 
 
-def _spec(body: Json) -> ServiceSpec:
+def _parse_spec(body: Json) -> api.ServiceSpec:
     """Raises ApiError."""
     body, aliases = without_networks(body)
     spec = service_spec_from_json(body)
@@ -89,15 +90,15 @@ def _spec(body: Json) -> ServiceSpec:
     return spec
 
 
-def _remove(asked: Asked) -> None:
-    request = pb.RemoveServiceRequest(request_id=new_request_id(), reference=asked.path["id"])
+def _remove_service(asked: Request) -> None:
+    request = api.RemoveServiceRequest(request_id=new_request_id(), reference=asked.path["id"])
     asked.client.ask(lambda stubs: stubs.control.RemoveService, request)
 
 
 ROUTES: tuple[Route, ...] = (
-    Route("GET", "/services", _all),
-    Route("POST", "/services/create", _create),
-    Route("GET", "/services/{id}", _one),
-    Route("POST", "/services/{id}/update", _update),
-    Route("DELETE", "/services/{id}", _remove),
+    Route("GET", "/services", _list_services),
+    Route("POST", "/services/create", _create_service),
+    Route("GET", "/services/{id}", _inspect_service),
+    Route("POST", "/services/{id}/update", _update_service),
+    Route("DELETE", "/services/{id}", _remove_service),
 )

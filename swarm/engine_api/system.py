@@ -5,14 +5,14 @@ from __future__ import annotations
 import platform
 from typing import Any
 
-from swarm.api.v1 import control_pb2 as pb
+from swarm import api
 from swarm.cli.client.client import NotFoundError, new_request_id
-from swarm.cli.cluster.system import information, program_version
-from swarm.engine_api.asked import Asked, NotHereError, Route
+from swarm.cli.cluster.system import program_version, system_info
+from swarm.engine_api.asked import Request, Route, UnsupportedError
 from swarm.model.docker.cluster import cluster_spec_from_json, cluster_to_json
 from swarm.model.docker.json_values import Json
 from swarm.model.docker.tls import tls_info_to_json
-from swarm.model.docker.unsaid import keep_of_cluster
+from swarm.model.docker.unsaid import preserve_cluster_fields
 
 # Those of Docker 25: its clients, older ones and those since take it.
 API_VERSION, MIN_API_VERSION = "1.44", "1.24"
@@ -33,8 +33,8 @@ _SUPPORTED = (
 )
 
 
-def _info(asked: Asked) -> Json:
-    shown = information(asked.client)
+def _get_info(asked: Request) -> Json:
+    shown = system_info(asked.client)
     return {
         **shown,
         **dict.fromkeys(_SUPPORTED, True),
@@ -54,7 +54,7 @@ def _info(asked: Asked) -> Json:
     }
 
 
-def _version(asked: Asked) -> Json:
+def _get_version(asked: Request) -> Json:
     del asked
     own: dict[str, Any] = {
         "Version": program_version(),
@@ -72,60 +72,60 @@ def _version(asked: Asked) -> Json:
     return {"Platform": {"Name": "Swarm"}, "Components": [component], **own}
 
 
-def _swarm(asked: Asked) -> Json:
-    request = pb.GetClusterRequest()
+def _inspect_swarm(asked: Request) -> Json:
+    request = api.GetClusterRequest()
     view = asked.client.ask(lambda stubs: stubs.control.GetCluster, request).cluster
-    tokens = asked.client.ask(lambda stubs: stubs.control.JoinTokens, pb.JoinTokensRequest())
+    tokens = asked.client.ask(lambda stubs: stubs.control.JoinTokens, api.JoinTokensRequest())
     shown = cluster_to_json(view.cluster, tls_info_to_json(view.cluster.root_certificate_pem))
     return shown | {"JoinTokens": {"Worker": tokens.worker, "Manager": tokens.manager}}
 
 
-def _update(asked: Asked) -> None:
-    client, version = asked.client, asked.number("version")
-    current = client.ask(lambda stubs: stubs.control.GetCluster, pb.GetClusterRequest()).cluster
-    spec = cluster_spec_from_json(keep_of_cluster(asked.body, current.cluster.spec))
-    rotated = pb.JoinTokensRequest(
+def _update_swarm(asked: Request) -> None:
+    client, version = asked.client, asked.get_int("version")
+    current = client.ask(lambda stubs: stubs.control.GetCluster, api.GetClusterRequest()).cluster
+    spec = cluster_spec_from_json(preserve_cluster_fields(asked.body, current.cluster.spec))
+    rotated = api.JoinTokensRequest(
         request_id=new_request_id(),
-        rotate_worker=asked.flag("rotateWorkerToken"),
-        rotate_manager=asked.flag("rotateManagerToken"),
+        rotate_worker=asked.get_bool("rotateWorkerToken"),
+        rotate_manager=asked.get_bool("rotateManagerToken"),
     )
     if rotated.rotate_worker or rotated.rotate_manager:
         client.ask(lambda stubs: stubs.control.JoinTokens, rotated)
-    elif asked.flag("rotateManagerUnlockKey"):
-        new_key = pb.UnlockKeyRequest(request_id=new_request_id(), rotate=True)
+    elif asked.get_bool("rotateManagerUnlockKey"):
+        new_key = api.UnlockKeyRequest(request_id=new_request_id(), rotate=True)
         client.ask(lambda stubs: stubs.control.UnlockKey, new_key)
     else:
-        request = pb.UpdateClusterRequest(request_id=new_request_id(), version=version, spec=spec)
+        request = api.UpdateClusterRequest(request_id=new_request_id(), version=version, spec=spec)
         client.ask(lambda stubs: stubs.control.UpdateCluster, request)
 
 
-def _unlock_key(asked: Asked) -> Json:
-    answer = asked.client.ask(lambda stubs: stubs.control.UnlockKey, pb.UnlockKeyRequest())
+def _unlock_key(asked: Request) -> Json:
+    answer = asked.client.ask(lambda stubs: stubs.control.UnlockKey, api.UnlockKeyRequest())
     return {"UnlockKey": answer.unlock_key}
 
 
-def _on_the_node(asked: Asked) -> None:
+def _reject_membership_change(asked: Request) -> None:
     """What a node becomes is its own machine's affair."""
     del asked
-    raise NotHereError(
+    raise UnsupportedError(
         "Docker can't change this cluster's nodes. Use 'swarmctl swarm' on the machine."
     )
 
 
-def _plugin(asked: Asked) -> None:
+def _inspect_plugin(asked: Request) -> None:
     """`docker inspect NAME` asks for one of each kind, until one is there."""
     raise NotFoundError(f"plugin {asked.path['id']} not found")
 
 
 ROUTES = (
-    Route("GET", "/info", _info),
-    Route("GET", "/version", _version),
-    Route("GET", "/plugins/{id:.+}/json", _plugin),
-    Route("GET", "/swarm", _swarm),
-    Route("POST", "/swarm/update", _update),
+    Route("GET", "/info", _get_info),
+    Route("GET", "/version", _get_version),
+    Route("GET", "/plugins/{id:.+}/json", _inspect_plugin),
+    Route("GET", "/swarm", _inspect_swarm),
+    Route("POST", "/swarm/update", _update_swarm),
     Route("GET", "/swarm/unlockkey", _unlock_key),
     *(
-        Route("POST", f"/swarm/{verb}", _on_the_node)
+        Route("POST", f"/swarm/{verb}", _reject_membership_change)
         for verb in ("init", "join", "leave", "unlock")
     ),
 )

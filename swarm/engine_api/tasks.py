@@ -4,32 +4,32 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 
-from swarm.api.v1 import control_pb2 as pb
+from swarm import api
 from swarm.cli.client.client import NotFoundError
-from swarm.cli.service.tasks import FILTERS, filtered, node_id
-from swarm.engine_api.asked import Asked, Route
+from swarm.cli.service.tasks import FILTERS, filter_tasks, node_id
+from swarm.engine_api.asked import Request, Route
 from swarm.engine_api.services import get_service
 from swarm.model.docker.json_values import Json
 from swarm.model.docker.task import task_to_json
 
 
-def _all(asked: Asked) -> list[Json]:
-    client, filters = asked.client, asked.filters((*FILTERS, "service", "_up-to-date"))
+def _list_tasks(asked: Request) -> list[Json]:
+    client, filters = asked.client, asked.get_filters((*FILTERS, "service", "_up-to-date"))
     services, nodes = filters.get("service", ()), filters.get("node", ())
-    of_services = _ids(services, lambda name: get_service(client, name).service.id)
-    of_nodes = _ids(nodes, lambda name: node_id(client, name))
+    of_services = _resolve_ids(services, lambda name: get_service(client, name).service.id)
+    of_nodes = _resolve_ids(nodes, lambda name: node_id(client, name))
     if of_services == [] or of_nodes == []:
         return []
-    request = pb.ListTasksRequest(service_ids=of_services, node_ids=of_nodes)
+    request = api.ListTasksRequest(service_ids=of_services, node_ids=of_nodes)
     tasks = asked.client.ask(lambda stubs: stubs.control.ListTasks, request).tasks
     if "true" in filters.get("_up-to-date", ()):
         newest = _newest_revisions(asked)
         tasks = [t for t in tasks if t.task.revision == newest.get(t.task.service_id)]
     own = {key: values for key, values in filters.items() if key not in ("service", "node")}
-    return [task_for_clients(view) for view in filtered(tasks, own)]
+    return [task_for_clients(view) for view in filter_tasks(tasks, own)]
 
 
-def task_for_clients(view: pb.TaskView) -> Json:
+def task_for_clients(view: api.TaskView) -> Json:
     """Its container is the one that /containers has, whatever its node's engine calls it. Docker
     counts a job's slots from 0, and its client waits for those."""
     shown = task_to_json(view)
@@ -40,7 +40,7 @@ def task_for_clients(view: pb.TaskView) -> Json:
     return shown
 
 
-def _ids(references: Iterable[str], find: Callable[[str], str]) -> list[str] | None:
+def _resolve_ids(references: Iterable[str], find: Callable[[str], str]) -> list[str] | None:
     """Of those that are there; None where none is asked for."""
     references = list(references)
     if not references:
@@ -54,18 +54,18 @@ def _ids(references: Iterable[str], find: Callable[[str], str]) -> list[str] | N
     return found
 
 
-def _newest_revisions(asked: Asked) -> dict[str, int]:
-    request = pb.ListServicesRequest()
+def _newest_revisions(asked: Request) -> dict[str, int]:
+    request = api.ListServicesRequest()
     services = asked.client.ask(lambda stubs: stubs.control.ListServices, request).services
     return {view.service.id: view.service.task_revision for view in services}
 
 
-def _one(asked: Asked) -> Json:
-    request = pb.GetTaskRequest(reference=asked.path["id"])
+def _inspect_task(asked: Request) -> Json:
+    request = api.GetTaskRequest(reference=asked.path["id"])
     return task_for_clients(asked.client.ask(lambda stubs: stubs.control.GetTask, request).task)
 
 
 ROUTES = (
-    Route("GET", "/tasks", _all),
-    Route("GET", "/tasks/{id}", _one),
+    Route("GET", "/tasks", _list_tasks),
+    Route("GET", "/tasks/{id}", _inspect_task),
 )

@@ -2,22 +2,22 @@
 
 from __future__ import annotations
 
-from swarm.api.v1.volume_pb2 import Volume
+from swarm import api
 from swarm.cli.client.client import NotFoundError
-from swarm.cli.volume.group import FILTERS, all_volumes, is_chosen, remove_volumes
-from swarm.engine_api.asked import Asked, Made, Route
+from swarm.cli.volume.group import FILTERS, all_volumes, matches_filters, remove_volumes
+from swarm.engine_api.asked import Request, Response, Route
 from swarm.model.docker.json_values import Json
 from swarm.model.docker.volume import volume_to_json
 
 
-def _all(asked: Asked) -> Json:
-    filters = asked.filters(FILTERS)
-    chosen = [found for found in all_volumes(asked.client) if is_chosen(found, filters)]
+def _list_volumes(asked: Request) -> Json:
+    filters = asked.get_filters(FILTERS)
+    chosen = [found for found in all_volumes(asked.client) if matches_filters(found, filters)]
     shown = {found.name: volume_to_json(found) for found in reversed(chosen)}
     return {"Volumes": list(reversed(shown.values())), "Warnings": None}
 
 
-def _named(asked: Asked) -> list[Volume]:
+def _find_volumes(asked: Request) -> list[api.Volume]:
     """Raises NotFoundError."""
     name = asked.path["id"]
     found = [volume for volume in all_volumes(asked.client) if volume.name == name]
@@ -26,22 +26,22 @@ def _named(asked: Asked) -> list[Volume]:
     return found
 
 
-def _one(asked: Asked) -> Json:
-    return volume_to_json(_named(asked)[0])
+def _inspect_volume(asked: Request) -> Json:
+    return volume_to_json(_find_volumes(asked)[0])
 
 
-def _remove(asked: Asked) -> Made:
+def _remove_volume(asked: Request) -> Response:
     """From all nodes. Forced, also where there is none."""
     try:
-        remove_volumes(asked.client, _named(asked))
+        remove_volumes(asked.client, _find_volumes(asked))
     except NotFoundError:
-        if not asked.flag("force"):
+        if not asked.get_bool("force"):
             raise
-    return Made(204)
+    return Response(204)
 
 
 ROUTES = (
-    Route("GET", "/volumes", _all),
-    Route("GET", "/volumes/{id}", _one),
-    Route("DELETE", "/volumes/{id}", _remove),
+    Route("GET", "/volumes", _list_volumes),
+    Route("GET", "/volumes/{id}", _inspect_volume),
+    Route("DELETE", "/volumes/{id}", _remove_volume),
 )

@@ -22,8 +22,8 @@ from swarm.gotemplate.values import (
     is_mapping,
     is_nil,
     is_sequence,
+    is_true,
     sorted_items,
-    truth,
     type_name,
 )
 from swarm.model.units import quote
@@ -79,7 +79,7 @@ class Execution:
             if name not in self._functions and name not in ("and", "or"):
                 line = self._tree.source.count("\n", 0, position) + 1
                 raise TemplateError(f'template: :{line}: function "{name}" not defined')
-        self._block(self._tree.body, self._data)
+        self._run_block(self._tree.body, self._data)
         return "".join(self._output)
 
     # Errors and limits
@@ -96,18 +96,18 @@ class Execution:
         place = f":{line}:{column}: executing {quote(self._name)} at <{quoted}>"
         return TemplateError(f"template: {place}: {reason}")
 
-    def _step(self, node: nodes.Node) -> None:
+    def _count_step(self, node: nodes.Node) -> None:
         self._current = node
         self._steps += 1
         if self._steps > self._limits.steps:
             raise self._error(node, f"more than {self._limits.steps} steps")
 
-    def _enter(self, node: nodes.Node) -> None:
+    def _enter_level(self, node: nodes.Node) -> None:
         self._depth += 1
         if self._depth > MAX_DEPTH:
             raise self._error(node, f"nested deeper than {MAX_DEPTH}")
 
-    def _counted(self, node: nodes.Node, make: Callable[[], Any]) -> Any:
+    def _with_position(self, node: nodes.Node, make: Callable[[], Any]) -> Any:
         """What `make` returns; an error of the formatter's budget gets its place."""
         try:
             return make()
@@ -116,60 +116,60 @@ class Execution:
 
     # Statements
 
-    def _block(self, block: nodes.Block, dot: Any) -> None:
-        self._enter(block)
+    def _run_block(self, block: nodes.Block, dot: Any) -> None:
+        self._enter_level(block)
         for statement in block.nodes:
-            self._step(statement)
-            self._statement(statement, dot)
+            self._count_step(statement)
+            self._run_statement(statement, dot)
         self._depth -= 1
 
-    def _statement(self, statement: nodes.Statement, dot: Any) -> None:
+    def _run_statement(self, statement: nodes.Statement, dot: Any) -> None:
         if isinstance(statement, nodes.Text):
-            self._counted(statement, lambda: self._write(statement.text))
+            self._with_position(statement, lambda: self._write_text(statement.text))
         elif isinstance(statement, nodes.Action):
-            value = self._pipeline(statement.pipeline, dot)
+            value = self._eval_pipeline(statement.pipeline, dot)
             if not statement.pipeline.variables:
-                self._counted(statement, lambda: self._write(self._printed(value)))
+                self._with_position(statement, lambda: self._write_text(self._to_text(value)))
         elif isinstance(statement, nodes.Control):
-            self._control(statement, dot)
+            self._run_control(statement, dot)
         elif isinstance(statement, nodes.Call):
-            self._call(statement, dot)
+            self._run_template(statement, dot)
         else:
             raise _Break if statement.keyword == "break" else _Continue
 
-    def _write(self, text: str) -> None:
-        self._output.append(self._formatter.take(text))
+    def _write_text(self, text: str) -> None:
+        self._output.append(self._formatter.count_text(text))
 
-    def _printed(self, value: Any) -> str:
+    def _to_text(self, value: Any) -> str:
         if isinstance(value, str):
             return str(value)
         return "<no value>" if is_nil(value) else self._formatter.format(value)
 
-    def _control(self, control: nodes.Control, dot: Any) -> None:
+    def _run_control(self, control: nodes.Control, dot: Any) -> None:
         variables_before = len(self._variables)
         depth = self._depth
         try:
-            value = self._pipeline(control.pipeline, dot)
+            value = self._eval_pipeline(control.pipeline, dot)
             if control.keyword == "range":
-                self._range(control, value, dot)
-            elif truth(value):
-                self._block(control.body, value if control.keyword == "with" else dot)
+                self._run_range(control, value, dot)
+            elif is_true(value):
+                self._run_block(control.body, value if control.keyword == "with" else dot)
             elif control.otherwise is not None:
-                self._block(control.otherwise, dot)
+                self._run_block(control.otherwise, dot)
         finally:
             del self._variables[variables_before:]
             self._depth = depth
 
-    def _range(self, control: nodes.Control, value: Any, dot: Any) -> None:
+    def _run_range(self, control: nodes.Control, value: Any, dot: Any) -> None:
         variables_before = len(self._variables)
         depth = self._depth
         is_empty = True
-        for key, item in self._pairs(control, value):
+        for key, item in self._range_items(control, value):
             is_empty = False
-            self._step(control.body)
+            self._count_step(control.body)
             self._range_variables(control.pipeline, key, item)
             try:
-                self._block(control.body, item)
+                self._run_block(control.body, item)
             except _Break:
                 break
             except _Continue:
@@ -178,9 +178,9 @@ class Execution:
                 del self._variables[variables_before:]
                 self._depth = depth
         if is_empty and control.otherwise is not None:
-            self._block(control.otherwise, dot)
+            self._run_block(control.otherwise, dot)
 
-    def _pairs(self, control: nodes.Control, value: Any) -> Iterable[tuple[Any, Any]]:
+    def _range_items(self, control: nodes.Control, value: Any) -> Iterable[tuple[Any, Any]]:
         if is_nil(value):
             return ()
         if is_sequence(value):
@@ -191,73 +191,73 @@ class Execution:
             if len(control.pipeline.variables) > 1:
                 raise self._error(None, f"can't use {value} to iterate over more than one variable")
             return ((number, number) for number in range(value))
-        raise self._error(None, f"range can't iterate over {self._printed(value)}")
+        raise self._error(None, f"range can't iterate over {self._to_text(value)}")
 
     def _range_variables(self, pipeline: nodes.Pipeline, key: Any, item: Any) -> None:
         names = pipeline.variables
         values = (item,) if len(names) == 1 else (key, item)
         for name, value in zip(names, values, strict=False):
             if pipeline.is_assignment:
-                self._assign(name, value)
+                self._set_variable(name, value)
             else:
                 self._variables.append((name, value))
 
-    def _call(self, call: nodes.Call, dot: Any) -> None:
+    def _run_template(self, call: nodes.Call, dot: Any) -> None:
         body = self._tree.definitions.get(call.name)
         if body is None:
             raise self._error(call, f"template {quote(call.name)} not defined")
-        value = MISSING if call.pipeline is None else self._pipeline(call.pipeline, dot)
+        value = MISSING if call.pipeline is None else self._eval_pipeline(call.pipeline, dot)
         variables, self._variables = self._variables, [("$", value)]
         name, self._name = self._name, call.name
-        self._enter(call)
-        self._block(body, value)
+        self._enter_level(call)
+        self._run_block(body, value)
         self._depth -= 1
         self._variables, self._name = variables, name
 
     # Pipelines
 
-    def _pipeline(self, pipeline: nodes.Pipeline, dot: Any) -> Any:
-        self._enter(pipeline)
+    def _eval_pipeline(self, pipeline: nodes.Pipeline, dot: Any) -> Any:
+        self._enter_level(pipeline)
         value: Any = _NOTHING
         for command in pipeline.commands:
-            value = self._command(command, dot, value)
+            value = self._eval_command(command, dot, value)
         self._depth -= 1
         is_range = len(pipeline.variables) > 1
         for name in pipeline.variables if not is_range else ():
             if pipeline.is_assignment:
-                self._assign(name, value)
+                self._set_variable(name, value)
             else:
                 self._variables.append((name, value))
         return value
 
-    def _command(self, command: nodes.Command, dot: Any, final: Any) -> Any:
+    def _eval_command(self, command: nodes.Command, dot: Any, final: Any) -> Any:
         first = command.operands[0]
-        self._step(first)
+        self._count_step(first)
         if isinstance(first, nodes.Function):
-            return self._function(command, first, dot, final)
+            return self._eval_call(command, first, dot, final)
         has_arguments = len(command.operands) > 1 or final is not _NOTHING
         if isinstance(first, nodes.Field):
-            return self._fields(dot, dot, first.names, command, final)
+            return self._eval_chain(dot, dot, first.names, command, final)
         if isinstance(first, nodes.Variable):
-            value = self._variable(first)
+            value = self._get_variable(first)
             if first.names:
-                return self._fields(dot, value, first.names, command, final)
+                return self._eval_chain(dot, value, first.names, command, final)
         elif isinstance(first, nodes.Chain):
-            value = self._operand(first.operand, dot)
-            return self._fields(dot, value, first.names, command, final)
+            value = self._eval_operand(first.operand, dot)
+            return self._eval_chain(dot, value, first.names, command, final)
         elif isinstance(first, nodes.Nil):
             raise self._error(first, "nil is not a command")
         elif isinstance(first, nodes.Pipeline):
-            value = self._pipeline(first, dot)
+            value = self._eval_pipeline(first, dot)
         else:
             value = first.value if isinstance(first, nodes.Constant) else dot
         if has_arguments:
             raise self._error(first, f"can't give argument to non-function {first}")
         return value
 
-    def _operand(self, operand: nodes.Operand, dot: Any) -> Any:
+    def _eval_operand(self, operand: nodes.Operand, dot: Any) -> Any:
         """The value of an argument."""
-        self._step(operand)
+        self._count_step(operand)
         if isinstance(operand, nodes.Dot):
             return dot
         if isinstance(operand, nodes.Constant):
@@ -265,17 +265,17 @@ class Execution:
         if isinstance(operand, nodes.Nil):
             return None
         if isinstance(operand, nodes.Pipeline):
-            return self._pipeline(operand, dot)
+            return self._eval_pipeline(operand, dot)
         command = nodes.Command(operand.position, (operand,))
-        return self._command(command, dot, _NOTHING)
+        return self._eval_command(command, dot, _NOTHING)
 
-    def _variable(self, node: nodes.Variable) -> Any:
+    def _get_variable(self, node: nodes.Variable) -> Any:
         for name, value in reversed(self._variables):
             if name == node.name:
                 return value
         raise self._error(node, f"undefined variable: {node.name}")
 
-    def _assign(self, name: str, value: Any) -> None:
+    def _set_variable(self, name: str, value: Any) -> None:
         for index in range(len(self._variables) - 1, -1, -1):
             if self._variables[index][0] == name:
                 self._variables[index] = (name, value)
@@ -283,7 +283,7 @@ class Execution:
 
     # Fields
 
-    def _fields(
+    def _eval_chain(
         self,
         dot: Any,
         value: Any,
@@ -294,16 +294,16 @@ class Execution:
         """`value` followed along `names`; arguments go to the last, which then is a method."""
         of_map = False
         for name in names[:-1]:
-            value = self._field(value, name, (), of_map=of_map)
+            value = self._eval_field(value, name, (), of_map=of_map)
             of_map = True
-        arguments = [self._operand(operand, dot) for operand in command.operands[1:]]
+        arguments = [self._eval_operand(operand, dot) for operand in command.operands[1:]]
         if final is not _NOTHING:
             arguments.append(final)
         if arguments:
             self._current = command.operands[0]
-        return self._field(value, names[-1], arguments, of_map=of_map)
+        return self._eval_field(value, names[-1], arguments, of_map=of_map)
 
-    def _field(self, value: Any, name: str, arguments: Iterable[Any], *, of_map: bool) -> Any:
+    def _eval_field(self, value: Any, name: str, arguments: Iterable[Any], *, of_map: bool) -> Any:
         if value is MISSING:
             if self._strict:
                 raise self._error(None, f"nil data; no entry for key {quote(name)}")
@@ -311,7 +311,7 @@ class Execution:
         if value is None:
             raise self._error(None, f"nil pointer evaluating interface {{}}.{name}")
         if isinstance(value, Stringer) and name in value.methods:
-            return self._method(name, value.methods[name], [value], list(arguments))
+            return self._call_method(name, value.methods[name], [value], list(arguments))
         if not is_mapping(value):
             kind = "interface {}" if of_map else type_name(value)
             raise self._error(None, f"can't evaluate field {name} in type {kind}")
@@ -319,14 +319,14 @@ class Execution:
         absent = MISSING if is_open else self._absent.get(name, MISSING)
         found = as_mapping(value).get(name, absent)
         if callable(found):
-            return self._method(name, found, [], list(arguments))
+            return self._call_method(name, found, [], list(arguments))
         if arguments:
             raise self._error(None, f"{name} is not a method but has arguments")
         if found is MISSING and self._strict and not is_open:
             raise self._error(None, f"map has no entry for key {quote(name)}")
         return found
 
-    def _method(
+    def _call_method(
         self, name: str, method: Callable[..., Any], own: list[Any], arguments: list[Any]
     ) -> Any:
         """Methods take texts alone; `own` is what they are called on, where they are given it."""
@@ -338,11 +338,11 @@ class Execution:
             if not isinstance(argument, str):
                 reason = f"wrong type for value; expected string; got {type_name(argument)}"
                 raise self._error(None, reason)
-        return self._invoke(None, name, method, (*own, *arguments))
+        return self._safe_call(None, name, method, (*own, *arguments))
 
     # Functions
 
-    def _function(self, command: nodes.Command, node: nodes.Function, dot: Any, final: Any) -> Any:
+    def _eval_call(self, command: nodes.Command, node: nodes.Function, dot: Any, final: Any) -> Any:
         if node.name in ("and", "or"):
             return self._short_circuit(command, node, dot, final)
         function = self._functions[node.name]
@@ -351,13 +351,13 @@ class Execution:
             self._check_count(node, function.signature, len(operands) + (final is not _NOTHING))
         arguments: list[Any] = []
         for index, operand in enumerate(operands):
-            value = self._operand(operand, dot)
-            arguments.append(self._checked(operand, function, index, value))
+            value = self._eval_operand(operand, dot)
+            arguments.append(self._check_arg(operand, function, index, value))
         if final is not _NOTHING:
-            arguments.append(self._checked(node, function, len(operands), final))
-        return self._invoke(command, node.name, function.call, arguments)
+            arguments.append(self._check_arg(node, function, len(operands), final))
+        return self._safe_call(command, node.name, function.call, arguments)
 
-    def _invoke(
+    def _safe_call(
         self,
         node: nodes.Node | None,
         name: str,
@@ -380,8 +380,8 @@ class Execution:
             raise self._error(node, f"wrong number of args for {node.name}: want at least 1 got 0")
         value: Any = None
         for operand in operands:
-            value = self._operand(operand, dot)
-            if truth(value) == (node.name == "or"):
+            value = self._eval_operand(operand, dot)
+            if is_true(value) == (node.name == "or"):
                 return value
         return value if final is _NOTHING else final
 
@@ -392,19 +392,19 @@ class Execution:
         least = "at least " if signature.variadic else ""
         raise self._error(node, f"wrong number of args for {node}: want {least}{want} got {got}")
 
-    def _checked(self, node: nodes.Operand, function: GoFunction, index: int, value: Any) -> Any:
+    def _check_arg(self, node: nodes.Operand, function: GoFunction, index: int, value: Any) -> Any:
         """`value` as an argument: nothing is nil, and it must be of the kind that is wanted."""
         value = None if value is MISSING else value
         if function.signature is None:
             return value
-        kind = function.signature.kind(index)
+        kind = function.signature.kind_at(index)
         if kind == "a" or _is_kind(value, kind):
             return value
         wanted = _KINDS[kind]
         if isinstance(node, nodes.Constant) and kind == "l":
             raise self._error(node, f"can't handle {node} for arg of type {wanted}")
         if isinstance(node, nodes.Constant):
-            raise self._error(node, f"expected {_expected(wanted)}; found {node}")
+            raise self._error(node, f"expected {_kind_name(wanted)}; found {node}")
         if isinstance(node, nodes.Nil):
             raise self._error(node, f"cannot assign nil to {wanted}")
         if is_nil(value):
@@ -416,7 +416,7 @@ def _one_line(error: Exception) -> str:
     return " ".join(str(error).split()) or type(error).__name__
 
 
-def _expected(wanted: str) -> str:
+def _kind_name(wanted: str) -> str:
     return "integer" if wanted == "int" else wanted
 
 

@@ -69,46 +69,46 @@ class Formatter:
 
     def sprintf(self, template: str, operands: Sequence[Any]) -> str:
         """Operands by the directives of `template` (fmt.Sprintf)."""
-        return _Printf(self, template, operands).text()
+        return _Printf(self, template, operands).render()
 
     def format(self, value: Any, directive: Directive = PLAIN, depth: int = 0) -> str:
         """One value by one directive; lists and maps apply it to what they hold."""
         if depth > _MAX_DEPTH:
             raise TemplateError(f"value nested deeper than {_MAX_DEPTH}")
         if isinstance(value, bytes) and directive.verb in "sqxX":
-            return self.take(_pad(_bytes(value, directive), directive))
+            return self.count_text(_pad_text(_format_bytes(value, directive), directive))
         if is_sequence(value) and directive.verb != "T":
-            return self._sequence(value, directive, depth)
+            return self._format_list(value, directive, depth)
         if is_mapping(value) and directive.verb != "T":
-            return self._mapping(value, directive, depth)
+            return self._format_map(value, directive, depth)
         if depth and is_nil(value):
-            return self.take("<nil>")
-        return self.take(_pad(_leaf(value, directive), directive))
+            return self.count_text("<nil>")
+        return self.count_text(_pad_text(_format_scalar(value, directive), directive))
 
-    def take(self, text: str) -> str:
+    def count_text(self, text: str) -> str:
         """Count `text` against the budget and return it."""
-        self.reserve(len(text))
+        self.reserve_chars(len(text))
         return text
 
-    def reserve(self, characters: int) -> None:
+    def reserve_chars(self, characters: int) -> None:
         """Count characters that are about to be made."""
         self._used += characters
         if self._used > self._limit:
             raise TemplateError(f"output is longer than {self._limit} characters")
 
-    def _sequence(self, value: Any, directive: Directive, depth: int) -> str:
+    def _format_list(self, value: Any, directive: Directive, depth: int) -> str:
         items = [self.format(item, directive, depth + 1) for item in as_sequence(value)]
-        self.reserve(2 + len(items))
+        self.reserve_chars(2 + len(items))
         if _is_go_syntax(directive):
             return f"[]interface {{}}{{{', '.join(items)}}}"
         return f"[{' '.join(items)}]"
 
-    def _mapping(self, value: Any, directive: Directive, depth: int) -> str:
+    def _format_map(self, value: Any, directive: Directive, depth: int) -> str:
         items = [
             f"{self.format(key, directive, depth + 1)}:{self.format(item, directive, depth + 1)}"
             for key, item in sorted_items(as_mapping(value))
         ]
-        self.reserve(5 + 2 * len(items))
+        self.reserve_chars(5 + 2 * len(items))
         if _is_go_syntax(directive):
             return f"map[string]interface {{}}{{{', '.join(items)}}}"
         return f"map[{' '.join(items)}]"
@@ -125,41 +125,41 @@ class _Printf:
         self._next_operand = 0
         self._reordered = False
 
-    def text(self) -> str:
+    def render(self) -> str:
         pieces: list[str] = []
         while self._position < len(self._template):
             percent = self._template.find("%", self._position)
             end = len(self._template) if percent < 0 else percent
-            pieces.append(self._formatter.take(self._template[self._position : end]))
+            pieces.append(self._formatter.count_text(self._template[self._position : end]))
             self._position = end
             if percent >= 0:
                 self._position += 1
-                pieces.append(self._directive())
+                pieces.append(self._run_directive())
         if not self._reordered and self._next_operand < len(self._operands):
             extra = self._operands[self._next_operand :]
-            shown = ", ".join(self._described(operand) for operand in extra)
+            shown = ", ".join(self._describe_extra(operand) for operand in extra)
             pieces.append(f"%!(EXTRA {shown})")
         return "".join(pieces)
 
-    def _directive(self) -> str:
+    def _run_directive(self) -> str:
         start = self._position
         while self._peek() and self._peek() in _FLAGS:
             self._position += 1
         flags = self._template[start : self._position]
-        good_index = self._index()
-        width, flags = self._width(flags)
+        good_index = self._read_index()
+        width, flags = self._read_width(flags)
         precision = None
         if self._peek() == ".":
             self._position += 1
-            good_index = self._index() and good_index
-            precision = self._number() or 0
-        good_index = self._index() and good_index
+            good_index = self._read_index() and good_index
+            precision = self._read_number() or 0
+        good_index = self._read_index() and good_index
         verb = self._peek()
         self._position += 1
         if not verb:
             return "%!(NOVERB)"
         if verb == "%":
-            return self._formatter.take("%")
+            return self._formatter.count_text("%")
         if not good_index:
             return f"%!{verb}(BADINDEX)"
         if self._next_operand >= len(self._operands):
@@ -168,9 +168,9 @@ class _Printf:
         self._next_operand += 1
         return self._formatter.format(operand, Directive(verb, flags, width, precision))
 
-    def _width(self, flags: str) -> tuple[int, str]:
+    def _read_width(self, flags: str) -> tuple[int, str]:
         if self._peek() != "*":
-            return self._number() or 0, flags
+            return self._read_number() or 0, flags
         self._position += 1
         if self._next_operand >= len(self._operands):
             return 0, flags
@@ -180,20 +180,20 @@ class _Printf:
             return 0, flags
         return abs(width), flags + "-" if width < 0 else flags
 
-    def _number(self) -> int | None:
+    def _read_number(self) -> int | None:
         start = self._position
         while self._peek().isdigit() and self._peek().isascii():
             self._position += 1
         digits = self._template[start : self._position]
         return min(int(digits[:8]), MAX_WIDTH) if digits else None
 
-    def _index(self) -> bool:
+    def _read_index(self) -> bool:
         """Read `[n]`, which names the operand to go on with; False where it names none."""
         if self._peek() != "[":
             return True
         self._reordered = True
         self._position += 1
-        number = self._number()
+        number = self._read_number()
         closed = self._peek() == "]"
         self._position += closed
         if number is None or not closed or not 1 <= number <= len(self._operands):
@@ -204,7 +204,7 @@ class _Printf:
     def _peek(self) -> str:
         return self._template[self._position : self._position + 1]
 
-    def _described(self, operand: Any) -> str:
+    def _describe_extra(self, operand: Any) -> str:
         if is_nil(operand):
             return "<nil>"
         return f"{type_name(operand)}={self._formatter.format(operand)}"
@@ -214,7 +214,7 @@ def _is_go_syntax(directive: Directive) -> bool:
     return directive.verb == "v" and "#" in directive.flags
 
 
-def _leaf(value: Any, directive: Directive) -> str:
+def _format_scalar(value: Any, directive: Directive) -> str:
     """The text of a value that holds no others, before padding."""
     if directive.verb == "T":
         return type_name(value)
@@ -224,25 +224,25 @@ def _leaf(value: Any, directive: Directive) -> str:
     if isinstance(value, Stringer) and directive.verb in "sv":
         value = str(value)
     if isinstance(value, bool):
-        text = _bool(value, directive)
+        text = _format_bool(value, directive)
     elif isinstance(value, int):
-        text = _integer(value, directive)
+        text = _format_int(value, directive)
     elif isinstance(value, float):
-        text = _float(value, directive)
+        text = _format_float(value, directive)
     elif isinstance(value, str):
-        text = _string(value, directive)
+        text = _format_string(value, directive)
     elif directive.verb == "v":
         text = str(value)
     if text is None:
-        return f"%!{directive.verb}({type_name(value)}={_leaf(value, PLAIN)})"
+        return f"%!{directive.verb}({type_name(value)}={_format_scalar(value, PLAIN)})"
     return text
 
 
-def _bool(value: bool, directive: Directive) -> str | None:
+def _format_bool(value: bool, directive: Directive) -> str | None:
     return str(value).lower() if directive.verb in "tv" else None
 
 
-def _integer(value: int, directive: Directive) -> str | None:
+def _format_int(value: int, directive: Directive) -> str | None:
     verb = "d" if directive.verb == "v" else directive.verb
     if verb in _INTEGER_BASES:
         digits = format(abs(value), _INTEGER_BASES[verb])
@@ -250,22 +250,22 @@ def _integer(value: int, directive: Directive) -> str | None:
         if directive.precision is not None:
             digits = digits.zfill(directive.precision)
             directive = replace(directive, flags=directive.flags.replace("0", ""))
-        return _signed(value < 0, prefix + digits, directive)
+        return _add_sign(value < 0, prefix + digits, directive)
     if verb not in "cqU":
         return None
     char = chr(value) if 0 <= value < 0x110000 and not 0xD800 <= value < 0xE000 else "\ufffd"
     if verb == "U":
         return f"U+{value:04X}"
-    return char if verb == "c" else f"'{_rune(char)}'"
+    return char if verb == "c" else f"'{_escape_rune(char)}'"
 
 
-def _rune(char: str) -> str:
+def _escape_rune(char: str) -> str:
     if char == "'":
         return "\\'"
     return char if char == '"' else quote(char)[1:-1]
 
 
-def _float(value: float, directive: Directive) -> str | None:
+def _format_float(value: float, directive: Directive) -> str | None:
     verb = directive.verb
     if verb in "vg" or verb == "G":
         text = float_text(abs(value), directive.precision)
@@ -274,10 +274,10 @@ def _float(value: float, directive: Directive) -> str | None:
         text = f"{abs(value):.{min(precision, 400)}{verb}}"
     else:
         return None
-    return _signed(str(value).startswith("-"), text, directive)
+    return _add_sign(str(value).startswith("-"), text, directive)
 
 
-def _signed(negative: bool, text: str, directive: Directive) -> str:
+def _add_sign(negative: bool, text: str, directive: Directive) -> str:
     sign = "-" if negative else "+" if "+" in directive.flags else ""
     if not sign and " " in directive.flags:
         sign = " "
@@ -286,7 +286,7 @@ def _signed(negative: bool, text: str, directive: Directive) -> str:
     return sign + text
 
 
-def _string(value: str, directive: Directive) -> str | None:
+def _format_string(value: str, directive: Directive) -> str | None:
     verb = directive.verb
     text = value if directive.precision is None else value[: directive.precision]
     if verb == "q" or _is_go_syntax(directive):
@@ -297,7 +297,7 @@ def _string(value: str, directive: Directive) -> str | None:
     return text if verb in "sv" else None
 
 
-def _bytes(value: bytes, directive: Directive) -> str:
+def _format_bytes(value: bytes, directive: Directive) -> str:
     """As the text that they are."""
     if directive.verb in "xX":
         return value.hex().upper() if directive.verb == "X" else value.hex()
@@ -305,7 +305,7 @@ def _bytes(value: bytes, directive: Directive) -> str:
     return quote(text) if directive.verb == "q" else text
 
 
-def _pad(text: str, directive: Directive) -> str:
+def _pad_text(text: str, directive: Directive) -> str:
     if "-" in directive.flags:
         return text.ljust(directive.width)
     return text.rjust(directive.width)

@@ -22,7 +22,7 @@ from swarm.gotemplate.values import (
     is_mapping,
     is_nil,
     is_sequence,
-    truth,
+    is_true,
     type_name,
 )
 
@@ -48,7 +48,7 @@ class Signature:
     def required(self) -> int:
         return len(self.arguments) - self.variadic
 
-    def kind(self, index: int) -> str:
+    def kind_at(self, index: int) -> str:
         return self.arguments[min(index, len(self.arguments) - 1)]
 
 
@@ -79,9 +79,9 @@ def standard_functions(formatter: Formatter) -> dict[str, GoFunction]:
         "print": GoFunction(printers.print, any_values),
         "println": GoFunction(printers.println, any_values),
         "printf": GoFunction(printers.printf, Signature("sa", variadic=True)),
-        "html": GoFunction(partial(printers.escaped, _escape_html), any_values),
-        "js": GoFunction(partial(printers.escaped, _escape_js), any_values),
-        "urlquery": GoFunction(partial(printers.escaped, _escape_query), any_values),
+        "html": GoFunction(partial(printers.print_escaped, _escape_html), any_values),
+        "js": GoFunction(partial(printers.print_escaped, _escape_js), any_values),
+        "urlquery": GoFunction(partial(printers.print_escaped, _escape_query), any_values),
         "json": GoFunction(texts.json, Signature("a")),
         "split": GoFunction(texts.split, Signature("ss")),
         "join": GoFunction(texts.join, Signature("ls")),
@@ -96,7 +96,7 @@ def standard_functions(formatter: Formatter) -> dict[str, GoFunction]:
 # Comparison
 
 
-def _kind(value: Any) -> str:
+def _basic_kind(value: Any) -> str:
     if isinstance(value, bool):
         return "bool"
     if isinstance(value, int | float | str):
@@ -107,31 +107,31 @@ def _kind(value: Any) -> str:
 def _eq(first: Any, *others: Any) -> bool:
     if not others:
         raise ValueError("missing argument for comparison")
-    return any(_equal(first, other) for other in others)
+    return any(_are_equal(first, other) for other in others)
 
 
-def _equal(first: Any, other: Any) -> bool:
+def _are_equal(first: Any, other: Any) -> bool:
     if is_nil(first) or is_nil(other):
         return is_nil(first) and is_nil(other)
     for value in (first, other):
         if is_sequence(value) or is_mapping(value):
-            raise ValueError(f"non-comparable type {_shown(value)}: {type_name(value)}")
-    if _kind(first) != _kind(other):
+            raise ValueError(f"non-comparable type {_to_text(value)}: {type_name(value)}")
+    if _basic_kind(first) != _basic_kind(other):
         raise ValueError(_INCOMPATIBLE)
     return first == other
 
 
-def _shown(value: Any) -> str:
+def _to_text(value: Any) -> str:
     return Formatter(1 << 20).format(value)
 
 
 def _ne(first: Any, other: Any) -> bool:
-    return not _equal(first, other)
+    return not _are_equal(first, other)
 
 
 def _lt(first: Any, other: Any) -> bool:
-    kind = _kind(first)
-    if kind != _kind(other):
+    kind = _basic_kind(first)
+    if kind != _basic_kind(other):
         raise ValueError(_INCOMPATIBLE)
     if kind == "bool":
         raise ValueError(_BAD_TYPE)
@@ -139,7 +139,7 @@ def _lt(first: Any, other: Any) -> bool:
 
 
 def _le(first: Any, other: Any) -> bool:
-    return _lt(first, other) or _equal(first, other)
+    return _lt(first, other) or _are_equal(first, other)
 
 
 def _gt(first: Any, other: Any) -> bool:
@@ -151,7 +151,7 @@ def _ge(first: Any, other: Any) -> bool:
 
 
 def _not(value: Any) -> bool:
-    return not truth(value)
+    return not is_true(value)
 
 
 # Parts of values
@@ -171,11 +171,11 @@ def _index(value: Any, *keys: Any) -> Any:
     if is_nil(value):
         raise ValueError("index of untyped nil")
     for key in keys:
-        value = _item(value, key)
+        value = _get_item(value, key)
     return value
 
 
-def _item(value: Any, key: Any) -> Any:
+def _get_item(value: Any, key: Any) -> Any:
     if is_nil(value):
         raise ValueError("index of nil pointer")
     if is_mapping(value):
@@ -185,14 +185,14 @@ def _item(value: Any, key: Any) -> Any:
             raise ValueError(f"value has type {type_name(key)}; should be string")
         return as_mapping(value).get(key, "" if isinstance(value, TextMap) else None)
     if is_sequence(value):
-        return as_sequence(value)[_position(key, len(value) - 1)]
+        return as_sequence(value)[_check_index(key, len(value) - 1)]
     if isinstance(value, str):
         data = value.encode("utf-8", "surrogatepass")
-        return data[_position(key, len(data) - 1)]
+        return data[_check_index(key, len(data) - 1)]
     raise ValueError(f"can't index item of type {type_name(value)}")
 
 
-def _position(key: Any, last: int) -> int:
+def _check_index(key: Any, last: int) -> int:
     if is_nil(key):
         raise ValueError("cannot index slice/array with nil")
     if isinstance(key, bool) or not isinstance(key, int):
@@ -212,7 +212,7 @@ def _slice(value: Any, *bounds: Any) -> Any:
     if isinstance(value, str) and len(bounds) == 3:
         raise ValueError("cannot 3-index slice a string")
     whole: Any = value.encode("utf-8", "surrogatepass") if isinstance(value, str) else value
-    positions = [_position(bound, len(whole)) for bound in bounds]
+    positions = [_check_index(bound, len(whole)) for bound in bounds]
     start, end = (*positions, *(0, len(whole))[len(positions) :])[:2]
     if start > end:
         raise ValueError(f"invalid slice index: {start} > {end}")
@@ -238,10 +238,10 @@ class _Printers:
     def printf(self, template: str, *operands: Any) -> str:
         return self._formatter.sprintf(template, operands)
 
-    def escaped(self, escape: Callable[[str], str], *operands: Any) -> str:
+    def print_escaped(self, escape: Callable[[str], str], *operands: Any) -> str:
         """The operands as `print` shows them (nothing is "<no value>"), escaped."""
         shown = ["<no value>" if is_nil(operand) else operand for operand in operands]
-        return self._formatter.take(escape(self._formatter.sprint(shown)))
+        return self._formatter.count_text(escape(self._formatter.sprint(shown)))
 
 
 def _escape_html(text: str) -> str:
@@ -268,18 +268,18 @@ class _Texts:
 
     def json(self, value: Any) -> str:
         try:
-            return self._formatter.take(to_json(value))
+            return self._formatter.count_text(to_json(value))
         except (TypeError, ValueError, RecursionError):
             return ""
 
     def split(self, text: str, separator: str) -> Sequence[str]:
         parts = text.split(separator) if separator else list(text)
-        self._formatter.reserve(len(parts))
+        self._formatter.reserve_chars(len(parts))
         return parts
 
     def join(self, parts: Sequence[Any], separator: str) -> str:
         texts = [self._formatter.format(part) for part in parts]
-        self._formatter.reserve(len(separator) * len(texts))
+        self._formatter.reserve_chars(len(separator) * len(texts))
         return separator.join(texts)
 
     def title(self, text: str) -> str:
@@ -291,14 +291,14 @@ class _Texts:
                 starts_word = previous.isspace()
             made.append(char.title() if starts_word else char)
             previous = char
-        return self._formatter.take("".join(made))
+        return self._formatter.count_text("".join(made))
 
     def pad(self, text: str, before: int, after: int) -> str:
         if not text:
             return text
         if before < 0 or after < 0:
             raise ValueError("strings: negative Repeat count")
-        self._formatter.reserve(before + after)
+        self._formatter.reserve_chars(before + after)
         return " " * before + text + " " * after
 
     def truncate(self, text: str, length: int) -> str:
@@ -314,11 +314,11 @@ def to_json(value: Any, indent: int | None = None) -> str:
         value = {key: item for key, item in as_mapping(value).items() if not callable(item)}
     separators = (",", ":") if indent is None else (",", ": ")
     return json.dumps(
-        value, ensure_ascii=False, separators=separators, indent=indent, default=_plain
+        value, ensure_ascii=False, separators=separators, indent=indent, default=_json_default
     )
 
 
-def _plain(value: Any) -> Any:
+def _json_default(value: Any) -> Any:
     """What the JSON encoder does not know: other mappings, bytes, and methods further in."""
     if isinstance(value, bytes):
         return base64.b64encode(value).decode()

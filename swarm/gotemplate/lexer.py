@@ -118,7 +118,7 @@ def tokenize(source: str) -> Iterator[Token]:
         position = inside
         depth = 0
         while True:
-            token, position, depth = _inside(source, position, depth)
+            token, position, depth = _lex_action(source, position, depth)
             yield token
             if token.kind is Kind.ERROR:
                 return
@@ -157,7 +157,7 @@ def _comment_end(source: str, start: int) -> int | Token:
     return end
 
 
-def _inside(source: str, position: int, depth: int) -> tuple[Token, int, int]:
+def _lex_action(source: str, position: int, depth: int) -> tuple[Token, int, int]:
     """The next token within an action, where it ends, and how many parentheses are open then."""
     end = _right_delimiter(source, position)
     if end is not None:
@@ -168,35 +168,35 @@ def _inside(source: str, position: int, depth: int) -> tuple[Token, int, int]:
         return Token(Kind.ERROR, "unclosed action", position), position, depth
     char = source[position]
     if char in _SPACE:
-        return *_space(source, position), depth
+        return *_lex_space(source, position), depth
     if char == "(":
         return Token(Kind.LEFT_PAREN, char, position), position + 1, depth + 1
     if char == ")":
         if not depth:
             return Token(Kind.ERROR, "unexpected right paren", position), position, depth
         return Token(Kind.RIGHT_PAREN, char, position), position + 1, depth - 1
-    return *_simple(source, position), depth
+    return *_lex_token(source, position), depth
 
 
-def _space(source: str, position: int) -> tuple[Token, int]:
+def _lex_space(source: str, position: int) -> tuple[Token, int]:
     end = position
     while end < len(source) and source[end] in _SPACE and _right_delimiter(source, end) is None:
         end += 1
     return Token(Kind.SPACE, source[position:end], position), end
 
 
-def _simple(source: str, position: int) -> tuple[Token, int]:
+def _lex_token(source: str, position: int) -> tuple[Token, int]:
     char = source[position]
     if char in _QUOTED:
-        return _quoted(source, position)
+        return _lex_quoted(source, position)
     if char == "." and not source[position + 1 : position + 2].isdigit():
-        return _dotted(source, position, Kind.FIELD, Kind.DOT)
+        return _lex_field(source, position, Kind.FIELD, Kind.DOT)
     if char == "$":
-        return _dotted(source, position, Kind.VARIABLE, Kind.VARIABLE)
+        return _lex_field(source, position, Kind.VARIABLE, Kind.VARIABLE)
     if char.isdigit() or char in "+-.":
-        return _number(source, position)
+        return _lex_number(source, position)
     if char == "_" or char.isalpha():
-        return _word(source, position)
+        return _lex_word(source, position)
     if source.startswith(":=", position):
         return Token(Kind.DECLARE, ":=", position), position + 2
     for kind in (Kind.PIPE, Kind.ASSIGN, Kind.COMMA):
@@ -210,7 +210,7 @@ def _simple(source: str, position: int) -> tuple[Token, int]:
     return Token(Kind.ERROR, reason, position), position
 
 
-def _quoted(source: str, position: int) -> tuple[Token, int]:
+def _lex_quoted(source: str, position: int) -> tuple[Token, int]:
     char = source[position]
     match = _QUOTED[char].match(source, position)
     if match is None:
@@ -219,7 +219,7 @@ def _quoted(source: str, position: int) -> tuple[Token, int]:
     return Token(kind, match[0], position), match.end()
 
 
-def _number(source: str, position: int) -> tuple[Token, int]:
+def _lex_number(source: str, position: int) -> tuple[Token, int]:
     match = _NUMBER.match(source, position)
     end = match.end() if match else position + 1  # a sign alone: the parser says what is wrong
     after = source[end : end + 1]
@@ -229,15 +229,15 @@ def _number(source: str, position: int) -> tuple[Token, int]:
     return Token(Kind.NUMBER, source[position:end], position), end
 
 
-def _dotted(source: str, position: int, named: Kind, bare: Kind) -> tuple[Token, int]:
+def _lex_field(source: str, position: int, named: Kind, bare: Kind) -> tuple[Token, int]:
     """`.Name` or `$name`, or the dot or dollar alone."""
     word = _WORD.match(source, position + 1)
     if word is None:
         return Token(bare, source[position], position), position + 1
-    return _ended(source, Token(named, source[position : word.end()], position), word.end())
+    return _check_end(source, Token(named, source[position : word.end()], position), word.end())
 
 
-def _word(source: str, position: int) -> tuple[Token, int]:
+def _lex_word(source: str, position: int) -> tuple[Token, int]:
     word = _WORD.match(source, position)
     assert word is not None, "the caller saw a letter"
     text = word[0]
@@ -247,10 +247,10 @@ def _word(source: str, position: int) -> tuple[Token, int]:
         kind = Kind.BOOL
     else:
         kind = Kind.IDENTIFIER
-    return _ended(source, Token(kind, text, position), word.end())
+    return _check_end(source, Token(kind, text, position), word.end())
 
 
-def _ended(source: str, token: Token, end: int) -> tuple[Token, int]:
+def _check_end(source: str, token: Token, end: int) -> tuple[Token, int]:
     """`token`, unless what follows it can't follow a name."""
     after = source[end : end + 1]
     if not after or after in _SPACE or after in ".,|:=()" or source.startswith(RIGHT, end):

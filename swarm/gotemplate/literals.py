@@ -32,12 +32,12 @@ def unquote(text: str) -> str:
             value.append(body[position])
             position += 1
             continue
-        char, position = _escape(body, position + 1, quote)
+        char, position = _read_escape(body, position + 1, quote)
         value.append(char)
     return "".join(value)
 
 
-def _escape(body: str, position: int, quote: str) -> tuple[str, int]:
+def _read_escape(body: str, position: int, quote: str) -> tuple[str, int]:
     """The character of the escape whose letter is at `position`, and where it ends."""
     letter = body[position : position + 1]
     if letter in _SIMPLE_ESCAPES:

@@ -35,7 +35,7 @@ def parse(source: str) -> nodes.Tree:
     """The tree of `source`. Raises TemplateError: `template: :LINE: what is wrong`."""
     if len(source) > MAX_SOURCE:
         raise TemplateError(f"template: :1: longer than {MAX_SOURCE} characters")
-    return _Parser(source).tree()
+    return _Parser(source).parse_tree()
 
 
 class _Parser:
@@ -50,41 +50,41 @@ class _Parser:
         self._definitions: dict[str, nodes.Block] = {}
         self._functions: dict[str, int] = {}
 
-    def tree(self) -> nodes.Tree:
-        body, end = self._statements(top=True)
+    def parse_tree(self) -> nodes.Tree:
+        body, end = self._parse_list(top=True)
         if end is not None:
             self._fail(f"unexpected {{{{{end.text}}}}}")
         return nodes.Tree(self._source, body, self._definitions, self._functions)
 
     # Tokens
 
-    def _next(self) -> Token:
+    def _next_token(self) -> Token:
         token = self._pushed.pop() if self._pushed else next(self._tokens)
         self._last_position = token.position
         return token
 
-    def _push(self, *tokens: Token) -> None:
+    def _push_back(self, *tokens: Token) -> None:
         """Give tokens back; the first of them is read next."""
         self._pushed.extend(reversed(tokens))
 
     def _peek(self) -> Token:
-        token = self._next()
-        self._push(token)
+        token = self._next_token()
+        self._push_back(token)
         return token
 
     def _next_non_space(self) -> Token:
-        token = self._next()
-        return self._next() if token.kind is Kind.SPACE else token
+        token = self._next_token()
+        return self._next_token() if token.kind is Kind.SPACE else token
 
     def _peek_non_space(self) -> Token:
         token = self._next_non_space()
-        self._push(token)
+        self._push_back(token)
         return token
 
     def _expect(self, kind: Kind, context: str) -> Token:
         token = self._next_non_space()
         if token.kind is not kind:
-            self._unexpected(token, context)
+            self._reject_token(token, context)
         return token
 
     # Errors
@@ -93,24 +93,24 @@ class _Parser:
         line = self._source.count("\n", 0, self._last_position) + 1
         raise TemplateError(f"template: :{line}: {reason}")
 
-    def _unexpected(self, token: Token, context: str) -> NoReturn:
+    def _reject_token(self, token: Token, context: str) -> NoReturn:
         if token.kind is Kind.ERROR:
             self._fail(token.text)
         self._fail(f"unexpected {token} in {context}")
 
-    def _nest(self) -> None:
+    def _enter_level(self) -> None:
         self._nesting += 1
         if self._nesting > MAX_NESTING:
             self._fail(f"nested deeper than {MAX_NESTING}")
 
     # Statements
 
-    def _statements(self, *, top: bool = False) -> tuple[nodes.Block, Token | None]:
+    def _parse_list(self, *, top: bool = False) -> tuple[nodes.Block, Token | None]:
         """Statements up to `{{end}}` or `{{else`, the keyword that ended them, or None at EOF."""
         found: list[nodes.Statement] = []
         start = self._peek_non_space().position
         while True:
-            token = self._next()
+            token = self._next_token()
             if token.kind is Kind.EOF:
                 if not top:
                     self._fail("unexpected EOF")
@@ -121,120 +121,120 @@ class _Parser:
                 keyword = self._next_non_space()
                 if keyword.kind is Kind.KEYWORD and keyword.text in ("end", "else"):
                     return nodes.Block(start, tuple(found)), keyword
-                statement = self._action(keyword, top=top)
+                statement = self._parse_action(keyword, top=top)
                 if statement is not None:
                     found.append(statement)
             else:
-                self._unexpected(token, "input")
+                self._reject_token(token, "input")
 
-    def _action(self, first: Token, *, top: bool) -> nodes.Statement | None:
+    def _parse_action(self, first: Token, *, top: bool) -> nodes.Statement | None:
         keyword = first.text if first.kind is Kind.KEYWORD else ""
         if keyword in ("if", "range", "with"):
-            return self._control(keyword)
+            return self._parse_control(keyword)
         if keyword == "define":
             if not top:
-                self._unexpected(first, "command")
-            self._define()
+                self._reject_token(first, "command")
+            self._parse_define()
             return None
         if keyword == "block":
-            return self._block()
+            return self._parse_block()
         if keyword == "template":
-            return self._template()
+            return self._parse_template()
         if keyword in ("break", "continue"):
-            return self._jump(first)
-        self._push(first)
+            return self._parse_jump(first)
+        self._push_back(first)
         position = self._peek().position
-        pipeline = self._pipeline("command", Kind.RIGHT)
+        pipeline = self._parse_pipeline("command", Kind.RIGHT)
         return nodes.Action(position, pipeline)
 
-    def _control(self, keyword: str) -> nodes.Control:
-        self._nest()
+    def _parse_control(self, keyword: str) -> nodes.Control:
+        self._enter_level()
         variables_before = len(self._variables)
-        pipeline = self._pipeline(keyword, Kind.RIGHT)
+        pipeline = self._parse_pipeline(keyword, Kind.RIGHT)
         self._range_depth += keyword == "range"
-        body, end = self._statements()
+        body, end = self._parse_list()
         self._range_depth -= keyword == "range"
         otherwise = None
         if end is not None and end.text == "else":
-            otherwise, end = self._else(keyword)
-        self._close(end)
+            otherwise, end = self._parse_else(keyword)
+        self._parse_end(end)
         del self._variables[variables_before:]
         self._nesting -= 1
         return nodes.Control(pipeline.position, keyword, pipeline, body, otherwise)
 
-    def _else(self, keyword: str) -> tuple[nodes.Block, Token | None]:
+    def _parse_else(self, keyword: str) -> tuple[nodes.Block, Token | None]:
         """The other branch. `{{else if x}}` is an `{{if x}}` within it that shares its end."""
         following = self._peek_non_space()
         if following.kind is Kind.KEYWORD and following.text == keyword and keyword != "range":
             self._next_non_space()
-            nested = self._control(keyword)
+            nested = self._parse_control(keyword)
             return nodes.Block(nested.position, (nested,)), None
         self._expect(Kind.RIGHT, "else")
-        otherwise, end = self._statements()
+        otherwise, end = self._parse_list()
         if end is not None and end.text == "else":
             self._fail("expected end; found {{else}}")
         return otherwise, end
 
-    def _close(self, end: Token | None) -> None:
+    def _parse_end(self, end: Token | None) -> None:
         """Read the rest of `{{end}}`; a nested `else if` has read it already."""
         if end is not None:
             self._expect(Kind.RIGHT, "end")
 
-    def _jump(self, keyword: Token) -> nodes.Jump:
+    def _parse_jump(self, keyword: Token) -> nodes.Jump:
         token = self._next_non_space()
         if token.kind is not Kind.RIGHT:
-            self._unexpected(token, f"{{{{{keyword.text}}}}}")
+            self._reject_token(token, f"{{{{{keyword.text}}}}}")
         if not self._range_depth:
             self._fail(f"{{{{{keyword.text}}}}} outside {{{{range}}}}")
         return nodes.Jump(keyword.position, keyword.text)
 
-    def _define(self) -> None:
-        name = self._name("define clause")
+    def _parse_define(self) -> None:
+        name = self._parse_name("define clause")
         self._expect(Kind.RIGHT, "define clause")
-        self._definition(name, "define")
+        self._parse_body(name, "define")
 
-    def _definition(self, name: str, context: str) -> None:
-        self._nest()
+    def _parse_body(self, name: str, context: str) -> None:
+        self._enter_level()
         variables, self._variables = self._variables, ["$"]
         range_depth, self._range_depth = self._range_depth, 0
-        body, end = self._statements()
+        body, end = self._parse_list()
         if end is None or end.text != "end":
             self._fail(f"unexpected {{{{else}}}} in {context} clause")
-        self._close(end)
+        self._parse_end(end)
         self._variables, self._range_depth = variables, range_depth
         self._nesting -= 1
         if self._definitions.get(name, nodes.Block(0)).nodes and body.nodes:
             self._fail(f'template: multiple definition of template "{name}"')
         self._definitions[name] = body
 
-    def _block(self) -> nodes.Call:
+    def _parse_block(self) -> nodes.Call:
         name_token = self._peek_non_space()
-        name = self._name("block clause")
-        pipeline = self._pipeline("block clause", Kind.RIGHT)
-        self._definition(name, "block")
+        name = self._parse_name("block clause")
+        pipeline = self._parse_pipeline("block clause", Kind.RIGHT)
+        self._parse_body(name, "block")
         return nodes.Call(name_token.position, name, pipeline)
 
-    def _template(self) -> nodes.Call:
+    def _parse_template(self) -> nodes.Call:
         name_token = self._peek_non_space()
-        name = self._name("template clause")
+        name = self._parse_name("template clause")
         pipeline = None
         if self._next_non_space_is(Kind.RIGHT):
             self._next_non_space()
         else:
-            pipeline = self._pipeline("template clause", Kind.RIGHT)
+            pipeline = self._parse_pipeline("template clause", Kind.RIGHT)
         return nodes.Call(name_token.position, name, pipeline)
 
     def _next_non_space_is(self, kind: Kind) -> bool:
         return self._peek_non_space().kind is kind
 
-    def _name(self, context: str) -> str:
-        return self._unquoted(self._expect(Kind.STRING, context))
+    def _parse_name(self, context: str) -> str:
+        return self._unquote_token(self._expect(Kind.STRING, context))
 
     # Pipelines
 
-    def _pipeline(self, context: str, end: Kind) -> nodes.Pipeline:
+    def _parse_pipeline(self, context: str, end: Kind) -> nodes.Pipeline:
         position = self._peek_non_space().position
-        variables, is_assignment = self._targets(context)
+        variables, is_assignment = self._parse_targets(context)
         commands: list[nodes.Command] = []
         while True:
             token = self._next_non_space()
@@ -242,19 +242,19 @@ class _Parser:
                 self._check_pipeline(commands, context)
                 return nodes.Pipeline(position, tuple(commands), variables, is_assignment)
             if token.kind in _OPERAND_STARTS or _is_nil(token):
-                self._push(token)
-                commands.append(self._command())
+                self._push_back(token)
+                commands.append(self._parse_command())
             else:
-                self._unexpected(token, context)
+                self._reject_token(token, context)
 
-    def _targets(self, context: str) -> tuple[tuple[str, ...], bool]:
+    def _parse_targets(self, context: str) -> tuple[tuple[str, ...], bool]:
         """The variables that a pipeline starts with: `$x :=`, `$x =`, `$k, $v :=`."""
         names: list[str] = []
         while self._peek_non_space().kind is Kind.VARIABLE:
             variable = self._next_non_space()
-            after_variable = self._next()
+            after_variable = self._next_token()
             spaces = [after_variable] if after_variable.kind is Kind.SPACE else []
-            token = self._next() if spaces else after_variable
+            token = self._next_token() if spaces else after_variable
             if token.kind in (Kind.DECLARE, Kind.ASSIGN):
                 names.append(variable.text)
                 is_assignment = token.kind is Kind.ASSIGN
@@ -272,7 +272,7 @@ class _Parser:
                 self._fail(f"too many declarations in {context}")
             if names:
                 self._fail("range can only initialize variables")
-            self._push(variable, *spaces, token)
+            self._push_back(variable, *spaces, token)
             break
         return (), False
 
@@ -283,34 +283,34 @@ class _Parser:
             if isinstance(command.operands[0], nodes.Constant | nodes.Dot | nodes.Nil):
                 self._fail(f"non executable command in pipeline stage {stage}")
 
-    def _command(self) -> nodes.Command:
+    def _parse_command(self) -> nodes.Command:
         position = self._peek_non_space().position
         operands: list[nodes.Operand] = []
         while True:
             self._peek_non_space()
-            operand = self._operand()
+            operand = self._parse_operand()
             if operand is not None:
                 operands.append(operand)
-            token = self._next()
+            token = self._next_token()
             if token.kind is Kind.SPACE:
                 continue
             if token.kind in (Kind.RIGHT, Kind.RIGHT_PAREN):
-                self._push(token)
+                self._push_back(token)
             elif token.kind is not Kind.PIPE:
-                self._unexpected(token, "operand")
+                self._reject_token(token, "operand")
             break
         if not operands:
             self._fail("empty command")
         return nodes.Command(position, tuple(operands))
 
-    def _operand(self) -> nodes.Operand | None:
-        node = self._term()
+    def _parse_operand(self) -> nodes.Operand | None:
+        node = self._parse_term()
         if node is None or self._peek().kind is not Kind.FIELD:
             return node
         position = self._peek().position
         names: list[str] = []
         while self._peek().kind is Kind.FIELD:
-            names.append(self._next().text[1:])
+            names.append(self._next_token().text[1:])
         if isinstance(node, nodes.Field):
             return nodes.Field(position, (*node.names, *names))
         if isinstance(node, nodes.Variable):
@@ -319,7 +319,7 @@ class _Parser:
             self._fail(f"unexpected . after term {quote(str(node))}")
         return nodes.Chain(position, node, tuple(names))
 
-    def _term(self) -> nodes.Operand | None:
+    def _parse_term(self) -> nodes.Operand | None:
         token = self._next_non_space()
         kind, position = token.kind, token.position
         if kind is Kind.IDENTIFIER:
@@ -337,20 +337,20 @@ class _Parser:
         if kind is Kind.BOOL:
             return nodes.Constant(position, token.text == "true", token.text)
         if kind in (Kind.NUMBER, Kind.CHARACTER, Kind.STRING):
-            return self._constant(token)
+            return self._parse_constant(token)
         if kind is Kind.LEFT_PAREN:
-            self._nest()
-            pipeline = self._pipeline("parenthesized pipeline", Kind.RIGHT_PAREN)
+            self._enter_level()
+            pipeline = self._parse_pipeline("parenthesized pipeline", Kind.RIGHT_PAREN)
             self._nesting -= 1
             return pipeline
-        self._push(token)
+        self._push_back(token)
         return None
 
-    def _constant(self, token: Token) -> nodes.Constant:
+    def _parse_constant(self, token: Token) -> nodes.Constant:
         if token.kind is Kind.STRING:
-            return nodes.Constant(token.position, self._unquoted(token), token.text)
+            return nodes.Constant(token.position, self._unquote_token(token), token.text)
         if token.kind is Kind.CHARACTER:
-            value = self._unquoted(token)
+            value = self._unquote_token(token)
             if len(value) != 1:
                 self._fail(f"malformed character constant: {token.text}")
             return nodes.Constant(token.position, ord(value), token.text)
@@ -359,7 +359,7 @@ class _Parser:
         except ValueError as error:
             self._fail(f"{error}: {quote(token.text)}")
 
-    def _unquoted(self, token: Token) -> str:
+    def _unquote_token(self, token: Token) -> str:
         try:
             return unquote(token.text)
         except ValueError as error:

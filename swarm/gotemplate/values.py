@@ -67,7 +67,7 @@ def type_name(value: object) -> str:
     return "<nil>" if is_nil(value) else "func"
 
 
-def truth(value: object) -> bool:
+def is_true(value: object) -> bool:
     """Whether Go's `if` takes the value for true: it is not empty and not zero."""
     return value is not MISSING and bool(value)
 

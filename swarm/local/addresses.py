@@ -72,23 +72,23 @@ def claim(folder: Path, nodes: int) -> Claim:
             f"{nodes} nodes are too many. A local cluster can have at most {NODES_MAX}."
         )
     try:
-        _hold(_PROBE_HOST, 0).close()
+        _bind_port(_PROBE_HOST, 0).close()
     except OSError:
         return _claim_ports(nodes)
     port = next((port for port in _JOIN_PORTS if _are_free(_PROBE_HOST, port)), JOIN_PORT)
-    for block in _candidates(folder):
+    for block in _candidate_blocks(folder):
         try:
-            held = _hold(_host(block, _CLAIM_HOST), port)
+            held = _bind_port(_host_in(block, _CLAIM_HOST), port)
         except OSError:
             continue
-        if _are_free(_host(block, 1), port):
-            hosts = [_host(block, number) for number in range(1, nodes + 1)]
+        if _are_free(_host_in(block, 1), port):
+            hosts = [_host_in(block, number) for number in range(1, nodes + 1)]
             return Claim(block, [ListenAddress(host, port) for host in hosts], [held])
         held.close()
     raise LocalError(f"No free block of addresses was found in 127.0.0.0/8 after {_TRIES} tries.")
 
 
-def _candidates(folder: Path) -> Iterator[str]:
+def _candidate_blocks(folder: Path) -> Iterator[str]:
     digest = hashlib.sha256(bytes(folder.absolute())).digest()
     first = int.from_bytes(digest[:8], "big") % _BLOCKS
     for number in range(_TRIES):
@@ -96,11 +96,11 @@ def _candidates(folder: Path) -> Iterator[str]:
         yield f"127.{high + 1}.{low}.0/24"
 
 
-def _host(block: str, number: int) -> str:
+def _host_in(block: str, number: int) -> str:
     return str(ipaddress.ip_network(block)[number])
 
 
-def _hold(host: str, port: int) -> socket.socket:
+def _bind_port(host: str, port: int) -> socket.socket:
     held = socket.socket()
     held.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)  # ended connections don't count
     try:
@@ -115,8 +115,8 @@ def _hold(host: str, port: int) -> socket.socket:
 def _are_free(host: str, port: int) -> bool:
     """The port for joining and the next one, for nodes."""
     try:
-        _hold(host, port).close()
-        _hold(host, port + 1).close()
+        _bind_port(host, port).close()
+        _bind_port(host, port + 1).close()
     except OSError:
         return False
     return True
@@ -124,15 +124,15 @@ def _are_free(host: str, port: int) -> bool:
 
 def _claim_ports(nodes: int) -> Claim:
     """Two neighbouring ports a node, held until the nodes are about to start."""
-    anchor = _hold(SHARED_HOST, 0)
+    anchor = _bind_port(SHARED_HOST, 0)
     held = [anchor]
     addresses: list[ListenAddress] = []
     port = 20000 + anchor.getsockname()[1] % 20000
     while len(addresses) < nodes and port < 65000:
         pair: list[socket.socket] = []
         try:
-            pair = [_hold(SHARED_HOST, port)]
-            pair.append(_hold(SHARED_HOST, port + 1))
+            pair = [_bind_port(SHARED_HOST, port)]
+            pair.append(_bind_port(SHARED_HOST, port + 1))
         except OSError:
             for one in pair:
                 one.close()

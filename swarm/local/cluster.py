@@ -19,7 +19,7 @@ from swarm.local.record import MANAGER, WORKER, LocalCluster, LocalNode
 from swarm.worker.runtime import powercut
 from swarm.worker.runtime.oci.root import unmount_below
 from swarm.worker.runtime.port import Identity, RuntimeFailed
-from swarm.worker.runtime.select import Choice, RuntimeConfig, choose, explanation
+from swarm.worker.runtime.select import Choice, RuntimeConfig, choose_runtime, explain_choice
 
 Say = Callable[[str], None]
 
@@ -49,7 +49,7 @@ def up(folder: Path, managers: int, workers: int, runtime: str, say: Say) -> Loc
     with record.locked(folder):
         _remove_unfinished(folder)
         try:
-            return _up(folder, managers, workers, runtime, say)
+            return _start_cluster(folder, managers, workers, runtime, say)
         except BaseException:
             _remove_everything(folder)
             raise
@@ -62,11 +62,13 @@ def clear(folder: Path) -> None:
             _remove_everything(folder)
 
 
-def _up(folder: Path, managers: int, workers: int, runtime: str, say: Say) -> LocalCluster:
-    chosen = _chosen_runtime(folder, runtime, say)
+def _start_cluster(
+    folder: Path, managers: int, workers: int, runtime: str, say: Say
+) -> LocalCluster:
+    chosen = _choose_runtime(folder, runtime, say)
     claim = addresses.claim(folder, managers + workers)
     try:
-        cluster = _planned(folder, claim, managers, chosen)
+        cluster = _plan_cluster(folder, claim, managers, chosen)
         record.save(cluster)
         if claim.shared:
             say(_SHARED)
@@ -75,7 +77,7 @@ def _up(folder: Path, managers: int, workers: int, runtime: str, say: Say) -> Lo
         for node in cluster.nodes:
             processes.start(node, cluster)
         members.wait_for_daemons(cluster.nodes, _DAEMON_TIMEOUT_S)
-        members.form(cluster)
+        members.form_cluster(cluster)
     finally:
         claim.release()
     members.wait_ready(cluster, [node.name for node in cluster.nodes], _READY_TIMEOUT_S)
@@ -84,26 +86,28 @@ def _up(folder: Path, managers: int, workers: int, runtime: str, say: Say) -> Lo
     return cluster
 
 
-def works(folder: Path, runtime: str) -> bool:
+def runtime_works(folder: Path, runtime: str) -> bool:
     """Whether a container of this runtime just ran here."""
     try:
-        _probe(folder, runtime)
+        _probe_runtime(folder, runtime)
     except RuntimeFailed:
         return False
     return True
 
 
-def _chosen_runtime(folder: Path, runtime: str, say: Say) -> str:
+def _choose_runtime(folder: Path, runtime: str, say: Say) -> str:
     """One for all nodes, tried before anything is started. RuntimeFailed."""
-    choice = _probe(folder, runtime)
-    if why := explanation(choice):
+    choice = _probe_runtime(folder, runtime)
+    if why := explain_choice(choice):
         say(f"{' '.join(why.split())}.")
     return choice.runtime.name
 
 
-def _probe(folder: Path, runtime: str) -> Choice:
+def _probe_runtime(folder: Path, runtime: str) -> Choice:
     async def probe() -> Choice:
-        choice = await choose(runtime, RuntimeConfig(folder / _PROBE, _probe_identity(folder)))
+        choice = await choose_runtime(
+            runtime, RuntimeConfig(folder / _PROBE, _probe_identity(folder))
+        )
         await choice.runtime.close()
         return choice
 
@@ -118,7 +122,9 @@ def _probe_identity(folder: Path) -> Identity:
     return Identity("local", hashlib.sha256(bytes(folder)).hexdigest()[:16])
 
 
-def _planned(folder: Path, claim: addresses.Claim, managers: int, runtime: str) -> LocalCluster:
+def _plan_cluster(
+    folder: Path, claim: addresses.Claim, managers: int, runtime: str
+) -> LocalCluster:
     names = [
         (MANAGER, number) if number <= managers else (WORKER, number - managers)
         for number in range(1, len(claim.addresses) + 1)
@@ -185,18 +191,18 @@ def start(cluster: LocalCluster, names: Sequence[str]) -> list[str]:
     """Start the daemons of these nodes and wait until they are ready, where enough managers run
     to say so. Those that run already are left alone; the names of the others. LocalError."""
     nodes = [cluster.node(name) for name in names]
-    stopped = [node for node in nodes if processes.daemon(node) is None]
+    stopped = [node for node in nodes if processes.find_daemon(node) is None]
     for node in stopped:
         processes.start(node, cluster)
     members.wait_for_daemons(stopped, _DAEMON_TIMEOUT_S)
-    running = [node for node in cluster.managers if processes.daemon(node) is not None]
+    running = [node for node in cluster.managers if processes.find_daemon(node) is not None]
     if stopped and 2 * len(running) > len(cluster.managers):
         members.wait_ready(cluster, [node.name for node in stopped], _READY_TIMEOUT_S)
     return [node.name for node in stopped]
 
 
 def _running_family(node: LocalNode) -> set[processes.ProcessId]:
-    found = processes.family(node)
+    found = processes.daemon_and_agent(node)
     if not found:
         raise LocalError(
             f"{node.name} is not running. Start it with `swarmctl local start {node.name}`."
@@ -217,18 +223,18 @@ class NodeState:
     leader: bool
 
 
-def states(cluster: LocalCluster) -> list[NodeState]:
+def node_states(cluster: LocalCluster) -> list[NodeState]:
     """How the nodes are, managers first, as their processes and they themselves say."""
-    return [_state(node) for node in cluster.nodes]
+    return [_node_state(node) for node in cluster.nodes]
 
 
-def _state(node: LocalNode) -> NodeState:
-    daemon = processes.daemon(node)
+def _node_state(node: LocalNode) -> NodeState:
+    daemon = processes.find_daemon(node)
     if daemon is None:
         return NodeState(node, 0, "stopped", leader=False)
     if processes.is_paused(daemon):
         return NodeState(node, daemon.pid, "paused", leader=False)
-    said = members.info(node) if node.role == MANAGER else None
+    said = members.get_info(node) if node.role == MANAGER else None
     leads = said is not None and bool(said.raft_id) and said.leader_raft_id == said.raft_id
     return NodeState(node, daemon.pid, "running", leader=leads)
 
@@ -258,9 +264,9 @@ def _remove_everything(folder: Path) -> None:
     cluster = record.load(folder) if record.exists(folder) else None
     nodes = cluster.nodes if cluster else ()
     places: dict[Path, Identity | None] = {folder / _PROBE: _probe_identity(folder)}
-    with _undisturbed():
+    with _ignore_sigint():
         if cluster:
-            _end_daemons(cluster)
+            _kill_daemons(cluster)
             partition.heal(cluster)
         for node in nodes:
             places[node.runtime_dir] = tasks.identity_of(node.state_dir)
@@ -276,9 +282,9 @@ def _remove_everything(folder: Path) -> None:
     _remove_folder(folder, [folder / _PROBE, *(node.state_dir for node in nodes)])
 
 
-def _end_daemons(cluster: LocalCluster) -> None:
-    doomed = {process for node in cluster.nodes for process in processes.family(node)}
-    processes.kill_all(doomed | processes.strays(cluster.folder))
+def _kill_daemons(cluster: LocalCluster) -> None:
+    doomed = {process for node in cluster.nodes for process in processes.daemon_and_agent(node)}
+    processes.kill_all(doomed | processes.find_orphans(cluster.folder))
 
 
 def _remove_folder(folder: Path, made: Sequence[Path]) -> None:
@@ -293,7 +299,7 @@ def _remove_folder(folder: Path, made: Sequence[Path]) -> None:
         folder.rmdir()
 
 
-class _undisturbed:  # noqa: N801 - reads as a statement where it is used
+class _ignore_sigint:  # noqa: N801 - reads as a statement where it is used
     """A second Ctrl-C does not leave half of a cluster behind."""
 
     def __enter__(self) -> None:

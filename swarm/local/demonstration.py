@@ -7,14 +7,14 @@ from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 
-from swarm.api.v1 import control_pb2 as pb
+from swarm import api
 from swarm.cli.client.client import Client, NotFoundError, new_request_id
 from swarm.local import cluster as clusters
 from swarm.local import members, processes, record
 from swarm.local.errors import LocalError
 from swarm.local.record import MANAGER, LocalCluster, LocalNode
 from swarm.local.stage import Stage, port_flag
-from swarm.local.writers import Writers, missing, remove_all
+from swarm.local.writers import Writers, find_lost, remove_all
 from swarm.worker.runtime.demo import DEMO_NAME
 
 Say = Callable[[str], None]
@@ -31,25 +31,25 @@ def run(folder: Path, runtime: str, say: Say) -> None:
     removed. LocalError where a promise is broken."""
     if record.exists(folder):
         cluster = record.load(folder)
-        _check(cluster)
-        with members.asking(cluster) as client:
-            _clear(client)
+        _check_cluster(cluster)
+        with members.connect(cluster) as client:
+            _remove_services(client)
             try:
                 _Failover(Stage(cluster, client, say)).show()
             finally:
-                _clear(client)
+                _remove_services(client)
         return
     cluster = clusters.up(folder, _MANAGERS, _WORKERS, runtime, say)
     try:
-        with members.asking(cluster) as client:
+        with members.connect(cluster) as client:
             _Failover(Stage(cluster, client, say)).show()
     finally:
         clusters.down(folder)
     say("The demonstration cluster is removed.")
 
 
-def _check(cluster: LocalCluster) -> None:
-    stopped = [node.name for node in cluster.nodes if processes.daemon(node) is None]
+def _check_cluster(cluster: LocalCluster) -> None:
+    stopped = [node.name for node in cluster.nodes if processes.find_daemon(node) is None]
     if stopped:
         raise LocalError(
             f"{', '.join(stopped)} is not running. Start all nodes with `swarmctl local start "
@@ -61,9 +61,9 @@ def _check(cluster: LocalCluster) -> None:
         )
 
 
-def _clear(client: Client) -> None:
+def _remove_services(client: Client) -> None:
     remove_all(client, _WRITERS)
-    request = pb.RemoveServiceRequest(request_id=new_request_id(), reference=SERVICE)
+    request = api.RemoveServiceRequest(request_id=new_request_id(), reference=SERVICE)
     with suppress(NotFoundError):
         client.ask(lambda stubs: stubs.control.RemoveService, request)
 
@@ -85,63 +85,63 @@ class _Failover:
         self._say("Two clients now create one service after another.")
         self._writers.start()
         try:
-            self._lose_the_leader()
-            self._lose_a_worker()
+            self._kill_leader()
+            self._kill_worker()
         finally:
             writes = self._writers.stop()
-        lost = missing(self._stage.client, writes)
+        lost = find_lost(self._stage.client, writes)
         if lost:
             raise LocalError(f"{len(lost)} of {len(writes)} confirmed changes are lost: {lost[0]}")
         self._say("")
         self._say(f"All {len(writes)} changes that were confirmed are still there.")
 
-    def _lose_the_leader(self) -> None:
-        leader = self._stage.leader()
+    def _kill_leader(self) -> None:
+        leader = self._stage.wait_for_leader()
         self._say("")
         self._say(
             f"{leader.name} is the leader. Now its power fails: daemon, agent and tasks stop at "
             "once."
         )
-        moment = self._cut(leader)
+        moment = self._cut_power(leader)
         write = self._writers.first_after(moment, _TAKEOVER_TIMEOUT_S)
         if write is None:
             raise LocalError(f"no change was accepted within {_TAKEOVER_TIMEOUT_S:g} s")
-        successor = self._stage.leader(besides=leader.name)
+        successor = self._stage.wait_for_leader(besides=leader.name)
         self._say(
             f"{successor.name} is the new leader. It accepted the first change after "
             f"{(write.acknowledged - moment) * 1000:.0f} ms."
         )
-        self._see_replaced(leader, moment)
+        self._show_recovery(leader, moment)
 
-    def _lose_a_worker(self) -> None:
-        victim = self._victim()
+    def _kill_worker(self) -> None:
+        victim = self._pick_victim()
         self._say("")
         self._say(f"{victim.name} runs a task. Now its power fails too.")
-        self._see_replaced(victim, self._cut(victim))
+        self._show_recovery(victim, self._cut_power(victim))
 
-    def _victim(self) -> LocalNode:
+    def _pick_victim(self) -> LocalNode:
         """A node with a task; a worker if there is one, and the leader in no case."""
         self._stage.wait_running(SERVICE, _REPLICAS)
         names = self._stage.running_on(SERVICE)
-        leader = self._stage.leader().name
+        leader = self._stage.wait_for_leader().name
         busy = [node for node in self._stage.cluster.nodes if node.name in names]
         found = [node for node in busy if node.name != leader]
         found.sort(key=lambda node: node.role == MANAGER)
         return found[0] if found else busy[0]
 
-    def _cut(self, node: LocalNode) -> float:
+    def _cut_power(self, node: LocalNode) -> float:
         """The moment at which its processes were gone."""
         clusters.kill(self._stage.cluster, [node.name], daemon_only=False)
         return time.monotonic()
 
-    def _see_replaced(self, lost: LocalNode, moment: float) -> None:
+    def _show_recovery(self, lost: LocalNode, moment: float) -> None:
         self._stage.wait_running(SERVICE, _REPLICAS, without=[lost.name])
         took_s = time.monotonic() - moment
         self._say(f"All {_REPLICAS} tasks run on other nodes after {took_s:.1f} s.")
         self._stage.swarmctl("service", "ps", "--filter", "desired-state=running", SERVICE)
         node = next(node for node in self._stage.cluster.nodes if node.name != lost.name)
         url = f"http://{node.host}:{self._stage.published_port(SERVICE)}/"
-        said = self._stage.answer(url)
+        said = self._stage.fetch_page(url)
         self._say("")
         self._say(f"{url} answers: slot {said.get('slot')} on {said.get('node')}.")
         clusters.start(self._stage.cluster, [lost.name])

@@ -35,13 +35,13 @@ def install(packages: list[str], say: Callable[[str], None]) -> bool:
         return False
     say(f"Installing with apt-get: {', '.join(packages)}")
     wanted = ("install", "--no-install-recommends", *packages)
-    if _apt(*wanted) or (_apt("update") and _apt(*wanted)):
+    if _run_apt(*wanted) or (_run_apt("update") and _run_apt(*wanted)):
         return True
     say("The installation failed. Continuing without these packages.")
     return False
 
 
-def _apt(*words: str) -> bool:
+def _run_apt(*words: str) -> bool:
     done = subprocess.run(
         [*_APT, *words],
         env={**os.environ, "DEBIAN_FRONTEND": "noninteractive"},

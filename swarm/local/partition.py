@@ -40,28 +40,28 @@ def cut(cluster: LocalCluster, names: Sequence[str]) -> None:
     outside = [node for node in cluster.nodes if node not in inside]
     if not outside:
         raise LocalError("Give only some of the nodes. They are then cut off from the others.")
-    _check(cluster)
-    table = _table(cluster)
+    _check_supported(cluster)
+    table = _table_name(cluster)
     senders = [_drop_sent(inside, outside), _drop_sent(outside, inside)]
-    _nft("\n".join([*_new_table(table), *(f"add rule ip {table} output {r}" for r in senders)]))
+    _run_nft("\n".join([*_new_table(table), *(f"add rule ip {table} output {r}" for r in senders)]))
     # No new connection can be made by now, so the ports seen here are all there are.
     replies = [*_drop_answers(inside, outside), *_drop_answers(outside, inside)]
     if replies:
-        _nft("\n".join(f"add rule ip {table} output {rule}" for rule in replies))
+        _run_nft("\n".join(f"add rule ip {table} output {rule}" for rule in replies))
 
 
 def heal(cluster: LocalCluster) -> None:
     """All nodes reach each other again; no cut is no error."""
     if cluster.block and is_possible():
-        table = _table(cluster)
-        _nft(f"add table ip {table}\ndelete table ip {table}")
+        table = _table_name(cluster)
+        _run_nft(f"add table ip {table}\ndelete table ip {table}")
 
 
 def is_possible() -> bool:
     return os.geteuid() == 0 and shutil.which("nft") is not None
 
 
-def _check(cluster: LocalCluster) -> None:
+def _check_supported(cluster: LocalCluster) -> None:
     if os.geteuid() != 0:
         raise LocalError("`partition` needs root. Run it with sudo.")
     if shutil.which("nft") is None:
@@ -72,7 +72,7 @@ def _check(cluster: LocalCluster) -> None:
         raise LocalError("`partition` works only if root has started the cluster.")
 
 
-def _table(cluster: LocalCluster) -> str:
+def _table_name(cluster: LocalCluster) -> str:
     network = cluster.block.partition("/")[0]
     return "swarm_local_" + network.rpartition(".")[0].replace(".", "_")
 
@@ -88,7 +88,7 @@ def _new_table(table: str) -> list[str]:
 
 def _drop_sent(senders: Sequence[LocalNode], receivers: Sequence[LocalNode]) -> str:
     groups = ", ".join(str(node.group_id) for node in senders)
-    return f"meta skgid {{ {groups} }} ip daddr {{ {_hosts(receivers)} }} drop"
+    return f"meta skgid {{ {groups} }} ip daddr {{ {_host_list(receivers)} }} drop"
 
 
 def _drop_answers(clients: Sequence[LocalNode], servers: Sequence[LocalNode]) -> list[str]:
@@ -98,18 +98,18 @@ def _drop_answers(clients: Sequence[LocalNode], servers: Sequence[LocalNode]) ->
         return []
     listed = ", ".join(map(str, ports))
     return [
-        f"ip saddr {{ {_hosts(servers)} }} tcp dport {{ {listed} }} drop",
-        f"ip daddr {{ {_hosts(servers)} }} tcp sport {{ {listed} }} drop",
+        f"ip saddr {{ {_host_list(servers)} }} tcp dport {{ {listed} }} drop",
+        f"ip daddr {{ {_host_list(servers)} }} tcp sport {{ {listed} }} drop",
     ]
 
 
-def _hosts(nodes: Sequence[LocalNode]) -> str:
+def _host_list(nodes: Sequence[LocalNode]) -> str:
     return ", ".join(node.host for node in nodes)
 
 
 def _client_ports(clients: Sequence[LocalNode], servers: set[str]) -> set[int]:
     own = _sockets_of({node.group_id for node in clients})
-    return {port for port, peer, inode in _connections() if peer in servers and inode in own}
+    return {port for port, peer, inode in _tcp_connections() if peer in servers and inode in own}
 
 
 def _sockets_of(groups: set[int]) -> set[str]:
@@ -129,7 +129,7 @@ def _sockets_of(groups: set[int]) -> set[str]:
     return found
 
 
-def _connections() -> Iterator[tuple[int, str, str]]:
+def _tcp_connections() -> Iterator[tuple[int, str, str]]:
     """Local port, peer's address and inode of each TCP connection; IPv4 in IPv6 counts too."""
     for table in ("tcp", "tcp6"):
         with suppress(FileNotFoundError):
@@ -137,16 +137,16 @@ def _connections() -> Iterator[tuple[int, str, str]]:
                 fields = line.split()
                 if fields[3] == _ESTABLISHED:
                     port = int(fields[1].rpartition(":")[2], 16)
-                    yield port, _address(fields[2]), fields[9]
+                    yield port, _parse_address(fields[2]), fields[9]
 
 
-def _address(text: str) -> str:
+def _parse_address(text: str) -> str:
     """The IPv4 address in a peer's column: the last four bytes, in the machine's order."""
     word = text.partition(":")[0][-8:]
     return socket.inet_ntoa(struct.pack("=I", int(word, 16)))
 
 
-def _nft(commands: str) -> None:
+def _run_nft(commands: str) -> None:
     done = subprocess.run(
         ["nft", "-f", "-"], input=commands, capture_output=True, text=True, check=False
     )

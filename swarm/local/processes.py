@@ -18,9 +18,9 @@ from swarm.local.errors import LocalError
 from swarm.local.record import LocalCluster, LocalNode
 from swarm.worker.runtime.processes import (
     ProcessId,
-    descendants,
     is_alive,
     open_pidfd,
+    process_tree,
     send_signal,
 )
 
@@ -43,7 +43,7 @@ _children: dict[Path, _Child] = {}
 
 def start(node: LocalNode, cluster: LocalCluster) -> None:
     """Start the node's daemon; it outlives this process. LocalError where it runs already."""
-    if daemon(node) is not None:
+    if find_daemon(node) is not None:
         raise LocalError(f"{node.name} runs already")
     node.state_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
     node.socket.unlink(missing_ok=True)  # of a daemon that was killed: it would answer nobody
@@ -64,22 +64,22 @@ def start(node: LocalNode, cluster: LocalCluster) -> None:
             stdout=log,
             stderr=log,
             cwd=node.state_dir,
-            env=_environment(cluster),
+            env=_daemon_environment(cluster),
             start_new_session=True,
             group=node.group_id or None,
         )
     _children[node.state_dir] = _Child(process, log_start)
-    _remember(node, process.pid)
+    _write_pid_file(node, process.pid)
 
 
-def _environment(cluster: LocalCluster) -> dict[str, str]:
+def _daemon_environment(cluster: LocalCluster) -> dict[str, str]:
     """The cluster's settings are its own: none comes from the caller's SWARMD_*."""
     values = {name: value for name, value in os.environ.items() if not name.startswith("SWARMD_")}
     values.pop("DOCKER_HOST", None)
     return {**values, "DOCKER_HOST": cluster.docker_host} if cluster.docker_host else values
 
 
-def daemon(node: LocalNode) -> ProcessId | None:
+def find_daemon(node: LocalNode) -> ProcessId | None:
     """The node's daemon, if it runs."""
     with suppress(OSError, ValueError, TypeError):
         found = ProcessId(*json.loads((node.state_dir / _PID_FILE).read_text()))
@@ -88,7 +88,7 @@ def daemon(node: LocalNode) -> ProcessId | None:
     return None
 
 
-def ending(node: LocalNode) -> str:
+def describe_exit(node: LocalNode) -> str:
     """How the daemon that ran last ended, as far as it can be known, and its last words."""
     child = _children.get(node.state_dir)
     code = child.process.poll() if child else None
@@ -98,10 +98,10 @@ def ending(node: LocalNode) -> str:
         how = f"was killed by {signal.Signals(-code).name}"
     else:
         how = f"ended with exit code {code}"
-    return f"its daemon {how}: {_last_words(node, child.log_start if child else 0)}"
+    return f"its daemon {how}: {_log_tail(node, child.log_start if child else 0)}"
 
 
-def _last_words(node: LocalNode, start: int) -> str:
+def _log_tail(node: LocalNode, start: int) -> str:
     try:
         lines = node.log.read_bytes()[start:].decode(errors="replace").splitlines()
     except OSError:
@@ -114,16 +114,16 @@ def _last_words(node: LocalNode, start: int) -> str:
 
 def is_paused(process: ProcessId) -> bool:
     with suppress(OSError):
-        return _stat(process.pid)[0] == "T"
+        return _read_stat(process.pid)[0] == "T"
     return False
 
 
-def family(node: LocalNode) -> set[ProcessId]:
+def daemon_and_agent(node: LocalNode) -> set[ProcessId]:
     """The daemon and its agent; their tasks are children of neither."""
-    root = daemon(node)
+    root = find_daemon(node)
     if root is None:
         return set()
-    agents = {pid for pid in descendants({root.pid}, set()) if _is_agent(pid.pid)}
+    agents = {pid for pid in process_tree({root.pid}, set()) if _is_agent(pid.pid)}
     return {root, *agents}
 
 
@@ -148,7 +148,7 @@ def kill_all(processes: Iterable[ProcessId]) -> None:
             raise LocalError(f"process {process.pid} doesn't stop, even when killed")
 
 
-def strays(folder: Path) -> set[ProcessId]:
+def find_orphans(folder: Path) -> set[ProcessId]:
     """Daemons below this folder that nobody wrote down: of an `up` that was killed right then."""
     mark = os.fsencode(folder) + b"/"
     found: set[int] = set()
@@ -156,11 +156,11 @@ def strays(folder: Path) -> set[ProcessId]:
         with suppress(OSError):
             if entry.name.isdigit() and _state_dir_of(int(entry.name)).startswith(mark):
                 found.add(int(entry.name))
-    return descendants(found, set()) if found else set()
+    return process_tree(found, set()) if found else set()
 
 
 def _state_dir_of(pid: int) -> bytes:
-    words = _command(pid)
+    words = _read_cmdline(pid)
     if b"swarm.node.main" not in words or b"--state-dir" not in words[:-1]:
         return b""
     return words[words.index(b"--state-dir") + 1]
@@ -168,19 +168,19 @@ def _state_dir_of(pid: int) -> bytes:
 
 def _is_agent(pid: int) -> bool:
     with suppress(OSError):
-        return b"swarm.worker.main" in _command(pid)
+        return b"swarm.worker.main" in _read_cmdline(pid)
     return False
 
 
-def _command(pid: int) -> Sequence[bytes]:
+def _read_cmdline(pid: int) -> Sequence[bytes]:
     return Path(f"/proc/{pid}/cmdline").read_bytes().split(b"\0")
 
 
-def _remember(node: LocalNode, pid: int) -> None:
+def _write_pid_file(node: LocalNode, pid: int) -> None:
     path = node.state_dir / _PID_FILE
-    path.write_text(json.dumps([pid, int(_stat(pid)[19])]))
+    path.write_text(json.dumps([pid, int(_read_stat(pid)[19])]))
 
 
-def _stat(pid: int) -> list[str]:
+def _read_stat(pid: int) -> list[str]:
     """The fields of /proc/PID/stat from the state (field 3) on."""
     return Path(f"/proc/{pid}/stat").read_text(errors="replace").rpartition(")")[2].split()

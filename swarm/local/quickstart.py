@@ -37,7 +37,7 @@ def main() -> int:
     signal.signal(signal.SIGTERM, _interrupt)
     folder = Path(os.path.abspath(given.dir))  # noqa: PTH100 - also without `..`
     try:
-        _run(folder, given.runtime)
+        _run_quickstart(folder, given.runtime)
     except KeyboardInterrupt:
         _say("Interrupted. The unfinished cluster was removed.")
         return 130
@@ -48,24 +48,24 @@ def main() -> int:
     return 0
 
 
-def _run(folder: Path, runtime: str) -> None:
+def _run_quickstart(folder: Path, runtime: str) -> None:
     clusters.clear(folder)
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     chosen = _best_runtime(folder) if runtime == "auto" else runtime
     try:
         cluster = clusters.up(folder, _MANAGERS, _WORKERS, chosen, _say)
-        with members.asking(cluster) as client:
-            url = _show(Stage(cluster, client, _say))
+        with members.connect(cluster) as client:
+            url = _run_demo(Stage(cluster, client, _say))
     except BaseException:
         clusters.clear(folder)
         raise
-    _part(cluster, url)
+    _print_next_steps(cluster, url)
 
 
 def _best_runtime(folder: Path) -> str:
     """The best that works, with the packages that containers take, where we may install them."""
     missing = packages.missing_for_containers()
-    if missing and clusters.works(folder, "docker"):
+    if missing and clusters.runtime_works(folder, "docker"):
         missing = [name for name in missing if name == packages.BUSYBOX]
     if missing:
         packages.install(missing, _say)
@@ -78,7 +78,7 @@ def _best_runtime(folder: Path) -> str:
     return "auto"
 
 
-def _show(stage: Stage) -> str:
+def _run_demo(stage: Stage) -> str:
     """The URL at which the service answers in the end."""
     if stage.cluster.runtime == "process":
         _say("No container runtime works here, so tasks are plain processes without isolation.")
@@ -90,16 +90,16 @@ def _show(stage: Stage) -> str:
     )
     port = stage.published_port(SERVICE)
     _show_running(stage, f"http://{stage.cluster.nodes[-1].host}:{port}/", [])
-    return _lose_the_leader(stage, port)
+    return _kill_leader(stage, port)
 
 
-def _lose_the_leader(stage: Stage, port: int) -> str:
-    leader = stage.leader()
+def _kill_leader(stage: Stage, port: int) -> str:
+    leader = stage.wait_for_leader()
     _say("")
     _say(f"{leader.name} is the leader. Now it is killed, with its agent and its tasks.")
     clusters.kill(stage.cluster, [leader.name], daemon_only=False)
     moment = time.monotonic()
-    successor = stage.leader(besides=leader.name)
+    successor = stage.wait_for_leader(besides=leader.name)
     _say(f"{successor.name} is the new leader after {(time.monotonic() - moment) * 1000:.0f} ms.")
     url = f"http://{successor.host}:{port}/"
     _show_running(stage, url, [leader.name])
@@ -109,16 +109,16 @@ def _lose_the_leader(stage: Stage, port: int) -> str:
 def _show_running(stage: Stage, url: str, without: list[str]) -> None:
     stage.wait_running(SERVICE, _REPLICAS, without=without)
     stage.swarmctl("service", "ps", "--filter", "desired-state=running", SERVICE)
-    said = stage.answer(url)
+    said = stage.fetch_page(url)
     _say("")
     _say(f"{SERVICE}: {_REPLICAS} of {_REPLICAS} tasks are running")
     _say(f"{url} answers: {SERVICE}.{said.get('slot')} on {said.get('node')}")
 
 
-def _part(cluster: LocalCluster, url: str) -> None:
-    swarmctl = _shown(Path(sys.executable).parent / "swarmctl")
-    option = f"--dir {_shown(cluster.folder)}"
-    lost = next(state.node.name for state in clusters.states(cluster) if not state.pid)
+def _print_next_steps(cluster: LocalCluster, url: str) -> None:
+    swarmctl = _display_path(Path(sys.executable).parent / "swarmctl")
+    option = f"--dir {_display_path(cluster.folder)}"
+    lost = next(state.node.name for state in clusters.node_states(cluster) if not state.pid)
     _say(f"""
 The cluster is left running, with {SERVICE} at {url}
 
@@ -131,7 +131,7 @@ To remove it:
     {swarmctl} local down {option}""")
 
 
-def _shown(path: Path) -> str:
+def _display_path(path: Path) -> str:
     """Relative where it is below the current folder, so that it reads easily."""
     here = Path.cwd()
     return shlex.quote(str(path.relative_to(here) if path.is_relative_to(here) else path))

@@ -86,7 +86,7 @@ def load(folder: Path) -> LocalCluster:
     """LocalError where there is none."""
     try:
         content: dict[str, Any] = json.loads((folder / FILE).read_text())
-        nodes = tuple(_node(values) for values in content.pop("nodes"))
+        nodes = tuple(_parse_node(values) for values in content.pop("nodes"))
         return LocalCluster(folder=folder, nodes=nodes, **content)
     except (FileNotFoundError, NotADirectoryError):
         raise LocalError(
@@ -139,6 +139,6 @@ def _try_lock(folder: Path) -> IO[str] | None:
     return None
 
 
-def _node(values: dict[str, Any]) -> LocalNode:
+def _parse_node(values: dict[str, Any]) -> LocalNode:
     state_dir, socket = Path(values.pop("state_dir")), Path(values.pop("socket"))
     return LocalNode(state_dir=state_dir, socket=socket, **values)

@@ -13,8 +13,7 @@ from collections.abc import Callable, Collection
 from contextlib import suppress
 from typing import TypeVar
 
-from swarm.api.v1 import control_pb2 as pb
-from swarm.api.v1.task_pb2 import TASK_STATE_RUNNING
+from swarm import api
 from swarm.cli.client.client import Client
 from swarm.cli.framework.errors import CliError
 from swarm.local import members
@@ -58,31 +57,31 @@ class Stage:
         if done.returncode != 0:
             raise LocalError(f"swarmctl {words[0]}: {' '.join(done.stderr.split())}")
 
-    def leader(self, timeout_s: float = 15.0, besides: str = "") -> LocalNode:
+    def wait_for_leader(self, timeout_s: float = 15.0, besides: str = "") -> LocalNode:
         """Who leads, as soon as somebody other than `besides` does. LocalError."""
 
         def look() -> LocalNode | None:
-            found = members.leader(self.cluster, self.client)
+            found = members.find_leader(self.cluster, self.client)
             return found if found is not None and found.name != besides else None
 
-        return self._until(look, timeout_s, "the cluster had no leader")
+        return self._poll_until(look, timeout_s, "the cluster had no leader")
 
     def running_on(self, service: str) -> list[str]:
         """The node of each running task. CliError."""
         answer = self.client.ask(
-            lambda stubs: stubs.control.GetService, pb.GetServiceRequest(reference=service)
+            lambda stubs: stubs.control.GetService, api.GetServiceRequest(reference=service)
         )
         tasks = self.client.ask(
             lambda stubs: stubs.control.ListTasks,
-            pb.ListTasksRequest(service_ids=[answer.service.service.id]),
+            api.ListTasksRequest(service_ids=[answer.service.service.id]),
         ).tasks
-        nodes = self.client.ask(lambda stubs: stubs.control.ListNodes, pb.ListNodesRequest()).nodes
+        nodes = self.client.ask(lambda stubs: stubs.control.ListNodes, api.ListNodesRequest()).nodes
         names = {view.node.id: view.node.description.hostname for view in nodes}
         return [
             names.get(view.task.node_id, "")
             for view in tasks
-            if view.task.status.state == TASK_STATE_RUNNING
-            and view.task.desired_state == TASK_STATE_RUNNING
+            if view.task.status.state == api.TASK_STATE_RUNNING
+            and view.task.desired_state == api.TASK_STATE_RUNNING
         ]
 
     def wait_running(
@@ -95,9 +94,9 @@ class Stage:
             return len(nodes) >= replicas
 
         problem = f"{service} didn't have {replicas} running tasks"
-        self._until(look, timeout_s, problem, _TASKS_POLL_S)
+        self._poll_until(look, timeout_s, problem, _TASKS_POLL_S)
 
-    def answer(self, url: str, timeout_s: float = 20.0) -> dict[str, str]:
+    def fetch_page(self, url: str, timeout_s: float = 20.0) -> dict[str, str]:
         """What the service says of itself over HTTP: service, slot, node, ... LocalError."""
 
         def get() -> dict[str, str]:
@@ -106,16 +105,16 @@ class Stage:
                 head = response.read().decode(errors="replace").partition("\n\n")[0]
             return dict(line.split(": ", 1) for line in head.splitlines() if ": " in line)
 
-        return self._until(get, timeout_s, f"{url} didn't answer")
+        return self._poll_until(get, timeout_s, f"{url} didn't answer")
 
     def published_port(self, service: str) -> int:
         """CliError where there is no such service."""
         answer = self.client.ask(
-            lambda stubs: stubs.control.GetService, pb.GetServiceRequest(reference=service)
+            lambda stubs: stubs.control.GetService, api.GetServiceRequest(reference=service)
         )
         return answer.service.service.ports[0].published_port
 
-    def _until(
+    def _poll_until(
         self,
         look: Callable[[], T | None],
         timeout_s: float,

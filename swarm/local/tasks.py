@@ -32,7 +32,7 @@ async def _kill_containers(node: LocalNode, docker_host: str) -> None:
     identity = identity_of(node.state_dir)
     if identity is None:
         return
-    runtime = _docker(node.runtime_dir, identity, docker_host)
+    runtime = _docker_runtime(node.runtime_dir, identity, docker_host)
     try:
         found = await runtime.list()
         await asyncio.gather(*(runtime.kill(task.task_id) for task in found))
@@ -64,7 +64,7 @@ async def _remove_redirect(folder: Path, identity: Identity | None) -> list[str]
 
 async def _remove_in(folder: Path, identity: Identity | None, docker_host: str) -> list[str]:
     problems = await _remove_redirect(folder, identity)
-    for runtime in _runtimes(folder, identity, docker_host):
+    for runtime in _used_runtimes(folder, identity, docker_host):
         try:
             for task in await runtime.list():
                 await runtime.remove(task.task_id)
@@ -75,11 +75,11 @@ async def _remove_in(folder: Path, identity: Identity | None, docker_host: str) 
     return problems
 
 
-def _runtimes(folder: Path, identity: Identity | None, docker_host: str) -> list[Runtime]:
+def _used_runtimes(folder: Path, identity: Identity | None, docker_host: str) -> list[Runtime]:
     """The drivers that have been at work here."""
     found: list[Runtime] = []
     if identity is not None and (folder / "docker").is_dir():
-        found.append(_docker(folder, identity, docker_host))
+        found.append(_docker_runtime(folder, identity, docker_host))
     if identity is not None and (folder / "oci").is_dir() and shutil.which("ip"):
         found.append(OciRuntime(identity, folder / "oci"))
     if (folder / "process").is_dir():
@@ -87,7 +87,7 @@ def _runtimes(folder: Path, identity: Identity | None, docker_host: str) -> list
     return found
 
 
-def _docker(folder: Path, identity: Identity, docker_host: str) -> Runtime:
+def _docker_runtime(folder: Path, identity: Identity, docker_host: str) -> Runtime:
     # Its HTTP client takes long to load, and most clusters never need it.
     from swarm.worker.runtime.docker.runtime import DockerRuntime
 

@@ -6,14 +6,12 @@ import threading
 import time
 from dataclasses import dataclass
 
-from swarm.api.v1 import control_pb2 as pb
-from swarm.api.v1.service_pb2 import ServiceSpec
-from swarm.api.v1.types_pb2 import Annotations
+from swarm import api
 from swarm.cli.client.client import Client, new_request_id
 from swarm.cli.framework.errors import CliError
 
 # Each client; after a write that took longer, as one that waited for a leader, it goes on at once.
-_EVERY_S = 0.2
+_INTERVAL_S = 0.2
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,7 +33,7 @@ class Writers:
         self._changed = threading.Condition()
         self._stopping = threading.Event()
         self._threads = [
-            threading.Thread(target=self._write, args=(client.clone(), number), daemon=True)
+            threading.Thread(target=self._write_loop, args=(client.clone(), number), daemon=True)
             for number in range(count)
         ]
 
@@ -61,7 +59,7 @@ class Writers:
             self._changed.wait_for(lambda: found() is not None, timeout_s)
             return found()
 
-    def _write(self, client: Client, number: int) -> None:
+    def _write_loop(self, client: Client, number: int) -> None:
         count = 0
         with client:
             while not self._stopping.is_set():
@@ -76,28 +74,28 @@ class Writers:
                 with self._changed:
                     self._writes.append(Write(name, began, ended))
                     self._changed.notify_all()
-                self._stopping.wait(began + _EVERY_S - ended)
+                self._stopping.wait(began + _INTERVAL_S - ended)
 
-    def _request(self, name: str) -> pb.CreateServiceRequest:
-        spec = ServiceSpec(annotations=Annotations(name=name))
+    def _request(self, name: str) -> api.CreateServiceRequest:
+        spec = api.ServiceSpec(annotations=api.Annotations(name=name))
         spec.task.container.image = self._image
         spec.replicated.replicas = 0
-        return pb.CreateServiceRequest(request_id=new_request_id(), spec=spec)
+        return api.CreateServiceRequest(request_id=new_request_id(), spec=spec)
 
 
-def missing(client: Client, writes: list[Write]) -> list[str]:
+def find_lost(client: Client, writes: list[Write]) -> list[str]:
     """Names of acknowledged writes that the cluster does not know. CliError."""
-    services = client.ask(lambda stubs: stubs.control.ListServices, pb.ListServicesRequest())
+    services = client.ask(lambda stubs: stubs.control.ListServices, api.ListServicesRequest())
     known = {view.service.name for view in services.services}
     return [write.name for write in writes if write.name not in known]
 
 
 def remove_all(client: Client, prefix: str) -> None:
     """The services of writers with this prefix. CliError."""
-    services = client.ask(lambda stubs: stubs.control.ListServices, pb.ListServicesRequest())
+    services = client.ask(lambda stubs: stubs.control.ListServices, api.ListServicesRequest())
     for view in services.services:
         if view.service.name.startswith(f"{prefix}-"):
-            request = pb.RemoveServiceRequest(
+            request = api.RemoveServiceRequest(
                 request_id=new_request_id(), reference=view.service.id
             )
             client.ask(lambda stubs: stubs.control.RemoveService, request)

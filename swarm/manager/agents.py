@@ -9,13 +9,13 @@ from typing import TypeVar
 
 import grpc.aio
 
-from swarm.api.v1.node_pb2 import NODE_STATE_READY
+from swarm import api
 from swarm.manager.manager import Manager
 
 log = logging.getLogger(__name__)
 
-_ASKED_AT_ONCE = 32
-_SAID_LENGTH_MAX = 500
+_CONCURRENT_CALLS = 32
+_ERROR_LENGTH_MAX = 500
 
 Answer = TypeVar("Answer")
 OpenChannel = Callable[[str, str], grpc.aio.Channel]
@@ -34,7 +34,7 @@ class Agents:
         return {
             node.id: node.description.images.address
             for node in self._manager.store.nodes()
-            if node.status.state == NODE_STATE_READY and node.description.images.address
+            if node.status.state == api.NODE_STATE_READY and node.description.images.address
         }
 
     async def ask(
@@ -45,7 +45,7 @@ class Agents:
     ) -> dict[str, Answer]:
         """What `call(channel, node_id)` gives, by node, as far as it does in time. The nodes that
         take longer, or had no turn yet, are asked all the same."""
-        turns = asyncio.Semaphore(_ASKED_AT_ONCE)
+        turns = asyncio.Semaphore(_CONCURRENT_CALLS)
         answers: dict[str, Answer] = {}
 
         async def ask(node_id: str, address: str) -> None:
@@ -54,7 +54,7 @@ class Agents:
                     answers[node_id] = await call(channel, node_id)
                 except grpc.aio.AioRpcError as error:
                     # Its own words may have several lines.
-                    said = " ".join((error.details() or "").split())[:_SAID_LENGTH_MAX]
+                    said = " ".join((error.details() or "").split())[:_ERROR_LENGTH_MAX]
                     log.warning("node %s failed to do what a manager asked: %s", node_id, said)
 
         asking = [asyncio.create_task(ask(*place)) for place in addresses.items()]

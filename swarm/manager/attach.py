@@ -16,8 +16,7 @@ from typing import TypeVar
 
 import grpc.aio
 
-from swarm.api.v1.attach_pb2 import AttachInput, AttachOutput, AttachRequest, AttachStart
-from swarm.api.v1.dispatcher_pb2 import ManagerMessage
+from swarm import api
 from swarm.api.v1.managers_pb2_grpc import ManagersStub
 from swarm.manager.core.validate import ErrorCode, InvalidRequest
 from swarm.manager.manager import AgentSession, Manager, Unavailable
@@ -30,16 +29,16 @@ _ASK_AGAIN_S = 0.2
 _ANSWER_S = 2.0
 
 _T = TypeVar("_T")
-Typed = asyncio.Queue[AttachInput | None]
+InputQueue = asyncio.Queue[api.AttachInput | None]
 
 
 @dataclass(slots=True)
-class _Pair:
+class _Attachment:
     """One who is attached, and the agent. None ends either queue."""
 
     session: AgentSession
-    typed: Typed
-    shown: "asyncio.Queue[AttachOutput | None]" = field(
+    typed: InputQueue
+    shown: "asyncio.Queue[api.AttachOutput | None]" = field(
         default_factory=lambda: asyncio.Queue(_WAITING_MAX)
     )
     answered: bool = False
@@ -49,13 +48,13 @@ class AttachBroker:
     def __init__(self, manager: Manager, open_channel: Callable[[str], grpc.aio.Channel]) -> None:
         self._manager = manager
         self._open_channel = open_channel
-        self._pairs: dict[str, _Pair] = {}
+        self._pairs: dict[str, _Attachment] = {}
 
     # For agents
 
-    async def answered(
-        self, node_id: str, shown: AsyncIterator[AttachOutput]
-    ) -> AsyncIterator[AttachInput]:
+    async def serve_agent(
+        self, node_id: str, shown: AsyncIterator[api.AttachOutput]
+    ) -> AsyncIterator[api.AttachInput]:
         """The agent's call: what it shows, for what is typed. Ends when nobody is attached."""
         first = await anext(shown, None)
         pair = self._pairs.get(first.attached.attach_id) if first is not None else None
@@ -63,13 +62,13 @@ class AttachBroker:
             return
         pair.answered = True
         await pair.shown.put(first)
-        showing = asyncio.create_task(_pump(shown, pair.shown))
+        showing = asyncio.create_task(_fill_queue(shown, pair.shown))
         try:
             while (message := await pair.typed.get()) is not None:
                 yield message
         finally:
             showing.cancel()
-            _end(pair.shown)
+            _close_queue(pair.shown)
 
     def session_closed(self, session: AgentSession) -> None:
         """Who waits for its agent's answer asks wherever that has gone; who has it keeps it."""
@@ -79,7 +78,9 @@ class AttachBroker:
 
     # For managers
 
-    async def local(self, start: AttachStart, typed: Typed) -> AsyncGenerator[AttachOutput, None]:
+    async def attach_local(
+        self, start: api.AttachStart, typed: InputQueue
+    ) -> AsyncGenerator[api.AttachOutput, None]:
         """From the agent that has the task: an empty answer, then its own. `start` has its id.
 
         Raises InvalidRequest where its session is not with this manager.
@@ -91,48 +92,50 @@ class AttachBroker:
                 ErrorCode.NOT_FOUND,
             )
         attach_id = secrets.token_hex(8)
-        pair = self._pairs[attach_id] = _Pair(session, typed)
-        request = AttachRequest(id=attach_id, task_id=start.reference)
+        pair = self._pairs[attach_id] = _Attachment(session, typed)
+        request = api.AttachRequest(id=attach_id, task_id=start.reference)
         if start.HasField("exec"):
             request.exec.CopyFrom(start.exec)
-        session.outgoing.put_nowait(ManagerMessage(attach=request))
+        session.outgoing.put_nowait(api.ManagerMessage(attach=request))
         try:
-            yield AttachOutput()
+            yield api.AttachOutput()
             while (output := await pair.shown.get()) is not None:
                 yield output
         finally:
             del self._pairs[attach_id]
-            session.outgoing.put_nowait(ManagerMessage(detach=attach_id))
+            session.outgoing.put_nowait(api.ManagerMessage(detach=attach_id))
             if pair.answered:
-                _end(typed)
+                _close_queue(typed)
 
-    async def relayed(self, inputs: AsyncIterator[AttachInput]) -> AsyncIterator[AttachOutput]:
+    async def serve_manager(
+        self, inputs: AsyncIterator[api.AttachInput]
+    ) -> AsyncIterator[api.AttachOutput]:
         """As `local`, for another manager, whose first message says for which task."""
         first = await anext(inputs, None)
         if first is None:
             return
-        typed: Typed = asyncio.Queue(_WAITING_MAX)
-        typing = asyncio.create_task(_pump(inputs, typed))
+        typed: InputQueue = asyncio.Queue(_WAITING_MAX)
+        typing = asyncio.create_task(_fill_queue(inputs, typed))
         try:
-            async with aclosing(self.local(first.start, typed)) as outputs:
+            async with aclosing(self.attach_local(first.start, typed)) as outputs:
                 async for output in outputs:
                     yield output
         finally:
             typing.cancel()
 
-    async def anywhere(
-        self, start: AttachStart, inputs: AsyncIterator[AttachInput]
-    ) -> AsyncGenerator[AttachOutput, None]:
+    async def attach_task(
+        self, start: api.AttachStart, inputs: AsyncIterator[api.AttachInput]
+    ) -> AsyncGenerator[api.AttachOutput, None]:
         """By whichever manager holds the session of the task's agent; it waits for the start.
 
         Raises Unavailable where none does for long, or the one that did is lost.
         """
-        typed: Typed = asyncio.Queue(_WAITING_MAX)
-        typing = asyncio.create_task(_pump(inputs, typed))
+        typed: InputQueue = asyncio.Queue(_WAITING_MAX)
+        typing = asyncio.create_task(_fill_queue(inputs, typed))
         lost_at = time.monotonic()
         try:
             while time.monotonic() < lost_at + _FOUND_WITHIN_S:
-                outputs = await self._holder(start, typed)
+                outputs = await self._find_session(start, typed)
                 if outputs is None:
                     await asyncio.sleep(_ASK_AGAIN_S)
                     continue
@@ -152,17 +155,19 @@ class AttachBroker:
         task = self._manager.store.task(task_id)
         return self._manager.session_of(task.node_id) if task is not None else None
 
-    async def _holder(
-        self, start: AttachStart, typed: Typed
-    ) -> AsyncGenerator[AttachOutput, None] | None:
+    async def _find_session(
+        self, start: api.AttachStart, typed: InputQueue
+    ) -> AsyncGenerator[api.AttachOutput, None] | None:
         """Past its empty answer: that of the first manager to give one."""
         if self._session_of(start.reference) is not None:
-            sources = [self.local(start, typed)]
+            sources = [self.attach_local(start, typed)]
         else:
             own = self._manager.core.raft_id
             members = [m for m in self._manager.store.members() if not m.removed]
-            sources = [self._remote(m.address, start, typed) for m in members if m.raft_id != own]
-        asked = {asyncio.create_task(_is_here(source)): source for source in sources}
+            sources = [
+                self._attach_remote(m.address, start, typed) for m in members if m.raft_id != own
+            ]
+        asked = {asyncio.create_task(_probe_source(source)): source for source in sources}
         found = None
         try:
             for asking in asyncio.as_completed(asked, timeout=_ANSWER_S):
@@ -178,17 +183,17 @@ class AttachBroker:
                     await source.aclose()
         return None
 
-    async def _remote(
-        self, address: str, start: AttachStart, typed: Typed
-    ) -> AsyncGenerator[AttachOutput, None]:
+    async def _attach_remote(
+        self, address: str, start: api.AttachStart, typed: InputQueue
+    ) -> AsyncGenerator[api.AttachOutput, None]:
         async with self._open_channel(address) as channel:
             call = ManagersStub(channel).Attach()
-            await call.write(AttachInput(start=start))
+            await call.write(api.AttachInput(start=start))
             typing: asyncio.Task[None] | None = None
             try:
-                while isinstance(output := await call.read(), AttachOutput):
+                while isinstance(output := await call.read(), api.AttachOutput):
                     if typing is None and output.HasField("attached"):
-                        typing = asyncio.create_task(_forward(typed, call))
+                        typing = asyncio.create_task(_forward_input(typed, call))
                     yield output
             finally:
                 if typing is not None:
@@ -196,16 +201,16 @@ class AttachBroker:
                 call.cancel()
 
 
-async def _is_here(
-    source: AsyncGenerator[AttachOutput, None],
-) -> AsyncGenerator[AttachOutput, None] | None:
+async def _probe_source(
+    source: AsyncGenerator[api.AttachOutput, None],
+) -> AsyncGenerator[api.AttachOutput, None] | None:
     try:
         return source if await anext(source, None) is not None else None
     except (InvalidRequest, grpc.aio.AioRpcError):
         return None
 
 
-async def _until_lost(outputs: AsyncIterator[AttachOutput]) -> AsyncIterator[AttachOutput]:
+async def _until_lost(outputs: AsyncIterator[api.AttachOutput]) -> AsyncIterator[api.AttachOutput]:
     """Nothing, where its manager is lost before the agent has answered."""
     answered = False
     try:
@@ -219,8 +224,8 @@ async def _until_lost(outputs: AsyncIterator[AttachOutput]) -> AsyncIterator[Att
             ) from None
 
 
-async def _forward(
-    typed: Typed, call: grpc.aio.StreamStreamCall[AttachInput, AttachOutput]
+async def _forward_input(
+    typed: InputQueue, call: grpc.aio.StreamStreamCall[api.AttachInput, api.AttachOutput]
 ) -> None:
     try:
         while (message := await typed.get()) is not None:
@@ -230,7 +235,7 @@ async def _forward(
         return  # the reader of its answers sees why
 
 
-async def _pump(source: AsyncIterator[_T], sink: "asyncio.Queue[_T | None]") -> None:
+async def _fill_queue(source: AsyncIterator[_T], sink: "asyncio.Queue[_T | None]") -> None:
     """To the end of the source, in whatever way that comes."""
     try:
         async for item in source:
@@ -240,7 +245,7 @@ async def _pump(source: AsyncIterator[_T], sink: "asyncio.Queue[_T | None]") -> 
     await sink.put(None)
 
 
-def _end(frames: "asyncio.Queue[_T | None]") -> None:
+def _close_queue(frames: "asyncio.Queue[_T | None]") -> None:
     """What still waits is for nobody."""
     while not frames.empty():
         frames.get_nowait()

@@ -20,7 +20,7 @@ from enum import IntEnum
 
 from google.protobuf.message import DecodeError
 
-from swarm.api.v1.store_pb2 import SnapshotHeader, SnapshotPiece
+from swarm import api
 from swarm.manager.core.store import Restoration, Store, UnknownOperation
 from swarm.security.encryption import Encrypter, key_id_of
 from swarm.security.errors import SecurityError
@@ -38,7 +38,7 @@ _CHUNK_BYTES_MAX = 4 << 20
 # 128 MiB and about half a second for each guess (OWASP's choice for scrypt).
 _SCRYPT = (17, 8, 1)
 _SCRYPT_MAX = (19, 8, 4)
-_WAY_OUT = "Nothing was changed. Use another backup."
+_HINT = "Nothing was changed. Use another backup."
 
 
 class BackupError(Exception):
@@ -55,7 +55,7 @@ class Backup:
     """What was read: a store, and the place in the log that it was taken at."""
 
     store: Store
-    header: SnapshotHeader
+    header: api.SnapshotHeader
 
 
 def check_passphrase(passphrase: str) -> None:
@@ -70,18 +70,18 @@ def check_passphrase(passphrase: str) -> None:
 def write_backup(pieces: Iterable[bytes], passphrase: str) -> Iterator[bytes]:
     """The backup's bytes, for each of a `StoreImage.serialised` some."""
     salt = os.urandom(16)
-    key = _key(passphrase, salt, *_SCRYPT)
+    key = _derive_key(passphrase, salt, *_SCRYPT)
     fields = _HEADER.pack(_MAGIC, _VERSION, *_SCRYPT, key_id_of(key), salt)
     header = (fields + _CHECK.pack(zlib.crc32(fields))).ljust(_HEADER_BYTES, b"\0")
     encrypter = Encrypter(key)
     yield header
     number = 0
     for number, piece in enumerate(pieces, 1):
-        yield _frame(encrypter, header, _Kind.CHUNK, number, piece)
-    yield _frame(encrypter, header, _Kind.END, number + 1, b"")
+        yield _seal_frame(encrypter, header, _Kind.CHUNK, number, piece)
+    yield _seal_frame(encrypter, header, _Kind.END, number + 1, b"")
 
 
-def _frame(
+def _seal_frame(
     encrypter: Encrypter, header: bytes, kind: _Kind, number: int, plaintext: bytes
 ) -> bytes:
     sealed = encrypter.seal(plaintext, header + _PLACE.pack(kind, number))
@@ -110,14 +110,14 @@ class BackupReader:
                 raise BackupError("This file is not a backup of a cluster.")
             if len(self._buffer) < _HEADER_BYTES:
                 return
-            self._encrypter = self._read_header(self._take(_HEADER_BYTES))
+            self._encrypter = self._read_header(self._consume_bytes(_HEADER_BYTES))
         while self._read_frame(self._encrypter):
             pass
 
     def finish(self) -> Backup:
         """All of it was fed. BackupError."""
         if not self._ended:
-            raise self._damaged("it is incomplete", self._offset + len(self._buffer))
+            raise self._damage_error("it is incomplete", self._offset + len(self._buffer))
         store = self._restoration.finish()
         assert self._restoration.header is not None
         return Backup(store, self._restoration.header)
@@ -132,10 +132,10 @@ class BackupReader:
         (check,) = _CHECK.unpack_from(header, _HEADER.size)
         _, _, *cost, key_id, salt = _HEADER.unpack(fields)
         if check != zlib.crc32(fields) or any(header[_HEADER.size + _CHECK.size :]):
-            raise self._damaged("its header is not valid", 0)
+            raise self._damage_error("its header is not valid", 0)
         if any(have > most for have, most in zip(cost, _SCRYPT_MAX, strict=True)):
-            raise self._damaged("its header is not valid", 0)
-        key = _key(self._passphrase, salt, *cost)
+            raise self._damage_error("its header is not valid", 0)
+        key = _derive_key(self._passphrase, salt, *cost)
         if key_id_of(key) != key_id:
             raise BackupError("The passphrase is wrong. Nothing was changed.")
         self._header = header
@@ -145,13 +145,13 @@ class BackupReader:
         """Whether there was a whole one."""
         if self._ended:
             if self._buffer:
-                raise self._damaged("there is more data after its end")
+                raise self._damage_error("there is more data after its end")
             return False
         if len(self._buffer) < _FRAME.size:
             return False
         kind, length = _FRAME.unpack_from(self._buffer)
         if kind not in tuple(_Kind) or length > _CHUNK_BYTES_MAX + Encrypter.overhead:
-            raise self._damaged("the header of a part is not valid")
+            raise self._damage_error("the header of a part is not valid")
         if len(self._buffer) < _FRAME.size + length:
             return False
         sealed = bytes(memoryview(self._buffer)[_FRAME.size : _FRAME.size + length])
@@ -159,36 +159,36 @@ class BackupReader:
         try:
             plaintext = encrypter.open(sealed, self._header + _PLACE.pack(kind, self._number))
         except SecurityError as error:
-            raise self._damaged(str(error)) from None
+            raise self._damage_error(str(error)) from None
         if kind == _Kind.END:
             self._ended = True
         else:
-            self._add(plaintext)
-        self._take(_FRAME.size + length)
+            self._restore_piece(plaintext)
+        self._consume_bytes(_FRAME.size + length)
         return True
 
-    def _add(self, plaintext: bytes) -> None:
+    def _restore_piece(self, plaintext: bytes) -> None:
         try:
-            self._restoration.add(SnapshotPiece.FromString(plaintext))
+            self._restoration.add(api.SnapshotPiece.FromString(plaintext))
         except UnknownOperation as error:
             raise BackupError(
                 f"This backup can't be restored here. {error} Nothing was changed."
             ) from None
         except (DecodeError, ValueError) as error:
-            raise self._damaged(str(error)) from None
+            raise self._damage_error(str(error)) from None
 
-    def _take(self, size: int) -> bytes:
+    def _consume_bytes(self, size: int) -> bytes:
         taken = bytes(memoryview(self._buffer)[:size])
         del self._buffer[:size]
         self._offset += size
         return taken
 
-    def _damaged(self, problem: str, offset: int | None = None) -> BackupError:
+    def _damage_error(self, problem: str, offset: int | None = None) -> BackupError:
         place = self._offset if offset is None else offset
-        return BackupError(f"The backup is damaged at byte {place}: {problem}. {_WAY_OUT}")
+        return BackupError(f"The backup is damaged at byte {place}: {problem}. {_HINT}")
 
 
-def _key(passphrase: str, salt: bytes, log2_n: int, r: int, p: int) -> bytes:
+def _derive_key(passphrase: str, salt: bytes, log2_n: int, r: int, p: int) -> bytes:
     return hashlib.scrypt(
         passphrase.encode(), salt=salt, n=1 << log2_n, r=r, p=p, maxmem=1 << 30, dklen=32
     )

@@ -15,7 +15,7 @@ _ROWS_MAX = 5_000
 
 
 @contextmanager
-def loading() -> Generator[None]:
+def gc_paused() -> Generator[None]:
     """What is made inside stays: no rounds meanwhile, and none over it."""
     gc.disable()
     try:
@@ -25,7 +25,7 @@ def loading() -> Generator[None]:
         gc.enable()
 
 
-def leave_alone() -> None:
+def freeze_heap() -> None:
     """Everything that is there now."""
     gc.collect(1)
     gc.freeze()
@@ -37,8 +37,8 @@ class NewRows:
     def __init__(self) -> None:
         self._count = 0
 
-    def came(self, count: int) -> None:
+    def count_rows(self, count: int) -> None:
         self._count += count
         if self._count >= _ROWS_MAX:
             self._count = 0
-            leave_alone()
+            freeze_heap()

@@ -11,13 +11,13 @@ from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeVar
 
 import grpc.aio
 
-from swarm.api.v1.image_pb2 import Image, ImagePeerAddress, PruneNodeRequest
+from swarm import api
 from swarm.api.v1.image_pb2_grpc import ImageNodeStub
 from swarm.manager.agents import Agents
 from swarm.manager.core.dispatcher.image_peers import ImagePeers
 from swarm.manager.manager import Manager, Unavailable
 from swarm.security.node_keys import NodeBundle
-from swarm.security.tickets import issue
+from swarm.security.tickets import issue_ticket
 
 if TYPE_CHECKING:
     from swarm.api.v1.image_pb2_grpc import ImageNodeAsyncStub
@@ -54,15 +54,15 @@ class Upload(Generic[Request]):
         return request
 
     @contextmanager
-    def of(self, call: Answering) -> Generator[None]:
+    def watch_call(self, call: Answering) -> Generator[None]:
         """While the call that sends them is under way."""
-        listening = asyncio.create_task(self._listen(call))
+        listening = asyncio.create_task(self._await_response(call))
         try:
             yield
         finally:
             listening.cancel()
 
-    async def _listen(self, call: Answering) -> None:
+    async def _await_response(self, call: Answering) -> None:
         with suppress(grpc.aio.AioRpcError):
             await call.initial_metadata()
         self._answered = True
@@ -80,16 +80,16 @@ class ImageNodes:
         member = self._manager.store.member(self._manager.core.raft_id)
         return member.node_id if member is not None else ""
 
-    def peers(self, image: Image, node_id: str) -> list[ImagePeerAddress]:
+    def choose_peers(self, image: api.Image, node_id: str) -> list[api.ImagePeerAddress]:
         """From which nodes this one is to take it."""
-        return self._peers.asked(image, node_id, self._manager.store, time.monotonic())
+        return self._peers.find_peers(image, node_id, self._manager.store, time.monotonic())
 
-    def ticket(self, node_id: str) -> bytes:
+    def ticket_for(self, node_id: str) -> bytes:
         """With which a node that was let in is let in by others."""
-        return issue(self._bundle(), node_id, now=datetime.now(UTC))
+        return issue_ticket(self._bundle(), node_id, now=datetime.now(UTC))
 
     @asynccontextmanager
-    async def own(self) -> AsyncGenerator[ImageNodeAsyncStub]:
+    async def local_agent(self) -> AsyncGenerator[ImageNodeAsyncStub]:
         """Open a channel to this node's agent. Raise Unavailable if the agent doesn't start."""
         address = await self._own_address()
         async with self._agents.open_channel(address, self.own_node_id) as channel:
@@ -106,12 +106,12 @@ class ImageNodes:
                 raise Unavailable("this node isn't ready to copy images yet")
             await asyncio.sleep(0.1)
 
-    async def prune(self, *, every: bool) -> int:
+    async def prune_images(self, *, every: bool) -> int:
         """On all nodes that are up, what nobody needs goes; the bytes that those took which were
         done in time."""
 
         async def prune(channel: grpc.aio.Channel, _: str) -> int:
-            request = PruneNodeRequest(all=every)
+            request = api.PruneNodeRequest(all=every)
             return (await ImageNodeStub(channel).Prune(request, timeout=_PRUNE_S)).reclaimed_bytes
 
         return sum((await self._agents.ask(self._agents.addresses(), prune, _PRUNE_S)).values())

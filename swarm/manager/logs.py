@@ -13,10 +13,8 @@ from dataclasses import dataclass, field
 
 import grpc.aio
 
-from swarm.api.v1.dispatcher_pb2 import ManagerMessage
-from swarm.api.v1.logs_pb2 import LogBatch, LogLine, LogOptions, LogSubscription
+from swarm import api
 from swarm.api.v1.managers_pb2_grpc import ManagersStub
-from swarm.api.v1.task_pb2 import TASK_STATE_ASSIGNED, Task
 from swarm.manager.manager import AgentSession, Manager
 
 # Not yet taken by whoever reads. An agent that is faster than its reader is told to stop, and asked
@@ -27,21 +25,21 @@ _ASKED_PER_TURN = 500
 # What a batch takes beside its lines, about.
 _BATCH_BYTES = 1 << 10
 # Batches between a manager and the reader; those behind them wait where they are.
-_ON_THE_WAY_MAX = 16
+_QUEUE_MAX = 16
 # Calls for one who follows, of which new tasks bring more; then one asks for all of them.
 _SOURCES_MAX = 100
 # Tasks that were silent for longer than others are asked for apart from them.
 _SILENCES_S = (10, 600)
 # Asked anew, a log ends where it did at first; by so much may clocks differ.
-_CLOCKS_DIFFER_NS = 10 * 10**9
+_CLOCK_SKEW_NS = 10 * 10**9
 # After an agent or a manager went away, all is asked for anew this often, for so long: agents
 # find another manager within it.
 _ROUND_S = 1.0
-_RESTLESS_S = 10.0
+_RESUBSCRIBE_WINDOW_S = 10.0
 
 
 @dataclass(frozen=True, slots=True)
-class _Part:
+class _Subscription:
     """Tasks of one agent, each with the time of its last line that came; 0: none yet."""
 
     session: AgentSession
@@ -51,13 +49,13 @@ class _Part:
 @dataclass(slots=True)
 class _Reader:
     id: str
-    options: LogOptions
+    options: api.LogOptions
     began_ns: int = field(default_factory=time.time_ns)
     # By the id of the subscription: what has more to say.
-    asked: dict[str, _Part] = field(default_factory=dict[str, _Part])
+    asked: dict[str, _Subscription] = field(default_factory=dict[str, _Subscription])
     # What is to be asked for again once there is room.
-    held: deque[_Part] = field(default_factory=deque[_Part])
-    batches: "asyncio.Queue[LogBatch]" = field(default_factory=lambda: asyncio.Queue())
+    held: deque[_Subscription] = field(default_factory=deque[_Subscription])
+    batches: "asyncio.Queue[api.LogBatch]" = field(default_factory=lambda: asyncio.Queue())
     waiting_bytes: int = 0
     _subscriptions: int = 0
 
@@ -65,43 +63,43 @@ class _Reader:
     def has_ended(self) -> bool:
         return not (self.asked or self.held) and self.batches.empty()
 
-    def ask(self, part: _Part, options: LogOptions) -> None:
+    def subscribe(self, part: _Subscription, options: api.LogOptions) -> None:
         self._subscriptions += 1
         subscription_id = f"{self.id}.{self._subscriptions}"
         self.asked[subscription_id] = part
-        request = LogSubscription(id=subscription_id, task_ids=part.positions, options=options)
-        part.session.outgoing.put_nowait(ManagerMessage(log_subscription=request))
+        request = api.LogSubscription(id=subscription_id, task_ids=part.positions, options=options)
+        part.session.outgoing.put_nowait(api.ManagerMessage(log_subscription=request))
 
-    def stop(self, subscription_id: str) -> _Part:
+    def unsubscribe(self, subscription_id: str) -> _Subscription:
         part = self.asked.pop(subscription_id)
-        part.session.outgoing.put_nowait(ManagerMessage(log_unsubscribe=subscription_id))
+        part.session.outgoing.put_nowait(api.ManagerMessage(log_unsubscribe=subscription_id))
         return part
 
-    def put(self, batch: LogBatch) -> None:
+    def add_batch(self, batch: api.LogBatch) -> None:
         self.waiting_bytes += batch.ByteSize() + _BATCH_BYTES
         self.batches.put_nowait(batch)
 
-    async def take(self) -> LogBatch:
+    async def next_batch(self) -> api.LogBatch:
         batch = await self.batches.get()
         self.waiting_bytes -= batch.ByteSize() + _BATCH_BYTES
         while self.held and self.waiting_bytes <= _WAITING_BYTES_MAX // 2:
-            self._go_on()
+            self._resume_paused()
             await asyncio.sleep(0)
         return batch
 
-    def _go_on(self) -> None:
+    def _resume_paused(self) -> None:
         """With those that were held first, each task from where its own lines were."""
         enough = self._subscriptions + _ASKED_PER_TURN
         while self.held and self._subscriptions < enough:
             part = self.held.popleft()
             for task_id, position_ns in part.positions.items():
-                rest = LogOptions()
+                rest = api.LogOptions()
                 rest.CopyFrom(self.options)
                 if position_ns:
                     rest.tail, rest.since_ns = -1, position_ns + 1
                 if not rest.follow and not rest.until_ns:
-                    rest.until_ns = self.began_ns + _CLOCKS_DIFFER_NS
-                self.ask(_Part(part.session, {task_id: position_ns}), rest)
+                    rest.until_ns = self.began_ns + _CLOCK_SKEW_NS
+                self.subscribe(_Subscription(part.session, {task_id: position_ns}), rest)
 
 
 @dataclass(slots=True)
@@ -121,13 +119,13 @@ class LogBroker:
 
     # From agents
 
-    def received(self, session: AgentSession, batch: LogBatch) -> None:
+    def ingest_batch(self, session: AgentSession, batch: api.LogBatch) -> None:
         reader = self._readers.get(batch.subscription_id.partition(".")[0])
         part = reader.asked.get(batch.subscription_id) if reader is not None else None
         if reader is None or part is None or part.session is not session:
             return
         if batch.lines and reader.waiting_bytes >= _WAITING_BYTES_MAX:
-            reader.held.append(reader.stop(batch.subscription_id))
+            reader.held.append(reader.unsubscribe(batch.subscription_id))
             return
         batch.node_id = session.node_id
         if any(line.task_id not in part.positions for line in batch.lines):
@@ -140,7 +138,7 @@ class LogBroker:
             part.positions[line.task_id] = line.timestamp_ns
         if batch.done:
             del reader.asked[batch.subscription_id]
-        reader.put(batch)
+        reader.add_batch(batch)
 
     def session_closed(self, session: AgentSession) -> None:
         for reader in self._readers.values():
@@ -150,13 +148,17 @@ class LogBroker:
                 for key in lost:
                     del reader.asked[key]
                 reader.held = held
-                reader.put(
-                    LogBatch(done=True, error=f"the connection to node {session.node_id} was lost")
+                reader.add_batch(
+                    api.LogBatch(
+                        done=True, error=f"the connection to node {session.node_id} was lost"
+                    )
                 )
 
     # For managers
 
-    async def local(self, task_ids: Sequence[str], options: LogOptions) -> AsyncIterator[LogBatch]:
+    async def read_local(
+        self, task_ids: Sequence[str], options: api.LogOptions
+    ) -> AsyncIterator[api.LogBatch]:
         """From the agents whose sessions this manager holds; nothing for tasks of others."""
         by_session: dict[str, tuple[AgentSession, list[str]]] = {}
         for task_id in task_ids:
@@ -169,21 +171,21 @@ class LogBroker:
         try:
             for session, ids in by_session.values():
                 position_ns = reader.began_ns if options.tail == 0 else 0
-                reader.ask(_Part(session, dict.fromkeys(ids, position_ns)), options)
+                reader.subscribe(_Subscription(session, dict.fromkeys(ids, position_ns)), options)
             while not reader.has_ended:
-                yield await reader.take()
+                yield await reader.next_batch()
         finally:
             del self._readers[reader.id]
             for subscription_id in list(reader.asked):
-                reader.stop(subscription_id)
+                reader.unsubscribe(subscription_id)
 
-    async def everywhere(
-        self, tasks: Sequence[Task], options: LogOptions
-    ) -> AsyncGenerator[LogBatch, None]:
+    async def read_logs(
+        self, tasks: Sequence[api.Task], options: api.LogOptions
+    ) -> AsyncGenerator[api.LogBatch, None]:
         """From all managers at once. A manager or node that can't be reached becomes an `error`."""
-        queue: asyncio.Queue[LogBatch | None] = asyncio.Queue(_ON_THE_WAY_MAX)
-        begun = [task.id for task in tasks if _is_with_its_agent(task)]
-        sources = self._start(begun, options, queue)
+        queue: asyncio.Queue[api.LogBatch | None] = asyncio.Queue(_QUEUE_MAX)
+        begun = [task.id for task in tasks if _is_accepted(task)]
+        sources = self._start_sources(begun, options, queue)
         try:
             ended = 0
             while ended < len(sources):
@@ -193,14 +195,14 @@ class LogBroker:
                 else:
                     yield batch
         finally:
-            await _stop(sources)
+            await _stop_sources(sources)
 
-    async def follow(
+    async def follow_logs(
         self,
-        tasks_now: Callable[[], Sequence[Task]],
-        options: LogOptions,
+        tasks_now: Callable[[], Sequence[api.Task]],
+        options: api.LogOptions,
         has_ended: Callable[[], bool],
-    ) -> AsyncGenerator[LogBatch, None]:
+    ) -> AsyncGenerator[api.LogBatch, None]:
         """Until `has_ended`, and all is read. Tasks that are made are asked for as they come; where
         agents move to another manager, all are asked for anew, each from where its lines were."""
         positions: dict[str, int] = {}
@@ -208,9 +210,9 @@ class LogBroker:
         restless_until = 0.0
         first = True
         while True:
-            asked = {task.id for task in tasks_now() if _is_with_its_agent(task)}
-            this = _Round(asked, self._manager.store.revision)
-            queue: asyncio.Queue[LogBatch | None] = asyncio.Queue(_ON_THE_WAY_MAX)
+            asked = {task.id for task in tasks_now() if _is_accepted(task)}
+            this = _Round(asked, self._manager.store.store_version)
+            queue: asyncio.Queue[api.LogBatch | None] = asyncio.Queue(_QUEUE_MAX)
             sources = self._start_from(this.tasks, positions, options, first, queue)
             errors = set[str]()
             handed_out = dict(positions)
@@ -223,64 +225,60 @@ class LogBroker:
                 while not _is_over(this, restless_until) and len(sources) <= _SOURCES_MAX:
                     if new := self._new_tasks(this, tasks_now):
                         sources = [source for source in sources if not source.done()]
-                        sources += self._start(new, _from_the_beginning(options), queue)
+                        sources += self._start_sources(new, _from_the_beginning(options), queue)
                     all_read = queue.empty() and all(source.done() for source in sources)
                     if all_read and time.monotonic() >= restless_until and has_ended():
                         return
-                    batch = await _next(queue)
+                    batch = await _poll_queue(queue)
                     if batch is None:
                         continue
                     if batch.error:
                         errors.add(batch.error)
                         if batch.error not in said:
-                            yield LogBatch(error=batch.error)
-                            restless_until = time.monotonic() + _RESTLESS_S
+                            yield api.LogBatch(error=batch.error)
+                            restless_until = time.monotonic() + _RESUBSCRIBE_WINDOW_S
                     lines = [line for line in batch.lines if _is_new(line, handed_out)]
                     positions.update((line.task_id, line.timestamp_ns) for line in lines)
                     if lines:
-                        yield LogBatch(lines=lines)
+                        yield api.LogBatch(lines=lines)
             finally:
-                await _stop(sources)
+                await _stop_sources(sources)
             said = errors
 
     def _start_from(
         self,
         asked: Iterable[str],
         positions: dict[str, int],
-        options: LogOptions,
+        options: api.LogOptions,
         first: bool,
-        queue: "asyncio.Queue[LogBatch | None]",
+        queue: "asyncio.Queue[api.LogBatch | None]",
     ) -> "list[asyncio.Task[None]]":
         """Those that have said something go on; those that are new begin at their beginning."""
         whole = options if first else _from_the_beginning(options)
-        sources = self._start([i for i in asked if i not in positions], whole, queue)
+        sources = self._start_sources([i for i in asked if i not in positions], whole, queue)
         known = {task_id: positions[task_id] for task_id in asked if task_id in positions}
-        for together in _by_silence(known):
-            rest = LogOptions()
+        for together in _group_by_idle_time(known):
+            rest = api.LogOptions()
             rest.CopyFrom(options)
             rest.tail, rest.since_ns = -1, min(positions[task_id] for task_id in together)
-            sources += self._start(together, rest, queue)
+            sources += self._start_sources(together, rest, queue)
         return sources
 
-    def _new_tasks(self, this: _Round, tasks_now: Callable[[], Sequence[Task]]) -> list[str]:
+    def _new_tasks(self, this: _Round, tasks_now: Callable[[], Sequence[api.Task]]) -> list[str]:
         """Looked for at each batch of lines, of which a thousand tasks write thousands."""
-        revision = self._manager.store.revision
+        revision = self._manager.store.store_version
         if revision == this.revision:
             return []
         this.revision = revision
-        new = [
-            task.id
-            for task in tasks_now()
-            if task.id not in this.tasks and _is_with_its_agent(task)
-        ]
+        new = [task.id for task in tasks_now() if task.id not in this.tasks and _is_accepted(task)]
         this.tasks.update(new)
         return new
 
-    def _start(
+    def _start_sources(
         self,
         task_ids: Sequence[str],
-        options: LogOptions,
-        queue: "asyncio.Queue[LogBatch | None]",
+        options: api.LogOptions,
+        queue: "asyncio.Queue[api.LogBatch | None]",
     ) -> "list[asyncio.Task[None]]":
         if not task_ids:
             return []
@@ -288,10 +286,10 @@ class LogBroker:
         members = [m for m in self._manager.store.members() if not m.removed]
         return [
             asyncio.create_task(
-                self._pump(
-                    self.local(task_ids, options)
+                self._fill_queue(
+                    self.read_local(task_ids, options)
                     if member.raft_id == own
-                    else self._remote(member.address, task_ids, options),
+                    else self._read_remote(member.address, task_ids, options),
                     queue,
                     member.address,
                 )
@@ -299,21 +297,21 @@ class LogBroker:
             for member in members
         ]
 
-    async def _remote(
-        self, address: str, task_ids: Sequence[str], options: LogOptions
-    ) -> AsyncIterator[LogBatch]:
+    async def _read_remote(
+        self, address: str, task_ids: Sequence[str], options: api.LogOptions
+    ) -> AsyncIterator[api.LogBatch]:
         channel = self._open_channel(address)
         try:
-            request = LogSubscription(task_ids=task_ids, options=options)
+            request = api.LogSubscription(task_ids=task_ids, options=options)
             async for batch in ManagersStub(channel).Logs(request):
                 yield batch
         finally:
             await channel.close()
 
-    async def _pump(
+    async def _fill_queue(
         self,
-        batches: AsyncIterator[LogBatch],
-        queue: "asyncio.Queue[LogBatch | None]",
+        batches: AsyncIterator[api.LogBatch],
+        queue: "asyncio.Queue[api.LogBatch | None]",
         address: str,
     ) -> None:
         """Says when it has ended, unless it is cancelled: nobody takes from a full queue then."""
@@ -323,7 +321,7 @@ class LogBroker:
                     await queue.put(batch)
         except Exception:
             await queue.put(
-                LogBatch(
+                api.LogBatch(
                     error=f"Some lines may be missing, because manager {address} can't be reached."
                 )
             )
@@ -336,7 +334,7 @@ def _is_over(this: _Round, restless_until: float) -> bool:
     return now < restless_until and now - this.began > _ROUND_S
 
 
-def _by_silence(positions: dict[str, int]) -> Iterable[list[str]]:
+def _group_by_idle_time(positions: dict[str, int]) -> Iterable[list[str]]:
     """All that are asked for at once send again what they wrote since the quietest of them did."""
     newest_ns = max(positions.values(), default=0)
     groups: dict[int, list[str]] = {}
@@ -346,26 +344,26 @@ def _by_silence(positions: dict[str, int]) -> Iterable[list[str]]:
     return groups.values()
 
 
-def _is_with_its_agent(task: Task) -> bool:
+def _is_accepted(task: api.Task) -> bool:
     """Assignments are sent some at once. An agent that is asked before it has this one says that
     the task is not there any more."""
-    return task.status.state > TASK_STATE_ASSIGNED
+    return task.status.state > api.TASK_STATE_ASSIGNED
 
 
-def _from_the_beginning(options: LogOptions) -> LogOptions:
-    whole = LogOptions()
+def _from_the_beginning(options: api.LogOptions) -> api.LogOptions:
+    whole = api.LogOptions()
     whole.CopyFrom(options)
     whole.tail = -1
     return whole
 
 
-async def _stop(sources: "Sequence[asyncio.Task[None]]") -> None:
+async def _stop_sources(sources: "Sequence[asyncio.Task[None]]") -> None:
     for source in sources:
         source.cancel()
     await asyncio.gather(*sources, return_exceptions=True)
 
 
-async def _next(queue: "asyncio.Queue[LogBatch | None]") -> LogBatch | None:
+async def _poll_queue(queue: "asyncio.Queue[api.LogBatch | None]") -> api.LogBatch | None:
     """None where a source ended, or nothing came for a moment."""
     try:
         async with asyncio.timeout(_ROUND_S):
@@ -374,6 +372,6 @@ async def _next(queue: "asyncio.Queue[LogBatch | None]") -> LogBatch | None:
         return None
 
 
-def _is_new(line: LogLine, handed_out: dict[str, int]) -> bool:
+def _is_new(line: api.LogLine, handed_out: dict[str, int]) -> bool:
     """Not among the lines that an earlier round handed out already."""
     return line.timestamp_ns > handed_out.get(line.task_id, 0)

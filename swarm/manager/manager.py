@@ -15,18 +15,7 @@ from typing import TypeVar
 
 import grpc.aio
 
-from swarm.api.v1.dispatcher_pb2 import AgentMessage, ManagerMessage
-from swarm.api.v1.managers_pb2 import RelayBatch
-from swarm.api.v1.node_pb2 import Member
-from swarm.api.v1.raft_pb2 import Message
-from swarm.api.v1.store_pb2 import (
-    TABLE_MEMBER,
-    VERDICT_OK,
-    Change,
-    Object,
-    Transaction,
-    Verdict,
-)
+from swarm import api
 from swarm.daemon.disk import NoSpaceError
 from swarm.manager.core import effects as fx
 from swarm.manager.core import events as ev
@@ -34,7 +23,7 @@ from swarm.manager.core.membership import admission
 from swarm.manager.core.raft import RaftCorrupt
 from swarm.manager.core.state_machine import ManagerCore
 from swarm.manager.core.store import Store, UnknownOperation
-from swarm.manager.garbage import NewRows, leave_alone
+from swarm.manager.garbage import NewRows, freeze_heap
 from swarm.manager.raft_disk import RaftDisk
 from swarm.manager.relay import RelayStream
 from swarm.manager.transport import Transport
@@ -70,7 +59,7 @@ class AgentSession:
 
     session_id: str
     node_id: str
-    outgoing: "asyncio.Queue[ManagerMessage | bytes | None]"
+    outgoing: "asyncio.Queue[api.ManagerMessage | bytes | None]"
     close_reason: str = ""
 
 
@@ -101,8 +90,8 @@ class Manager:
             address,
             lambda: self.incarnation,
             open_channel,
-            self._unreachable,
-            self._refused,
+            self._on_unreachable,
+            self._on_rejected,
         )
         self._relay = RelayStream(self.member_address, open_channel)
         self._events: deque[ev.Event] = deque()
@@ -121,17 +110,17 @@ class Manager:
 
     # Life
 
-    async def start(self, known_members: Sequence[Member] = ()) -> None:
+    async def start(self, known_members: Sequence[api.Member] = ()) -> None:
         """`known_members`: whom to answer before this manager's own log says who is who."""
         self._disk.start(
             lambda number: self.submit(ev.Persisted(number)),
-            lambda enough: self.submit(ev.RoomOnDisk(enough)),
+            lambda enough: self.submit(ev.DiskSpace(enough)),
             self._fatal,
         )
         self._transport.set_members([*known_members, *self.store.members()])
-        self._ticker = asyncio.create_task(self._tick(), name="raft-tick")
+        self._ticker = asyncio.create_task(self._run_ticker(), name="raft-tick")
         self.submit(ev.Tick())
-        leave_alone()
+        freeze_heap()
 
     async def stop(self) -> None:
         """Without a farewell: see `resign` for handing leadership over first."""
@@ -150,7 +139,7 @@ class Manager:
 
     async def resign(self, timeout_s: float = 3.0) -> None:
         """Hand leadership over, if this manager leads and another one can."""
-        if not self.leading or not self._has_heir():
+        if not self.leading or not self._has_transferee():
             return
         self.submit(ev.Resign())
         deadline = time.monotonic() + timeout_s
@@ -159,12 +148,12 @@ class Manager:
         if not self.leading:
             log.info("leadership is handed over")
 
-    def _has_heir(self) -> bool:
+    def _has_transferee(self) -> bool:
         reachable = self.reachable_members() or frozenset[int]()
         voters = [m.raft_id for m in self.store.members() if not m.removed and not m.learner]
         return any(raft_id in reachable for raft_id in voters if raft_id != self.core.raft_id)
 
-    async def _tick(self) -> None:
+    async def _run_ticker(self) -> None:
         loop = asyncio.get_running_loop()
         # Until the next heartbeat, and as long as its answer is on its way.
         ticks = self.core.consensus.timing.heartbeat_ticks + 1
@@ -205,9 +194,9 @@ class Manager:
         member = self.store.member(raft_id)
         return member.address if member is not None and not member.removed else ""
 
-    async def propose(self, transaction: Transaction) -> Verdict:
+    async def propose(self, transaction: api.Transaction) -> api.Verdict:
         """Durable on a quorum and applied here, or `Unavailable`."""
-        token, future = self._promise(self._waiting)
+        token, future = self._add_waiter(self._waiting)
         self.submit(ev.Propose(token, transaction))
         answer = await future
         if answer.verdict is None:
@@ -216,7 +205,7 @@ class Manager:
 
     async def read(self, timeout_s: float) -> None:
         """Returns when the store holds all that was committed before the call."""
-        token, future = self._promise(self._reading)
+        token, future = self._add_waiter(self._reading)
         self.submit(ev.Read(token))
         try:
             async with asyncio.timeout(timeout_s):
@@ -228,7 +217,7 @@ class Manager:
 
     async def join_raft(self, node_id: str, address: str, join_address: str) -> int:
         """The raft id under which the node was added."""
-        token, future = self._promise(self._joining)
+        token, future = self._add_waiter(self._joining)
         raft_id = secrets.randbits(63) | 1
         self.submit(ev.JoinRaft(token, node_id, address, join_address, raft_id))
         answer = await future
@@ -236,13 +225,13 @@ class Manager:
             raise Unavailable(answer.refused)
         return answer.raft_id
 
-    def is_at(self, address: str) -> None:
+    def set_address(self, address: str) -> None:
         """What this manager tells the others of itself, when it calls them."""
         if self._transport.address != address:
             self._transport.address = address
             self._transport.reconnect()
 
-    def lost_members(self) -> list[tuple[Member, str]]:
+    def lost_members(self) -> list[tuple[api.Member, str]]:
         """Those that this leader can't reach, and where they say that they are."""
         reachable = self.reachable_members()
         if reachable is None:
@@ -250,13 +239,13 @@ class Manager:
         found = [(self.store.member(key), where) for key, where in self._transport.moved.items()]
         return [(m, where) for m, where in found if m is not None and m.raft_id not in reachable]
 
-    async def move(self, member: Member, address: str, join_address: str) -> None:
+    async def move_member(self, member: api.Member, address: str, join_address: str) -> None:
         """All are told that the member is there now. Unavailable."""
-        moved = Member()
+        moved = api.Member()
         moved.CopyFrom(member)
         moved.address, moved.join_address = address, join_address
-        change = Change(replace=Object(member=moved), expected_version=member.meta.version)
-        if (await self.propose(Transaction(changes=[change]))).code != VERDICT_OK:
+        change = api.Change(replace=api.Object(member=moved), expected_version=member.meta.version)
+        if (await self.propose(api.Transaction(changes=[change]))).code != api.VERDICT_OK:
             return  # it has changed meanwhile: looked at once more, a little later
         log.info("manager %x is now at %s (before: %s)", member.raft_id, address, member.address)
 
@@ -277,17 +266,17 @@ class Manager:
 
     # What the wire brings
 
-    def introduced(self, raft_id: int, address: str) -> None:
+    def introduce_peer(self, raft_id: int, address: str) -> None:
         """A member calls; its address is as it says."""
-        self._transport.introduce(raft_id, address)
+        self._transport.introduce_peer(raft_id, address)
 
-    def received(self, messages: list[Message]) -> None:
+    def receive_messages(self, messages: list[api.Message]) -> None:
         self.submit(ev.Received(messages))
 
-    def received_snapshot(self, message: Message, store: Store) -> None:
+    def receive_snapshot(self, message: api.Message, store: Store) -> None:
         self.submit(ev.SnapshotReceived(message, store))
 
-    def relayed(self, batch: RelayBatch) -> None:
+    def receive_relay(self, batch: api.RelayBatch) -> None:
         self.submit(ev.Relayed(batch))
 
     @property
@@ -301,7 +290,7 @@ class Manager:
         self.submit(ev.SessionOpened(session.session_id, node_id))
         return session
 
-    def session_message(self, session: AgentSession, message: AgentMessage) -> None:
+    def session_message(self, session: AgentSession, message: api.AgentMessage) -> None:
         self.submit(ev.SessionMessage(session.session_id, message))
 
     def close_session(self, session: AgentSession) -> None:
@@ -345,7 +334,7 @@ class Manager:
         loop = asyncio.get_running_loop()
         try:
             for effect in self.core.handle_all(events, loop.time(), time.time_ns()):
-                self._perform(effect)
+                self._perform_effect(effect)
         except (RaftCorrupt, UnknownOperation) as error:
             self._fatal(str(error))
         except Exception as error:
@@ -355,25 +344,25 @@ class Manager:
             self._scheduled = True
             loop.call_soon(self._handle_waiting)
 
-    def _perform(self, effect: fx.Effect) -> None:
+    def _perform_effect(self, effect: fx.Effect) -> None:
         match effect:
             case fx.Persist():
                 self._disk.persist(effect)
             case fx.Send(messages):
                 self._transport.send(messages)
             case fx.Answer(token):
-                self._resolve(self._waiting, token, effect)
+                self._resolve_waiter(self._waiting, token, effect)
             case fx.ReadReady(token):
-                self._resolve(self._reading, token, None)
+                self._resolve_waiter(self._reading, token, None)
             case fx.Changed():
                 self.watches.publish(effect)
-                self.new_rows.came(len(effect.changes))
-                if any(change.table == TABLE_MEMBER for change in effect.changes):
+                self.new_rows.count_rows(len(effect.changes))
+                if any(change.table == api.TABLE_MEMBER for change in effect.changes):
                     self._transport.set_members(self.store.members())
             case fx.SessionSend(session_id, message, shared):
                 session = self._sessions.get(session_id)
                 if session is not None:
-                    session.outgoing.put_nowait(effect.written() if shared else message)
+                    session.outgoing.put_nowait(effect.to_bytes() if shared else message)
             case fx.SessionClose(session_id, reason):
                 session = self._forget_session(session_id)
                 if session is not None:
@@ -381,25 +370,25 @@ class Manager:
             case fx.Relay(raft_id, batch):
                 self._relay.send(raft_id, batch)
             case fx.RoleChanged():
-                self._note_role(effect)
+                self._on_role_changed(effect)
             case fx.MembersChanged(members):
                 self._transport.set_members(members)
             case fx.JoinAnswer(token):
-                self._resolve(self._joining, token, effect)
+                self._resolve_waiter(self._joining, token, effect)
             case fx.SendSnapshot(message):
                 self._spawn(self._send_snapshot(message))
             case fx.SaveSnapshot():
                 self._spawn(self._save_snapshot(effect))
             case fx.CompactLog(index):
                 self._disk.compact(index)
-            case fx.Again():
+            case fx.Yield():
                 asyncio.get_running_loop().call_soon(self.submit, ev.Resume())
             case fx.Notice(text, error):
                 log.log(logging.INFO if error is None else logging.ERROR, text, exc_info=error)
             case fx.Stop(reason):
                 self._stopped(RemovedFromCluster(reason))
 
-    def _note_role(self, effect: fx.RoleChanged) -> None:
+    def _on_role_changed(self, effect: fx.RoleChanged) -> None:
         who = "this manager" if effect.leading else f"manager {effect.leader:x}"
         log.info("term %d: %s", effect.term, f"{who} leads" if effect.leader else "no leader")
         self._role_changed.set()
@@ -409,7 +398,7 @@ class Manager:
         session.close_reason = reason
         session.outgoing.put_nowait(None)
 
-    async def _send_snapshot(self, message: Message) -> None:
+    async def _send_snapshot(self, message: api.Message) -> None:
         pieces = self._disk.read_snapshot(message.snapshot.index)
         try:
             ok = await self._transport.send_snapshot(message, pieces)
@@ -434,7 +423,7 @@ class Manager:
 
     # Small
 
-    def _promise(
+    def _add_waiter(
         self, waiting: "dict[int, asyncio.Future[_T]]"
     ) -> "tuple[int, asyncio.Future[_T]]":
         if self._is_stopped:
@@ -444,25 +433,27 @@ class Manager:
         waiting[self._token] = future
         return self._token, future
 
-    def _resolve(self, waiting: "dict[int, asyncio.Future[_T]]", token: int, value: _T) -> None:
+    def _resolve_waiter(
+        self, waiting: "dict[int, asyncio.Future[_T]]", token: int, value: _T
+    ) -> None:
         future = waiting.pop(token, None)
         if future is not None and not future.done():
             future.set_result(value)
 
     def _fail_waiting(self, reason: str) -> None:
         for token in list(self._waiting):
-            self._resolve(self._waiting, token, fx.Answer(token, None, reason))
+            self._resolve_waiter(self._waiting, token, fx.Answer(token, None, reason))
         for token in list(self._joining):
-            self._resolve(self._joining, token, fx.JoinAnswer(token, 0, reason))
+            self._resolve_waiter(self._joining, token, fx.JoinAnswer(token, 0, reason))
         for future in self._reading.values():
             if not future.done():
                 future.set_exception(Unavailable(reason))
         self._reading.clear()
 
-    def _unreachable(self, raft_id: int) -> None:
+    def _on_unreachable(self, raft_id: int) -> None:
         self.submit(ev.PeerUnreachable(raft_id))
 
-    def _refused(self, raft_id: int, reason: str) -> None:
+    def _on_rejected(self, raft_id: int, reason: str) -> None:
         log.warning("manager %x rejects our messages: %s", raft_id, reason)
         word = reason.partition(":")[0]
         if word == admission.REMOVED:

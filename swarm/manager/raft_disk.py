@@ -18,14 +18,14 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TypeVar
 
-from swarm.api.v1.raft_pb2 import Snapshot
+from swarm import api
 from swarm.daemon.priority import prefer_this_process
 from swarm.manager.core.effects import Persist, SaveSnapshot
 from swarm.manager.core.raft import MemoryStorage
 from swarm.manager.core.recovery import NewCluster
 from swarm.manager.core.store import Store
-from swarm.manager.garbage import loading
-from swarm.manager.raft_files import LOOK_FOR_ROOM_S, RaftFiles, SyncedTogether
+from swarm.manager.garbage import gc_paused
+from swarm.manager.raft_files import DISK_SPACE_RETRY_S, RaftFiles, WriteBatcher
 from swarm.manager.snapshots import SnapshotWriter
 from swarm.manager.wal import Wal
 from swarm.security.encryption import open_encrypter
@@ -59,7 +59,7 @@ class RaftDisk:
     def __init__(self, files: RaftFiles) -> None:
         self._files = files
         self._queue: queue.SimpleQueue[Persist | int | None] = queue.SimpleQueue()
-        self._held = SyncedTogether()
+        self._held = WriteBatcher()
         self._thread: threading.Thread | None = None
         self._snapshot_thread = ThreadPoolExecutor(1, thread_name_prefix="snapshots")
         self._had_room = True
@@ -68,7 +68,7 @@ class RaftDisk:
     @staticmethod
     def open(folder: Path, lock: KeyLock | None = None) -> Opened:
         """Read log and newest snapshot. CorruptFileError, NoSpaceError, FatalDiskError."""
-        with loading():
+        with gc_paused():
             return RaftDisk._open(folder, lock)
 
     @staticmethod
@@ -83,14 +83,14 @@ class RaftDisk:
         folder.mkdir(mode=0o700, parents=True, exist_ok=True)
         RaftFiles.create(folder, open_encrypter(folder, lock), beginning)
 
-    def begin_anew(self, beginning: NewCluster) -> None:
+    def recreate_log(self, beginning: NewCluster) -> None:
         """The beginning of another group on this disk: a snapshot above all that the log holds,
         as if a leader had sent it. From its rename on it is what the next `open` finds, and the
         log is void."""
-        self._files.begin_anew(beginning)
+        self._files.recreate_log(beginning)
 
     @staticmethod
-    def begin(folder: Path, lock: KeyLock | None = None) -> None:
+    def create_empty(folder: Path, lock: KeyLock | None = None) -> None:
         """An empty log for a manager that joins, in place of whatever is there. Where the folder
         is empty later on, the log was lost."""
         shutil.rmtree(folder, ignore_errors=True)
@@ -106,14 +106,14 @@ class RaftDisk:
     ) -> None:
         loop = asyncio.get_running_loop()
         self._thread = threading.Thread(
-            target=self._run, args=(loop, on_persisted, on_room, on_fatal), name="raft-log"
+            target=self._write_loop, args=(loop, on_persisted, on_room, on_fatal), name="raft-log"
         )
         self._thread.start()
 
     def persist(self, effect: Persist) -> None:
-        self._enqueue(self._held.add(effect))
+        self._queue_writes(self._held.add(effect))
 
-    def _enqueue(self, effects: Sequence[Persist]) -> None:
+    def _queue_writes(self, effects: Sequence[Persist]) -> None:
         for effect in effects:
             self._queue.put(effect)
 
@@ -124,7 +124,7 @@ class RaftDisk:
         """Serialised piece by piece, with a pause after each: a thread that computes keeps the
         interpreter from the loop for milliseconds at a time."""
 
-        def unhurried() -> Iterator[bytes]:
+        def paced_pieces() -> Iterator[bytes]:
             for piece in effect.image.serialised():
                 yield piece
                 time.sleep(_PAUSE_S)
@@ -134,14 +134,14 @@ class RaftDisk:
             effect.index,
             effect.term,
             effect.conf_state,
-            unhurried(),
+            paced_pieces(),
             effect.older,
         )
 
     def read_snapshot(self, index: int) -> Iterator[bytes]:
         return self._files.read_snapshot(index)
 
-    def begin_snapshot(self, snapshot: Snapshot) -> SnapshotWriter:
+    def begin_snapshot(self, snapshot: api.Snapshot) -> SnapshotWriter:
         return self._files.begin_snapshot(snapshot)
 
     def discard_snapshot(self, writer: SnapshotWriter) -> None:
@@ -161,7 +161,7 @@ class RaftDisk:
         )
 
     async def close(self) -> None:
-        self._enqueue(self._held.take())
+        self._queue_writes(self._held.pop_all())
         self._queue.put(None)
         if self._thread is not None:
             await asyncio.to_thread(self._thread.join)
@@ -169,7 +169,7 @@ class RaftDisk:
         await asyncio.to_thread(self._snapshot_thread.shutdown)
         self._files.log.close()
 
-    def _run(
+    def _write_loop(
         self,
         loop: asyncio.AbstractEventLoop,
         on_persisted: Callable[[int], None],
@@ -178,22 +178,22 @@ class RaftDisk:
     ) -> None:
         prefer_this_process()
         try:
-            while (work := self._take_all()) is not None:
+            while (work := self._drain_queue()) is not None:
                 number = self._files.write(work)
                 if number:
                     loop.call_soon_threadsafe(on_persisted, number)
-                enough = self._files.log.reserve()
+                enough = self._files.log.reserve_segment()
                 if enough != self._had_room:
                     self._had_room = enough
                     loop.call_soon_threadsafe(on_room, enough)
         except Exception as error:
             on_fatal(f"cannot write the cluster's log: {error}")
 
-    def _take_all(self) -> list[Persist | int] | None:
+    def _drain_queue(self) -> list[Persist | int] | None:
         """Everything that waits; None at the end. Nothing at all when it is time to look whether
         there is room again."""
         try:
-            item = self._queue.get(timeout=None if self._had_room else LOOK_FOR_ROOM_S)
+            item = self._queue.get(timeout=None if self._had_room else DISK_SPACE_RETRY_S)
         except queue.Empty:
             return []
         work: list[Persist | int] = []

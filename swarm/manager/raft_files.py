@@ -8,8 +8,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from swarm.api.v1.raft_pb2 import ConfState, HardState, Snapshot
-from swarm.api.v1.store_pb2 import SnapshotPiece
+from swarm import api
 from swarm.daemon.disk import REAL_DISK, Disk
 from swarm.manager.core.consensus import storage_from
 from swarm.manager.core.effects import Persist
@@ -21,7 +20,7 @@ from swarm.manager.wal import SEGMENT_BYTES, Wal
 from swarm.security.encryption import Encrypter
 
 # How often to look for room where there was none: nothing is written meanwhile that would show it.
-LOOK_FOR_ROOM_S = 1.0
+DISK_SPACE_RETRY_S = 1.0
 
 
 @dataclass(slots=True)
@@ -51,12 +50,14 @@ class RaftFiles:
     ) -> OpenedFiles:
         """Read log and newest snapshot. CorruptFileError, NoSpaceError, FatalDiskError."""
         snapshots = Snapshots(folder / "snapshots", encrypter, disk=disk)
-        newest = snapshots.newest()
+        newest = snapshots.find_newest()
         store, snapshot = Store(check_mutation), None
         if newest is not None:
-            snapshot = Snapshot(index=newest.index, term=newest.term, conf_state=newest.conf_state)
+            snapshot = api.Snapshot(
+                index=newest.index, term=newest.term, conf_state=newest.conf_state
+            )
             with snapshots.open_reader(newest.index) as reader:
-                pieces = (SnapshotPiece.FromString(chunk) for chunk in reader)
+                pieces = (api.SnapshotPiece.FromString(chunk) for chunk in reader)
                 store = Store.restore(pieces, check_mutation)
         log, hard_state, entries = Wal.open(
             folder / "wal",
@@ -80,7 +81,7 @@ class RaftFiles:
         segment_bytes: int = SEGMENT_BYTES,
     ) -> None:
         """The first manager's beginning: a snapshot with the group and its store."""
-        _save(Snapshots(folder / "snapshots", encrypter, disk=disk), beginning)
+        _save_first_snapshot(Snapshots(folder / "snapshots", encrypter, disk=disk), beginning)
         log, _, _ = Wal.open(
             folder / "wal",
             encrypter,
@@ -89,7 +90,7 @@ class RaftFiles:
             segment_bytes=segment_bytes,
             disk=disk,
         )
-        log.append(HardState(term=beginning.term, commit=beginning.index), [])
+        log.append(api.HardState(term=beginning.term, commit=beginning.index), [])
         log.sync()
         log.close()
 
@@ -109,17 +110,22 @@ class RaftFiles:
             self.log.sync()
         return number
 
-    def begin_anew(self, beginning: NewCluster) -> None:
+    def recreate_log(self, beginning: NewCluster) -> None:
         """The beginning of another group: a snapshot above all that the log holds, as if a leader
         had sent it. From its rename on it is what the next `open` finds, and the log is void."""
-        _save(self.snapshots, beginning)
+        _save_first_snapshot(self.snapshots, beginning)
 
     def save_snapshot(
-        self, index: int, term: int, conf_state: ConfState, pieces: Iterable[bytes], older: int = 0
+        self,
+        index: int,
+        term: int,
+        conf_state: api.ConfState,
+        pieces: Iterable[bytes],
+        older: int = 0,
     ) -> None:
         """`pieces`: of a `StoreImage.serialised`, each written as it comes. `older`: how many of
         the earlier snapshots a user wants kept; one is in any case."""
-        with self.snapshots.begin(index, term, conf_state) as writer:
+        with self.snapshots.open_writer(index, term, conf_state) as writer:
             for piece in pieces:
                 writer.write(piece)
             writer.commit()
@@ -129,9 +135,9 @@ class RaftFiles:
         with self.snapshots.open_reader(index) as reader:
             yield from reader
 
-    def begin_snapshot(self, snapshot: Snapshot) -> SnapshotWriter:
+    def begin_snapshot(self, snapshot: api.Snapshot) -> SnapshotWriter:
         """One that a leader sends."""
-        return self.snapshots.begin(snapshot.index, snapshot.term, snapshot.conf_state)
+        return self.snapshots.open_writer(snapshot.index, snapshot.term, snapshot.conf_state)
 
     def _earlier_snapshot_index(self) -> int:
         """Of the one before the newest, which is used if the newest can't be read. Older ones are
@@ -140,13 +146,13 @@ class RaftFiles:
         return kept[:2][-1].index if kept else 0
 
 
-def _save(snapshots: Snapshots, beginning: NewCluster) -> None:
+def _save_first_snapshot(snapshots: Snapshots, beginning: NewCluster) -> None:
     pieces = beginning.image.serialised()
     snapshots.save(beginning.index, beginning.term, beginning.conf_state, pieces)
 
 
 @dataclass(slots=True)
-class SyncedTogether:
+class WriteBatcher:
     """What needs no sync waits for what does, and goes along with it."""
 
     _held: list[Persist] = field(default_factory=list[Persist])
@@ -154,8 +160,8 @@ class SyncedTogether:
     def add(self, effect: Persist) -> list[Persist]:
         """What is to be written now, in order."""
         self._held.append(effect)
-        return self.take() if effect.must_sync or effect.snapshot is not None else []
+        return self.pop_all() if effect.must_sync or effect.snapshot is not None else []
 
-    def take(self) -> list[Persist]:
+    def pop_all(self) -> list[Persist]:
         held, self._held = self._held, []
         return held

@@ -10,7 +10,7 @@ from collections.abc import Callable
 
 import grpc.aio
 
-from swarm.api.v1.managers_pb2 import RelayBatch
+from swarm import api
 from swarm.api.v1.managers_pb2_grpc import ManagersStub
 from swarm.manager.transport import next_pause_s
 
@@ -26,14 +26,14 @@ class RelayStream:
         self._address_of = address_of
         self._open_channel = open_channel
         self._leader = 0
-        self._waiting: asyncio.Queue[RelayBatch] = asyncio.Queue(_WAITING_MAX)
+        self._waiting: asyncio.Queue[api.RelayBatch] = asyncio.Queue(_WAITING_MAX)
         self._task: asyncio.Task[None] | None = None
         self._pause_s = 0.0
 
-    def send(self, leader: int, batch: RelayBatch) -> None:
+    def send(self, leader: int, batch: api.RelayBatch) -> None:
         """To this leader; dropped when too much waits already."""
         if leader != self._leader or self._task is None or self._task.done():
-            self._connect(leader)
+            self._open_stream(leader)
         try:
             self._waiting.put_nowait(batch)
         except asyncio.QueueFull:
@@ -42,16 +42,16 @@ class RelayStream:
     def reconnect(self) -> None:
         self._leader = 0
 
-    def _connect(self, leader: int) -> None:
+    def _open_stream(self, leader: int) -> None:
         if self._task is not None:
             self._task.cancel()
         self._leader = leader
         self._waiting = asyncio.Queue(_WAITING_MAX)
         self._task = asyncio.create_task(
-            self._run(self._address_of(leader), self._waiting), name="relay"
+            self._send_batches(self._address_of(leader), self._waiting), name="relay"
         )
 
-    async def _run(self, address: str, waiting: "asyncio.Queue[RelayBatch]") -> None:
+    async def _send_batches(self, address: str, waiting: "asyncio.Queue[api.RelayBatch]") -> None:
         if not address:
             return
         began = time.monotonic()

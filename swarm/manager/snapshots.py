@@ -21,18 +21,18 @@ from pathlib import Path
 from types import TracebackType
 from typing import BinaryIO
 
-from swarm.api.v1.raft_pb2 import ConfState, Snapshot
+from swarm import api
 from swarm.daemon.disk import (
     REAL_DISK,
     CorruptFileError,
     Disk,
     FatalDiskError,
     NoSpaceError,
-    fatal,
+    fatal_error,
     fsync_folder,
     is_no_space,
     make_folder,
-    remove,
+    remove_file,
     sync_file,
     write_all,
 )
@@ -75,7 +75,7 @@ class SnapshotInfo:
 
     index: int
     term: int
-    conf_state: ConfState
+    conf_state: api.ConfState
     path: Path
 
 
@@ -92,7 +92,7 @@ class Snapshots:
         self._attempts = itertools.count()
         # Found by `newest`, and not set aside yet.
         self._broken: list[CorruptFileError] = []
-        for unfinished in self._named("*.tmp"):
+        for unfinished in self._find_files("*.tmp"):
             self._disk.unlink(unfinished)
 
     def list(self) -> list[SnapshotInfo]:
@@ -102,9 +102,9 @@ class Snapshots:
             WrongKeyError: they are sealed with another key.
         """
         found: list[SnapshotInfo] = []
-        for path in self._paths():
+        for path in self._list_paths():
             try:
-                with self._reader(path) as reader:
+                with self._open_file(path) as reader:
                     found.append(reader.info)
             except FileNotFoundError:
                 continue  # pruned by another thread since the folder was read
@@ -112,7 +112,7 @@ class Snapshots:
                 log.warning("%s", error)
         return found
 
-    def newest(self) -> SnapshotInfo | None:
+    def find_newest(self) -> SnapshotInfo | None:
         """The newest snapshot whose whole content is intact, None when there never was one.
 
         Where an older one is intact, whether the log reaches back to that is for the log to say;
@@ -123,9 +123,9 @@ class Snapshots:
             WrongKeyError: they are sealed with another key.
         """
         broken: list[CorruptFileError] = []
-        for path in self._paths():
+        for path in self._list_paths():
             try:
-                with self._reader(path) as reader:
+                with self._open_file(path) as reader:
                     for _ in reader:
                         pass
                     for error in broken:
@@ -148,15 +148,15 @@ class Snapshots:
             fsync_folder(self._folder, self._disk)
 
     def save(
-        self, index: int, term: int, conf_state: ConfState, chunks: Iterable[bytes]
+        self, index: int, term: int, conf_state: api.ConfState, chunks: Iterable[bytes]
     ) -> SnapshotInfo:
         """Write a snapshot as :meth:`begin` does, from start to end."""
-        with self.begin(index, term, conf_state) as writer:
+        with self.open_writer(index, term, conf_state) as writer:
             for chunk in chunks:
                 writer.write(chunk)
             return writer.commit()
 
-    def begin(self, index: int, term: int, conf_state: ConfState) -> "SnapshotWriter":
+    def open_writer(self, index: int, term: int, conf_state: api.ConfState) -> "SnapshotWriter":
         """Begin a snapshot, of this manager's state or one received from a leader.
 
         Raises:
@@ -175,31 +175,31 @@ class Snapshots:
             FileNotFoundError: there is none at this index.
             CorruptFileError: it is damaged.
         """
-        for path in self._paths():
+        for path in self._list_paths():
             if path.name.startswith(f"{index:016x}-"):
-                return self._reader(path)
+                return self._open_file(path)
         raise FileNotFoundError(f"{self._folder} has no snapshot at index {index}.")
 
     def prune(self, keep: int = 2) -> int:
         """Remove all but the newest ``keep``, and what was set aside; returns how many."""
-        paths = self._paths()
+        paths = self._list_paths()
         unneeded = [*paths[keep:]]
         if len(paths) >= keep:
-            unneeded.extend(self._named("*.broken"))
+            unneeded.extend(self._find_files("*.broken"))
         for path in unneeded:
             self._disk.unlink(path)
         if unneeded:
             fsync_folder(self._folder, self._disk)
         return len(unneeded)
 
-    def _paths(self) -> Sequence[Path]:
+    def _list_paths(self) -> Sequence[Path]:
         names = (name for name in self._disk.names(self._folder) if _NAME.fullmatch(name))
         return [self._folder / name for name in sorted(names, reverse=True)]
 
-    def _named(self, pattern: str) -> Sequence[Path]:
+    def _find_files(self, pattern: str) -> Sequence[Path]:
         return [self._folder / n for n in self._disk.names(self._folder) if fnmatch(n, pattern)]
 
-    def _reader(self, path: Path) -> "SnapshotReader":
+    def _open_file(self, path: Path) -> "SnapshotReader":
         return SnapshotReader(path, self._encrypter, self._disk)
 
 
@@ -226,10 +226,10 @@ class SnapshotWriter:
             flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC
             self._fd = disk.open(beside, flags, 0o600)
         except OSError as error:
-            raise self._failed(error) from error
-        subject = Snapshot(index=info.index, term=info.term, conf_state=info.conf_state)
-        self._put(_MAGIC)
-        self._put_frame(_Kind.SUBJECT, 0, subject.SerializeToString())
+            raise self._write_error(error) from error
+        subject = api.Snapshot(index=info.index, term=info.term, conf_state=info.conf_state)
+        self._write_bytes(_MAGIC)
+        self._write_frame(_Kind.SUBJECT, 0, subject.SerializeToString())
 
     def write(self, chunk: bytes) -> None:
         """Add a chunk; readers get the same chunks.
@@ -241,12 +241,12 @@ class SnapshotWriter:
         """
         if len(chunk) > MAX_CHUNK_BYTES:
             raise ValueError(f"a chunk has {MAX_CHUNK_BYTES} bytes at most, not {len(chunk)}")
-        self._put_frame(_Kind.CHUNK, self._chunks, chunk)
+        self._write_frame(_Kind.CHUNK, self._chunks, chunk)
         self._chunks += 1
         self.bytes_written += len(chunk)
         self.checksum = zlib.crc32(chunk, self.checksum)
         if self._offset - self._synced >= _SYNC_BYTES:
-            self._sync()
+            self._sync_data()
 
     def commit(self, checksum: int | None = None) -> SnapshotInfo:
         """Make the snapshot durable and visible.
@@ -266,21 +266,21 @@ class SnapshotWriter:
                 "it again."
             )
         trailer = _TRAILER.pack(self._chunks, self.bytes_written, self.checksum)
-        self._put_frame(_Kind.TRAILER, self._chunks, trailer)
+        self._write_frame(_Kind.TRAILER, self._chunks, trailer)
         sync_file(self._fd, self._beside, self._disk)
-        self._close()
+        self._close_file()
         try:
             self._disk.rename(self._beside, self._info.path)
         except OSError as error:
-            raise fatal("renaming", self._beside, error) from error
+            raise fatal_error("renaming", self._beside, error) from error
         fsync_folder(self._info.path.parent, self._disk)
         return self._info
 
     def discard(self) -> None:
         """Remove what was written; nothing after a commit."""
         if self._fd >= 0:
-            self._close()
-            remove(self._beside, self._disk)
+            self._close_file()
+            remove_file(self._beside, self._disk)
 
     def __enter__(self) -> "SnapshotWriter":
         return self
@@ -293,36 +293,36 @@ class SnapshotWriter:
     ) -> None:
         self.discard()
 
-    def _put_frame(self, kind: _Kind, number: int, plaintext: bytes) -> None:
-        context = _context(self._info.index, self._info.term, kind, number)
+    def _write_frame(self, kind: _Kind, number: int, plaintext: bytes) -> None:
+        context = _seal_context(self._info.index, self._info.term, kind, number)
         sealed = self._encrypter.seal(plaintext, context)
-        self._put(_FRAME.pack(kind, len(sealed)) + sealed)
+        self._write_bytes(_FRAME.pack(kind, len(sealed)) + sealed)
 
-    def _put(self, data: bytes) -> None:
+    def _write_bytes(self, data: bytes) -> None:
         if self._fd < 0:
             raise ValueError("the snapshot is committed or discarded already")
         try:
             write_all(self._fd, data, self._offset, self._disk)
         except OSError as error:
             self.discard()
-            raise self._failed(error) from error
+            raise self._write_error(error) from error
         self._offset += len(data)
 
-    def _failed(self, error: OSError) -> NoSpaceError | FatalDiskError:
+    def _write_error(self, error: OSError) -> NoSpaceError | FatalDiskError:
         if is_no_space(error):
             return NoSpaceError(
                 f"The disk is too full for a snapshot. Free some space in {self._beside.parent}."
             )
-        return fatal("writing", self._beside, error)
+        return fatal_error("writing", self._beside, error)
 
-    def _sync(self) -> None:
+    def _sync_data(self) -> None:
         try:
             self._disk.fdatasync(self._fd)
         except OSError as error:
-            raise fatal("fdatasync of", self._beside, error) from error
+            raise fatal_error("fdatasync of", self._beside, error) from error
         self._synced = self._offset
 
-    def _close(self) -> None:
+    def _close_file(self) -> None:
         self._disk.close(self._fd)
         self._fd = -1
 
@@ -364,9 +364,9 @@ class SnapshotReader:
             checksum = zlib.crc32(plaintext, checksum)
             yield plaintext
         if plaintext != _TRAILER.pack(chunks, length, checksum):
-            raise self._damaged("its checksum is wrong")
+            raise self._damage_error("its checksum is wrong")
         if self._file.read(1):
-            raise self._damaged("there is more data after its end")
+            raise self._damage_error("there is more data after its end")
 
     def close(self) -> None:
         """Close the file."""
@@ -384,46 +384,46 @@ class SnapshotReader:
         self.close()
 
     def _read_subject(self) -> SnapshotInfo:
-        if self._read(len(_MAGIC)) != _MAGIC:
-            raise self._damaged("it doesn't begin like a snapshot of this version")
+        if self._read_bytes(len(_MAGIC)) != _MAGIC:
+            raise self._damage_error("it doesn't begin like a snapshot of this version")
         _, plaintext = self._read_frame((_Kind.SUBJECT,), 0)
-        subject = Snapshot.FromString(plaintext)
+        subject = api.Snapshot.FromString(plaintext)
         return SnapshotInfo(subject.index, subject.term, subject.conf_state, self._path)
 
     def _read_frame(self, expected: tuple[_Kind, ...], number: int) -> tuple[_Kind, bytes]:
         place = self._file.tell()
-        header = self._read(_FRAME.size)
+        header = self._read_bytes(_FRAME.size)
         if len(header) < _FRAME.size:
-            raise self._damaged("it is incomplete", place)
+            raise self._damage_error("it is incomplete", place)
         kind, length = _FRAME.unpack(header)
         if kind not in expected or length > MAX_CHUNK_BYTES + Encrypter.overhead:
-            raise self._damaged("the header of a part is not valid", place)
-        sealed = self._read(length)
+            raise self._damage_error("the header of a part is not valid", place)
+        sealed = self._read_bytes(length)
         if len(sealed) < length:
-            raise self._damaged("it is incomplete", place)
+            raise self._damage_error("it is incomplete", place)
         try:
             plaintext = self._encrypter.open(
-                sealed, _context(self._index, self._term, kind, number)
+                sealed, _seal_context(self._index, self._term, kind, number)
             )
         except WrongKeyError:
             raise
         except SecurityError as error:
-            raise self._damaged(str(error), place) from error
+            raise self._damage_error(str(error), place) from error
         return _Kind(kind), plaintext
 
-    def _read(self, size: int) -> bytes:
+    def _read_bytes(self, size: int) -> bytes:
         try:
             return self._file.read(size)
         except OSError as error:
             if error.errno != errno.EIO:
-                raise fatal("reading", self._path, error) from error
+                raise fatal_error("reading", self._path, error) from error
             # Of a sector that is gone: an older snapshot may do.
-            raise self._damaged("the disk can't read it (see dmesg)") from error
+            raise self._damage_error("the disk can't read it (see dmesg)") from error
 
-    def _damaged(self, problem: str, offset: int | None = None) -> CorruptFileError:
+    def _damage_error(self, problem: str, offset: int | None = None) -> CorruptFileError:
         place = self._file.tell() if offset is None else offset
         return CorruptFileError(self._path, place, problem, recovery_hint(self._path.parent.parent))
 
 
-def _context(index: int, term: int, kind: int, number: int) -> bytes:
+def _seal_context(index: int, term: int, kind: int, number: int) -> bytes:
     return _CONTEXT.pack(b"swarmsnp", index, term, kind, number)

@@ -16,14 +16,7 @@ from dataclasses import dataclass, field
 import grpc
 import grpc.aio
 
-from swarm.api.v1.node_pb2 import Member
-from swarm.api.v1.raft_pb2 import (
-    MSG_APP,
-    Message,
-    RaftBatch,
-    RaftStreamSummary,
-    SnapshotChunk,
-)
+from swarm import api
 from swarm.api.v1.raft_pb2_grpc import RaftStub
 
 log = logging.getLogger(__name__)
@@ -34,9 +27,9 @@ _BATCH_BYTES = 2 << 20
 _BACKOFF_FIRST_S = 0.1
 _BACKOFF_MAX_S = 1.0
 _SNAPSHOT_TIMEOUT_S = 600.0
-_LAST_WORD_S = 1.0
+_STATUS_TIMEOUT_S = 1.0
 # An append without entries says only what is committed: it waits this long for company.
-_COMPANY_S = 0.005
+_COMMIT_DELAY_S = 0.005
 
 # Which raft id is calling, of which incarnation of the cluster: see `membership.admission`.
 RAFT_ID_METADATA = "swarm-raft-id"
@@ -56,34 +49,34 @@ def next_pause_s(last_s: float, lived_s: float) -> float:
 
 @dataclass(slots=True)
 class Outbox:
-    messages: deque[Message] = field(default_factory=deque[Message])
+    messages: deque[api.Message] = field(default_factory=deque[api.Message])
     size_bytes: int = 0
     filled: asyncio.Event = field(default_factory=asyncio.Event)
     due: asyncio.TimerHandle | None = None
 
-    def put(self, message: Message) -> bool:
+    def put(self, message: api.Message) -> bool:
         """Add the message, unless too much waits already. Its own size does not matter: one that
         never went out would stop the log for good."""
         if len(self.messages) >= _OUTBOX_MESSAGES_MAX or self.size_bytes >= _OUTBOX_BYTES_MAX:
             return False
         self.messages.append(message)
         self.size_bytes += message.ByteSize()
-        if message.type != MSG_APP or message.entries:
+        if message.type != api.MSG_APP or message.entries:
             self.filled.set()
         elif self.due is None:
-            self.due = asyncio.get_running_loop().call_later(_COMPANY_S, self._fill)
+            self.due = asyncio.get_running_loop().call_later(_COMMIT_DELAY_S, self._wake_sender)
         return True
 
-    def _fill(self) -> None:
+    def _wake_sender(self) -> None:
         self.due = None
         if self.messages:
             self.filled.set()
 
-    async def take(self) -> RaftBatch:
+    async def next_batch(self) -> api.RaftBatch:
         """All that waits, up to a batch's size."""
         await self.filled.wait()
         self.filled.clear()
-        batch = RaftBatch()
+        batch = api.RaftBatch()
         taken = 0
         while self.messages and taken < _BATCH_BYTES:
             message = self.messages.popleft()
@@ -105,25 +98,25 @@ class Outbox:
 
 
 class _Peer:
-    def __init__(self, member: Member, transport: "Transport") -> None:
+    def __init__(self, member: api.Member, transport: "Transport") -> None:
         self.raft_id = member.raft_id
         self.address = member.address
         self.outbox = Outbox()
         self._transport = transport
         self._channel: grpc.aio.Channel | None = None
-        self._task = asyncio.create_task(self._run(), name=f"raft-peer-{member.raft_id}")
+        self._task = asyncio.create_task(self._keep_connected(), name=f"raft-peer-{member.raft_id}")
 
-    def channel(self) -> grpc.aio.Channel:
+    def get_channel(self) -> grpc.aio.Channel:
         if self._channel is None:
             self._channel = self._transport.open_channel(self.address)
         return self._channel
 
-    async def _run(self) -> None:
+    async def _keep_connected(self) -> None:
         pause_s = 0.0
         while True:
             began = time.monotonic()
             try:
-                await self._stream()
+                await self._run_stream()
             except TimeoutError:
                 pass
             except grpc.aio.AioRpcError as error:
@@ -135,8 +128,8 @@ class _Peer:
             pause_s = next_pause_s(pause_s, time.monotonic() - began)
             await asyncio.sleep(pause_s)
 
-    async def _stream(self) -> None:
-        call = RaftStub(self.channel()).Stream(metadata=self._transport.introduction())
+    async def _run_stream(self) -> None:
+        call = RaftStub(self.get_channel()).Stream(metadata=self._transport.call_metadata())
         sending: asyncio.Future[None] | None = None
         try:
             await call.wait_for_connection()
@@ -144,7 +137,7 @@ class _Peer:
             ended = asyncio.ensure_future(call.code())
             await asyncio.wait({sending, ended}, return_when=asyncio.FIRST_COMPLETED)
             # A write fails a moment before the stream says why it ended.
-            code = await asyncio.wait_for(ended, _LAST_WORD_S)
+            code = await asyncio.wait_for(ended, _STATUS_TIMEOUT_S)
             details = await call.details()
             raise grpc.aio.AioRpcError(
                 code, grpc.aio.Metadata(), grpc.aio.Metadata(), details=details
@@ -156,10 +149,10 @@ class _Peer:
                 await asyncio.gather(sending, return_exceptions=True)
 
     async def _send_batches(
-        self, call: "grpc.aio.StreamUnaryCall[RaftBatch, RaftStreamSummary]"
+        self, call: "grpc.aio.StreamUnaryCall[api.RaftBatch, api.RaftStreamSummary]"
     ) -> None:
         while True:
-            await call.write(await self.outbox.take())
+            await call.write(await self.outbox.next_batch())
 
     async def _drop_channel(self) -> None:
         if self._channel is not None:
@@ -194,13 +187,13 @@ class Transport:
         self.refused = refused
         self._peers: dict[int, _Peer] = {}
         # Of `set_members`, and those that only said themselves who they are.
-        self._members: dict[int, Member] = {}
-        self._introduced: dict[int, Member] = {}
+        self._members: dict[int, api.Member] = {}
+        self._introduced: dict[int, api.Member] = {}
         # Where members say that they are, and the group does not know them.
         self.moved: dict[int, str] = {}
         self._closing: set[asyncio.Task[None]] = set()
 
-    def introduction(self) -> tuple[tuple[str, str], ...]:
+    def call_metadata(self) -> tuple[tuple[str, str], ...]:
         """Who this is, in a call's metadata."""
         return (
             (RAFT_ID_METADATA, str(self.raft_id)),
@@ -208,13 +201,13 @@ class Transport:
             (ADDRESS_METADATA, self.address),
         )
 
-    def set_members(self, members: Iterable[Member]) -> None:
+    def set_members(self, members: Iterable[api.Member]) -> None:
         """Talk to these; a peer whose address changed gets a new connection."""
         self._members = {member.raft_id: member for member in members}
         self.moved.clear()
-        self._connect()
+        self._sync_peers()
 
-    def introduce(self, raft_id: int, address: str) -> None:
+    def introduce_peer(self, raft_id: int, address: str) -> None:
         """It calls from there. Answered, as long as no member under that id is known: this manager
         may be behind, and its leader have joined since."""
         member = self._members.get(raft_id)
@@ -222,10 +215,10 @@ class Transport:
             self.moved[raft_id] = address
         known = self._introduced.get(raft_id)
         if address and raft_id not in self._members and (known is None or known.address != address):
-            self._introduced[raft_id] = Member(raft_id=raft_id, address=address)
-            self._connect()
+            self._introduced[raft_id] = api.Member(raft_id=raft_id, address=address)
+            self._sync_peers()
 
-    def _connect(self) -> None:
+    def _sync_peers(self) -> None:
         for raft_id in self._members:
             self._introduced.pop(raft_id, None)
         everybody = {**self._introduced, **self._members}
@@ -248,13 +241,13 @@ class Transport:
         self.set_members(())
         self.set_members(members)
 
-    def send(self, messages: Iterable[Message]) -> None:
+    def send(self, messages: Iterable[api.Message]) -> None:
         for message in messages:
             peer = self._peers.get(message.to)
             if peer is not None and not peer.outbox.put(message):
                 self.unreachable(message.to)
 
-    async def send_snapshot(self, message: Message, pieces: Iterator[bytes]) -> bool:
+    async def send_snapshot(self, message: api.Message, pieces: Iterator[bytes]) -> bool:
         """Stream a snapshot; True when the peer has it, durable. Raises what reading it raises.
 
         On a connection of its own: it does not end with the other stream, and no heartbeat
@@ -266,7 +259,7 @@ class Transport:
         try:
             async with self.open_channel(peer.address) as channel:
                 call = RaftStub(channel).SendSnapshot(
-                    metadata=self.introduction(), timeout=_SNAPSHOT_TIMEOUT_S
+                    metadata=self.call_metadata(), timeout=_SNAPSHOT_TIMEOUT_S
                 )
                 # Not by gRPC, which takes an error of the iterator for a cancelled call.
                 with suppress(asyncio.InvalidStateError):  # it has ended, and says why below
@@ -291,12 +284,12 @@ class Transport:
 
 
 async def _snapshot_chunks(
-    message: Message, pieces: Iterator[bytes]
-) -> AsyncIterator[SnapshotChunk]:
+    message: api.Message, pieces: Iterator[bytes]
+) -> AsyncIterator[api.SnapshotChunk]:
     """The file's pieces, read in a thread: neither the loop nor memory is held up."""
     checksum = 0
-    yield SnapshotChunk(message=message)
+    yield api.SnapshotChunk(message=message)
     while (piece := await asyncio.to_thread(next, pieces, None)) is not None:
         checksum = zlib.crc32(piece, checksum)
-        yield SnapshotChunk(data=piece)
-    yield SnapshotChunk(last=True, checksum=checksum)
+        yield api.SnapshotChunk(data=piece)
+    yield api.SnapshotChunk(last=True, checksum=checksum)

@@ -7,8 +7,7 @@ from collections.abc import AsyncGenerator, Callable, Iterable, Mapping, Sequenc
 
 import grpc.aio
 
-from swarm.api.v1.task_pb2 import Task
-from swarm.api.v1.usage_pb2 import MeasureRequest, TaskUsage
+from swarm import api
 from swarm.api.v1.usage_pb2_grpc import TaskNodeStub
 from swarm.manager.agents import Agents
 
@@ -24,14 +23,14 @@ class Usages:
         self._agents = agents
 
     async def follow(
-        self, tasks_now: Callable[[], Sequence[Task] | None]
-    ) -> AsyncGenerator[list[TaskUsage], None]:
+        self, tasks_now: Callable[[], Sequence[api.Task] | None]
+    ) -> AsyncGenerator[list[api.TaskUsage], None]:
         """Of these tasks, or all that run (None), as they are at each moment. Without an end."""
         channels: dict[tuple[str, str], grpc.aio.Channel] = {}
         clock = asyncio.get_running_loop().time
         turns = asyncio.Semaphore(_ASKED_AT_ONCE)
 
-        async def ask(place: tuple[str, str], task_ids: list[str]) -> list[TaskUsage]:
+        async def ask(place: tuple[str, str], task_ids: list[str]) -> list[api.TaskUsage]:
             async with turns:
                 if place not in channels:
                     channels[place] = self._agents.open_channel(*place)
@@ -50,7 +49,7 @@ class Usages:
             for channel in channels.values():
                 await channel.close()
 
-    def _by_node(self, tasks: Iterable[Task] | None) -> Mapping[tuple[str, str], list[str]]:
+    def _by_node(self, tasks: Iterable[api.Task] | None) -> Mapping[tuple[str, str], list[str]]:
         """By address and id of the nodes that are up, which tasks are asked for; none: all."""
         places = {node_id: (at, node_id) for node_id, at in self._agents.addresses().items()}
         if tasks is None:
@@ -62,9 +61,9 @@ class Usages:
         return wanted
 
 
-async def _ask(channel: grpc.aio.Channel, node_id: str, task_ids: list[str]) -> list[TaskUsage]:
+async def _ask(channel: grpc.aio.Channel, node_id: str, task_ids: list[str]) -> list[api.TaskUsage]:
     try:
-        request = MeasureRequest(task_ids=task_ids)
+        request = api.MeasureRequest(task_ids=task_ids)
         answer = await TaskNodeStub(channel).Measure(request, timeout=_ANSWER_S)
     except grpc.aio.AioRpcError:
         return []

@@ -7,7 +7,7 @@ from collections.abc import Mapping, Sequence
 
 import grpc.aio
 
-from swarm.api.v1 import volume_pb2 as pb
+from swarm import api
 from swarm.api.v1.volume_pb2_grpc import VolumeNodeStub
 from swarm.manager.agents import Agents
 
@@ -19,11 +19,11 @@ class NodeVolumes:
     def __init__(self, agents: Agents) -> None:
         self._agents = agents
 
-    async def list(self) -> dict[str, Sequence[pb.Volume]]:
+    async def list(self) -> dict[str, Sequence[api.Volume]]:
         """By the nodes that answer."""
 
-        async def ask(channel: grpc.aio.Channel, node_id: str) -> Sequence[pb.Volume]:
-            request = pb.NodeVolumesRequest()
+        async def ask(channel: grpc.aio.Channel, node_id: str) -> Sequence[api.Volume]:
+            request = api.NodeVolumesRequest()
             answer = await VolumeNodeStub(channel).List(request, timeout=_ANSWER_S)
             for volume in answer.volumes:
                 volume.node_id = node_id
@@ -31,14 +31,14 @@ class NodeVolumes:
 
         return await self._agents.ask(self._agents.addresses(), ask, _ANSWER_S)
 
-    async def remove(self, names: Mapping[str, Sequence[str]]) -> list[pb.VolumeRemoval]:
+    async def remove(self, names: Mapping[str, Sequence[str]]) -> list[api.VolumeRemoval]:
         """`names` by node. What became of those whose nodes answer in time."""
         began = time.monotonic()
 
-        async def ask(channel: grpc.aio.Channel, node_id: str) -> Sequence[pb.VolumeRemoval]:
+        async def ask(channel: grpc.aio.Channel, node_id: str) -> Sequence[api.VolumeRemoval]:
             if time.monotonic() > began + _ANSWER_S:
                 return ()  # its turn came late: a service may name them by now
-            request = pb.RemoveNodeVolumesRequest(names=names[node_id])
+            request = api.RemoveNodeVolumesRequest(names=names[node_id])
             answer = await VolumeNodeStub(channel).Remove(request, timeout=_ANSWER_S)
             for removal in answer.removals:
                 removal.node_id = node_id

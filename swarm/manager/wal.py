@@ -16,18 +16,18 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from swarm.api.v1.raft_pb2 import Entry, HardState
+from swarm import api
 from swarm.daemon.disk import (
     REAL_DISK,
     Disk,
     FatalDiskError,
     NoSpaceError,
-    fatal,
+    fatal_error,
     fsync_folder,
     make_folder,
     write_all,
 )
-from swarm.manager.wal_records import RecordType, encode, encoded_size
+from swarm.manager.wal_records import RecordType, encode_record, encoded_size
 from swarm.manager.wal_replay import Replay, SegmentHeader, pack_batch, seal_context
 from swarm.manager.wal_segments import (
     NextSegment,
@@ -50,7 +50,7 @@ log = logging.getLogger(__name__)
 
 
 @dataclass(slots=True)
-class _Open:
+class _OpenSegment:
     """The segment that is written to."""
 
     fd: int
@@ -81,7 +81,7 @@ class Wal:
         segment_bytes: int = SEGMENT_BYTES,
         segment_records: int = SEGMENT_RECORDS,
         disk: Disk = REAL_DISK,
-    ) -> tuple["Wal", HardState, list[Entry]]:
+    ) -> tuple["Wal", api.HardState, list[api.Entry]]:
         """Open the log in ``folder``, or begin one where there is none.
 
         Args:
@@ -107,19 +107,19 @@ class Wal:
         wal = Wal(folder, encrypter, segment_bytes, segment_records, disk)
         segments = list_segments(folder, disk)
         if not segments:
-            wal._begin(SegmentHeader(1, snapshot_index + 1, snapshot_term))
-            return wal, HardState(commit=snapshot_index), []
+            wal._start_segment(SegmentHeader(1, snapshot_index + 1, snapshot_term))
+            return wal, api.HardState(commit=snapshot_index), []
         replay = Replay(folder, encrypter, segments, snapshot_index, disk)
         entries = replay.entries_after(snapshot_index, snapshot_term)
         try:
-            wal._continue(segments, replay)
+            wal._resume_segment(segments, replay)
             if entries is None:
                 log.info("the log continues after the snapshot at index %d", snapshot_index)
                 wal.restart(snapshot_index, snapshot_term)
         except BaseException:
-            wal._release()
+            wal._close_files()
             raise
-        hard_state = HardState()
+        hard_state = api.HardState()
         hard_state.CopyFrom(wal._hard_state)
         # A snapshot holds committed entries only, whatever was known of them when it came.
         hard_state.commit = max(hard_state.commit, snapshot_index)
@@ -138,12 +138,12 @@ class Wal:
         self._disk = disk
         self._segment_records = segment_records
         self._segments: list[Segment] = []
-        self._open = _Open(-1, folder, 0, 0, 0, 0)
+        self._open = _OpenSegment(-1, folder, 0, 0, 0, 0)
         self._next = NextSegment(folder, disk, segment_bytes)
-        self._next.discard()
+        self._next.discard_file()
         self._number = 0
-        self._hard_state = HardState()
-        self._pending_hard_state: HardState | None = None
+        self._hard_state = api.HardState()
+        self._pending_hard_state: api.HardState | None = None
         self._pending: list[tuple[int, int, bytes]] = []
         # Of what is on disk; last_index is of what was appended.
         self._synced_index = 0
@@ -162,18 +162,18 @@ class Wal:
     def room_bytes(self) -> int:
         """How many bytes can be written without asking the file system for space."""
         left = self._open.capacity - self._open.offset
-        return left + (self._next.size_bytes if self._next.ready else 0)
+        return left + (self._next.size_bytes if self._next.is_ready else 0)
 
     # --- writing --------------------------------------------------------------------------
 
-    def append(self, hard_state: HardState | None, entries: Sequence[Entry]) -> None:
+    def append(self, hard_state: api.HardState | None, entries: Sequence[api.Entry]) -> None:
         """Take over what :meth:`sync` is to write.
 
         Raises:
             ValueError: the entries do not connect to the log.
             FatalDiskError: an earlier write failed.
         """
-        self._check()
+        self._raise_if_failed()
         if entries:
             first, last = entries[0].index, entries[-1].index
             if first > self.last_index + 1 or last - first + 1 != len(entries):
@@ -190,7 +190,7 @@ class Wal:
             )
             self.last_index = last
         if hard_state is not None:
-            self._pending_hard_state = HardState()
+            self._pending_hard_state = api.HardState()
             self._pending_hard_state.CopyFrom(hard_state)
 
     def sync(self) -> None:
@@ -201,11 +201,11 @@ class Wal:
                 held, and a later call may succeed.
             FatalDiskError: the process must end; later calls raise it again.
         """
-        self._check()
+        self._raise_if_failed()
         while self._pending or self._pending_hard_state is not None:
             self._write_batch()
-        if not self._next.ready:
-            self.reserve()
+        if not self._next.is_ready:
+            self.reserve_segment()
 
     def restart(self, index: int, term: int) -> None:
         """Let the log continue after a snapshot from a leader; all entries before are void.
@@ -215,31 +215,31 @@ class Wal:
         Raises:
             NoSpaceError, FatalDiskError: as :meth:`sync`.
         """
-        self._check()
+        self._raise_if_failed()
         self._pending.clear()
         if self._pending_hard_state is not None:
-            self._hard_state = self._bounded(self._pending_hard_state, index)
+            self._hard_state = self._clamp_commit(self._pending_hard_state, index)
             self._pending_hard_state = None
-        self._hard_state = self._bounded(self._hard_state, index)
-        self._begin(SegmentHeader(self._open.sequence + 1, index + 1, term, restart=True))
+        self._hard_state = self._clamp_commit(self._hard_state, index)
+        self._start_segment(SegmentHeader(self._open.sequence + 1, index + 1, term, restart=True))
 
-    def reserve(self) -> bool:
+    def reserve_segment(self) -> bool:
         """Allocate the next segment unless it is; False when there is no space for it.
 
         Raises:
             FatalDiskError: the disk failed.
         """
-        self._check()
-        if not self._next.ready:
+        self._raise_if_failed()
+        if not self._next.is_ready:
             try:
-                self._next.prepare()
+                self._next.allocate_file()
             except NoSpaceError as error:
                 if not self._said_no_room:
                     log.warning("%s", error)
             except FatalDiskError as error:
                 self._failure = error
                 raise
-            self.has_room = self._next.ready
+            self.has_room = self._next.is_ready
             self._said_no_room = not self.has_room
         return self.has_room
 
@@ -249,14 +249,14 @@ class Wal:
         Raises:
             FatalDiskError: the disk failed.
         """
-        self._check()
+        self._raise_if_failed()
         unneeded = self._segments[: position_for(self._segments, index) or 0]
         # Oldest first: whatever a crash leaves is without gaps.
         for segment in unneeded:
-            self._guard("removing", segment.path, self._disk.unlink, segment.path)
+            self._run_io("removing", segment.path, self._disk.unlink, segment.path)
         if unneeded:
             del self._segments[: len(unneeded)]
-            self._guard("fsync of", self._folder, self._fsync_folder)
+            self._run_io("fsync of", self._folder, self._fsync_folder)
         return len(unneeded)
 
     def close(self) -> None:
@@ -267,10 +267,10 @@ class Wal:
             if self._failure is None:
                 self.sync()
         finally:
-            self._release()
+            self._close_files()
 
-    def _release(self) -> None:
-        self._next.discard()
+    def _close_files(self) -> None:
+        self._next.discard_file()
         if self._open.fd >= 0:
             self._disk.close(self._open.fd)
             self._open.fd = -1
@@ -290,7 +290,7 @@ class Wal:
         hard_state = self._pending_hard_state
         if hard_state is not None:
             # No record may say that more is committed than the log holds up to there.
-            hard_state = self._bounded(hard_state, index)
+            hard_state = self._clamp_commit(hard_state, index)
         self._write_record(pack_batch(hard_state, [blob for _, _, blob in taken]))
         del self._pending[:count]
         self._synced_index, self._synced_term = index, term
@@ -305,72 +305,74 @@ class Wal:
             header = SegmentHeader(
                 self._open.sequence + 1, self._synced_index + 1, self._synced_term
             )
-            self._begin(header, size)
-        self._put(self._open, RecordType.BATCH, plaintext)
+            self._start_segment(header, size)
+        self._append_record(self._open, RecordType.BATCH, plaintext)
 
     def _has_many_records(self) -> bool:
         """It is closed for that only where there is space for another one."""
         written = self._number - self._open.first_number + 1
-        return written >= self._segment_records and self._next.ready
+        return written >= self._segment_records and self._next.is_ready
 
-    def _put(self, segment: _Open, record_type: RecordType, plaintext: bytes) -> None:
+    def _append_record(
+        self, segment: _OpenSegment, record_type: RecordType, plaintext: bytes
+    ) -> None:
         number = self._number + 1
         context = seal_context(segment.sequence, number, record_type)
-        record = encode(record_type, number, self._encrypter.seal(plaintext, context))
-        self._guard("writing", segment.path, self._write_and_sync, segment, record)
+        record = encode_record(record_type, number, self._encrypter.seal(plaintext, context))
+        self._run_io("writing", segment.path, self._write_and_sync, segment, record)
         segment.offset += len(record)
         self._number = number
 
-    def _write_and_sync(self, segment: _Open, record: bytes) -> None:
+    def _write_and_sync(self, segment: _OpenSegment, record: bytes) -> None:
         write_all(segment.fd, record, segment.offset, self._disk)
         self._disk.fdatasync(segment.fd)
 
     # --- segments -------------------------------------------------------------------------
 
-    def _begin(self, header: SegmentHeader, record_bytes: int = 0) -> None:
+    def _start_segment(self, header: SegmentHeader, record_bytes: int = 0) -> None:
         """Make a new segment the current one; it is durable with its header before its name."""
         plaintext = header.pack(self._hard_state)
         header_bytes = encoded_size(len(plaintext) + self._encrypter.overhead)
         try:
-            self._next.prepare(header_bytes + record_bytes)
+            self._next.allocate_file(header_bytes + record_bytes)
         except FatalDiskError as error:
             self._failure = error
             raise
         finally:
             self.has_room = False
-        fd, beside = self._next.take()
+        fd, beside = self._next.claim_file()
         path = self._folder / name_of(header.sequence, header.first_index)
         capacity = self._disk.size(fd)
-        segment = _Open(fd, path, header.sequence, 0, capacity, self._number + 1)
-        self._put(segment, RecordType.SEGMENT, plaintext)
-        self._guard("renaming", path, self._disk.rename, beside, path)
-        self._guard("making durable", path, self._fsync_folder)
+        segment = _OpenSegment(fd, path, header.sequence, 0, capacity, self._number + 1)
+        self._append_record(segment, RecordType.SEGMENT, plaintext)
+        self._run_io("renaming", path, self._disk.rename, beside, path)
+        self._run_io("making durable", path, self._fsync_folder)
         self._finish_open()
         self._open = segment
         self._segments.append(Segment(header.sequence, header.first_index, path))
         self._synced_index, self._synced_term = header.first_index - 1, header.previous_term
         if not self._pending:
             self.last_index = self._synced_index
-        self.reserve()
+        self.reserve_segment()
 
     def _finish_open(self) -> None:
         """Give back what a full segment did not need: several are kept, for slow followers."""
         if self._open.fd >= 0:
-            self._guard(
+            self._run_io(
                 "cutting", self._open.path, self._disk.cut, self._open.fd, self._open.offset
             )
             self._disk.close(self._open.fd)
 
-    def _continue(self, segments: list[Segment], replay: Replay) -> None:
+    def _resume_segment(self, segments: list[Segment], replay: Replay) -> None:
         """Take up writing where the log that was read ends."""
         last = segments[-1]
         try:
             fd = self._disk.open(last.path, os.O_RDWR | os.O_CLOEXEC, 0)
         except OSError as error:
-            raise fatal("opening", last.path, error) from error
+            raise fatal_error("opening", last.path, error) from error
         self._segments = segments
         capacity = self._disk.size(fd)
-        self._open = _Open(
+        self._open = _OpenSegment(
             fd, last.path, last.sequence, replay.end, capacity, replay.segment_number
         )
         self._number = replay.number
@@ -379,9 +381,9 @@ class Wal:
         self.last_index = replay.last_index
         if replay.torn_bytes:
             log.warning("%s: cut off a record that a crash left half written", last.path)
-        self._guard("writing", last.path, self._write_again, replay.newest, replay.torn_bytes)
-        self._guard("fsync of", self._folder, self._fsync_folder)
-        self.reserve()
+        self._run_io("writing", last.path, self._write_again, replay.newest, replay.torn_bytes)
+        self._run_io("fsync of", self._folder, self._fsync_folder)
+        self.reserve_segment()
 
     def _write_again(self, records: bytes, torn_bytes: int) -> None:
         """Make durable what was read, and give a torn end back its zeros, so that the next
@@ -400,7 +402,7 @@ class Wal:
     def _fsync_folder(self) -> None:
         fsync_folder(self._folder, self._disk)
 
-    def _guard(self, doing: str, path: Path, action: Callable[..., object], *args: object) -> None:
+    def _run_io(self, doing: str, path: Path, action: Callable[..., object], *args: object) -> None:
         """Do something that must not fail; if it does, nothing is done ever again."""
         try:
             action(*args)
@@ -408,15 +410,15 @@ class Wal:
             self._failure = error
             raise
         except OSError as error:
-            self._failure = fatal(doing, path, error)
+            self._failure = fatal_error(doing, path, error)
             raise self._failure from error
 
-    def _check(self) -> None:
+    def _raise_if_failed(self) -> None:
         if self._failure is not None:
             raise self._failure
 
     @staticmethod
-    def _bounded(hard_state: HardState, index: int) -> HardState:
-        return HardState(
+    def _clamp_commit(hard_state: api.HardState, index: int) -> api.HardState:
+        return api.HardState(
             term=hard_state.term, vote=hard_state.vote, commit=min(hard_state.commit, index)
         )

@@ -58,15 +58,17 @@ class Scan:
     torn: bool = False
 
 
-def encode(record_type: RecordType, number: int, payload: bytes) -> bytes:
+def encode_record(record_type: RecordType, number: int, payload: bytes) -> bytes:
     """The bytes of a record, a multiple of 8."""
     header = _HEADER.pack(_MAGIC + _VERSION, record_type, len(payload), number, zlib.crc32(payload))
-    return b"".join((header, _HEADER_CHECK.pack(zlib.crc32(header)), payload, _filler(payload)))
+    return b"".join(
+        (header, _HEADER_CHECK.pack(zlib.crc32(header)), payload, _padding_for(payload))
+    )
 
 
 def encoded_size(payload_bytes: int) -> int:
     """How many bytes a record with such a payload takes."""
-    return _HEADER_BYTES + payload_bytes + _filler_bytes(payload_bytes)
+    return _HEADER_BYTES + payload_bytes + _padding_bytes(payload_bytes)
 
 
 def scan(
@@ -109,21 +111,21 @@ def end_of_data(data: bytes) -> int:
 
 
 def _intact_record(data: bytes, offset: int) -> tuple[Record | None, int]:
-    header = _header(data, offset)
+    header = _parse_header(data, offset)
     if header is None:
         return None, offset
     record_type, length, number, check = header
     start = offset + _HEADER_BYTES
     payload = data[start : start + length]
-    end = start + length + _filler_bytes(length)
+    end = start + length + _padding_bytes(length)
     if len(payload) != length or zlib.crc32(payload) != check:
         return None, offset
-    if data[start + length : end] != _filler(payload):
+    if data[start + length : end] != _padding_for(payload):
         return None, offset
     return Record(record_type, number, offset, payload), end
 
 
-def _header(data: bytes, offset: int) -> tuple[int, int, int, int] | None:
+def _parse_header(data: bytes, offset: int) -> tuple[int, int, int, int] | None:
     """Type, payload length, number and payload check of an intact header."""
     if offset + _HEADER_BYTES > len(data):
         return None
@@ -141,14 +143,14 @@ def _is_torn(data: bytes, offset: int) -> bool:
     header_end = offset + _HEADER_BYTES
     if header_end > len(data):
         return True
-    header = _header(data, offset)
+    header = _parse_header(data, offset)
     if header is None:
         if _is_zero(data, header_end, len(data)):
             return True
         # The header's sector is missing, while some of what follows it was written.
         return _misses_a_sector(data, offset, header_end) and not _has_header(data, header_end)
     length = header[1]
-    end = header_end + length + _filler_bytes(length)
+    end = header_end + length + _padding_bytes(length)
     if end > len(data):
         return True
     if not _is_zero(data, end, len(data)):
@@ -176,7 +178,7 @@ def _has_header(data: bytes, start: int) -> bool:
     """Whether any intact header follows, at whatever place records may begin."""
     position = data.find(_MAGIC + _VERSION, start)
     while position >= 0:
-        if position % _ALIGNMENT == 0 and _header(data, position) is not None:
+        if position % _ALIGNMENT == 0 and _parse_header(data, position) is not None:
             return True
         position = data.find(_MAGIC + _VERSION, position + 1)
     return False
@@ -205,9 +207,9 @@ def _is_zero(data: bytes, start: int, end: int) -> bool:
     return True
 
 
-def _filler_bytes(payload_bytes: int) -> int:
+def _padding_bytes(payload_bytes: int) -> int:
     return _ALIGNMENT + -payload_bytes % _ALIGNMENT
 
 
-def _filler(payload: bytes) -> bytes:
-    return b"\xa5" * _filler_bytes(len(payload))
+def _padding_for(payload: bytes) -> bytes:
+    return b"\xa5" * _padding_bytes(len(payload))

@@ -14,8 +14,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from swarm.api.v1.raft_pb2 import Entry, HardState
-from swarm.daemon.disk import REAL_DISK, CorruptFileError, Disk, fatal
+from swarm import api
+from swarm.daemon.disk import REAL_DISK, CorruptFileError, Disk, fatal_error
 from swarm.manager.damage import recovery_hint
 from swarm.manager.wal_records import Record, RecordType, Scan, end_of_data, scan
 from swarm.manager.wal_segments import Segment, name_of, position_for
@@ -44,7 +44,7 @@ class SegmentHeader:
     previous_term: int
     restart: bool = False
 
-    def pack(self, hard_state: HardState) -> bytes:
+    def pack(self, hard_state: api.HardState) -> bytes:
         """The plaintext of the record, with the hard state of the moment."""
         return _SEGMENT.pack(
             self.sequence,
@@ -62,7 +62,7 @@ def seal_context(sequence: int, number: int, record_type: int) -> bytes:
     return _CONTEXT.pack(b"swarmwal", sequence, number, record_type)
 
 
-def pack_batch(hard_state: HardState | None, entries: Sequence[bytes]) -> bytes:
+def pack_batch(hard_state: api.HardState | None, entries: Sequence[bytes]) -> bytes:
     """The plaintext of a batch with serialised entries."""
     if hard_state is None:
         parts = [_HARD_STATE.pack(False, 0, 0, 0)]
@@ -74,17 +74,17 @@ def pack_batch(hard_state: HardState | None, entries: Sequence[bytes]) -> bytes:
     return b"".join(parts)
 
 
-def unpack_batch(plaintext: bytes) -> tuple[HardState | None, list[Entry]]:
+def unpack_batch(plaintext: bytes) -> tuple[api.HardState | None, list[api.Entry]]:
     """The inverse of :func:`pack_batch`."""
     present, term, vote, commit = _HARD_STATE.unpack_from(plaintext)
-    hard_state = HardState(term=term, vote=vote, commit=commit) if present else None
-    entries: list[Entry] = []
+    hard_state = api.HardState(term=term, vote=vote, commit=commit) if present else None
+    entries: list[api.Entry] = []
     position = _HARD_STATE.size
     while position < len(plaintext):
         (length,) = _LENGTH.unpack_from(plaintext, position)
         start = position + _LENGTH.size
         position = start + length
-        entries.append(Entry.FromString(plaintext[start:position]))
+        entries.append(api.Entry.FromString(plaintext[start:position]))
     return hard_state, entries
 
 
@@ -111,33 +111,33 @@ class Replay:
     ) -> None:
         self._encrypter = encrypter
         self._disk = disk
-        self._way_out = recovery_hint(folder.parent)
-        self.hard_state = HardState()
+        self._hint = recovery_hint(folder.parent)
+        self.hard_state = api.HardState()
         self.last_index = self.last_term = self.number = self.end = self.torn_bytes = 0
         self.segment_number = 0
         self.newest = b""
         # The entry before the first of _entries.
         self._base_index = self._base_term = 0
-        self._entries: list[Entry] = []
+        self._entries: list[api.Entry] = []
 
         start = position_for(segments, snapshot_index)
         if start is None:
             first = segments[0]
-            raise self._gap(first.path, first.first_index, snapshot_index)
+            raise self._gap_error(first.path, first.first_index, snapshot_index)
         for position in range(start, len(segments)):
-            self._read(segments, position, is_first=position == start)
+            self._read_segment(segments, position, is_first=position == start)
         if self.hard_state.commit > self.last_index:
             raise CorruptFileError(
                 segments[-1].path,
                 self.end,
                 f"the log ends with entry {self.last_index}, but entry "
                 f"{self.hard_state.commit} is missing",
-                self._way_out,
+                self._hint,
             )
         if self._base_index > snapshot_index:
-            raise self._gap(segments[-1].path, self._base_index + 1, snapshot_index)
+            raise self._gap_error(segments[-1].path, self._base_index + 1, snapshot_index)
 
-    def entries_after(self, index: int, term: int) -> list[Entry] | None:
+    def entries_after(self, index: int, term: int) -> list[api.Entry] | None:
         """The entries after a snapshot; None when the log does not contain its last entry.
 
         Then whatever the log holds contradicts the snapshot, or ends before it (Raft, section 7).
@@ -148,74 +148,74 @@ class Replay:
         found = self._entries[position - 1].term if position else self._base_term
         return self._entries[position:] if found == term else None
 
-    def _gap(self, path: Path, first_index: int, snapshot_index: int) -> CorruptFileError:
+    def _gap_error(self, path: Path, first_index: int, snapshot_index: int) -> CorruptFileError:
         newest = f"the newest good snapshot ends at {snapshot_index}"
         if not snapshot_index:
             newest = "all snapshots are damaged or missing"
         return CorruptFileError(
-            path, 0, f"the log begins with entry {first_index}, but {newest}", self._way_out
+            path, 0, f"the log begins with entry {first_index}, but {newest}", self._hint
         )
 
-    def _read(self, segments: Sequence[Segment], position: int, *, is_first: bool) -> None:
+    def _read_segment(self, segments: Sequence[Segment], position: int, *, is_first: bool) -> None:
         segment = segments[position]
         is_last = position == len(segments) - 1
         if not is_first and segment.sequence != segments[position - 1].sequence + 1:
             missing = name_of(segments[position - 1].sequence + 1, 0)[:16]
             problem = f"the log file before it ({missing}-*.wal) is missing"
-            raise CorruptFileError(segment.path, 0, problem, self._way_out)
+            raise CorruptFileError(segment.path, 0, problem, self._hint)
         try:
             with self._disk.reader(segment.path) as file:
                 data = file.read()
         except OSError as error:
             if error.errno != errno.EIO:
-                raise fatal("reading", segment.path, error) from error
+                raise fatal_error("reading", segment.path, error) from error
             # A sector that is gone does not come back by starting again.
             problem = "the disk can't read it (see dmesg)"
-            raise CorruptFileError(segment.path, 0, problem, self._way_out) from error
+            raise CorruptFileError(segment.path, 0, problem, self._hint) from error
         result = Scan()
         header: SegmentHeader | None = None
-        for record in scan(segment.path, data, result, last=is_last, recovery_hint=self._way_out):
+        for record in scan(segment.path, data, result, last=is_last, recovery_hint=self._hint):
             if header is None:
-                header = self._take_header(segment, record, is_first=is_first)
+                header = self._apply_header(segment, record, is_first=is_first)
                 self.segment_number = record.number
             else:
-                self._take_batch(segment, record)
+                self._apply_batch(segment, record)
             self.number = record.number
         if header is None:
-            raise CorruptFileError(segment.path, 0, "its first record is damaged", self._way_out)
+            raise CorruptFileError(segment.path, 0, "its first record is damaged", self._hint)
         self.end = result.end
         self.newest = data[: result.end]
         self.torn_bytes = end_of_data(data) - result.end if result.torn else 0
 
-    def _take_header(self, segment: Segment, record: Record, *, is_first: bool) -> SegmentHeader:
+    def _apply_header(self, segment: Segment, record: Record, *, is_first: bool) -> SegmentHeader:
         if not is_first and record.number != self.number + 1:
             problem = f"the records {self.number + 1} to {record.number - 1} before it are missing"
-            raise CorruptFileError(segment.path, 0, problem, self._way_out)
-        plaintext = self._unseal(segment, record, RecordType.SEGMENT)
+            raise CorruptFileError(segment.path, 0, problem, self._hint)
+        plaintext = self._unseal_record(segment, record, RecordType.SEGMENT)
         sequence, first_index, term, restart, *state = _SEGMENT.unpack(plaintext)
         header = SegmentHeader(sequence, first_index, term, restart)
         if (sequence, first_index) != (segment.sequence, segment.first_index):
             problem = f"its name should be {name_of(sequence, first_index)}"
-            raise CorruptFileError(segment.path, 0, problem, self._way_out)
-        self.hard_state = HardState(term=state[0], vote=state[1], commit=state[2])
+            raise CorruptFileError(segment.path, 0, problem, self._hint)
+        self.hard_state = api.HardState(term=state[0], vote=state[1], commit=state[2])
         if is_first or restart:
             self._entries.clear()
             self._base_index = self.last_index = first_index - 1
             self._base_term = self.last_term = term
         return header
 
-    def _take_batch(self, segment: Segment, record: Record) -> None:
-        plaintext = self._unseal(segment, record, RecordType.BATCH)
+    def _apply_batch(self, segment: Segment, record: Record) -> None:
+        plaintext = self._unseal_record(segment, record, RecordType.BATCH)
         hard_state, entries = unpack_batch(plaintext)
         for entry in entries:
             if entry.index > self.last_index + 1:
                 problem = f"entry {entry.index} follows entry {self.last_index}"
-                raise CorruptFileError(segment.path, record.offset, problem, self._way_out)
-            self._put(entry)
+                raise CorruptFileError(segment.path, record.offset, problem, self._hint)
+            self._add_entry(entry)
         if hard_state is not None:
             self.hard_state = hard_state
 
-    def _put(self, entry: Entry) -> None:
+    def _add_entry(self, entry: api.Entry) -> None:
         """Add an entry; it replaces the one at its index and all after it."""
         position = entry.index - self._base_index - 1
         if position < len(self._entries):
@@ -226,13 +226,13 @@ class Replay:
             self._base_term = entry.term
         self.last_index, self.last_term = entry.index, entry.term
 
-    def _unseal(self, segment: Segment, record: Record, expected: RecordType) -> bytes:
+    def _unseal_record(self, segment: Segment, record: Record, expected: RecordType) -> bytes:
         if record.type != expected:
             raise CorruptFileError(
                 segment.path,
                 record.offset,
                 f"it has a record of unknown type {record.type}",
-                "If a newer swarmd has written it, start that version." + self._way_out,
+                "If a newer swarmd has written it, start that version." + self._hint,
             )
         context = seal_context(segment.sequence, record.number, record.type)
         try:
@@ -240,6 +240,4 @@ class Replay:
         except WrongKeyError:
             raise
         except SecurityError as error:
-            raise CorruptFileError(
-                segment.path, record.offset, str(error), self._way_out
-            ) from error
+            raise CorruptFileError(segment.path, record.offset, str(error), self._hint) from error

@@ -15,9 +15,9 @@ from swarm.daemon.disk import (
     Disk,
     FatalDiskError,
     NoSpaceError,
-    fatal,
+    fatal_error,
     is_no_space,
-    remove,
+    remove_file,
     sync_file,
 )
 
@@ -76,7 +76,7 @@ class NextSegment:
         self._fd = -1
 
     @property
-    def ready(self) -> bool:
+    def is_ready(self) -> bool:
         """Whether the file is there."""
         return self._fd >= 0
 
@@ -85,7 +85,7 @@ class NextSegment:
         """The size of a segment."""
         return self._size_bytes
 
-    def prepare(self, size_bytes: int = 0) -> None:
+    def allocate_file(self, size_bytes: int = 0) -> None:
         """Allocate the file, with ``size_bytes`` if that is more than usual.
 
         Raises:
@@ -93,9 +93,9 @@ class NextSegment:
             FatalDiskError: the disk failed.
         """
         size_bytes = max(size_bytes, self._size_bytes)
-        if self.ready and self._disk.size(self._fd) >= size_bytes:
+        if self.is_ready and self._disk.size(self._fd) >= size_bytes:
             return
-        self.discard()
+        self.discard_file()
         # Where there is space, but no inode is left, no file can even be opened.
         fd = -1
         try:
@@ -115,17 +115,17 @@ class NextSegment:
                     f"The disk is too full for the cluster's log. Free {size_bytes >> 20} "
                     f"MiB in {self._path.parent}."
                 ) from error
-            raise fatal("allocating", self._path, error) from error
+            raise fatal_error("allocating", self._path, error) from error
         self._fd = fd
 
-    def take(self) -> tuple[int, Path]:
+    def claim_file(self) -> tuple[int, Path]:
         """Hand over the open file and its path."""
         fd, self._fd = self._fd, -1
         return fd, self._path
 
-    def discard(self) -> None:
+    def discard_file(self) -> None:
         """Remove the file, also one of an earlier process."""
-        if self.ready:
+        if self.is_ready:
             self._disk.close(self._fd)
             self._fd = -1
-        remove(self._path, self._disk)
+        remove_file(self._path, self._disk)

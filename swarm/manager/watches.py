@@ -13,24 +13,24 @@ _BEHIND_MAX = 50_000
 
 class Watch:
     def __init__(self) -> None:
-        self._news: asyncio.Queue[Sequence[StoreChange] | None] = asyncio.Queue()
+        self._changes: asyncio.Queue[Sequence[StoreChange] | None] = asyncio.Queue()
         self.behind = 0
 
     async def next(self) -> Sequence[StoreChange] | None:
         """None: changes were missed, begin anew."""
-        changes = await self._news.get()
+        changes = await self._changes.get()
         self.behind -= len(changes or ())
         return changes
 
-    def tell(self, changes: Sequence[StoreChange]) -> None:
+    def add_changes(self, changes: Sequence[StoreChange]) -> None:
         self.behind += len(changes)
-        self._news.put_nowait(changes)
+        self._changes.put_nowait(changes)
 
     def cut_off(self) -> None:
-        while not self._news.empty():
-            self._news.get_nowait()
+        while not self._changes.empty():
+            self._changes.get_nowait()
         self.behind = 0
-        self._news.put_nowait(None)
+        self._changes.put_nowait(None)
 
 
 class Watches:
@@ -52,4 +52,4 @@ class Watches:
                 watch.cut_off()
                 self._watches.discard(watch)
             else:
-                watch.tell(effect.changes)
+                watch.add_changes(effect.changes)

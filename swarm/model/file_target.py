@@ -2,14 +2,14 @@
 
 import posixpath
 
-from swarm.api.v1.service_pb2 import ConfigReference, SecretReference
+from swarm import api
 
 SECRETS_FOLDER = "/run/secrets"
 CONFIGS_FOLDER = "/"
 
 
-def target_path(reference: SecretReference | ConfigReference) -> str:
+def target_path(reference: api.SecretReference | api.ConfigReference) -> str:
     """The file's absolute path."""
-    folder = SECRETS_FOLDER if isinstance(reference, SecretReference) else CONFIGS_FOLDER
+    folder = SECRETS_FOLDER if isinstance(reference, api.SecretReference) else CONFIGS_FOLDER
     path = posixpath.normpath(posixpath.join(folder, reference.file.name))
     return "/" + path.lstrip("/")

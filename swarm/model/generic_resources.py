@@ -2,10 +2,10 @@
 
 from collections.abc import Iterable
 
-from swarm.api.v1.types_pb2 import GenericResource
+from swarm import api
 
 
-def parse_generic_resources(texts: Iterable[str]) -> list[GenericResource]:
+def parse_generic_resources(texts: Iterable[str]) -> list[api.GenericResource]:
     """What a node has: several in a text are parted by commas. Raises ValueError, in one line."""
     names: dict[str, list[str]] = {}
     for text in texts:
@@ -16,23 +16,23 @@ def parse_generic_resources(texts: Iterable[str]) -> list[GenericResource]:
                     f"invalid generic resource '{term}'. Write KIND=COUNT or KIND=NAME."
                 )
             names.setdefault(kind, []).append(value)
-    return [_resource(kind, values) for kind, values in names.items()]
+    return [_build_resource(kind, values) for kind, values in names.items()]
 
 
-def parse_reservation(text: str) -> GenericResource:
+def parse_reservation(text: str) -> api.GenericResource:
     """What a task needs: a count, also of those that have names. Raises ValueError, in one line."""
     kind, _, value = (part.strip() for part in text.partition("="))
     if not kind or not value.isdecimal() or int(value) == 0:
         raise ValueError(f"invalid generic resource '{text}'. Write KIND=COUNT, such as gpu=2.")
-    return GenericResource(kind=kind, count=int(value))
+    return api.GenericResource(kind=kind, count=int(value))
 
 
-def _resource(kind: str, values: list[str]) -> GenericResource:
+def _build_resource(kind: str, values: list[str]) -> api.GenericResource:
     counts = [value for value in values if value.lstrip("-").isdecimal()]
     if not counts:
-        return GenericResource(kind=kind, names=dict.fromkeys(values))
+        return api.GenericResource(kind=kind, names=dict.fromkeys(values))
     if len(values) > 1:
         raise ValueError(f"generic resource '{kind}': use either one count or a list of names")
     if int(values[0]) < 0:
         raise ValueError(f"generic resource '{kind}={values[0]}': the count can't be negative")
-    return GenericResource(kind=kind, count=int(values[0]))
+    return api.GenericResource(kind=kind, count=int(values[0]))

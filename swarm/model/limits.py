@@ -73,7 +73,7 @@ class Rate:
 DESCRIPTIONS_PER_NODE = Rate(per_s=0.5, burst=10)
 # After each goodbye the scheduler replaces the node's tasks. One that comes too often is ignored:
 # the node is down once it has been silent for long enough.
-GOODBYES_PER_NODE = Rate(per_s=0.1, burst=5)
+DEREGISTRATIONS_PER_NODE = Rate(per_s=0.1, burst=5)
 # Statuses that leave a task in its state: another endpoint, another text. A new state is always
 # taken, because a task has only a dozen of them.
 STATUS_DETAILS_PER_NODE = Rate(per_s=10, burst=200)
@@ -150,6 +150,6 @@ FROM_NODE = FieldLimits(
 )
 
 
-def later(at_ns: int, by_ns: int) -> int:
+def time_after(at_ns: int, by_ns: int) -> int:
     """Return the time `by_ns` after `at_ns`, at most the latest that a message can hold."""
     return max(0, min(at_ns + by_ns, TIME_NS_MAX))

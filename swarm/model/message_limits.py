@@ -23,19 +23,19 @@ _Fit = Callable[[Any], tuple[Any, str]]
 _Visit = Callable[[Any, Any, str, list[str]], None]
 
 
-def cut(message: Message, limits: FieldLimits) -> str:
+def clamp_message(message: Message, limits: FieldLimits) -> str:
     """Bring every field of the message within the limits.
 
     Return the first field that exceeded them and how, or "" if none did. To refuse a message
     instead, drop it when the answer is not empty.
     """
     excesses: list[str] = []
-    _visit(message, limits, "", excesses)
+    _visit_message(message, limits, "", excesses)
     return excesses[0] if excesses else ""
 
 
-def _visit(message: Message, limits: FieldLimits, path: str, excesses: list[str]) -> None:
-    plan = _plan(message.DESCRIPTOR, limits)
+def _visit_message(message: Message, limits: FieldLimits, path: str, excesses: list[str]) -> None:
+    plan = _field_visitors(message.DESCRIPTOR, limits)
     for field, value in message.ListFields():
         visit = plan.get(field.name)
         if visit is not None:
@@ -44,10 +44,10 @@ def _visit(message: Message, limits: FieldLimits, path: str, excesses: list[str]
     if bytes_max is not None and (size := message.ByteSize()) > bytes_max:
         whole = path.rstrip(".") or message.DESCRIPTOR.name
         excesses.append(f"{whole}: {size} bytes are too many (at most {bytes_max})")
-        _shrink(message, bytes_max)
+        _shrink_message(message, bytes_max)
 
 
-def _shrink(message: Message, bytes_max: int) -> None:
+def _shrink_message(message: Message, bytes_max: int) -> None:
     """Drop what this version does not know, then the largest fields, until the rest fits."""
     message.DiscardUnknownFields()
     while message.ByteSize() > bytes_max:
@@ -61,7 +61,7 @@ def _shrink(message: Message, bytes_max: int) -> None:
 
 
 @functools.cache
-def _plan(descriptor: Descriptor, limits: FieldLimits) -> dict[str, _Visit]:
+def _field_visitors(descriptor: Descriptor, limits: FieldLimits) -> dict[str, _Visit]:
     """Return how to visit each field of this kind of message that has any limit."""
     visits = {field.name: _visit_of(field, limits) for field in descriptor.fields}
     return {name: visit for name, visit in visits.items() if visit is not None}
@@ -73,7 +73,9 @@ def _visit_of(field: FieldDescriptor, limits: FieldLimits) -> _Visit | None:
         return _map_visit(field, limits) if is_map else _list_visit(field, limits)
     name = field.name
     if field.message_type is not None:
-        return lambda _, value, path, excesses: _visit(value, limits, f"{path}{name}.", excesses)
+        return lambda _, value, path, excesses: _visit_message(
+            value, limits, f"{path}{name}.", excesses
+        )
     fit = _fit_of(field, limits)
     if fit is None:
         return None
@@ -96,7 +98,7 @@ def _list_visit(field: FieldDescriptor, limits: FieldLimits) -> _Visit:
             del items[limits.items :]
         for number, item in enumerate(items):
             if field.message_type is not None:
-                _visit(item, limits, f"{path}{field.name}.", excesses)
+                _visit_message(item, limits, f"{path}{field.name}.", excesses)
             elif fit is not None:
                 fitting, excess = fit(item)
                 if excess:
@@ -110,8 +112,8 @@ def _map_visit(field: FieldDescriptor, limits: FieldLimits) -> _Visit:
     """Entries whose keys are too long go as a whole."""
     assert field.message_type is not None, "a map is a list of entries"
     fields = field.message_type.fields_by_name
-    fit_key = _fit_of(fields["key"], limits) or _as_it_is
-    fit_value = _fit_of(fields["value"], limits) or _as_it_is
+    fit_key = _fit_of(fields["key"], limits) or _no_limit
+    fit_value = _fit_of(fields["value"], limits) or _no_limit
 
     def visit(_: Any, items: Any, path: str, excesses: list[str]) -> None:
         if len(items) > limits.items:
@@ -168,7 +170,7 @@ def _fit_number_of(field: FieldDescriptor, limits: FieldLimits) -> _Fit | None:
     return functools.partial(_fit_number, 0 if limits.strict_numbers else -most, most, shown)
 
 
-def _as_it_is(value: Any) -> tuple[Any, str]:
+def _no_limit(value: Any) -> tuple[Any, str]:
     return value, ""
 
 

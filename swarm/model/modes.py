@@ -1,14 +1,14 @@
 """What a service's mode means for its tasks."""
 
-from swarm.api.v1.service_pb2 import ServiceSpec
+from swarm import api
 
 
-def is_job(spec: ServiceSpec) -> bool:
+def is_job(spec: api.ServiceSpec) -> bool:
     """Do its tasks run to completion, once per update of the service?"""
     return spec.WhichOneof("mode") in ("replicated_job", "global_job")
 
 
-def desired_tasks(spec: ServiceSpec, wanted: int) -> int:
+def desired_tasks(spec: api.ServiceSpec, wanted: int) -> int:
     """Return how many tasks of a service are to run now, as `service ls` and Docker's API say it.
 
     `wanted`: how many tasks nodes that are not down have, or are to have, of a global service.
@@ -22,6 +22,6 @@ def desired_tasks(spec: ServiceSpec, wanted: int) -> int:
             return wanted
 
 
-def is_per_node(spec: ServiceSpec) -> bool:
+def is_per_node(spec: api.ServiceSpec) -> bool:
     """Has it a task on every node that takes it?"""
     return spec.WhichOneof("mode") in ("global", "global_job")

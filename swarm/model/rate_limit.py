@@ -18,7 +18,7 @@ class TokenBucket:
     def __post_init__(self) -> None:
         self._tokens = self.rate.burst
 
-    def take(self, now: float, tokens: float = 1) -> bool:
+    def try_acquire(self, now: float, tokens: float = 1) -> bool:
         """Take the tokens if there are as many, and say so."""
         if self.wait_s(now, tokens) > 0:
             return False
@@ -47,7 +47,7 @@ class RateLimit:
         bucket = self._bucket_by_node_id.get(node_id)
         if bucket is None:
             bucket = self._bucket_by_node_id[node_id] = TokenBucket(self._rate)
-        return bucket.take(now)
+        return bucket.try_acquire(now)
 
-    def forget(self, node_id: str) -> None:
+    def forget_node(self, node_id: str) -> None:
         self._bucket_by_node_id.pop(node_id, None)

@@ -53,7 +53,7 @@ class Reference:
     @property
     def familiar(self) -> str:
         """As users write it, with tag and digest: "nginx:latest"."""
-        return self.familiar_name + self._suffix()
+        return self.familiar_name + self._tag_and_digest()
 
     def with_default_tag(self) -> "Reference":
         """Neither tag nor digest means the tag "latest"."""
@@ -62,9 +62,9 @@ class Reference:
         return Reference(self.domain, self.path, _DEFAULT_TAG, "")
 
     def __str__(self) -> str:
-        return self.name + self._suffix()
+        return self.name + self._tag_and_digest()
 
-    def _suffix(self) -> str:
+    def _tag_and_digest(self) -> str:
         tag = f":{self.tag}" if self.tag else ""
         return f"{tag}@{self.digest}" if self.digest else tag
 

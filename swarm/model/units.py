@@ -46,7 +46,7 @@ def quote(text: str) -> str:
     """`text` in double quotes with Go's escapes, as `strconv.Quote` gives."""
     escapes = {"\\": "\\\\", '"': '\\"', "\n": "\\n", "\t": "\\t", "\r": "\\r"}
     escapes |= {"\a": "\\a", "\b": "\\b", "\f": "\\f", "\v": "\\v"}
-    return '"' + "".join(escapes.get(c) or _escape(c) for c in text) + '"'
+    return '"' + "".join(escapes.get(c) or _escape_char(c) for c in text) + '"'
 
 
 def parse_duration(text: str) -> int:
@@ -142,12 +142,12 @@ def parse_decimal_bytes(text: str) -> int:
 
 def bytes_size(size: float) -> str:
     """A size with binary units and four digits: "1.5GiB" (go-units BytesSize)."""
-    return _scaled(size, 1024, _BINARY_UNITS)
+    return _format_size(size, 1024, _BINARY_UNITS)
 
 
 def human_size(size: float, digits: int = 4) -> str:
     """A size with decimal units: "1.5GB" (go-units HumanSizeWithPrecision)."""
-    return _scaled(size, 1000, _DECIMAL_UNITS, digits)
+    return _format_size(size, 1000, _DECIMAL_UNITS, digits)
 
 
 def parse_cpus(text: str) -> int:
@@ -205,7 +205,7 @@ def general(value: float, digits: int) -> str:
     return f"{value:.{digits}g}"
 
 
-def _escape(char: str) -> str:
+def _escape_char(char: str) -> str:
     if char.isprintable():
         return char
     code = ord(char)
@@ -235,7 +235,7 @@ def _parse_size(text: str, base: int) -> int:
     return size
 
 
-def _scaled(size: float, base: int, units: tuple[str, ...], digits: int = 4) -> str:
+def _format_size(size: float, base: int, units: tuple[str, ...], digits: int = 4) -> str:
     exponent = 0
     while size >= base and exponent < len(units) - 1:
         size /= base

@@ -14,7 +14,7 @@ from pathlib import Path
 JOIN_PORT = 2377
 LOOPBACK = "127.0.0.1"
 # Somewhere in other networks, of IPv4 and of IPv6: nobody is there.
-ELSEWHERE = "192.0.2.1:9", "[2001:db8::1]:9"
+ROUTE_PROBES = "192.0.2.1:9", "[2001:db8::1]:9"
 
 
 class AddressError(Exception):
@@ -44,19 +44,19 @@ class Addresses:
         address, or one that it had."""
         if not is_unspecified(self.listen_host):
             host = self.listen_host
-        elif is_here(self.advertise_host):
+        elif is_local_address(self.advertise_host):
             host = self.advertise_host
         else:
             host = "::1" if ":" in self.listen_host else LOOPBACK
         return join_host_port(host, self.node_port)
 
 
-def resolve(listen: str, advertise: str) -> Addresses:
+def resolve_addresses(listen: str, advertise: str) -> Addresses:
     """What HOST[:PORT] or interface names mean on this machine. AddressError."""
-    listen_host, listen_port = split(listen, JOIN_PORT)
+    listen_host, listen_port = split_host_port(listen, JOIN_PORT)
     listen_host = _address_of(listen_host)
     if advertise:
-        host, _ = split(advertise, listen_port)
+        host, _ = split_host_port(advertise, listen_port)
         advertise_host = _address_of(host)
     elif is_unspecified(listen_host):
         advertise_host = _outgoing_address(listen_host)
@@ -70,7 +70,7 @@ def resolve(listen: str, advertise: str) -> Addresses:
     return Addresses(listen_host, advertise_host, listen_port)
 
 
-def split(text: str, default_port: int) -> tuple[str, int]:
+def split_host_port(text: str, default_port: int) -> tuple[str, int]:
     """HOST, HOST:PORT or [IPv6]:PORT. AddressError."""
     host, port = text, ""
     if text.startswith("["):
@@ -103,16 +103,16 @@ def is_unspecified(host: str) -> bool:
         return False
 
 
-def is_of_this_machine(text: str) -> bool:
+def can_listen_on(text: str) -> bool:
     """Whether HOST[:PORT], or an interface, can be listened on now."""
     try:
-        host, _ = split(text, JOIN_PORT)
-        return is_here(_address_of(host))
+        host, _ = split_host_port(text, JOIN_PORT)
+        return is_local_address(_address_of(host))
     except AddressError:
         return False
 
 
-def is_here(host: str) -> bool:
+def is_local_address(host: str) -> bool:
     """Whether the address is one of this machine now."""
     try:
         with socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET) as probe:
@@ -161,7 +161,7 @@ def address_towards(remotes: Iterable[str]) -> str:
     sent, but a name is looked up: blocking."""
     for remote in remotes:
         try:
-            host, port = split(remote, JOIN_PORT)
+            host, port = split_host_port(remote, JOIN_PORT)
             family, _, _, _, target = socket.getaddrinfo(host, port, type=socket.SOCK_DGRAM)[0]
             with socket.socket(family, socket.SOCK_DGRAM) as probe:
                 probe.connect(target)
@@ -174,15 +174,15 @@ def address_towards(remotes: Iterable[str]) -> str:
 def _outgoing_address(listen_host: str) -> str:
     """The address this machine would use to reach another one; without a route to elsewhere, that
     of its first network. Of IPv6 where it listens for that, and has no other."""
-    found = address_towards(ELSEWHERE if ":" in listen_host else ELSEWHERE[:1])
+    found = address_towards(ROUTE_PROBES if ":" in listen_host else ROUTE_PROBES[:1])
     if found:
         return found
-    networks = (name for _, name in socket.if_nameindex() if not _is_of_containers(name))
+    networks = (name for _, name in socket.if_nameindex() if not _is_container_bridge(name))
     own = (_interface_address(name) for name in networks)
     return next((host for host in own if host and not host.startswith("127.")), LOOPBACK)
 
 
-def _is_of_containers(interface: str) -> bool:
+def _is_container_bridge(interface: str) -> bool:
     """A bridge without a wire to other machines (Linux). It has its address also while the
     machine's own network is not there yet."""
     links = Path("/sys/class/net")

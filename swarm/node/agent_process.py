@@ -16,9 +16,9 @@ log = logging.getLogger(__name__)
 
 _BACKOFF_FIRST_S = 0.2
 _BACKOFF_MAX_S = 5.0
-_END_S = 10.0
+_STOP_TIMEOUT_S = 10.0
 # Beside what its tasks are given to end.
-_END_WITH_TASKS_S = 60.0
+_STOP_TASKS_MARGIN_S = 60.0
 
 
 class AgentProcess:
@@ -28,9 +28,9 @@ class AgentProcess:
         self._config = config
         self._on_event = on_event
         self._process: asyncio.subprocess.Process | None = None
-        self._keeper: asyncio.Task[None] | None = None
+        self._supervisor: asyncio.Task[None] | None = None
         self._stopping = asyncio.Event()
-        self._last_words: dict[str, Any] = {}
+        self._stop_command: dict[str, Any] = {}
         # Until an agent says that there is none any more, or that it can't work.
         self._has_tasks_to_stop = False
         # By the loop's clock, when each of those that were told to end is killed.
@@ -38,7 +38,7 @@ class AgentProcess:
         self._failure = ""
 
     def start(self) -> None:
-        self._keeper = asyncio.create_task(self._keep(), name="agent")
+        self._supervisor = asyncio.create_task(self._supervise(), name="agent")
 
     @property
     def pid(self) -> int:
@@ -46,29 +46,29 @@ class AgentProcess:
 
     def set_managers(self, addresses: list[str]) -> None:
         self._config["managers"] = addresses
-        self._say({"cmd": "managers", "addresses": addresses})
+        self._send_command({"cmd": "managers", "addresses": addresses})
 
     def change_settings(self, settings: dict[str, Any]) -> None:
         """Some of the keys of its configuration have other values from now on."""
         self._config |= settings
-        self._say({"cmd": "settings", "settings": settings})
+        self._send_command({"cmd": "settings", "settings": settings})
 
-    def renewed(self, bundle: dict[str, str]) -> None:
+    def set_bundle(self, bundle: dict[str, str]) -> None:
         """The node has another certificate."""
         self._config["bundle"] = bundle
-        self._say({"cmd": "renewed", "bundle": bundle})
+        self._send_command({"cmd": "renewed", "bundle": bundle})
 
     async def stop(self, *, goodbye: bool = False, stop_tasks: bool = False) -> None:
         """End the agent. Tasks stay unless asked otherwise."""
-        self._last_words = (
+        self._stop_command = (
             {"cmd": "stop_all"} if stop_tasks else {"cmd": "stop", "goodbye": goodbye}
         )
         self._has_tasks_to_stop = stop_tasks
         self._stopping.set()
-        self._say(self._last_words)
-        if self._keeper is not None:
-            await self._wait_for(self._keeper, stop_tasks=stop_tasks)
-            if not self._keeper.done():
+        self._send_command(self._stop_command)
+        if self._supervisor is not None:
+            await self._wait_for(self._supervisor, stop_tasks=stop_tasks)
+            if not self._supervisor.done():
                 if stop_tasks:
                     log.warning(
                         "The agent doesn't answer and is killed. Some tasks of this node may "
@@ -77,7 +77,7 @@ class AgentProcess:
                 self._has_tasks_to_stop = False
                 if self._process is not None and self._process.returncode is None:
                     self._process.kill()
-                await self._keeper
+                await self._supervisor
 
     async def _wait_for(self, keeper: asyncio.Task[None], *, stop_tasks: bool) -> None:
         """As long as an agent may take that does not hang."""
@@ -85,19 +85,19 @@ class AgentProcess:
         began = clock()
         while not keeper.done():
             if stop_tasks:
-                until = max([began, *self._tasks_end_at.values()]) + _END_WITH_TASKS_S
+                until = max([began, *self._tasks_end_at.values()]) + _STOP_TASKS_MARGIN_S
             else:
-                until = began + _END_S
+                until = began + _STOP_TIMEOUT_S
             if clock() >= until:
                 return
             await asyncio.wait({keeper}, timeout=until - clock())
 
-    async def _keep(self) -> None:
+    async def _supervise(self) -> None:
         backoff_s = _BACKOFF_FIRST_S
-        while not self._is_over():
+        while not self._is_finished():
             started = asyncio.get_running_loop().time()
-            code = await self._run()
-            if self._is_over():
+            code = await self._run_once()
+            if self._is_finished():
                 return
             if not self._failure:
                 log.warning("The agent ended with exit code %d. It is restarted.", code)
@@ -109,12 +109,12 @@ class AgentProcess:
                 await asyncio.wait_for(self._stopping.wait(), backoff_s)
             backoff_s = min(2 * backoff_s, _BACKOFF_MAX_S)
 
-    def _is_over(self) -> bool:
+    def _is_finished(self) -> bool:
         """One that ends before it has stopped its tasks is followed by one that does: nobody else
         knows of them."""
         return self._stopping.is_set() and not self._has_tasks_to_stop
 
-    async def _run(self) -> int:
+    async def _run_once(self) -> int:
         try:
             self._process = await asyncio.create_subprocess_exec(
                 sys.executable,
@@ -129,12 +129,12 @@ class AgentProcess:
         except OSError as error:
             # For want of memory, processes or open files: that passes.
             reason = f"cannot start the agent's process ({error.strerror or error})"
-            self._heard({"event": "failed", "reason": reason})
+            self._handle_event({"event": "failed", "reason": reason})
             return 1
         self._tasks_end_at.clear()  # this one says it anew
-        self._say(self._config)
+        self._send_command(self._config)
         if self._stopping.is_set():
-            self._say(self._last_words)
+            self._send_command(self._stop_command)
         stdout = self._process.stdout
         assert stdout is not None
         while line := await stdout.readline():
@@ -143,10 +143,10 @@ class AgentProcess:
             except ValueError:
                 log.warning("the agent sent something that is not JSON")
             else:
-                self._heard(event)
+                self._handle_event(event)
         return await self._process.wait()
 
-    def _heard(self, event: dict[str, Any]) -> None:
+    def _handle_event(self, event: dict[str, Any]) -> None:
         """Why the agent can't work is said once, not at every try."""
         failure = str(event.get("reason", "")) if event.get("event") == "failed" else ""
         if failure and failure != self._failure:
@@ -161,7 +161,7 @@ class AgentProcess:
             self._has_tasks_to_stop = False
         self._on_event(event)
 
-    def _say(self, command: dict[str, Any]) -> None:
+    def _send_command(self, command: dict[str, Any]) -> None:
         process = self._process
         if process is None or process.stdin is None or process.returncode is not None:
             return

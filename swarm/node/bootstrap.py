@@ -11,11 +11,7 @@ import sys
 import time
 from datetime import UTC, datetime, timedelta
 
-from swarm.api.v1.cluster_pb2 import ClusterSecrets
-from swarm.api.v1.daemon_pb2 import InitRequest, RestoreSettings
-from swarm.api.v1.node_pb2 import NODE_AVAILABILITY_ACTIVE, NODE_ROLE_MANAGER, Member
-from swarm.api.v1.raft_pb2 import ConfState
-from swarm.api.v1.store_pb2 import VERDICT_OK, LogPayload, SnapshotHeader
+from swarm import api
 from swarm.manager.core import recovery
 from swarm.manager.core.recovery import NewCluster, NothingToRecover
 from swarm.manager.core.store import RandomIds, Store
@@ -24,8 +20,8 @@ from swarm.manager.core.validate.node import new_node
 from swarm.manager.raft_disk import Opened, RaftDisk
 from swarm.node.addresses import Addresses
 from swarm.node.config import NodeConfig
-from swarm.node.description import describe
-from swarm.node.state import NodeState, StateFolder
+from swarm.node.description import describe_node
+from swarm.node.state import StateFolder, StoredState
 from swarm.security.certificates import (
     NODE_LIFETIME,
     KeyPair,
@@ -42,8 +38,8 @@ from swarm.security.tokens import generate_token
 
 
 def create_cluster(
-    config: NodeConfig, folder: StateFolder, addresses: Addresses, request: InitRequest
-) -> tuple[NodeState, NodeBundle]:
+    config: NodeConfig, folder: StateFolder, addresses: Addresses, request: api.InitRequest
+) -> tuple[StoredState, NodeBundle]:
     """InvalidRequest for impossible settings; disk errors."""
     now = datetime.now(UTC)
     cluster_id = RandomIds(secrets.randbits).new()
@@ -52,7 +48,7 @@ def create_cluster(
     node_id = node_id_of(keys.csr_pem)
     raft_id = new_raft_id()
     unlock_key = generate_unlock_key() if request.auto_lock else ""
-    _begin_lock(folder, unlock_key)
+    _create_lock(folder, unlock_key)
     transaction = cluster.bootstrap(
         cluster_id=cluster_id,
         spec=cluster.spec_with_defaults(
@@ -64,25 +60,25 @@ def create_cluster(
             auto_lock=request.auto_lock,
         ),
         root_certificate_pem=root.certificate_pem,
-        secrets=ClusterSecrets(
+        secrets=api.ClusterSecrets(
             root_key_pem=root.key_pem,
             worker_token=generate_token(root.certificate_pem),
             manager_token=generate_token(root.certificate_pem),
             unlock_key=unlock_key,
         ),
         node_id=node_id,
-        description=describe(config),
+        description=describe_node(config),
         availability=request.availability,
         address=addresses.advertise_host,
         member=member_of(node_id, raft_id, addresses),
         now_ns=time.time_ns(),
     )
     store = Store()
-    payload = LogPayload(proposed_at_ns=time.time_ns(), transactions=[transaction])
+    payload = api.LogPayload(proposed_at_ns=time.time_ns(), transactions=[transaction])
     (verdict,) = store.apply(1, 1, payload).verdicts
-    assert verdict.code == VERDICT_OK, verdict.message
-    conf_state = ConfState(voters=[raft_id])
-    _begin_log(folder, NewCluster(1, 1, conf_state, store.snapshot(1, 1, conf_state)))
+    assert verdict.code == api.VERDICT_OK, verdict.message
+    conf_state = api.ConfState(voters=[raft_id])
+    _create_log(folder, NewCluster(1, 1, conf_state, store.snapshot(1, 1, conf_state)))
     bundle = _first_bundle(folder, root, keys, cluster_id, request.certificate_expiry_ns, now)
     return _first_state(config, addresses, request, bundle, raft_id), bundle
 
@@ -91,10 +87,10 @@ def restore_cluster(
     config: NodeConfig,
     folder: StateFolder,
     addresses: Addresses,
-    request: RestoreSettings,
+    request: api.RestoreSettings,
     store: Store,
-    position: SnapshotHeader,
-) -> tuple[NodeState, NodeBundle]:
+    position: api.SnapshotHeader,
+) -> tuple[StoredState, NodeBundle]:
     """A backup's store as a new cluster of the same name, with a new node of this machine's as
     its only manager. `position`: of the log that it was taken from. NothingToRecover,
     SecurityError; disk errors."""
@@ -103,15 +99,15 @@ def restore_cluster(
     if old is None:
         raise NothingToRecover("it contains no cluster")
     root = KeyPair(old.root_certificate_pem, old.secrets.root_key_pem)
-    _begin_lock(folder, old.secrets.unlock_key)
+    _create_lock(folder, old.secrets.unlock_key)
     keys = create_request()
     node_id = node_id_of(keys.csr_pem)
     raft_id = new_raft_id()
     node = new_node(
         node_id,
-        NODE_ROLE_MANAGER,
-        describe(config),
-        NODE_AVAILABILITY_ACTIVE,
+        api.NODE_ROLE_MANAGER,
+        describe_node(config),
+        api.NODE_AVAILABILITY_ACTIVE,
         addresses.advertise_host,
         now_ns,
     )
@@ -123,25 +119,25 @@ def restore_cluster(
         node=node,
         now_ns=now_ns,
     )
-    _begin_log(folder, beginning)
+    _create_log(folder, beginning)
     expiry_ns = old.spec.certificate_expiry_ns
     bundle = _first_bundle(folder, root, keys, old.id, expiry_ns, now)
     return _first_state(config, addresses, request, bundle, raft_id), bundle
 
 
-async def begin_anew(
+async def recreate_cluster(
     folder: StateFolder, node_id: str, raft_id: int, addresses: Addresses, config: NodeConfig
 ) -> None:
     """What this manager's log holds becomes that of a new cluster with it as the only member,
     under `raft_id`. Done again, it changes nothing. NothingToRecover; disk errors."""
     opened = await asyncio.to_thread(RaftDisk.open, folder.raft, folder.lock)
     try:
-        await asyncio.to_thread(_begin_anew, opened, node_id, raft_id, addresses, config)
+        await asyncio.to_thread(_recreate_log, opened, node_id, raft_id, addresses, config)
     finally:
         await opened.disk.close()
 
 
-def _begin_anew(
+def _recreate_log(
     opened: Opened, node_id: str, raft_id: int, addresses: Addresses, config: NodeConfig
 ) -> None:
     storage, store = opened.storage, opened.store
@@ -154,9 +150,9 @@ def _begin_anew(
     now_ns = time.time_ns()
     node = new_node(
         node_id,
-        NODE_ROLE_MANAGER,
-        describe(config),
-        NODE_AVAILABILITY_ACTIVE,
+        api.NODE_ROLE_MANAGER,
+        describe_node(config),
+        api.NODE_AVAILABILITY_ACTIVE,
         addresses.advertise_host,
         now_ns,
     )
@@ -168,15 +164,15 @@ def _begin_anew(
         node=node,
         now_ns=now_ns,
     )
-    opened.disk.begin_anew(beginning)
+    opened.disk.recreate_log(beginning)
 
 
 def new_raft_id() -> int:
     return secrets.randbits(63) | 1
 
 
-def member_of(node_id: str, raft_id: int, addresses: Addresses) -> Member:
-    return Member(
+def member_of(node_id: str, raft_id: int, addresses: Addresses) -> api.Member:
+    return api.Member(
         id=str(raft_id),
         raft_id=raft_id,
         node_id=node_id,
@@ -185,17 +181,17 @@ def member_of(node_id: str, raft_id: int, addresses: Addresses) -> Member:
     )
 
 
-def _begin_log(folder: StateFolder, beginning: NewCluster) -> None:
+def _create_log(folder: StateFolder, beginning: NewCluster) -> None:
     # What an init that was cut off left behind is of no cluster.
     shutil.rmtree(folder.raft, ignore_errors=True)
     RaftDisk.create(folder.raft, beginning, folder.lock)
 
 
-def _begin_lock(folder: StateFolder, unlock_key: str) -> None:
+def _create_lock(folder: StateFolder, unlock_key: str) -> None:
     """Before anything is written that is to be under it."""
     if unlock_key:
         folder.folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-        folder.lock.change(unlock_key, lambda: None)
+        folder.lock.change_key(unlock_key, lambda: None)
 
 
 def _first_bundle(
@@ -220,7 +216,7 @@ def _first_bundle(
     return bundle
 
 
-def stand_in_bundle(state: NodeState) -> NodeBundle:
+def placeholder_identity(state: StoredState) -> NodeBundle:
     """For an agent that has only to stop its tasks, where the node's own keys can't be read. No
     manager lets anybody in with it."""
     now = datetime.now(UTC)
@@ -239,11 +235,11 @@ def stand_in_bundle(state: NodeState) -> NodeBundle:
 def _first_state(
     config: NodeConfig,
     addresses: Addresses,
-    request: InitRequest | RestoreSettings,
+    request: api.InitRequest | api.RestoreSettings,
     bundle: NodeBundle,
     raft_id: int,
-) -> NodeState:
-    return NodeState(
+) -> StoredState:
+    return StoredState(
         cluster_id=bundle.identity.cluster_id,
         node_id=bundle.identity.node_id,
         listen_addr=request.listen_address or config.listen_addr,

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any, cast
 
 from swarm.model.generic_resources import parse_generic_resources
-from swarm.node.addresses import JOIN_PORT, AddressError, split
+from swarm.node.addresses import JOIN_PORT, AddressError, split_host_port
 
 _HOSTNAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,63}")
 RUNTIMES = ("auto", "docker", "oci", "process")
@@ -65,7 +65,7 @@ def default_socket() -> Path:
     return (Path(runtime_dir) / "swarm" if runtime_dir else default_state_dir()) / "swarmd.sock"
 
 
-def load(flags: Mapping[str, Any], environment: Mapping[str, str]) -> NodeConfig:
+def load_config(flags: Mapping[str, Any], environment: Mapping[str, str]) -> NodeConfig:
     """Merge the sources. `flags` holds those that were given. ConfigError, OSError."""
     names = {f.name for f in fields(NodeConfig)} - {"labels"}
     values: dict[str, Any] = {}
@@ -77,7 +77,7 @@ def load(flags: Mapping[str, Any], environment: Mapping[str, str]) -> NodeConfig
         if text is not None:
             values[name] = text.split(",") if name in _LISTS else text
     values |= {name: value for name, value in flags.items() if name in names}
-    return _checked(values)
+    return _validate_settings(values)
 
 
 def _read_file(path: Path, names: set[str]) -> dict[str, Any]:
@@ -96,15 +96,15 @@ def _read_file(path: Path, names: set[str]) -> dict[str, Any]:
     return values
 
 
-def _checked(values: dict[str, Any]) -> NodeConfig:
+def _validate_settings(values: dict[str, Any]) -> NodeConfig:
     runtime = str(values.get("runtime", "auto"))
     if runtime not in RUNTIMES:
         raise ConfigError(f"unknown runtime '{runtime}'. Use one of {', '.join(RUNTIMES)}.")
     level = str(values.get("log_level", "info"))
     if level not in ("debug", "info", "warning", "error"):
         raise ConfigError(f"unknown log-level '{level}'. Use debug, info, warning or error.")
-    election = _number(values, "election_ticks", 7)
-    heartbeat = _number(values, "heartbeat_ticks", 1)
+    election = _read_int(values, "election_ticks", 7)
+    heartbeat = _read_int(values, "heartbeat_ticks", 1)
     if not 1 <= heartbeat < election:
         raise ConfigError("heartbeat-ticks must be at least 1 and below election-ticks")
     hostname = str(values.get("hostname") or "")
@@ -113,15 +113,15 @@ def _checked(values: dict[str, Any]) -> NodeConfig:
             f"invalid hostname {hostname!r}. Use 1 to 64 letters, digits, '.', '-' and '_', "
             "and start with a letter or digit."
         )
-    labels = _texts(values, "label")
-    generic = _texts(values, "node_generic_resource")
+    labels = _read_list(values, "label")
+    generic = _read_list(values, "node_generic_resource")
     try:
         parse_generic_resources(generic)
     except ValueError as error:
         raise ConfigError(f"node-generic-resource: {error}") from None
     for name in ("listen_addr", "advertise_addr"):
         try:
-            split(str(values.get(name) or ""), JOIN_PORT)
+            split_host_port(str(values.get(name) or ""), JOIN_PORT)
         except AddressError as error:
             raise ConfigError(f"{name.replace('_', '-')}: {error}") from None
     return NodeConfig(
@@ -139,11 +139,11 @@ def _checked(values: dict[str, Any]) -> NodeConfig:
         cpus=_not_negative(values, "cpus", float),
         memory_bytes=int(_not_negative(values, "memory_bytes", int)),
         node_generic_resource=generic,
-        labels=_labels(labels),
+        labels=_parse_labels(labels),
     )
 
 
-def _number(values: Mapping[str, Any], name: str, default: int) -> int:
+def _read_int(values: Mapping[str, Any], name: str, default: int) -> int:
     try:
         return int(values.get(name, default))
     except (TypeError, ValueError):
@@ -163,14 +163,14 @@ def _not_negative(values: Mapping[str, Any], name: str, kind: type[int] | type[f
     raise ConfigError(f"{flag} '{values[name]}' is not a number above 0")
 
 
-def _texts(values: Mapping[str, Any], name: str) -> tuple[str, ...]:
+def _read_list(values: Mapping[str, Any], name: str) -> tuple[str, ...]:
     given = values.get(name, ())
     if isinstance(given, str) or not isinstance(given, Sequence):
         raise ConfigError(f'{name.replace("_", "-")} must be a list of "KEY=VALUE"')
     return tuple(str(text) for text in cast("Sequence[object]", given))
 
 
-def _labels(texts: tuple[str, ...]) -> dict[str, str]:
+def _parse_labels(texts: tuple[str, ...]) -> dict[str, str]:
     labels: dict[str, str] = {}
     for text in texts:
         key, _, value = text.partition("=")

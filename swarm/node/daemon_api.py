@@ -7,28 +7,8 @@ from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import aclosing, suppress
 from typing import Any
 
-from swarm.api.v1.cluster_pb2 import Cluster
-from swarm.api.v1.daemon_pb2 import (
-    LOCAL_NODE_STATE_ACTIVE,
-    LOCAL_NODE_STATE_ERROR,
-    LOCAL_NODE_STATE_INACTIVE,
-    LOCAL_NODE_STATE_LOCKED,
-    LOCAL_NODE_STATE_PENDING,
-    InfoRequest,
-    InfoResponse,
-    InitRequest,
-    InitResponse,
-    JoinRequest,
-    JoinResponse,
-    LeaveRequest,
-    LeaveResponse,
-    RestoreRequest,
-    RestoreResponse,
-    UnlockRequest,
-    UnlockResponse,
-)
+from swarm import api
 from swarm.api.v1.daemon_pb2_grpc import DaemonServicer
-from swarm.api.v1.node_pb2 import NODE_ROLE_MANAGER, NODE_ROLE_WORKER
 from swarm.daemon.disk import CorruptFileError, FatalDiskError, NoSpaceError
 from swarm.manager.api.authorization import CONTROL_METHODS, STREAMED_METHODS
 from swarm.manager.api.interceptor import Context
@@ -40,14 +20,14 @@ from swarm.node.addresses import AddressError
 from swarm.node.identity import LOCKED, NodeError
 from swarm.node.joining import JoinError
 from swarm.node.listeners import ListenError
-from swarm.node.manager_server import ManagerRole
+from swarm.node.manager_server import ManagerServer
 from swarm.node.node import Node
 from swarm.node.state import StateError
 from swarm.version import VERSION
 
 log = logging.getLogger(__name__)
 
-_SPOKEN = (
+_USER_ERRORS = (
     BackupError,
     NothingToRecover,
     NodeError,
@@ -75,11 +55,11 @@ class DaemonApi(DaemonServicer):
     def __init__(self, node: Node) -> None:
         self._node = node
 
-    async def Init(self, request: InitRequest, context: Context) -> InitResponse:  # type: ignore[override]
-        with _said_in_a_line():
+    async def Init(self, request: api.InitRequest, context: Context) -> api.InitResponse:  # type: ignore[override]
+        with _as_request_errors():
             await self._node.init(request)
-        cluster = await self._cluster()
-        return InitResponse(
+        cluster = await self._read_cluster()
+        return api.InitResponse(
             node_id=self._node.membership.state.node_id,
             worker_token=cluster.secrets.worker_token,
             manager_token=cluster.secrets.manager_token,
@@ -87,9 +67,9 @@ class DaemonApi(DaemonServicer):
             unlock_key=cluster.secrets.unlock_key,
         )
 
-    async def _cluster(self) -> Cluster:
+    async def _read_cluster(self) -> api.Cluster:
         """Once this first manager leads."""
-        role = self._node.manager_role
+        role = self._node.manager_server
         assert role is not None
         await role.manager.read(10.0)
         cluster = role.manager.store.cluster()
@@ -97,28 +77,28 @@ class DaemonApi(DaemonServicer):
         return cluster
 
     def _join_address(self) -> str:
-        role = self._node.manager_role
+        role = self._node.manager_server
         assert role is not None
         member = role.manager.store.member(self._node.membership.state.raft_id)
         return member.join_address if member is not None else ""
 
     async def Restore(  # type: ignore[override]
-        self, request_iterator: AsyncIterator[RestoreRequest], context: Context
-    ) -> RestoreResponse:
+        self, request_iterator: AsyncIterator[api.RestoreRequest], context: Context
+    ) -> api.RestoreResponse:
         node = self._node
         settings = (await anext(aiter(request_iterator))).settings
-        with _said_in_a_line():
+        with _as_request_errors():
             node.membership.refuse_if_exists()
             opener = BackupReader(settings.passphrase)
             async for request in request_iterator:
                 await asyncio.to_thread(opener.feed, request.data)
             backup = opener.finish()
             await node.restore(settings, backup.store, backup.header)
-        cluster = await self._cluster()
-        role = node.manager_role
+        cluster = await self._read_cluster()
+        role = node.manager_server
         assert role is not None
         store = role.manager.store
-        return RestoreResponse(
+        return api.RestoreResponse(
             node_id=node.membership.state.node_id,
             cluster_id=cluster.id,
             join_address=self._join_address(),
@@ -127,29 +107,29 @@ class DaemonApi(DaemonServicer):
             revision=backup.header.revision,
         )
 
-    async def Join(self, request: JoinRequest, context: Context) -> JoinResponse:  # type: ignore[override]
-        with _said_in_a_line():
+    async def Join(self, request: api.JoinRequest, context: Context) -> api.JoinResponse:  # type: ignore[override]
+        with _as_request_errors():
             await self._node.join(request)
         is_manager = self._node.membership.is_manager
-        return JoinResponse(
+        return api.JoinResponse(
             node_id=self._node.membership.state.node_id,
-            role=NODE_ROLE_MANAGER if is_manager else NODE_ROLE_WORKER,
+            role=api.NODE_ROLE_MANAGER if is_manager else api.NODE_ROLE_WORKER,
         )
 
-    async def Unlock(self, request: UnlockRequest, context: Context) -> UnlockResponse:  # type: ignore[override]
-        with _said_in_a_line():
+    async def Unlock(self, request: api.UnlockRequest, context: Context) -> api.UnlockResponse:  # type: ignore[override]
+        with _as_request_errors():
             await self._node.unlock(request.unlock_key)
-        return UnlockResponse()
+        return api.UnlockResponse()
 
-    async def Leave(self, request: LeaveRequest, context: Context) -> LeaveResponse:  # type: ignore[override]
-        with _said_in_a_line():
+    async def Leave(self, request: api.LeaveRequest, context: Context) -> api.LeaveResponse:  # type: ignore[override]
+        with _as_request_errors():
             await self._node.leave(force=request.force)
-        return LeaveResponse()
+        return api.LeaveResponse()
 
-    async def Info(self, request: InfoRequest, context: Context) -> InfoResponse:  # type: ignore[override]
+    async def Info(self, request: api.InfoRequest, context: Context) -> api.InfoResponse:  # type: ignore[override]
         node, membership = self._node, self._node.membership
-        info = InfoResponse(
-            state=LOCAL_NODE_STATE_INACTIVE,
+        info = api.InfoResponse(
+            state=api.LOCAL_NODE_STATE_INACTIVE,
             hostname=membership.config.hostname,
             state_dir=str(membership.config.state_dir),
             version=VERSION,
@@ -165,19 +145,19 @@ class DaemonApi(DaemonServicer):
         with suppress(AddressError):
             info.node_address = membership.known_addresses.advertise_host
         info.manager_addresses.extend(membership.state.managers)
-        info.state = LOCAL_NODE_STATE_ACTIVE
+        info.state = api.LOCAL_NODE_STATE_ACTIVE
         if membership.is_manager:
-            info.role = NODE_ROLE_MANAGER
+            info.role = api.NODE_ROLE_MANAGER
             if membership.is_locked:
-                info.state = LOCAL_NODE_STATE_LOCKED
-            elif node.manager_role is None:
+                info.state = api.LOCAL_NODE_STATE_LOCKED
+            elif node.manager_server is None:
                 lost = node.needs_help
-                info.state = LOCAL_NODE_STATE_ERROR if lost else LOCAL_NODE_STATE_PENDING
+                info.state = api.LOCAL_NODE_STATE_ERROR if lost else api.LOCAL_NODE_STATE_PENDING
             else:
                 info.raft_id = membership.state.raft_id
-                info.leader_raft_id = node.manager_role.manager.core.leader
+                info.leader_raft_id = node.manager_server.manager.core.leader
         elif membership.problem:
-            info.state = LOCAL_NODE_STATE_ERROR
+            info.state = api.LOCAL_NODE_STATE_ERROR
         return info
 
 
@@ -190,26 +170,26 @@ class ControlOnSocket:
     def __getattr__(self, name: str) -> Any:
         if name not in CONTROL_METHODS:
             raise AttributeError(name)
-        return self._streamed(name) if name in STREAMED_METHODS else self._single(name)
+        return self._stream_handler(name) if name in STREAMED_METHODS else self._unary_handler(name)
 
-    def _single(self, name: str) -> Any:
+    def _unary_handler(self, name: str) -> Any:
         async def call(request: Any, context: Context) -> Any:
-            return await getattr(self._role().control, name)(request, context)
+            return await getattr(self._require_server().control, name)(request, context)
 
         return call
 
-    def _streamed(self, name: str) -> Any:
+    def _stream_handler(self, name: str) -> Any:
         async def call(request: Any, context: Context) -> AsyncIterator[Any]:
-            role = self._role()
+            role = self._require_server()
             answers = getattr(role.control, name)(request, context)
-            async with aclosing(_until(role.has_ended, answers)) as answers:
+            async with aclosing(_stream_until(role.has_ended, answers)) as answers:
                 async for answer in answers:
                     yield answer
 
         return call
 
-    def _role(self) -> ManagerRole:
-        role = self._node.manager_role
+    def _require_server(self) -> ManagerServer:
+        role = self._node.manager_server
         if role is None:
             membership = self._node.membership
             reason = NOT_A_MANAGER if membership.exists else NOT_IN_A_SWARM
@@ -218,7 +198,7 @@ class ControlOnSocket:
         return role
 
 
-async def _until(ended: asyncio.Event, answers: AsyncGenerator[Any]) -> AsyncGenerator[Any]:
+async def _stream_until(ended: asyncio.Event, answers: AsyncGenerator[Any]) -> AsyncGenerator[Any]:
     """Raises Unavailable then: this socket outlives the role, and whoever watches would wait for
     news that don't come here any more."""
     over = asyncio.ensure_future(ended.wait())
@@ -240,11 +220,11 @@ async def _until(ended: asyncio.Event, answers: AsyncGenerator[Any]) -> AsyncGen
                 await asyncio.gather(coming, return_exceptions=True)
 
 
-class _said_in_a_line:  # noqa: N801 - reads as a statement where it is used
+class _as_request_errors:  # noqa: N801 - reads as a statement where it is used
     """This node's own errors become a status with their one line."""
 
     def __enter__(self) -> None: ...
 
     def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
-        if isinstance(error, _SPOKEN):
+        if isinstance(error, _USER_ERRORS):
             raise InvalidRequest(str(error), ErrorCode.FAILED_PRECONDITION) from error

@@ -5,19 +5,19 @@ from datetime import UTC, datetime
 
 from swarm.daemon.disk import CorruptFileError, FatalDiskError, NoSpaceError
 from swarm.node.addresses import (
-    ELSEWHERE,
     JOIN_PORT,
     LOOPBACK,
+    ROUTE_PROBES,
     Addresses,
     address_towards,
-    is_here,
-    is_of_this_machine,
+    can_listen_on,
+    is_local_address,
     is_unspecified,
-    resolve,
-    split,
+    resolve_addresses,
+    split_host_port,
 )
 from swarm.node.config import NodeConfig
-from swarm.node.state import NodeState, StateError, StateFolder
+from swarm.node.state import StateError, StateFolder, StoredState
 from swarm.security.certificates import check_pair, check_validity, load_certificates
 from swarm.security.encryption import rewrite_key
 from swarm.security.errors import SecurityError
@@ -39,7 +39,7 @@ class NodeError(Exception):
     """A request that this node can't fulfil: one line, with what to do."""
 
 
-class Membership:
+class NodeIdentity:
     """What is written down is written before it is relied on."""
 
     def __init__(self, config: NodeConfig) -> None:
@@ -104,7 +104,7 @@ class Membership:
 
     # Addresses
 
-    def addresses(self) -> Addresses:
+    def resolve_addresses(self) -> Addresses:
         """As they are now. AddressError."""
         self._addresses = self.addresses_with(self.listen_addr(), self.state.advertise_addr)
         return self._addresses
@@ -114,26 +114,28 @@ class Membership:
         machine has that address no longer, and has the one that is configured now, it is that: no
         daemon would ever start again. Never all addresses: one may just come late at boot."""
         old, configured = self.state.listen_addr, self.config.listen_addr
-        if not old or old == configured or is_of_this_machine(old):
+        if not old or old == configured or can_listen_on(old):
             return old
-        host, _ = split(configured, JOIN_PORT)
-        return old if is_unspecified(host) or not is_of_this_machine(configured) else configured
+        host, _ = split_host_port(configured, JOIN_PORT)
+        return old if is_unspecified(host) or not can_listen_on(configured) else configured
 
     def forget_configured_address(self) -> None:
         """Earlier versions wrote it down as if it had been asked for, and a later one that was
         configured had no effect."""
         if self.state.advertise_addr and self.state.advertise_addr == self.config.advertise_addr:
-            self._try_to_change(advertise_addr="")
+            self._try_update_state(advertise_addr="")
 
     @property
     def known_addresses(self) -> Addresses:
         """As others know them: found when this node's parts were started. To look a name up takes
         its time, and an interface may have lost its address for a while."""
-        return self._addresses or self.addresses()
+        return self._addresses or self.resolve_addresses()
 
     def addresses_with(self, listen: str, advertise: str) -> Addresses:
         """What is not given is as configured. AddressError."""
-        return resolve(listen or self.config.listen_addr, advertise or self.config.advertise_addr)
+        return resolve_addresses(
+            listen or self.config.listen_addr, advertise or self.config.advertise_addr
+        )
 
     @property
     def is_address_given(self) -> bool:
@@ -149,9 +151,9 @@ class Membership:
         if self.is_address_given:
             return False
         found = self.known_addresses
-        return found.advertise_host == LOOPBACK or not is_here(found.advertise_host)
+        return found.advertise_host == LOOPBACK or not is_local_address(found.advertise_host)
 
-    def finds_network(self) -> bool:
+    def has_new_address(self) -> bool:
         """Whether there is another address now, which `addresses` gives. Blocking. In place of a
         lost one, only one that leads to others: while a cable is out, there may still be that of a
         bridge of containers, and that would stay."""
@@ -159,7 +161,7 @@ class Membership:
         found = self.addresses_with(self.listen_addr(), self.state.advertise_addr).advertise_host
         if found in (known, LOOPBACK):
             return False
-        others = (*ELSEWHERE, *self.state.managers)
+        others = (*ROUTE_PROBES, *self.state.managers)
         return known == LOOPBACK or any(address_towards([other]) == found for other in others)
 
     # What is written down
@@ -206,38 +208,38 @@ class Membership:
         self.problems.pop("certificate", None)
         return True
 
-    def begin(self, state: NodeState, bundle: NodeBundle) -> None:
+    def set_identity(self, state: StoredState, bundle: NodeBundle) -> None:
         """This is what the node is from now on. Disk errors."""
         self._bundle = bundle
         if state != self.state:
             self.folder.save(state)
         self.state, self._addresses = state, None
 
-    def change(self, **changes: object) -> None:
+    def update_state(self, **changes: object) -> None:
         """StateError, disk errors."""
-        self.state = self.folder.change(**changes)
+        self.state = self.folder.update_state(**changes)
 
-    def take_back(self, before: NodeState) -> None:
+    def restore_state(self, before: StoredState) -> None:
         """Disk errors."""
         self.folder.save(before)
         self.state, self._addresses = before, None
 
-    def renewed(self, bundle: NodeBundle) -> None:
+    def save_bundle(self, bundle: NodeBundle) -> None:
         """Another certificate, perhaps of another role. Disk errors."""
         self.keys.save(bundle, now=datetime.now(UTC))
         self._bundle = bundle
         self.problems.pop("certificate", None)
 
-    def lock_with(self, unlock_key: str) -> None:
+    def set_unlock_key(self, unlock_key: str) -> None:
         """What is secret on this manager's disk opens with this key; "": it is not locked. Disk
         errors, SecurityError."""
 
-        def rewrite() -> None:
+        def rewrite_keys() -> None:
             rewrite_key(self.folder.raft, self.folder.lock)
             self.keys.save(self.bundle, now=datetime.now(UTC))
 
-        if not self.folder.lock.is_with(unlock_key):
-            self.folder.lock.change(unlock_key, rewrite)
+        if not self.folder.lock.uses_key(unlock_key):
+            self.folder.lock.change_key(unlock_key, rewrite_keys)
             log.info("this manager is %s", "locked when it starts" if unlock_key else "not locked")
 
     def forget_raft(self) -> None:
@@ -246,10 +248,10 @@ class Membership:
         self.state = self.folder.load()
         self.problems.pop("manager", None)
 
-    def forget(self) -> None:
+    def forget_cluster(self) -> None:
         """In no cluster. Keys are kept."""
         self.folder.forget_all()
-        self.state, self._bundle = NodeState(), None
+        self.state, self._bundle = StoredState(), None
         self.problems.clear()
 
     # Managers that this node knows
@@ -263,10 +265,10 @@ class Membership:
 
     def set_managers(self, addresses: tuple[str, ...]) -> None:
         """Where that can't be written, the old list must do."""
-        self._try_to_change(managers=addresses)
+        self._try_update_state(managers=addresses)
 
-    def _try_to_change(self, **changes: object) -> None:
+    def _try_update_state(self, **changes: object) -> None:
         try:
-            self.change(**changes)
+            self.update_state(**changes)
         except (StateError, *DISK_ERRORS) as error:
             log.warning("%s", error)

@@ -14,18 +14,11 @@ from datetime import UTC, datetime
 import grpc
 import grpc.aio
 
-from swarm.api.v1.dispatcher_pb2 import ManagerAddress
-from swarm.api.v1.join_pb2 import (
-    JoinClusterRequest,
-    JoinClusterResponse,
-    RenewCertificateRequest,
-    RootCertificateRequest,
-)
+from swarm import api
 from swarm.api.v1.join_pb2_grpc import CertificatesStub, JoinStub
-from swarm.api.v1.managers_pb2 import JoinRaftRequest, JoinRaftResponse
 from swarm.api.v1.managers_pb2_grpc import ManagersStub
 from swarm.manager.api.join import TOO_MANY
-from swarm.node.addresses import JOIN_PORT, AddressError, Addresses, join_host_port, split
+from swarm.node.addresses import JOIN_PORT, AddressError, Addresses, join_host_port, split_host_port
 from swarm.node.listeners import CHANNEL_OPTIONS
 from swarm.security.certificates import (
     BACKDATE,
@@ -54,8 +47,8 @@ _CALL_TIMEOUT_S = 15.0
 # Of managers there are several: one that hangs must not hold up the rest.
 _TRY_TIMEOUT_S = 5.0
 # Between tries while others join: half a minute, all in all.
-_CROWD_PAUSES_S = (1.0, 2.0, 4.0, 8.0, 15.0)
-_ANOTHER_MAY_DO_BETTER = (
+_BUSY_BACKOFF_S = (1.0, 2.0, 4.0, 8.0, 15.0)
+_RETRYABLE_CODES = (
     grpc.StatusCode.UNAVAILABLE,
     grpc.StatusCode.DEADLINE_EXCEEDED,
     grpc.StatusCode.UNIMPLEMENTED,
@@ -67,20 +60,20 @@ class JoinError(Exception):
     """One line: what went wrong with whom, and what to do."""
 
 
-class _CrowdError(JoinError):
+class _ManagerBusyError(JoinError):
     """A manager can be reached, and has too much to do."""
 
 
 async def join_cluster(
-    remotes: Sequence[str], request: JoinClusterRequest, keys: Request
-) -> tuple[NodeBundle, JoinClusterResponse]:
+    remotes: Sequence[str], request: api.JoinClusterRequest, keys: Request
+) -> tuple[NodeBundle, api.JoinClusterResponse]:
     """Try the managers in turn. A refusal is final, an unreachable one is not; where a hundred
     machines join at once, each has to wait for its turn. JoinError, SecurityError."""
-    pauses_s = iter(_CROWD_PAUSES_S)
+    pauses_s = iter(_BUSY_BACKOFF_S)
     while True:
         try:
             return await _join_any(remotes, request, keys)
-        except _CrowdError as error:
+        except _ManagerBusyError as error:
             pause_s = next(pauses_s, None)
             if pause_s is None:
                 raise
@@ -89,36 +82,36 @@ async def join_cluster(
 
 
 async def _join_any(
-    remotes: Sequence[str], request: JoinClusterRequest, keys: Request
-) -> tuple[NodeBundle, JoinClusterResponse]:
+    remotes: Sequence[str], request: api.JoinClusterRequest, keys: Request
+) -> tuple[NodeBundle, api.JoinClusterResponse]:
     parse_token(request.token)
     unreachable: list[str] = []
     kind = JoinError
     for remote in remotes:
-        host, port = split(remote, JOIN_PORT)
+        host, port = split_host_port(remote, JOIN_PORT)
         target = join_host_port(host, port)
         try:
             return await _join_at(host, port, request, keys)
         except Unreachable as error:
             unreachable.append(str(error))
         except grpc.aio.AioRpcError as error:
-            if _is_crowded(error):
-                kind = _CrowdError
+            if _is_busy(error):
+                kind = _ManagerBusyError
                 unreachable.append(f"{target}: {TOO_MANY}")
-            elif error.code() not in _ANOTHER_MAY_DO_BETTER:
+            elif error.code() not in _RETRYABLE_CODES:
                 raise JoinError(error.details() or str(error.code())) from None
             else:
-                unreachable.append(why_not(target, error))
+                unreachable.append(explain_failure(target, error))
     raise kind("; ".join(unreachable))
 
 
-def _is_crowded(error: grpc.aio.AioRpcError) -> bool:
+def _is_busy(error: grpc.aio.AioRpcError) -> bool:
     """Refused by gRPC's limit of calls, or by the manager's own."""
     details = error.details() or ""
     return TOO_MANY in details or "Concurrent RPC limit" in details
 
 
-async def _more_telling(problem: str, address: str, error: grpc.aio.AioRpcError) -> str:
+async def _best_explanation(problem: str, address: str, error: grpc.aio.AioRpcError) -> str:
     """Return what `error` of the manager at `address` means, or `problem` if that says more: a
     manager's answer says more than an address that leads nowhere."""
     details = error.details() or ""
@@ -130,7 +123,7 @@ async def _more_telling(problem: str, address: str, error: grpc.aio.AioRpcError)
     return problem if leads_nowhere and problem != _NO_MANAGER else f"{address}: {details}"
 
 
-def why_not(target: str, error: grpc.aio.AioRpcError) -> str:
+def explain_failure(target: str, error: grpc.aio.AioRpcError) -> str:
     """gRPC's own words are for its developers."""
     details = error.details() or ""
     if error.code() is grpc.StatusCode.DEADLINE_EXCEEDED or "timed out" in details:
@@ -144,8 +137,8 @@ def why_not(target: str, error: grpc.aio.AioRpcError) -> str:
 
 
 async def _join_at(
-    host: str, port: int, request: JoinClusterRequest, keys: Request
-) -> tuple[NodeBundle, JoinClusterResponse]:
+    host: str, port: int, request: api.JoinClusterRequest, keys: Request
+) -> tuple[NodeBundle, api.JoinClusterResponse]:
     token = parse_token(request.token)
     target = join_host_port(host, port)
     presented = await asyncio.to_thread(
@@ -167,7 +160,7 @@ async def _join_at(
         )
     async with unverified_channel(target, presented, CHANNEL_OPTIONS) as channel:
         answer = await JoinStub(channel).GetRootCertificate(
-            RootCertificateRequest(), timeout=_CALL_TIMEOUT_S
+            api.RootCertificateRequest(), timeout=_CALL_TIMEOUT_S
         )
     root = answer.certificate_pem
     pin_root(root, token, presented, now=datetime.now(UTC))
@@ -176,9 +169,9 @@ async def _join_at(
     return NodeBundle(keys.key_pem, response.certificate_pem, root), response
 
 
-def _as_worker_only(request: JoinClusterRequest, reason: str) -> JoinClusterRequest:
+def _as_worker_only(request: api.JoinClusterRequest, reason: str) -> api.JoinClusterRequest:
     """Return a copy that a manager refuses with `reason` if the token is for managers."""
-    changed = JoinClusterRequest()
+    changed = api.JoinClusterRequest()
     changed.CopyFrom(request)
     changed.cannot_manage = request.cannot_manage or reason
     return changed
@@ -192,10 +185,10 @@ async def renew_certificate(bundle: NodeBundle, managers: Sequence[str]) -> Node
         try:
             async with manager_channel(address, bundle, CHANNEL_OPTIONS) as channel:
                 answer = await CertificatesStub(channel).RenewCertificate(
-                    RenewCertificateRequest(csr_pem=keys.csr_pem), timeout=_TRY_TIMEOUT_S
+                    api.RenewCertificateRequest(csr_pem=keys.csr_pem), timeout=_TRY_TIMEOUT_S
                 )
         except grpc.aio.AioRpcError as error:
-            problem = await _more_telling(problem, address, error)
+            problem = await _best_explanation(problem, address, error)
             continue
         renewed = NodeBundle(keys.key_pem, answer.certificate_pem, answer.root_certificate_pem)
         now = datetime.now(UTC)
@@ -215,10 +208,12 @@ async def renew_certificate(bundle: NodeBundle, managers: Sequence[str]) -> Node
 
 async def join_raft(
     bundle: NodeBundle, managers: Sequence[str], addresses: Addresses
-) -> JoinRaftResponse:
+) -> api.JoinRaftResponse:
     """Ask the leader, whoever it is, for membership under a fresh raft id. JoinError."""
     problem = _NO_MANAGER
-    request = JoinRaftRequest(address=addresses.node_address, join_address=addresses.join_address)
+    request = api.JoinRaftRequest(
+        address=addresses.node_address, join_address=addresses.join_address
+    )
     for address in managers:
         if address == addresses.node_address:
             continue
@@ -226,17 +221,17 @@ async def join_raft(
             async with manager_channel(address, bundle, CHANNEL_OPTIONS) as channel:
                 return await ManagersStub(channel).JoinRaft(request, timeout=_TRY_TIMEOUT_S)
         except grpc.aio.AioRpcError as error:
-            problem = await _more_telling(problem, address, error)
+            problem = await _best_explanation(problem, address, error)
     raise JoinError(problem)
 
 
-def addresses_of(managers: Sequence[ManagerAddress], remotes: Sequence[str]) -> tuple[str, ...]:
+def addresses_of(managers: Sequence[api.ManagerAddress], remotes: Sequence[str]) -> tuple[str, ...]:
     """As they say, and last where this machine found one (`remotes`: what a user typed): a manager
     may have had another address when it came, or one that is good in its own network only."""
     addresses = [manager.address for manager in managers]
     for remote in remotes:
         # One that is mistyped was not needed: another has answered.
         with suppress(AddressError):
-            host, port = split(remote, JOIN_PORT)
+            host, port = split_host_port(remote, JOIN_PORT)
             addresses.append(join_host_port(host, port + 1))
     return tuple(dict.fromkeys(addresses))

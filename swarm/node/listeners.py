@@ -61,7 +61,7 @@ class ListenError(Exception):
     """One line: which address can't be listened on, and what to do."""
 
 
-def _server(
+def _create_server(
     interceptors: Sequence[grpc.aio.ServerInterceptor],
     options: Sequence[tuple[str, int]],
     calls_max: int | None = None,
@@ -90,10 +90,10 @@ async def serve_socket(
     control: object,
 ) -> grpc.aio.Server:
     """Behind the local daemon's socket (`local_socket`), which lets its users in."""
-    server = _server((interceptor,), _SERVER_OPTIONS)
+    server = _create_server((interceptor,), _SERVER_OPTIONS)
     add_DaemonServicer_to_server(daemon, server)
     add_ControlServicer_to_server(ControlWithCalls(control, interceptor.check), server)  # type: ignore[arg-type]
-    _bind(server, f"unix:{path}", credentials, str(path))
+    _bind_port(server, f"unix:{path}", credentials, str(path))
     await server.start()
     return server
 
@@ -112,7 +112,7 @@ async def serve_node_port(
 ) -> grpc.aio.Server:
     """All that is between nodes, and administrators: mutual TLS."""
     options = (*_SERVER_OPTIONS, ("grpc.server_handshake_timeout_ms", _HANDSHAKE_MS))
-    server = _server((interceptor,), options)
+    server = _create_server((interceptor,), options)
     add_RaftServicer_to_server(raft, server)
     add_ManagersServicer_to_server(managers, server)
     add_DispatcherServicer_to_server(dispatcher, server)
@@ -121,7 +121,7 @@ async def serve_node_port(
     if daemon is not None:
         add_DaemonServicer_to_server(daemon, server)
     address = join_host_port(addresses.listen_host, addresses.node_port)
-    _bind(server, address, credentials, address)
+    _bind_port(server, address, credentials, address)
     await server.start()
     return server
 
@@ -139,15 +139,15 @@ async def serve_join_port(
         ("grpc.max_connection_idle_ms", _JOIN_IDLE_MS),
         ("grpc.server_handshake_timeout_ms", _HANDSHAKE_MS),
     )
-    server = _server((errors,), options, calls_max=_JOIN_CALLS_MAX)
+    server = _create_server((errors,), options, calls_max=_JOIN_CALLS_MAX)
     add_JoinServicer_to_server(join, server)
     address = join_host_port(addresses.listen_host, addresses.join_port)
-    _bind(server, address, credentials, address)
+    _bind_port(server, address, credentials, address)
     await server.start()
     return server
 
 
-def check_free(addresses: Addresses) -> None:
+def check_ports_free(addresses: Addresses) -> None:
     """ListenError if a manager's two ports can't be listened on now. Blocking, for a moment."""
     for port in (addresses.node_port, addresses.join_port):
         family = socket.AF_INET6 if ":" in addresses.listen_host else socket.AF_INET
@@ -161,7 +161,7 @@ def check_free(addresses: Addresses) -> None:
                 raise _cannot_listen(addresses.listen_host, port, error) from None
 
 
-def check_own(addresses: Addresses) -> None:
+def check_listen_host(addresses: Addresses) -> None:
     """ListenError if the listen address is none of this machine: a worker's published ports and
     tasks are listened for on it, too."""
     family = socket.AF_INET6 if ":" in addresses.listen_host else socket.AF_INET
@@ -190,7 +190,7 @@ def _cannot_listen(host: str, port: int, error: OSError) -> ListenError:
     return ListenError(f"Can't listen on {shown}: {why}. {recovery_hint}")
 
 
-def _bind(
+def _bind_port(
     server: grpc.aio.Server, address: str, credentials: grpc.ServerCredentials, shown: str
 ) -> None:
     """What can be known beforehand was checked (`check_free`); this is for what came between."""

@@ -46,7 +46,7 @@ class LocalSocket:
     async def start(self) -> None:
         """OSError when the path can't be listened on."""
         self.check()
-        self._listener = Listener(listen_at(self._path, self._group), self._accepted)
+        self._listener = Listener(listen_at(self._path, self._group), self._on_accept)
 
     async def stop(self) -> None:
         if self._listener is not None:
@@ -59,14 +59,14 @@ class LocalSocket:
             relay.close()
         shutil.rmtree(self._folder, ignore_errors=True)
 
-    def _accepted(self, user: socket.socket) -> None:
-        task = asyncio.get_running_loop().create_task(self._serve(user))
+    def _on_accept(self, user: socket.socket) -> None:
+        task = asyncio.get_running_loop().create_task(self._serve_client(user))
         self._connecting.add(task)
         task.add_done_callback(self._connecting.discard)
 
-    async def _serve(self, user: socket.socket) -> None:
+    async def _serve_client(self, user: socket.socket) -> None:
         try:
-            to_grpc = await self._connect(_peer_uid(user))
+            to_grpc = await self._connect_as(_peer_uid(user))
         except OSError:
             user.close()
             return
@@ -78,7 +78,7 @@ class LocalSocket:
         with suppress(OSError):
             await relay.join(user, to_grpc)
 
-    async def _connect(self, uid: int) -> socket.socket:
+    async def _connect_as(self, uid: int) -> socket.socket:
         self._count += 1
         name = self._folder / peer_name(uid, self._count)
         connection = socket.socket(socket.AF_UNIX)

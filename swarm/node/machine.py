@@ -90,6 +90,6 @@ def fsync_ms(folder: Path) -> tuple[float, float]:
     return statistics.median(times), max(times)
 
 
-def existing(path: Path) -> Path:
+def nearest_existing(path: Path) -> Path:
     """The path, or the nearest folder above it that is there."""
     return next(folder for folder in (path, *path.parents) if folder.exists())

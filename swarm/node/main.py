@@ -17,7 +17,7 @@ from swarm.daemon.priority import prefer_this_process, prefer_this_session
 from swarm.daemon.sockets.listener import allow_many_connections
 from swarm.node import config as settings
 from swarm.node.config import ConfigError, NodeConfig
-from swarm.node.reload import take_over
+from swarm.node.reload import reload_config
 from swarm.node.systemd import Supervisor
 
 if TYPE_CHECKING:
@@ -111,13 +111,13 @@ def command(ctx: click.Context, **flags: Any) -> None:
     """
     given = {name: value for name, value in flags.items() if value not in (None, ())}
     try:
-        config = settings.load(given, os.environ)
+        config = settings.load_config(given, os.environ)
     except ConfigError as error:
-        sys.exit(_ended(str(error), _EXIT_USAGE))
+        sys.exit(_print_error(str(error), _EXIT_USAGE))
     except OSError as error:
-        sys.exit(_ended(_in_words(error)))
+        sys.exit(_print_error(_error_text(error)))
     if ctx.invoked_subcommand is None:
-        _serve(config, given)
+        _run_daemon(config, given)
     ctx.obj = config
 
 
@@ -128,20 +128,20 @@ def check(config: NodeConfig) -> None:
 
     Lines that don't begin with "ok" say what to fix. The exit code is 1 if a node can't run here.
     """
-    from swarm.node.check import report
+    from swarm.node.check import check_machine
 
-    text, is_fit = report(config)
+    text, is_fit = check_machine(config)
     click.echo(text)
     sys.exit(0 if is_fit else 1)
 
 
-def _serve(config: NodeConfig, given: Mapping[str, Any]) -> None:
+def _run_daemon(config: NodeConfig, given: Mapping[str, Any]) -> None:
     """`given`: the flags, which outlive a reading of the configuration file anew."""
     supervisor = Supervisor(os.environ)
     try:
-        lock = _lock(config.state_dir)
+        lock = _lock_state_dir(config.state_dir)
     except (StateFolderTaken, OSError) as error:
-        sys.exit(_ended(_in_words(error) if isinstance(error, OSError) else str(error)))
+        sys.exit(_print_error(_error_text(error) if isinstance(error, OSError) else str(error)))
     logging.basicConfig(
         level=config.log_level.upper(),
         format="%(asctime)s %(levelname)s %(message)s",
@@ -154,10 +154,10 @@ def _serve(config: NodeConfig, given: Mapping[str, Any]) -> None:
     prefer_this_process()
     allow_many_connections()
     with lock:
-        sys.exit(asyncio.run(_run(config, given, supervisor)))
+        sys.exit(asyncio.run(_run_node(config, given, supervisor)))
 
 
-async def _run(config: NodeConfig, given: Mapping[str, Any], supervisor: Supervisor) -> int:
+async def _run_node(config: NodeConfig, given: Mapping[str, Any], supervisor: Supervisor) -> int:
     # Before gRPC's import, which is here so that a wrong flag is answered at once.
     os.environ.update(GRPC_SETTINGS | os.environ)
     from swarm.daemon.disk import CorruptFileError, FatalDiskError, NoSpaceError
@@ -174,27 +174,27 @@ async def _run(config: NodeConfig, given: Mapping[str, Any], supervisor: Supervi
 
     stop = asyncio.Event()
 
-    def told_to_end(number: signal.Signals) -> None:
+    def on_stop_signal(number: signal.Signals) -> None:
         log.info("%s: swarmd ends", number.name)
-        supervisor.stopping()
+        supervisor.notify_stopping()
         stop.set()
 
-    def told_to_read_settings() -> None:
+    def on_sighup() -> None:
         if node is not None and not stop.is_set():
             with supervisor.reloading():
-                _read_settings(node, given)
+                _reload_settings(node, given)
 
     loop = asyncio.get_running_loop()
     for number in (signal.SIGTERM, signal.SIGINT):
-        loop.add_signal_handler(number, told_to_end, number)
-    loop.add_signal_handler(signal.SIGHUP, told_to_read_settings)
+        loop.add_signal_handler(number, on_stop_signal, number)
+    loop.add_signal_handler(signal.SIGHUP, on_sighup)
     node, server, front = None, None, None
     try:
         front = LocalSocket(config.socket, config.state_dir / "socket", config.group)
         front.check()
         node = Node(config)
         daemon_api = DaemonApi(node)
-        node.tell_administrators(daemon_api)
+        node.set_daemon_api(daemon_api)
         await node.start()
         interceptor = Interceptor(check_certificates(lambda: "", refuse_nobody))
         server = await serve_socket(
@@ -207,7 +207,7 @@ async def _run(config: NodeConfig, given: Mapping[str, Any], supervisor: Supervi
         await front.start()
         log.info("swarmd is ready on %s", config.socket)
         if not stop.is_set():
-            supervisor.ready(f"answers on {config.socket}")
+            supervisor.notify_ready(f"answers on {config.socket}")
         await stop.wait()
     except (
         AddressError,
@@ -218,9 +218,9 @@ async def _run(config: NodeConfig, given: Mapping[str, Any], supervisor: Supervi
         SecurityError,
         StateError,
     ) as error:
-        return _ended(str(error))
+        return _print_error(str(error))
     except OSError as error:
-        return _ended(_in_words(error))
+        return _print_error(_error_text(error))
     finally:
         # The node first: another manager is to lead before anybody waits for one.
         if node is not None:
@@ -233,28 +233,28 @@ async def _run(config: NodeConfig, given: Mapping[str, Any], supervisor: Supervi
     return 0
 
 
-def _read_settings(node: "Node", given: Mapping[str, Any]) -> None:
+def _reload_settings(node: "Node", given: Mapping[str, Any]) -> None:
     """What can't be used changes nothing."""
     try:
-        reloaded = take_over(node.membership.config, settings.load(given, os.environ))
+        reloaded = reload_config(node.membership.config, settings.load_config(given, os.environ))
     except (ConfigError, OSError) as error:
-        reason = _in_words(error) if isinstance(error, OSError) else str(error)
+        reason = _error_text(error) if isinstance(error, OSError) else str(error)
         log.error("SIGHUP: The settings were not changed: %s", reason)
         return
     logging.getLogger().setLevel(reloaded.config.log_level.upper())
-    node.take_over(reloaded.config)
+    node.apply_config(reloaded.config)
     log.info("SIGHUP: changed settings: %s", ", ".join(reloaded.changed) or "none")
     if reloaded.needs_restart:
         names = ", ".join(reloaded.needs_restart)
         log.warning("SIGHUP: These settings change when swarmd is restarted: %s", names)
 
 
-def _ended(reason: str, exit_code: int = 1) -> int:
+def _print_error(reason: str, exit_code: int = 1) -> int:
     print(f"swarmd: {reason}", file=sys.stderr)  # noqa: T201
     return exit_code
 
 
-def _in_words(error: OSError) -> str:
+def _error_text(error: OSError) -> str:
     return f"{error.filename}: {error.strerror}" if error.filename else str(error)
 
 
@@ -262,7 +262,7 @@ class StateFolderTaken(Exception):  # noqa: N818 - an outcome, not a fault
     """Another daemon has it, or it can't be had by one alone, or it is no folder."""
 
 
-def _lock(folder: Path) -> Any:
+def _lock_state_dir(folder: Path) -> Any:
     """One daemon per state folder. Raises StateFolderTaken, OSError."""
     try:
         folder.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -295,7 +295,9 @@ def main() -> None:
         sys.exit(command.main(prog_name="swarmd", standalone_mode=False))
     except click.UsageError as error:
         reason = error.format_message().rstrip(".")
-        sys.exit(_ended(f"{reason[:1].lower()}{reason[1:]}; see 'swarmd --help'", _EXIT_USAGE))
+        sys.exit(
+            _print_error(f"{reason[:1].lower()}{reason[1:]}; see 'swarmd --help'", _EXIT_USAGE)
+        )
     except click.Abort:
         sys.exit(130)
 

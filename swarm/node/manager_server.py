@@ -10,15 +10,15 @@ from contextlib import suppress
 
 import grpc.aio
 
+from swarm import api
 from swarm.api.v1.daemon_pb2_grpc import DaemonServicer
-from swarm.api.v1.node_pb2 import Member
 from swarm.manager.agents import Agents
 from swarm.manager.api.authorization import RAFT_METHODS, check_certificates, check_nothing
 from swarm.manager.api.control import ControlApi
 from swarm.manager.api.dispatcher import DispatcherApi
 from swarm.manager.api.forwarding import Forwarding
 from swarm.manager.api.interceptor import Interceptor
-from swarm.manager.api.join import CertificatesApi, JoinApi, renew
+from swarm.manager.api.join import CertificatesApi, JoinApi, renew_certificate
 from swarm.manager.api.managers import ManagersApi
 from swarm.manager.api.raft import RaftApi
 from swarm.manager.attach import AttachBroker
@@ -31,11 +31,11 @@ from swarm.manager.manager import Manager, RemovedFromCluster, Unavailable
 from swarm.manager.raft_disk import RaftDisk
 from swarm.manager.usage import Usages
 from swarm.manager.volumes import NodeVolumes
-from swarm.node.addresses import LOOPBACK, Addresses, is_here
+from swarm.node.addresses import LOOPBACK, Addresses, is_local_address
 from swarm.node.config import NodeConfig
 from swarm.node.listeners import (
     CHANNEL_OPTIONS,
-    check_free,
+    check_ports_free,
     serve_join_port,
     serve_node_port,
 )
@@ -53,12 +53,12 @@ from swarm.security.tls import (
 
 log = logging.getLogger(__name__)
 
-_LOOK_AGAIN_S = 2.0
-_ANSWERS_S = 2.0
+_RECHECK_TIMEOUT_S = 2.0
+_PROBE_TIMEOUT_S = 2.0
 _CATCH_UP_S = 60.0
 
 
-class ManagerRole:
+class ManagerServer:
     """`bundle()` gives the node's certificate of now. `stopped(let_go)` is called when this
     manager is one no longer. `daemon` tells administrators what this node is."""
 
@@ -88,7 +88,7 @@ class ManagerRole:
             timing=Timing(config.heartbeat_ticks, config.election_ticks),
         )
         self.manager = Manager(
-            core, opened.disk, addresses.node_address, self._open_channel, stopped, _die
+            core, opened.disk, addresses.node_address, self._open_channel, stopped, _exit_fatally
         )
         self.forwarding = Forwarding(self.manager, self._open_channel)
         self._logs = LogBroker(self.manager, self._open_channel)
@@ -109,12 +109,12 @@ class ManagerRole:
         self._catching_up: asyncio.Task[None] | None = None
         self._is_current = False
 
-    async def start(self, known_members: Sequence[Member] = ()) -> None:
+    async def start(self, known_members: Sequence[api.Member] = ()) -> None:
         """ListenError, and then it is closed. `known_members`: whom to answer before the log says
         who is who."""
         try:
-            await asyncio.to_thread(check_free, self._addresses)
-            await self._listen()
+            await asyncio.to_thread(check_ports_free, self._addresses)
+            await self._start_listeners()
         except BaseException:
             await self.close()
             raise
@@ -133,8 +133,8 @@ class ManagerRole:
         await self._stop_servers()
         await self.manager.disk.close()
 
-    async def _listen(self) -> None:
-        interceptor = Interceptor(check_certificates(self._cluster_id, self._refuse))
+    async def _start_listeners(self) -> None:
+        interceptor = Interceptor(check_certificates(self._cluster_id, self._reject_removed))
         join_api = JoinApi(self.manager, self.forwarding)
         join_api.open_join_channel = self._open_join_channel
         self._servers.append(
@@ -177,50 +177,50 @@ class ManagerRole:
         voters = [m for m in self.manager.store.members() if not m.removed and not m.learner]
         return len(voters) > 1 and bool(self.manager.core.leader)
 
-    def renewed(self) -> None:
+    def reconnect_peers(self) -> None:
         """The node has a new certificate: new connections with it from now on."""
         self.manager.reconnect()
         self.forwarding.reconnect()
 
-    async def renew_addresses(self, own: Addresses, *, is_given: bool) -> None:
+    async def update_addresses(self, own: Addresses, *, is_given: bool) -> None:
         """A manager's machine may get another address. The swarm's only one says so itself, where
         somebody gave that (`is_given`) or the old one is gone: of two, one may be a VPN's. One of
         several is believed by a leader that has lost it, once that very node answers there and not
         where it was: whom the others look for at a wrong address they lose. Unavailable."""
-        self.manager.is_at(own.node_address)
+        self.manager.set_address(own.node_address)
         if not self.manager.core.is_leader_ready:
             return
         members = [member for member in self.manager.store.members() if not member.removed]
         if len(members) == 1:
             (alone,) = members
             host = alone.address.rpartition(":")[0].strip("[]")
-            if not is_given and host != LOOPBACK and is_here(host):
+            if not is_given and host != LOOPBACK and is_local_address(host):
                 return
             if (alone.address, alone.join_address) != (own.node_address, own.join_address):
-                await self.manager.move(alone, own.node_address, own.join_address)
+                await self.manager.move_member(alone, own.node_address, own.join_address)
             return
         for member, address in self.manager.lost_members():
             # For a moment it may only have said nothing, and have two addresses.
-            if await self._answers(address, member.node_id) and not await self._answers(
+            if await self._is_reachable(address, member.node_id) and not await self._is_reachable(
                 member.address, member.node_id
             ):
                 host, _, port = address.rpartition(":")
-                await self.manager.move(member, address, f"{host}:{int(port) - 1}")
+                await self.manager.move_member(member, address, f"{host}:{int(port) - 1}")
 
-    async def _answers(self, address: str, node_id: str) -> bool:
+    async def _is_reachable(self, address: str, node_id: str) -> bool:
         async with self._open_node_channel(address, node_id) as channel:
             try:
-                async with asyncio.timeout(_ANSWERS_S):
+                async with asyncio.timeout(_PROBE_TIMEOUT_S):
                     await channel.channel_ready()
             except TimeoutError:
                 return False
         return True
 
-    def own_certificate(self) -> NodeBundle:
+    def sign_own_certificate(self) -> NodeBundle:
         """Signed here, with the root's key that each manager has. InvalidRequest, SecurityError."""
         before = self._bundle()
         keys = create_request(before.key_pem)
-        answer = renew(self.manager.store, before.identity.node_id, keys.csr_pem)
+        answer = renew_certificate(self.manager.store, before.identity.node_id, keys.csr_pem)
         return NodeBundle(keys.key_pem, answer.certificate_pem, answer.root_certificate_pem)
 
     def unlock_key(self) -> str | None:
@@ -251,13 +251,13 @@ class ManagerRole:
     def _cluster_id(self) -> str:
         return self._bundle().identity.cluster_id
 
-    async def _refuse(self, caller: Caller, method: str) -> str:
+    async def _reject_removed(self, caller: Caller, method: str) -> str:
         """A node that was removed has a certificate in order for a while yet. One that has just
         joined may be news to a follower: it looks again when it knows what the leader knew."""
         if not self._is_unknown(caller):
             return ""
         try:
-            await self.manager.read(_LOOK_AGAIN_S)
+            await self.manager.read(_RECHECK_TIMEOUT_S)
         except Unavailable:
             if method in RAFT_METHODS and not self._was_manager(caller):
                 # It may lead, and have joined while this manager was away: what says so comes
@@ -286,7 +286,7 @@ class ManagerRole:
         )
 
 
-def _die(reason: str) -> None:
+def _exit_fatally(reason: str) -> None:
     """Raft's log or the core can't be trusted any more: end at once, answer nobody. Everything
     acknowledged is on the disks of a quorum."""
     log.critical("%s. This manager stops now.", reason.rstrip("."))

@@ -12,25 +12,23 @@ from contextlib import suppress
 from datetime import UTC, datetime
 from typing import Any
 
-from swarm.api.v1.daemon_pb2 import InitRequest, JoinRequest, RestoreSettings
+from swarm import api
 from swarm.api.v1.daemon_pb2_grpc import DaemonServicer
-from swarm.api.v1.join_pb2 import JoinClusterRequest
-from swarm.api.v1.store_pb2 import SnapshotHeader
 from swarm.manager.core.store import Store
 from swarm.manager.core.validate import InvalidRequest
 from swarm.manager.manager import RemovedFromCluster, Unavailable
 from swarm.node.addresses import Addresses, address_towards, is_unspecified
 from swarm.node.agent_process import AgentProcess
 from swarm.node.background import Background
-from swarm.node.bootstrap import create_cluster, restore_cluster, stand_in_bundle
+from swarm.node.bootstrap import create_cluster, placeholder_identity, restore_cluster
 from swarm.node.config import NodeConfig
-from swarm.node.description import describe
-from swarm.node.identity import DISK_ERRORS, LOCKED, Membership, NodeError
+from swarm.node.description import describe_node
+from swarm.node.identity import DISK_ERRORS, LOCKED, NodeError, NodeIdentity
 from swarm.node.joining import JoinError, addresses_of, join_cluster, renew_certificate
-from swarm.node.listeners import ListenError, check_free, check_own
-from swarm.node.manager_lifecycle import Management
-from swarm.node.manager_server import ManagerRole
-from swarm.node.state import NodeState, StateError
+from swarm.node.listeners import ListenError, check_listen_host, check_ports_free
+from swarm.node.manager_lifecycle import ManagerLifecycle
+from swarm.node.manager_server import ManagerServer
+from swarm.node.state import StateError, StoredState
 from swarm.security.certificates import Request, create_request, is_valid, renewal_time
 from swarm.security.errors import SecurityError
 from swarm.security.node_keys import NodeBundle
@@ -39,10 +37,10 @@ log = logging.getLogger(__name__)
 
 _RENEWAL_PAUSE_MIN_S = 1.0
 _RENEWAL_RETRY_S = 60.0
-_LOOK_AT_CLOCK_S = 60.0
-_NOTE_MANAGERS_S = 5.0
+_CLOCK_CHECK_S = 60.0
+_MAINTENANCE_S = 5.0
 # How long `join` waits until this node is among the managers; it goes on trying after that.
-_JOIN_PATIENCE_S = 15.0
+_JOIN_TIMEOUT_S = 15.0
 
 
 class Node:
@@ -50,61 +48,61 @@ class Node:
 
     def __init__(self, config: NodeConfig) -> None:
         """StateError."""
-        self.membership = Membership(config)
+        self.membership = NodeIdentity(config)
         self.runtime = ""
         self.runtime_reason = ""
         self._changing = asyncio.Lock()
         self._background = Background()
-        self._management = Management(
-            self.membership, self._changing, self._background, self._let_go
+        self._lifecycle = ManagerLifecycle(
+            self.membership, self._changing, self._background, self._on_removed
         )
         self._agent: AgentProcess | None = None
         self._requests: set[asyncio.Task[None]] = set()
         self._is_ending = False
 
     @property
-    def manager_role(self) -> ManagerRole | None:
+    def manager_server(self) -> ManagerServer | None:
         """While this node is one of the managers, and has its part in Raft."""
-        return self._management.role
+        return self._lifecycle.role
 
     @property
     def needs_help(self) -> bool:
         """The problem does not go away by itself."""
-        return self._management.is_barred or "certificate" in self.membership.problems
+        return self._lifecycle.is_barred or "certificate" in self.membership.problems
 
-    def tell_administrators(self, daemon_api: DaemonServicer) -> None:
+    def set_daemon_api(self, daemon_api: DaemonServicer) -> None:
         """What a manager's listener says of this node. Before `start`."""
-        self._management.daemon_api = daemon_api
+        self._lifecycle.daemon_api = daemon_api
 
     # What users ask
 
-    async def init(self, request: InitRequest) -> None:
+    async def init(self, request: api.InitRequest) -> None:
         """A new cluster with this node as its first manager, from nothing or from this manager's
         own log. NodeError, AddressError, ListenError."""
-        begin = self._force_new_cluster if request.force_new_cluster else self._init
-        await self._to_its_end(begin(request))
+        begin = self._force_new_cluster if request.force_new_cluster else self._init_cluster
+        await self._run_shielded(begin(request))
 
     async def restore(
-        self, settings: RestoreSettings, store: Store, position: SnapshotHeader
+        self, settings: api.RestoreSettings, store: Store, position: api.SnapshotHeader
     ) -> None:
         """A backup's store as a new cluster with this node as its first manager. NodeError,
         AddressError, ListenError, NothingToRecover."""
-        await self._to_its_end(self._restore(settings, store, position))
+        await self._run_shielded(self._restore_backup(settings, store, position))
 
-    async def join(self, request: JoinRequest) -> None:
+    async def join(self, request: api.JoinRequest) -> None:
         """Become a node of the cluster whose token it is. NodeError, JoinError, SecurityError."""
-        await self._to_its_end(self._join(request))
+        await self._run_shielded(self._join_cluster(request))
 
     async def unlock(self, unlock_key: str) -> None:
         """Go on as the manager that was started, and whose keys are locked. NodeError, and what
         `start` raises: then it is locked as before."""
-        await self._to_its_end(self._unlock(unlock_key))
+        await self._run_shielded(self._unlock_keys(unlock_key))
 
     async def leave(self, *, force: bool) -> None:
         """Stop this node's tasks and forget the cluster. NodeError."""
-        await self._to_its_end(self._leave(force=force))
+        await self._run_shielded(self._leave_cluster(force=force))
 
-    async def _to_its_end(self, work: Coroutine[Any, Any, None]) -> None:
+    async def _run_shielded(self, work: Coroutine[Any, Any, None]) -> None:
         """What was begun is done whole, though whoever asked may have gone meanwhile. NodeError
         where it can't be: who left now would have no agent left that stops the tasks."""
         if self._is_ending:
@@ -120,79 +118,79 @@ class Node:
         if not task.cancelled():
             task.exception()  # said to whoever asked, if they are still there
 
-    async def _init(self, request: InitRequest) -> None:
+    async def _init_cluster(self, request: api.InitRequest) -> None:
         async with self._changing:
             at = self._addresses_to_begin_with(request)
             config, folder = self.membership.config, self.membership.folder
-            await self._begin(at, lambda: create_cluster(config, folder, at, request))
+            await self._bootstrap_cluster(at, lambda: create_cluster(config, folder, at, request))
 
-    async def _restore(
-        self, settings: RestoreSettings, store: Store, position: SnapshotHeader
+    async def _restore_backup(
+        self, settings: api.RestoreSettings, store: Store, position: api.SnapshotHeader
     ) -> None:
         async with self._changing:
             at = self._addresses_to_begin_with(settings)
             config, folder = self.membership.config, self.membership.folder
-            await self._begin(
+            await self._bootstrap_cluster(
                 at, lambda: restore_cluster(config, folder, at, settings, store, position)
             )
 
-    def _addresses_to_begin_with(self, request: InitRequest | RestoreSettings) -> Addresses:
+    def _addresses_to_begin_with(self, request: api.InitRequest | api.RestoreSettings) -> Addresses:
         self.membership.refuse_if_exists()
         return self.membership.addresses_with(request.listen_address, request.advertise_address)
 
-    async def _begin(
-        self, addresses: Addresses, create: Callable[[], tuple[NodeState, NodeBundle]]
+    async def _bootstrap_cluster(
+        self, addresses: Addresses, create: Callable[[], tuple[StoredState, NodeBundle]]
     ) -> None:
         """The first manager of a cluster, or nothing that is left of it."""
-        await asyncio.to_thread(check_free, addresses)
+        await asyncio.to_thread(check_ports_free, addresses)
         try:
             # What an earlier life left behind is of another cluster.
-            await self._forget()
+            await self._forget_cluster()
             state, bundle = await asyncio.to_thread(create)
-            await self._become(state, bundle)
+            await self._start_member(state, bundle)
         except BaseException:
-            await self._undo()
+            await self._tear_down()
             self.membership.keys.remove()
             raise
 
-    async def _force_new_cluster(self, request: InitRequest) -> None:
+    async def _force_new_cluster(self, request: api.InitRequest) -> None:
         membership = self.membership
         async with self._changing:
             membership.refuse_if_locked()
-            self._management.check_force()
+            self._lifecycle.check_force()
             old = membership.known_addresses
             listen = request.listen_address or membership.listen_addr()
             advertise = request.advertise_address or membership.state.advertise_addr
             addresses = membership.addresses_with(listen, advertise)
-            await self._management.force(listen, advertise, addresses)
+            await self._lifecycle.force_new_cluster(listen, advertise, addresses)
             if addresses != old:
                 await self._stop_agent()
                 self._start_agent()
             else:
-                self._tell_agent_managers()
+                self._send_managers()
 
-    async def _join(self, request: JoinRequest) -> None:
+    async def _join_cluster(self, request: api.JoinRequest) -> None:
         membership = self.membership
         async with self._changing:
             membership.refuse_if_exists()
             if not request.remote_addresses:
                 raise NodeError("Give the address of a manager, as HOST[:PORT].")
             addresses, advertise = await asyncio.to_thread(self._addresses_to_join_with, request)
-            await asyncio.to_thread(check_own, addresses)
+            await asyncio.to_thread(check_listen_host, addresses)
             keys = self._keys_to_join_with()
             bundle, answer = await join_cluster(
                 request.remote_addresses,
-                JoinClusterRequest(
+                api.JoinClusterRequest(
                     token=request.token,
                     csr_pem=keys.csr_pem,
-                    description=describe(membership.config),
+                    description=describe_node(membership.config),
                     availability=request.availability,
                     address=addresses.advertise_host,
-                    cannot_manage=await asyncio.to_thread(_why_not_free, addresses),
+                    cannot_manage=await asyncio.to_thread(_port_conflict, addresses),
                 ),
                 keys,
             )
-            state = NodeState(
+            state = StoredState(
                 cluster_id=answer.cluster_id,
                 node_id=answer.node_id,
                 listen_addr=request.listen_address or membership.config.listen_addr,
@@ -201,17 +199,17 @@ class Node:
             )
             try:
                 # What an earlier life left behind is of another cluster.
-                await self._forget()
+                await self._forget_cluster()
                 membership.keys.save(bundle, now=datetime.now(UTC))
-                await self._become(state, bundle)
+                await self._start_member(state, bundle)
             except BaseException:
                 # The key stays: asked again, this machine is the same node.
-                await self._undo()
+                await self._tear_down()
                 raise
         if membership.is_manager:
             await self._wait_until_manager()
 
-    def _addresses_to_join_with(self, request: JoinRequest) -> tuple[Addresses, str]:
+    def _addresses_to_join_with(self, request: api.JoinRequest) -> tuple[Addresses, str]:
         """And what is to be kept of them, beside what the configuration says: the address that was
         asked for, or where nobody gave one and the others are reached from another than this
         machine's usual one, that."""
@@ -230,12 +228,12 @@ class Node:
         try:
             return create_request(self.membership.keys.load().key_pem)
         except SecurityError:
-            return self.membership.keys.request()
+            return self.membership.keys.pending_request()
 
     async def _wait_until_manager(self) -> None:
         try:
-            async with asyncio.timeout(_JOIN_PATIENCE_S):
-                await self._management.is_up.wait()
+            async with asyncio.timeout(_JOIN_TIMEOUT_S):
+                await self._lifecycle.is_up.wait()
         except TimeoutError:
             raise NodeError(
                 "This node has joined, but isn't a working manager yet: "
@@ -243,7 +241,7 @@ class Node:
                 "See `swarmctl info`."
             ) from None
 
-    async def _unlock(self, unlock_key: str) -> None:
+    async def _unlock_keys(self, unlock_key: str) -> None:
         membership = self.membership
         async with self._changing:
             if not membership.exists:
@@ -257,15 +255,15 @@ class Node:
                 raise NodeError(str(error)) from None
             membership.problems.pop("manager", None)
             try:
-                await self._become(membership.state, membership.load_bundle())
+                await self._start_member(membership.state, membership.load_bundle())
             except BaseException:
                 await self._background.cancel()
-                await self._management.stop()
+                await self._lifecycle.stop()
                 lock.lock()
                 membership.problems["manager"] = LOCKED
                 raise
 
-    async def _leave(self, *, force: bool) -> None:
+    async def _leave_cluster(self, *, force: bool) -> None:
         self._check_leave(force=force)
         await self._background.cancel()
         async with self._changing:
@@ -273,9 +271,9 @@ class Node:
             if self.membership.is_locked:
                 # Tasks run on, and an agent alone can stop them.
                 state = self.membership.state
-                self.membership.begin(state, stand_in_bundle(state))
+                self.membership.set_identity(state, placeholder_identity(state))
                 self._start_agent()
-            await self._undo()
+            await self._tear_down()
             self.membership.keys.remove()
             log.info("left the swarm")
 
@@ -301,9 +299,9 @@ class Node:
             self.membership.problems["manager"] = LOCKED
             log.warning("%s", LOCKED)
             return
-        await self._become(self.membership.state, self.membership.load_bundle())
+        await self._start_member(self.membership.state, self.membership.load_bundle())
 
-    def take_over(self, config: NodeConfig) -> None:
+    def apply_config(self, config: NodeConfig) -> None:
         """Settings that were changed while this daemon runs (`reload`)."""
         self.membership.config = config
         if self._agent is not None:
@@ -318,40 +316,40 @@ class Node:
         await self._background.cancel()
         async with self._changing:
             await self._background.cancel()
-            self._keep_locked()
-            await asyncio.gather(self._stop_agent(), self._management.stop())
+            self._sync_autolock()
+            await asyncio.gather(self._stop_agent(), self._lifecycle.stop())
 
-    async def _become(self, state: NodeState, bundle: NodeBundle) -> None:
-        self.membership.begin(state, bundle)
+    async def _start_member(self, state: StoredState, bundle: NodeBundle) -> None:
+        self.membership.set_identity(state, bundle)
         if self.membership.is_manager:
-            await self._management.go_on()
+            await self._lifecycle.resume_manager()
         elif state.raft_id or self.membership.folder.raft.exists():
             # Or what a crash left of it: the swarm's root key and secrets are in there.
-            self._management.forget()
+            self._lifecycle.forget_group()
         self._start_agent()
-        self._background.spawn(self._renew_in_time())
-        self._background.spawn(self._note_managers())
+        self._background.spawn(self._renewal_loop())
+        self._background.spawn(self._maintenance_loop())
 
-    async def _undo(self) -> None:
+    async def _tear_down(self) -> None:
         """In no cluster, and nothing of one is left but the keys."""
         await self._background.cancel()
         # What the agent has to say of its last tasks still goes through this manager.
         await self._stop_agent(stop_tasks=True)
-        await self._management.stop()
-        self._management.reset()
-        await self._forget()
+        await self._lifecycle.stop()
+        self._lifecycle.reset()
+        await self._forget_cluster()
 
-    async def _forget(self) -> None:
+    async def _forget_cluster(self) -> None:
         """To remove images and what was unpacked of them may take minutes, and systemd ends who
         gives no sign of life for half a one."""
         await asyncio.to_thread(self.membership.folder.forget_all)
-        self.membership.forget()
+        self.membership.forget_cluster()
 
     # The agent
 
     def _start_agent(self) -> None:
         config, state = self.membership.config, self.membership.state
-        addresses = self.membership.addresses()
+        addresses = self.membership.resolve_addresses()
         settings: dict[str, Any] = {
             "state_dir": str(self.membership.folder.worker),
             "bundle": self.membership.bundle.to_texts(),
@@ -364,7 +362,7 @@ class Node:
             "advertise_host": addresses.advertise_host,
             **_settings_of_agent(config),
         }
-        self._agent = AgentProcess(settings, self._agent_said)
+        self._agent = AgentProcess(settings, self._on_agent_event)
         self._agent.start()
 
     async def _stop_agent(self, *, stop_tasks: bool = False) -> None:
@@ -372,18 +370,18 @@ class Node:
         if agent is not None:
             await agent.stop(stop_tasks=stop_tasks)
 
-    def _tell_agent_managers(self) -> None:
+    def _send_managers(self) -> None:
         if self._agent is not None:
             self._agent.set_managers(self._managers_for_agent())
 
     def _managers_for_agent(self) -> list[str]:
         """Members are known by the address that they joined with. This machine may have another by
         now, and its agent has to find its manager all the same: there may be no other."""
-        known = self._management.addresses()
+        known = self._lifecycle.manager_addresses()
         own = self.membership.known_addresses.own_node_address()
-        return known if self.manager_role is None or own in known else [own, *known]
+        return known if self.manager_server is None or own in known else [own, *known]
 
-    def _agent_said(self, event: dict[str, Any]) -> None:
+    def _on_agent_event(self, event: dict[str, Any]) -> None:
         problems = self.membership.problems
         match event.get("event"):
             case "runtime":
@@ -400,7 +398,7 @@ class Node:
                 problems["agent"] = str(event.get("reason", ""))
             case "session":
                 problems.pop("agent", None)
-                if self.manager_role is None:
+                if self.manager_server is None:
                     self.membership.remember_manager(str(event.get("manager", "")))
             case "warning":
                 log.warning("%s", event.get("message"))
@@ -416,50 +414,50 @@ class Node:
             if not membership.exists or membership.bundle.identity.role == f"swarm-{role}":
                 return
             try:
-                await self._renew()
+                await self._renew_certificate()
             except (JoinError, SecurityError, StateError, *DISK_ERRORS) as error:
                 log.warning("%s", error)
                 return
-            if role == "worker" and membership.is_manager and self._management.is_barred:
+            if role == "worker" and membership.is_manager and self._lifecycle.is_barred:
                 # It was promoted again meanwhile: that is to give it a new raft id.
                 await self._step_down()
-                self._management.start_manager()
+                self._lifecycle.start_manager()
 
-    def _keep_locked(self) -> None:
+    def _sync_autolock(self) -> None:
         """As the swarm wants its managers to be when they start; a worker has nothing to lock. Who
         is neither in the group nor demoted stays as it is."""
-        role = self.manager_role
+        role = self.manager_server
         if role is not None:
             unlock_key = role.unlock_key()
         else:
             unlock_key = "" if self.membership.is_worker else None
         if unlock_key is not None:
             try:
-                self.membership.lock_with(unlock_key)
+                self.membership.set_unlock_key(unlock_key)
             except (SecurityError, *DISK_ERRORS) as error:
                 log.warning("This manager's keys can't be encrypted again: %s", error)
 
     async def _step_down(self) -> None:
-        await self._management.step_down()
-        self._keep_locked()
-        self._tell_agent_managers()
+        await self._lifecycle.step_down()
+        self._sync_autolock()
+        self._send_managers()
 
-    def _let_go(self, role: ManagerRole, let_go: RemovedFromCluster) -> None:
+    def _on_removed(self, role: ManagerServer, let_go: RemovedFromCluster) -> None:
         """Removed from the group. The certificate follows when the managers say so."""
         if let_go.superseded:
             self._background.spawn(self._after_supersession(role))
         else:
             self._background.spawn(self._after_removal(role, let_go.reason))
 
-    async def _after_supersession(self, role: ManagerRole) -> None:
+    async def _after_supersession(self, role: ManagerServer) -> None:
         """The agent goes on, with the new cluster's managers."""
         async with self._changing:
-            if self.manager_role is role:
-                await self._management.give_way()
+            if self.manager_server is role:
+                await self._lifecycle.mark_superseded()
 
-    async def _after_removal(self, role: ManagerRole, reason: str) -> None:
+    async def _after_removal(self, role: ManagerServer, reason: str) -> None:
         async with self._changing:
-            if self.manager_role is not role:
+            if self.manager_server is not role:
                 return
             log.warning("%s", reason)
             try:
@@ -468,15 +466,15 @@ class Node:
                 log.warning("%s", error)  # tried again before it goes on as a manager
         await self._change_role("worker")
         # Let go for its silence, or not demoted in full yet: then it is refused for a while.
-        self._management.start_manager()
+        self._lifecycle.start_manager()
 
-    async def _renew_in_time(self) -> None:
+    async def _renewal_loop(self) -> None:
         """Somewhere between 50 and 80 % of the certificate's life (Docker Swarm's rule)."""
         while True:
             await self._until_due()
             try:
                 async with self._changing:
-                    await self._renew()
+                    await self._renew_certificate()
             except (JoinError, SecurityError, StateError, *DISK_ERRORS) as error:
                 log.warning("%s", error)
                 await asyncio.sleep(_RENEWAL_RETRY_S)
@@ -488,22 +486,22 @@ class Node:
         due = renewal_time(certificate_pem, random.SystemRandom().random())
         wait_s = _RENEWAL_PAUSE_MIN_S
         while wait_s > 0:
-            await asyncio.sleep(min(wait_s, _LOOK_AT_CLOCK_S))
+            await asyncio.sleep(min(wait_s, _CLOCK_CHECK_S))
             now = datetime.now(UTC)
             is_good = self.membership.check_certificate(now)
             wait_s = (due - now).total_seconds() if is_good else 0.0
 
-    async def _renew(self) -> None:
+    async def _renew_certificate(self) -> None:
         """Get the certificate of now, and live the role that it says."""
         was_manager = self.membership.is_manager
-        self.membership.renewed(await self._next_certificate())
+        self.membership.save_bundle(await self._next_certificate())
         if self._agent is not None:
-            self._agent.renewed(self.membership.bundle.to_texts())
-        if self.manager_role is not None:
-            self.manager_role.renewed()
+            self._agent.set_bundle(self.membership.bundle.to_texts())
+        if self.manager_server is not None:
+            self.manager_server.reconnect_peers()
         if self.membership.is_manager and not was_manager:
             log.info("promoted to manager")
-            self._management.start_manager()
+            self._lifecycle.start_manager()
         elif was_manager and not self.membership.is_manager:
             log.info("demoted to worker")
             await self._step_down()
@@ -511,44 +509,44 @@ class Node:
     async def _next_certificate(self) -> NodeBundle:
         """From any manager. Once it has run out, as after months without power, all refuse it: a
         manager helps itself then, or no cluster would ever come back."""
-        bundle, role = self.membership.bundle, self.manager_role
+        bundle, role = self.membership.bundle, self.manager_server
         if role is not None and not is_valid(bundle.certificate_pem, now=datetime.now(UTC)):
             log.warning("This manager's certificate has expired. It renews the certificate itself.")
             try:
-                return role.own_certificate()
+                return role.sign_own_certificate()
             except InvalidRequest as error:
                 raise JoinError(str(error)) from None
         # This node's own part in the group may be what has just come to its end.
-        managers = self._management.other_addresses()
+        managers = self._lifecycle.other_addresses()
         if role is not None:
             managers.append(self.membership.known_addresses.node_address)
         return await renew_certificate(bundle, managers)
 
-    async def _note_managers(self) -> None:
+    async def _maintenance_loop(self) -> None:
         while True:
             async with self._changing:
-                self._keep_locked()
-            await asyncio.sleep(_NOTE_MANAGERS_S)
-            membership, role = self.membership, self.manager_role
+                self._sync_autolock()
+            await asyncio.sleep(_MAINTENANCE_S)
+            membership, role = self.membership, self.manager_server
             if role is not None and not membership.has_no_network:
                 with suppress(Unavailable):
-                    await role.renew_addresses(
+                    await role.update_addresses(
                         membership.known_addresses, is_given=membership.is_address_given
                     )
-            is_lost = self.manager_role is not None and "agent" in self.membership.problems
-            if self._management.note_addresses() or is_lost:
+            is_lost = self.manager_server is not None and "agent" in self.membership.problems
+            if self._lifecycle.save_addresses() or is_lost:
                 # Where it is lost, this machine may be in another network than before.
-                self._tell_agent_managers()
+                self._send_managers()
             if self.membership.has_no_network:
                 # Else who leaves the swarm meanwhile has no agent that stops its tasks.
-                await self._to_its_end(self._look_for_network())
+                await self._run_shielded(self._look_for_network())
 
     async def _look_for_network(self) -> None:
         """At boot it may come after this daemon, and DHCP may give another address: at a loopback
         one others can't reach tasks, nor at one that the machine has no longer."""
         membership = self.membership
         async with self._changing:
-            if membership.exists and await asyncio.to_thread(membership.finds_network):
+            if membership.exists and await asyncio.to_thread(membership.has_new_address):
                 await self._stop_agent()
                 self._start_agent()
                 log.info("this node's address is %s", membership.known_addresses.advertise_host)
@@ -565,9 +563,9 @@ def _settings_of_agent(config: NodeConfig) -> dict[str, Any]:
     }
 
 
-def _why_not_free(addresses: Addresses) -> str:
+def _port_conflict(addresses: Addresses) -> str:
     try:
-        check_free(addresses)
+        check_ports_free(addresses)
     except ListenError as error:
         return str(error)
     return ""

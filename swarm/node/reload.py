@@ -18,17 +18,17 @@ class Reloaded:
     needs_restart: tuple[str, ...]
 
 
-def take_over(running: NodeConfig, wanted: NodeConfig) -> Reloaded:
+def reload_config(running: NodeConfig, wanted: NodeConfig) -> Reloaded:
     different = [
         f.name for f in fields(NodeConfig) if getattr(running, f.name) != getattr(wanted, f.name)
     ]
     taken = {name: getattr(wanted, name) for name in different if name in _CHANGEABLE}
     return Reloaded(
         replace(running, **taken),
-        tuple(_as_written(name) for name in taken if name != "labels"),
-        tuple(_as_written(name) for name in different if name not in _CHANGEABLE),
+        tuple(_flag_name(name) for name in taken if name != "labels"),
+        tuple(_flag_name(name) for name in different if name not in _CHANGEABLE),
     )
 
 
-def _as_written(name: str) -> str:
+def _flag_name(name: str) -> str:
     return name.replace("_", "-")

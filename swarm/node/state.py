@@ -18,7 +18,7 @@ class StateError(Exception):
 
 
 @dataclass(frozen=True, slots=True)
-class NodeState:
+class StoredState:
     cluster_id: str = ""
     node_id: str = ""
     listen_addr: str = ""
@@ -59,14 +59,14 @@ class StateFolder:
         """Whether Raft's log is there, if only with nothing in it."""
         return any((self.raft / "wal").glob("*.wal"))
 
-    def load(self) -> NodeState:
+    def load(self) -> StoredState:
         """An empty state where there is none: the node is in no cluster. StateError."""
         try:
             content = json.loads(self._path.read_text())
             content["managers"] = tuple(content.get("managers", ()))
-            return NodeState(**content)
+            return StoredState(**content)
         except FileNotFoundError:
-            return NodeState()
+            return StoredState()
         except OSError as error:
             raise StateError(f"Can't read {self._path}: {error.strerror or error}") from None
         except (ValueError, TypeError, AttributeError):
@@ -75,12 +75,12 @@ class StateFolder:
                 "away, start swarmd again and join again."
             ) from None
 
-    def save(self, state: NodeState) -> None:
+    def save(self, state: StoredState) -> None:
         self.folder.mkdir(mode=0o700, parents=True, exist_ok=True)
         text = json.dumps(asdict(state), indent=2) + "\n"
         write_durably(self._path, text.encode(), mode=0o600)
 
-    def change(self, **changes: object) -> NodeState:
+    def update_state(self, **changes: object) -> StoredState:
         state = replace(self.load(), **changes)  # pyright: ignore[reportArgumentType]
         self.save(state)
         return state
@@ -100,8 +100,8 @@ class StateFolder:
         with suppress(FileNotFoundError):
             self._path.rename(self._forgotten)
         shutil.rmtree(self.raft, ignore_errors=True)
-        _remove_around(self.volumes, self.worker)
-        self.lock.forget()
+        _remove_except(self.volumes, self.worker)
+        self.lock.remove_lock()
         self._forgotten.unlink(missing_ok=True)
 
     @property
@@ -110,14 +110,14 @@ class StateFolder:
         return self._forgotten.exists()
 
 
-def _remove_around(kept: Path, folder: Path) -> None:
+def _remove_except(kept: Path, folder: Path) -> None:
     """All that is in the folder but `kept`, and the folder too where that is not there."""
     if not kept.is_dir():
         shutil.rmtree(folder, ignore_errors=True)
         return
     for path in folder.iterdir():
         if path in kept.parents:
-            _remove_around(kept, path)
+            _remove_except(kept, path)
         elif path.is_dir() and not path.is_symlink():
             if path != kept:
                 shutil.rmtree(path, ignore_errors=True)

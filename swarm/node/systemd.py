@@ -11,9 +11,9 @@ from contextlib import contextmanager
 log = logging.getLogger(__name__)
 
 # A sign of life is owed once in WATCHDOG_USEC: three are sent in that time.
-_SIGNS_OF_LIFE = 3
+_PINGS_PER_PERIOD = 3
 # systemd reads at once; were it ever so busy that its queue is full, swarmd goes on without it.
-_PATIENCE_S = 1.0
+_SEND_TIMEOUT_S = 1.0
 
 
 class Supervisor:
@@ -29,10 +29,10 @@ class Supervisor:
         self._watching: asyncio.Task[None] | None = None
         self._status: str | None = None
 
-    def ready(self, status: str) -> None:
+    def notify_ready(self, status: str) -> None:
         """`status` is what `systemctl status` shows. From here on the watchdog is fed."""
         self._status = status
-        self._say("READY=1", f"STATUS={status}")
+        self._sd_notify("READY=1", f"STATUS={status}")
         if self.watchdog_s and self._watching is None:
             self._watching = asyncio.create_task(self._feed_watchdog(), name="watchdog")
 
@@ -42,14 +42,14 @@ class Supervisor:
         if self._status is None:
             yield
             return
-        self._say("RELOADING=1", f"MONOTONIC_USEC={time.monotonic_ns() // 1000}")
+        self._sd_notify("RELOADING=1", f"MONOTONIC_USEC={time.monotonic_ns() // 1000}")
         try:
             yield
         finally:
-            self.ready(self._status)
+            self.notify_ready(self._status)
 
-    def stopping(self) -> None:
-        self._say("STOPPING=1", "STATUS=stopping, tasks keep running")
+    def notify_stopping(self) -> None:
+        self._sd_notify("STOPPING=1", "STATUS=stopping, tasks keep running")
 
     def close(self) -> None:
         if self._watching is not None:
@@ -59,17 +59,17 @@ class Supervisor:
         """On the loop that all of swarmd's work is done on: one that hangs says nothing here, and
         systemd starts swarmd again."""
         while True:
-            self._say("WATCHDOG=1")
-            await asyncio.sleep(self.watchdog_s / _SIGNS_OF_LIFE)
+            self._sd_notify("WATCHDOG=1")
+            await asyncio.sleep(self.watchdog_s / _PINGS_PER_PERIOD)
 
-    def _say(self, *lines: str) -> None:
+    def _sd_notify(self, *lines: str) -> None:
         if not self._address:
             return
         # "@" stands for the zero byte of an abstract name.
         address = "\0" + self._address[1:] if self._address.startswith("@") else self._address
         try:
             with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as sender:
-                sender.settimeout(_PATIENCE_S)
+                sender.settimeout(_SEND_TIMEOUT_S)
                 sender.sendto("\n".join(lines).encode(), address)
         except OSError as error:
             log.warning("systemd can't be notified (%s): %s", lines[0], error)

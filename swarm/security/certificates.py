@@ -78,7 +78,7 @@ class Identity:
 def create_root(cluster_id: str, *, now: datetime) -> KeyPair:
     """A new certificate authority, valid for 20 years."""
     key = ec.generate_private_key(ec.SECP256R1())
-    subject = _subject(common_name="swarm-ca", unit="", cluster_id=cluster_id)
+    subject = _make_subject(common_name="swarm-ca", unit="", cluster_id=cluster_id)
     usage = _key_usage(signs_certificates=True)
     certificate = (
         x509.CertificateBuilder(issuer_name=subject, subject_name=subject)
@@ -126,10 +126,10 @@ def issue_node_certificate(
     """
     if role not in (Role.MANAGER, Role.WORKER):
         raise SecurityError(f"a node's role must be manager or worker, not {role.value}")
-    return _issue(
+    return _issue_certificate(
         root,
         csr_pem,
-        subject=_subject(common_name=node_id, unit=role.value, cluster_id=cluster_id),
+        subject=_make_subject(common_name=node_id, unit=role.value, cluster_id=cluster_id),
         names=[x509.DNSName(role.value), x509.DNSName(node_id)],
         usages=[_SERVER, _CLIENT],
         now=now,
@@ -151,10 +151,10 @@ def issue_admin_certificate(
     Raises:
         SecurityError: the request, the name or the lifetime is not acceptable.
     """
-    return _issue(
+    return _issue_certificate(
         root,
         csr_pem,
-        subject=_subject(common_name=name, unit=Role.ADMIN.value, cluster_id=cluster_id),
+        subject=_make_subject(common_name=name, unit=Role.ADMIN.value, cluster_id=cluster_id),
         names=[x509.DNSName(Role.ADMIN.value)],
         usages=[_CLIENT],
         now=now,
@@ -179,10 +179,10 @@ def issue_server_certificate(
     Raises:
         SecurityError: the request or the lifetime is not acceptable.
     """
-    return _issue(
+    return _issue_certificate(
         root,
         csr_pem,
-        subject=_subject(
+        subject=_make_subject(
             common_name=Role.MANAGER.value, unit=_JOIN_LISTENER_UNIT, cluster_id=cluster_id
         ),
         names=[x509.DNSName(Role.MANAGER.value), *(_general_name(host) for host in hosts)],
@@ -192,7 +192,7 @@ def issue_server_certificate(
     )
 
 
-def _issue(
+def _issue_certificate(
     root: KeyPair,
     csr_pem: bytes,
     *,
@@ -238,9 +238,9 @@ def identity_of(certificate_pem: bytes) -> Identity:
         SecurityError: it is no certificate of a node or an administrator.
     """
     subject = load_certificates(certificate_pem)[0].subject
-    name = _only(subject, NameOID.COMMON_NAME)
-    cluster_id = _only(subject, NameOID.ORGANIZATION_NAME)
-    role = _CERTIFICATE_ROLES.get(_only(subject, NameOID.ORGANIZATIONAL_UNIT_NAME))
+    name = _single_value(subject, NameOID.COMMON_NAME)
+    cluster_id = _single_value(subject, NameOID.ORGANIZATION_NAME)
+    role = _CERTIFICATE_ROLES.get(_single_value(subject, NameOID.ORGANIZATIONAL_UNIT_NAME))
     if role is None or not name or not cluster_id:
         raise SecurityError(
             f"The certificate of {subject.rfc4514_string() or 'nobody'} has no role in a "
@@ -262,7 +262,7 @@ def check_validity(certificate_pem: bytes, *, now: datetime) -> None:
         SecurityError: the message names the certificate, the moment, and what to do.
     """
     start, end = validity_of(certificate_pem)
-    who = _who(load_certificates(certificate_pem)[0])
+    who = _common_name(load_certificates(certificate_pem)[0])
     if now > end:
         raise SecurityError(
             f"The certificate of {who} expired at {end:%Y-%m-%d %H:%M} UTC. Check this "
@@ -308,8 +308,8 @@ def verify_chain(
     except verification.VerificationError as error:
         wanted = f" or to a {name}" if name else ""
         raise SecurityError(
-            f"The certificate of {_who(leaf)} doesn't belong to this cluster{wanted}. Check "
-            f"the address ({_reason(error)})."
+            f"The certificate of {_common_name(leaf)} doesn't belong to this cluster{wanted}. Check "
+            f"the address ({_error_reason(error)})."
         ) from error
 
 
@@ -378,7 +378,7 @@ def _request_key(csr_pem: bytes) -> ec.EllipticCurvePublicKey:
     return key
 
 
-def _subject(*, common_name: str, unit: str, cluster_id: str) -> x509.Name:
+def _make_subject(*, common_name: str, unit: str, cluster_id: str) -> x509.Name:
     parts = [
         (NameOID.ORGANIZATION_NAME, cluster_id),
         (NameOID.ORGANIZATIONAL_UNIT_NAME, unit),
@@ -415,17 +415,17 @@ def _general_name(host: str) -> x509.GeneralName:
         return x509.DNSName(host)
 
 
-def _only(name: x509.Name, oid: x509.ObjectIdentifier) -> str:
+def _single_value(name: x509.Name, oid: x509.ObjectIdentifier) -> str:
     """The one value of an attribute; nothing where there are several, as that is ambiguous."""
     values = name.get_attributes_for_oid(oid)
     return str(values[0].value) if len(values) == 1 else ""
 
 
-def _who(certificate: x509.Certificate) -> str:
-    return _only(certificate.subject, NameOID.COMMON_NAME) or "an unnamed subject"
+def _common_name(certificate: x509.Certificate) -> str:
+    return _single_value(certificate.subject, NameOID.COMMON_NAME) or "an unnamed subject"
 
 
-def _reason(error: verification.VerificationError) -> str:
+def _error_reason(error: verification.VerificationError) -> str:
     return str(error).removeprefix("validation failed: ").split(" (encountered", 1)[0]
 
 

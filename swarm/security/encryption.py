@@ -58,7 +58,7 @@ class Encrypter:
         self._key = key
         self._random_bytes = random_bytes
         self._keys = {key_id_of(each): each for each in (key, *older)}
-        self._cipher_of = lru_cache(maxsize=64)(self._derive)
+        self._cipher_of = lru_cache(maxsize=64)(self._derive_cipher)
         self._renew_salt()
 
     def seal(self, plaintext: bytes, aad: bytes = b"") -> bytes:
@@ -101,7 +101,7 @@ class Encrypter:
         self._current = (prefix, self._cipher_of(prefix))
         self._seals_left = _SEALS_PER_SALT
 
-    def _derive(self, prefix: bytes) -> AESGCM:
+    def _derive_cipher(self, prefix: bytes) -> AESGCM:
         key_id = prefix[1 : 1 + _KEY_ID_BYTES]
         key = self._keys.get(key_id)
         if key is None:
@@ -110,7 +110,7 @@ class Encrypter:
                 f"{', '.join(sorted(each.hex() for each in self._keys))}. Restore the "
                 "right key file."
             )
-        return AESGCM(_hkdf(key, prefix[1 + _KEY_ID_BYTES :], b"swarm seal", _KEY_BYTES))
+        return AESGCM(_derive_key(key, prefix[1 + _KEY_ID_BYTES :], b"swarm seal", _KEY_BYTES))
 
 
 def open_encrypter(raft_folder: Path, lock: "KeyLock | None" = None) -> Encrypter:
@@ -126,7 +126,7 @@ def open_encrypter(raft_folder: Path, lock: "KeyLock | None" = None) -> Encrypte
         return Encrypter(*_read_keys(path, lock))
     if any(path for name in ("wal", "snapshots") for path in (raft_folder / name).glob("*")):
         raise SecurityError(
-            f"The key file {path} is missing. Restore it, or {_without_key(raft_folder)}."
+            f"The key file {path} is missing. Restore it, or {_lost_key_hint(raft_folder)}."
         )
     make_folder(raft_folder)
     key = generate_key()
@@ -143,7 +143,7 @@ def rewrite_key(raft_folder: Path, lock: "KeyLock") -> None:
         write_durably(path, lock.protect(content, _KEY_OF_LOG), 0o600)
 
 
-def _without_key(raft_folder: Path) -> str:
+def _lost_key_hint(raft_folder: Path) -> str:
     """No backup of the swarm has it: it never leaves its machine."""
     return (
         f"move {raft_folder} away, start swarmd again, and run `swarmctl node demote` and "
@@ -164,12 +164,12 @@ def _read_keys(path: Path, lock: "KeyLock | None") -> list[bytes]:
             key = b""
         if not line.startswith(_KEY_FILE_LINE) or len(key) != _KEY_BYTES:
             raise SecurityError(
-                f"The key file {path} is damaged. Restore it, or {_without_key(path.parent)}."
+                f"The key file {path} is damaged. Restore it, or {_lost_key_hint(path.parent)}."
             )
         keys.append(key)
     if not keys:
         raise SecurityError(
-            f"The key file {path} is empty. Restore it, or {_without_key(path.parent)}."
+            f"The key file {path} is empty. Restore it, or {_lost_key_hint(path.parent)}."
         )
     return keys
 
@@ -178,8 +178,8 @@ def key_id_of(key: bytes) -> bytes:
     """What names a key without telling it: 4 bytes."""
     if len(key) != _KEY_BYTES:
         raise ValueError(f"an encryption key must have {_KEY_BYTES} bytes, not {len(key)}")
-    return _hkdf(key, None, b"swarm key id", _KEY_ID_BYTES)
+    return _derive_key(key, None, b"swarm key id", _KEY_ID_BYTES)
 
 
-def _hkdf(key: bytes, salt: bytes | None, info: bytes, length: int) -> bytes:
+def _derive_key(key: bytes, salt: bytes | None, info: bytes, length: int) -> bytes:
     return HKDF(hashes.SHA256(), length, salt, info).derive(key)

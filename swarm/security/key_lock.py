@@ -38,16 +38,16 @@ class KeyLock:
         self._sealer: Encrypter | None = None
         self._unlock_key = ""
         # Whether all that `protect` is for was written since there is a lock.
-        self._is_whole = False
+        self._all_sealed = False
 
     @property
     def is_locked(self) -> bool:
         """Somebody has to give the unlock key before anything here can be read."""
         return not self._own_key and self._path.exists()
 
-    def is_with(self, unlock_key: str) -> bool:
+    def uses_key(self, unlock_key: str) -> bool:
         """Whether all is as `change` to that key would make it."""
-        return unlock_key == self._unlock_key and (self._is_whole or not unlock_key)
+        return unlock_key == self._unlock_key and (self._all_sealed or not unlock_key)
 
     def unlock(self, unlock_key: str) -> None:
         """SecurityError: it is not the key."""
@@ -56,31 +56,31 @@ class KeyLock:
         except SecurityError:
             raise SecurityError("swarm could not be unlocked: invalid key provided") from None
         self._own_key, self._sealer = own_key, Encrypter(own_key)
-        self._unlock_key, self._is_whole = unlock_key.strip(), True
+        self._unlock_key, self._all_sealed = unlock_key.strip(), True
 
     def lock(self) -> None:
         """As after a start."""
         self._own_key, self._sealer = b"", None
-        self._unlock_key, self._is_whole = "", False
+        self._unlock_key, self._all_sealed = "", False
 
-    def change(self, unlock_key: str, rewrite: Callable[[], None]) -> None:
+    def change_key(self, unlock_key: str, rewrite: Callable[[], None]) -> None:
         """It opens with this key from now on; "": there is no lock any more. `rewrite` writes anew
         what `protect` is for. After a disk error: ask again."""
         if not unlock_key:
-            self._sealer, self._is_whole = None, False
+            self._sealer, self._all_sealed = None, False
             rewrite()
-            self.forget()
+            self.remove_lock()
             return
         own_key = self._own_key or generate_key()
         sealed = _encrypter_of(unlock_key).seal(own_key, _OWN_KEY)
         write_durably(self._path, sealed, 0o600, self._disk)
         self._own_key, self._sealer = own_key, Encrypter(own_key)
-        if not self._is_whole:
+        if not self._all_sealed:
             rewrite()
-            self._is_whole = True
+            self._all_sealed = True
         self._unlock_key = unlock_key
 
-    def forget(self) -> None:
+    def remove_lock(self) -> None:
         """There is no lock any more."""
         if self._path.exists():
             self._path.unlink()
@@ -97,7 +97,7 @@ class KeyLock:
         """What was written, under lock or not. SecurityError."""
         if not content.startswith(_SEALED):
             # Putting the lock on was cut off.
-            self._is_whole = False
+            self._all_sealed = False
             return content
         if not self._own_key:
             raise SecurityError("It is locked. Unlock it with `swarmctl swarm unlock`.")

@@ -95,7 +95,7 @@ class NodeKeys:
             raise SecurityError(f"Can't read {error.filename}: {error.strerror}") from error
         return NodeBundle(self._lock.reveal(key, _KEY_OF_NODE), certificate, root)
 
-    def request(self) -> Request:
+    def pending_request(self) -> Request:
         """A certificate request with a key that is on disk until a certificate for it is saved.
 
         After a crash while joining it is the same key again, hence the same node id.
@@ -126,7 +126,7 @@ class NodeKeys:
     def remove_outdated(self) -> None:
         """After a crash the set before may be there, with its key in the clear. Disk errors."""
         current = self._folder / (self._folder / _CURRENT).readlink()
-        if self._generations() != [current]:
+        if self._list_generations() != [current]:
             self._remove_all_but(current)
 
     def remove(self) -> None:
@@ -153,11 +153,11 @@ class NodeKeys:
 
     def _switch_to(self, generation: Path) -> None:
         for name in _FILES:
-            self._link(name, f"{_CURRENT}/{name}")
-        self._link(_CURRENT, generation.name)
+            self._set_link(name, f"{_CURRENT}/{name}")
+        self._set_link(_CURRENT, generation.name)
         fsync_folder(self._folder, self._disk)
 
-    def _link(self, name: str, target: str) -> None:
+    def _set_link(self, name: str, target: str) -> None:
         link = self._folder / name
         if link.is_symlink() and str(link.readlink()) == target:
             return
@@ -168,13 +168,13 @@ class NodeKeys:
 
     def _remove_all_but(self, generation: Path) -> None:
         (self._folder / _PENDING).unlink(missing_ok=True)
-        for old in self._generations():
+        for old in self._list_generations():
             if old != generation:
                 shutil.rmtree(old)
         fsync_folder(self._folder, self._disk)
 
     def _newest_generation(self) -> int:
-        return max((int(path.name) for path in self._generations()), default=0)
+        return max((int(path.name) for path in self._list_generations()), default=0)
 
-    def _generations(self) -> list[Path]:
+    def _list_generations(self) -> list[Path]:
         return [path for path in self._folder.iterdir() if path.name.isdecimal()]

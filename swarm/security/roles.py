@@ -22,7 +22,7 @@ class Role(StrEnum):
     LOCAL = "local"
 
 
-_WORDS = {
+_ROLE_NAMES = {
     Role.MANAGER: "a manager",
     Role.WORKER: "a worker",
     Role.ADMIN: "an administrator",
@@ -103,7 +103,7 @@ def authorize(
     """
     if caller.role not in allowed.get(method, ()):
         raise AccessDenied(
-            f"{_WORDS[caller.role]} is not allowed to call {method}{_advice(caller.role)}"
+            f"{_ROLE_NAMES[caller.role]} is not allowed to call {method}{_denial_hint(caller.role)}"
         )
     if cluster_id and caller.role is not Role.LOCAL and caller.cluster_id != cluster_id:
         raise AccessDenied(
@@ -112,7 +112,7 @@ def authorize(
         )
 
 
-def _advice(role: Role) -> str:
+def _denial_hint(role: Role) -> str:
     if role is Role.WORKER:
         return ". Run the command on a manager, or promote this node first."
     if role is Role.ADMIN:

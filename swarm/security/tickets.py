@@ -14,29 +14,29 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
 from google.protobuf.message import DecodeError
 
-from swarm.api.v1.image_pb2 import SignedTicket, Ticket
+from swarm import api
 from swarm.security.certificates import identity_of, load_certificates, load_key, verify_chain
 from swarm.security.errors import AccessDenied, SecurityError
 from swarm.security.node_keys import NodeBundle
 from swarm.security.roles import Role
 
 # Longer than any clock of the swarm is wrong by, and than managers take to have a leader again.
-GOOD_FOR = timedelta(minutes=10)
+TICKET_LIFETIME = timedelta(minutes=10)
 _ALGORITHM = ec.ECDSA(hashes.SHA256())
 # What is signed is a ticket and nothing else.
 _PURPOSE = b"swarm ticket 1\0"
 _REMEMBERED_MAX = 4096
 
 
-def issue(bundle: NodeBundle, node_id: str, *, now: datetime) -> bytes:
+def issue_ticket(bundle: NodeBundle, node_id: str, *, now: datetime) -> bytes:
     """By the manager whose keys these are."""
-    ticket = Ticket(
+    ticket = api.Ticket(
         node_id=node_id,
         cluster_id=bundle.identity.cluster_id,
-        expires_at_s=int((now + GOOD_FOR).timestamp()),
+        expires_at_s=int((now + TICKET_LIFETIME).timestamp()),
     ).SerializeToString()
     signature = load_key(bundle.key_pem).sign(_PURPOSE + ticket, _ALGORITHM)
-    signed = SignedTicket(
+    signed = api.SignedTicket(
         ticket=ticket, signature=signature, certificate_pem=bundle.certificate_pem
     )
     return signed.SerializeToString()
@@ -48,12 +48,12 @@ class TicketCheck:
     def __init__(self, cluster_id: str, root_pem: Callable[[], bytes]) -> None:
         self._cluster_id = cluster_id
         self._root_pem = root_pem
-        self._good: dict[bytes, Ticket] = {}
+        self._good: dict[bytes, api.Ticket] = {}
 
     def check(self, signed: bytes, node_id: str, *, now: datetime | None = None) -> None:
         """Raises AccessDenied unless it is that node's, and still good."""
         now = now or datetime.now(UTC)
-        ticket = self._good.get(signed) or self._verified(signed, now)
+        ticket = self._good.get(signed) or self._verify_ticket(signed, now)
         if ticket.node_id != node_id or ticket.cluster_id != self._cluster_id:
             raise AccessDenied(f"the ticket of node {node_id} belongs to another node")
         if ticket.expires_at_s < now.timestamp():
@@ -62,16 +62,16 @@ class TicketCheck:
                 "and that this node is still in the cluster."
             )
 
-    def _verified(self, signed: bytes, now: datetime) -> Ticket:
+    def _verify_ticket(self, signed: bytes, now: datetime) -> api.Ticket:
         try:
-            wrapped = SignedTicket.FromString(signed)
+            wrapped = api.SignedTicket.FromString(signed)
             verify_chain(wrapped.certificate_pem, self._root_pem(), now=now)
             signer = identity_of(wrapped.certificate_pem)
             key = load_certificates(wrapped.certificate_pem)[0].public_key()
             if signer.role is not Role.MANAGER or not isinstance(key, ec.EllipticCurvePublicKey):
                 raise AccessDenied("the ticket doesn't come from a manager")
             key.verify(wrapped.signature, _PURPOSE + wrapped.ticket, _ALGORITHM)
-            ticket = Ticket.FromString(wrapped.ticket)
+            ticket = api.Ticket.FromString(wrapped.ticket)
         except (InvalidSignature, DecodeError, SecurityError):
             raise AccessDenied("a manager's ticket for this cluster is missing") from None
         if len(self._good) >= _REMEMBERED_MAX:

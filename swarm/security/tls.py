@@ -36,7 +36,7 @@ _RECONNECT: ChannelOptions = (
 )
 
 # How long handshakes that have begun may take to get hold of the listener's certificate.
-_BEGINNING_S = 0.1
+_HANDSHAKE_GRACE_S = 0.1
 
 
 # --- servers ------------------------------------------------------------------------------
@@ -64,15 +64,15 @@ def local_server_credentials() -> grpc.ServerCredentials:
 def _dynamic_credentials(
     current: Callable[[], NodeBundle], *, require_client_authentication: bool
 ) -> grpc.ServerCredentials:
-    certificate = ShownCertificate(current)
+    certificate = ServerCertificate(current)
     return grpc.dynamic_ssl_server_credentials(
-        certificate.first(),
-        certificate.renewed,  # pyright: ignore[reportArgumentType] - None is for no change
+        certificate.initial_config(),
+        certificate.renewed_config,  # pyright: ignore[reportArgumentType] - None is for no change
         require_client_authentication,
     )
 
 
-class ShownCertificate:
+class ServerCertificate:
     """What a listener shows: the certificate of now, told to gRPC only when it is another one.
 
     gRPC frees the one before without looking whether a handshake in another thread is about to
@@ -84,21 +84,21 @@ class ShownCertificate:
         self._current = current
         self._shown = current()
 
-    def first(self) -> grpc.ServerCertificateConfiguration:
-        return _configuration(self._shown)
+    def initial_config(self) -> grpc.ServerCertificateConfiguration:
+        return _server_config(self._shown)
 
-    def renewed(self) -> grpc.ServerCertificateConfiguration | None:
+    def renewed_config(self) -> grpc.ServerCertificateConfiguration | None:
         """None for the same as before. Called by gRPC with a lock of the listener's held."""
         bundle = self._current()
         if bundle == self._shown:
             return None
         # No handshake begins meanwhile, and those that had begun have what they need by then.
-        time.sleep(_BEGINNING_S)
+        time.sleep(_HANDSHAKE_GRACE_S)
         self._shown = bundle
-        return _configuration(bundle)
+        return _server_config(bundle)
 
 
-def _configuration(bundle: NodeBundle) -> grpc.ServerCertificateConfiguration:
+def _server_config(bundle: NodeBundle) -> grpc.ServerCertificateConfiguration:
     return grpc.ssl_server_certificate_configuration(
         [(bundle.key_pem, bundle.certificate_pem)], bundle.root_pem
     )
@@ -115,14 +115,14 @@ def manager_channel(
     It keeps the certificate that it was made with: after a renewal make a new one, move the calls
     there and close this one (grpc has no client side of dynamic credentials).
     """
-    return _channel(target, bundle.root_pem, bundle.key_pem, bundle.certificate_pem, options)
+    return _tls_channel(target, bundle.root_pem, bundle.key_pem, bundle.certificate_pem, options)
 
 
 def node_channel(
     target: str, node_id: str, bundle: NodeBundle, options: ChannelOptions = ()
 ) -> grpc.aio.Channel:
     """A channel from this node to that very node, manager or worker. See `manager_channel`."""
-    return _channel(
+    return _tls_channel(
         target, bundle.root_pem, bundle.key_pem, bundle.certificate_pem, options, name=node_id
     )
 
@@ -131,12 +131,12 @@ def admin_channel(
     target: str, root_pem: bytes, pair: KeyPair, options: ChannelOptions = ()
 ) -> grpc.aio.Channel:
     """A channel from an administrator's machine to a manager."""
-    return _channel(target, root_pem, pair.key_pem, pair.certificate_pem, options)
+    return _tls_channel(target, root_pem, pair.key_pem, pair.certificate_pem, options)
 
 
 def join_channel(target: str, root_pem: bytes, options: ChannelOptions = ()) -> grpc.aio.Channel:
     """A channel to the join listener of a manager, once the root is pinned."""
-    return _channel(target, root_pem, None, None, options)
+    return _tls_channel(target, root_pem, None, None, options)
 
 
 def unverified_channel(
@@ -146,10 +146,10 @@ def unverified_channel(
 
     See :func:`pin_root` for what makes the answer trustworthy.
     """
-    return _channel(target, certificate_pem, None, None, options)
+    return _tls_channel(target, certificate_pem, None, None, options)
 
 
-def _channel(
+def _tls_channel(
     target: str,
     root_pem: bytes,
     key_pem: bytes | None,

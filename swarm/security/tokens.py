@@ -16,7 +16,7 @@ _DIGEST_BYTES = 32
 _DIGEST_WIDTH = 50
 _SECRET_BYTES = 16
 _SECRET_WIDTH = 25
-_WAY_OUT = "Print it again on a manager with `swarmctl swarm join-token worker`."
+_HINT = "Print it again on a manager with `swarmctl swarm join-token worker`."
 
 
 @dataclass(frozen=True)
@@ -64,23 +64,23 @@ def parse_token(text: str) -> JoinToken:
     """
     parts = text.strip().split("-")
     if parts[0] != "SWMTKN":
-        raise SecurityError(f"The join token must begin with SWMTKN-1-. {_WAY_OUT}")
+        raise SecurityError(f"The join token must begin with SWMTKN-1-. {_HINT}")
     if len(parts) < 2 or parts[1] != "1":
-        raise SecurityError(f"The join token must begin with SWMTKN-1-. {_WAY_OUT}")
+        raise SecurityError(f"The join token must begin with SWMTKN-1-. {_HINT}")
     if len(parts) != 4:
-        raise SecurityError(f"The join token is incomplete. {_WAY_OUT}")
-    digest = _part("digest", parts[2], _DIGEST_WIDTH, _DIGEST_BYTES)
-    _part("secret", parts[3], _SECRET_WIDTH, _SECRET_BYTES)
+        raise SecurityError(f"The join token is incomplete. {_HINT}")
+    digest = _decode_part("digest", parts[2], _DIGEST_WIDTH, _DIGEST_BYTES)
+    _decode_part("secret", parts[3], _SECRET_WIDTH, _SECRET_BYTES)
     return JoinToken(digest, parts[3])
 
 
-def _part(name: str, text: str, width: int, size: int) -> bytes:
+def _decode_part(name: str, text: str, width: int, size: int) -> bytes:
     if len(text) != width:
-        raise SecurityError(f"The {name} in the join token has the wrong length. {_WAY_OUT}")
+        raise SecurityError(f"The {name} in the join token has the wrong length. {_HINT}")
     try:
         return base36.decode(text, size)
     except ValueError:
-        raise SecurityError(f"The join token has a typing mistake. {_WAY_OUT}") from None
+        raise SecurityError(f"The join token has a typing mistake. {_HINT}") from None
 
 
 def tokens_equal(one: str, other: str) -> bool:

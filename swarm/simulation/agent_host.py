@@ -5,9 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from swarm.api.v1.dispatcher_pb2 import AgentMessage, IngressService, ManagerMessage
-from swarm.api.v1.node_pb2 import NodeDescription
-from swarm.api.v1.task_pb2 import PortEndpoint
+from swarm import api
 from swarm.simulation.containers import Containers
 from swarm.simulation.endpoints import PORT_TAKEN
 from swarm.simulation.files import check_row
@@ -48,10 +46,10 @@ class AgentStream:
             lambda: self._manager.open_session(self, self._session_id, self._agent.name)
         )
 
-    def to_manager(self, message: AgentMessage) -> None:
+    def to_manager(self, message: api.AgentMessage) -> None:
         self._from_agent(lambda: self._manager.session_message(self._session_id, message))
 
-    def to_agent(self, message: ManagerMessage) -> None:
+    def to_agent(self, message: api.ManagerMessage) -> None:
         self._from_manager(lambda: self._tell_agent(happened.Received(self._session, message)))
 
     def close_from_manager(self, reason: str) -> None:
@@ -64,14 +62,14 @@ class AgentStream:
         if self.broken:
             return
         self.broken = True
-        self._loop.after(0.002, self._manager_hears_end)
+        self._loop.after(0.002, self._close_at_manager)
 
     def manager_gone(self) -> None:
         """The manager's process ended. The news may take a while: a machine can be dead, too."""
         if self.broken:
             return
         self.broken = True
-        self._agent_hears_end(self._agent.cluster.network_rng.choice((0.002, 0.1, 4.0)))
+        self._close_at_agent(self._agent.cluster.network_rng.choice((0.002, 0.1, 4.0)))
 
     def _from_agent(self, arrive: Callable[[], None]) -> None:
         if self.broken:
@@ -82,29 +80,29 @@ class AgentStream:
                 arrive()
             elif not self.broken:
                 self.broken = True
-                self._agent_hears_end(0.002)
+                self._close_at_agent(0.002)
 
-        if not self._network.segment(self._agent.name, self._manager.name, deliver):
-            self._break()
+        if not self._network.send_segment(self._agent.name, self._manager.name, deliver):
+            self._break_stream()
 
     def _from_manager(self, arrive: Callable[[], None]) -> None:
         if self.broken:
             return
-        if not self._network.segment(self._manager.name, self._agent.name, arrive):
-            self._break()
+        if not self._network.send_segment(self._manager.name, self._agent.name, arrive):
+            self._break_stream()
 
-    def _break(self) -> None:
+    def _break_stream(self) -> None:
         """What is lost breaks the stream; each side learns it after a time of its own."""
         self.broken = True
         rng = self._agent.cluster.network_rng
-        self._loop.after(rng.uniform(0.1, 6.0), self._manager_hears_end)
-        self._agent_hears_end(rng.uniform(0.1, 6.0))
+        self._loop.after(rng.uniform(0.1, 6.0), self._close_at_manager)
+        self._close_at_agent(rng.uniform(0.1, 6.0))
 
-    def _manager_hears_end(self) -> None:
+    def _close_at_manager(self) -> None:
         if self._manager.epoch == self._manager_epoch:
             self._manager.session_closed(self._session_id)
 
-    def _agent_hears_end(self, delay: float) -> None:
+    def _close_at_agent(self, delay: float) -> None:
         self._loop.after(
             delay,
             self._tell_agent,
@@ -128,8 +126,8 @@ class AgentHost:
         self.core: AgentCore | None = None
         self.epoch = 0
         # What this process's proxies know, by service, and where they listen for each task here.
-        self.ingress: dict[str, IngressService] = {}
-        self.listening: dict[str, list[PortEndpoint]] = {}
+        self.ingress: dict[str, api.IngressService] = {}
+        self.listening: dict[str, list[api.PortEndpoint]] = {}
         self._streams: dict[int, AgentStream] = {}
         self._wake_at: float | None = None
         # Of the assignments that this process took last.
@@ -144,7 +142,7 @@ class AgentHost:
 
     # Life
 
-    def start(self, description: NodeDescription) -> None:
+    def start(self, description: api.NodeDescription) -> None:
         self.epoch += 1
         rng = self.cluster.streams.of(f"agent/{self.name}/{self.epoch}")
         self.core = AgentCore(self.name, rng)
@@ -190,7 +188,7 @@ class AgentHost:
         """Of the tasks that the agent has been given."""
         return list(self.core.tasks) if self.core is not None else []
 
-    def say(self, message: AgentMessage) -> None:
+    def forge_message(self, message: api.AgentMessage) -> None:
         """In the agent's name, as whoever has taken over its machine can."""
         for stream in list(self._streams.values()):
             stream.to_manager(message)
@@ -240,7 +238,7 @@ class AgentHost:
         check_given(self.name, core)
         for effect in effects:
             self.cluster.note(self.name, "  agent <", effect)
-            self._perform(effect)
+            self._perform_effect(effect)
         position = core.position
         if position < self._position:
             raise Violation(
@@ -257,30 +255,30 @@ class AgentHost:
             return
         loop = self.cluster.loop
         # A hair later: the node's clock is computed back and forth.
-        true = max(loop.now, self.machine.clock.true(at)) + 1e-6
+        true = max(loop.now, self.machine.clock.true_time(at)) + 1e-6
         if self._wake_at is None or true < self._wake_at or self._wake_at <= loop.now:
             self._wake_at = true
-            loop.at(true, self._wake, self.epoch, true)
+            loop.at(true, self._on_wakeup, self.epoch, true)
 
-    def _wake(self, epoch: int, at: float) -> None:
+    def _on_wakeup(self, epoch: int, at: float) -> None:
         if epoch == self.epoch and at == self._wake_at:
             self._wake_at = None
             self.submit(happened.Wake())
 
-    def _later(self, delay: float, event: happened.Event) -> None:
-        self.cluster.loop.after(delay, self._hand_in, self.epoch, event)
+    def _submit_after(self, delay: float, event: happened.Event) -> None:
+        self.cluster.loop.after(delay, self._submit_in_epoch, self.epoch, event)
 
-    def _hand_in(self, epoch: int, event: happened.Event) -> None:
+    def _submit_in_epoch(self, epoch: int, event: happened.Event) -> None:
         if epoch == self.epoch:
             self.submit(event)
 
-    def _perform(self, effect: do.Effect) -> None:
+    def _perform_effect(self, effect: do.Effect) -> None:
         containers = self.containers
         match effect:
             case do.Save():
-                self._save(effect)
+                self._save_rows(effect)
             case do.Connect(session, address):
-                self._connect(session, address)
+                self._open_stream(session, address)
             case do.Send(session, message):
                 stream = self._streams.get(session)
                 if stream is not None:
@@ -290,39 +288,45 @@ class AgentHost:
                 if stream is not None:
                     stream.agent_gone()
             case do.ListRuntime():
-                self.cluster.loop.after(self._rng.uniform(0.001, 0.1), self._list, self.epoch)
+                self.cluster.loop.after(
+                    self._rng.uniform(0.001, 0.1), self._list_containers, self.epoch
+                )
             case do.Prepare(run):
-                self._later(*containers.prepare(run))
+                self._submit_after(*containers.prepare(run))
             case do.Start(task_id):
                 now_ns = self.machine.clock.unix_ns(self.cluster.loop.now)
-                self._later(*containers.start(task_id, now_ns))
+                self._submit_after(*containers.start(task_id, now_ns))
             case do.Wait(task_id):
                 epoch = self.epoch
                 containers.wait(
                     task_id,
-                    lambda event: self.cluster.loop.after(0.001, self._hand_in, epoch, event),
+                    lambda event: self.cluster.loop.after(
+                        0.001, self._submit_in_epoch, epoch, event
+                    ),
                 )
             case do.WatchHealth(task_id):
-                report = containers.health(task_id)
+                report = containers.health_report(task_id)
                 if report is not None:
-                    self._later(*report)
+                    self._submit_after(*report)
             case do.Stop(task_id, grace_s):
                 self._check_grace(task_id, grace_s)
                 delay = containers.stop_takes_s(grace_s)
-                self.cluster.loop.after(delay, self._stopped, self.epoch, task_id)
+                self.cluster.loop.after(delay, self._finish_stop, self.epoch, task_id)
             case do.Remove(task_id):
                 containers.remove(task_id)
-                self._later(self._rng.uniform(0.001, 0.1), happened.Removed(task_id))
+                self._submit_after(self._rng.uniform(0.001, 0.1), happened.Removed(task_id))
             case do.ListVolumes(remove):
                 found = containers.remove_volumes(remove)
-                self._later(self._rng.uniform(0.001, 0.1), happened.VolumesListed(found))
+                self._submit_after(self._rng.uniform(0.001, 0.1), happened.VolumesListed(found))
             case do.OpenPorts(task_id, ports):
                 endpoints = [
-                    PortEndpoint(target_port=p.port.target, host=self.name, port=self._port(p))
+                    api.PortEndpoint(
+                        target_port=p.port.target, host=self.name, port=self._pick_port(p)
+                    )
                     for p in ports
                 ]
                 self.listening[task_id] = endpoints
-                self._later(0.001, happened.PortsOpened(task_id, endpoints))
+                self._submit_after(0.001, happened.PortsOpened(task_id, endpoints))
             case do.UpdateIngress(complete, services):
                 if complete:
                     self.ingress.clear()
@@ -335,13 +339,13 @@ class AgentHost:
                 self.listening.pop(task_id, None)
                 self._closed_at[task_id] = self.machine.clock.monotonic(self.cluster.loop.now)
                 busy_s = self._rng.uniform(0.0, min(drain_s, 0.5))
-                self._later(busy_s, happened.PortsDrained(task_id))
+                self._submit_after(busy_s, happened.PortsDrained(task_id))
             case do.RoleChanged(role):
                 self.machine.role_changed(role)
             case _:
                 pass
 
-    def _port(self, wish: do.TaskPort) -> int:
+    def _pick_port(self, wish: do.TaskPort) -> int:
         """The one that the task had before, unless another process took it meanwhile."""
         is_free = self._ports_rng.random() >= PORT_TAKEN
         return (
@@ -366,7 +370,7 @@ class AgentHost:
                 f"{self.name} would kill task {task_id} after {whole_s:.2f} s",
             )
 
-    def _save(self, save: do.Save) -> None:
+    def _save_rows(self, save: do.Save) -> None:
         epoch = self.epoch
 
         def durable() -> None:
@@ -381,27 +385,27 @@ class AgentHost:
 
         self.cluster.loop.after(self._rng.uniform(0.001, 0.01), durable)
 
-    def _list(self, epoch: int) -> None:
+    def _list_containers(self, epoch: int) -> None:
         if epoch == self.epoch:
-            self.submit(happened.RuntimeListed(self.containers.found()))
+            self.submit(happened.RuntimeListed(self.containers.list_containers()))
 
-    def _stopped(self, epoch: int, task_id: str) -> None:
+    def _finish_stop(self, epoch: int, task_id: str) -> None:
         """The signal was sent, whatever became of the agent meanwhile."""
-        self.containers.end(task_id, 143)
-        self._hand_in(epoch, happened.Stopped(task_id))
+        self.containers.end_container(task_id, 143)
+        self._submit_in_epoch(epoch, happened.Stopped(task_id))
 
-    def _connect(self, session: int, address: str) -> None:
+    def _open_stream(self, session: int, address: str) -> None:
         cluster = self.cluster
         machine = cluster.machines.get(address.partition(":")[0])
         if machine is not None and cluster.network.is_cut(self.name, machine.name):
             return  # no answer
         manager = machine.manager if machine is not None else None
         if manager is None or not manager.running:
-            self._later(0.003, happened.SessionClosed(session, "connection refused"))
+            self._submit_after(0.003, happened.SessionClosed(session, "connection refused"))
             return
         store = manager.store
         if store.cluster() is not None and store.node(self.name) is None:
-            self._later(
+            self._submit_after(
                 0.003, happened.SessionClosed(session, "this node was removed", refused=True)
             )
             return

@@ -21,6 +21,6 @@ class Clock:
     def unix_ns(self, true: float) -> int:
         return EPOCH_NS + int((self.skew_s + true * self.rate) * 1e9)
 
-    def true(self, monotonic: float) -> float:
+    def true_time(self, monotonic: float) -> float:
         """When the monotonic clock shows that."""
         return (monotonic - self.offset_s) / self.rate

@@ -4,16 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from swarm.api.v1.cluster_pb2 import ClusterSecrets
-from swarm.api.v1.node_pb2 import (
-    NODE_AVAILABILITY_ACTIVE,
-    NODE_ROLE_MANAGER,
-    NODE_ROLE_WORKER,
-    Member,
-    NodeRole,
-)
-from swarm.api.v1.raft_pb2 import ConfState
-from swarm.api.v1.store_pb2 import VERDICT_OK, Change, LogPayload, Object
+from swarm import api
 from swarm.manager.core.consensus import Timing
 from swarm.manager.core.recovery import NewCluster
 from swarm.manager.core.store import Store
@@ -34,7 +25,7 @@ from swarm.simulation.streams import Streams
 from swarm.simulation.trace import Trace
 
 # Of the revisions of services, for each place where decisions can fail.
-_POISONED = 0.1
+_POISONED_SHARE = 0.1
 
 
 class Cluster:
@@ -47,7 +38,7 @@ class Cluster:
         self.trace = trace
         self.network = Network(self.loop, self.streams.of("network"))
         self.network_rng = self.streams.of("streams")
-        share = _POISONED if POISON in scenario.faults else 0.0
+        share = _POISONED_SHARE if POISON in scenario.faults else 0.0
         self.poison = Poison(scenario.seed, share)
         self.invariants = Invariants(self)
         self.behaviour = Behaviour()
@@ -80,7 +71,7 @@ class Cluster:
     def new_disk(self, name: str) -> Disk:
         return Disk(self.loop, self.streams.of(f"disk/{name}/{self.new_number()}"))
 
-    def new_machine(self, role: NodeRole.ValueType) -> Machine:
+    def new_machine(self, role: api.NodeRole.ValueType) -> Machine:
         name = f"n{len(self.machines) + 1}"
         rng = self._clock_rng
         clock = Clock(
@@ -96,12 +87,12 @@ class Cluster:
 
     # The beginning
 
-    def begin(self) -> None:
-        managers = [self.new_machine(NODE_ROLE_MANAGER) for _ in range(self.scenario.managers)]
-        workers = [self.new_machine(NODE_ROLE_WORKER) for _ in range(self.scenario.workers)]
+    def start_machines(self) -> None:
+        managers = [self.new_machine(api.NODE_ROLE_MANAGER) for _ in range(self.scenario.managers)]
+        workers = [self.new_machine(api.NODE_ROLE_WORKER) for _ in range(self.scenario.workers)]
         raft_ids = [self.new_raft_id() for _ in managers]
         members = [
-            Member(
+            api.Member(
                 id=str(raft_id),
                 raft_id=raft_id,
                 node_id=machine.name,
@@ -110,7 +101,7 @@ class Cluster:
             )
             for raft_id, machine in zip(raft_ids, managers, strict=True)
         ]
-        beginning = self._beginning(managers, workers, members, ConfState(voters=raft_ids))
+        beginning = self._initial_state(managers, workers, members, api.ConfState(voters=raft_ids))
         addresses = [machine.address for machine in managers]
         for machine in (*managers, *workers):
             machine.known_managers = addresses
@@ -122,12 +113,12 @@ class Cluster:
         for machine in self.machines.values():
             machine.start_agent()
 
-    def _beginning(
+    def _initial_state(
         self,
         managers: Sequence[Machine],
         workers: Sequence[Machine],
-        members: Sequence[Member],
-        conf_state: ConfState,
+        members: Sequence[api.Member],
+        conf_state: api.ConfState,
     ) -> NewCluster:
         transaction = bootstrap.bootstrap(
             cluster_id="cluster",
@@ -137,10 +128,10 @@ class Cluster:
                 snapshot_interval=self.scenario.snapshot_interval,
             ),
             root_certificate_pem=b"root",
-            secrets=ClusterSecrets(),
+            secrets=api.ClusterSecrets(),
             node_id=managers[0].name,
             description=managers[0].description,
-            availability=NODE_AVAILABILITY_ACTIVE,
+            availability=api.NODE_AVAILABILITY_ACTIVE,
             address=managers[0].name,
             member=members[0],
             now_ns=EPOCH_NS,
@@ -150,18 +141,18 @@ class Cluster:
                 machine.name,
                 machine.role,
                 machine.description,
-                NODE_AVAILABILITY_ACTIVE,
+                api.NODE_AVAILABILITY_ACTIVE,
                 machine.name,
                 EPOCH_NS,
             )
             first_zone(number, node.spec)
-            transaction.changes.append(Change(create=Object(node=node)))
+            transaction.changes.append(api.Change(create=api.Object(node=node)))
         for member in members[1:]:
-            transaction.changes.append(Change(create=Object(member=member)))
+            transaction.changes.append(api.Change(create=api.Object(member=member)))
         store = Store()
-        payload = LogPayload(proposed_at_ns=EPOCH_NS, transactions=[transaction])
+        payload = api.LogPayload(proposed_at_ns=EPOCH_NS, transactions=[transaction])
         (verdict,) = store.apply(1, 1, payload).verdicts
-        assert verdict.code == VERDICT_OK, verdict.message
+        assert verdict.code == api.VERDICT_OK, verdict.message
         return NewCluster(1, 1, conf_state, store.snapshot(1, 1, conf_state))
 
     # Looking around
@@ -182,9 +173,9 @@ class Cluster:
     def leader(self) -> ManagerHost | None:
         """Of the highest term, where several believe they lead."""
         leaders = [host for host in self.managers() if host.leads]
-        return max(leaders, key=_term, default=None)
+        return max(leaders, key=_term_of, default=None)
 
 
-def _term(host: ManagerHost) -> int:
+def _term_of(host: ManagerHost) -> int:
     assert host.core is not None, "it runs"
     return host.core.consensus.term

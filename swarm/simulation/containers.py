@@ -7,8 +7,8 @@ import random
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
-from swarm.api.v1.node_pb2 import NodeVolume
-from swarm.simulation.files import check_laid
+from swarm import api
+from swarm.simulation.files import check_task_files
 from swarm.simulation.loop import Loop, Signal
 from swarm.simulation.violation import Violation
 from swarm.worker.core import events as happened
@@ -30,7 +30,7 @@ BROKEN_IMAGE = "image:broken"
 # Its containers end by themselves, most of them well.
 JOB_IMAGE = "image:job"
 
-Tell = Callable[[happened.Event], None]
+Notify = Callable[[happened.Event], None]
 
 
 @dataclass(slots=True)
@@ -69,9 +69,9 @@ class Containers:
     name: str
     by_task: dict[str, Container] = field(default_factory=dict[str, Container])
     # On the machine's disk, by name. They outlive their containers.
-    volumes: dict[str, NodeVolume] = field(default_factory=dict[str, NodeVolume])
+    volumes: dict[str, api.NodeVolume] = field(default_factory=dict[str, api.NodeVolume])
     # Who waits for ends: the agent of now.
-    _waiting: dict[str, Tell] = field(default_factory=dict[str, Tell])
+    _waiting: dict[str, Notify] = field(default_factory=dict[str, Notify])
     # Tasks whose end that agent knows of.
     _known_ended: set[str] = field(default_factory=set[str])
     _number: int = 0
@@ -89,14 +89,14 @@ class Containers:
                 container.state = ContainerState.EXITED
                 container.exit = Exit(None, 0)
 
-    def running(self) -> list[str]:
+    def running_ids(self) -> list[str]:
         return [t for t, c in self.by_task.items() if c.state is ContainerState.RUNNING]
 
-    def runs(self, task_id: str) -> bool:
+    def is_running(self, task_id: str) -> bool:
         container = self.by_task.get(task_id)
         return container is not None and container.state is ContainerState.RUNNING
 
-    def found(self) -> list[Found]:
+    def list_containers(self) -> list[Found]:
         self._known_ended |= {t for t, c in self.by_task.items() if c.exit is not None}
         return [
             Found(task_id, container.run.name, container.state, {}, container.exit)
@@ -106,7 +106,7 @@ class Containers:
     # What the agent asks; each returns how long it takes, and what to tell it then
 
     def prepare(self, run: TaskRun) -> tuple[float, happened.Event]:
-        check_laid(run.task_id, run.files)
+        check_task_files(run.task_id, run.files)
         delay = self.behaviour.slow * self.rng.uniform(0.01, 0.3)
         if self.rng.random() < self.behaviour.prepare_fails:
             refused = self.rng.random() < 0.3
@@ -146,14 +146,14 @@ class Containers:
         container.ever_healthy = self.rng.random() >= self.behaviour.never_healthy
         if container.run.image == JOB_IMAGE:
             fails = self.rng.random() < self.behaviour.exits
-            self.loop.after(self.rng.uniform(0.0, 2.0), self.end, task_id, int(fails))
+            self.loop.after(self.rng.uniform(0.0, 2.0), self.end_container, task_id, int(fails))
         elif self.rng.random() < self.behaviour.exits:
             code = 0 if self.rng.random() < 0.3 else 1
             life_s = self.rng.uniform(0.0, self.behaviour.exits_within_s)
             self.loop.after(life_s, self._end_by_itself, task_id, code)
         return delay, happened.TaskStarted(task_id, container.started)
 
-    def wait(self, task_id: str, tell: Tell) -> None:
+    def wait(self, task_id: str, tell: Notify) -> None:
         container = self.by_task.get(task_id)
         if container is None:
             tell(happened.WaitFailed(task_id, "no such container"))
@@ -162,7 +162,7 @@ class Containers:
         else:
             self._waiting[task_id] = tell
 
-    def health(self, task_id: str) -> tuple[float, happened.Event] | None:
+    def health_report(self, task_id: str) -> tuple[float, happened.Event] | None:
         container = self.by_task.get(task_id)
         if container is None:
             return 0.01, happened.HealthFailed(task_id, "no such container")
@@ -178,14 +178,14 @@ class Containers:
         return grace_s if self.behaviour.ignore_signals else min(grace_s, usual_s)
 
     def remove(self, task_id: str) -> None:
-        self.end(task_id, 137)
+        self.end_container(task_id, 137)
         self.by_task.pop(task_id, None)
 
-    def volumes_on_disk(self) -> list[NodeVolume]:
+    def volumes_on_disk(self) -> list[api.NodeVolume]:
         """Return the machine's volumes by name."""
         return [self.volumes[name] for name in sorted(self.volumes)]
 
-    def remove_volumes(self, names: Sequence[str]) -> list[NodeVolume]:
+    def remove_volumes(self, names: Sequence[str]) -> list[api.NodeVolume]:
         """Remove those that no container has. Return what is left."""
         in_use = {
             name
@@ -197,7 +197,7 @@ class Containers:
                 self.volumes.pop(name, None)
         return self.volumes_on_disk()
 
-    def vanish(self, rng: random.Random) -> None:
+    def remove_by_hand(self, rng: random.Random) -> None:
         """Somebody removes the newest container by hand, or any other."""
         if self.by_task:
             names = list(self.by_task)
@@ -211,7 +211,7 @@ class Containers:
 
     # What happens to containers
 
-    def end(self, task_id: str, code: int) -> None:
+    def end_container(self, task_id: str, code: int) -> None:
         """It ends, by itself or by a signal; nothing if it does not run."""
         container = self.by_task.get(task_id)
         if container is None or container.state is not ContainerState.RUNNING:
@@ -225,7 +225,7 @@ class Containers:
     def _end_by_itself(self, task_id: str, code: int) -> None:
         """Unless such things are over."""
         if self.behaviour.exits:
-            self.end(task_id, code)
+            self.end_container(task_id, code)
 
     def _note_start(self, task_id: str) -> None:
         if task_id in self.starts:

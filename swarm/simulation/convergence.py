@@ -5,13 +5,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from swarm.api.v1.node_pb2 import (
-    NODE_AVAILABILITY_ACTIVE,
-    NODE_ROLE_MANAGER,
-    NODE_STATE_READY,
-)
-from swarm.api.v1.service_pb2 import Service, ServiceSpec
-from swarm.api.v1.task_pb2 import TASK_STATE_RUNNING, Task
+from swarm import api
 from swarm.manager.core.orchestrator.update_status import is_paused
 from swarm.manager.core.raft.entries import NO_LIMIT
 from swarm.manager.core.scheduler.constraint import matches, parse_all
@@ -22,9 +16,9 @@ from swarm.model.modes import is_job
 from swarm.simulation.containers import JOB_IMAGE
 from swarm.simulation.invariants import files, ingress, statuses
 from swarm.simulation.jobs import job_problem, open_nodes
-from swarm.simulation.runs import gave_up_beside_the_old, is_to_end
-from swarm.simulation.trace_format import short, state
-from swarm.simulation.updates import end_problem
+from swarm.simulation.runs import should_expire, start_first_failed
+from swarm.simulation.trace_format import short_id, state
+from swarm.simulation.updates import update_problem
 
 if TYPE_CHECKING:
     from swarm.simulation.cluster import Cluster
@@ -40,10 +34,10 @@ def why_not_converged(cluster: Cluster) -> str | None:
     leader = cluster.leader()
     if leader is None:
         return "there is no leader"
-    return _managers(cluster, leader) or _tasks(cluster, leader.store)
+    return _managers_problem(cluster, leader) or _tasks_problem(cluster, leader.store)
 
 
-def _managers(cluster: Cluster, leader: ManagerHost) -> str | None:
+def _managers_problem(cluster: Cluster, leader: ManagerHost) -> str | None:
     assert leader.core is not None, "it leads"
     applied = leader.core.consensus.applied_index
     store = leader.store
@@ -60,14 +54,14 @@ def _managers(cluster: Cluster, leader: ManagerHost) -> str | None:
             return f"{host.name} keeps {size} bytes of log"
     members = {m.node_id: m for m in store.members() if not m.removed}
     for node in store.nodes():
-        if node.status.state != NODE_STATE_READY:
+        if node.status.state != api.NODE_STATE_READY:
             return f"node {node.id} is not ready"
         if node.role != node.spec.role:
             return f"node {node.id} has not the role it shall have"
-        if node.description != cluster.machines[node.id].described():
+        if node.description != cluster.machines[node.id].full_description():
             return f"node {node.id} is not described as it is"
         member, machine = members.get(node.id), cluster.machines[node.id]
-        if (member is not None) != (node.role == NODE_ROLE_MANAGER):
+        if (member is not None) != (node.role == api.NODE_ROLE_MANAGER):
             return f"node {node.id} is a manager or a member, not both"
         if member is not None and (member.learner or machine.manager is None):
             return f"member {node.id} does not take part yet"
@@ -76,55 +70,60 @@ def _managers(cluster: Cluster, leader: ManagerHost) -> str | None:
     return None
 
 
-def _tasks(cluster: Cluster, store: Store) -> str | None:
+def _tasks_problem(cluster: Cluster, store: Store) -> str | None:
     for service in store.services():
         spec = store.spec(service.id, service.revision)
         assert spec is not None, "a current revision"
         if service.HasField("quarantine"):
-            problem = cluster.poison.problem(service, store) or _about_to_end(service, store)
+            problem = cluster.poison.quarantine_problem(service, store) or _about_to_end(
+                service, store
+            )
             if problem:
                 return f"service {service.name} {problem}"
             continue
-        if problem := _service(service, spec, store):
+        if problem := _service_problem(service, spec, store):
             return problem
     for task in store.tasks():
         if not is_desired_running(task) and not is_terminal(task):
-            return f"task {short(task.id)} is not stopped: {state(task.status.state)}"
+            return f"task {short_id(task.id)} is not stopped: {state(task.status.state)}"
         if store.service(task.service_id) is None:
-            return f"task {short(task.id)} outlives its service"
-    return _nodes(store) or _machines(cluster, store)
+            return f"task {short_id(task.id)} outlives its service"
+    return _nodes_problem(store) or _machines_problem(cluster, store)
 
 
-def _about_to_end(service: Service, store: Store) -> str | None:
+def _about_to_end(service: api.Service, store: Store) -> str | None:
     """Return a task in quarantine that will end by itself, and so change the store."""
     for task in store.tasks_of_service(service.id):
         spec = store.spec(service.id, task.revision)
         is_short = spec is not None and spec.task.container.image == JOB_IMAGE
-        is_started = task.node_id and task.desired_state == TASK_STATE_RUNNING
+        is_started = task.node_id and task.desired_state == api.TASK_STATE_RUNNING
         if is_short and is_started and not is_terminal(task):
-            return f"has a task that is about to end: {short(task.id)}"
+            return f"has a task that is about to end: {short_id(task.id)}"
     return None
 
 
-def _service(service: Service, spec: ServiceSpec, store: Store) -> str | None:
-    if problem := end_problem(service, spec):
+def _service_problem(service: api.Service, spec: api.ServiceSpec, store: Store) -> str | None:
+    if problem := update_problem(service, spec):
         return f"service {service.name} {problem}"
     if is_job(spec):
         problem = job_problem(service, spec, store)
         return f"job {service.name} {problem}" if problem else None
     tasks = store.tasks_of_service(service.id)
-    keeps_old = is_paused(service) or gave_up_beside_the_old(service, spec, tasks)
-    if is_to_end(spec) and not (keeps_old and any(map(is_desired_running, tasks))):
+    keeps_old = is_paused(service) or start_first_failed(service, spec, tasks)
+    if should_expire(spec) and not (keeps_old and any(map(is_desired_running, tasks))):
         return f"service {service.name} is not gone by itself"
-    running: dict[tuple[int, str], Task] = {}
+    running: dict[tuple[int, str], api.Task] = {}
     for task in filter(is_desired_running, tasks):
-        name = f"task {short(task.id)} of {service.name}"
-        if task.status.state != TASK_STATE_RUNNING or task.desired_state != TASK_STATE_RUNNING:
+        name = f"task {short_id(task.id)} of {service.name}"
+        if (
+            task.status.state != api.TASK_STATE_RUNNING
+            or task.desired_state != api.TASK_STATE_RUNNING
+        ):
             return f"{name} is {state(task.desired_state)}<-{state(task.status.state)}"
         if task.revision != service.task_revision and not keeps_old:
             return f"{name} runs revision {task.revision}, not {service.task_revision}"
         node = store.node(task.node_id)
-        if node is None or node.spec.availability != NODE_AVAILABILITY_ACTIVE:
+        if node is None or node.spec.availability != api.NODE_AVAILABILITY_ACTIVE:
             return f"{name} is on {task.node_id}, which is drained"
         if not matches(parse_all(spec.task.placement.constraints), node) and not keeps_old:
             return f"{name} is on {task.node_id}, against its constraints"
@@ -139,7 +138,7 @@ def _service(service: Service, spec: ServiceSpec, store: Store) -> str | None:
     return None
 
 
-def _nodes(store: Store) -> str | None:
+def _nodes_problem(store: Store) -> str | None:
     """Nobody keeps more than its node has, but for services in quarantine: their tasks stay."""
     left_alone = {row.id for row in store.services() if row.HasField("quarantine")}
     for node in store.nodes():
@@ -161,16 +160,16 @@ def _nodes(store: Store) -> str | None:
     return None
 
 
-def _machines(cluster: Cluster, store: Store) -> str | None:
+def _machines_problem(cluster: Cluster, store: Store) -> str | None:
     """Containers that run are those of tasks that run; agents hold what is assigned."""
     is_hostile = "hostile_worker" in cluster.scenario.faults
     for name, machine in cluster.machines.items():
         shall = sorted(
-            t.id for t in store.tasks_of_node(name) if t.status.state == TASK_STATE_RUNNING
+            t.id for t in store.tasks_of_node(name) if t.status.state == api.TASK_STATE_RUNNING
         )
-        running = sorted(machine.containers.running())
+        running = sorted(machine.containers.running_ids())
         if running != shall:
-            return f"{name} runs {list(map(short, running))}, shall run {list(map(short, shall))}"
+            return f"{name} runs {list(map(short_id, running))}, shall run {list(map(short_id, shall))}"
         assert machine.agent.core is not None, "it was started"
         if not machine.agent.connected:
             return f"the agent on {name} has no session"
@@ -178,12 +177,12 @@ def _machines(cluster: Cluster, store: Store) -> str | None:
         surplus = [t for t in machine.agent.core.tasks if t not in assigned]
         surplus += [t for t in machine.containers.by_task if t not in assigned]
         if surplus:
-            return f"{name} holds {short(surplus[0])}, which is not assigned"
+            return f"{name} holds {short_id(surplus[0])}, which is not assigned"
         problem = (
-            files.surplus(name, machine.agent.core, store)
+            files.holdings_problem(name, machine.agent.core, store)
             # What a hostile worker says of a task in its agent's name, the agent does not know.
-            or (not is_hostile and statuses.unknown(name, machine.agent.core, store))
-            or ingress.difference(cluster, name, store)
+            or (not is_hostile and statuses.status_problem(name, machine.agent.core, store))
+            or ingress.table_problem(cluster, name, store)
         )
         if problem:
             return problem

@@ -11,14 +11,13 @@ import random
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
-from swarm.api.v1.raft_pb2 import ConfState, HardState, Snapshot
-from swarm.api.v1.store_pb2 import SnapshotPiece
+from swarm import api
 from swarm.daemon.disk import CorruptFileError, FatalDiskError, NoSpaceError
 from swarm.manager.core.effects import Persist
 from swarm.manager.core.raft import MemoryStorage
 from swarm.manager.core.recovery import NewCluster
 from swarm.manager.core.store import Restoration, Store
-from swarm.manager.raft_files import LOOK_FOR_ROOM_S, RaftFiles, SyncedTogether
+from swarm.manager.raft_files import DISK_SPACE_RETRY_S, RaftFiles, WriteBatcher
 from swarm.manager.wal_records import Scan, scan
 from swarm.security.encryption import Encrypter
 from swarm.simulation.filesystem import FileSystem, PowerCut
@@ -40,12 +39,12 @@ class Disk:
         self.slow = 1.0
         self.syncs = 0
         self.system = FileSystem(rng)
-        self._port = self.system.port()
+        self._port = self.system.as_disk()
         self._encrypter = Encrypter(rng.randbytes(32), random_bytes=rng.randbytes)
         self._loop = loop
         self._rng = rng
         self._files: RaftFiles | None = None
-        self._held = SyncedTogether()
+        self._held = WriteBatcher()
         # What waits to be written, and how much of it the sync under way takes.
         self._waiting: list[Persist | int] = []
         self._syncing = 0
@@ -69,7 +68,7 @@ class Disk:
         )
         self.system.process_ended()
 
-    def open(self, check_mutation: bool) -> tuple[MemoryStorage, Store, HardState]:
+    def open(self, check_mutation: bool) -> tuple[MemoryStorage, Store, api.HardState]:
         """What a start finds. CorruptFileError, NoSpaceError, FatalDiskError."""
         opened = RaftFiles.open(
             _FOLDER,
@@ -79,19 +78,19 @@ class Disk:
             check_mutation=check_mutation,
         )
         self._files, self._had_room = opened.files, True
-        hard_state = HardState()
+        hard_state = api.HardState()
         hard_state.CopyFrom(opened.storage.initial_state()[0])
         return opened.storage, opened.store, hard_state
 
     @property
-    def waits(self) -> bool:
+    def is_syncing(self) -> bool:
         """Something is to be synced, and is not yet."""
         return bool(self._syncing)
 
-    def begin(self) -> None:
+    def create_log(self) -> None:
         """An empty log, before a manager asks to be let in (RaftDisk.begin)."""
         self.open(check_mutation=False)
-        self.end()
+        self.close_files()
 
     @property
     def durable_index(self) -> int:
@@ -102,7 +101,7 @@ class Disk:
     @property
     def has_log(self) -> bool:
         """StateFolder.has_log."""
-        names = self.system.contents(_FOLDER / "wal")
+        names = self.system.durable_files(_FOLDER / "wal")
         return any(name.endswith(".wal") for name in names)
 
     def crash(self) -> None:
@@ -111,24 +110,26 @@ class Disk:
         rng, files = self._rng, self._files
         if files is not None:
             if self._saving is not None and rng.random() < 0.5:
-                self._break_off(self._saving, rng.randint(0, _CALLS_OF_A_SNAPSHOT))
+                self._cut_power_during(self._saving, rng.randint(0, _CALLS_OF_A_SNAPSHOT))
             waiting = self._waiting
             if waiting and files is self._files:
-                self._break_off(lambda: files.write(waiting), rng.randint(0, _CALLS_OF_A_WRITE))
+                self._cut_power_during(
+                    lambda: files.write(waiting), rng.randint(0, _CALLS_OF_A_WRITE)
+                )
         if rng.random() < 0.8:
             self.system.power_is_back()
         else:
             self.system.process_ended()
-        self._forget()
+        self._reset_state()
 
-    def _break_off(self, work: Callable[[], object], calls: int) -> None:
+    def _cut_power_during(self, work: Callable[[], object], calls: int) -> None:
         self.system.cut_power_after(calls)
         try:
             work()
         except (PowerCut, FatalDiskError, NoSpaceError):
             pass
 
-    def reach(self) -> tuple[int, int]:
+    def last_entry(self) -> tuple[int, int]:
         """Term and index of the last entry that a start would find; zeros where nothing was ever
         written, or the log is damaged."""
         try:
@@ -136,30 +137,30 @@ class Disk:
         except CorruptFileError:
             return 0, 0
         finally:
-            self.end()
+            self.close_files()
         last = storage.last_index()
         return storage.term(last), last
 
-    def begin_anew(self, beginning: NewCluster) -> None:
+    def restart_log(self, beginning: NewCluster) -> None:
         """The log of another group, above all that the open one holds (RaftDisk.begin_anew)."""
         assert self._files is not None, "it is open"
-        self._files.begin_anew(beginning)
-        self.end()
+        self._files.recreate_log(beginning)
+        self.close_files()
 
-    def end(self) -> None:
+    def close_files(self) -> None:
         """Whoever had it open is done."""
         self.system.process_ended()
-        self._forget()
+        self._reset_state()
 
     def wipe(self) -> None:
         """All that was on it is gone."""
         self._epoch += 1
         self.system.erase()
-        self._forget()
+        self._reset_state()
 
-    def _forget(self) -> None:
+    def _reset_state(self) -> None:
         self._files = None
-        self._held.take()
+        self._held.pop_all()
         self._waiting.clear()
         self._syncing = 0
         self._saving = None
@@ -188,13 +189,13 @@ class Disk:
 
     def report_early(self, number: int) -> None:
         """Only for mutants: say that it is durable, which it is not yet."""
-        self._loop.after(0.0001, self._report, self._epoch, number)
+        self._loop.after(0.0001, self._report_persisted, self._epoch, number)
 
-    def works_again(self) -> None:
+    def clear_faults(self) -> None:
         """It has room, and no call fails."""
         self.system.full = self.system.sync_fails = self.system.write_fails = False
 
-    def release(self) -> None:
+    def resume_syncs(self) -> None:
         """A disk that hung works again."""
         self.hung = False
         if self._syncing:
@@ -217,7 +218,7 @@ class Disk:
         assert self._files is not None, "it is open"
         try:
             number = self._files.write(done)
-            self._look_for_room()
+            self._check_space()
         except (FatalDiskError, NoSpaceError) as error:
             self.on_fatal(str(error))
             return
@@ -226,28 +227,28 @@ class Disk:
         if epoch == self._epoch and self._waiting:
             self._begin_sync()
 
-    def _look_for_room(self) -> None:
+    def _check_space(self) -> None:
         assert self._files is not None, "it is open"
-        enough = self._files.log.reserve()
+        enough = self._files.log.reserve_segment()
         if enough != self._had_room:
             self._had_room = enough
             self.on_room(enough)
             if not enough:
-                self._loop.after(LOOK_FOR_ROOM_S, self._look_again, self._epoch)
+                self._loop.after(DISK_SPACE_RETRY_S, self._recheck_space, self._epoch)
 
-    def _look_again(self, epoch: int) -> None:
+    def _recheck_space(self, epoch: int) -> None:
         if epoch != self._epoch or self._had_room:
             return
         try:
             if not self._syncing:
-                self._look_for_room()
+                self._check_space()
         except FatalDiskError as error:
             self.on_fatal(str(error))
             return
         if not self._had_room:
-            self._loop.after(LOOK_FOR_ROOM_S, self._look_again, epoch)
+            self._loop.after(DISK_SPACE_RETRY_S, self._recheck_space, epoch)
 
-    def _report(self, epoch: int, number: int) -> None:
+    def _report_persisted(self, epoch: int, number: int) -> None:
         if epoch == self._epoch:
             self.on_persisted(number)
 
@@ -268,7 +269,7 @@ class Disk:
         self,
         index: int,
         term: int,
-        conf_state: ConfState,
+        conf_state: api.ConfState,
         pieces: Sequence[bytes],
         done: Callable[[bool], None],
     ) -> None:
@@ -280,7 +281,7 @@ class Disk:
 
     def receive_snapshot(
         self,
-        snapshot: Snapshot,
+        snapshot: api.Snapshot,
         chunks: Sequence[bytes],
         checksum: int | None,
         done: Callable[[Store], None],
@@ -295,7 +296,7 @@ class Disk:
             with files.begin_snapshot(snapshot) as writer:
                 for chunk in chunks:
                     writer.write(chunk)
-                    restoration.add(SnapshotPiece.FromString(chunk))
+                    restoration.add(api.SnapshotPiece.FromString(chunk))
                 writer.commit(checksum)
             received.append(restoration.finish())
 
@@ -329,14 +330,14 @@ class Disk:
     def damage_log(self) -> bool:
         """One bit of a record that is not the last one of the newest segment, which is read at
         every start. False: there is no such record."""
-        names = [n for n in self.system.contents(_FOLDER / "wal") if n.endswith(".wal")]
+        names = [n for n in self.system.durable_files(_FOLDER / "wal") if n.endswith(".wal")]
         if not names:
             return False
         path = _FOLDER / "wal" / names[-1]
-        content = bytes(self.system.contents(path.parent)[path.name])
+        content = bytes(self.system.durable_files(path.parent)[path.name])
         found = Scan()
         starts = [r.offset for r in scan(path, content, found, last=True, recovery_hint="")]
         if len(starts) < 2:
             return False
-        self.system.damage(path, self._rng.randrange(starts[-1]))
+        self.system.flip_bit(path, self._rng.randrange(starts[-1]))
         return True

@@ -10,8 +10,8 @@ import random
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from swarm.api.v1.node_pb2 import NODE_ROLE_MANAGER
-from swarm.simulation import api
+from swarm import api
+from swarm.simulation import control
 from swarm.simulation.manager_host import ManagerHost
 from swarm.simulation.violation import Violation
 from swarm.simulation.workload import Client
@@ -19,7 +19,7 @@ from swarm.simulation.workload import Client
 if TYPE_CHECKING:
     from swarm.simulation.cluster import Cluster
 
-_LOOK_S = 0.3
+_POLL_S = 0.3
 # A disk that stalls for so many election time-outs has cost its manager the leadership.
 _STALL_TIMEOUTS = 5
 
@@ -33,7 +33,7 @@ class DiskFaults:
         self._operator = operator
         # No two changes of the members at once, where one of them is a loss.
         self.members_change = False
-        self.faults: dict[str, tuple[float, Callable[[], api.Steps]]] = {
+        self.faults: dict[str, tuple[float, Callable[[], control.Steps]]] = {
             "slow_disk": (4.0, self._slow_disk),
             "hung_disk": (5.0, self._hung_disk),
             "leader_disk_stall": (5.0, self._leader_disk_stall),
@@ -44,21 +44,21 @@ class DiskFaults:
             "lost_disk": (6.0, self._lost_disk),
         }
 
-    def mend(self) -> None:
+    def repair_disks(self) -> None:
         """All disks that are there work again."""
         for machine in self._cluster.machines.values():
             if machine.manager is not None:
                 disk = machine.manager.disk
                 disk.slow = 1.0
-                disk.works_again()
-                disk.release()
+                disk.clear_faults()
+                disk.resume_syncs()
 
-    def _pick(self) -> ManagerHost | None:
+    def _pick_manager(self) -> ManagerHost | None:
         running = [host for host in self._cluster.managers() if host.responsive]
         return self._rng.choice(running) if running else None
 
-    def _slow_disk(self) -> api.Steps:
-        host = self._pick()
+    def _slow_disk(self) -> control.Steps:
+        host = self._pick_manager()
         if host is None:
             return False
         host.disk.slow = self._rng.choice((10.0, 60.0, 200.0))
@@ -66,17 +66,17 @@ class DiskFaults:
         host.disk.slow = 1.0
         return True
 
-    def _hung_disk(self) -> api.Steps:
-        host = self._pick()
+    def _hung_disk(self) -> control.Steps:
+        host = self._pick_manager()
         if host is None:
             return False
         self._cluster.note(host.name, "disk hangs")
         host.disk.hung = True
         yield self._rng.uniform(0.3, 4.0)
-        host.disk.release()
+        host.disk.resume_syncs()
         return True
 
-    def _leader_disk_stall(self) -> api.Steps:
+    def _leader_disk_stall(self) -> control.Steps:
         """Its heartbeats go on, and would keep the others from electing one that can work."""
         cluster = self._cluster
         host = cluster.leader()
@@ -86,18 +86,18 @@ class DiskFaults:
         term, voters = host.core.consensus.term, len(host.core.consensus.conf_state.voters)
         host.disk.hung = True
         yield 0.1 * cluster.timing.election_ticks * _STALL_TIMEOUTS
-        stuck = host.disk.waits and self._term(host) == term
+        stuck = host.disk.is_syncing and self._term_of(host) == term
         calm = cluster.scenario.faults == frozenset({"leader_disk_stall"})
         if calm and voters > 1 and stuck and host.leads:
             raise Violation("a leader whose disk stalls loses the leadership", host.name)
-        host.disk.release()
+        host.disk.resume_syncs()
         return True
 
-    def _term(self, host: ManagerHost) -> int:
+    def _term_of(self, host: ManagerHost) -> int:
         return host.core.consensus.term if host.core is not None else 0
 
-    def _disk_full(self) -> api.Steps:
-        host = self._pick()
+    def _disk_full(self) -> control.Steps:
+        host = self._pick_manager()
         if host is None:
             return False
         self._cluster.note(host.name, "disk is full")
@@ -106,18 +106,18 @@ class DiskFaults:
         host.disk.system.full = False
         return True
 
-    def _failed_write(self) -> api.Steps:
+    def _failed_write(self) -> control.Steps:
         """The disk is full in the middle of a write; then there is room again."""
-        host = self._pick()
+        host = self._pick_manager()
         if host is None:
             return False
         host.disk.system.write_fails = True
         yield self._rng.uniform(0.5, 2.0)
         return True
 
-    def _failed_sync(self) -> api.Steps:
+    def _failed_sync(self) -> control.Steps:
         """EIO once, then success: what was to be written is gone."""
-        host = self._pick()
+        host = self._pick_manager()
         if host is None:
             return False
         host.disk.system.sync_fails = True
@@ -126,18 +126,18 @@ class DiskFaults:
 
     # A log that is lost for good
 
-    def _damaged_log(self) -> api.Steps:
-        return (yield from self._lose(lambda host: host.disk.damage_log()))
+    def _damaged_log(self) -> control.Steps:
+        return (yield from self._lose_log(lambda host: host.disk.damage_log()))
 
-    def _lost_disk(self) -> api.Steps:
+    def _lost_disk(self) -> control.Steps:
         def wipe(host: ManagerHost) -> bool:
             host.disk.wipe()
             return True
 
-        return (yield from self._lose(wipe))
+        return (yield from self._lose_log(wipe))
 
-    def _lose(self, damage: Callable[[ManagerHost], bool]) -> api.Steps:
-        host = self._expendable()
+    def _lose_log(self, damage: Callable[[ManagerHost], bool]) -> control.Steps:
+        host = self._pick_expendable()
         if host is None:
             yield 0.5
             return False
@@ -149,19 +149,19 @@ class DiskFaults:
             host.machine.start_manager()
             if host.running:
                 raise Violation("a lost or damaged log is refused", f"{host.name} starts with it")
-            yield from self._replace(host)
+            yield from self._replace_manager(host)
         else:
             host.machine.start_manager()
         self.members_change = False
         return True
 
-    def _expendable(self) -> ManagerHost | None:
+    def _pick_expendable(self) -> ManagerHost | None:
         """A voter of a group of three or more that are all well, and no change is under way."""
         leader = self._cluster.leader()
         if leader is None or leader.core is None or self.members_change:
             return None
         store, conf = leader.store, leader.core.consensus.conf_state
-        wanted = [n.id for n in store.nodes() if n.spec.role == NODE_ROLE_MANAGER]
+        wanted = [n.id for n in store.nodes() if n.spec.role == api.NODE_ROLE_MANAGER]
         hosts = [h for h in self._cluster.managers() if h.responsive and h.raft_id in conf.voters]
         settled = all(node.role == node.spec.role for node in store.nodes())
         whole = len(hosts) == len(conf.voters) == len(wanted) == len(self._cluster.manager_names())
@@ -169,19 +169,19 @@ class DiskFaults:
             return None
         return self._rng.choice(hosts)
 
-    def _replace(self, host: ManagerHost) -> api.Steps:
+    def _replace_manager(self, host: ManagerHost) -> control.Steps:
         machine = host.machine
         yield self._rng.uniform(0.1, 2.0)
         yield from self._change_role(machine.name, manager=False)
         while machine.manager is not None:
-            yield _LOOK_S
+            yield _POLL_S
         if self._rng.random() < 0.7:
             yield from self._change_role(machine.name, manager=True)
 
-    def _change_role(self, name: str, *, manager: bool) -> api.Steps:
+    def _change_role(self, name: str, *, manager: bool) -> control.Steps:
         """Asked until it is done, by somebody who has nobody else to ask."""
         while True:
             outcome = yield from self._operator.change_role(name, manager=manager)
-            if isinstance(outcome, api.Done):
+            if isinstance(outcome, control.Done):
                 return
-            yield _LOOK_S
+            yield _POLL_S

@@ -4,20 +4,19 @@ from __future__ import annotations
 
 import random
 
-from swarm.api.v1.service_pb2 import ServiceSpec
-from swarm.api.v1.types_pb2 import PortConfig
+from swarm import api
 from swarm.model.stacks import STACK_LABEL
 
 # That another process has taken the port on which a task listened before its agent restarted.
 PORT_TAKEN = 0.3
 
 
-def draw_endpoint(rng: random.Random, spec: ServiceSpec) -> None:
+def draw_endpoint(rng: random.Random, spec: api.ServiceSpec) -> None:
     """Publish another port, or none, and put the service into a stack or take it out."""
     if rng.random() < 0.3:
         del spec.endpoint.ports[:]
         if rng.random() < 0.6:
-            spec.endpoint.ports.append(PortConfig(target_port=rng.choice((80, 81))))
+            spec.endpoint.ports.append(api.PortConfig(target_port=rng.choice((80, 81))))
     if rng.random() < 0.2:
         spec.annotations.labels.pop(STACK_LABEL, None)
         if rng.random() < 0.7:

@@ -47,7 +47,7 @@ _LARGE = (1 << 20, 3 << 20)
 _COUNTS = (0, 2, 100, 3_000)
 
 
-def plausible(message: Any, rng: random.Random, known: Known, depth: int = 0) -> None:
+def fill_plausibly(message: Any, rng: random.Random, known: Known, depth: int = 0) -> None:
     """Fill about half of the message's fields with small values, and those that `known` has."""
     for field in message.DESCRIPTOR.fields:
         if field.name in known and not field.is_repeated and field.message_type is None:
@@ -58,11 +58,11 @@ def plausible(message: Any, rng: random.Random, known: Known, depth: int = 0) ->
         elif field.message_type is not None:
             if depth < _DEPTH_MAX and not field.is_repeated:
                 getattr(message, field.name).SetInParent()
-                plausible(getattr(message, field.name), rng, known, depth + 1)
+                fill_plausibly(getattr(message, field.name), rng, known, depth + 1)
             elif depth < _DEPTH_MAX and not _is_map(field):
-                plausible(getattr(message, field.name).add(), rng, known, depth + 1)
+                fill_plausibly(getattr(message, field.name).add(), rng, known, depth + 1)
         elif not field.is_repeated:
-            setattr(message, field.name, _small(field, rng))
+            setattr(message, field.name, _small_value(field, rng))
 
 
 def distort(message: Any, rng: random.Random, large: float = 0.02) -> None:
@@ -92,18 +92,18 @@ def _distort_one(message: Any, rng: random.Random, large: float) -> None:
             message = getattr(message, field.name)
             message.SetInParent()
         elif field.is_repeated:
-            value = extreme(field, rng, large)
+            value = extreme_value(field, rng, large)
             count = rng.choice(
                 _COUNTS if not hasattr(value, "__len__") or len(value) < 99 else (2,)
             )
             getattr(message, field.name).extend([value] * count)
             return
         else:
-            setattr(message, field.name, extreme(field, rng, large))
+            setattr(message, field.name, extreme_value(field, rng, large))
             return
 
 
-def extreme(field: FieldDescriptor, rng: random.Random, large: float = 0.0) -> Any:
+def extreme_value(field: FieldDescriptor, rng: random.Random, large: float = 0.0) -> Any:
     """Return a value at the edge of what the field's type can hold, or of what anybody expects."""
     kind = field.cpp_type
     if kind in _SIGNED:
@@ -119,11 +119,11 @@ def extreme(field: FieldDescriptor, rng: random.Random, large: float = 0.0) -> A
         return rng.choice((0.0, -1.0, 1e-30, 3e38, math.inf, -math.inf, math.nan))
     if kind == FieldDescriptor.CPPTYPE_BOOL:
         return rng.random() < 0.5
-    text = _text(rng, large)
+    text = _extreme_text(rng, large)
     return text.encode() if field.type == FieldDescriptor.TYPE_BYTES else text
 
 
-def _text(rng: random.Random, large: float) -> str:
+def _extreme_text(rng: random.Random, large: float) -> str:
     if rng.random() < large:
         return "x" * rng.choice(_LARGE)
     if rng.random() < 0.3:
@@ -134,10 +134,10 @@ def _text(rng: random.Random, large: float) -> str:
 def _fill_map(items: Any, rng: random.Random, large: float) -> None:
     for number in range(rng.choice(_COUNTS)):
         items[f"k{number}"] = "v"
-    items[_text(rng, 0)] = _text(rng, large)
+    items[_extreme_text(rng, 0)] = _extreme_text(rng, large)
 
 
-def _small(field: FieldDescriptor, rng: random.Random) -> Any:
+def _small_value(field: FieldDescriptor, rng: random.Random) -> Any:
     if field.enum_type is not None:
         return rng.choice(list(field.enum_type.values_by_number))
     if field.type == FieldDescriptor.TYPE_BYTES:

@@ -6,13 +6,10 @@ from __future__ import annotations
 import random
 from collections.abc import Iterable
 
-from swarm.api.v1.config_pb2 import ConfigSpec
-from swarm.api.v1.secret_pb2 import SecretSpec
-from swarm.api.v1.service_pb2 import ServiceSpec
-from swarm.api.v1.types_pb2 import Annotations
+from swarm import api
 from swarm.manager.core.store import View
 from swarm.manager.core.validate import files, resolve
-from swarm.simulation import api
+from swarm.simulation import control
 from swarm.simulation.violation import Violation
 from swarm.worker.runtime.port import TaskFile
 
@@ -31,7 +28,7 @@ class ClientFiles:
         self._secrets: list[str] = []
         self._configs: list[str] = []
 
-    def draw(self, spec: ServiceSpec) -> None:
+    def draw_references(self, spec: api.ServiceSpec) -> None:
         """Others than before for the service; some may be gone, and it is refused."""
         container, rng = spec.task.container, self._rng
         del container.secrets[:]
@@ -43,7 +40,7 @@ class ClientFiles:
             if rng.random() < 0.5:
                 container.configs.add(config_name=name)
 
-    def change(self) -> tuple[str, api.Build, bool]:
+    def draw_request(self) -> tuple[str, control.Build, bool]:
         """What to ask for: the words, the request, and whether it removes."""
         rng = self._rng
         is_secret = rng.random() < 0.7
@@ -51,23 +48,23 @@ class ClientFiles:
         noun = "secret" if is_secret else "config"
         if names and (len(names) >= _NAMES_MAX or rng.random() < 0.4):
             name = names.pop(rng.randrange(len(names)))
-            return f"removes {noun}", _removal(noun, name, self._who), True
+            return f"removes {noun}", _remove_request(noun, name, self._who), True
         self._made += 1
         name = f"{noun}-{self._who}-{self._made}"
         names.append(name)
-        return f"creates {noun}", _creation(noun, name, self._who), False
+        return f"creates {noun}", _create_request(noun, name, self._who), False
 
 
-def _creation(noun: str, name: str, who: str) -> api.Build:
-    annotations = Annotations(name=name)
+def _create_request(noun: str, name: str, who: str) -> control.Build:
+    annotations = api.Annotations(name=name)
     if noun == "secret":
-        secret = SecretSpec(annotations=annotations, data=SECRET_MARK + name.encode())
+        secret = api.SecretSpec(annotations=annotations, data=SECRET_MARK + name.encode())
         return lambda view, ids, _: files.create_secret(view, secret, ids, who)
-    config = ConfigSpec(annotations=annotations, data=CONFIG_MARK + name.encode())
+    config = api.ConfigSpec(annotations=annotations, data=CONFIG_MARK + name.encode())
     return lambda view, ids, _: files.create_config(view, config, ids, who)
 
 
-def _removal(noun: str, name: str, who: str) -> api.Build:
+def _remove_request(noun: str, name: str, who: str) -> control.Build:
     if noun == "secret":
         return lambda view, _ids, _ns: files.remove_secret(view, _secret_id(view, name), who)
     return lambda view, _ids, _ns: files.remove_config(view, _config_id(view, name), who)
@@ -81,7 +78,7 @@ def _config_id(view: View, name: str) -> str:
     return resolve.config(view, name).id
 
 
-def check_laid(task_id: str, laid: Iterable[TaskFile]) -> None:
+def check_task_files(task_id: str, laid: Iterable[TaskFile]) -> None:
     """A task is given what its files' names say."""
     for file in laid:
         mark = SECRET_MARK if file.target.startswith("/run/secrets/") else CONFIG_MARK

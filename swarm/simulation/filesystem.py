@@ -33,21 +33,21 @@ class _File:
 
     def sync(self) -> None:
         for start, end in self.dirty:
-            self._keep(start, end)
+            self._persist_range(start, end)
         self.dirty.clear()
 
-    def lose(self, rng: random.Random, kept: float) -> None:
+    def lose_unsynced(self, rng: random.Random, kept: float) -> None:
         """Of what was not synced, each sector is written or not."""
         for start, end in self.dirty:
             while start < end:
                 stop = min(end, (start // SECTOR + 1) * SECTOR)
                 if rng.random() < kept:
-                    self._keep(start, stop)
+                    self._persist_range(start, stop)
                 start = stop
         self.dirty.clear()
         self.cached = bytearray(self.durable)
 
-    def _keep(self, start: int, end: int) -> None:
+    def _persist_range(self, start: int, end: int) -> None:
         missing = end - len(self.durable)
         if missing > 0:
             self.durable += bytes(missing)
@@ -64,7 +64,7 @@ class _Folder:
     durable: dict[str, _File] = field(default_factory=dict[str, _File])
     pending: list[_Naming] = field(default_factory=list[_Naming])
 
-    def change(self, gone: str, come: str, file: _File) -> None:
+    def change_entry(self, gone: str, come: str, file: _File) -> None:
         naming = (gone, come, file)
         _rename(self.names, naming)
         self.pending.append(naming)
@@ -74,7 +74,7 @@ class _Folder:
             _rename(self.durable, naming)
         self.pending.clear()
 
-    def lose(self, rng: random.Random) -> None:
+    def lose_unsynced(self, rng: random.Random) -> None:
         """A journal keeps the order of what it keeps."""
         del self.pending[rng.randint(0, len(self.pending)) :]
         self.sync()
@@ -106,17 +106,17 @@ class FileSystem:
         # Calls until the power is cut.
         self._calls_left: int | None = None
 
-    def port(self) -> Disk:
+    def as_disk(self) -> Disk:
         return Disk(
             fdatasync=self._fsync,
             fsync=self._fsync,
             allocate=self._allocate,
             pwrite=self._pwrite,
-            cut=self._cut,
+            cut=self._truncate_file,
             open=self._open_file,
             close=self._close,
-            size=lambda fd: len(self._file(fd).cached),
-            reader=self._reader,
+            size=lambda fd: len(self._get_file(fd).cached),
+            reader=self._open_reader,
             names=lambda folder: sorted(self._folders[str(folder)].names),
             rename=self._rename,
             unlink=self._unlink,
@@ -137,8 +137,8 @@ class FileSystem:
         kept = self._rng.choice((0.0, 0.5, 0.9, 1.0))
         for folder in self._folders.values():
             for file in {id(f): f for f in folder.names.values()}.values():
-                file.lose(self._rng, kept)
-            folder.lose(self._rng)
+                file.lose_unsynced(self._rng, kept)
+            folder.lose_unsynced(self._rng)
 
     def process_ended(self) -> None:
         """The machine goes on: all that was written is in the kernel's hands."""
@@ -150,14 +150,14 @@ class FileSystem:
         self.process_ended()
         self._folders.clear()
 
-    def contents(self, folder: Path) -> dict[str, bytearray]:
+    def durable_files(self, folder: Path) -> dict[str, bytearray]:
         """For faults that damage what is there: names, and bytes that are cached and durable."""
         found = self._folders.get(str(folder))
         if found is None:
             return {}
         return {name: file.durable for name, file in sorted(found.names.items())}
 
-    def damage(self, path: Path, offset: int) -> None:
+    def flip_bit(self, path: Path, offset: int) -> None:
         file = self._folders[str(path.parent)].names[path.name]
         for content in (file.cached, file.durable):
             content[offset] ^= 1 << self._rng.randrange(8)
@@ -165,7 +165,7 @@ class FileSystem:
     # The calls
 
     def _fsync(self, fd: int) -> None:
-        self._count()
+        self._count_call()
         opened = self._open[fd]
         if self.sync_fails:
             self.sync_fails = False
@@ -177,33 +177,33 @@ class FileSystem:
     def _allocate(self, fd: int, offset: int, size: int) -> None:
         if self.full:
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
-        self._count()
-        file = self._file(fd)
+        self._count_call()
+        file = self._get_file(fd)
         for content in (file.cached, file.durable):
             content += bytes(max(0, offset + size - len(content)))
 
     def _pwrite(self, fd: int, data: bytes, offset: int) -> int:
-        self._count()
-        file = self._file(fd)
+        self._count_call()
+        file = self._get_file(fd)
         grows = offset + len(data) > len(file.cached)
         if (self.full and grows) or self.write_fails:
             self.write_fails = False
-            self._put(file, data[: len(data) // 2], offset)
+            self._write_cached(file, data[: len(data) // 2], offset)
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
-        self._put(file, data, offset)
+        self._write_cached(file, data, offset)
         return len(data)
 
-    def _put(self, file: _File, data: bytes, offset: int) -> None:
+    def _write_cached(self, file: _File, data: bytes, offset: int) -> None:
         end = offset + len(data)
         if end > len(file.cached):
             file.cached += bytes(end - len(file.cached))
         file.cached[offset:end] = data
         file.dirty.append((offset, end))
 
-    def _cut(self, fd: int, size: int) -> None:
+    def _truncate_file(self, fd: int, size: int) -> None:
         """Of the cached content; whether a power cut leaves it so long, nobody may rely on."""
-        self._count()
-        file = self._file(fd)
+        self._count_call()
+        file = self._get_file(fd)
         del file.cached[size:]
         file.dirty = [(start, min(end, size)) for start, end in file.dirty if start < size]
 
@@ -211,9 +211,9 @@ class FileSystem:
         del mode
         fd, self._next_fd = self._next_fd, self._next_fd + 1
         if flags & os.O_DIRECTORY:
-            self._open[fd] = self._folder(path)
+            self._open[fd] = self._get_folder(path)
             return fd
-        folder = self._folder(path.parent)
+        folder = self._get_folder(path.parent)
         file = folder.names.get(path.name)
         if file is not None and flags & os.O_EXCL:
             raise FileExistsError(errno.EEXIST, "it exists", str(path))
@@ -221,7 +221,7 @@ class FileSystem:
             if not flags & os.O_CREAT:
                 raise FileNotFoundError(errno.ENOENT, "it does not exist", str(path))
             file = _File()
-            folder.change("", path.name, file)
+            folder.change_entry("", path.name, file)
         elif flags & os.O_TRUNC:
             file.cached.clear()
             file.durable.clear()
@@ -232,38 +232,38 @@ class FileSystem:
     def _close(self, fd: int) -> None:
         del self._open[fd]
 
-    def _reader(self, path: Path) -> BinaryIO:
-        file = self._folder(path.parent).names.get(path.name)
+    def _open_reader(self, path: Path) -> BinaryIO:
+        file = self._get_folder(path.parent).names.get(path.name)
         if file is None:
             raise FileNotFoundError(errno.ENOENT, "it does not exist", str(path))
         return io.BytesIO(file.cached)
 
     def _rename(self, path: Path, target: Path) -> None:
-        self._count()
-        folder = self._folder(path.parent)
-        folder.change(path.name, target.name, folder.names[path.name])
+        self._count_call()
+        folder = self._get_folder(path.parent)
+        folder.change_entry(path.name, target.name, folder.names[path.name])
 
     def _unlink(self, path: Path) -> None:
-        self._count()
-        folder = self._folder(path.parent)
+        self._count_call()
+        folder = self._get_folder(path.parent)
         file = folder.names.get(path.name)
         if file is None:
             raise FileNotFoundError(errno.ENOENT, "it does not exist", str(path))
-        folder.change(path.name, "", file)
+        folder.change_entry(path.name, "", file)
 
     def _make_folder(self, path: Path) -> None:
         self._folders[str(path)] = _Folder()
 
-    def _folder(self, path: Path) -> _Folder:
+    def _get_folder(self, path: Path) -> _Folder:
         """Every folder's parent is only there to be synced."""
         return self._folders.setdefault(str(path), _Folder())
 
-    def _file(self, fd: int) -> _File:
+    def _get_file(self, fd: int) -> _File:
         opened = self._open[fd]
         assert isinstance(opened, _File), "a folder is not written to"
         return opened
 
-    def _count(self) -> None:
+    def _count_call(self) -> None:
         if self._calls_left is None:
             return
         if self._calls_left <= 0:

@@ -5,11 +5,10 @@ from __future__ import annotations
 import random
 from typing import TYPE_CHECKING
 
-from swarm.api.v1.dispatcher_pb2 import AgentMessage
-from swarm.api.v1.service_pb2 import ServiceSpec
+from swarm import api
 from swarm.model.limits import FROM_USER
-from swarm.model.message_limits import cut
-from swarm.simulation import api
+from swarm.model.message_limits import clamp_message
+from swarm.simulation import control
 from swarm.simulation.extremes import distort
 from swarm.simulation.workload import Client
 
@@ -29,18 +28,18 @@ class Hostile:
         self._client = Client(cluster, _CLIENT_NUMBER)
         self._made = 0
 
-    def worker(self) -> api.Steps:
+    def act_as_worker(self) -> control.Steps:
         """Somebody has taken over a machine, speaks for its agent, and is thrown out again."""
         machine = self._rng.choice(list(self._cluster.machines.values()))
         for number in range(self._rng.randint(5, 60)):
-            machine.agent.say(self._message(machine.agent.task_ids, number))
+            machine.agent.forge_message(self._draw_message(machine.agent.task_ids, number))
             yield self._rng.uniform(0.001, 0.1)
         machine.agent.crash()
         machine.start_agent()
         return True
 
-    def _message(self, task_ids: list[str], number: int) -> AgentMessage:
-        message = AgentMessage()
+    def _draw_message(self, task_ids: list[str], number: int) -> api.AgentMessage:
+        message = api.AgentMessage()
         leader = self._cluster.leader()
         task_id = self._rng.choice(task_ids) if task_ids else ""
         task = leader.store.task(task_id) if leader is not None else None
@@ -55,11 +54,11 @@ class Hostile:
         labels.update({f"{n}": "x" * _LABEL_LENGTH for n in range(self._rng.choice(_LABELS))})
         return message
 
-    def client(self) -> api.Steps:
+    def act_as_client(self) -> control.Steps:
         """A service like others, with some extreme values, and its end."""
         self._made += 1
         name = f"evil-{self._made}"
-        spec = ServiceSpec()
+        spec = api.ServiceSpec()
         spec.task.container.image = "image:0"
         spec.replicated.replicas = 1
         for part in (spec.task.restart, spec.update, spec.rollback, spec.task.container):
@@ -67,19 +66,19 @@ class Hostile:
                 distort(part, self._rng, large=0)
         spec.task.restart.delay_ns = self._rng.choice((0, 10**9, 2**63 - 1))
         spec.annotations.name = name
-        yield from self._client.create(accepted(spec))
+        yield from self._client.create_service(accepted(spec))
         yield self._rng.uniform(0.0, 3.0)
         while True:
             outcome = yield from self._client.remove_named(name)
-            if not isinstance(outcome, api.NotKnown) and not self._client.busy:
+            if not isinstance(outcome, control.NotKnown) and not self._client.busy:
                 return True
             yield 0.5
 
 
-def accepted(spec: ServiceSpec) -> ServiceSpec:
+def accepted(spec: api.ServiceSpec) -> api.ServiceSpec:
     """Do as `swarm.manager.api.incoming` does with a request; a refused one becomes a plain one."""
-    excess = cut(spec, FROM_USER)
-    plain = ServiceSpec()
+    excess = clamp_message(spec, FROM_USER)
+    plain = api.ServiceSpec()
     plain.annotations.name = spec.annotations.name
     plain.task.container.image = "image:0"
     return plain if excess else spec

@@ -4,9 +4,7 @@ from __future__ import annotations
 
 import random
 
-from swarm.api.v1.node_pb2 import NODE_AVAILABILITY_ACTIVE
-from swarm.api.v1.service_pb2 import RESTART_CONDITION_ON_FAILURE, Service, ServiceSpec
-from swarm.api.v1.task_pb2 import Task
+from swarm import api
 from swarm.manager.core.orchestrator.jobs import is_complete
 from swarm.manager.core.store import SlotKey, View, is_desired_running, slot_key
 from swarm.simulation.containers import JOB_IMAGE
@@ -14,10 +12,10 @@ from swarm.simulation.containers import JOB_IMAGE
 _COMPLETIONS_MAX = 6
 
 
-def draw_job(rng: random.Random, spec: ServiceSpec) -> None:
+def draw_job(rng: random.Random, spec: api.ServiceSpec) -> None:
     """Make a job of the spec."""
     spec.task.container.image = JOB_IMAGE
-    spec.task.restart.condition = RESTART_CONDITION_ON_FAILURE
+    spec.task.restart.condition = api.RESTART_CONDITION_ON_FAILURE
     spec.task.container.ClearField("health_check")
     spec.ClearField("endpoint")
     if rng.random() < 0.2:
@@ -27,7 +25,7 @@ def draw_job(rng: random.Random, spec: ServiceSpec) -> None:
     spec.replicated_job.max_concurrent = rng.randint(1, 3)
 
 
-def change_job(rng: random.Random, spec: ServiceSpec) -> None:
+def change_job(rng: random.Random, spec: api.ServiceSpec) -> None:
     """More, fewer, or the same again: it runs anew."""
     if spec.HasField("replicated_job") and rng.random() < 0.7:
         spec.replicated_job.total_completions = rng.randint(0, _COMPLETIONS_MAX)
@@ -36,15 +34,15 @@ def change_job(rng: random.Random, spec: ServiceSpec) -> None:
 
 def open_nodes(view: View) -> list[str]:
     """Those that take tasks when the storm is over."""
-    return [n.id for n in view.nodes() if n.spec.availability == NODE_AVAILABILITY_ACTIVE]
+    return [n.id for n in view.nodes() if n.spec.availability == api.NODE_AVAILABILITY_ACTIVE]
 
 
-def job_problem(service: Service, spec: ServiceSpec, view: View) -> str | None:
+def job_problem(service: api.Service, spec: api.ServiceSpec, view: View) -> str | None:
     """Why the job is not at its end; None where it is."""
     tasks = list(view.tasks_of_service(service.id))
     if any(is_desired_running(task) for task in tasks):
         return "still has something to run"
-    slots: dict[SlotKey, list[Task]] = {}
+    slots: dict[SlotKey, list[api.Task]] = {}
     for task in tasks:
         slots.setdefault(slot_key(task), []).append(task)
     complete = sum(

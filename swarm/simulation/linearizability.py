@@ -154,7 +154,7 @@ class _Register:
     """One key's history. Operations are called by their number in the order of their calls."""
 
     def __init__(self, operations: list[Operation], initial: Value) -> None:
-        self._operations = sorted(_relevant(operations), key=lambda o: o.called_at)
+        self._operations = sorted(_relevant_operations(operations), key=lambda o: o.called_at)
         self._reads: dict[int, Operation] = {}
         # Under way, or of unknown outcome.
         self._writes: dict[int, Operation] = {}
@@ -162,21 +162,21 @@ class _Register:
         self._possible: set[_Possibility] = {(initial, frozenset())}
 
     def check(self) -> Anomaly | None:
-        for _, moment, number in self._moments():
+        for _, moment, number in self._sorted_moments():
             if moment is _Moment.CALL:
-                self._called(number)
+                self._on_call(number)
             elif moment is _Moment.FORGOTTEN:
-                self._forget(number)
+                self._drop_unknown(number)
             else:
                 before = self._possible
-                self._returned(number)
+                self._on_return(number)
                 if not self._possible:
-                    return self._anomaly(number, before)
+                    return self._build_anomaly(number, before)
                 self._reads.pop(number, None)
                 self._writes.pop(number, None)
         return None
 
-    def _moments(self) -> list[tuple[float, _Moment, int]]:
+    def _sorted_moments(self) -> list[tuple[float, _Moment, int]]:
         """In order; what happens at the same time overlaps. An operation of unknown outcome is of
         no more use once nobody is left who may have seen it."""
         last_seen: dict[Value, float] = {}
@@ -200,7 +200,7 @@ class _Register:
             moments.append((operation.called_at, _Moment.CALL, number))
         return sorted(moments)
 
-    def _called(self, number: int) -> None:
+    def _on_call(self, number: int) -> None:
         operation = self._operations[number]
         if operation.op is not Op.READ:
             self._writes[number] = operation
@@ -208,11 +208,11 @@ class _Register:
         self._reads[number] = operation
         self._possible = {self._with_reads(*possibility) for possibility in self._possible}
 
-    def _forget(self, number: int) -> None:
+    def _drop_unknown(self, number: int) -> None:
         del self._writes[number]
         self._possible = {(value, done - {number}) for value, done in self._possible}
 
-    def _returned(self, number: int) -> None:
+    def _on_return(self, number: int) -> None:
         """Only what lets it take effect by now is possible still."""
         reached: set[_Possibility] = set()
         seen = set(self._possible)
@@ -234,14 +234,14 @@ class _Register:
                     f"key {self._operations[number].key}: {len(self._writes)} writes overlap at "
                     f"{self._operations[number].returned_at}; let fewer clients write one key"
                 )
-        self._possible = self._undominated(reached)
+        self._possible = self._prune_dominated(reached)
 
     def _with_reads(self, value: Value, done: frozenset[int]) -> _Possibility:
         """A read that can take effect does: that takes nothing away from anybody."""
         read = [n for n, o in self._reads.items() if o.value == value and n not in done]
         return value, (done.union(read) if read else done)
 
-    def _undominated(self, possible: set[_Possibility]) -> set[_Possibility]:
+    def _prune_dominated(self, possible: set[_Possibility]) -> set[_Possibility]:
         """Where all else is the same, a possibility that has used fewer of the operations
         of unknown outcome can do all that another one can."""
         if not self._unknown or len(possible) < 2:
@@ -259,7 +259,7 @@ class _Register:
             best.update((value, done | one) for one in kept)
         return best
 
-    def _anomaly(self, number: int, before: set[_Possibility]) -> Anomaly:
+    def _build_anomaly(self, number: int, before: set[_Possibility]) -> Anomaly:
         values = sorted({value for value, _ in before}, key=repr)
         operation = self._operations[number]
         assert operation.returned_at is not None, "it returned"
@@ -268,7 +268,7 @@ class _Register:
         return Anomaly(operation, tuple(values), tuple(around))
 
 
-def _relevant(operations: Iterable[Operation]) -> Iterable[Operation]:
+def _relevant_operations(operations: Iterable[Operation]) -> Iterable[Operation]:
     """A read that was not answered says nothing, a write that failed did nothing."""
     for operation in operations:
         if operation.outcome is Result.OK or (

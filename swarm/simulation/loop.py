@@ -80,7 +80,7 @@ class Signal:
             self._waiting.append(callback)
 
 
-def either(loop: Loop, *signals: Signal) -> Signal:
+def first_of(loop: Loop, *signals: Signal) -> Signal:
     """Set as soon as one of them is."""
     first = Signal(loop)
     for signal in signals:
@@ -107,9 +107,9 @@ class Running:
         self._process = process
         self._alive = alive
         self._turn = 0
-        loop.after(0.0, self._go_on, 0, None)
+        loop.after(0.0, self._run_step, 0, None)
 
-    def _go_on(self, turn: int, value: Any) -> None:
+    def _run_step(self, turn: int, value: Any) -> None:
         """A wake-up of an earlier turn (the time-out of what was answered) is nothing."""
         if turn != self._turn:
             return
@@ -125,11 +125,11 @@ class Running:
         turn = self._turn
         if isinstance(wish, Wait):
             signal = wish.signal
-            signal.when_set(lambda: self._go_on(turn, signal.value))
+            signal.when_set(lambda: self._run_step(turn, signal.value))
             if wish.timeout_s is not None:
-                self._loop.after(wish.timeout_s, self._go_on, turn, None)
+                self._loop.after(wish.timeout_s, self._run_step, turn, None)
         else:
-            self._loop.after(wish, self._go_on, turn, None)
+            self._loop.after(wish, self._run_step, turn, None)
 
 
 def spawn(loop: Loop, process: Process, alive: Callable[[], bool] = lambda: True) -> Running:

@@ -10,17 +10,10 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from swarm.api.v1.node_pb2 import (
-    NODE_ROLE_MANAGER,
-    NODE_ROLE_WORKER,
-    Member,
-    NodeDescription,
-    NodeRole,
-)
-from swarm.api.v1.types_pb2 import Platform, Resources
+from swarm import api
 from swarm.manager.core import events as ev
 from swarm.manager.core.store import View
-from swarm.simulation import api
+from swarm.simulation import control
 from swarm.simulation.agent_host import AgentHost
 from swarm.simulation.clock import Clock
 from swarm.simulation.containers import Containers
@@ -38,7 +31,7 @@ _RETRY_S = 0.5
 
 @dataclass(frozen=True, slots=True)
 class _Admitted:
-    members: Sequence[Member]
+    members: Sequence[api.Member]
 
 
 class Machine:
@@ -48,7 +41,7 @@ class Machine:
         self,
         cluster: Cluster,
         name: str,
-        role: NodeRole.ValueType,
+        role: api.NodeRole.ValueType,
         clock: Clock,
         nano_cpus: int,
         memory_bytes: int,
@@ -56,20 +49,20 @@ class Machine:
         self.cluster = cluster
         self.name = name
         # What its certificate says.
-        self.role: NodeRole.ValueType = role
+        self.role: api.NodeRole.ValueType = role
         self.clock = clock
         self.known_managers: Sequence[str] = ()
         self.manager: ManagerHost | None = None
-        self.whole = Resources(
+        self.whole = api.Resources(
             nano_cpus=nano_cpus,
             memory_bytes=memory_bytes,
             generic=gpus_of(len(cluster.machines)),
         )
         # What its agent will find when it starts.
         self.resources = self.whole
-        self.description = NodeDescription(
+        self.description = api.NodeDescription(
             hostname=name,
-            platform=Platform(architecture="x86_64", os="linux"),
+            platform=api.Platform(architecture="x86_64", os="linux"),
             resources=self.whole,
         )
         self.containers = Containers(
@@ -82,7 +75,7 @@ class Machine:
         self.agent = AgentHost(cluster, self, self.containers)
         # Down: neither process is to run.
         self.powered = True
-        self._changing_role = self._role_unsettled = False
+        self._changing_role = self._role_dirty = False
 
     @property
     def address(self) -> str:
@@ -90,7 +83,7 @@ class Machine:
 
     # A machine's parts
 
-    def begin_manager(self, raft_id: int, disk: Disk, known: Sequence[Member] = ()) -> None:
+    def begin_manager(self, raft_id: int, disk: Disk, known: Sequence[api.Member] = ()) -> None:
         self.manager = ManagerHost(self.cluster, self, raft_id, disk)
         self.manager.start(known)
         if not self.powered:
@@ -99,16 +92,16 @@ class Machine:
     def start_agent(self) -> None:
         """Each time the node has something new to say of itself."""
         if self.powered and self.agent.core is None:
-            description = NodeDescription()
+            description = api.NodeDescription()
             description.CopyFrom(self.description)
             description.engine.engine_version = f"1.{self.agent.epoch}"
             description.resources.CopyFrom(self.resources)
             self.description = description
-            self.agent.start(self.described())
+            self.agent.start(self.full_description())
 
-    def described(self) -> NodeDescription:
+    def full_description(self) -> api.NodeDescription:
         """Return what managers are to know of the machine, the volumes on its disk included."""
-        description = NodeDescription()
+        description = api.NodeDescription()
         description.CopyFrom(self.description)
         description.volumes.extend(self.containers.volumes_on_disk())
         return description
@@ -132,44 +125,48 @@ class Machine:
 
     # Roles (Node._change_role)
 
-    def raft_let_go(self, reason: str) -> None:
+    def on_removed_from_raft(self, reason: str) -> None:
         manager = self.manager
         if manager is None:
             return
         self.manager = None
         manager.stop(reason)
-        self._live_up_to_role()
+        self._reconcile_role()
 
-    def role_changed(self, role: NodeRole.ValueType) -> None:
+    def role_changed(self, role: api.NodeRole.ValueType) -> None:
         """The managers gave this node another role than its certificate's."""
         if role != self.role:
-            self._live_up_to_role()
+            self._reconcile_role()
 
     def join_group(self) -> None:
         """A new manager's first act."""
-        self._live_up_to_role()
+        self._reconcile_role()
 
-    def _live_up_to_role(self) -> None:
+    def _reconcile_role(self) -> None:
         """One change after the other: what happens during one is looked at after it."""
-        self._role_unsettled = True
+        self._role_dirty = True
         if not self._changing_role:
             self._changing_role = True
             spawn(self.cluster.loop, self._change_role())
 
-    def _change_role(self) -> api.Steps:
-        while self._role_unsettled:
-            self._role_unsettled = False
-            yield from self._renew()
+    def _change_role(self) -> control.Steps:
+        while self._role_dirty:
+            self._role_dirty = False
+            yield from self._renew_certificate()
         self._changing_role = False
 
-    def _renew(self) -> api.Steps:
+    def _renew_certificate(self) -> control.Steps:
         """A certificate of now from any manager, then what it makes of this node."""
         rng = self.cluster.streams.of(f"renew/{self.name}/{self.cluster.new_number()}")
         while True:
-            outcome = yield from api.ask(
-                self.cluster, self.name, rng, lambda host: api.read(host, self._stored_role), 5.0
+            outcome = yield from control.call_any_manager(
+                self.cluster,
+                self.name,
+                rng,
+                lambda host: control.serve_read(host, self._stored_role),
+                5.0,
             )
-            if isinstance(outcome, api.Done):
+            if isinstance(outcome, control.Done):
                 break
             yield _RETRY_S
         if outcome.answer is None:
@@ -177,41 +174,41 @@ class Machine:
         if outcome.answer != self.role:
             self.role = outcome.answer
             self.agent.submit(happened.CertificateRenewed(self.role, b"root"))
-        if self.role == NODE_ROLE_MANAGER and self.manager is None:
+        if self.role == api.NODE_ROLE_MANAGER and self.manager is None:
             yield from self._join_raft()
-        elif self.role == NODE_ROLE_WORKER and self.manager is not None:
+        elif self.role == api.NODE_ROLE_WORKER and self.manager is not None:
             manager, self.manager = self.manager, None
             manager.stop("demoted")
 
-    def _stored_role(self, view: View) -> NodeRole.ValueType | None:
+    def _stored_role(self, view: View) -> api.NodeRole.ValueType | None:
         node = view.node(self.name)
         return node.role if node is not None else None
 
-    def _join_raft(self) -> api.Steps:
+    def _join_raft(self) -> control.Steps:
         """Into the group under a fresh raft id (Node._ask_into_raft): everybody is asked once."""
         for name in self.cluster.manager_names():
             raft_id = self.cluster.new_raft_id()
-            call = api.call_from(
-                self.cluster, self.name, name, lambda host, r=raft_id: self._ask_in(host, r)
+            call = control.call_from(
+                self.cluster, self.name, name, lambda host, r=raft_id: self._serve_join(host, r)
             )
             answer = yield Wait(call, 5.0)
             if isinstance(answer, _Admitted):
                 disk = self.cluster.new_disk(self.name)
-                disk.begin()
+                disk.create_log()
                 self.begin_manager(raft_id, disk, answer.members)
                 return
         yield _RETRY_S
-        self._role_unsettled = True
+        self._role_dirty = True
 
-    def _ask_in(self, host: ManagerHost, raft_id: int) -> api.Steps:
+    def _serve_join(self, host: ManagerHost, raft_id: int) -> control.Steps:
         """ManagersApi.JoinRaft, on the manager asked: Admitted, or why not."""
         assert host.core is not None, "its processes end with it"
         if not host.core.is_leader_ready:
-            return api.NotKnown("not the leader")
-        promise = host.promise(
+            return control.NotKnown("not the leader")
+        promise = host.submit_request(
             lambda token: ev.JoinRaft(token, self.name, self.address, self.address, raft_id)
         )
         answer = yield Wait(promise)
         if answer.refused:
-            return api.NotKnown(answer.refused)
+            return control.NotKnown(answer.refused)
         return _Admitted(list(host.store.members()))

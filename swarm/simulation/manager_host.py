@@ -8,9 +8,7 @@ import zlib
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING
 
-from swarm.api.v1.dispatcher_pb2 import AgentMessage, ManagerMessage
-from swarm.api.v1.node_pb2 import Member
-from swarm.api.v1.raft_pb2 import HardState, Message
+from swarm import api
 from swarm.daemon.disk import CorruptFileError, FatalDiskError, NoSpaceError
 from swarm.manager.core import effects as fx
 from swarm.manager.core import events as ev
@@ -30,7 +28,7 @@ if TYPE_CHECKING:
 
 # A peer whose process is gone is noticed so often at most: the transport's backoff.
 _UNREACHABLE_S = 0.2
-_SNAPSHOT_PATIENCE_S = 5.0
+_SNAPSHOT_TIMEOUT_S = 5.0
 # Until a process that ended by itself is started again.
 _SUPERVISOR_S = 1.0
 
@@ -40,9 +38,9 @@ class ObservedCore(ManagerCore):
 
     observer: Callable[[AppliedEntry], None]
 
-    def _follow(self, entry: AppliedEntry, now: float, out: list[fx.Effect]) -> None:
+    def _on_applied(self, entry: AppliedEntry, now: float, out: list[fx.Effect]) -> None:
         self.observer(entry)
-        super()._follow(entry, now, out)
+        super()._on_applied(entry, now, out)
 
 
 class ManagerHost:
@@ -62,7 +60,7 @@ class ManagerHost:
         self.peers: dict[int, str] = {}
         self._known_ids: set[int] = set()
         self._introduced: dict[int, str] = {}
-        self._known: Sequence[Member] = ()
+        self._known: Sequence[api.Member] = ()
         self._paused = False
         # What has happened and is not handled yet; `_turning`: it will be, soon.
         self._events: list[ev.Event] = []
@@ -76,7 +74,7 @@ class ManagerHost:
 
     # Life
 
-    def start(self, known_members: Sequence[Member] = ()) -> None:
+    def start(self, known_members: Sequence[api.Member] = ()) -> None:
         self.epoch += 1
         self._known = known_members
         cluster, streams = self.cluster, self.cluster.streams
@@ -86,7 +84,7 @@ class ManagerHost:
         storage, store, hard_state = opened
         if self.was_told_nothing(storage):
             reason = "nothing was promised under its id"
-            cluster.loop.after(0.0, self._stopped, self.epoch, reason)
+            cluster.loop.after(0.0, self._leave_raft, self.epoch, reason)
             return
         incarnation = f"{self.name}/{self.raft_id}/{self.epoch}"
         self.core = ObservedCore(
@@ -99,21 +97,21 @@ class ManagerHost:
             timing=cluster.timing,
             budget=cluster.scenario.budget,
         )
-        self.core.observer = self._observe
-        cluster.invariants.started(self, hard_state)
+        self.core.observer = self._observe_entry
+        cluster.invariants.on_start(self, hard_state)
         self._introduced.clear()
         self._set_members([*self._known, *store.members()])
         cluster.note(self.name, "manager starts", f"as {self.raft_id} at {storage.last_index()}")
-        self._tick(self.epoch)
+        self._on_tick(self.epoch)
 
     def was_told_nothing(self, storage: MemoryStorage) -> bool:
         """Node._start_manager: it was stopped before the leader sent anything."""
         return not storage.last_index() and not self._known
 
-    def _open_disk(self) -> tuple[MemoryStorage, Store, HardState] | None:
+    def _open_disk(self) -> tuple[MemoryStorage, Store, api.HardState] | None:
         """None where this manager must not or can't start with what is there."""
         self.disk.on_persisted = lambda number: self.submit(ev.Persisted(number))
-        self.disk.on_room = lambda enough: self.submit(ev.RoomOnDisk(enough))
+        self.disk.on_room = lambda enough: self.submit(ev.DiskSpace(enough))
         self.disk.on_fatal = self._disk_failed
         if not self.disk.has_log:
             # Node._go_on_as_manager: a log that was there is gone.
@@ -137,18 +135,18 @@ class ManagerHost:
         if self.core is None:
             return
         self.cluster.note(self.name, "manager crashes")
-        self._end()
+        self._end_process()
         self.disk.crash()
 
     def stop(self, reason: str) -> None:
         """Let go by the group: this raft id never comes back."""
         self.cluster.note(self.name, "manager ends", reason)
-        self._end()
+        self._end_process()
         self.disk.wipe()
         self.ended = True
 
-    def _end(self) -> None:
-        self.cluster.invariants.ended(self)
+    def _end_process(self) -> None:
+        self.cluster.invariants.on_stop(self)
         self.core = None
         self.epoch += 1
         self._paused = self._turning = False
@@ -203,11 +201,11 @@ class ManagerHost:
         turn_s = self.cluster.scenario.turn_s
         if turn_s:
             self._turning = True
-            self.cluster.loop.after(self._turn_rng.uniform(0.0, turn_s), self._turn, self.epoch)
+            self.cluster.loop.after(self._turn_rng.uniform(0.0, turn_s), self._run_turn, self.epoch)
         else:
             self._handle_waiting()
 
-    def _turn(self, epoch: int) -> None:
+    def _run_turn(self, epoch: int) -> None:
         if epoch == self.epoch:
             self._turning = False
             if not self._paused:
@@ -227,35 +225,35 @@ class ManagerHost:
             raise
         except Exception as error:
             raise Violation("core does not fail", f"{self.name}: {error!r}") from error
-        cluster.invariants.handled(self, len(events), effects)
+        cluster.invariants.on_turn(self, len(events), effects)
         for effect in effects:
             cluster.note(self.name, "  <", effect)
-            self._perform(effect)
+            self._perform_effect(effect)
 
-    def _observe(self, entry: AppliedEntry) -> None:
-        self.cluster.invariants.applied(self, entry)
+    def _observe_entry(self, entry: AppliedEntry) -> None:
+        self.cluster.invariants.on_applied(self, entry)
 
-    def _tick(self, epoch: int) -> None:
+    def _on_tick(self, epoch: int) -> None:
         if epoch != self.epoch:
             return
         if not self._paused:
             self.submit(ev.Tick())
         if epoch == self.epoch:
             tick_s = TICK_S + self.cluster.scenario.tick_late_s
-            self.cluster.loop.after(tick_s / self.machine.clock.rate, self._tick, epoch)
+            self.cluster.loop.after(tick_s / self.machine.clock.rate, self._on_tick, epoch)
 
-    def _perform(self, effect: fx.Effect) -> None:
+    def _perform_effect(self, effect: fx.Effect) -> None:
         match effect:
             case fx.Persist():
                 self.disk.persist(effect)
             case fx.Send(messages):
-                self._send(messages)
+                self._send_messages(messages)
             case fx.Answer(token) | fx.ReadReady(token) | fx.JoinAnswer(token):
                 promise = self._promises.pop(token, None)
                 if promise is not None:
                     promise.set(effect)
             case fx.SessionSend(session_id):
-                self._session_send(session_id, effect.whole())
+                self._session_send(session_id, effect.full_message())
             case fx.SessionClose(session_id, reason):
                 stream = self._sessions.pop(session_id, None)
                 if stream is not None:
@@ -273,10 +271,10 @@ class ManagerHost:
                 self._save_snapshot(effect)
             case fx.CompactLog(index):
                 self.disk.compact(index)
-            case fx.Again():
+            case fx.Yield():
                 self.cluster.loop.after(0.0001, self._again, self.epoch)
             case fx.Stop(reason):
-                self.cluster.loop.after(0.0, self._stopped, self.epoch, reason)
+                self.cluster.loop.after(0.0, self._leave_raft, self.epoch, reason)
             case _:
                 pass
 
@@ -284,9 +282,9 @@ class ManagerHost:
         if epoch == self.epoch:
             self.submit(ev.Resume())
 
-    def _stopped(self, epoch: int, reason: str) -> None:
+    def _leave_raft(self, epoch: int, reason: str) -> None:
         if epoch == self.epoch:
-            self.machine.raft_let_go(reason)
+            self.machine.on_removed_from_raft(reason)
 
     def _disk_failed(self, reason: str) -> None:
         """Manager._fatal: the process ends at once, and is started again by whoever watches it."""
@@ -300,7 +298,7 @@ class ManagerHost:
 
     # Peers
 
-    def _set_members(self, members: Sequence[Member]) -> None:
+    def _set_members(self, members: Sequence[api.Member]) -> None:
         """As Transport.set_members, which keeps those that introduced themselves."""
         known = {m.raft_id for m in members}
         self._introduced = {i: name for i, name in self._introduced.items() if i not in known}
@@ -311,32 +309,32 @@ class ManagerHost:
             if not m.removed and m.raft_id != self.raft_id
         } | self._introduced
 
-    def _introduce(self, sender: ManagerHost) -> None:
+    def _add_peer(self, sender: ManagerHost) -> None:
         """As Transport.introduce."""
         if sender.raft_id not in self._known_ids:
             self._introduced[sender.raft_id] = self.peers[sender.raft_id] = sender.name
 
-    def _send(self, messages: Sequence[Message]) -> None:
-        by_peer: dict[int, list[Message]] = {}
+    def _send_messages(self, messages: Sequence[api.Message]) -> None:
+        by_peer: dict[int, list[api.Message]] = {}
         for message in messages:
             by_peer.setdefault(message.to, []).append(message)
         for raft_id, batch in by_peer.items():
             self._to_peer(raft_id, lambda host, b=batch: host.raft_received(self, b))
 
-    def raft_received(self, sender: ManagerHost, batch: list[Message]) -> None:
+    def raft_received(self, sender: ManagerHost, batch: list[api.Message]) -> None:
         """As RaftApi.Stream: a removed member is told so."""
         if self.core is None:
             return
-        refused = admission.refusal(
+        refused = admission.peer_rejection(
             self.core.store, sender.raft_id, sender.name, sender.incarnation
         )
         if refused:
             epoch = sender.epoch
-            self.cluster.network.datagram(
-                self.name, sender.name, lambda: sender.refused(epoch, refused)
+            self.cluster.network.send_datagram(
+                self.name, sender.name, lambda: sender.on_rejected(epoch, refused)
             )
             return
-        self._introduce(sender)
+        self._add_peer(sender)
         if batch:
             self.submit(ev.Received(batch))
 
@@ -351,10 +349,10 @@ class ManagerHost:
         for raft_id in list(self.peers):
             self._to_peer(raft_id, lambda host: host.raft_received(self, []))
 
-    def refused(self, epoch: int, reason: str) -> None:
+    def on_rejected(self, epoch: int, reason: str) -> None:
         """A manager that has begun in this one's place since hears nothing of it."""
         if epoch == self.epoch and self.machine.manager is self and not self._paused:
-            self._stopped(epoch, f"refused: {reason}")
+            self._leave_raft(epoch, f"refused: {reason}")
 
     def _to_peer(self, raft_id: int, arrive: Callable[[ManagerHost], None]) -> None:
         """By address: whatever manager runs there gets it."""
@@ -370,15 +368,15 @@ class ManagerHost:
             if target.manager is not None and target.manager.running:
                 arrive(target.manager)
 
-        self.cluster.network.datagram(self.name, name, deliver)
+        self.cluster.network.send_datagram(self.name, name, deliver)
 
     def _note_unreachable(self, raft_id: int) -> None:
         now = self.cluster.loop.now
         if now - self._unreachable_at.get(raft_id, -1.0) >= _UNREACHABLE_S:
             self._unreachable_at[raft_id] = now
-            self._later(0.002, ev.PeerUnreachable(raft_id))
+            self._submit_after(0.002, ev.PeerUnreachable(raft_id))
 
-    def _later(self, delay: float, event: ev.Event) -> None:
+    def _submit_after(self, delay: float, event: ev.Event) -> None:
         epoch = self.epoch
 
         def hand_in() -> None:
@@ -397,12 +395,12 @@ class ManagerHost:
         pieces = list(effect.image.serialised())
         self.disk.save_snapshot(effect.index, effect.term, effect.conf_state, pieces, saved)
 
-    def _send_snapshot(self, message: Message) -> None:
+    def _send_snapshot(self, message: api.Message) -> None:
         """Always ends in SnapshotSent, ok or not."""
         name = self.peers.get(message.to)
         chunks = self.disk.read_snapshot(message.snapshot.index)
         if name is None or chunks is None:
-            self._later(0.001, ev.SnapshotSent(message.to, False))
+            self._submit_after(0.001, ev.SnapshotSent(message.to, False))
             return
         outcome = Signal(self.cluster.loop)
         epoch, target = self.epoch, self.cluster.machines[name]
@@ -416,19 +414,21 @@ class ManagerHost:
                 answer(False)
 
         def answer(ok: bool) -> None:
-            self.cluster.network.datagram(name, self.name, lambda: outcome.set(ok))
+            self.cluster.network.send_datagram(name, self.name, lambda: outcome.set(ok))
 
         def sent(ok: bool) -> None:
             if epoch == self.epoch:
                 self.submit(ev.SnapshotSent(message.to, ok))
 
-        self.cluster.loop.after(sending_s, self.cluster.network.datagram, self.name, name, arrive)
-        self.cluster.loop.after(_SNAPSHOT_PATIENCE_S, outcome.set, False)
+        self.cluster.loop.after(
+            sending_s, self.cluster.network.send_datagram, self.name, name, arrive
+        )
+        self.cluster.loop.after(_SNAPSHOT_TIMEOUT_S, outcome.set, False)
         outcome.when_set(lambda: sent(bool(outcome.value)))
 
     def receive_snapshot(
         self,
-        message: Message,
+        message: api.Message,
         chunks: Sequence[bytes],
         checksum: int | None,
         done: Callable[[], None],
@@ -436,7 +436,7 @@ class ManagerHost:
         """Durable first, then handed over with what was read."""
 
         def durable(store: Store) -> None:
-            copy = Message()
+            copy = api.Message()
             copy.CopyFrom(message)
             self.submit(ev.SnapshotReceived(copy, store))
             done()
@@ -449,7 +449,7 @@ class ManagerHost:
         self._sessions[session_id] = stream
         self.submit(ev.SessionOpened(session_id, node_id))
 
-    def session_message(self, session_id: str, message: AgentMessage) -> None:
+    def session_message(self, session_id: str, message: api.AgentMessage) -> None:
         if session_id in self._sessions:
             self.submit(ev.SessionMessage(session_id, message))
 
@@ -457,16 +457,16 @@ class ManagerHost:
         if self._sessions.pop(session_id, None) is not None:
             self.submit(ev.SessionClosed(session_id))
 
-    def _session_send(self, session_id: str, message: ManagerMessage) -> None:
+    def _session_send(self, session_id: str, message: api.ManagerMessage) -> None:
         if message.acknowledged.updates:
-            self.cluster.invariants.statuses.acknowledged(self.name, message.acknowledged.updates)
+            self.cluster.invariants.statuses.check_acks(self.name, message.acknowledged.updates)
         stream = self._sessions.get(session_id)
         if stream is not None:
             stream.to_agent(message)
 
     # What the API's methods use: see `api`
 
-    def promise(self, make_event: Callable[[int], ev.Event]) -> Signal:
+    def submit_request(self, make_event: Callable[[int], ev.Event]) -> Signal:
         """Submit an event with a token; the signal gets its answer, or never anything."""
         self._token += 1
         promise = self._promises[self._token] = Signal(self.cluster.loop)

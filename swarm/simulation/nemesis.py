@@ -6,17 +6,10 @@ import random
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from swarm.api.v1.node_pb2 import (
-    NODE_AVAILABILITY_ACTIVE,
-    NODE_AVAILABILITY_DRAIN,
-    NODE_ROLE_MANAGER,
-    NODE_ROLE_WORKER,
-    NodeRole,
-    NodeSpec,
-)
+from swarm import api
 from swarm.manager.core import events as ev
 from swarm.manager.core.validate import node
-from swarm.simulation import api
+from swarm.simulation import control
 from swarm.simulation.disk_faults import DiskFaults
 from swarm.simulation.hostile import Hostile
 from swarm.simulation.loop import Wait, spawn
@@ -32,7 +25,7 @@ from swarm.worker.core import events as happened
 if TYPE_CHECKING:
     from swarm.simulation.cluster import Cluster
 
-_Fault = Callable[[], api.Steps]
+_Fault = Callable[[], control.Steps]
 _MANAGERS_MAX = 5
 _MACHINES_MAX = 9
 
@@ -58,23 +51,23 @@ class Nemesis:
             "all_managers_crash": (9.0, self._all_managers_crash),
             "worker_crash": (5.0, self._worker_crash),
             "agent_crash": (3.0, self._agent_crash),
-            "partition": (4.0, self._partition),
+            "partition": (4.0, self._full_partition),
             "one_way_partition": (4.0, self._one_way_partition),
-            "bridge": (6.0, self._bridge),
+            "bridge": (6.0, self._bridge_partition),
             "deaf_leader": (5.0, self._deaf_leader),
             "clock_jump": (3.0, self._clock_jump),
-            "pause": (4.0, self._pause),
+            "pause": (4.0, self._pause_process),
             "join_manager": (6.0, self._join_manager),
             "join_worker": (7.0, self._join_worker),
             "promote_demote": (4.0, self._promote_demote),
-            "resign": (5.0, self._resign),
+            "resign": (5.0, self._resign_leader),
             **self._disks.faults,
             "force_new_cluster": (9.0, lambda: force_new_cluster(cluster, self._rng)),
-            "hostile_worker": (3.0, hostile.worker),
-            "hostile_client": (1.0, hostile.client),
+            "hostile_worker": (3.0, hostile.act_as_worker),
+            "hostile_client": (1.0, hostile.act_as_client),
         }
 
-    def begin(self) -> None:
+    def start_faults(self) -> None:
         cluster, rng = self._cluster, self._rng
         faults = cluster.scenario.faults
         cluster.network.network_faults = NetworkFaults(
@@ -92,21 +85,21 @@ class Nemesis:
             behaviour.never_healthy = rng.choice((0.0, 0.2))
         for name, (mean_s, fault) in self._faults.items():
             if name in faults:
-                spawn(cluster.loop, self._repeat(name, mean_s, fault))
+                spawn(cluster.loop, self._repeat_fault(name, mean_s, fault))
 
-    def end(self) -> None:
+    def stop_faults(self) -> None:
         """Everything that is broken is mended: from now on the cluster must come to rest."""
         cluster = self._cluster
         self._over = True
         for name in ("dropped", "duplicated", "delayed"):
             self.counts[name] = cluster.network.counts[name]
         cluster.network.network_faults = NetworkFaults()
-        cluster.network.heal()
+        cluster.network.heal_links()
         behaviour = cluster.behaviour
         behaviour.prepare_fails = behaviour.start_fails = 0.0
         behaviour.exits = behaviour.never_healthy = 0.0
         behaviour.ignore_signals = False
-        self._disks.mend()
+        self._disks.repair_disks()
         for machine in cluster.machines.values():
             if machine.manager is not None:
                 machine.manager.resume()
@@ -114,7 +107,7 @@ class Nemesis:
             machine.power_on()
         cluster.note("storm", "is over")
 
-    def settle_wishes(self, others_ask: Callable[[], bool]) -> api.Steps:
+    def make_satisfiable(self, others_ask: Callable[[], bool]) -> control.Steps:
         """Users' last wishes: all nodes take tasks again, but for one of many that is drained now
         and then, and what is wanted fits on them: on one of many there is room for little."""
         while others_ask() or self._under_way:
@@ -122,16 +115,18 @@ class Nemesis:
         machines = self._cluster.machines
         draws = self._cluster.streams.of("last wishes")
         drained = draws.choice(list(machines)) if len(machines) > 2 and draws.random() < 0.3 else ""
-        drain = draws.choice((_drain, _drain_in_turn))
+        drain = draws.choice((_drain_node, _drain_gracefully))
         for name in list(machines):
-            change = drain if name == drained else _activate
-            while not isinstance((yield from self._operator.change_node(name, change)), api.Done):
+            change = drain if name == drained else _activate_node
+            while not isinstance(
+                (yield from self._operator.change_node(name, change)), control.Done
+            ):
                 yield 0.2
         if drained:
             yield from self._operator.abandon_volumes_on(drained)
         others = [name for name in machines if name != drained]
         # The one with most to lose.
-        small = max(others, key=lambda name: len(machines[name].containers.running()))
+        small = max(others, key=lambda name: len(machines[name].containers.running_ids()))
         small = small if len(others) > 2 else ""
         for name in others:
             self._set_resources(machines[name], less=name == small)
@@ -149,7 +144,7 @@ class Nemesis:
             machine.agent.crash()
             machine.start_agent()
 
-    def _repeat(self, name: str, mean_s: float, fault: _Fault) -> api.Steps:
+    def _repeat_fault(self, name: str, mean_s: float, fault: _Fault) -> control.Steps:
         while not self._over:
             yield self._rng.expovariate(1 / mean_s)
             if self._over:
@@ -171,14 +166,14 @@ class Nemesis:
     def _pick_machine(self) -> Machine:
         return self._rng.choice(list(self._cluster.machines.values()))
 
-    def _manager_crash(self) -> api.Steps:
+    def _manager_crash(self) -> control.Steps:
         host = self._pick_manager()
-        return (yield from self._crash(host))
+        return (yield from self._crash_manager(host))
 
-    def _leader_kill(self) -> api.Steps:
-        return (yield from self._crash(self._cluster.leader()))
+    def _leader_kill(self) -> control.Steps:
+        return (yield from self._crash_manager(self._cluster.leader()))
 
-    def _crash(self, host: ManagerHost | None) -> api.Steps:
+    def _crash_manager(self, host: ManagerHost | None) -> control.Steps:
         if host is None:
             return False
         yield from self._wait_for_a_bad_moment(host)
@@ -187,7 +182,7 @@ class Nemesis:
         host.machine.start_manager()
         return True
 
-    def _election_crash(self) -> api.Steps:
+    def _election_crash(self) -> control.Steps:
         """The leader goes, and with it a voter in the middle of writing its vote down."""
         leader = self._cluster.leader()
         others = [h for h in self._cluster.managers() if h is not leader and h.responsive]
@@ -204,7 +199,7 @@ class Nemesis:
         leader.machine.start_manager()
         return True
 
-    def _wait_for_a_bad_moment(self, host: ManagerHost) -> api.Steps:
+    def _wait_for_a_bad_moment(self, host: ManagerHost) -> control.Steps:
         """Between an append and the end of its sync, where a crash hurts most; or any moment."""
         if self._rng.random() < 0.3:
             return
@@ -212,7 +207,7 @@ class Nemesis:
         yield Wait(appended, 3.0)
         yield self._rng.uniform(0.0, 0.004) * host.disk.slow
 
-    def _all_managers_crash(self) -> api.Steps:
+    def _all_managers_crash(self) -> control.Steps:
         hosts = self._cluster.managers()
         if hosts:
             yield from self._wait_for_a_bad_moment(self._rng.choice(hosts))
@@ -224,7 +219,7 @@ class Nemesis:
             host.machine.start_manager()
         return True
 
-    def _worker_crash(self) -> api.Steps:
+    def _worker_crash(self) -> control.Steps:
         """A power cut: containers and a manager on it die too."""
         machine = self._pick_machine()
         self._cluster.note(machine.name, "power cut")
@@ -233,7 +228,7 @@ class Nemesis:
         machine.power_on()
         return True
 
-    def _agent_crash(self) -> api.Steps:
+    def _agent_crash(self) -> control.Steps:
         """The next one may find less of the machine, or all of it again, and a container less."""
         machine = self._pick_machine()
         if self._resources.random() < 0.5:
@@ -245,12 +240,12 @@ class Nemesis:
         less = self._resources.random() < 0.5
         machine.resources = quarter_of(machine.whole) if less else machine.whole
         if self._resources.random() < 0.4:
-            machine.containers.vanish(self._resources)
+            machine.containers.remove_by_hand(self._resources)
         yield self._rng.choice((self._rng.uniform(0.05, 1.0), self._rng.uniform(5.0, 8.0)))
         machine.start_agent()
         return True
 
-    def _pause(self) -> api.Steps:
+    def _pause_process(self) -> control.Steps:
         machine = self._pick_machine()
         manager = machine.manager if self._rng.random() < 0.7 else None
         victim = manager if manager is not None and manager.responsive else machine.agent
@@ -261,7 +256,7 @@ class Nemesis:
 
     # Wire
 
-    def _partition(self) -> api.Steps:
+    def _full_partition(self) -> control.Steps:
         """Two halves, or one machine cut off, preferably the leader's."""
         names = list(self._cluster.machines)
         size = self._rng.choice((1, 1, max(1, len(names) // 2)))
@@ -272,27 +267,27 @@ class Nemesis:
         for one in side:
             for other in names:
                 if other not in side:
-                    self._cluster.network.cut(one, other)
-                    self._cluster.network.cut(other, one)
+                    self._cluster.network.cut_link(one, other)
+                    self._cluster.network.cut_link(other, one)
         self._cluster.note("storm", "partition", " ".join(side))
         yield self._rng.uniform(0.5, 5.0)
-        self._cluster.network.heal()
+        self._cluster.network.heal_links()
         return True
 
-    def _one_way_partition(self) -> api.Steps:
+    def _one_way_partition(self) -> control.Steps:
         """Some links carry nothing in one direction."""
         names = list(self._cluster.machines)
         for _ in range(self._rng.randint(1, 3)):
             if len(names) < 2:
                 return False
             one, other = self._rng.sample(names, 2)
-            self._cluster.network.cut(one, other)
+            self._cluster.network.cut_link(one, other)
             self._cluster.note("storm", "one way partition", one, other)
         yield self._rng.uniform(0.5, 5.0)
-        self._cluster.network.heal()
+        self._cluster.network.heal_links()
         return True
 
-    def _bridge(self) -> api.Steps:
+    def _bridge_partition(self) -> control.Steps:
         """Managers that see each other only over one in the middle, or each only its
         neighbours: some see the leader, and others don't."""
         cluster, names = self._cluster, [host.name for host in self._cluster.managers()]
@@ -304,7 +299,7 @@ class Nemesis:
         for i, one in enumerate(names):
             for j, other in enumerate(names):
                 if i != j and (abs(i - j) > 1 if is_chain else 0 not in (i, j)):
-                    cluster.network.cut(one, other)
+                    cluster.network.cut_link(one, other)
         cluster.note("storm", "chain" if is_chain else "bridge", " ".join(names))
         election_s = 0.2 * cluster.timing.election_ticks
         yield 4 * election_s
@@ -318,10 +313,10 @@ class Nemesis:
                 f"{'chain' if is_chain else 'bridge'} {' '.join(names)} led by "
                 f"{leader.name if leader is not None else 'nobody'}",
             )
-        cluster.network.heal()
+        cluster.network.heal_links()
         return True
 
-    def _deaf_leader(self) -> api.Steps:
+    def _deaf_leader(self) -> control.Steps:
         """It is heard, and hears nobody: it must not hold the others up (openraft#2083)."""
         cluster, leader = self._cluster, self._cluster.leader()
         if leader is None or len(cluster.managers()) < 3:
@@ -329,7 +324,7 @@ class Nemesis:
             return False
         for name in cluster.machines:
             if name != leader.name:
-                cluster.network.cut(name, leader.name)
+                cluster.network.cut_link(name, leader.name)
         cluster.note(leader.name, "leader is deaf")
         yield 0.6 * cluster.timing.election_ticks
         heard = [host for host in cluster.managers() if host.leads and host is not leader]
@@ -337,10 +332,10 @@ class Nemesis:
         if alone and not heard:
             raise Violation("a leader that hears nobody is replaced", leader.name)
         yield self._rng.uniform(0.0, 3.0)
-        cluster.network.heal()
+        cluster.network.heal_links()
         return True
 
-    def _clock_jump(self) -> api.Steps:
+    def _clock_jump(self) -> control.Steps:
         """Somebody sets a machine's wall clock; its monotonic one goes on."""
         machine = self._pick_machine()
         machine.clock.skew_s += self._rng.choice((-3600.0, -5.0, 5.0, 3600.0))
@@ -349,19 +344,19 @@ class Nemesis:
 
     # Members
 
-    def _join_manager(self) -> api.Steps:
-        return (yield from self._join(NODE_ROLE_MANAGER))
+    def _join_manager(self) -> control.Steps:
+        return (yield from self._join_node(api.NODE_ROLE_MANAGER))
 
-    def _join_worker(self) -> api.Steps:
-        return (yield from self._join(NODE_ROLE_WORKER))
+    def _join_worker(self) -> control.Steps:
+        return (yield from self._join_node(api.NODE_ROLE_WORKER))
 
-    def _join(self, role: NodeRole.ValueType) -> api.Steps:
+    def _join_node(self, role: api.NodeRole.ValueType) -> control.Steps:
         cluster = self._cluster
-        while role == NODE_ROLE_MANAGER and self._disks.members_change:
+        while role == api.NODE_ROLE_MANAGER and self._disks.members_change:
             yield 0.5
         managers = len(cluster.manager_names())
         if len(cluster.machines) >= _MACHINES_MAX or (
-            role == NODE_ROLE_MANAGER and managers >= _MANAGERS_MAX
+            role == api.NODE_ROLE_MANAGER and managers >= _MANAGERS_MAX
         ):
             yield 1.0
             return False
@@ -369,37 +364,37 @@ class Nemesis:
         machine = cluster.new_machine(role)
         machine.known_managers = known
         request_id = f"join.{machine.name}"
-        request = api.Change(
+        request = control.Change(
             request_id,
             lambda view, _, now_ns: node.join(
                 view,
                 machine.name,
                 machine.role,
                 machine.description,
-                NODE_AVAILABILITY_ACTIVE,
+                api.NODE_AVAILABILITY_ACTIVE,
                 machine.name,
                 now_ns,
             ),
         )
         while True:
-            outcome = yield from api.ask(
+            outcome = yield from control.call_any_manager(
                 cluster,
                 machine.name,
                 self._rng,
-                lambda host: api.change(host, request, forwarded=False),
+                lambda host: control.serve_write(host, request, forwarded=False),
                 10.0,
             )
-            if isinstance(outcome, api.Done):
+            if isinstance(outcome, control.Done):
                 break
         machine.start_agent()
-        if role == NODE_ROLE_MANAGER:
+        if role == api.NODE_ROLE_MANAGER:
             machine.join_group()
         return True
 
-    def _promote_demote(self) -> api.Steps:
+    def _promote_demote(self) -> control.Steps:
         cluster = self._cluster
-        managers = [n for n, m in cluster.machines.items() if m.role == NODE_ROLE_MANAGER]
-        workers = [n for n, m in cluster.machines.items() if m.role == NODE_ROLE_WORKER]
+        managers = [n for n, m in cluster.machines.items() if m.role == api.NODE_ROLE_MANAGER]
+        workers = [n for n, m in cluster.machines.items() if m.role == api.NODE_ROLE_WORKER]
         if self._disks.members_change:
             yield 1.0
             return False
@@ -414,13 +409,13 @@ class Nemesis:
             name = leader.name
         self._disks.members_change = True
         outcome = yield from self._operator.change_role(name, manager=promote)
-        if isinstance(outcome, api.NotKnown):
-            yield api.DEADLINE_S
+        if isinstance(outcome, control.NotKnown):
+            yield control.DEADLINE_S
         self._disks.members_change = False
         yield self._rng.uniform(0.5, 3.0)
         return True
 
-    def _resign(self) -> api.Steps:
+    def _resign_leader(self) -> control.Steps:
         """An orderly stop of the leader."""
         host = self._cluster.leader()
         if host is None:
@@ -430,17 +425,17 @@ class Nemesis:
         return True
 
 
-def _activate(spec: NodeSpec) -> None:
-    spec.availability = NODE_AVAILABILITY_ACTIVE
+def _activate_node(spec: api.NodeSpec) -> None:
+    spec.availability = api.NODE_AVAILABILITY_ACTIVE
     spec.ClearField("drain")
     leave_zone(spec)
 
 
-def _drain(spec: NodeSpec) -> None:
-    spec.availability = NODE_AVAILABILITY_DRAIN
+def _drain_node(spec: api.NodeSpec) -> None:
+    spec.availability = api.NODE_AVAILABILITY_DRAIN
     spec.ClearField("drain")
 
 
-def _drain_in_turn(spec: NodeSpec) -> None:
-    _drain(spec)
+def _drain_gracefully(spec: api.NodeSpec) -> None:
+    _drain_node(spec)
     spec.drain.max_unavailable = 1

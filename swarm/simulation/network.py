@@ -31,10 +31,10 @@ class Network:
         # The last arrival on each link: what keeps an order.
         self._arrival: dict[tuple[str, str], float] = {}
 
-    def cut(self, source: str, target: str) -> None:
+    def cut_link(self, source: str, target: str) -> None:
         self._cut.add((source, target))
 
-    def heal(self) -> None:
+    def heal_links(self) -> None:
         self._cut.clear()
 
     @property
@@ -44,7 +44,7 @@ class Network:
     def is_cut(self, source: str, target: str) -> bool:
         return (source, target) in self._cut
 
-    def datagram(self, source: str, target: str, arrive: Callable[[], None]) -> None:
+    def send_datagram(self, source: str, target: str, arrive: Callable[[], None]) -> None:
         """May be lost, come twice, late, or in another order."""
         if source == target:
             self._loop.after(0.0, arrive)
@@ -62,7 +62,7 @@ class Network:
             self.counts["duplicated"] += 1
             self._loop.after(rng.uniform(0.001, 0.5), arrive)
 
-    def segment(self, source: str, target: str, arrive: Callable[[], None]) -> bool:
+    def send_segment(self, source: str, target: str, arrive: Callable[[], None]) -> bool:
         """A piece of a stream: in order, never twice. False: it is lost, and with it the stream."""
         if source == target:
             self._loop.after(0.0, arrive)

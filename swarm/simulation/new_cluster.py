@@ -16,12 +16,11 @@ import sys
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
-from swarm.api.v1.node_pb2 import NODE_AVAILABILITY_ACTIVE, NODE_ROLE_MANAGER, Member
-from swarm.api.v1.raft_pb2 import Entry
+from swarm import api
 from swarm.manager.core import recovery
 from swarm.manager.core.raft import MemoryStorage
 from swarm.manager.core.validate.node import new_node
-from swarm.simulation import api
+from swarm.simulation import control
 from swarm.simulation.loop import spawn
 from swarm.simulation.manager_host import ManagerHost
 
@@ -32,7 +31,7 @@ _CONNECT_S = 0.5
 _NOTHING = (0, 0)
 
 
-def force_new_cluster(cluster: Cluster, rng: random.Random) -> api.Steps:
+def force_new_cluster(cluster: Cluster, rng: random.Random) -> control.Steps:
     """False where there was no group to lose."""
     hosts = [m.manager for m in cluster.machines.values() if m.manager is not None]
     voters = _agreed_voters(hosts)
@@ -40,8 +39,8 @@ def force_new_cluster(cluster: Cluster, rng: random.Random) -> api.Steps:
         return False
     for host in hosts:
         host.crash()
-        host.disk.works_again()  # the operator sees to that first
-    reaches = {host.name: host.disk.reach() for host in hosts}
+        host.disk.clear_faults()  # the operator sees to that first
+    reaches = {host.name: host.disk.last_entry() for host in hosts}
     candidates = [host for host in hosts if host.raft_id in voters]
     survivor = max(candidates, key=lambda host: (reaches[host.name], host.name))
     if not survivor.machine.powered or reaches[survivor.name] == _NOTHING:
@@ -53,8 +52,8 @@ def force_new_cluster(cluster: Cluster, rng: random.Random) -> api.Steps:
     for host in hosts:
         host.machine.manager = None  # nobody else starts it meanwhile
     yield rng.uniform(0.1, 3.0)
-    survivor.disk.works_again()
-    _begin_anew(cluster, survivor)
+    survivor.disk.clear_faults()
+    _recreate_cluster(cluster, survivor)
     for host in lost:
         yield rng.uniform(0.0, 1.0)
         if rng.random() < 0.5 or reaches[host.name] == _NOTHING:
@@ -75,7 +74,7 @@ def _agreed_voters(hosts: Sequence[ManagerHost]) -> frozenset[int]:
     return views.pop() & there if len(views) == 1 else frozenset()
 
 
-def _begin_anew(cluster: Cluster, survivor: ManagerHost) -> None:
+def _recreate_cluster(cluster: Cluster, survivor: ManagerHost) -> None:
     """As `swarm.node.bootstrap.begin_anew`, then a manager process under the new raft id."""
     machine = survivor.machine
     raft_id = cluster.new_raft_id()
@@ -84,13 +83,13 @@ def _begin_anew(cluster: Cluster, survivor: ManagerHost) -> None:
     last = storage.last_index()
     entries = entries_of(storage)
     applied = recovery.apply_all(store, storage.initial_state()[1], entries)
-    cluster.invariants.recovered(entries, applied, store)
+    cluster.invariants.on_recovered(entries, applied, store)
     now_ns = machine.clock.unix_ns(cluster.loop.now)
     beginning = recovery.new_cluster(
         store,
         index=last,
         term=max(hard_state.term, storage.term(last)),
-        member=Member(
+        member=api.Member(
             id=str(raft_id),
             raft_id=raft_id,
             node_id=machine.name,
@@ -99,27 +98,27 @@ def _begin_anew(cluster: Cluster, survivor: ManagerHost) -> None:
         ),
         node=new_node(
             machine.name,
-            NODE_ROLE_MANAGER,
+            api.NODE_ROLE_MANAGER,
             machine.description,
-            NODE_AVAILABILITY_ACTIVE,
+            api.NODE_AVAILABILITY_ACTIVE,
             machine.name,
             now_ns,
         ),
         now_ns=now_ns,
     )
-    survivor.disk.begin_anew(beginning)
-    cluster.invariants.begun_anew(beginning)
-    spawn(cluster.loop, _connect_again_and_again(cluster))
-    machine.role = NODE_ROLE_MANAGER
+    survivor.disk.restart_log(beginning)
+    cluster.invariants.on_new_cluster(beginning)
+    spawn(cluster.loop, _keep_connecting(cluster))
+    machine.role = api.NODE_ROLE_MANAGER
     machine.begin_manager(raft_id, survivor.disk)
 
 
-def entries_of(storage: MemoryStorage) -> list[Entry]:
+def entries_of(storage: MemoryStorage) -> list[api.Entry]:
     """All that is above the snapshot."""
     return storage.entries(storage.first_index(), storage.last_index() + 1, sys.maxsize)
 
 
-def _comes_back(host: ManagerHost) -> api.Steps:
+def _comes_back(host: ManagerHost) -> control.Steps:
     """With its old log, until it is told; its role is a manager's still, so it joins again."""
     machine = host.machine
     machine.manager = host
@@ -128,7 +127,7 @@ def _comes_back(host: ManagerHost) -> api.Steps:
         yield _CONNECT_S
 
 
-def _connect_again_and_again(cluster: Cluster) -> api.Steps:
+def _keep_connecting(cluster: Cluster) -> control.Steps:
     """What transports do: who hears of no leader hears at least why nobody talks to it."""
     while True:
         yield _CONNECT_S

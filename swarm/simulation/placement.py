@@ -5,9 +5,7 @@ from __future__ import annotations
 
 import random
 
-from swarm.api.v1.node_pb2 import NodeSpec
-from swarm.api.v1.service_pb2 import PlacementPreference, ServiceSpec
-from swarm.api.v1.types_pb2 import GenericResource, Resources
+from swarm import api
 
 _ZONE = "zone"
 _ZONES = ("a", "b")
@@ -16,23 +14,23 @@ _GPUS = ("g0", "g1", "g2", "g3")
 _REPLICAS_PER_NODE_AT_REST = 2
 
 
-def gpus_of(number: int) -> list[GenericResource]:
+def gpus_of(number: int) -> list[api.GenericResource]:
     """The generic resources of a node: named on every second one, counted on the others."""
     if number % 2:
-        return [GenericResource(kind="gpu", count=len(_GPUS))]
-    return [GenericResource(kind="gpu", names=_GPUS)]
+        return [api.GenericResource(kind="gpu", count=len(_GPUS))]
+    return [api.GenericResource(kind="gpu", names=_GPUS)]
 
 
-def quarter_of(whole: Resources) -> Resources:
+def quarter_of(whole: api.Resources) -> api.Resources:
     """What is left of a machine that lost most of it."""
-    left = Resources(nano_cpus=whole.nano_cpus // 4, memory_bytes=whole.memory_bytes // 4)
+    left = api.Resources(nano_cpus=whole.nano_cpus // 4, memory_bytes=whole.memory_bytes // 4)
     for generic in whole.generic:
         kept = generic.names[: len(generic.names) // 4]
         left.generic.add(kind=generic.kind, count=generic.count // 4, names=kept)
     return left
 
 
-def draw_demand(rng: random.Random, spec: ServiceSpec) -> None:
+def draw_demand(rng: random.Random, spec: api.ServiceSpec) -> None:
     """Where it may run, and what of its node it holds."""
     draw_placement(rng, spec)
     del spec.task.resources.reservations.generic[:]
@@ -40,26 +38,26 @@ def draw_demand(rng: random.Random, spec: ServiceSpec) -> None:
         spec.task.resources.reservations.generic.add(kind="gpu", count=1)
 
 
-def draw_placement(rng: random.Random, spec: ServiceSpec) -> None:
+def draw_placement(rng: random.Random, spec: api.ServiceSpec) -> None:
     """Where it may run."""
     placement = spec.task.placement
     placement.Clear()
     if rng.random() < 0.3:
         placement.constraints.append(f"node.labels.{_ZONE}!={rng.choice(_ZONES)}")
     if rng.random() < 0.3:
-        spread = PlacementPreference(spread_descriptor=f"node.labels.{_ZONE}")
+        spread = api.PlacementPreference(spread_descriptor=f"node.labels.{_ZONE}")
         placement.preferences.append(spread)
     many = spec.HasField("replicated") or spec.HasField("replicated_job")
     if many and rng.random() < 0.3:
         placement.max_replicas_per_node = rng.choice((1, 2))
 
 
-def first_zone(number: int, spec: NodeSpec) -> None:
+def first_zone(number: int, spec: api.NodeSpec) -> None:
     """Nodes begin in the zones by turns."""
     spec.annotations.labels[_ZONE] = _ZONES[number % len(_ZONES)]
 
 
-def draw_zone(rng: random.Random, spec: NodeSpec) -> None:
+def draw_zone(rng: random.Random, spec: api.NodeSpec) -> None:
     """The node goes to another zone, or to none."""
     spec.annotations.labels.pop(_ZONE, None)
     zone = rng.choice((*_ZONES, ""))
@@ -67,17 +65,17 @@ def draw_zone(rng: random.Random, spec: NodeSpec) -> None:
         spec.annotations.labels[_ZONE] = zone
 
 
-def leave_zone(spec: NodeSpec) -> None:
+def leave_zone(spec: api.NodeSpec) -> None:
     """A node in no zone suits every constraint."""
     spec.annotations.labels.pop(_ZONE, None)
 
 
-def reserves(spec: ServiceSpec) -> bool:
+def has_reservations(spec: api.ServiceSpec) -> bool:
     reserved = spec.task.resources.reservations
     return reserved.nano_cpus > 0 or len(reserved.generic) > 0
 
 
-def made_to_fit(spec: ServiceSpec) -> None:
+def relax_max_replicas(spec: api.ServiceSpec) -> None:
     """There is room for an update that starts its tasks first."""
     placement = spec.task.placement
     if 0 < placement.max_replicas_per_node < _REPLICAS_PER_NODE_AT_REST:

@@ -12,10 +12,7 @@ from contextlib import contextmanager
 from typing import Any
 from zlib import crc32
 
-from swarm.api.v1.image_pb2 import Image
-from swarm.api.v1.node_pb2 import Node
-from swarm.api.v1.service_pb2 import Service
-from swarm.api.v1.task_pb2 import TASK_STATE_ASSIGNED, Task
+from swarm import api
 from swarm.manager.core.orchestrator import slot, update_status
 from swarm.manager.core.scheduler.scheduler import Scheduler
 from swarm.manager.core.store import Store, StoreChange
@@ -35,7 +32,7 @@ class Poison:
         self._seed = seed
         self._share = share
 
-    def hits(self, place: str, service_name: str, revision: int) -> bool:
+    def fails_on(self, place: str, service_name: str, revision: int) -> bool:
         number = crc32(f"{self._seed}/{place}/{service_name}/{revision}".encode())
         return number < self._share * (1 << 32)
 
@@ -59,57 +56,57 @@ class Poison:
             for owner, name, original in originals:
                 setattr(owner, name, original)
 
-    def applied(self, changes: Sequence[StoreChange]) -> None:
+    def check_entry(self, changes: Sequence[StoreChange]) -> None:
         """Check that no decision failed by itself, and that none that failed took effect."""
         for change in changes:
             old, new = change.old, change.new
             if (
-                isinstance(new, Service | Node | Image)
+                isinstance(new, api.Service | api.Node | api.Image)
                 and new.HasField("quarantine")
                 and "PlantedError" not in new.quarantine.reason
             ):
                 raise Violation("decisions do not fail", f"{new.id}: {new.quarantine.reason}")
-            if not isinstance(old, Task) or not isinstance(new, Task):
+            if not isinstance(old, api.Task) or not isinstance(new, api.Task):
                 continue
-            is_placed = old.status.state < TASK_STATE_ASSIGNED <= new.status.state
-            if is_placed and self.hits(SCHEDULER, new.service_name, new.revision):
+            is_placed = old.status.state < api.TASK_STATE_ASSIGNED <= new.status.state
+            if is_placed and self.fails_on(SCHEDULER, new.service_name, new.revision):
                 raise Violation(
                     "what was decided before an exception is taken back",
                     f"task {new.id} of {new.service_name} was placed on {new.node_id}",
                 )
 
-    def problem(self, service: Service, store: Store) -> str | None:
+    def quarantine_problem(self, service: api.Service, store: Store) -> str | None:
         """Return why a service should not be in quarantine, if it should not."""
         revisions = {task.revision for task in store.tasks_of_service(service.id)}
         revisions |= {service.revision, service.task_revision}
         places = (SCHEDULER, UPDATER, RESTART_POLICY)
-        if any(self.hits(place, service.name, r) for place in places for r in revisions):
+        if any(self.fails_on(place, service.name, r) for place in places for r in revisions):
             return None
         return "is in quarantine still, though it was changed"
 
-    def _fail(self, place: str, service_name: str, revision: int) -> None:
-        if self.hits(place, service_name, revision):
+    def _maybe_fail(self, place: str, service_name: str, revision: int) -> None:
+        if self.fails_on(place, service_name, revision):
             raise PlantedError(f"in the {place}")
 
     def _in_scheduler(self, original: Callable[..., Any]) -> Callable[..., Any]:
-        def assign(scheduler: Any, draft: Any, task: Task, *rest: Any) -> Any:
+        def assign(scheduler: Any, draft: Any, task: api.Task, *rest: Any) -> Any:
             placed = original(scheduler, draft, task, *rest)
-            self._fail(SCHEDULER, task.service_name, task.revision)
+            self._maybe_fail(SCHEDULER, task.service_name, task.revision)
             return placed
 
         return assign
 
     def _in_updater(self, original: Callable[..., Any]) -> Callable[..., Any]:
-        def begin(work: Any, service: Service, slots: int) -> Any:
+        def begin(work: Any, service: api.Service, slots: int) -> Any:
             begun = original(work, service, slots)
-            self._fail(UPDATER, service.name, service.revision)
+            self._maybe_fail(UPDATER, service.name, service.revision)
             return begun
 
         return begin
 
     def _in_restart_policy(self, original: Callable[..., Any]) -> Callable[..., Any]:
-        def follow_ended(work: Any, service: Service, key: Any, old: Task) -> None:
+        def follow_ended(work: Any, service: api.Service, key: Any, old: api.Task) -> None:
             original(work, service, key, old)
-            self._fail(RESTART_POLICY, service.name, old.revision)
+            self._maybe_fail(RESTART_POLICY, service.name, old.revision)
 
         return follow_ended

@@ -28,16 +28,16 @@ def run(first: int, count: int, mutant: str, faults: Sequence[str], jobs: int = 
     With a mutant, the first failure is enough: the bug is found.
     """
     summary = _Summary(first, mutant)
-    results = _results(range(first, first + count), mutant, faults, jobs)
+    results = _run_seeds(range(first, first + count), mutant, faults, jobs)
     try:
         for result in _with_progress(results, count):
             summary.add(result)
             if result.failed:
-                _report(result, mutant, with_trace=len(summary.failed) <= _TRACES_MAX)
+                _report_failure(result, mutant, with_trace=len(summary.failed) <= _TRACES_MAX)
                 if mutant:
                     break
     except KeyboardInterrupt:
-        _interrupted(summary)
+        _exit_interrupted(summary)
     finally:
         results.close()
     if summary.failed and not mutant:
@@ -56,33 +56,33 @@ def replay(seed: int, mutant: str, faults: Sequence[str]) -> int:
     return int(result.failed)
 
 
-def find(mutant: str, first: int, count: int, faults: Sequence[str]) -> Result | None:
+def find_mutant(mutant: str, first: int, count: int, faults: Sequence[str]) -> Result | None:
     """The first seed that finds the mutant, in this process."""
     for seed in range(first, first + count):
-        result = _one(seed, mutant, tuple(faults))
+        result = _run_seed(seed, mutant, tuple(faults))
         if result.failed:
             return result
     return None
 
 
-def _results(
+def _run_seeds(
     seeds: Iterable[int], mutant: str, faults: Sequence[str], jobs: int
 ) -> Generator[Result]:
     """In the order of the seeds, so that the same seeds say the same thing."""
     jobs = jobs or os.cpu_count() or 1
     if jobs == 1:
-        yield from (_one(seed, mutant, tuple(faults)) for seed in seeds)
+        yield from (_run_seed(seed, mutant, tuple(faults)) for seed in seeds)
         return
     # Not as a context: at its end that waits for the seeds under way, also when interrupted.
     pool = ProcessPoolExecutor(jobs, mp_context=get_context("fork"))
     waiting: list[tuple[int, Future[Result]]] = []
     try:
         for seed in seeds:
-            waiting.append((seed, pool.submit(_one, seed, mutant, tuple(faults))))
+            waiting.append((seed, pool.submit(_run_seed, seed, mutant, tuple(faults))))
             if len(waiting) >= jobs * _AHEAD:
-                yield _outcome(*waiting.pop(0))
+                yield _await_result(*waiting.pop(0))
         while waiting:
-            yield _outcome(*waiting.pop(0))
+            yield _await_result(*waiting.pop(0))
     finally:
         pool.shutdown(wait=False, cancel_futures=True)
 
@@ -99,7 +99,7 @@ def _with_progress(results: Iterable[Result], count: int) -> Generator[Result]:
             yield result
 
 
-def _outcome(seed: int, future: Future[Result]) -> Result:
+def _await_result(seed: int, future: Future[Result]) -> Result:
     """A process that was killed, or ran out of memory, must not look like a seed that is fine."""
     try:
         return future.result()
@@ -112,12 +112,12 @@ def _outcome(seed: int, future: Future[Result]) -> Result:
         sys.exit(3)
 
 
-def _one(seed: int, mutant: str, faults: tuple[str, ...]) -> Result:
+def _run_seed(seed: int, mutant: str, faults: tuple[str, ...]) -> Result:
     with MUTANTS.applied(mutant):
         return simulate(seed, faults)[0]
 
 
-def _report(result: Result, mutant: str, *, with_trace: bool) -> None:
+def _report_failure(result: Result, mutant: str, *, with_trace: bool) -> None:
     name = f" mutant {mutant}" if mutant else ""
     print(f"seed {result.seed}{name} violates: {result.invariant}")
     print(f"  {result.detail}")
@@ -129,7 +129,7 @@ def _report(result: Result, mutant: str, *, with_trace: bool) -> None:
     sys.stdout.flush()
 
 
-def _interrupted(summary: _Summary) -> NoReturn:
+def _exit_interrupted(summary: _Summary) -> NoReturn:
     print(f"interrupted after {summary.seeds} seeds", file=sys.stderr)
     print(json.dumps(summary.to_json()), flush=True)
     # Not by sys.exit: seeds that are under way would be waited for.

@@ -5,38 +5,39 @@ from __future__ import annotations
 import random
 from collections.abc import Iterable
 
-from swarm.api.v1.service_pb2 import RESTART_CONDITION_NONE, Service, ServiceSpec
-from swarm.api.v1.task_pb2 import TASK_STATE_FAILED, TASK_STATE_REJECTED, Task
+from swarm import api
 from swarm.model.modes import is_job
 from swarm.simulation.containers import JOB_IMAGE
 
 _SECOND_NS = 1_000_000_000
 
 
-def draw_run(rng: random.Random, spec: ServiceSpec) -> None:
+def draw_run(rng: random.Random, spec: api.ServiceSpec) -> None:
     """Make a run of the spec now and then; most of them end by themselves."""
     if rng.random() >= 0.12 or is_job(spec):
         return
     spec.replicated.replicas = 1
-    spec.task.restart.condition = RESTART_CONDITION_NONE
+    spec.task.restart.condition = api.RESTART_CONDITION_NONE
     spec.remove_after_ns = rng.choice((0, _SECOND_NS // 2, 3 * _SECOND_NS))
     if rng.random() < 0.8:
         spec.task.container.image = JOB_IMAGE
         spec.task.container.ClearField("health_check")
 
 
-def is_to_end(spec: ServiceSpec) -> bool:
+def should_expire(spec: api.ServiceSpec) -> bool:
     """Is it gone when the storm is over and all is at rest?"""
     return spec.HasField("remove_after_ns") and (
         spec.task.container.image == JOB_IMAGE or not spec.replicated.replicas
     )
 
 
-def gave_up_beside_the_old(service: Service, spec: ServiceSpec, tasks: Iterable[Task]) -> bool:
+def start_first_failed(
+    service: api.Service, spec: api.ServiceSpec, tasks: Iterable[api.Task]
+) -> bool:
     """Was a start-first update of a run in vain? Its old task runs on, then."""
     newest = [*tasks][-1:]
-    return spec.task.restart.condition == RESTART_CONDITION_NONE and any(
+    return spec.task.restart.condition == api.RESTART_CONDITION_NONE and any(
         task.revision == service.task_revision
-        and task.status.state in (TASK_STATE_FAILED, TASK_STATE_REJECTED)
+        and task.status.state in (api.TASK_STATE_FAILED, api.TASK_STATE_REJECTED)
         for task in newest
     )

@@ -94,7 +94,7 @@ class Scenario:
     long_stops: bool = False
 
 
-def draw(seed: int, allowed: Iterable[str] = EVERY_FAULT) -> Scenario:
+def draw_scenario(seed: int, allowed: Iterable[str] = EVERY_FAULT) -> Scenario:
     """The scenario of a seed. `allowed`: the faults that may be in it."""
     allowed = set(allowed)
     rng = Streams(seed).of("scenario")
@@ -106,7 +106,7 @@ def draw(seed: int, allowed: Iterable[str] = EVERY_FAULT) -> Scenario:
     poisoned = Streams(seed).of("poison").random() < 0.25
     if POISON in allowed and (poisoned or allowed == {POISON}):
         faults |= {POISON}
-    hostile = _hostile(Streams(seed).of("hostile"), allowed)
+    hostile = _draw_hostile(Streams(seed).of("hostile"), allowed)
     skewed = "clock_skew" in faults
     stormy_s, clients = rng.uniform(8.0, 20.0), rng.randint(1, 3)
     election_ticks = rng.choice((5, 7, 7, 10))
@@ -129,18 +129,18 @@ def draw(seed: int, allowed: Iterable[str] = EVERY_FAULT) -> Scenario:
         check_mutation=rng.random() < 0.05,
         turn_s=rng.choice((0.0, 0.0005, 0.003, 0.02)),
         snapshot_piece_s=rng.choice((0.002, 0.002, 0.1, 0.5)),
-        budget=_budget(Streams(seed).of("budget")),
+        budget=_draw_budget(Streams(seed).of("budget")),
         long_stops=Streams(seed).of("stops").random() < 0.1,
     )
 
 
-def _hostile(rng: random.Random, allowed: set[str]) -> frozenset[str]:
+def _draw_hostile(rng: random.Random, allowed: set[str]) -> frozenset[str]:
     """Each in one seed of ten, or in all seeds if it is asked for."""
     share = 0.1 if allowed.issuperset(EVERY_FAULT) else 1.0
     return frozenset(name for name in HOSTILE if rng.random() < share and name in allowed)
 
 
-def _budget(rng: random.Random) -> Budget:
+def _draw_budget(rng: random.Random) -> Budget:
     """In one seed of three so small that the few tasks here take many passes, and a pass many
     log entries, as a large cluster's do."""
     if rng.random() < 2 / 3:

@@ -15,15 +15,15 @@ from swarm.simulation.invariants import files, ingress
 from swarm.simulation.invariants.refusals import check_indexes
 from swarm.simulation.loop import spawn
 from swarm.simulation.nemesis import Nemesis
-from swarm.simulation.scenario import EVERY_FAULT, Scenario, draw
+from swarm.simulation.scenario import EVERY_FAULT, Scenario, draw_scenario
 from swarm.simulation.trace import Trace
 from swarm.simulation.violation import Violation
 from swarm.simulation.workload import Client
 
 # Virtual seconds that the cluster has to come to rest, and must then stay so.
-REST_WITHIN_S = 90.0
+CONVERGE_WITHIN_S = 90.0
 QUIET_S = 3.0
-_LOOK_S = 0.25
+_POLL_S = 0.25
 _TRACE_LINES = 40
 
 
@@ -54,14 +54,14 @@ def simulate(
     trace = Trace(sink)
     result = Result(seed)
     began = time.process_time()
-    cluster = Cluster(draw(seed, allowed), trace)
+    cluster = Cluster(draw_scenario(seed, allowed), trace)
     storm = Nemesis(cluster)
     try:
         with cluster.poison.planted(), _garbage_left_until_the_end():
-            _run(cluster, storm)
+            _run_scenario(cluster, storm)
     except Violation as violation:
         result.invariant, result.detail = violation.invariant, violation.detail
-        result.trace = trace.last(_TRACE_LINES)
+        result.trace = trace.last_lines(_TRACE_LINES)
         if violation.__cause__ is not None:
             result.trace += traceback.format_exception(violation.__cause__)[-4:]
     result.virtual_s = cluster.loop.now
@@ -84,37 +84,39 @@ def _garbage_left_until_the_end() -> Generator[None]:
         gc.collect()
 
 
-def _run(cluster: Cluster, storm: Nemesis) -> None:
+def _run_scenario(cluster: Cluster, storm: Nemesis) -> None:
     scenario: Scenario = cluster.scenario
     loop = cluster.loop
-    cluster.begin()
+    cluster.start_machines()
     clients = [Client(cluster, number + 1) for number in range(scenario.clients)]
     for client in clients:
         spawn(loop, client.run(scenario.stormy_s))
-    spawn(loop, ingress.watch(cluster))
-    spawn(loop, files.watch(cluster))
-    storm.begin()
+    spawn(loop, ingress.watch_backends(cluster))
+    spawn(loop, files.watch_usage(cluster))
+    storm.start_faults()
     loop.run_until(scenario.stormy_s)
-    storm.end()
-    settled = spawn(loop, storm.settle_wishes(lambda: any(c.busy for c in clients)))
-    _come_to_rest(cluster, lambda: settled.done.is_set)
+    storm.stop_faults()
+    settled = spawn(loop, storm.make_satisfiable(lambda: any(c.busy for c in clients)))
+    _await_convergence(cluster, lambda: settled.done.is_set)
     _stay_quiet(cluster)
     _remove_poisoned(cluster)
-    cluster.invariants.history.end()
+    cluster.invariants.history.check_linearizable()
     for host in cluster.managers():
         check_indexes(host.store)
 
 
-def _come_to_rest(cluster: Cluster, asked: Callable[[], bool]) -> None:
+def _await_convergence(cluster: Cluster, asked: Callable[[], bool]) -> None:
     loop = cluster.loop
-    deadline = loop.now + REST_WITHIN_S
+    deadline = loop.now + CONVERGE_WITHIN_S
     problem: str | None = "requests are under way"
     while loop.now < deadline:
-        loop.run_until(loop.now + _LOOK_S)
+        loop.run_until(loop.now + _POLL_S)
         problem = why_not_converged(cluster) if asked() else "requests are under way"
         if problem is None:
             return
-    raise Violation("the cluster comes to rest", f"{problem}, {REST_WITHIN_S:g} s after the storm")
+    raise Violation(
+        "the cluster comes to rest", f"{problem}, {CONVERGE_WITHIN_S:g} s after the storm"
+    )
 
 
 def _remove_poisoned(cluster: Cluster) -> None:
@@ -124,8 +126,8 @@ def _remove_poisoned(cluster: Cluster) -> None:
     poisoned = [row for row in leader.store.services() if row.HasField("quarantine")]
     if poisoned:
         user = Client(cluster, cluster.scenario.clients + 1)
-        removed = spawn(cluster.loop, user.remove(poisoned))
-        _come_to_rest(cluster, lambda: removed.done.is_set)
+        removed = spawn(cluster.loop, user.remove_services(poisoned))
+        _await_convergence(cluster, lambda: removed.done.is_set)
 
 
 def _stay_quiet(cluster: Cluster) -> None:

@@ -28,19 +28,19 @@ class Trace:
         if self._sink is None:
             self._kept.append((time, who, what, details))
             return
-        line = _line(time, who, what, details)
+        line = _format_line(time, who, what, details)
         self._digest.update(line.encode() + b"\n")
         self._sink(line)
 
-    def last(self, count: int) -> list[str]:
+    def last_lines(self, count: int) -> list[str]:
         """The last lines, where they were not handed out."""
-        return [_line(*entry) for entry in list(self._kept)[-count:]]
+        return [_format_line(*entry) for entry in list(self._kept)[-count:]]
 
     @property
     def sha256(self) -> str:
         return self._digest.hexdigest()
 
 
-def _line(time: float, who: str, what: str, details: tuple[Any, ...]) -> str:
+def _format_line(time: float, who: str, what: str, details: tuple[Any, ...]) -> str:
     words = " ".join(text for text in map(describe, details) if text)
     return f"{time:10.4f} {who:<5} {what} {words}".rstrip()

@@ -5,11 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from swarm.api.v1 import raft_pb2 as raft
-from swarm.api.v1.dispatcher_pb2 import AgentMessage, ManagerMessage
-from swarm.api.v1.managers_pb2 import RelayBatch
-from swarm.api.v1.store_pb2 import LogPayload, Transaction, Verdict, VerdictCode
-from swarm.api.v1.task_pb2 import Task, TaskState, TaskStatus
+from swarm import api
 from swarm.manager.core import effects as fx
 from swarm.manager.core import events as ev
 from swarm.worker.core import effects as do
@@ -30,29 +26,29 @@ def describe(thing: object) -> str:
     return type(thing).__name__
 
 
-def short(identifier: str) -> str:
+def short_id(identifier: str) -> str:
     """Enough of an id to tell it from others."""
     return identifier[-5:]
 
 
 def state(value: int) -> str:
-    return TaskState.Name(value)[len("TASK_STATE_") :]  # type: ignore[arg-type]
+    return api.TaskState.Name(value)[len("TASK_STATE_") :]  # type: ignore[arg-type]
 
 
-def _message(m: raft.Message) -> str:
-    text = f"{raft.MessageType.Name(m.type)[4:]} {m.from_}>{m.to} t{m.term}"
-    if m.type in (raft.MSG_APP, raft.MSG_APP_RESP, raft.MSG_VOTE, raft.MSG_PRE_VOTE):
+def _message(m: api.Message) -> str:
+    text = f"{api.MessageType.Name(m.type)[4:]} {m.from_}>{m.to} t{m.term}"
+    if m.type in (api.MSG_APP, api.MSG_APP_RESP, api.MSG_VOTE, api.MSG_PRE_VOTE):
         text += f" i{m.index}"
-    if m.type == raft.MSG_APP:
+    if m.type == api.MSG_APP:
         text += f" l{m.log_term} c{m.commit}"
     if m.entries:
         text += f" +{m.entries[0].index}..{m.entries[-1].index}"
-    if m.type == raft.MSG_SNAP:
+    if m.type == api.MSG_SNAP:
         text += f" snapshot {m.snapshot.index}"
     return text + (f" reject hint {m.reject_hint}" if m.reject else "")
 
 
-def _messages(messages: Sequence[raft.Message]) -> str:
+def _messages(messages: Sequence[api.Message]) -> str:
     return ", ".join(map(_message, messages))
 
 
@@ -69,7 +65,7 @@ def _persist(persist: fx.Persist) -> str:
     return " ".join(parts)
 
 
-def _transaction(transaction: Transaction) -> str:
+def _transaction(transaction: api.Transaction) -> str:
     kinds: list[str] = []
     for change in transaction.changes:
         operation = change.WhichOneof("operation")
@@ -77,73 +73,73 @@ def _transaction(transaction: Transaction) -> str:
             wrapped = getattr(change, operation)
             kind = wrapped.WhichOneof("kind")
             inner = getattr(wrapped, kind)
-            if isinstance(inner, Task):
+            if isinstance(inner, api.Task):
                 kinds.append(f"{operation} {_task(inner)}")
             else:
-                kinds.append(f"{operation} {kind} {short(inner.id)}")
+                kinds.append(f"{operation} {kind} {short_id(inner.id)}")
         elif operation == "delete":
-            kinds.append(f"delete {change.delete.table}/{short(change.delete.id)}")
+            kinds.append(f"delete {change.delete.table}/{short_id(change.delete.id)}")
         elif operation == "task_status":
             status = change.task_status
-            kinds.append(f"status {short(status.task_id)} {state(status.status.state)}")
+            kinds.append(f"status {short_id(status.task_id)} {state(status.status.state)}")
     request = f" [{transaction.request_id}]" if transaction.request_id else ""
     return f"{transaction.who}{request}: {'; '.join(kinds)}"
 
 
-def _task(task: Task) -> str:
+def _task(task: api.Task) -> str:
     return (
-        f"task {short(task.id)} {short(task.service_id)}.{task.slot} r{task.revision} "
+        f"task {short_id(task.id)} {short_id(task.service_id)}.{task.slot} r{task.revision} "
         f"{task.node_id} {state(task.desired_state)}<-{state(task.status.state)}"
     )
 
 
-def _payload(payload: LogPayload) -> str:
+def _payload(payload: api.LogPayload) -> str:
     return " | ".join(map(_transaction, payload.transactions))
 
 
-def _entry(entry: raft.Entry) -> str:
-    if entry.type == raft.ENTRY_CONF_CHANGE:
-        change = raft.ConfChange.FromString(entry.data)
-        parts = [f"{raft.ConfChangeType.Name(c.type)[12:]} {c.node_id}" for c in change.changes]
+def _entry(entry: api.Entry) -> str:
+    if entry.type == api.ENTRY_CONF_CHANGE:
+        change = api.ConfChange.FromString(entry.data)
+        parts = [f"{api.ConfChangeType.Name(c.type)[12:]} {c.node_id}" for c in change.changes]
         return f"entry {entry.index} t{entry.term} conf {', '.join(parts) or 'leave joint'}"
     if not entry.data:
         return f"entry {entry.index} t{entry.term} empty"
-    return f"entry {entry.index} t{entry.term} {_payload(LogPayload.FromString(entry.data))}"
+    return f"entry {entry.index} t{entry.term} {_payload(api.LogPayload.FromString(entry.data))}"
 
 
-def _verdict(verdict: Verdict) -> str:
-    name = VerdictCode.Name(verdict.code)[8:]
+def _verdict(verdict: api.Verdict) -> str:
+    name = api.VerdictCode.Name(verdict.code)[8:]
     return f"{name} at {verdict.revision} {verdict.message}".rstrip()
 
 
-def _agent_message(message: AgentMessage) -> str:
+def _agent_message(message: api.AgentMessage) -> str:
     kind = message.WhichOneof("kind")
     if kind == "statuses":
         updates = message.statuses.updates
         return "statuses " + ", ".join(
-            f"{short(u.task_id)} {state(u.status.state)}" for u in updates
+            f"{short_id(u.task_id)} {state(u.status.state)}" for u in updates
         )
     if kind == "hello":
         return f"hello at {message.hello.revision}"
     return str(kind)
 
 
-def _manager_message(message: ManagerMessage) -> str:
+def _manager_message(message: api.ManagerMessage) -> str:
     kind = message.WhichOneof("kind")
     if kind == "assignments":
         a = message.assignments
         parts = ["all" if a.complete else "changes", f"at {a.revision}"]
         parts += [_task(task) for task in a.tasks]
-        parts += [f"-{short(task_id)}" for task_id in a.removed_task_ids]
+        parts += [f"-{short_id(task_id)}" for task_id in a.removed_task_ids]
         return "assignments " + ", ".join(parts)
     if kind == "acknowledged":
-        return "ack " + " ".join(short(u.task_id) for u in message.acknowledged.updates)
+        return "ack " + " ".join(short_id(u.task_id) for u in message.acknowledged.updates)
     return str(kind)
 
 
-def _relay(batch: RelayBatch) -> str:
+def _relay(batch: api.RelayBatch) -> str:
     parts = [f"heard {heard.node_id}" for heard in batch.nodes]
-    parts += [f"{short(u.task_id)} {state(u.status.state)}" for u in batch.statuses]
+    parts += [f"{short_id(u.task_id)} {state(u.status.state)}" for u in batch.statuses]
     return "relay " + ", ".join(parts)
 
 
@@ -152,20 +148,20 @@ def _agent_effect(effect: Any) -> str:
     task_id = getattr(effect, "task_id", "")
     if isinstance(effect, do.Prepare):
         task_id = effect.run.task_id
-    return f"{name} {short(task_id)}".rstrip()
+    return f"{name} {short_id(task_id)}".rstrip()
 
 
 _WORDS: dict[type[Any], Callable[[Any], str]] = {
-    raft.Message: _message,
-    raft.Entry: _entry,
-    Transaction: _transaction,
-    LogPayload: _payload,
-    Verdict: _verdict,
-    Task: _task,
-    TaskStatus: lambda status: state(status.state),
-    AgentMessage: _agent_message,
-    ManagerMessage: _manager_message,
-    RelayBatch: _relay,
+    api.Message: _message,
+    api.Entry: _entry,
+    api.Transaction: _transaction,
+    api.LogPayload: _payload,
+    api.Verdict: _verdict,
+    api.Task: _task,
+    api.TaskStatus: lambda status: state(status.state),
+    api.AgentMessage: _agent_message,
+    api.ManagerMessage: _manager_message,
+    api.RelayBatch: _relay,
     ev.Tick: lambda _: "tick",
     ev.Resume: lambda _: "resume",
     ev.Received: lambda e: "received " + _messages(e.messages),
@@ -204,9 +200,11 @@ _WORDS: dict[type[Any], Callable[[Any], str]] = {
     ),
     fx.RoleChanged: lambda e: f"term {e.term} leader {e.leader}{' (me)' if e.leading else ''}",
     fx.Notice: lambda e: f"notice: {e.text}",
-    fx.Again: lambda _: "again",
+    fx.Yield: lambda _: "again",
     fx.Stop: lambda e: f"stop: {e.reason}",
-    do.Save: lambda e: f"save {e.ticket} " + " ".join(f"{r.kind}/{short(r.key)}" for r in e.puts),
+    do.Save: lambda e: (
+        f"save {e.ticket} " + " ".join(f"{r.kind}/{short_id(r.key)}" for r in e.puts)
+    ),
     do.Connect: lambda e: f"connect {e.session} to {e.address}",
     do.Send: lambda e: f"send on {e.session} {_agent_message(e.message)}",
     do.Disconnect: lambda e: f"disconnect {e.session}",

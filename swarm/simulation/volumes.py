@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import random
 
-from swarm.api.v1.service_pb2 import MOUNT_TYPE_VOLUME, ServiceSpec
+from swarm import api
 from swarm.manager.core.scheduler.volumes import volumes_in_use
 from swarm.manager.core.store import View
 from swarm.model.modes import is_job
@@ -13,12 +13,12 @@ from swarm.model.modes import is_job
 VOLUME_NAMES = ("data", "shared", "own-{{.Task.Slot}}", "")
 
 
-def draw_volume(rng: random.Random, spec: ServiceSpec) -> None:
+def draw_volume(rng: random.Random, spec: api.ServiceSpec) -> None:
     """Let some services mount a volume, and nothing that keeps them off the node that has it."""
     if is_job(spec) or rng.random() >= 0.3:
         return
     spec.task.container.mounts.add(
-        type=MOUNT_TYPE_VOLUME, source=rng.choice(VOLUME_NAMES), target="/data"
+        type=api.MOUNT_TYPE_VOLUME, source=rng.choice(VOLUME_NAMES), target="/data"
     )
     fit_on_one_node(spec)
 
@@ -34,7 +34,7 @@ def volumes_on(view: View, node_id: str) -> list[str]:
     return sorted(volumes_in_use(node)) if node is not None else []
 
 
-def fit_on_one_node(spec: ServiceSpec) -> None:
+def fit_on_one_node(spec: api.ServiceSpec) -> None:
     """Take away what could keep an update of a service with a volume off the node that has it."""
     if spec.task.container.mounts:
         spec.task.resources.Clear()

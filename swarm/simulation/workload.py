@@ -7,36 +7,26 @@ import random
 from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING
 
-from swarm.api.v1.node_pb2 import (
-    NODE_AVAILABILITY_ACTIVE,
-    NODE_AVAILABILITY_DRAIN,
-    NODE_AVAILABILITY_PAUSE,
-    NODE_ROLE_MANAGER,
-    NODE_ROLE_WORKER,
-    NodeSpec,
-)
-from swarm.api.v1.service_pb2 import Service, ServiceSpec
-from swarm.api.v1.store_pb2 import Transaction
-from swarm.api.v1.types_pb2 import PortConfig
+from swarm import api
 from swarm.manager.core.store import Ids, View
 from swarm.manager.core.validate import abandoned_volumes, node, service
 from swarm.model.modes import is_job, is_per_node
-from swarm.simulation import api
+from swarm.simulation import control
 from swarm.simulation.doomed import draw_doomed
 from swarm.simulation.endpoints import draw_endpoint
 from swarm.simulation.files import ClientFiles
-from swarm.simulation.invariants.history import WRITER, Wish, writer_of
+from swarm.simulation.invariants.history import WRITER, IntendedWrite, writer_of
 from swarm.simulation.jobs import change_job, draw_job
 from swarm.simulation.placement import (
     draw_demand,
     draw_placement,
     draw_zone,
-    made_to_fit,
-    reserves,
+    has_reservations,
+    relax_max_replicas,
 )
 from swarm.simulation.runs import draw_run
 from swarm.simulation.scenario import CPU, GIB
-from swarm.simulation.updates import draw_image, draw_updates, mended, stuck_updates
+from swarm.simulation.updates import draw_image, draw_updates, fix_image, stuck_updates
 from swarm.simulation.volumes import draw_abandoned, draw_volume, fit_on_one_node, volumes_on
 
 if TYPE_CHECKING:
@@ -46,7 +36,7 @@ _SECOND_NS = 1_000_000_000
 # Longer than the minute for which Swarm waits for a task to stop.
 _LONG_GRACE_NS = 64 * _SECOND_NS
 # Some give up while the outcome is not known.
-_PATIENCE_S = (1.0, 20.0, 20.0)
+_TIMEOUTS_S = (1.0, 20.0, 20.0)
 _SERVICES_MAX = 4
 _REPLICAS_MAX = 5
 # So that all of it fits on the smallest cluster, an update's surplus included.
@@ -72,7 +62,7 @@ class Client:
         self._stops_rng = cluster.streams.of(f"stops/{number}")
         self._extras_rng = cluster.streams.of(f"extras/{number}")
         # The operator, number 0, has to see things through.
-        self._patience_s = self._rng.choice(_PATIENCE_S) if number else max(_PATIENCE_S)
+        self._timeout_s = self._rng.choice(_TIMEOUTS_S) if number else max(_TIMEOUTS_S)
         self._busy = False
         # Until then what it gave up waiting for may still be done.
         self._late_until = 0.0
@@ -81,19 +71,19 @@ class Client:
     def busy(self) -> bool:
         return self._busy or self._cluster.loop.now < self._late_until
 
-    def run(self, until: float) -> api.Steps:
+    def run(self, until: float) -> control.Steps:
         rng, loop = self._rng, self._cluster.loop
         while loop.now < until:
             yield rng.expovariate(3.0)
             if loop.now >= until:
                 return
             self._busy = True
-            yield from self._one()
+            yield from self._act_once()
             self._busy = False
 
-    def _one(self) -> api.Steps:
+    def _act_once(self) -> control.Steps:
         draw = self._rng.random()
-        services = yield from self._list()
+        services = yield from self._list_services()
         if services is None:
             return
         refused = self._extras_rng.random()
@@ -103,25 +93,25 @@ class Client:
             )
             return
         if refused < 0.06:
-            yield from self._remove("mistyped", "mistyped")
+            yield from self._remove_service("mistyped", "mistyped")
             return
         if draw < 0.25:
             return  # the read was it
         if draw < 0.33:
-            what, build, removes = self._files.change()
+            what, build, removes = self._files.draw_request()
             yield from self._write(what, build, removes=removes)
             return
         if draw < 0.5 or not services:
             if len(services) < _SERVICES_MAX:
-                yield from self._create()
+                yield from self._create_random()
             return
         service_id, version, spec = services[self._rng.randrange(len(services))]
         if draw < 0.85:
-            yield from self._update(service_id, version, spec)
+            yield from self._update_service(service_id, version, spec)
         elif draw < 0.9:
             yield from self._roll_back(service_id)
         elif draw < 0.96:
-            yield from self._remove(service_id, spec.annotations.name)
+            yield from self._remove_service(service_id, spec.annotations.name)
         elif self._volumes_rng.random() < 0.7:
             yield from self._change_availability()
         else:
@@ -129,13 +119,13 @@ class Client:
 
     # Reads
 
-    def _list(self) -> api.Steps:
+    def _list_services(self) -> control.Steps:
         """All services, linearizable: (id, version, spec)."""
         history = self._cluster.invariants.history
-        operation = history.begin(self.name, "lists")
-        found = yield from self._ask_read(_services)
-        self._note("lists", found)
-        if not isinstance(found, api.Done):
+        operation = history.begin_operation(self.name, "lists")
+        found = yield from self._ask_read(_read_services)
+        self._trace_step("lists", found)
+        if not isinstance(found, control.Done):
             return None
         rows = found.answer
         history.end_read(
@@ -146,30 +136,34 @@ class Client:
         )
         return [(row[0], row[1], row[2]) for row in rows]
 
-    def _ask_read(self, look: api.Look) -> api.Steps:
-        return api.ask(
-            self._cluster, self.name, self._rng, lambda host: api.read(host, look), self._patience_s
+    def _ask_read(self, look: control.Query) -> control.Steps:
+        return control.call_any_manager(
+            self._cluster,
+            self.name,
+            self._rng,
+            lambda host: control.serve_read(host, look),
+            self._timeout_s,
         )
 
     # Writes
 
-    def _create(self) -> api.Steps:
+    def _create_random(self) -> control.Steps:
         name = f"web-{self.name}-{self._requests}"
         if self._extras_rng.random() < 0.3:
             name = self._extras_rng.choice(_SHARED_NAMES)
-        yield from self.create(self._new_spec(name))
+        yield from self.create_service(self._new_spec(name))
 
-    def create(self, spec: ServiceSpec) -> api.Steps:
-        wish = self._sign(spec)
+    def create_service(self, spec: api.ServiceSpec) -> control.Steps:
+        wish = self._sign_spec(spec)
         yield from self._write(
             "creates",
             lambda view, ids, now_ns: service.create(view, spec, ids, now_ns, self.name),
             wish,
         )
 
-    def _update(self, service_id: str, version: int, old: ServiceSpec) -> api.Steps:
+    def _update_service(self, service_id: str, version: int, old: api.ServiceSpec) -> control.Steps:
         rng = self._rng
-        spec = ServiceSpec()
+        spec = api.ServiceSpec()
         spec.CopyFrom(old)
         draw = rng.random()
         if is_job(spec):
@@ -180,7 +174,7 @@ class Client:
             draw_placement(self._placement_rng, spec)
         elif draw < 0.9:
             spec.task.container.image = draw_image(rng)
-            self._files.draw(spec)
+            self._files.draw_references(spec)
             draw_updates(rng, spec)
             draw_endpoint(self._extras_rng, spec)
             if self._placement_rng.random() < 0.3:
@@ -189,12 +183,12 @@ class Client:
             pass  # nothing new: an update that was paused goes on
         else:
             spec.task.force_update += 1
-        yield from self._replace(service_id, version, spec)
+        yield from self._replace_spec(service_id, version, spec)
 
-    def _replace(self, service_id: str, version: int, spec: ServiceSpec) -> api.Steps:
+    def _replace_spec(self, service_id: str, version: int, spec: api.ServiceSpec) -> control.Steps:
         """`spec` is a copy of what is there, with something else in it."""
         fit_on_one_node(spec)
-        wish = self._sign(spec)
+        wish = self._sign_spec(spec)
         yield from self._write(
             "updates",
             lambda view, _, now_ns: service.update(
@@ -203,9 +197,9 @@ class Client:
             wish,
         )
 
-    def _roll_back(self, service_id: str) -> api.Steps:
-        found = yield from self._ask_read(lambda view: _back_to(view, service_id))
-        if not isinstance(found, api.Done) or found.answer is None:
+    def _roll_back(self, service_id: str) -> control.Steps:
+        found = yield from self._ask_read(lambda view: _read_rollback(view, service_id))
+        if not isinstance(found, control.Done) or found.answer is None:
             return
         version, wish = found.answer
         yield from self._write(
@@ -214,44 +208,48 @@ class Client:
             wish,
         )
 
-    def _remove(self, service_id: str, name: str) -> api.Steps:
+    def _remove_service(self, service_id: str, name: str) -> control.Steps:
         return (
             yield from self._write(
                 "removes",
                 lambda view, _ids, _now_ns: service.remove(view, service_id, self.name),
-                Wish(name, None),
+                IntendedWrite(name, None),
                 removes=True,
             )
         )
 
-    def remove_named(self, name: str) -> api.Steps:
+    def remove_named(self, name: str) -> control.Steps:
         """Whatever has that name, if anything. NotKnown: ask again."""
         found = yield from self._ask_read(lambda view: view.service_by_name(name))
-        if not isinstance(found, api.Done) or found.answer is None:
+        if not isinstance(found, control.Done) or found.answer is None:
             return found
-        return (yield from self._remove(found.answer.id, name))
+        return (yield from self._remove_service(found.answer.id, name))
 
-    def remove(self, services: Iterable[Service]) -> api.Steps:
+    def remove_services(self, services: Iterable[api.Service]) -> control.Steps:
         """Remove them all."""
         for row in services:
-            yield from self._remove(row.id, row.name)
+            yield from self._remove_service(row.id, row.name)
 
-    def _sign(self, spec: ServiceSpec) -> Wish:
+    def _sign_spec(self, spec: api.ServiceSpec) -> IntendedWrite:
         """The next request is written into the spec, so that a read says what it saw."""
         before = writer_of(spec)
         spec.annotations.labels[WRITER] = f"{self.name}.{self._requests + 1}"
-        return Wish(spec.annotations.name, writer_of(spec), before)
+        return IntendedWrite(spec.annotations.name, writer_of(spec), before)
 
-    def _change_availability(self) -> api.Steps:
-        choice = (NODE_AVAILABILITY_ACTIVE, NODE_AVAILABILITY_PAUSE, NODE_AVAILABILITY_DRAIN)
+    def _change_availability(self) -> control.Steps:
+        choice = (
+            api.NODE_AVAILABILITY_ACTIVE,
+            api.NODE_AVAILABILITY_PAUSE,
+            api.NODE_AVAILABILITY_DRAIN,
+        )
         availability = self._rng.choice(choice)
         # Without a draw of chance: two drains of three are in turn.
         most = self._requests % 3
 
-        def change(spec: NodeSpec) -> None:
+        def change(spec: api.NodeSpec) -> None:
             spec.availability = availability
             spec.ClearField("drain")
-            if availability == NODE_AVAILABILITY_DRAIN and most:
+            if availability == api.NODE_AVAILABILITY_DRAIN and most:
                 spec.drain.max_unavailable = most
             if self._placement_rng.random() < 0.5:
                 draw_zone(self._placement_rng, spec)
@@ -259,36 +257,36 @@ class Client:
         names = list(self._cluster.machines)
         yield from self.change_node(self._rng.choice(names), change)
 
-    def _abandon_some_volume(self) -> api.Steps:
+    def _abandon_some_volume(self) -> control.Steps:
         name, undo = draw_abandoned(self._volumes_rng)
-        yield from self._abandon(name, (), undo=undo)
+        yield from self._abandon_volume(name, (), undo=undo)
 
-    def abandon_volumes_on(self, machine: str) -> api.Steps:
+    def abandon_volumes_on(self, machine: str) -> control.Steps:
         """Let the tasks of a drained node start elsewhere."""
         while True:
             found = yield from self._ask_read(lambda view: volumes_on(view, machine))
-            if not isinstance(found, api.Done):
+            if not isinstance(found, control.Done):
                 continue
             if not found.answer:
                 return
-            yield from self._abandon(found.answer[0], (machine,), undo=False)
+            yield from self._abandon_volume(found.answer[0], (machine,), undo=False)
 
-    def _abandon(self, name: str, nodes: Sequence[str], *, undo: bool) -> api.Steps:
-        def build(view: View, _ids: Ids, _now_ns: int) -> Transaction:
+    def _abandon_volume(self, name: str, nodes: Sequence[str], *, undo: bool) -> control.Steps:
+        def build(view: View, _ids: Ids, _now_ns: int) -> api.Transaction:
             full_name, found = abandoned_volumes.find(view, name, nodes)
             return abandoned_volumes.abandon(view, full_name, found, self.name, undo=undo)
 
         yield from self._write(f"abandons {name}", build)
 
-    def change_role(self, name: str, *, manager: bool) -> api.Steps:
-        def change(spec: NodeSpec) -> None:
-            spec.role = NODE_ROLE_MANAGER if manager else NODE_ROLE_WORKER
+    def change_role(self, name: str, *, manager: bool) -> control.Steps:
+        def change(spec: api.NodeSpec) -> None:
+            spec.role = api.NODE_ROLE_MANAGER if manager else api.NODE_ROLE_WORKER
 
         return (yield from self.change_node(name, change))
 
-    def change_node(self, name: str, change: api.ChangeSpec) -> api.Steps:
-        found = yield from self._ask_read(lambda view: _node(view, name))
-        if not isinstance(found, api.Done) or found.answer is None:
+    def change_node(self, name: str, change: control.ChangeSpec) -> control.Steps:
+        found = yield from self._ask_read(lambda view: _read_node(view, name))
+        if not isinstance(found, control.Done) or found.answer is None:
             return found
         version, spec = found.answer
         change(spec)
@@ -296,37 +294,37 @@ class Client:
             yield from self._write(
                 f"changes {name}",
                 lambda view, _, now_ns: node.update(
-                    view, name, version, spec, _reachable(self._cluster), now_ns, self.name
+                    view, name, version, spec, _live_members(self._cluster), now_ns, self.name
                 ),
             )
         )
 
-    def make_it_fit(self, *, on_every_node: bool) -> api.Steps:
+    def make_it_fit(self, *, on_every_node: bool) -> control.Steps:
         """Few replicas, few services that reserve anything, and no image that never runs. What
         reserves something on each node goes where not every node has that."""
         while True:
-            services = yield from self._list()
+            services = yield from self._list_services()
             if services is None:
                 continue
             reserving = 0
-            surplus: list[tuple[str, int, ServiceSpec, bool]] = []
+            surplus: list[tuple[str, int, api.ServiceSpec, bool]] = []
             for service_id, version, old in services:
-                reserving += reserves(old)
-                spec = ServiceSpec()
+                reserving += has_reservations(old)
+                spec = api.ServiceSpec()
                 spec.CopyFrom(old)
                 # Asking for the field of another mode reads 0, setting it would change the mode.
                 if spec.replicated.replicas > _REPLICAS_AT_REST:
                     spec.replicated.replicas = _REPLICAS_AT_REST
-                mended(spec)
-                made_to_fit(spec)
+                fix_image(spec)
+                relax_max_replicas(spec)
                 fit_on_one_node(spec)
-                everywhere = reserves(old) and is_per_node(old)
+                everywhere = has_reservations(old) and is_per_node(old)
                 if reserving > _RESERVING_MAX or (everywhere and not on_every_node):
                     surplus.append((service_id, version, old, True))
                 elif spec != old:
                     surplus.append((service_id, version, spec, False))
             stuck = yield from self._ask_read(stuck_updates)
-            if not isinstance(stuck, api.Done):
+            if not isinstance(stuck, control.Done):
                 continue
             if not surplus:
                 surplus = [(*row, False) for row in stuck.answer]
@@ -334,51 +332,56 @@ class Client:
                 return
             for service_id, version, spec, goes in surplus:
                 if goes:
-                    yield from self._remove(service_id, spec.annotations.name)
+                    yield from self._remove_service(service_id, spec.annotations.name)
                 else:
-                    yield from self._replace(service_id, version, spec)
+                    yield from self._replace_spec(service_id, version, spec)
 
     def _write(
-        self, what: str, build: api.Build, wish: Wish | None = None, *, removes: bool = False
-    ) -> api.Steps:
+        self,
+        what: str,
+        build: control.Build,
+        wish: IntendedWrite | None = None,
+        *,
+        removes: bool = False,
+    ) -> control.Steps:
         self._requests += 1
         request_id = f"{self.name}.{self._requests}"
-        request = api.Change(request_id, build, removes)
+        request = control.Change(request_id, build, removes)
         history = self._cluster.invariants.history
-        operation = history.begin(self.name, what, wish)
-        self._note(what, request_id)
+        operation = history.begin_operation(self.name, what, wish)
+        self._trace_step(what, request_id)
         outcome = yield from self._ask_for(request)
-        self._note(what, request_id, outcome)
+        self._trace_step(what, request_id, outcome)
         history.end_write(operation, request_id, outcome, wish)
-        if isinstance(outcome, api.NotKnown):
-            self._late_until = self._cluster.loop.now + api.DEADLINE_S
+        if isinstance(outcome, control.NotKnown):
+            self._late_until = self._cluster.loop.now + control.DEADLINE_S
             return outcome
         refusals = self._cluster.invariants.refusals
-        refusals.told(request_id, outcome)
+        refusals.check_answer(request_id, outcome)
         if self._extras_rng.random() < 0.15:
             # As a copy of the request that was late on its way.
             yield self._extras_rng.choice((0.0, 0.5, 3.0))
             again = yield from self._ask_for(request)
-            refusals.told_again(request_id, outcome, again)
+            refusals.check_repeat(request_id, outcome, again)
         return outcome
 
-    def _ask_for(self, request: api.Change) -> api.Steps:
-        return api.ask(
+    def _ask_for(self, request: control.Change) -> control.Steps:
+        return control.call_any_manager(
             self._cluster,
             self.name,
             self._rng,
-            lambda host: api.change(host, request, forwarded=False),
-            self._patience_s,
+            lambda host: control.serve_write(host, request, forwarded=False),
+            self._timeout_s,
         )
 
-    def _note(self, *what: object) -> None:
+    def _trace_step(self, *what: object) -> None:
         self._cluster.note(self.name, "client", *what)
 
     # Specs
 
-    def _new_spec(self, name: str) -> ServiceSpec:
+    def _new_spec(self, name: str) -> api.ServiceSpec:
         rng = self._rng
-        spec = ServiceSpec()
+        spec = api.ServiceSpec()
         spec.annotations.name = name
         task = spec.task
         task.container.image = "image:0"
@@ -393,10 +396,10 @@ class Client:
             task.resources.reservations.nano_cpus = rng.choice((CPU // 2, CPU))
             task.resources.reservations.memory_bytes = rng.choice((GIB // 2, GIB))
         if rng.random() < 0.3:
-            spec.endpoint.ports.append(PortConfig(target_port=80))
+            spec.endpoint.ports.append(api.PortConfig(target_port=80))
         if rng.random() < 0.3:
             task.container.health_check.test.extend(("CMD", "true"))
-        self._files.draw(spec)
+        self._files.draw_references(spec)
         if rng.random() < 0.2:
             draw_job(rng, spec)
         else:
@@ -408,14 +411,14 @@ class Client:
         return spec
 
 
-def _services(view: View) -> list[tuple[str, int, ServiceSpec | None, int]]:
+def _read_services(view: View) -> list[tuple[str, int, api.ServiceSpec | None, int]]:
     return [
         (row.id, row.meta.version, view.spec(row.id, row.revision), row.revision)
         for row in view.services()
     ]
 
 
-def _back_to(view: View, service_id: str) -> tuple[int, Wish] | None:
+def _read_rollback(view: View, service_id: str) -> tuple[int, IntendedWrite] | None:
     """The service's version, and what a rollback makes of it; None where there is none."""
     row = view.service(service_id)
     if row is None:
@@ -425,19 +428,19 @@ def _back_to(view: View, service_id: str) -> tuple[int, Wish] | None:
     )
     if spec is None or previous is None:
         return None
-    return row.meta.version, Wish(row.name, writer_of(previous), writer_of(spec))
+    return row.meta.version, IntendedWrite(row.name, writer_of(previous), writer_of(spec))
 
 
-def _node(view: View, name: str) -> tuple[int, NodeSpec] | None:
+def _read_node(view: View, name: str) -> tuple[int, api.NodeSpec] | None:
     found = view.node(name)
     if found is None:
         return None
-    spec = NodeSpec()
+    spec = api.NodeSpec()
     spec.CopyFrom(found.spec)
     return found.meta.version, spec
 
 
-def _reachable(cluster: Cluster) -> frozenset[int]:
+def _live_members(cluster: Cluster) -> frozenset[int]:
     leader = cluster.leader()
     members = leader.core.reachable_members() if leader is not None and leader.core else None
     return members or frozenset()

@@ -17,9 +17,8 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
-from swarm.api.v1.dispatcher_pb2 import AgentMessage
+from swarm import api
 from swarm.api.v1.dispatcher_pb2_grpc import DispatcherStub
-from swarm.api.v1.logs_pb2 import LogBatch
 from swarm.worker.attach import attach, execute
 from swarm.worker.core import effects as do
 from swarm.worker.core import events as ev
@@ -27,7 +26,7 @@ from swarm.worker.core.state_machine import AgentCore
 from swarm.worker.database import Database, DatabaseError
 from swarm.worker.images.node import NodeImages
 from swarm.worker.logs import send_logs
-from swarm.worker.network.ingress import IngressNews
+from swarm.worker.network.ingress import IngressDiff
 from swarm.worker.network.proxy import IngressProxy
 from swarm.worker.network.stack_names import StackNames
 from swarm.worker.network.task_ports import PortError, TaskPorts
@@ -36,7 +35,7 @@ from swarm.worker.session import ManagerStreams, OpenChannel
 
 log = logging.getLogger(__name__)
 
-GOODBYE_S = 0.5
+FLUSH_TIMEOUT_S = 0.5
 # What is waited for the removal of one volume: other news of volumes is held up by it.
 VOLUME_REMOVAL_S = 2.0
 
@@ -49,7 +48,7 @@ class Stopping:
     within_s: float
 
 
-Report = (
+NodeNotice = (
     do.SessionUp
     | do.SessionDown
     | do.RoleChanged
@@ -61,7 +60,7 @@ Report = (
 
 
 @dataclass(frozen=True, slots=True)
-class Surroundings:
+class AgentDependencies:
     """What an agent works with; it closes `database` at its end, and not the runtime."""
 
     node_id: str
@@ -81,7 +80,7 @@ class Agent:
     """`report` gets what concerns the node as a whole. All in one event loop."""
 
     def __init__(
-        self, core: AgentCore, surroundings: Surroundings, report: Callable[[Report], None]
+        self, core: AgentCore, surroundings: AgentDependencies, report: Callable[[NodeNotice], None]
     ) -> None:
         self._core = core
         self._node_id = surroundings.node_id
@@ -89,13 +88,15 @@ class Agent:
         self._preparing = asyncio.Semaphore(surroundings.parallel_prepares)
         self._database = surroundings.database
         self._images = surroundings.images
-        self._report = report
+        self._notify = report
         self._loop = asyncio.get_running_loop()
         self._disk = ThreadPoolExecutor(1, "agent-database")
         self._streams = ManagerStreams(surroundings.open_channel, self.deliver)
-        self._ports = TaskPorts(surroundings.listen_host, surroundings.advertise_host, self._warn)
-        self._proxy = IngressProxy(surroundings.listen_host, self._ports, self._warn)
-        self._ingress_news = IngressNews()
+        self._ports = TaskPorts(
+            surroundings.listen_host, surroundings.advertise_host, self._send_warning
+        )
+        self._proxy = IngressProxy(surroundings.listen_host, self._ports, self._send_warning)
+        self._ingress_news = IngressDiff()
         self._names = surroundings.names
         if self._names is not None:
             self._names.serve_with(self._ports)
@@ -116,7 +117,7 @@ class Agent:
                 now = self._loop.time()
                 for effect in self._core.handle(self._inbox.popleft(), now, time.time_ns()):
                     try:
-                        self._perform(effect)
+                        self._perform_effect(effect)
                     except Exception:
                         # A defect. What comes after it, as a save, is waited for all the same.
                         log.exception("the agent could not do all of %s", type(effect).__name__)
@@ -129,7 +130,7 @@ class Agent:
         self._closed = True
         if self._timer is not None:
             self._timer.cancel()
-        await self._streams.close(GOODBYE_S)
+        await self._streams.close(FLUSH_TIMEOUT_S)
         for task in list(self._running):
             task.cancel()
         await asyncio.gather(*self._running, return_exceptions=True)
@@ -144,21 +145,21 @@ class Agent:
             if self._timer.when() == at:
                 return
             self._timer.cancel()
-        self._timer = self._loop.call_at(at, self._wake) if at is not None else None
+        self._timer = self._loop.call_at(at, self._on_timer) if at is not None else None
 
-    def _wake(self) -> None:
+    def _on_timer(self) -> None:
         self._timer = None
         self.deliver(ev.Wake())
 
-    def _warn(self, message: str) -> None:
-        self._report(do.Warn(message))
+    def _send_warning(self, message: str) -> None:
+        self._notify(do.Warn(message))
 
-    def _perform(self, effect: do.Effect) -> None:
+    def _perform_effect(self, effect: do.Effect) -> None:
         match effect:
             case do.Save():
-                self._spawn("save", "", self._save(effect))
+                self._spawn("save", "", self._save_rows(effect))
             case do.ListRuntime():
-                self._spawn("list", "", self._list())
+                self._spawn("list", "", self._list_tasks())
             case do.ListVolumes(remove):
                 self._spawn("volumes", "", self._list_volumes(remove))
             case do.Connect(session, address):
@@ -168,7 +169,7 @@ class Agent:
             case do.Disconnect(session):
                 self._streams.disconnect(session)
             case do.UpdateIngress(complete, services):
-                news = self._ingress_news.of(complete=complete, services=services)
+                news = self._ingress_news.changed_services(complete=complete, services=services)
                 self._proxy.update(news)
                 if self._names is not None:
                     self._names.update(news)
@@ -178,11 +179,11 @@ class Agent:
             case do.ReadLogs(subscription_id=subscription_id):
                 self._spawn("logs", subscription_id, self._read_logs(effect))
             case do.StopLogs(subscription_id):
-                self._cancel("logs", subscription_id)
+                self._cancel_work("logs", subscription_id)
             case do.Attach(request=request):
-                self._spawn("attach", request.id, self._attach(effect))
+                self._spawn("attach", request.id, self._attach_client(effect))
             case do.Detach(attach_id):
-                self._cancel("attach", attach_id)
+                self._cancel_work("attach", attach_id)
             case (
                 do.SessionUp()
                 | do.SessionDown()
@@ -191,31 +192,31 @@ class Agent:
                 | do.AllStopped()
                 | do.Warn()
             ):
-                self._report(effect)
+                self._notify(effect)
             case _:
                 self._perform_on_task(effect)
 
     def _perform_on_task(self, effect: do.TaskEffect) -> None:
         match effect:
             case do.Prepare(run):
-                self._spawn("prepare", run.task_id, self._prepare(effect)).add_done_callback(
+                self._spawn("prepare", run.task_id, self._prepare_task(effect)).add_done_callback(
                     lambda task: self._prepare_ended(run.task_id, task)
                 )
             case do.CancelPrepare(task_id):
-                self._cancel("prepare", task_id)
+                self._cancel_work("prepare", task_id)
             case do.Start(task_id):
-                self._spawn("start", task_id, self._start(effect))
+                self._spawn("start", task_id, self._start_task(effect))
             case do.Wait(task_id):
-                self._spawn("wait", task_id, self._wait(task_id))
+                self._spawn("wait", task_id, self._wait_task(task_id))
             case do.WatchHealth(task_id):
                 self._spawn("health", task_id, self._watch_health(task_id))
             case do.Stop(task_id, grace_s):
-                self._report(Stopping(task_id, grace_s))
-                self._spawn("stop", task_id, self._stop(task_id, grace_s))
+                self._notify(Stopping(task_id, grace_s))
+                self._spawn("stop", task_id, self._stop_task(task_id, grace_s))
             case do.Remove(task_id):
-                self._cancel("health", task_id)
-                self._cancel("wait", task_id)
-                self._spawn("remove", task_id, self._remove(task_id))
+                self._cancel_work("health", task_id)
+                self._cancel_work("wait", task_id)
+                self._spawn("remove", task_id, self._remove_task(task_id))
             case do.OpenPorts():
                 self._spawn("ports", effect.task_id, self._open_ports(effect))
             case do.ClosePorts():
@@ -227,14 +228,14 @@ class Agent:
         task.add_done_callback(self._running.pop)
         return task
 
-    def _cancel(self, kind: str, key: str) -> None:
+    def _cancel_work(self, kind: str, key: str) -> None:
         for task, name in self._running.items():
             if name == (kind, key):
                 task.cancel()
 
     # --- the database
 
-    async def _save(self, effect: do.Save) -> None:
+    async def _save_rows(self, effect: do.Save) -> None:
         try:
             await self._loop.run_in_executor(
                 self._disk, self._database.save, effect.puts, effect.deletes
@@ -246,11 +247,11 @@ class Agent:
 
     # --- the runtime
 
-    async def _list(self) -> None:
+    async def _list_tasks(self) -> None:
         try:
             found = await self._runtime.list()
         except Exception as error:
-            self.deliver(ev.RuntimeListFailed(_words(error)))
+            self.deliver(ev.RuntimeListFailed(_error_text(error)))
         else:
             self.deliver(ev.RuntimeListed(found))
 
@@ -263,30 +264,30 @@ class Agent:
                     await asyncio.wait_for(volumes.remove(name), VOLUME_REMOVAL_S)
             found = await volumes.on_disk()
         except Exception as error:
-            self.deliver(ev.VolumesListFailed(_words(error)))
+            self.deliver(ev.VolumesListFailed(_error_text(error)))
         else:
             self.deliver(ev.VolumesListed(found))
 
-    async def _prepare(self, effect: do.Prepare) -> None:
+    async def _prepare_task(self, effect: do.Prepare) -> None:
         run = effect.run
         try:
             if self._images is not None:
-                run = await self._images.provide(run)
+                run = await self._images.provide_image(run)
             async with self._preparing:
                 names = await self._runtime.prepare(run)
             volumes = await self._runtime.volumes.on_disk(names) if names else ()
         except Exception as error:
-            refused = isinstance(error, RuntimeRefused) and not await self._mended(run, error)
-            self.deliver(ev.PrepareFailed(run.task_id, _words(error), refused))
+            refused = isinstance(error, RuntimeRefused) and not await self._repair_image(run, error)
+            self.deliver(ev.PrepareFailed(run.task_id, _error_text(error), refused))
         else:
             self.deliver(ev.Prepared(run.task_id, volumes))
 
-    async def _mended(self, run: TaskRun, error: RuntimeRefused) -> bool:
+    async def _repair_image(self, run: TaskRun, error: RuntimeRefused) -> bool:
         """Another attempt may find the image as it should be."""
         return (
             error.field == "image"
             and self._images is not None
-            and await self._images.mend(run.image)
+            and await self._images.evict_if_damaged(run.image)
         )
 
     def _prepare_ended(self, task_id: str, task: asyncio.Task[None]) -> None:
@@ -294,24 +295,24 @@ class Agent:
         if task.cancelled():
             self.deliver(ev.PrepareFailed(task_id, "cancelled"))
 
-    async def _start(self, effect: do.Start) -> None:
+    async def _start_task(self, effect: do.Start) -> None:
         task_id = effect.task_id
         try:
             started = await self._runtime.start(task_id)
         except Exception as error:
             refused = isinstance(error, RuntimeRefused)
             exit_code = error.exit_code if isinstance(error, RuntimeFailed) else None
-            self.deliver(ev.StartFailed(task_id, _words(error), refused, exit_code))
+            self.deliver(ev.StartFailed(task_id, _error_text(error), refused, exit_code))
         else:
             if self._names is not None:
                 await self._names.task_started(task_id, started.address, effect.nameservers)
             self.deliver(ev.TaskStarted(task_id, started))
 
-    async def _wait(self, task_id: str) -> None:
+    async def _wait_task(self, task_id: str) -> None:
         try:
             end = await self._runtime.wait(task_id)
         except Exception as error:
-            self.deliver(ev.WaitFailed(task_id, _words(error)))
+            self.deliver(ev.WaitFailed(task_id, _error_text(error)))
         else:
             self.deliver(ev.Exited(task_id, end))
 
@@ -320,22 +321,22 @@ class Agent:
             async for health in self._runtime.health(task_id):
                 self.deliver(ev.HealthReported(task_id, health))
         except Exception as error:
-            self.deliver(ev.HealthFailed(task_id, _words(error)))
+            self.deliver(ev.HealthFailed(task_id, _error_text(error)))
 
-    async def _stop(self, task_id: str, grace_s: float) -> None:
+    async def _stop_task(self, task_id: str, grace_s: float) -> None:
         try:
             await self._runtime.stop(task_id, grace_s=grace_s)
         except Exception as error:
-            self.deliver(ev.StopFailed(task_id, _words(error)))
+            self.deliver(ev.StopFailed(task_id, _error_text(error)))
         else:
-            self._report(Stopping(task_id, 0))
+            self._notify(Stopping(task_id, 0))
             self.deliver(ev.Stopped(task_id))
 
-    async def _remove(self, task_id: str) -> None:
+    async def _remove_task(self, task_id: str) -> None:
         try:
             await self._runtime.remove(task_id)
         except Exception as error:
-            self.deliver(ev.RemoveFailed(task_id, _words(error)))
+            self.deliver(ev.RemoveFailed(task_id, _error_text(error)))
         else:
             if self._names is not None:
                 await self._names.task_removed(task_id)
@@ -358,8 +359,8 @@ class Agent:
     # --- logs
 
     async def _read_logs(self, effect: do.ReadLogs) -> None:
-        async def send(batch: LogBatch) -> None:
-            await self._streams.send_log(effect.session, AgentMessage(logs=batch))
+        async def send(batch: api.LogBatch) -> None:
+            await self._streams.send_log(effect.session, api.AgentMessage(logs=batch))
 
         problem = ""
         try:
@@ -372,19 +373,19 @@ class Agent:
                 send,
             )
         except ExceptionGroup as group:
-            problem = f"task {effect.task_id}: {_words(group.exceptions[0])}"
+            problem = f"task {effect.task_id}: {_error_text(group.exceptions[0])}"
         self.deliver(ev.LogsEnded(effect.subscription_id, effect.task_id, problem))
 
-    async def _attach(self, effect: do.Attach) -> None:
-        channel = self._streams.channel_beside(effect.session)
+    async def _attach_client(self, effect: do.Attach) -> None:
+        channel = self._streams.open_side_channel(effect.session)
         if channel is not None:
             async with channel:
                 call = DispatcherStub(channel).Attach()
                 join = execute if effect.request.HasField("exec") else attach
-                await join(self._runtime, effect.request, call, _words)
+                await join(self._runtime, effect.request, call, _error_text)
 
 
-def _words(error: Exception) -> str:
+def _error_text(error: Exception) -> str:
     """For a user; a defect of a driver goes to the log in full."""
     if not isinstance(error, RuntimeRefused | RuntimeFailed | ConnectionError):
         log.error("the runtime failed in a way that it should not", exc_info=error)

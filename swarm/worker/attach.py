@@ -11,16 +11,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
 
 import grpc.aio
 
-from swarm.api.v1.attach_pb2 import (
-    Attached,
-    AttachExit,
-    AttachInput,
-    AttachOutput,
-    AttachRequest,
-    ExecCommand,
-    TaskSignal,
-    TerminalSize,
-)
+from swarm import api
 from swarm.model.units import NS_PER_SECOND
 from swarm.worker.runtime.port import (
     ExecOptions,
@@ -33,21 +24,23 @@ from swarm.worker.runtime.port import (
 )
 from swarm.worker.uninterrupted import uninterrupted
 
-Call = grpc.aio.StreamStreamCall[AttachOutput, AttachInput]
-Words = Callable[[Exception], str]
-_LAST_WORDS_S = 1.0
+Call = grpc.aio.StreamStreamCall[api.AttachOutput, api.AttachInput]
+ErrorText = Callable[[Exception], str]
+_DRAIN_S = 1.0
 # Tasks that are given their time to end, whoever waits for it: the loop alone would lose them.
 _stopping: set[asyncio.Task[None]] = set()
 
 
-async def attach(runtime: Runtime, request: AttachRequest, call: Call, words: Words) -> None:
+async def attach(
+    runtime: Runtime, request: api.AttachRequest, call: Call, words: ErrorText
+) -> None:
     """Until the task has ended and all is said, or the manager ends the call. `words`: of what the
     runtime raises."""
-    attached = Attached(task_id=request.task_id, attach_id=request.id)
+    attached = api.Attached(task_id=request.task_id, attach_id=request.id)
     try:
         attachment = await runtime.attach(request.task_id)
     except Exception as error:
-        await _end(call, AttachExit(message=words(error)))
+        await _finish_call(call, api.AttachExit(message=words(error)))
         return
     if attachment is not None:
         attached.tty, attached.stdin = attachment.tty, attachment.stdin
@@ -55,18 +48,20 @@ async def attach(runtime: Runtime, request: AttachRequest, call: Call, words: Wo
     else:  # it has ended, and its log is what there is of it
         output = runtime.logs(request.task_id, follow=True)
 
-    async def show() -> None:
-        if await _say(call, AttachOutput(attached=attached)):
-            await _show_all(call, output, end, words)
+    async def send_all() -> None:
+        if await _try_send(call, api.AttachOutput(attached=attached)):
+            await _send_output(call, output, wait_exit, words)
 
-    async def end() -> AttachExit:
+    async def wait_exit() -> api.AttachExit:
         ended = await runtime.wait(request.task_id)
-        return AttachExit(exit_code=ended.exit_code, message=ended.message)
+        return api.AttachExit(exit_code=ended.exit_code, message=ended.message)
 
-    await _join(call, attachment, show())
+    await _bridge_stdio(call, attachment, send_all())
 
 
-async def execute(runtime: Runtime, request: AttachRequest, call: Call, words: Words) -> None:
+async def execute(
+    runtime: Runtime, request: api.AttachRequest, call: Call, words: ErrorText
+) -> None:
     """A command in the task, until it has ended and all is said; killed where the manager ends the
     call before. Or a signal to the task itself.
 
@@ -74,42 +69,42 @@ async def execute(runtime: Runtime, request: AttachRequest, call: Call, words: W
     another manager, and must not run twice.
     """
     command = request.exec
-    attached = Attached(
+    attached = api.Attached(
         task_id=request.task_id,
         attach_id=request.id,
         tty=command.tty,
         stdin=command.stdin,
         exec=True,
     )
-    if not await _say(call, AttachOutput(attached=attached)):
+    if not await _try_send(call, api.AttachOutput(attached=attached)):
         return
     size = await _first_size(call)
     if size is None:
         return
     try:
         if command.HasField("signal"):
-            await _signal(runtime, request.task_id, command.signal)
-            await _end(call, AttachExit(exit_code=0))
+            await _send_signal(runtime, request.task_id, command.signal)
+            await _finish_call(call, api.AttachExit(exit_code=0))
             return
         if command.detach:
-            await runtime.exec_detached(request.task_id, _options(command, size))
-            await _end(call, AttachExit(exit_code=0))
+            await runtime.exec_detached(request.task_id, _exec_options(command, size))
+            await _finish_call(call, api.AttachExit(exit_code=0))
             return
-        process = await _begun(runtime.exec(request.task_id, _options(command, size)))
+        process = await _start_process(runtime.exec(request.task_id, _exec_options(command, size)))
     except Exception as error:
-        exit_ = AttachExit(message=words(error))
+        exit_ = api.AttachExit(message=words(error))
         if isinstance(error, RuntimeFailed) and error.exit_code is not None:
             exit_.exit_code = error.exit_code
-        await _end(call, exit_)
+        await _finish_call(call, exit_)
         return
 
-    async def end() -> AttachExit:
-        return AttachExit(exit_code=await process.wait())
+    async def wait_exit() -> api.AttachExit:
+        return api.AttachExit(exit_code=await process.wait())
 
-    await _join(call, process, _show_all(call, process.output(), end, words))
+    await _bridge_stdio(call, process, _send_output(call, process.output(), wait_exit, words))
 
 
-async def _signal(runtime: Runtime, task_id: str, signal: TaskSignal) -> None:
+async def _send_signal(runtime: Runtime, task_id: str, signal: api.TaskSignal) -> None:
     if signal.HasField("kill_after_ns"):
         # Whoever began to stop it may leave before it has ended, and the agent may end as well.
         grace_s = signal.kill_after_ns / NS_PER_SECOND
@@ -121,7 +116,7 @@ async def _signal(runtime: Runtime, task_id: str, signal: TaskSignal) -> None:
         await runtime.signal(task_id, signal.name)
 
 
-async def _begun(starting: Coroutine[None, None, ExecProcess]) -> ExecProcess:
+async def _start_process(starting: Coroutine[None, None, ExecProcess]) -> ExecProcess:
     """Where it is given up meanwhile, the command ends as soon as it has begun."""
     begun: list[ExecProcess] = []
 
@@ -137,7 +132,7 @@ async def _begun(starting: Coroutine[None, None, ExecProcess]) -> ExecProcess:
     return begun[0]
 
 
-def _options(command: ExecCommand, size: TerminalSize) -> ExecOptions:
+def _exec_options(command: api.ExecCommand, size: api.TerminalSize) -> ExecOptions:
     has_term = any(item.startswith("TERM=") for item in command.env)
     return ExecOptions(
         command=tuple(command.command),
@@ -150,10 +145,10 @@ def _options(command: ExecCommand, size: TerminalSize) -> ExecOptions:
     )
 
 
-async def _first_size(call: Call) -> TerminalSize | None:
+async def _first_size(call: Call) -> api.TerminalSize | None:
     """None: the manager has ended the call."""
     try:
-        while isinstance(message := await call.read(), AttachInput):
+        while isinstance(message := await call.read(), api.AttachInput):
             if message.HasField("size"):
                 return message.size
     except grpc.aio.AioRpcError:
@@ -161,35 +156,35 @@ async def _first_size(call: Call) -> TerminalSize | None:
     return None
 
 
-async def _end(call: Call, exit_: AttachExit) -> None:
+async def _finish_call(call: Call, exit_: api.AttachExit) -> None:
     """There is nothing to be joined to."""
-    await _say_end(call, exit_)
-    await _type(call, None)
+    await _send_exit(call, exit_)
+    await _forward_input(call, None)
 
 
-async def _join(call: Call, stdio: Stdio | None, show: Coroutine[None, None, None]) -> None:
-    typing = asyncio.create_task(_type(call, stdio))
+async def _bridge_stdio(call: Call, stdio: Stdio | None, show: Coroutine[None, None, None]) -> None:
+    typing = asyncio.create_task(_forward_input(call, stdio))
     showing = asyncio.create_task(show)
-    leaving = asyncio.create_task(_over(call))
+    leaving = asyncio.create_task(_wait_for_hangup(call))
     try:
         await asyncio.wait({typing, showing, leaving}, return_when=asyncio.FIRST_COMPLETED)
         if showing.done():
             await asyncio.wait({typing, leaving}, return_when=asyncio.FIRST_COMPLETED)
     finally:
         # A moment after the call's end, the manager says on the session that nobody is attached.
-        await uninterrupted(_part(stdio, typing, showing, leaving))
+        await uninterrupted(_close_stdio(stdio, typing, showing, leaving))
 
 
-async def _over(call: Call) -> None:
+async def _wait_for_hangup(call: Call) -> None:
     """A moment after the call's end, which `_type` does not hear of while a process takes nothing
     of what was typed."""
     over = asyncio.Event()
     call.add_done_callback(lambda _: over.set())
     await over.wait()
-    await asyncio.sleep(_LAST_WORDS_S)
+    await asyncio.sleep(_DRAIN_S)
 
 
-async def _part(stdio: Stdio | None, *ways: asyncio.Task[None]) -> None:
+async def _close_stdio(stdio: Stdio | None, *ways: asyncio.Task[None]) -> None:
     # To give up a read is to give up the call.
     for way in ways:
         way.cancel()
@@ -198,35 +193,35 @@ async def _part(stdio: Stdio | None, *ways: asyncio.Task[None]) -> None:
         await stdio.close()
 
 
-async def _show_all(
+async def _send_output(
     call: Call,
     output: AsyncIterator[LogLine],
-    end: Callable[[], Awaitable[AttachExit]],
-    words: Words,
+    end: Callable[[], Awaitable[api.AttachExit]],
+    words: ErrorText,
 ) -> None:
     try:
         async for piece in output:
-            await call.write(_shown(piece))
+            await call.write(_output_message(piece))
         exit_ = await end()
     except (grpc.aio.AioRpcError, asyncio.InvalidStateError):
         return  # the manager is gone, or who was attached; the task goes on
     except Exception as error:
-        exit_ = AttachExit(message=words(error))
-    await _say_end(call, exit_)
+        exit_ = api.AttachExit(message=words(error))
+    await _send_exit(call, exit_)
 
 
-async def _type(call: Call, stdio: Stdio | None) -> None:
+async def _forward_input(call: Call, stdio: Stdio | None) -> None:
     """Until the manager ends the call, once it has taken all that was shown. A process that reads
     no more is no reason to end it."""
     try:
-        while isinstance(message := await call.read(), AttachInput):
+        while isinstance(message := await call.read(), api.AttachInput):
             if stdio is not None:
-                await _hand_on(message, stdio)
+                await _apply_input(message, stdio)
     except grpc.aio.AioRpcError:
         return
 
 
-async def _hand_on(message: AttachInput, stdio: Stdio) -> None:
+async def _apply_input(message: api.AttachInput, stdio: Stdio) -> None:
     try:
         match message.WhichOneof("kind"):
             case "stdin":
@@ -241,7 +236,7 @@ async def _hand_on(message: AttachInput, stdio: Stdio) -> None:
         pass
 
 
-async def _say(call: Call, output: AttachOutput) -> bool:
+async def _try_send(call: Call, output: api.AttachOutput) -> bool:
     """Whether there is still somebody to hear it."""
     try:
         await call.write(output)
@@ -250,15 +245,15 @@ async def _say(call: Call, output: AttachOutput) -> bool:
     return True
 
 
-async def _say_end(call: Call, end: AttachExit) -> None:
-    if await _say(call, AttachOutput(exit=end)):
+async def _send_exit(call: Call, end: api.AttachExit) -> None:
+    if await _try_send(call, api.AttachOutput(exit=end)):
         try:
             await call.done_writing()
         except (grpc.aio.AioRpcError, asyncio.InvalidStateError):
             pass
 
 
-def _shown(piece: LogLine) -> AttachOutput:
+def _output_message(piece: LogLine) -> api.AttachOutput:
     if piece.stream == "stderr":
-        return AttachOutput(stderr=piece.data)
-    return AttachOutput(stdout=piece.data)
+        return api.AttachOutput(stderr=piece.data)
+    return api.AttachOutput(stdout=piece.data)

@@ -32,19 +32,19 @@ class Database:
             path.parent.mkdir(parents=True, exist_ok=True)
             path.touch(mode=0o600)
         except OSError as error:
-            raise self._unusable(error) from None
+            raise self._wrap_error(error) from None
         try:
             # The thread of the worker is another one than that of closing.
             self._connection = sqlite3.connect(path, isolation_level=None, check_same_thread=False)
         except sqlite3.Error as error:
-            raise self._unusable(error) from None
+            raise self._wrap_error(error) from None
         try:
             self._connection.execute("PRAGMA journal_mode = WAL")
             self._connection.execute("PRAGMA synchronous = FULL")
             self._check_format()
         except sqlite3.Error as error:
             self._connection.close()
-            raise self._unusable(error) from None
+            raise self._wrap_error(error) from None
         except DatabaseError:
             self._connection.close()
             raise
@@ -53,7 +53,7 @@ class Database:
         try:
             return [Row(*row) for row in self._connection.execute("SELECT * FROM rows")]
         except sqlite3.Error as error:
-            raise self._unusable(error) from None
+            raise self._wrap_error(error) from None
 
     def save(self, puts: Sequence[Row], deletes: Sequence[tuple[str, str]]) -> None:
         """All of it or nothing, durable on return. Raises DatabaseError."""
@@ -66,7 +66,7 @@ class Database:
         except sqlite3.Error as error:
             if connection.in_transaction:
                 connection.execute("ROLLBACK")
-            raise self._unusable(error) from None
+            raise self._wrap_error(error) from None
 
     def close(self) -> None:
         self._connection.close()
@@ -84,18 +84,18 @@ class Database:
         )
         self._connection.execute(f"PRAGMA user_version = {FORMAT}")
 
-    def _unusable(self, error: sqlite3.Error | OSError) -> DatabaseError:
+    def _wrap_error(self, error: sqlite3.Error | OSError) -> DatabaseError:
         if isinstance(error, OSError):
             reason, advice = str(error.strerror), "Check its folder."
         else:
             # The low byte is the kind of error, what is above it where it was met.
             code = getattr(error, "sqlite_errorcode", 0) & 0xFF
-            reason, advice = str(error), self._advice(code)
+            reason, advice = str(error), self._recovery_hint(code)
         if self._disk_is_full(error):
             reason, advice = "the disk is full", "Free some space."
         return DatabaseError(f"cannot use the agent's database {self._path} ({reason}). {advice}")
 
-    def _advice(self, code: int) -> str:
+    def _recovery_hint(self, code: int) -> str:
         if code in _DAMAGED:
             return "Move the file away and start swarmd again. It finds its running tasks again."
         if code in (sqlite3.SQLITE_BUSY, sqlite3.SQLITE_LOCKED):

@@ -5,13 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 
-from swarm.api.v1.logs_pb2 import (
-    LOG_STREAM_STDERR,
-    LOG_STREAM_STDOUT,
-    LogBatch,
-    LogLine,
-    LogOptions,
-)
+from swarm import api
 from swarm.worker.runtime import port
 from swarm.worker.runtime.line_joiner import LineJoiner
 
@@ -23,7 +17,7 @@ BYTES_WAITING = 4 * 1024 * 1024
 UNFINISHED_S = 2.0
 
 
-class _Waiting(asyncio.Queue[port.LogLine | None]):
+class _LineQueue(asyncio.Queue[port.LogLine | None]):
     """Lines between the runtime and the manager. None: there are no more."""
 
     def __init__(self) -> None:
@@ -48,30 +42,30 @@ async def send_logs(
     node_id: str,
     task_id: str,
     subscription_id: str,
-    options: LogOptions,
-    send: Callable[[LogBatch], Awaitable[None]],
+    options: api.LogOptions,
+    send: Callable[[api.LogBatch], Awaitable[None]],
 ) -> None:
     """Reads to the end, or with `follow` to the task's end. What is not taken is not read on.
 
     Raises an ExceptionGroup of what the runtime or `send` raised.
     """
-    lines, joiner = _Waiting(), LineJoiner()
+    lines, joiner = _LineQueue(), LineJoiner()
     async with asyncio.TaskGroup() as group:
-        group.create_task(_read(runtime, task_id, options, lines))
+        group.create_task(_read_lines(runtime, task_id, options, lines))
         while batch := await _next_batch(lines, joiner):
             await send(
-                LogBatch(
+                api.LogBatch(
                     subscription_id=subscription_id,
-                    lines=[_message(line, node_id, task_id) for line in batch],
+                    lines=[_line_message(line, node_id, task_id) for line in batch],
                 )
             )
 
 
-async def _read(
+async def _read_lines(
     runtime: port.Runtime,
     task_id: str,
-    options: LogOptions,
-    lines: _Waiting,
+    options: api.LogOptions,
+    lines: _LineQueue,
 ) -> None:
     streams = [name for name in ("stdout", "stderr") if getattr(options, name)]
     async for line in runtime.logs(
@@ -86,19 +80,19 @@ async def _read(
     await lines.put(None)
 
 
-async def _next_batch(lines: _Waiting, joiner: LineJoiner) -> list[port.LogLine]:
+async def _next_batch(lines: _LineQueue, joiner: LineJoiner) -> list[port.LogLine]:
     """Return the lines that are there already, or the next one. Empty at the end."""
     batch: list[port.LogLine] = []
     size = 0
     while len(batch) < BATCH_LINES and size < BATCH_BYTES and not (batch and lines.empty()):
         try:
-            async with asyncio.timeout(UNFINISHED_S if joiner.waits else None):
+            async with asyncio.timeout(UNFINISHED_S if joiner.has_partial else None):
                 piece = await lines.get()
         except TimeoutError:
-            batch += joiner.overdue()
+            batch += joiner.flush_overdue()
             continue
         if piece is None:
-            batch += joiner.rest()
+            batch += joiner.flush()
             if batch:
                 lines.put_nowait(None)
             break
@@ -108,12 +102,12 @@ async def _next_batch(lines: _Waiting, joiner: LineJoiner) -> list[port.LogLine]
     return batch
 
 
-def _message(line: port.LogLine, node_id: str, task_id: str) -> LogLine:
-    return LogLine(
+def _line_message(line: port.LogLine, node_id: str, task_id: str) -> api.LogLine:
+    return api.LogLine(
         task_id=task_id,
         node_id=node_id,
         timestamp_ns=line.timestamp_ns,
-        stream=LOG_STREAM_STDERR if line.stream == "stderr" else LOG_STREAM_STDOUT,
+        stream=api.LOG_STREAM_STDERR if line.stream == "stderr" else api.LOG_STREAM_STDOUT,
         data=line.data.removesuffix(b"\n"),
         partial=not line.data.endswith(b"\n"),
     )

@@ -25,24 +25,17 @@ from importlib.metadata import version
 from pathlib import Path
 from typing import Any
 
-from swarm.api.v1.node_pb2 import (
-    NODE_ROLE_MANAGER,
-    NODE_ROLE_WORKER,
-    EngineDescription,
-    NodeDescription,
-    NodeRole,
-)
-from swarm.api.v1.types_pb2 import Platform, Resources
+from swarm import api
 from swarm.daemon.priority import prefer_this_process
 from swarm.daemon.sockets.listener import allow_many_connections
 from swarm.model.generic_resources import parse_generic_resources
 from swarm.model.limits import FROM_NODE
-from swarm.model.message_limits import cut
+from swarm.model.message_limits import clamp_message
 from swarm.security.errors import SecurityError
 from swarm.security.node_keys import NodeBundle
 from swarm.security.roles import Role
 from swarm.security.tls import manager_channel
-from swarm.worker.agent import Agent, Report, Stopping, Surroundings
+from swarm.worker.agent import Agent, AgentDependencies, NodeNotice, Stopping
 from swarm.worker.core import effects as do
 from swarm.worker.core import events as ev
 from swarm.worker.core.state_machine import TASK, AgentConfig, AgentCore
@@ -52,7 +45,7 @@ from swarm.worker.images.node import NodeImages
 from swarm.worker.network.redirect import Redirect, RedirectError
 from swarm.worker.network.stack_names import StackNames
 from swarm.worker.runtime.port import Identity, RuntimeFailed
-from swarm.worker.runtime.select import Choice, RuntimeConfig, choose, explanation
+from swarm.worker.runtime.select import Choice, RuntimeConfig, choose_runtime, explain_choice
 
 log = logging.getLogger(__name__)
 
@@ -98,33 +91,33 @@ class Config:
             raise ConfigError(f"its configuration can't be used: {error}") from None
 
 
-class Reports:
+class EventWriter:
     """Lines for swarmd; written by a thread of its own, as swarmd may be slow to read."""
 
     def __init__(self) -> None:
         self._thread = ThreadPoolExecutor(1, "agent-reports")
 
-    def say(self, **line: Any) -> None:
+    def write_event(self, **line: Any) -> None:
         self._thread.submit(_write_line, json.dumps(line))
 
-    def effect(self, report: Report) -> None:
+    def write_notice(self, report: NodeNotice) -> None:
         match report:
             case do.SessionUp(address):
-                self.say(event="session", manager=address)
+                self.write_event(event="session", manager=address)
             case do.SessionDown(reason, refused):
-                self.say(event="no_session", reason=reason, refused=refused)
+                self.write_event(event="no_session", reason=reason, refused=refused)
             case do.RoleChanged(role):
-                name = "manager" if role == NODE_ROLE_MANAGER else "worker"
-                self.say(event="role", role=name)
+                name = "manager" if role == api.NODE_ROLE_MANAGER else "worker"
+                self.write_event(event="role", role=name)
             case do.RootChanged(pem):
-                self.say(event="root", pem=pem.decode())
+                self.write_event(event="root", pem=pem.decode())
             case do.Warn(message):
                 log.warning("%s", message)
-                self.say(event="warning", message=message)
+                self.write_event(event="warning", message=message)
             case Stopping(task_id, within_s):
-                self.say(event="stopping", task_id=task_id, within_s=within_s)
+                self.write_event(event="stopping", task_id=task_id, within_s=within_s)
             case do.AllStopped():
-                self.say(event="stopped")
+                self.write_event(event="stopped")
 
     def close(self) -> None:
         self._thread.shutdown()
@@ -145,7 +138,7 @@ class Process:
         self._config = config
         self._choice: Choice | None = None
         self._bundle = NodeBundle.from_texts(config.bundle)
-        self._reports = Reports()
+        self._events = EventWriter()
         self._end = asyncio.Event()
         self._agent: Agent | None = None
         self._images: NodeImages | None = None
@@ -159,7 +152,7 @@ class Process:
         database = Database(state / "agent.db")
         layout = Layout(state / "images")
         chosen = state / "runtime" / "chosen"
-        choice = await choose(
+        choice = await choose_runtime(
             self._config.runtime,
             RuntimeConfig(
                 state / "runtime",
@@ -170,18 +163,18 @@ class Process:
         )
         remember_runtime(chosen, choice.runtime.name)
         try:
-            await self._work(choice, database, layout, stdin)
+            await self._run_agent(choice, database, layout, stdin)
         finally:
             await choice.runtime.close()
-            self._reports.close()
+            self._events.close()
 
-    async def _work(
+    async def _run_agent(
         self, choice: Choice, database: Database, layout: Layout, stdin: asyncio.StreamReader
     ) -> None:
         config = self._config
         self._choice = choice
-        reason = _reason(config.runtime, choice)
-        self._reports.say(event="runtime", name=choice.runtime.name, reason=reason)
+        reason = _runtime_reason(config.runtime, choice)
+        self._events.write_event(event="runtime", name=choice.runtime.name, reason=reason)
         names = await self._start_names(choice)
         volumes = await choice.runtime.volumes.on_disk()
         core = AgentCore(
@@ -201,11 +194,11 @@ class Process:
             choice.runtime,
             lambda: self._bundle,
             self._images_changed,
-            lambda: self._deliver(ev.VolumesRemoved()),
+            lambda: self._deliver_event(ev.VolumesRemoved()),
         )
         images.managers = lambda: core.managers
         await images.start(config.listen_host, config.advertise_host)
-        surroundings = Surroundings(
+        surroundings = AgentDependencies(
             node_id=config.node_id,
             runtime=choice.runtime,
             database=database,
@@ -219,16 +212,16 @@ class Process:
             images=images,
             names=names,
         )
-        agent = self._agent = Agent(core, surroundings, self._report)
-        description = self._describe()
+        agent = self._agent = Agent(core, surroundings, self._on_notice)
+        description = self._describe_node()
         description.volumes.extend(volumes)
-        commands = asyncio.create_task(self._obey(stdin))
+        commands = asyncio.create_task(self._read_commands(stdin))
         try:
             agent.deliver(
                 ev.Loaded(
                     rows=database.load(),
                     managers=config.managers,
-                    certificate_role=_role(self._bundle),
+                    certificate_role=_node_role(self._bundle),
                     root_certificate_pem=self._bundle.root_pem,
                     description=description,
                     address=config.advertise_host,
@@ -244,19 +237,19 @@ class Process:
                 await names.close()
 
     def _images_changed(self) -> None:
-        self._deliver(ev.Described(self._describe()))
+        self._deliver_event(ev.Described(self._describe_node()))
 
-    def _deliver(self, event: ev.Event) -> None:
+    def _deliver_event(self, event: ev.Event) -> None:
         if self._agent is not None:
             self._agent.deliver(event)
 
-    def _describe(self) -> NodeDescription:
+    def _describe_node(self) -> api.NodeDescription:
         assert self._choice is not None
         description = describe(self._config, self._choice)
         if self._images is not None:
             description.images.CopyFrom(self._images.reported)
         # `swarm.node.description` has said so.
-        cut(description, FROM_NODE)
+        clamp_message(description, FROM_NODE)
         return description
 
     async def _start_names(self, choice: Choice) -> StackNames | None:
@@ -266,59 +259,59 @@ class Process:
             if not bridge:
                 return None
             redirect = Redirect(self._config.cluster_id, self._config.node_id, bridge)
-            names = StackNames(redirect, lambda message: self._report(do.Warn(message)))
+            names = StackNames(redirect, lambda message: self._on_notice(do.Warn(message)))
             await names.start()
         except (RuntimeFailed, RedirectError, OSError) as error:
-            self._report(
+            self._on_notice(
                 do.Warn(f"Services of a stack can't find each other by name on this node: {error}")
             )
             return None
         return names
 
-    def _report(self, report: Report) -> None:
-        self._reports.effect(report)
+    def _on_notice(self, report: NodeNotice) -> None:
+        self._events.write_notice(report)
         if isinstance(report, do.AllStopped):
             self._end.set()
 
-    async def _obey(self, stdin: asyncio.StreamReader) -> None:
+    async def _read_commands(self, stdin: asyncio.StreamReader) -> None:
         """Commands, until stdin ends: then the parent has ended, or wants us to."""
         while line := await stdin.readline():
             try:
-                self._command(json.loads(line))
+                self._handle_command(json.loads(line))
             except (ValueError, KeyError, TypeError, AttributeError) as error:
                 log.warning("a command that means nothing: %r", error)
         self._end.set()
 
-    def _command(self, command: dict[str, Any]) -> None:
+    def _handle_command(self, command: dict[str, Any]) -> None:
         assert self._agent is not None
         match command["cmd"]:
             case "renewed":
-                self._renewed(NodeBundle.from_texts(command["bundle"]))
+                self._set_bundle(NodeBundle.from_texts(command["bundle"]))
             case "settings":
-                self._take_over(command["settings"])
+                self._apply_settings(command["settings"])
             case "managers":
                 self._agent.deliver(ev.ManagersGiven(list(command["addresses"])))
             case "stop_all":
                 self._agent.deliver(ev.StopAll())
             case "stop":
                 if command.get("goodbye"):
-                    self._agent.deliver(ev.Goodbye())
+                    self._agent.deliver(ev.Deregister())
                 self._end.set()
             case other:
                 log.warning("unknown command %r", other)
 
-    def _renewed(self, bundle: NodeBundle) -> None:
+    def _set_bundle(self, bundle: NodeBundle) -> None:
         self._bundle = bundle
         assert self._agent is not None
-        self._agent.deliver(ev.CertificateRenewed(_role(self._bundle), self._bundle.root_pem))
+        self._agent.deliver(ev.CertificateRenewed(_node_role(self._bundle), self._bundle.root_pem))
 
-    def _take_over(self, settings: dict[str, Any]) -> None:
+    def _apply_settings(self, settings: dict[str, Any]) -> None:
         """Of what swarmd has read anew; keys are those of Config."""
         assert self._agent is not None
         assert self._choice is not None
         self._config = replace(self._config, **settings)
         logging.getLogger().setLevel(self._config.log_level.upper())
-        self._agent.deliver(ev.Described(self._describe()))
+        self._agent.deliver(ev.Described(self._describe_node()))
 
 
 def _runtime_with_tasks(database: Database, chosen: Path) -> str:
@@ -340,38 +333,38 @@ def remember_runtime(chosen: Path, name: str) -> None:
     fresh.rename(chosen)
 
 
-def _reason(asked_for: str, choice: Choice) -> str:
+def _runtime_reason(asked_for: str, choice: Choice) -> str:
     """Why this runtime, and what its users should know of it, in a line."""
     if choice.stays:
         return "this node already has tasks in it"
     if asked_for == "auto":
-        return explanation(choice) or "the first choice"
+        return explain_choice(choice) or "the first choice"
     if choice.runtime.name == "process":
         return "chosen with --runtime, tasks run as plain processes, without isolation"
     return "chosen with --runtime"
 
 
-def describe(config: Config, choice: Choice) -> NodeDescription:
+def describe(config: Config, choice: Choice) -> api.NodeDescription:
     memory = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
-    return NodeDescription(
+    return api.NodeDescription(
         hostname=config.hostname,
-        platform=Platform(architecture=platform.machine(), os=platform.system().lower()),
-        resources=Resources(
+        platform=api.Platform(architecture=platform.machine(), os=platform.system().lower()),
+        resources=api.Resources(
             nano_cpus=int((config.cpus or os.cpu_count() or 1) * 1e9),
             memory_bytes=config.memory_bytes or memory,
             generic=parse_generic_resources(config.generic_resources),
         ),
-        engine=EngineDescription(
+        engine=api.EngineDescription(
             engine_version=version("swarm"),
             labels=config.labels,
             runtime=choice.runtime.name,
-            runtime_reason=_reason(config.runtime, choice),
+            runtime_reason=_runtime_reason(config.runtime, choice),
         ),
     )
 
 
-def _role(bundle: NodeBundle) -> NodeRole.ValueType:
-    return NODE_ROLE_MANAGER if bundle.identity.role is Role.MANAGER else NODE_ROLE_WORKER
+def _node_role(bundle: NodeBundle) -> api.NodeRole.ValueType:
+    return api.NODE_ROLE_MANAGER if bundle.identity.role is Role.MANAGER else api.NODE_ROLE_WORKER
 
 
 def end_with_parent() -> None:
@@ -380,7 +373,7 @@ def end_with_parent() -> None:
         ctypes.CDLL(None, use_errno=True).prctl(_PR_SET_PDEATHSIG, signal.SIGTERM)
 
 
-async def _run(config_path: str) -> None:
+async def _run_process(config_path: str) -> None:
     stdin = asyncio.StreamReader(limit=1 << 20)
     await asyncio.get_running_loop().connect_read_pipe(
         lambda: asyncio.StreamReaderProtocol(stdin), sys.stdin
@@ -407,7 +400,7 @@ def main() -> int:
     prefer_this_process()
     allow_many_connections()
     try:
-        asyncio.run(_run(arguments.config))
+        asyncio.run(_run_process(arguments.config))
     except ConfigError as error:
         sys.stderr.write(f"The agent can't start: {error}\n")
         return 1

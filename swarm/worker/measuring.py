@@ -11,7 +11,7 @@ from typing import Any
 
 import grpc.aio
 
-from swarm.api.v1.usage_pb2 import MeasureRequest, MeasureResponse, TaskUsage
+from swarm import api
 from swarm.api.v1.usage_pb2_grpc import TaskNodeServicer
 from swarm.worker.runtime.port import ContainerState, Runtime, RuntimeFailed, RuntimeRefused
 
@@ -26,24 +26,24 @@ class TaskNode(TaskNodeServicer):
         self._guard = guard
         self._memory_bytes = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
 
-    async def Measure(self, request: MeasureRequest, context: Context) -> MeasureResponse:  # type: ignore[override]
+    async def Measure(self, request: api.MeasureRequest, context: Context) -> api.MeasureResponse:  # type: ignore[override]
         async with self._guard(context, "TaskNode", "Measure"):
             task_ids = list(request.task_ids) or [
                 found.task_id
                 for found in await self._runtime.list()
                 if found.state is ContainerState.RUNNING
             ]
-            usages = await asyncio.gather(*map(self._usage, task_ids))
-            return MeasureResponse(tasks=[usage for usage in usages if usage is not None])
+            usages = await asyncio.gather(*map(self._measure_task, task_ids))
+            return api.MeasureResponse(tasks=[usage for usage in usages if usage is not None])
         raise AssertionError("the guard ends the call")
 
-    async def _usage(self, task_id: str) -> TaskUsage | None:
+    async def _measure_task(self, task_id: str) -> api.TaskUsage | None:
         """None: it does not run any more."""
         try:
             stats = await self._runtime.stats(task_id)
         except (RuntimeFailed, RuntimeRefused):
             return None
-        return TaskUsage(
+        return api.TaskUsage(
             task_id=task_id,
             measured_at_ns=time.monotonic_ns(),
             cpu_total_ns=stats.cpu_total_ns,

@@ -9,14 +9,14 @@ from datetime import UTC, datetime
 import grpc
 import grpc.aio
 
-from swarm.api.v1.dispatcher_pb2 import AgentMessage
+from swarm import api
 from swarm.api.v1.dispatcher_pb2_grpc import DispatcherStub
 from swarm.security.clocks import clock_problem
 from swarm.worker.core.events import Event, Received, SessionClosed
 
 # Batches of log lines that may wait on a stream; heartbeats and statuses never wait for these.
 LOG_BATCHES_WAITING = 4
-_REFUSALS = (grpc.StatusCode.PERMISSION_DENIED, grpc.StatusCode.UNAUTHENTICATED)
+_REJECTIONS = (grpc.StatusCode.PERMISSION_DENIED, grpc.StatusCode.UNAUTHENTICATED)
 
 OpenChannel = Callable[[str], grpc.aio.Channel]
 
@@ -24,11 +24,11 @@ OpenChannel = Callable[[str], grpc.aio.Channel]
 class _Stream:
     def __init__(self, address: str) -> None:
         self.address = address
-        self.outgoing: asyncio.Queue[tuple[AgentMessage, bool] | None] = asyncio.Queue()
+        self.outgoing: asyncio.Queue[tuple[api.AgentMessage, bool] | None] = asyncio.Queue()
         self.log_room = asyncio.Semaphore(LOG_BATCHES_WAITING)
         self.task: asyncio.Task[None] | None = None
 
-    async def messages(self) -> AsyncIterator[AgentMessage]:
+    async def iter_messages(self) -> AsyncIterator[api.AgentMessage]:
         while (entry := await self.outgoing.get()) is not None:
             message, is_log = entry
             yield message
@@ -47,16 +47,16 @@ class ManagerStreams:
 
     def connect(self, session: int, address: str) -> None:
         stream = self._streams[session] = _Stream(address)
-        stream.task = asyncio.create_task(self._run(session, address, stream))
+        stream.task = asyncio.create_task(self._run_stream(session, address, stream))
         self._running.add(stream.task)
         stream.task.add_done_callback(self._running.discard)
 
-    def send(self, session: int, message: AgentMessage) -> None:
+    def send(self, session: int, message: api.AgentMessage) -> None:
         stream = self._streams.get(session)
         if stream is not None:
             stream.outgoing.put_nowait((message, False))
 
-    async def send_log(self, session: int, message: AgentMessage) -> None:
+    async def send_log(self, session: int, message: api.AgentMessage) -> None:
         """Waits while the manager takes no more. Raises ConnectionError after the session."""
         stream = self._streams.get(session)
         if stream is not None:
@@ -65,7 +65,7 @@ class ManagerStreams:
             raise ConnectionError("the session is over")
         stream.outgoing.put_nowait((message, True))
 
-    def channel_beside(self, session: int) -> grpc.aio.Channel | None:
+    def open_side_channel(self, session: int) -> grpc.aio.Channel | None:
         """Another one to the session's manager, for what outlives the session. None: it is over."""
         stream = self._streams.get(session)
         return self._open_channel(stream.address) if stream is not None else None
@@ -86,15 +86,15 @@ class ManagerStreams:
         await asyncio.gather(*self._running, return_exceptions=True)
         self._streams.clear()
 
-    async def _run(self, session: int, address: str, stream: _Stream) -> None:
+    async def _run_stream(self, session: int, address: str, stream: _Stream) -> None:
         reason, refused = "the manager ended the session", False
         try:
             async with self._open_channel(address) as channel:
-                async for message in DispatcherStub(channel).Session(stream.messages()):
+                async for message in DispatcherStub(channel).Session(stream.iter_messages()):
                     if self._streams.get(session) is stream:
                         self._deliver(Received(session, message))
         except grpc.aio.AioRpcError as error:
-            reason, refused = error.details() or "", error.code() in _REFUSALS
+            reason, refused = error.details() or "", error.code() in _REJECTIONS
             now = datetime.now(UTC)
             reason = await asyncio.to_thread(clock_problem, address, reason, now=now) or reason
         except Exception as error:

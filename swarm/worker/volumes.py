@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 
-from swarm.api.v1 import volume_pb2 as pb
+from swarm import api
 from swarm.api.v1.volume_pb2_grpc import VolumeNodeServicer
 from swarm.worker.measuring import Context, Guard
 from swarm.worker.runtime.port import Runtime, RuntimeFailed, RuntimeRefused
@@ -20,12 +20,12 @@ class VolumeNode(VolumeNodeServicer):
         self._guard = guard
 
     async def List(  # type: ignore[override]
-        self, request: pb.NodeVolumesRequest, context: Context
-    ) -> pb.NodeVolumesResponse:
+        self, request: api.NodeVolumesRequest, context: Context
+    ) -> api.NodeVolumesResponse:
         async with self._guard(context, "VolumeNode", "List"):
-            return pb.NodeVolumesResponse(
+            return api.NodeVolumesResponse(
                 volumes=[
-                    pb.Volume(
+                    api.Volume(
                         name=volume.name,
                         driver=volume.driver,
                         mountpoint=volume.mountpoint,
@@ -40,20 +40,20 @@ class VolumeNode(VolumeNodeServicer):
         raise AssertionError("the guard ends the call")
 
     async def Remove(  # type: ignore[override]
-        self, request: pb.RemoveNodeVolumesRequest, context: Context
-    ) -> pb.RemoveNodeVolumesResponse:
+        self, request: api.RemoveNodeVolumesRequest, context: Context
+    ) -> api.RemoveNodeVolumesResponse:
         async with self._guard(context, "VolumeNode", "Remove"):
             try:
-                removals = await asyncio.gather(*map(self._remove, request.names))
+                removals = await asyncio.gather(*map(self._remove_volume, request.names))
             finally:  # also if the manager has waited long enough
                 self._removed()
-            return pb.RemoveNodeVolumesResponse(removals=removals)
+            return api.RemoveNodeVolumesResponse(removals=removals)
         raise AssertionError("the guard ends the call")
 
-    async def _remove(self, name: str) -> pb.VolumeRemoval:
+    async def _remove_volume(self, name: str) -> api.VolumeRemoval:
         try:
-            return pb.VolumeRemoval(
+            return api.VolumeRemoval(
                 name=name, reclaimed_bytes=await self._runtime.volumes.remove(name)
             )
         except (RuntimeFailed, RuntimeRefused) as error:
-            return pb.VolumeRemoval(name=name, refusal=str(error))
+            return api.VolumeRemoval(name=name, refusal=str(error))

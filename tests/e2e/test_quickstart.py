@@ -118,9 +118,7 @@ def test_the_demonstration_leaves_an_existing_cluster_as_it_was(locals_: Locals)
 
 
 @pytest.mark.parametrize("runtime", ["oci", DOCKER], indirect=True)
-def test_containers_outlive_all_daemons_and_a_power_cut_ends_them(
-    locals_: Locals, runtime: str
-) -> None:
+def test_containers_survive_daemons_but_not_power_loss(locals_: Locals, runtime: str) -> None:
     local = locals_.up(3, 1, runtime)
     # Agents that start again on a busy machine are not to be given up meanwhile.
     local.do("swarm", "update", "--dispatcher-heartbeat", "30s")

@@ -75,7 +75,7 @@ def state(local: Local) -> str:
     return local.do("service", "inspect", "--format", "{{.UpdateStatus.State}}", "web").strip()
 
 
-def test_not_one_request_fails_in_an_update_a_rollback_and_a_drain(locals_: Locals) -> None:
+def test_no_request_fails_in_update_rollback_or_drain(locals_: Locals) -> None:
     local = locals_.up(1, 1, "oci" if os.geteuid() == 0 else "process")
     words = ("--name=web", "--replicas=2", f"-p={PORT}:8000", *UPDATE, *HEALTH, "swarm/demo")
     local.do("service", "create", *words)

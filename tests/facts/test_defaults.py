@@ -1,7 +1,6 @@
 """Docker Swarm's numbers, where they are ours."""
 
-from swarm.api.v1.service_pb2 import Service, ServiceSpec
-from swarm.api.v1.task_pb2 import TaskState
+from swarm import api
 from swarm.manager.core.allocator import ports
 from swarm.manager.core.orchestrator import node, restart, slot, update_status
 from swarm.manager.core.scheduler import nodes
@@ -14,7 +13,7 @@ SECOND = 1_000_000_000
 
 
 def test_states_of_tasks_have_swarmkits_numbers():
-    assert {name.removeprefix("TASK_STATE_"): number for name, number in TaskState.items()} == {
+    assert {name.removeprefix("TASK_STATE_"): number for name, number in api.TaskState.items()} == {
         "NEW": 0,
         "PENDING": 64,
         "ASSIGNED": 192,
@@ -51,7 +50,7 @@ def test_services():
     assert DEFAULT_STOP_GRACE_NS == 10 * SECOND
     assert slot.STOP_WAIT_NS == 60 * SECOND
     assert node.ORPHAN_AFTER_NS == 24 * 3600 * SECOND
-    config = update_status.config_of(Service(), ServiceSpec())
+    config = update_status.config_of(api.Service(), api.ServiceSpec())
     assert (config.parallelism, update_status.monitor_ns(config)) == (1, 5 * SECOND)
 
 

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 from daemons import Daemon, Daemons, leader_of, until
 
-from swarm.api.v1.daemon_pb2 import LOCAL_NODE_STATE_LOCKED
+from swarm import api
 
 NEEDS_UNLOCKING = "Swarm is encrypted and needs to be unlocked before it can be used."
 
@@ -66,7 +66,7 @@ def test_a_manager_is_out_until_somebody_gives_the_key(daemons: Daemons) -> None
 
     node.kill()
     node.start()
-    assert node.info().state == LOCAL_NODE_STATE_LOCKED
+    assert node.info().state == api.LOCAL_NODE_STATE_LOCKED
     assert "Swarm: locked" in swarmctl(node, "info")[1]
     for words in ("service", "ls"), ("swarm", "init", "--force-new-cluster"):
         code, said = swarmctl(node, *words)
@@ -123,7 +123,7 @@ def test_the_lock_follows_the_swarms_settings_on_every_manager(daemons: Daemons)
     assert secrets_in(away.state_dir)
     away.kill()
     away.start()
-    assert away.info().state != LOCAL_NODE_STATE_LOCKED
+    assert away.info().state != api.LOCAL_NODE_STATE_LOCKED
 
     assert swarmctl(here[0], "swarm", "update", "--autolock=false")[0] == 0
     until(lambda: not any((node.state_dir / "autolock").exists() for node in here))

@@ -120,7 +120,7 @@ def test_a_wheelhouse_may_be_named_from_where_one_is(
     assert wheelhouses == [tmp_path / "wheels"]
 
 
-def test_what_is_installed_is_for_all_users_and_asks_this_machine(tmp_path: Path) -> None:
+def test_install_ignores_umask_and_swarm_host(tmp_path: Path) -> None:
     """However careful the administrator's shell is, and whatever managers it names."""
     python = tmp_path / "venv/bin/python"
     python.parent.mkdir(parents=True)
@@ -187,7 +187,7 @@ def test_a_container_joins_as_soon_as_whom_it_is_to_join_answers(tmp_path: Path)
     assert (tmp_path / "tokens").read_text() == "SWMTKN\nSWMTKN\n"
 
 
-def test_a_container_leaves_its_own_control_group_to_those_of_tasks(tmp_path: Path) -> None:
+def test_entrypoint_moves_itself_to_a_child_cgroup(tmp_path: Path) -> None:
     """The kernel enables controllers in a group without processes only (version 2)."""
     groups = tmp_path / "cgroup"
     groups.mkdir()

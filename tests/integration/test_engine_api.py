@@ -106,7 +106,7 @@ def docker(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Docker]:
     made.close()
 
 
-def test_a_service_is_made_scaled_changed_rolled_back_and_removed(docker: Docker) -> None:
+def test_service_create_scale_update_rollback_remove(docker: Docker) -> None:
     options = ("--detach", "--no-resolve-image", "--name=web", "--replicas=2", "--env=A=1")
     service_id = docker.do("service", "create", *options, "swarm/demo")
     listed = "{{.ID}} {{.Name}} {{.Replicas}} {{.Image}}"

@@ -9,10 +9,8 @@ import grpc
 import pytest
 from daemons import Daemons, until
 
-from swarm.api.v1 import control_pb2 as control
-from swarm.api.v1.dispatcher_pb2 import AgentMessage, ManagerMessage
+from swarm import api
 from swarm.api.v1.dispatcher_pb2_grpc import DispatcherStub
-from swarm.api.v1.join_pb2 import JoinClusterRequest
 from swarm.node.addresses import JOIN_PORT
 from swarm.node.joining import join_cluster
 from swarm.security.certificates import create_request
@@ -30,18 +28,18 @@ async def test_extreme_values_in_every_message_stop_nobody() -> None:
     assert figures["writes"] > 0
 
 
-async def test_worker_that_describes_itself_with_mebibytes_stops_nobody() -> None:
+async def test_huge_node_description_stops_no_manager() -> None:
     """It says a MiB ten times, and 20 MiB once."""
     daemons = Daemons()
     try:
         first, *_ = await asyncio.to_thread(daemons.cluster, 3)
         tokens = await asyncio.to_thread(first.tokens)
         keys = create_request()
-        request = JoinClusterRequest(token=tokens.worker, csr_pem=keys.csr_pem, address="::1")
+        request = api.JoinClusterRequest(token=tokens.worker, csr_pem=keys.csr_pem, address="::1")
         bundle, joined = await join_cluster(tokens.join_addresses, request, keys)
 
-        async def messages() -> AsyncIterator[AgentMessage]:
-            yield AgentMessage(hello={})  # type: ignore[arg-type]
+        async def messages() -> AsyncIterator[api.AgentMessage]:
+            yield api.AgentMessage(hello={})  # type: ignore[arg-type]
             for number in range(10):
                 yield _described(MIB, number)
             yield _described(20 * MIB, 10)
@@ -52,7 +50,7 @@ async def test_worker_that_describes_itself_with_mebibytes_stops_nobody() -> Non
                 await _drain(call)
         assert "too large" in (ended.value.details() or "")
         for one in daemons.all:
-            request_ = control.CreateConfigRequest()
+            request_ = api.CreateConfigRequest()
             request_.spec.annotations.name, request_.spec.data = one.name, b"x"
             await asyncio.to_thread(one.control.CreateConfig, request_, timeout=5)
         node = (await asyncio.to_thread(first.node, joined.node_id)).node
@@ -67,7 +65,7 @@ def test_restart_delay_that_overflows_is_refused_in_a_line() -> None:
     daemons = Daemons()
     try:
         (one,) = daemons.cluster(1)
-        request = control.CreateServiceRequest()
+        request = api.CreateServiceRequest()
         request.spec.annotations.name = "forever"
         request.spec.task.container.image = "swarm/demo"
         request.spec.task.container.args.append("false")
@@ -81,13 +79,13 @@ def test_restart_delay_that_overflows_is_refused_in_a_line() -> None:
         daemons.close()
 
 
-async def _drain(call: grpc.aio.StreamStreamCall[AgentMessage, ManagerMessage]) -> None:
+async def _drain(call: grpc.aio.StreamStreamCall[api.AgentMessage, api.ManagerMessage]) -> None:
     async for _ in call:
         pass
 
 
-def _described(size: int, number: int) -> AgentMessage:
-    message = AgentMessage()
+def _described(size: int, number: int) -> api.AgentMessage:
+    message = api.AgentMessage()
     message.description.hostname = f"h{number}"
     message.description.engine.labels["x"] = "x" * size
     return message

@@ -13,11 +13,11 @@ from typing import Any
 
 import pytest
 
-from swarm.api.v1.image_pb2 import BuildSettings, FindImageResponse, Image
+from swarm import api
 from swarm.worker.images.builders import BuildahBuilder, Builder, EngineBuilder
 from swarm.worker.images.fetcher import ImageFetcher
 from swarm.worker.images.layout import Layout
-from swarm.worker.images.serving import take_bases
+from swarm.worker.images.serving import load_bases
 from swarm.worker.images.store import ImageStore
 from swarm.worker.runtime.demo import write_demo_image
 from swarm.worker.runtime.docker.runtime import DockerRuntime
@@ -83,10 +83,10 @@ def context_of(folder: Path, dockerfile: str) -> Path:
 
 async def built(builder: Builder, folder: Path, dockerfile: str, base: Path) -> tuple[Any, ...]:
     """The image in a store of its own, and what was said."""
-    await builder.take_base(BASE, base)
+    await builder.load_base(BASE, base)
     context = context_of(folder, dockerfile)
     said = ""
-    settings = BuildSettings(names=["app:1"], build_args={"WHO": "you", "TAG": "1"})
+    settings = api.BuildSettings(names=["app:1"], build_args={"WHO": "you", "TAG": "1"})
     async for text in builder.build(settings, context, folder / "result.tar"):
         said += text
     store = ImageStore(Layout(folder / "images"))
@@ -94,10 +94,10 @@ async def built(builder: Builder, folder: Path, dockerfile: str, base: Path) -> 
     return store, image, said
 
 
-def files(store: ImageStore, image: Image) -> dict[str, tuple[Any, ...]]:
+def files(store: ImageStore, image: api.Image) -> dict[str, tuple[Any, ...]]:
     """Of all layers, upper over lower."""
     found: dict[str, tuple[Any, ...]] = {}
-    for layer in store.layout.image(store.descriptor(image.id)).layers:
+    for layer in store.layout.read_image(store.get_descriptor(image.id)).layers:
         with tarfile.open(store.layout.blob_path(layer)) as tar:
             for member in tar:
                 content = tar.extractfile(member) if member.isreg() else None
@@ -111,9 +111,9 @@ def files(store: ImageStore, image: Image) -> dict[str, tuple[Any, ...]]:
     return found
 
 
-def config(store: ImageStore, image: Image) -> dict[str, Any]:
+def config(store: ImageStore, image: api.Image) -> dict[str, Any]:
     """What a container is made of."""
-    whole = store.layout.image(store.descriptor(image.id)).config
+    whole = store.layout.read_image(store.get_descriptor(image.id)).config
     names = (
         "Env", "Cmd", "Entrypoint", "WorkingDir", "User", "ExposedPorts", "Volumes", "Labels",
         "StopSignal", "Healthcheck", "Shell", "OnBuild",
@@ -168,12 +168,12 @@ async def _both_build(dockerd: Path, tmp_path: Path) -> None:
         await runtime.close()
 
 
-async def test_an_image_begins_with_the_demonstration_image_and_no_registry(tmp_path: Path) -> None:
+async def test_build_from_demo_image_needs_no_registry(tmp_path: Path) -> None:
     builder = BuildahBuilder(tmp_path / "buildah")
     store = ImageStore(Layout(tmp_path / "images"))
-    settings = BuildSettings(names=["app:1"], bases=["swarm/demo=", "a.registrys/image="])
+    settings = api.BuildSettings(names=["app:1"], bases=["swarm/demo=", "a.registrys/image="])
     fetcher = ImageFetcher(store, "node", no_manager, lambda *_: pytest.fail("no peer is asked"))
-    await take_bases(builder, settings, tmp_path, store, fetcher)
+    await load_bases(builder, settings, tmp_path, store, fetcher)
     context = context_of(tmp_path, "FROM swarm/demo\nCOPY deep/file /www/\n")
     said = [text async for text in builder.build(settings, context, tmp_path / "result.tar")]
     assert not [line for line in said if "Trying to pull" in line]
@@ -182,5 +182,5 @@ async def test_an_image_begins_with_the_demonstration_image_and_no_registry(tmp_
     assert config(store, image)["Cmd"] == ["/bin/demo"]
 
 
-async def no_manager(digest: str) -> FindImageResponse:
+async def no_manager(digest: str) -> api.FindImageResponse:
     raise AssertionError(digest)

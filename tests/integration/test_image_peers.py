@@ -100,9 +100,7 @@ def six() -> Iterator[dict[str, Any]]:
 
 
 @pytest.mark.timeout(300)
-def test_one_dies_and_one_lies_and_the_first_sends_little_more_than_one_copy(
-    six: dict[str, Any], tmp_path: Path
-) -> None:
+def test_source_sends_about_one_copy_despite_bad_peers(six: dict[str, Any], tmp_path: Path) -> None:
     root = create_root(CLUSTER, now=datetime.now(UTC))
     manager = a_manager(root)
     archive = tmp_path / "image.tar"
@@ -118,7 +116,7 @@ def test_one_dies_and_one_lies_and_the_first_sends_little_more_than_one_copy(
         before = nodes[0].sent_bytes()
         for node in nodes[1:]:
             peers = [(peer.id, peer.address) for peer in nodes if peer is not node]
-            ticket = tickets.issue(manager, node.id, now=datetime.now(UTC)).hex()
+            ticket = tickets.issue_ticket(manager, node.id, now=datetime.now(UTC)).hex()
             node.tell(image=nodes[0].image, peers=peers, ticket=ticket)
         victim, *survivors = nodes[1:]
         assert victim.hear()["event"] == "half"

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 from registry import Registry, serve_registry
 
-from swarm.api.v1.image_pb2 import FindImageRequest, FindImageResponse
+from swarm import api
 from swarm.cli.client.registry_logins import Login
 from swarm.security.certificates import (
     create_request,
@@ -48,7 +48,7 @@ async def test_three_errors_and_two_images(registry: str, tmp_path: Path) -> Non
     await pull(runtime, f"{registry}/public/app:1", "", archive)
     store = ImageStore(Layout(tmp_path / "images"))
     (image,) = await store.load(archive, ["app:1"])
-    config = store.config(image.id)
+    config = store.read_config(image.id)
     assert f"sha256:{hashlib.sha256(config).hexdigest()}" in Registry.blobs
 
     login = json.dumps({"username": "me", "password": "secret"}).encode()
@@ -66,40 +66,42 @@ async def test_three_errors_and_two_images(registry: str, tmp_path: Path) -> Non
         await pull(runtime, "127.0.0.1:9/app:1", "", tmp_path / "nothing.tar")
 
 
-async def test_a_task_is_given_what_the_swarm_has_first_then_what_its_registry_has(
-    registry: str, tmp_path: Path
-) -> None:
+async def test_cluster_image_is_preferred_to_registry(registry: str, tmp_path: Path) -> None:
     layout, bundle = Layout(tmp_path / "images"), a_bundle()
     runtime = OciRuntime(Identity("cluster", "node"), tmp_path / "oci", layout=layout)
     images = NodeImages(layout, "cluster", "node", runtime, lambda: bundle, lambda: None)
     asked: list[str] = []
 
-    async def find(wanted: FindImageRequest) -> FindImageResponse:
+    async def find(wanted: api.FindImageRequest) -> api.FindImageResponse:
         asked.append(wanted.reference or wanted.digest)
         if wanted.reference == "built/here:1":
-            return FindImageResponse(image=built)
+            return api.FindImageResponse(image=built)
         raise UnknownImage("unknown", "image")
 
-    images._find = find  # pyright: ignore[reportAttributeAccessIssue] - managers, in the test
+    images._find_image = find  # pyright: ignore[reportAttributeAccessIssue] - managers, in the test
     await write_demo_image(tmp_path / "built.tar", "built/here:1")
     (built,) = await images.store.load(tmp_path / "built.tar")
 
     async def provided(image: str, registry_auth: str = "") -> str:
         run = TaskRun("t", "t", image, registry_auth=registry_auth)
-        return (await images.provide(run)).image
+        return (await images.provide_image(run)).image
 
     assert await provided("built/here:1") == f"built/here:1@{built.id}"
     seen = len(Registry.asked)
     name = f"{registry}/private/app:1"
-    auth = Login("me", "secret").header(registry)
-    for wrong in ("", Login("me", "wrong").header(registry), Login("me", "secret").header("other")):
+    auth = Login("me", "secret").to_header(registry)
+    for wrong in (
+        "",
+        Login("me", "wrong").to_header(registry),
+        Login("me", "secret").to_header("other"),
+    ):
         with pytest.raises(RuntimeRefused, match="refused the login"):
             await provided(name, wrong)
     with pytest.raises(RuntimeFailed, match=r"can't be reached .*not in the cluster either"):
         await provided("127.0.0.1:9/app:1")
     kept = await provided(name, auth)
     assert kept.startswith(f"{name}@sha256:")
-    await runtime.images.image(kept)
+    await runtime.images.get_image(kept)
     by_digest = f"{registry}/public/app@{Registry.tags['public/app:1']}"
     pinned = await provided(by_digest)
     assert pinned.startswith(f"{registry}/public/app@sha256:")

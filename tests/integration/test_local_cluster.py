@@ -67,12 +67,12 @@ def test_two_clusters_at_once(locals_: Locals) -> None:
     assert other.answer("worker-1", 8099)["service"] == "web"
 
 
-def test_a_power_cut_takes_the_tasks_and_a_start_brings_the_node_back(locals_: Locals) -> None:
+def test_kill_stops_tasks_and_start_restores_node(locals_: Locals) -> None:
     local = locals_.up(1, 1)
     local.do("service", "create", "--name", "web", "--mode", "global", "swarm/demo")
     before = local.running("web")
     lost = next(task for task, node in before.items() if node == "worker-1")
-    family = processes.family(record.load(local.folder).node("worker-1"))
+    family = processes.daemon_and_agent(record.load(local.folder).node("worker-1"))
     assert len(family) == 2  # daemon and agent
     local.do("local", "kill", "worker-1")
     assert not any(is_alive(process) for process in family)
@@ -141,7 +141,7 @@ def test_an_up_that_is_ended_leaves_nothing(locals_: Locals, number: signal.Sign
         assert processes_of(local.folder) == []
 
 
-def test_a_daemon_that_dies_on_the_way_is_named_with_its_last_words(locals_: Locals) -> None:
+def test_daemon_crash_during_up_is_reported_with_log(locals_: Locals) -> None:
     local = locals_.folder()
     words = ["local", "up", "--dir", str(local.folder), "--runtime", "process"]
     manager = local.folder / "manager-1"
@@ -168,7 +168,7 @@ def test_a_recycled_pid_is_not_signalled(locals_: Locals) -> None:
     local.do("local", "kill", "--daemon-only", "manager-1")
     with subprocess.Popen(["sleep", "60"]) as other:
         (node.state_dir / "swarmd.pid").write_text(f"[{other.pid}, 1]")
-        assert processes.daemon(node) is None
+        assert processes.find_daemon(node) is None
         local.do("local", "down")
         assert other.poll() is None
         other.kill()

@@ -7,7 +7,7 @@ import grpc
 import grpc.aio
 import pytest
 
-from swarm.api.v1.daemon_pb2 import InfoRequest, InfoResponse
+from swarm import api
 from swarm.api.v1.daemon_pb2_grpc import DaemonServicer, add_DaemonServicer_to_server
 from swarm.api.v1.daemon_pb2_grpc import DaemonStub as Stub
 from swarm.manager.api.authorization import caller_of
@@ -20,7 +20,7 @@ class SaysWho(DaemonServicer):
     async def Info(self, request, context):
         caller = caller_of(context)
         assert caller.role is Role.LOCAL
-        return InfoResponse(hostname=caller.who, error="x" * 300_000)
+        return api.InfoResponse(hostname=caller.who, error="x" * 300_000)
 
 
 @pytest.mark.parametrize("folder", ["behind", "x" * 90], ids=["in its folder", "a name too long"])
@@ -36,7 +36,7 @@ async def test_the_peers_uid_reaches_the_handler(tmp_path: Path, folder: str) ->
         credentials = grpc.local_channel_credentials(grpc.LocalConnectionType.UDS)
         async with grpc.aio.secure_channel(f"unix:{tmp_path}/s.sock", credentials) as channel:
             for _ in range(3):
-                answer = await Stub(channel).Info(InfoRequest(), timeout=10)
+                answer = await Stub(channel).Info(api.InfoRequest(), timeout=10)
         assert answer.hostname == f"uid {os.getuid()}"
         assert len(answer.error) == 300_000
     finally:

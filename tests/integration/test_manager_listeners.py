@@ -16,36 +16,13 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.serialization import Encoding, load_pem_private_key
 
-from swarm.api.v1 import control_pb2 as control
-from swarm.api.v1.calls_pb2 import Call, CallBatch
-from swarm.api.v1.cluster_pb2 import AdminCertificate
+from swarm import api
 from swarm.api.v1.control_pb2_grpc import ControlStub
-from swarm.api.v1.daemon_pb2 import InitRequest
 from swarm.api.v1.daemon_pb2_grpc import DaemonStub
-from swarm.api.v1.dispatcher_pb2 import AgentMessage, SessionHello, StatusReport, TaskStatusUpdate
 from swarm.api.v1.dispatcher_pb2_grpc import DispatcherStub
-from swarm.api.v1.join_pb2 import JoinClusterRequest, RenewCertificateRequest
 from swarm.api.v1.join_pb2_grpc import CertificatesStub, JoinStub
-from swarm.api.v1.managers_pb2 import JoinRaftRequest
 from swarm.api.v1.managers_pb2_grpc import ManagersStub
-from swarm.api.v1.node_pb2 import (
-    NODE_ROLE_MANAGER,
-    NODE_ROLE_WORKER,
-    Member,
-    NodeDescription,
-)
-from swarm.api.v1.raft_pb2 import Message, RaftBatch, SnapshotChunk
 from swarm.api.v1.raft_pb2_grpc import RaftStub
-from swarm.api.v1.service_pb2 import ServiceSpec
-from swarm.api.v1.store_pb2 import (
-    TABLE_SERVICE,
-    Change,
-    Object,
-    SnapshotHeader,
-    SnapshotPiece,
-    Transaction,
-)
-from swarm.api.v1.task_pb2 import TASK_STATE_RUNNING, TaskStatus
 from swarm.manager.api.authorization import FORWARDED_FOR
 from swarm.manager.api.calls import CallStream
 from swarm.manager.core.store.snapshot import FORMAT
@@ -57,7 +34,7 @@ from swarm.node.bootstrap import create_cluster
 from swarm.node.config import NodeConfig
 from swarm.node.daemon_api import ControlOnSocket
 from swarm.node.joining import JoinError, join_cluster
-from swarm.node.manager_server import ManagerRole
+from swarm.node.manager_server import ManagerServer
 from swarm.node.node import Node
 from swarm.node.state import StateFolder
 from swarm.security.certificates import (
@@ -92,10 +69,10 @@ class OneManager:
         self.config = NodeConfig(state_dir=folder, socket=folder / "sock", hostname="m1")
         self.addresses = addresses
         self.state, self.bundle = create_cluster(
-            self.config, StateFolder(folder), addresses, InitRequest()
+            self.config, StateFolder(folder), addresses, api.InitRequest()
         )
         self.stopped: list[str] = []
-        self.role = ManagerRole(
+        self.role = ManagerServer(
             self.config,
             StateFolder(folder),
             addresses,
@@ -122,10 +99,10 @@ class OneManager:
 
     async def join(self, token: str, hostname: str = "w1"):
         keys = create_request()
-        request = JoinClusterRequest(
+        request = api.JoinClusterRequest(
             token=token,
             csr_pem=keys.csr_pem,
-            description=NodeDescription(hostname=hostname),
+            description=api.NodeDescription(hostname=hostname),
             address="127.0.0.1",
         )
         return await join_cluster([self.addresses.join_address], request, keys)
@@ -162,12 +139,12 @@ async def refused(call: "asyncio.Future[object]") -> tuple[grpc.StatusCode, str]
     return caught.value.code(), caught.value.details() or ""
 
 
-def a_service(name: str) -> control.CreateServiceRequest:
-    spec = ServiceSpec()
+def a_service(name: str) -> api.CreateServiceRequest:
+    spec = api.ServiceSpec()
     spec.annotations.name = name
     spec.task.container.image = "swarm/demo"
     spec.replicated.replicas = 0
-    return control.CreateServiceRequest(request_id=secrets.token_hex(8), spec=spec)
+    return api.CreateServiceRequest(request_id=secrets.token_hex(8), spec=spec)
 
 
 Asks = Callable[[grpc.aio.Channel], "ControlAsyncStub"]
@@ -183,9 +160,7 @@ def asks(request: pytest.FixtureRequest) -> Asks:
     return request.param
 
 
-async def test_an_admin_certificate_uses_the_control_api_and_is_written_down(
-    manager: OneManager, asks: Asks
-) -> None:
+async def test_admin_can_use_control_api_and_is_recorded(manager: OneManager, asks: Asks) -> None:
     async with manager.admin("alice") as channel:
         answer = await asks(channel).CreateService(a_service("web"), timeout=10)
     row = manager.store.revision_row(answer.service.service.id, 1)
@@ -193,12 +168,12 @@ async def test_an_admin_certificate_uses_the_control_api_and_is_written_down(
     assert row.who == "admin alice"
 
 
-async def test_who_watches_on_the_socket_is_told_when_this_node_is_no_manager_any_more(
+async def test_socket_watch_ends_when_node_stops_managing(
     manager: OneManager,
 ) -> None:
     context = SimpleNamespace(time_remaining=lambda: None)
     on_socket = ControlOnSocket(cast("Node", SimpleNamespace(manager_role=manager.role)))
-    news = on_socket.Watch(control.WatchRequest(tables=[TABLE_SERVICE]), context)
+    news = on_socket.Watch(api.WatchRequest(tables=[api.TABLE_SERVICE]), context)
     assert (await anext(news)).current
     waiting = asyncio.ensure_future(anext(news))
     await asyncio.sleep(0.1)
@@ -212,26 +187,28 @@ async def test_who_joins_a_lone_manager_is_told_its_address_of_now(manager: OneM
     need not reach."""
     (before,) = manager.store.members()
     now = Addresses("0.0.0.0", "203.0.113.7", 2377)
-    await manager.role.renew_addresses(now, is_given=False)
+    await manager.role.update_addresses(now, is_given=False)
     assert list(manager.store.members()) == [before]
-    await manager.role.renew_addresses(now, is_given=True)
+    await manager.role.update_addresses(now, is_given=True)
     (member,) = manager.store.members()
     assert (member.address, member.join_address) == ("203.0.113.7:2378", "203.0.113.7:2377")
     _, answer = await manager.join(manager.token("worker"))
     assert [one.address for one in answer.managers] == ["203.0.113.7:2378"]
-    revision = manager.store.revision
-    await manager.role.renew_addresses(now, is_given=True)
-    assert manager.store.revision == revision
+    revision = manager.store.store_version
+    await manager.role.update_addresses(now, is_given=True)
+    assert manager.store.store_version == revision
 
 
-async def test_one_of_several_managers_keeps_the_address_that_others_know(
+async def test_manager_with_peers_keeps_its_known_address(
     manager: OneManager,
 ) -> None:
     """They could not reach it at a wrong one, and could not be told the right one any more."""
     (before,) = manager.store.members()
-    other = Member(id="7", raft_id=7, node_id="n7", learner=True, address="203.0.113.8:2378")
-    await manager.role.manager.propose(Transaction(changes=[Change(create=Object(member=other))]))
-    await manager.role.renew_addresses(Addresses("0.0.0.0", "203.0.113.7", 2377), is_given=True)
+    other = api.Member(id="7", raft_id=7, node_id="n7", learner=True, address="203.0.113.8:2378")
+    await manager.role.manager.propose(
+        api.Transaction(changes=[api.Change(create=api.Object(member=other))])
+    )
+    await manager.role.update_addresses(Addresses("0.0.0.0", "203.0.113.7", 2377), is_given=True)
     assert manager.store.member(before.raft_id) == before
 
 
@@ -262,14 +239,16 @@ async def test_a_stranger_who_asks_nothing_holds_no_connection(
         await one.role.stop()
 
 
-async def test_a_manager_that_is_lost_is_looked_for_where_it_says_if_it_answers_there(
+async def test_lost_manager_gets_new_address_if_reachable(
     manager: OneManager, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Not a loopback address, say, at which the leader would find itself."""
     bundle, _ = await manager.join(manager.token("manager"))
-    lost = Member(id="7", raft_id=7, node_id=bundle.identity.node_id, address="203.0.113.8:2378")
-    change = Change(create=Object(member=lost))
-    await manager.role.manager.propose(Transaction(changes=[change]))
+    lost = api.Member(
+        id="7", raft_id=7, node_id=bundle.identity.node_id, address="203.0.113.8:2378"
+    )
+    change = api.Change(create=api.Object(member=lost))
+    await manager.role.manager.propose(api.Transaction(changes=[change]))
     monkeypatch.setattr(manager.role.manager.core, "reachable_members", lambda: frozenset({1}))
     server = grpc.aio.server()
     port = server.add_secure_port("127.0.0.1:0", node_server_credentials(lambda: bundle))
@@ -278,8 +257,8 @@ async def test_a_manager_that_is_lost_is_looked_for_where_it_says_if_it_answers_
         (manager.addresses.node_address, lost.address),
         (f"127.0.0.1:{port}", f"127.0.0.1:{port}"),
     ):
-        manager.role.manager.introduced(7, address)
-        await manager.role.renew_addresses(manager.addresses, is_given=True)
+        manager.role.manager.introduce_peer(7, address)
+        await manager.role.update_addresses(manager.addresses, is_given=True)
         found = manager.store.member(7)
         assert found is not None
         assert found.address == after
@@ -299,12 +278,12 @@ async def test_a_manager_that_answers_where_it_is_known_stays_there(
         for host in ("127.0.0.1", "127.0.0.2")
     )
     await server.start()
-    member = Member(id="7", raft_id=7, node_id=bundle.identity.node_id, address=known)
-    change = Change(create=Object(member=member))
-    await manager.role.manager.propose(Transaction(changes=[change]))
+    member = api.Member(id="7", raft_id=7, node_id=bundle.identity.node_id, address=known)
+    change = api.Change(create=api.Object(member=member))
+    await manager.role.manager.propose(api.Transaction(changes=[change]))
     monkeypatch.setattr(manager.role.manager.core, "reachable_members", lambda: frozenset({1}))
-    manager.role.manager.introduced(7, other)
-    await manager.role.renew_addresses(manager.addresses, is_given=True)
+    manager.role.manager.introduce_peer(7, other)
+    await manager.role.update_addresses(manager.addresses, is_given=True)
     found = manager.store.member(7)
     assert found is not None
     assert found.address == known
@@ -314,10 +293,10 @@ async def test_a_manager_that_answers_where_it_is_known_stays_there(
 async def test_a_worker_is_no_user_and_no_manager(manager: OneManager, asks: Asks) -> None:
     bundle, _ = await manager.join(manager.token("worker"))
     async with manager.channel(bundle) as channel:
-        code, said = await refused(asks(channel).ListServices(control.ListServicesRequest()))
+        code, said = await refused(asks(channel).ListServices(api.ListServicesRequest()))
         assert code is grpc.StatusCode.PERMISSION_DENIED
         assert "\n" not in said
-        code, _ = await refused(ManagersStub(channel).JoinRaft(JoinRaftRequest()))
+        code, _ = await refused(ManagersStub(channel).JoinRaft(api.JoinRaftRequest()))
         assert code is grpc.StatusCode.PERMISSION_DENIED
         metadata = ((FORWARDED_FOR, "uid 0"),)
         code, _ = await refused(asks(channel).CreateService(a_service("evil"), metadata=metadata))
@@ -331,16 +310,14 @@ async def test_a_worker_is_no_user_and_no_manager(manager: OneManager, asks: Ask
 
 async def _write_and_finish(stream: grpc.aio.StreamUnaryCall) -> object:
     try:
-        await stream.write(RaftBatch())
+        await stream.write(api.RaftBatch())
         await stream.done_writing()
     except asyncio.InvalidStateError:
         pass
     return await stream
 
 
-async def test_a_manager_certificate_calls_the_control_api_only_for_somebody(
-    manager: OneManager, asks: Asks
-) -> None:
+async def test_manager_calls_control_api_only_for_a_user(manager: OneManager, asks: Asks) -> None:
     bundle, _ = await manager.join(manager.token("manager"))
     async with manager.channel(bundle) as channel:
         code, _ = await refused(asks(channel).CreateService(a_service("web")))
@@ -367,10 +344,10 @@ async def test_many_calls_on_one_stream_are_answered_each_by_itself(manager: One
         entries = manager.role.manager.core.consensus.applied_index - index
         assert entries < 50, "what comes together is one entry"
 
-        late = leader.ListServices(control.ListServicesRequest(), timeout=0)
+        late = leader.ListServices(api.ListServicesRequest(), timeout=0)
         assert (await refused(late))[0] is grpc.StatusCode.DEADLINE_EXCEEDED
         await calls.close()
-        again = await leader.ListServices(control.ListServicesRequest())
+        again = await leader.ListServices(api.ListServicesRequest())
         assert len(again.services) == 100, "the next call opens another stream"
 
 
@@ -378,8 +355,8 @@ async def test_a_stream_takes_single_calls_of_the_control_api_alone(manager: One
     async with manager.admin() as channel:
         stream = ControlStub(channel).Calls()
         methods = ("Control/Watch", "Control/RegisterImages", "Daemon/Info", "Daemon/Init", "x")
-        calls = [Call(number=n, method=f"/swarm.api.v1.{m}") for n, m in enumerate(methods)]
-        await stream.write(CallBatch(calls=calls))
+        calls = [api.Call(number=n, method=f"/swarm.api.v1.{m}") for n, m in enumerate(methods)]
+        await stream.write(api.CallBatch(calls=calls))
         await stream.done_writing()
         codes = {a.number: a.code async for batch in stream for a in batch.answers}
     invalid, denied = (
@@ -389,15 +366,13 @@ async def test_a_stream_takes_single_calls_of_the_control_api_alone(manager: One
     assert [codes[n] for n in range(5)] == [invalid, denied, invalid, denied, denied]
 
 
-def admin_request(name: str = "ann", **fields: object) -> control.CreateAdminCertificateRequest:
-    return control.CreateAdminCertificateRequest(
+def admin_request(name: str = "ann", **fields: object) -> api.CreateAdminCertificateRequest:
+    return api.CreateAdminCertificateRequest(
         request_id=secrets.token_hex(8), csr_pem=create_request().csr_pem, name=name, **fields
     )
 
 
-async def test_an_administrators_certificate_is_made_for_users_only_and_noted(
-    manager: OneManager, asks: Asks
-) -> None:
+async def test_admin_certificate_is_issued_only_to_users(manager: OneManager, asks: Asks) -> None:
     worker, _ = await manager.join(manager.token("worker"))
     other, _ = await manager.join(manager.token("manager"), "m2")
     denied = grpc.StatusCode.PERMISSION_DENIED
@@ -426,7 +401,7 @@ async def test_an_administrators_certificate_is_made_for_users_only_and_noted(
     assert row.expires_at_ns - row.issued_at_ns == 3600 * 10**9
 
 
-async def test_a_request_for_an_administrators_certificate_that_can_not_be(
+async def test_invalid_admin_certificate_request_is_rejected(
     manager: OneManager, asks: Asks
 ) -> None:
     async with manager.admin() as channel:
@@ -437,18 +412,18 @@ async def test_a_request_for_an_administrators_certificate_that_can_not_be(
             (admin_request(name="a" * 65), "1 to 64 letters"),
             (admin_request(lifetime_ns=1), "at least 1h"),
             (admin_request(lifetime_ns=-5), "at least 1h"),
-            (control.CreateAdminCertificateRequest(name="ann"), "not a certificate request"),
+            (api.CreateAdminCertificateRequest(name="ann"), "not a certificate request"),
         ):
             code, said = await refused(ask(request))
             assert code is grpc.StatusCode.INVALID_ARGUMENT
             assert words in said
             assert "\n" not in said
-        code, said = await refused(DaemonStub(channel).Init(InitRequest()))
+        code, said = await refused(DaemonStub(channel).Init(api.InitRequest()))
         assert code is grpc.StatusCode.UNIMPLEMENTED, "this manager has no daemon around it"
     assert not noted(manager)
 
 
-def noted(manager: OneManager) -> list[AdminCertificate]:
+def noted(manager: OneManager) -> list[api.AdminCertificate]:
     cluster = manager.store.cluster()
     assert cluster is not None
     return list(cluster.admin_certificates)
@@ -458,17 +433,17 @@ async def test_a_node_that_was_removed_is_told_so(manager: OneManager) -> None:
     bundle, answer = await manager.join(manager.token("worker"))
     async with manager.admin() as channel:
         await ControlStub(channel).RemoveNode(
-            control.RemoveNodeRequest(request_id="r1", reference=answer.node_id, force=True)
+            api.RemoveNodeRequest(request_id="r1", reference=answer.node_id, force=True)
         )
     async with manager.channel(bundle) as channel:
         code, said = await refused(
-            CertificatesStub(channel).RenewCertificate(RenewCertificateRequest())
+            CertificatesStub(channel).RenewCertificate(api.RenewCertificateRequest())
         )
     assert code is grpc.StatusCode.PERMISSION_DENIED
     assert "removed" in said
 
 
-async def test_a_manager_that_was_away_hears_a_leader_that_has_joined_since(
+async def test_returning_manager_accepts_newly_joined_leader(
     manager: OneManager, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Its log does not tell of that node, and only that node could send what does."""
@@ -487,16 +462,16 @@ async def test_a_manager_that_was_away_hears_a_leader_that_has_joined_since(
         assert code is grpc.StatusCode.PERMISSION_DENIED, "with a leader it would be known"
         monkeypatch.setattr(manager.role.manager, "read", _no_leader)
         await _write_and_finish(RaftStub(channel).Stream())
-        code, _ = await refused(ManagersStub(channel).JoinRaft(JoinRaftRequest()))
+        code, _ = await refused(ManagersStub(channel).JoinRaft(api.JoinRaftRequest()))
         assert code is grpc.StatusCode.UNAVAILABLE
         # One that was removed is no newcomer, whatever raft id it names.
-        removed = Member(raft_id=77, node_id=newcomer.identity.node_id, removed=True)
+        removed = api.Member(raft_id=77, node_id=newcomer.identity.node_id, removed=True)
         store = manager.role.manager.store
         monkeypatch.setattr(type(store), "members", lambda _: [removed])
         code, _ = await refused(RaftStub(channel).Stream())  # type: ignore[arg-type]
         assert code is grpc.StatusCode.UNAVAILABLE
         # Nor has one left the group whose node alone is gone: there may be no quorum without it.
-        member = Member(raft_id=78, node_id=newcomer.identity.node_id)
+        member = api.Member(raft_id=78, node_id=newcomer.identity.node_id)
         monkeypatch.setattr(type(store), "members", lambda _: [removed, member])
         await _write_and_finish(RaftStub(channel).Stream())
 
@@ -522,26 +497,28 @@ async def test_certificates_of_others_and_old_ones_do_not_get_in(manager: OneMan
     ):
         caller = NodeBundle(key, certificate, manager.root.certificate_pem)
         async with manager.channel(caller) as channel:
-            code, _ = await refused(ManagersStub(channel).JoinRaft(JoinRaftRequest(), timeout=3))
+            code, _ = await refused(
+                ManagersStub(channel).JoinRaft(api.JoinRaftRequest(), timeout=3)
+            )
             assert code in (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED)
 
 
-async def test_a_manager_whose_certificate_has_run_out_signs_its_next_one(
+async def test_manager_renews_its_own_expired_certificate(
     manager: OneManager,
 ) -> None:
     """After months without power there is nobody else who could."""
     node = Node(manager.config)
     old = expired(manager.bundle.certificate_pem, manager.root)
     manager.bundle = NodeBundle(manager.bundle.key_pem, old, manager.bundle.root_pem)
-    node.membership.begin(manager.state, manager.bundle)
-    node._management.role = manager.role
-    await node._renew()
+    node.membership.set_identity(manager.state, manager.bundle)
+    node._lifecycle.role = manager.role
+    await node._renew_certificate()
     manager.bundle = node.membership.bundle
     assert validity_of(manager.bundle.certificate_pem)[1] > datetime.now(UTC) + timedelta(days=80)
     async with manager.channel(manager.bundle) as channel:
         ask = CertificatesStub(channel).RenewCertificate
-        answer = await ask(RenewCertificateRequest(csr_pem=create_request().csr_pem))
-    assert answer.role == NODE_ROLE_MANAGER
+        answer = await ask(api.RenewCertificateRequest(csr_pem=create_request().csr_pem))
+    assert answer.role == api.NODE_ROLE_MANAGER
 
 
 def expired(certificate_pem: bytes, root: KeyPair) -> bytes:
@@ -566,9 +543,9 @@ def expired(certificate_pem: bytes, root: KeyPair) -> bytes:
 
 async def test_tokens_choose_the_role_and_wrong_ones_are_refused(manager: OneManager) -> None:
     _, worker = await manager.join(manager.token("worker"))
-    assert worker.role == NODE_ROLE_WORKER
+    assert worker.role == api.NODE_ROLE_WORKER
     bundle, joined = await manager.join(manager.token("manager"), "m2")
-    assert joined.role == NODE_ROLE_MANAGER
+    assert joined.role == api.NODE_ROLE_MANAGER
     assert bundle.identity.role is Role.MANAGER
     with pytest.raises((JoinError, SecurityError), match="token"):
         await manager.join(manager.token("worker")[:-5] + "aaaaa")
@@ -588,10 +565,10 @@ async def test_a_token_of_another_cluster_shows_its_secret_to_nobody(
 
 async def test_joining_again_with_the_same_key_is_the_same_node(manager: OneManager) -> None:
     keys = create_request()
-    request = JoinClusterRequest(
+    request = api.JoinClusterRequest(
         token=manager.token("worker"),
         csr_pem=keys.csr_pem,
-        description=NodeDescription(hostname="w"),
+        description=api.NodeDescription(hostname="w"),
         address="127.0.0.1",
     )
     root = manager.root.certificate_pem
@@ -605,7 +582,7 @@ async def test_joining_again_with_the_same_key_is_the_same_node(manager: OneMana
 async def test_the_join_listener_takes_no_large_messages(manager: OneManager) -> None:
     root = manager.root.certificate_pem
     async with join_channel(manager.addresses.join_address, root) as channel:
-        request = JoinClusterRequest(token="x" * 200_000)
+        request = api.JoinClusterRequest(token="x" * 200_000)
         code, _ = await refused(JoinStub(channel).JoinCluster(request))
     assert code is grpc.StatusCode.RESOURCE_EXHAUSTED
 
@@ -620,14 +597,14 @@ async def test_no_secret_in_what_users_and_nodes_see(manager: OneManager) -> Non
         made = await stub.CreateService(request)
         (stored,) = manager.store.services()
         assert stored.registry_auth == request.registry_auth
-        history = control.ServiceHistoryRequest(reference="pulled")
+        history = api.ServiceHistoryRequest(reference="pulled")
         shown = [
             made.SerializeToString(),
             (await stub.ServiceHistory(history)).SerializeToString(),
-            (await stub.GetCluster(control.GetClusterRequest())).SerializeToString(),
-            (await stub.ListNodes(control.ListNodesRequest())).SerializeToString(),
+            (await stub.GetCluster(api.GetClusterRequest())).SerializeToString(),
+            (await stub.ListNodes(api.ListNodesRequest())).SerializeToString(),
         ]
-        watch = stub.Watch(control.WatchRequest(tables=[1, 2, 3, 4, 5, 6]))
+        watch = stub.Watch(api.WatchRequest(tables=[1, 2, 3, 4, 5, 6]))
         shown.append((await watch.read()).SerializeToString())
         watch.cancel()
     for answer in shown:
@@ -645,7 +622,7 @@ async def test_an_agent_speaks_for_its_own_node_alone(manager: OneManager) -> No
         request.spec.replicated.replicas = 1
         async with manager.channel(victim) as victim_channel:
             stream = DispatcherStub(victim_channel).Session()
-            await stream.write(AgentMessage(hello=SessionHello(address="127.0.0.1")))
+            await stream.write(api.AgentMessage(hello=api.SessionHello(address="127.0.0.1")))
             await _until(lambda: manager.role.manager.core.is_up(victim_answer.node_id))
             await ControlStub(channel).CreateService(request)
             await _until(lambda: any(t.node_id for t in manager.store.tasks()))
@@ -653,11 +630,11 @@ async def test_an_agent_speaks_for_its_own_node_alone(manager: OneManager) -> No
             before = task.status.state
             async with manager.channel(evil) as evil_channel:
                 attack = DispatcherStub(evil_channel).Session()
-                await attack.write(AgentMessage(hello=SessionHello(address="127.0.0.1")))
-                update = TaskStatusUpdate(
-                    task_id=task.id, status=TaskStatus(state=TASK_STATE_RUNNING)
+                await attack.write(api.AgentMessage(hello=api.SessionHello(address="127.0.0.1")))
+                update = api.TaskStatusUpdate(
+                    task_id=task.id, status=api.TaskStatus(state=api.TASK_STATE_RUNNING)
                 )
-                await attack.write(AgentMessage(statuses=StatusReport(updates=[update])))
+                await attack.write(api.AgentMessage(statuses=api.StatusReport(updates=[update])))
                 # Answered once it was looked at: the report is acknowledged, and dropped.
                 while not (await attack.read()).acknowledged.updates:
                     pass
@@ -678,7 +655,7 @@ async def test_a_watch_begins_with_what_is_and_goes_on_without_a_gap(manager: On
     async with manager.admin() as channel:
         stub = ControlStub(channel)
         await stub.CreateService(a_service("first"))
-        watch = stub.Watch(control.WatchRequest(tables=[3]))
+        watch = stub.Watch(api.WatchRequest(tables=[3]))
         beginning = await watch.read()
         assert beginning.current
         assert [e.object.service.name for e in beginning.events] == ["first"]
@@ -686,7 +663,7 @@ async def test_a_watch_begins_with_what_is_and_goes_on_without_a_gap(manager: On
         change = await watch.read()
         assert [e.object.service.name for e in change.events] == ["second"]
         watch.cancel()
-        resumed = stub.Watch(control.WatchRequest(tables=[3], after_revision=beginning.revision))
+        resumed = stub.Watch(api.WatchRequest(tables=[3], after_revision=beginning.revision))
         missed = await resumed.read()
         assert [e.object.service.name for e in missed.events] == ["second"]
         resumed.cancel()
@@ -708,11 +685,11 @@ async def test_each_noun_is_updated_by_its_own_method(manager: OneManager) -> No
     async with manager.admin() as channel:
         stub = ControlStub(channel)
         created = (await stub.CreateService(a_service("web"))).service
-        spec = ServiceSpec()
+        spec = api.ServiceSpec()
         spec.CopyFrom(created.spec)
         spec.annotations.labels["a"] = "b"
         updated = await stub.UpdateService(
-            control.UpdateServiceRequest(
+            api.UpdateServiceRequest(
                 request_id="u1",
                 service_id=created.service.id,
                 version=created.service.meta.version,
@@ -721,10 +698,10 @@ async def test_each_noun_is_updated_by_its_own_method(manager: OneManager) -> No
         )
         assert updated.service.service.revision == 2
         assert updated.service.previous_spec == created.spec
-        (node,) = (await stub.ListNodes(control.ListNodesRequest())).nodes
+        (node,) = (await stub.ListNodes(api.ListNodesRequest())).nodes
         node.node.spec.annotations.labels["zone"] = "x"
         changed = await stub.UpdateNode(
-            control.UpdateNodeRequest(
+            api.UpdateNodeRequest(
                 request_id="u2",
                 node_id=node.node.id,
                 version=node.node.meta.version,
@@ -732,13 +709,13 @@ async def test_each_noun_is_updated_by_its_own_method(manager: OneManager) -> No
             )
         )
         assert changed.node.node.spec.annotations.labels["zone"] == "x"
-        view = (await stub.GetCluster(control.GetClusterRequest())).cluster.cluster
+        view = (await stub.GetCluster(api.GetClusterRequest())).cluster.cluster
         view.spec.task_history_limit = 3
         cluster = await stub.UpdateCluster(
-            control.UpdateClusterRequest(request_id="u3", version=view.meta.version, spec=view.spec)
+            api.UpdateClusterRequest(request_id="u3", version=view.meta.version, spec=view.spec)
         )
         assert cluster.cluster.cluster.spec.task_history_limit == 3
-        await stub.RemoveService(control.RemoveServiceRequest(request_id="u4", reference="web"))
+        await stub.RemoveService(api.RemoveServiceRequest(request_id="u4", reference="web"))
     assert manager.store.service_by_name("web") is None
 
 
@@ -751,13 +728,13 @@ async def test_a_snapshot_that_is_not_taken_is_refused_in_a_line(
 ) -> None:
     """By a manager that stops meanwhile, and by one that is older than the leader."""
     bundle, _ = await manager.join(manager.token("manager"), "m2")
-    message = Message(to=manager.state.raft_id, from_=5)
+    message = api.Message(to=manager.state.raft_id, from_=5)
     message.snapshot.index, message.snapshot.term = 900, 9
-    piece = SnapshotPiece(header=SnapshotHeader(index=900, term=9, format=version))
-    chunk = SnapshotChunk(data=piece.SerializeToString())
+    piece = api.SnapshotPiece(header=api.SnapshotHeader(index=900, term=9, format=version))
+    chunk = api.SnapshotChunk(data=piece.SerializeToString())
     async with manager.channel(bundle) as channel:
         call = RaftStub(channel).SendSnapshot(metadata=((RAFT_ID_METADATA, "5"),))
-        await call.write(SnapshotChunk(message=message))
+        await call.write(api.SnapshotChunk(message=message))
         await call.write(chunk)
         await asyncio.sleep(0.2)
         if version == FORMAT:
@@ -779,4 +756,4 @@ async def test_whoever_asks_a_manager_that_stops_is_told_so(manager: OneManager)
         with pytest.raises(Unavailable, match="stopping"):
             await reading
         with pytest.raises(Unavailable, match="stopping"):
-            await stopped.propose(Transaction())
+            await stopped.propose(api.Transaction())

@@ -13,8 +13,7 @@ import grpc
 import pytest
 from daemons import Daemon, Daemons, leader_of, settled, until
 
-from swarm.api.v1 import control_pb2 as control
-from swarm.api.v1.node_pb2 import NODE_STATE_DOWN, NODE_STATE_READY
+from swarm import api
 
 
 @pytest.fixture
@@ -34,7 +33,7 @@ def error_of(call, *args: object, **fields: object) -> grpc.RpcError:
 
 
 def service_names(node: Daemon) -> set[str]:
-    answer = node.control.ListServices(control.ListServicesRequest(), timeout=20)
+    answer = node.control.ListServices(api.ListServicesRequest(), timeout=20)
     return {view.spec.annotations.name for view in answer.services}
 
 
@@ -137,7 +136,7 @@ def test_a_frozen_leader_and_a_frozen_worker(daemons: Daemons) -> None:
         name = f"w{secrets.token_hex(4)}"
         others[0].create_service(name, 0)
         acknowledged.append(name)
-    until(lambda: others[0].nodes()[leader.name].node.status.state == NODE_STATE_DOWN)
+    until(lambda: others[0].nodes()[leader.name].node.status.state == api.NODE_STATE_DOWN)
     leader.resume(frozen)
     until(lambda: settled(others[0], 3, 4))
     assert leader_of(managers) in others
@@ -148,7 +147,7 @@ def test_a_frozen_leader_and_a_frozen_worker(daemons: Daemons) -> None:
     assert first & others[0].running() == safe
     frozen, superseded = worker.pause(), set(worker.task_processes())
     assert superseded
-    until(lambda: others[0].nodes()[worker.name].node.status.state == NODE_STATE_DOWN)
+    until(lambda: others[0].nodes()[worker.name].node.status.state == api.NODE_STATE_DOWN)
 
     def replaced() -> bool:
         running = others[0].running()
@@ -158,7 +157,7 @@ def test_a_frozen_leader_and_a_frozen_worker(daemons: Daemons) -> None:
     elsewhere = others[0].running()
     assert set(worker.task_processes()) == superseded
     worker.resume(frozen)
-    until(lambda: others[0].nodes()[worker.name].node.status.state == NODE_STATE_READY)
+    until(lambda: others[0].nodes()[worker.name].node.status.state == api.NODE_STATE_READY)
     until(lambda: set(processes(nodes)) == others[0].running(), saying="superseded ones stopped")
     assert others[0].running() == elsewhere
     assert all(len(pids) == 1 for pids in processes(nodes).values())
@@ -184,9 +183,9 @@ def test_without_a_quorum_it_says_so_and_tasks_go_on(daemons: Daemons) -> None:
     for call in (
         lambda: alone.create_service("no", 1, timeout=1),
         lambda: alone.nodes(),  # with more patience than it takes
-        lambda: alone.control.ListServices(control.ListServicesRequest(), timeout=1),
-        lambda: alone.control.JoinTokens(control.JoinTokensRequest(), timeout=1),
-        lambda: alone.control.GetNode(control.GetNodeRequest(reference="self"), timeout=1),
+        lambda: alone.control.ListServices(api.ListServicesRequest(), timeout=1),
+        lambda: alone.control.JoinTokens(api.JoinTokensRequest(), timeout=1),
+        lambda: alone.control.GetNode(api.GetNodeRequest(reference="self"), timeout=1),
     ):
         began = time.monotonic()
         error = error_of(call)

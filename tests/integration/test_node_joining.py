@@ -14,8 +14,7 @@ import grpc
 import pytest
 from daemons import Daemon, Daemons, settled, until
 
-from swarm.api.v1 import daemon_pb2 as daemon
-from swarm.api.v1.node_pb2 import NODE_ROLE_MANAGER, NODE_ROLE_WORKER, NODE_STATE_DOWN
+from swarm import api
 
 
 @pytest.fixture
@@ -49,14 +48,14 @@ def test_what_cannot_join_is_told_why(daemons: Daemons) -> None:
     assert "can't be reached" in refused(joiner.join, cluster.worker_token, nobody)
     assert "port must be" in refused(joiner.join, cluster.worker_token, "127.0.0.1:x")
     assert "as HOST[:PORT]" in refused(joiner.join, cluster.worker_token)
-    elsewhere = daemon.JoinRequest(
+    elsewhere = api.JoinRequest(
         token=cluster.worker_token, remote_addresses=[there], listen_address="192.0.2.1"
     )
     assert "not an address of this machine" in refused(joiner.daemon.Join, elsewhere, timeout=20)
     node_port = there.replace("2377", "2378")
     assert "not the address of a manager" in refused(joiner.join, cluster.worker_token, node_port)
     assert "not part of a swarm" in refused(joiner.leave)
-    assert joiner.info().state == daemon.LOCAL_NODE_STATE_INACTIVE
+    assert joiner.info().state == api.LOCAL_NODE_STATE_INACTIVE
     assert len(manager.nodes()) == 1
     rotated = manager.tokens(rotate_worker=True)
     assert "may have been replaced" in refused(joiner.join, cluster.worker_token, there)
@@ -88,7 +87,7 @@ def test_ports_that_are_taken_are_named_with_their_holder(daemons: Daemons) -> N
         until(lambda: settled(manager, 1, 2))
         manager.set_role("n2", manager=True)
         until(lambda: f"pid {os.getpid()}" in node.info().error)
-        assert node.info().state == daemon.LOCAL_NODE_STATE_PENDING
+        assert node.info().state == api.LOCAL_NODE_STATE_PENDING
         assert node.info().raft_id == 0
     until(lambda: settled(manager, 2, 2))
     assert not node.info().error
@@ -99,15 +98,15 @@ def test_a_worker_leaves_is_removed_and_joins_again(daemons: Daemons) -> None:
     tokens = manager.tokens()
     assert "not down" in refused(manager.remove_node, "n2")
     worker.leave()
-    assert worker.info().state == daemon.LOCAL_NODE_STATE_INACTIVE
-    until(lambda: manager.nodes()["n2"].node.status.state == NODE_STATE_DOWN)
+    assert worker.info().state == api.LOCAL_NODE_STATE_INACTIVE
+    until(lambda: manager.nodes()["n2"].node.status.state == api.NODE_STATE_DOWN)
     manager.remove_node("n2")
     worker.join(tokens.worker, tokens.join_addresses[0])
     until(lambda: settled(manager, 1, 2))
     # Removed while it runs: it says so, and gets out by `leave --force`.
     manager.remove_node("n2", force=True)
     until(lambda: "removed from the swarm" in worker.info().error)
-    assert worker.info().state == daemon.LOCAL_NODE_STATE_ERROR
+    assert worker.info().state == api.LOCAL_NODE_STATE_ERROR
     worker.kill()
     worker.start()
     until(lambda: "removed from the swarm" in worker.info().error)
@@ -121,7 +120,7 @@ def test_a_manager_leaves_by_force_only(daemons: Daemons) -> None:
     assert "--force" in refused(manager.leave)
     assert manager.nodes()
     manager.leave(force=True)
-    assert manager.info().state == daemon.LOCAL_NODE_STATE_INACTIVE
+    assert manager.info().state == api.LOCAL_NODE_STATE_INACTIVE
     again = manager.init()
     assert again.node_id == manager.info().node_id
     assert list(manager.nodes()) == ["n1"]
@@ -246,7 +245,7 @@ def test_a_node_without_a_runtime_says_so(daemons: Daemons) -> None:
     until(lambda: "docker" in node.info().error)
     info = node.info()
     assert "docker" in info.runtime_reason
-    assert info.state == daemon.LOCAL_NODE_STATE_ACTIVE
+    assert info.state == api.LOCAL_NODE_STATE_ACTIVE
     assert node.nodes()["n1"].node.status.state != 2
     code, seconds = node.terminate()
     assert code == 0
@@ -254,7 +253,7 @@ def test_a_node_without_a_runtime_says_so(daemons: Daemons) -> None:
     assert node.log().count("The agent can't work") == 1
 
 
-def test_a_join_that_was_cut_off_is_the_same_node_when_asked_again(daemons: Daemons) -> None:
+def test_interrupted_join_keeps_node_id_on_retry(daemons: Daemons) -> None:
     manager, node = daemons.new().start(), daemons.new().start()
     cluster = manager.init()
     node.join(cluster.worker_token, cluster.join_address)
@@ -267,11 +266,11 @@ def test_a_join_that_was_cut_off_is_the_same_node_when_asked_again(daemons: Daem
     assert "worker's token" in refused(node.join, cluster.manager_token, cluster.join_address)
     node.join(cluster.worker_token, cluster.join_address)
     assert node.info().node_id == node_id
-    assert node.info().role == NODE_ROLE_WORKER
+    assert node.info().role == api.NODE_ROLE_WORKER
     until(lambda: settled(manager, 1, 2))
     manager.set_role(node_id, manager=True)
     until(lambda: settled(manager, 2, 2))
-    assert node.info().role == NODE_ROLE_MANAGER
+    assert node.info().role == api.NODE_ROLE_MANAGER
     assert json.loads((node.state_dir / "node.json").read_text())["raft_id"]
 
 
@@ -299,9 +298,9 @@ def test_killed_at_any_moment_it_is_in_no_swarm_or_in_it_whole(daemons: Daemons,
         until(lambda: settled(manager, managers, 2), 30)  # noqa: B023
         if role == "manager":
             manager.set_role("n2", manager=False)
-            until(lambda: node.info().role == NODE_ROLE_WORKER)
+            until(lambda: node.info().role == api.NODE_ROLE_WORKER)
         node.leave()
-        until(lambda: manager.nodes()["n2"].node.status.state == NODE_STATE_DOWN)
+        until(lambda: manager.nodes()["n2"].node.status.state == api.NODE_STATE_DOWN)
         manager.remove_node(manager.nodes()["n2"].node.id)
         assert len(manager.nodes()) == 1
 
@@ -310,9 +309,9 @@ def kill_after(node: Daemon, role: str, token: str, address: str, delay_s: float
     """SIGKILL so long after the request was sent."""
     stub = node.daemon
     if role == "init":
-        call = stub.Init.future(daemon.InitRequest())
+        call = stub.Init.future(api.InitRequest())
     else:
-        call = stub.Join.future(daemon.JoinRequest(token=token, remote_addresses=[address]))
+        call = stub.Join.future(api.JoinRequest(token=token, remote_addresses=[address]))
     try:
         call.result(timeout=delay_s)
     except (grpc.FutureTimeoutError, grpc.RpcError):

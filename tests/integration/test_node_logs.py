@@ -8,10 +8,7 @@ import grpc
 import pytest
 from daemons import Daemon, Daemons, leader_of, until
 
-from swarm.api.v1 import control_pb2 as control
-from swarm.api.v1.logs_pb2 import LogOptions
-from swarm.api.v1.service_pb2 import RESTART_CONDITION_NONE, ServiceSpec
-from swarm.api.v1.task_pb2 import TASK_STATE_REJECTED
+from swarm import api
 
 TICKS = "i=0; while :; do i=$((i+1)); echo tick $i; sleep 0.1; done"
 
@@ -34,9 +31,9 @@ def test_followed_logs_go_on_when_the_leader_is_killed(daemons: Daemons) -> None
     on_survivors = {task.id for task in reader.tasks() if task.node_id != leader.info().node_id}
     lines: dict[str, list[int]] = {}
     stream = reader.control.ServiceLogs(
-        control.ServiceLogsRequest(
+        api.ServiceLogsRequest(
             references=["ticks"],
-            options=LogOptions(follow=True, tail=-1, stdout=True, stderr=True),
+            options=api.LogOptions(follow=True, tail=-1, stdout=True, stderr=True),
         )
     )
 
@@ -72,16 +69,16 @@ def test_a_task_that_no_node_began_is_missed_in_no_logs(daemons: Daemons) -> Non
     spec.task.restart.max_attempts = 1
     spec.task.restart.delay_ns = 1
     create(node, spec)
-    until(lambda: [task.status.state for task in node.tasks()] == [TASK_STATE_REJECTED] * 2)
-    options = LogOptions(tail=-1, stdout=True, stderr=True)
-    request = control.ServiceLogsRequest(references=["refused"], options=options)
+    until(lambda: [task.status.state for task in node.tasks()] == [api.TASK_STATE_REJECTED] * 2)
+    options = api.LogOptions(tail=-1, stdout=True, stderr=True)
+    request = api.ServiceLogsRequest(references=["refused"], options=options)
     assert list(node.control.ServiceLogs(request, timeout=20)) == []
 
 
 def test_following_ends_when_no_more_is_to_come(daemons: Daemons) -> None:
     (node,) = daemons.cluster(1)
     once, job, web = (service(name, "echo one; sleep 0.3; echo two") for name in ("a", "b", "c"))
-    once.task.restart.condition = RESTART_CONDITION_NONE
+    once.task.restart.condition = api.RESTART_CONDITION_NONE
     job.replicated_job.total_completions = job.replicated_job.max_concurrent = 1
     web.task.restart.delay_ns = 1
     for spec in (once, job, web):
@@ -91,13 +88,13 @@ def test_following_ends_when_no_more_is_to_come(daemons: Daemons) -> None:
     assert list(follow(node, task_id)) == [b"one", b"two"]
     lines = follow(node, "c", "a")
     assert {next(lines) for _ in range(2)} | {next(lines) for _ in range(6)} == {b"one", b"two"}
-    request = control.RemoveServiceRequest(request_id=secrets.token_hex(8), reference="c")
+    request = api.RemoveServiceRequest(request_id=secrets.token_hex(8), reference="c")
     node.control.RemoveService(request, timeout=20)
     assert set(lines) <= {b"one", b"two"}
 
 
-def service(name: str, script: str) -> ServiceSpec:
-    spec = ServiceSpec()
+def service(name: str, script: str) -> api.ServiceSpec:
+    spec = api.ServiceSpec()
     spec.annotations.name = name
     spec.task.container.image = "sh"
     spec.task.container.command.extend(["sh", "-c", script])
@@ -105,14 +102,14 @@ def service(name: str, script: str) -> ServiceSpec:
     return spec
 
 
-def create(node: Daemon, spec: ServiceSpec) -> None:
-    request = control.CreateServiceRequest(request_id=secrets.token_hex(8), spec=spec)
+def create(node: Daemon, spec: api.ServiceSpec) -> None:
+    request = api.CreateServiceRequest(request_id=secrets.token_hex(8), spec=spec)
     node.control.CreateService(request, timeout=20)
 
 
 def follow(node: Daemon, *references: str) -> Iterator[bytes]:
-    options = LogOptions(follow=True, tail=-1, stdout=True, stderr=True)
-    request = control.ServiceLogsRequest(references=references, options=options)
+    options = api.LogOptions(follow=True, tail=-1, stdout=True, stderr=True)
+    request = api.ServiceLogsRequest(references=references, options=options)
     for answer in node.control.ServiceLogs(request, timeout=60):
         assert not answer.warnings
         yield from (line.data for line in answer.lines)

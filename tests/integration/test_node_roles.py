@@ -9,8 +9,7 @@ import grpc
 import pytest
 from daemons import Daemon, Daemons, leader_of, settled, until
 
-from swarm.api.v1 import daemon_pb2 as daemon
-from swarm.api.v1.node_pb2 import NODE_ROLE_MANAGER, NODE_ROLE_WORKER
+from swarm import api
 from swarm.security.certificates import validity_of
 
 
@@ -32,7 +31,7 @@ def refused(call, *args: object, **fields: object) -> str:
 
 def is_worker(node: Daemon) -> bool:
     info = node.info()
-    return info.role == NODE_ROLE_WORKER and not info.raft_id and not info.error
+    return info.role == api.NODE_ROLE_WORKER and not info.raft_id and not info.error
 
 
 def test_promoted_demoted_and_promoted_again(daemons: Daemons) -> None:
@@ -44,7 +43,7 @@ def test_promoted_demoted_and_promoted_again(daemons: Daemons) -> None:
     for _ in range(2):
         first.set_role("n2", manager=True)
         until(lambda: settled(first, 2, 3))
-        assert node.info().role == NODE_ROLE_MANAGER
+        assert node.info().role == api.NODE_ROLE_MANAGER
         raft_ids.add(node.info().raft_id)
         # A follower serves the control API, whole.
         assert set(node.nodes()) == {"n1", "n2", "n3"}
@@ -95,7 +94,7 @@ def test_the_leader_is_demoted_and_its_tasks_stay(daemons: Daemons) -> None:
     assert "last manager" in refused(last.set_role, last.name, manager=False)
 
 
-def test_a_manager_that_lost_its_log_stays_out_until_it_has_a_new_id(daemons: Daemons) -> None:
+def test_manager_without_log_needs_new_raft_id(daemons: Daemons) -> None:
     managers = daemons.cluster(3)
     lost = next(one for one in managers if one is not leader_of(managers))
     rest = [one for one in managers if one is not lost]
@@ -104,7 +103,7 @@ def test_a_manager_that_lost_its_log_stays_out_until_it_has_a_new_id(daemons: Da
     shutil.rmtree(lost.state_dir / "raft")
     lost.start()
     info = lost.info()
-    assert info.state == daemon.LOCAL_NODE_STATE_ERROR
+    assert info.state == api.LOCAL_NODE_STATE_ERROR
     assert "log is missing" in info.error
     assert f"demote {lost.name}" in info.error
     assert not info.raft_id

@@ -13,10 +13,8 @@ import grpc.aio
 import pytest
 from daemons import Daemon, Daemons, leader_of, settled, until
 
-from swarm.api.v1 import control_pb2 as control
-from swarm.api.v1 import daemon_pb2 as daemon
+from swarm import api
 from swarm.api.v1.control_pb2_grpc import ControlStub
-from swarm.api.v1.node_pb2 import NODE_STATE_DOWN, NODE_STATE_READY
 from swarm.security.node_keys import NodeBundle
 from swarm.security.tls import manager_channel
 
@@ -66,7 +64,7 @@ def states(manager: Daemon) -> dict[str, int]:
     return {name: view.node.status.state for name, view in manager.nodes().items()}
 
 
-def test_a_manager_that_lost_its_quorum_goes_on_alone_and_others_join_again(
+def test_force_new_cluster_recovers_from_lost_quorum(
     daemons: Daemons,
 ) -> None:
     *managers, worker = daemons.cluster(3, 1)
@@ -98,8 +96,8 @@ def test_a_manager_that_lost_its_quorum_goes_on_alone_and_others_join_again(
     assert after.leader_raft_id == after.raft_id
     # The lost ones are known still, as nodes that are down; the worker has come back by itself,
     # and its containers have gone on all the while.
-    until(lambda: states(survivor)[worker.name] == NODE_STATE_READY)
-    until(lambda: all(states(survivor)[one.name] == NODE_STATE_DOWN for one in lost))
+    until(lambda: states(survivor)[worker.name] == api.NODE_STATE_READY)
+    until(lambda: all(states(survivor)[one.name] == api.NODE_STATE_DOWN for one in lost))
     until(lambda: len(survivor.running()) == 8)
     assert worker.task_processes() == worker.task_processes() | kept
     assert [n for n, v in survivor.nodes().items() if v.HasField("manager")] == [survivor.name]
@@ -112,7 +110,7 @@ def test_a_manager_that_lost_its_quorum_goes_on_alone_and_others_join_again(
     for one in lost:
         one.ready()
     for one in lost:
-        until(lambda one=one: one.info().state == daemon.LOCAL_NODE_STATE_ERROR)
+        until(lambda one=one: one.info().state == api.LOCAL_NODE_STATE_ERROR)
         assert not one.info().leader_raft_id
         assert "recreated without this manager" in one.info().error
         assert "leave --force" in one.info().error
@@ -138,7 +136,7 @@ def test_a_manager_that_lost_its_quorum_goes_on_alone_and_others_join_again(
     until(lambda: set(processes([*managers, worker])) == survivor.running())
 
 
-def test_a_new_cluster_that_was_cut_off_is_finished_by_the_next_start(daemons: Daemons) -> None:
+def test_interrupted_force_new_cluster_resumes_on_start(daemons: Daemons) -> None:
     managers = daemons.cluster(2)
     survivor, other = managers
     survivor.create_service("web", 2)
@@ -169,7 +167,7 @@ def test_a_new_cluster_that_was_cut_off_is_finished_by_the_next_start(daemons: D
     assert survivor.tokens().join_addresses == [f"{other.address}:2377"]
 
 
-def test_a_backup_is_restored_as_a_new_cluster_and_old_nodes_come_back(daemons: Daemons) -> None:
+def test_restore_creates_cluster_that_old_nodes_rejoin(daemons: Daemons) -> None:
     manager, follower, worker = daemons.cluster(2, 1)
     manager.create_service("web", 6)
     until(lambda: len(manager.running()) == 6)
@@ -220,7 +218,7 @@ def test_a_backup_is_restored_as_a_new_cluster_and_old_nodes_come_back(daemons: 
             restored, "cluster", "restore", "--passphrase-file", secret, str(damaged), fails=True
         )
         assert word in said
-        assert restored.info().state == daemon.LOCAL_NODE_STATE_INACTIVE
+        assert restored.info().state == api.LOCAL_NODE_STATE_INACTIVE
         assert not (restored.state_dir / "raft").exists()
 
     said = swarmctl(restored, "cluster", "restore", "--passphrase-file", secret, str(backup))
@@ -237,8 +235,8 @@ def test_a_backup_is_restored_as_a_new_cluster_and_old_nodes_come_back(daemons: 
     assert restored.tokens().manager == tokens.manager
     # The worker has seen later revisions of the old incarnation. It comes back, its tasks go on,
     # those that the backup knows nothing of end, and none runs twice.
-    until(lambda: states(restored)[worker.name] == NODE_STATE_READY, 30)
-    until(lambda: states(restored)[manager.name] == NODE_STATE_DOWN, 30)
+    until(lambda: states(restored)[worker.name] == api.NODE_STATE_READY, 30)
+    until(lambda: states(restored)[manager.name] == api.NODE_STATE_DOWN, 30)
     until(lambda: len(restored.running()) == 6, 30)
     until(lambda: set(processes([restored, worker])) == restored.running(), 30)
     assert not doomed & set(worker.task_processes())
@@ -251,7 +249,7 @@ def test_a_backup_is_restored_as_a_new_cluster_and_old_nodes_come_back(daemons: 
     fresh = daemons.new("fresh")
     fresh.start()
     fresh.join(tokens.worker, f"{restored.address}:2377")
-    until(lambda: states(restored)["fresh"] == NODE_STATE_READY)
+    until(lambda: states(restored)["fresh"] == api.NODE_STATE_READY)
 
 
 def test_a_backup_goes_to_stdout_and_is_for_users_alone(daemons: Daemons) -> None:
@@ -304,7 +302,7 @@ def test_the_backup_method_is_for_users_and_not_for_nodes(daemons: Daemons) -> N
         async def backup(bundle: NodeBundle = bundle) -> None:
             async with manager_channel(f"{manager.address}:2378", bundle) as channel:
                 async for _ in ControlStub(channel).Backup(
-                    control.BackupRequest(passphrase=PASSPHRASE), timeout=10
+                    api.BackupRequest(passphrase=PASSPHRASE), timeout=10
                 ):
                     raise AssertionError("it was answered")
 

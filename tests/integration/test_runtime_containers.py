@@ -14,15 +14,7 @@ from pathlib import Path
 import pytest
 from database_image import DATABASE, write_database_image
 
-from swarm.api.v1.logs_pb2 import LogBatch, LogOptions
-from swarm.api.v1.node_pb2 import NodeVolume
-from swarm.api.v1.service_pb2 import (
-    MOUNT_TYPE_BIND,
-    MOUNT_TYPE_TMPFS,
-    MOUNT_TYPE_VOLUME,
-    ServiceSpec,
-)
-from swarm.api.v1.task_pb2 import Task
+from swarm import api
 from swarm.worker.core.run import NodeFacts, task_run
 from swarm.worker.logs import send_logs
 from swarm.worker.runtime.demo import DEMO_REFERENCE, write_demo_image
@@ -202,7 +194,7 @@ async def test_an_anonymous_volume_stays_with_its_slot(
         assert len(names) == (slot is not None)
         assert await runtime.prepare(run) == names
         if slot is not None:
-            wanted = NodeVolume(name=names[0], service_id="s1", slot=slot)
+            wanted = api.NodeVolume(name=names[0], service_id="s1", slot=slot)
             assert await runtime.volumes.on_disk(names) == [wanted]
             assert wanted in await runtime.volumes.on_disk()
         await runtime.start(task_id)
@@ -342,12 +334,12 @@ async def test_long_log_lines_are_whole(runtime: Runtime, tty: bool):
     lines = ["ü" * 30000, "short", "ä" * 20000]
     sent: list[str] = []
 
-    async def send(batch: LogBatch) -> None:
+    async def send(batch: api.LogBatch) -> None:
         sent.extend(line.data.decode().rstrip("\r") for line in batch.lines)
 
     for tail in (-1, 1, 2, 3, 9):
         sent.clear()
-        await send_logs(runtime, "n1", "t1", "", LogOptions(tail=tail), send)
+        await send_logs(runtime, "n1", "t1", "", api.LogOptions(tail=tail), send)
         assert sent == lines[-max(tail, 0) :]
 
 
@@ -388,9 +380,9 @@ SWAP_SHOWN = SWAP + (64 << 20 if Path("/sys/fs/cgroup/memory").is_dir() else 0)
 CAPABILITIES = f"{(0xA80425FB | 1 << 25) & ~(1 << 0) & ~(1 << 5):016x}"
 
 
-def whole_spec(bound: Path) -> ServiceSpec:
+def whole_spec(bound: Path) -> api.ServiceSpec:
     """Something in every field that a container can show."""
-    spec = ServiceSpec()
+    spec = api.ServiceSpec()
     container = spec.task.container
     container.image = DEMO_REFERENCE
     container.command.extend(("sh", "-c", LOOK_AROUND))
@@ -400,12 +392,12 @@ def whole_spec(bound: Path) -> ServiceSpec:
     container.dir, container.user = "/tmp", "65534:65534"
     container.groups.append("1234")
     container.tty = container.init = container.read_only = True
-    container.mounts.add(type=MOUNT_TYPE_BIND, source=str(bound), target="/in", read_only=True)
+    container.mounts.add(type=api.MOUNT_TYPE_BIND, source=str(bound), target="/in", read_only=True)
     container.mounts.add(
-        type=MOUNT_TYPE_VOLUME, source="", target="/v", volume_labels={"of": "{{.Task.Name}}"}
+        type=api.MOUNT_TYPE_VOLUME, source="", target="/v", volume_labels={"of": "{{.Task.Name}}"}
     )
     container.mounts.add(
-        type=MOUNT_TYPE_TMPFS, target="/t", tmpfs_size_bytes=1 << 20, tmpfs_mode=0o1777
+        type=api.MOUNT_TYPE_TMPFS, target="/t", tmpfs_size_bytes=1 << 20, tmpfs_mode=0o1777
     )
     container.hosts.extend(("10.1.2.3 extra", "host-gateway node"))
     container.dns.nameservers.append("10.9.9.9")
@@ -427,7 +419,7 @@ async def test_every_field_of_a_container_spec_reaches_the_container(
     runtime: Runtime, tmp_path: Path
 ):
     (tmp_path / "bound").write_text("bound")
-    task = Task(id="t1", service_id="s1", service_name="web", slot=3, node_id="n1")
+    task = api.Task(id="t1", service_id="s1", service_name="web", slot=3, node_id="n1")
     run = task_run(task, whole_spec(tmp_path / "bound"), NodeFacts("n1", hostname="host"))
     secret = TaskFile("/run/secrets/key", b"hidden", mode=0o440, uid=65534, gid=65534)
     await runtime.prepare(dataclasses.replace(run, files=(secret,)))
@@ -551,7 +543,7 @@ async def ran(runtime: Runtime, script: str, **options: object) -> tuple[int, st
     return code, said.decode()
 
 
-async def test_a_command_is_who_it_shall_be_and_leaves_when_it_is_told_to(runtime: Runtime):
+async def test_exec_runs_as_given_user_and_ends_on_close(runtime: Runtime):
     await runtime.prepare(sh("t1", "sleep 600", cap_drop=("CHOWN",), groups=("7",), env=("B=x",)))
     await runtime.start("t1")
     show = "id; pwd; echo $A$B; grep CapEff /proc/self/status"

@@ -31,7 +31,7 @@ from swarm.worker.runtime.port import (
     TaskRun,
 )
 from swarm.worker.runtime.powercut import kill_node
-from swarm.worker.runtime.probe_image import PROGRAMS, elf
+from swarm.worker.runtime.probe_image import PROGRAMS, build_elf
 from swarm.worker.runtime.processes import ProcessId, wait_gone
 
 pytestmark = pytest.mark.skipif(
@@ -260,8 +260,8 @@ async def test_terminal_and_exec(runtime: OciRuntime):
 async def test_a_killed_monitor_takes_its_container_along(runtime: OciRuntime):
     await runtime.prepare(sh("t", "sleep 600"))
     started = await runtime.start("t")
-    monitor = runtime._tasks.task("t").monitor()
-    process = runtime._tasks.task("t").started()
+    monitor = runtime._tasks.task_dir("t").read_monitor()
+    process = runtime._tasks.task_dir("t").read_started()
     assert monitor is not None
     assert process is not None
     os.kill(monitor.pid, signal.SIGKILL)
@@ -276,7 +276,7 @@ async def test_a_power_cut_and_the_agent_after_it(
 ):
     await runtime.prepare(sh("t", "sleep 600"))
     await runtime.start("t")
-    process = runtime._tasks.task("t").started()
+    process = runtime._tasks.task_dir("t").read_started()
     assert process is not None
     assert await asyncio.to_thread(kill_node, tmp_path) == 1
     await asyncio.wait_for(wait_gone(ProcessId(*process.process)), 10)
@@ -289,7 +289,7 @@ async def test_a_power_cut_and_the_agent_after_it(
 
 async def test_what_was_half_prepared_is_prepared_anew(runtime: OciRuntime):
     await runtime.prepare(sh("t", "echo hi"))
-    (runtime._tasks.task("t").path / "run.json").unlink()
+    (runtime._tasks.task_dir("t").path / "run.json").unlink()
     assert [found.state for found in await runtime.list()] == [ContainerState.CREATED]
     await runtime.prepare(sh("t", "echo hi"))
     await runtime.start("t")
@@ -324,7 +324,11 @@ async def test_an_image_without_a_shell_or_passwd(runtime: OciRuntime, tmp_path:
         pytest.skip("there is no program for this processor")
     archive = tmp_path / "tiny.tar"
     await asyncio.to_thread(
-        write_archive, archive, "tiny:1", [Entry("run-me", elf(*program))], {"Cmd": ["/run-me"]}
+        write_archive,
+        archive,
+        "tiny:1",
+        [Entry("run-me", build_elf(*program))],
+        {"Cmd": ["/run-me"]},
     )
     assert await runtime.images.load(archive) == ["tiny:1"]
     await runtime.prepare(TaskRun("t", "t", "tiny:1", user="1000:1000"))
@@ -351,14 +355,14 @@ async def test_a_task_that_is_given_up_while_it_is_made_leaves_nothing(
     runtime: OciRuntime, monkeypatch: pytest.MonkeyPatch
 ):
     begun, go_on = threading.Event(), threading.Event()
-    assemble = bundle.assemble
+    assemble = bundle.write_bundle
 
-    def slow(run: TaskRun, around: bundle.Surroundings) -> None:
+    def slow(run: TaskRun, around: bundle.BundleInputs) -> None:
         begun.set()
         go_on.wait()
         assemble(run, around)
 
-    monkeypatch.setattr(bundle, "assemble", slow)
+    monkeypatch.setattr(bundle, "write_bundle", slow)
     preparing = asyncio.create_task(runtime.prepare(sh("t1", "true")))
     await asyncio.to_thread(begun.wait)
     preparing.cancel()

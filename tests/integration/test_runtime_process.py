@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-from swarm.worker.runtime.monitor.identity import identity
+from swarm.worker.runtime.monitor.identity import process_identity
 from swarm.worker.runtime.port import (
     ContainerState,
     ExecOptions,
@@ -215,7 +215,7 @@ async def test_a_killed_monitor_is_an_unknown_end(runtime: ProcessRuntime, tmp_p
     await runtime.prepare(sh("t1", "sleep 600 & echo $!; wait"))
     started = await runtime.start("t1")
     child = int(await first_line(runtime, "t1"))
-    monitor = task_dir(tmp_path, "t1").monitor()
+    monitor = task_dir(tmp_path, "t1").read_monitor()
     assert monitor is not None
     os.kill(monitor.pid, signal.SIGKILL)
     ended = await asyncio.wait_for(runtime.wait("t1"), 10)
@@ -253,7 +253,7 @@ async def test_power_cut(runtime: ProcessRuntime, tmp_path: Path):
     await runtime.prepare(sh("t1", "setsid sh -c 'echo $$; sleep 600' & wait"))
     started = await runtime.start("t1")
     child = int(await first_line(runtime, "t1"))
-    monitor = task_dir(tmp_path, "t1").monitor()
+    monitor = task_dir(tmp_path, "t1").read_monitor()
     assert monitor is not None
     assert await asyncio.to_thread(kill_node, tmp_path) == 1
     for pid in (started.pid, child):
@@ -409,7 +409,7 @@ async def test_output_waits_for_who_attaches_first_and_for_who_is_slow(
     assert (await runtime.wait("t1")).exit_code == 4
 
 
-async def test_the_stdin_of_who_was_run_with_it_ends_with_the_last_who_is_attached(
+async def test_stdin_once_closes_when_last_client_detaches(
     runtime: ProcessRuntime,
 ):
     await runtime.prepare(sh("t1", "cat; exit 5", open_stdin=True, attach_first=True))
@@ -450,7 +450,7 @@ async def test_after_a_start_of_the_machine_nobody_is_taken_for_a_task(
     await runtime.wait("t1")
     folder = task_dir(tmp_path, "t1").path
     (folder / "exit.json").unlink()
-    somebody = {**identity(os.getpid()), "boot": "the one before", "started_at_ns": 1}
+    somebody = {**process_identity(os.getpid()), "boot": "the one before", "started_at_ns": 1}
     for name in ("monitor.json", "started.json"):
         (folder / name).write_text(json.dumps(somebody))
     (found,) = await runtime.list()
@@ -463,7 +463,7 @@ async def test_a_spawner_that_is_killed_fails_no_start(runtime: ProcessRuntime, 
     for task_id in ("t1", "t2"):
         await runtime.prepare(sh(task_id, "sleep 600"))
     await runtime.start("t1")
-    monitor = task_dir(tmp_path, "t1").monitor()
+    monitor = task_dir(tmp_path, "t1").read_monitor()
     assert monitor is not None
     stat = await asyncio.to_thread(Path(f"/proc/{monitor.pid}/stat").read_text)
     spawner = int(stat.rpartition(")")[2].split()[1])
@@ -513,7 +513,7 @@ async def test_the_end_of_a_task_does_not_wait_for_who_is_slow(runtime: ProcessR
     await quick.close()
 
 
-async def test_the_stdin_of_a_task_that_was_not_run_attached_stays_open(runtime: ProcessRuntime):
+async def test_stdin_of_detached_task_stays_open(runtime: ProcessRuntime):
     await runtime.prepare(sh("t1", "read a; read b; exit 6", open_stdin=True))
     await runtime.start("t1")
     first = await runtime.attach("t1")

@@ -8,7 +8,7 @@ import pytest
 
 from swarm.worker.runtime import demo
 from swarm.worker.runtime.port import Identity, RuntimeFailed, RuntimeRefused
-from swarm.worker.runtime.select import RuntimeConfig, choose
+from swarm.worker.runtime.select import RuntimeConfig, choose_runtime
 
 
 def config(tmp_path: Path, **fields: str) -> RuntimeConfig:
@@ -17,7 +17,7 @@ def config(tmp_path: Path, **fields: str) -> RuntimeConfig:
 
 async def test_auto_passes_over_what_does_not_work(tmp_path: Path):
     nothing = {"docker_host": str(tmp_path / "none.sock"), "oci_runtime": "no-such-runtime"}
-    choice = await choose("auto", config(tmp_path, **nothing))
+    choice = await choose_runtime("auto", config(tmp_path, **nothing))
     assert choice.runtime.name == "process"
     assert [reason.partition(":")[0] for reason in choice.reasons] == ["docker", "oci"]
     assert "none.sock" in choice.reasons[0]
@@ -26,7 +26,7 @@ async def test_auto_passes_over_what_does_not_work(tmp_path: Path):
 
 
 async def test_auto_takes_docker_first(tmp_path: Path, dockerd: Path):
-    choice = await choose("auto", config(tmp_path, docker_host=str(dockerd)))
+    choice = await choose_runtime("auto", config(tmp_path, docker_host=str(dockerd)))
     assert (choice.runtime.name, choice.reasons) == ("docker", [])
     await choice.runtime.close()
 
@@ -34,26 +34,26 @@ async def test_auto_takes_docker_first(tmp_path: Path, dockerd: Path):
 async def test_auto_stays_with_the_runtime_that_has_tasks(tmp_path: Path):
     """Another one would say that they are gone, while they run."""
     engineless = config(tmp_path, docker_host=str(tmp_path / "none.sock"))
-    choice = await choose("auto", engineless, with_tasks="process")
+    choice = await choose_runtime("auto", engineless, with_tasks="process")
     assert (choice.runtime.name, choice.stays) == ("process", True)
     await choice.runtime.close()
     with pytest.raises(RuntimeFailed, match=r"docker: .*none\.sock.* This node still has tasks"):
-        await choose("auto", engineless, with_tasks="docker")
+        await choose_runtime("auto", engineless, with_tasks="docker")
 
 
 async def test_a_named_one_that_does_not_work_is_an_error(tmp_path: Path):
     with pytest.raises(RuntimeFailed, match=r"docker: .*none\.sock") as failed:
-        await choose("docker", config(tmp_path, docker_host=str(tmp_path / "none.sock")))
+        await choose_runtime("docker", config(tmp_path, docker_host=str(tmp_path / "none.sock")))
     assert "\n" not in str(failed.value)
 
 
 async def test_an_unknown_name_lists_the_known(tmp_path: Path):
     with pytest.raises(RuntimeFailed, match="auto, docker, oci, process, fake"):
-        await choose("rocket", config(tmp_path))
+        await choose_runtime("rocket", config(tmp_path))
 
 
 async def test_the_process_runtime_says_what_it_cannot(tmp_path: Path):
-    choice = await choose("process", config(tmp_path))
+    choice = await choose_runtime("process", config(tmp_path))
     images = choice.runtime.images
     assert await images.has("swarm/demo:latest")
     with pytest.raises(RuntimeRefused, match="can't be loaded"):

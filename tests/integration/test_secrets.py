@@ -77,11 +77,11 @@ def the_agent_is_killed_and_adopts(local: Local, digest: str) -> None:
     """What runs keeps what it has; what is started next is given it anew."""
     running = local.running("web")
     node = record.load(local.folder).node("worker-1")
-    agents = processes.family(node) - {processes.daemon(node)}
+    agents = processes.daemon_and_agent(node) - {processes.find_daemon(node)}
     assert len(agents) == 1
     processes.kill_all(agents)
     local.do("service", "scale", "web=2")
-    assert not agents & processes.family(node), "another agent"
+    assert not agents & processes.daemon_and_agent(node), "another agent"
     assert running.keys() < local.running("web").keys()
     until(lambda: local.do("service", "logs", "web").count(digest) == 2)
 

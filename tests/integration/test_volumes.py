@@ -93,9 +93,7 @@ volumes:
 
 
 @on_oci
-def test_compose_down_takes_the_projects_volumes_if_it_is_told_to(
-    locals_: Locals, tmp_path: Path
-) -> None:
+def test_compose_down_removes_volumes_on_request(locals_: Locals, tmp_path: Path) -> None:
     local = locals_.up(1, 0, "oci")
     file = tmp_path / "compose.yaml"
     file.write_text(SHOP)

@@ -14,38 +14,8 @@ from datetime import UTC, datetime
 import grpc
 import pytest
 
-from swarm.api.v1.dispatcher_pb2 import (
-    Assignments,
-    IngressBackend,
-    IngressService,
-    ManagerAddress,
-    ManagerMessage,
-    SessionInfo,
-    StatusAck,
-)
+from swarm import api
 from swarm.api.v1.dispatcher_pb2_grpc import DispatcherServicer, add_DispatcherServicer_to_server
-from swarm.api.v1.logs_pb2 import LogOptions, LogSubscription
-from swarm.api.v1.node_pb2 import NODE_ROLE_MANAGER, NODE_ROLE_WORKER, Node, NodeDescription
-from swarm.api.v1.service_pb2 import (
-    ContainerSpec,
-    EndpointSpec,
-    HealthCheck,
-    ServiceRevision,
-    ServiceSpec,
-    TaskSpec,
-)
-from swarm.api.v1.task_pb2 import (
-    TASK_STATE_ASSIGNED,
-    TASK_STATE_COMPLETE,
-    TASK_STATE_FAILED,
-    TASK_STATE_REJECTED,
-    TASK_STATE_RUNNING,
-    TASK_STATE_SHUTDOWN,
-    PortEndpoint,
-    Task,
-    TaskStatus,
-)
-from swarm.api.v1.types_pb2 import PortConfig
 from swarm.local.tasks import remove_all
 from swarm.security.certificates import (
     create_request,
@@ -56,7 +26,7 @@ from swarm.security.certificates import (
 from swarm.security.node_keys import NodeBundle
 from swarm.security.roles import Role, caller_from_auth_context
 from swarm.security.tls import manager_channel, node_server_credentials
-from swarm.worker.agent import Agent, Surroundings
+from swarm.worker.agent import Agent, AgentDependencies
 from swarm.worker.core.events import Loaded
 from swarm.worker.core.state_machine import AgentCore
 from swarm.worker.database import Database, DatabaseError
@@ -76,7 +46,7 @@ class Dispatcher(DispatcherServicer):
         self.revisions = {}
         self.ingress = []
         self.revision = 1
-        self.role = NODE_ROLE_WORKER
+        self.role = api.NODE_ROLE_WORKER
         self.statuses = {}
         self.histories = {}
         self.logs = []
@@ -107,13 +77,13 @@ class Dispatcher(DispatcherServicer):
                     outgoing.put_nowait(self._info())
                     outgoing.put_nowait(self._assignments(complete=True))
                 case "heartbeat":
-                    outgoing.put_nowait(ManagerMessage(acknowledged=StatusAck()))
+                    outgoing.put_nowait(api.ManagerMessage(acknowledged=api.StatusAck()))
                 case "statuses":
                     for update in message.statuses.updates:
                         self.statuses[update.task_id] = update.status
                         self.histories.setdefault(update.task_id, []).append(update.status.state)
-                    ack = StatusAck(updates=message.statuses.updates)
-                    outgoing.put_nowait(ManagerMessage(acknowledged=ack))
+                    ack = api.StatusAck(updates=message.statuses.updates)
+                    outgoing.put_nowait(api.ManagerMessage(acknowledged=ack))
                 case "logs":
                     self.logs.append(message.logs)
             async with self.changed:
@@ -121,12 +91,12 @@ class Dispatcher(DispatcherServicer):
         outgoing.put_nowait(None)
 
     def _info(self):
-        return ManagerMessage(
-            info=SessionInfo(
+        return api.ManagerMessage(
+            info=api.SessionInfo(
                 session_id="s",
                 heartbeat_period_ns=200_000_000,
-                managers=[ManagerAddress(node_id="m", address=self.address)],
-                node=Node(role=self.role),
+                managers=[api.ManagerAddress(node_id="m", address=self.address)],
+                node=api.Node(role=self.role),
             )
         )
 
@@ -137,8 +107,8 @@ class Dispatcher(DispatcherServicer):
                 "revisions": self.revisions.values(),
                 "ingress": self.ingress,
             }
-        return ManagerMessage(
-            assignments=Assignments(
+        return api.ManagerMessage(
+            assignments=api.Assignments(
                 incarnation=1, revision=self.revision, complete=complete, **fields
             )
         )
@@ -152,20 +122,20 @@ class Dispatcher(DispatcherServicer):
         self.send(self._assignments(complete=False, **fields))
 
     def run(self, task_id, script, **fields):
-        spec = ServiceSpec(**fields)
+        spec = api.ServiceSpec(**fields)
         spec.task.container.image = "any"
         spec.task.container.args.extend(["sh", "-c", script])
-        row = ServiceRevision(service_id=f"s-{task_id}", revision=1, spec=spec)
+        row = api.ServiceRevision(service_id=f"s-{task_id}", revision=1, spec=spec)
         self.revisions[task_id] = row
-        task = Task(
+        task = api.Task(
             id=task_id,
             service_id=f"s-{task_id}",
             service_name="web",
             slot=1,
             node_id="n",
             revision=1,
-            desired_state=TASK_STATE_RUNNING,
-            status=TaskStatus(state=TASK_STATE_ASSIGNED),
+            desired_state=api.TASK_STATE_RUNNING,
+            status=api.TaskStatus(state=api.TASK_STATE_ASSIGNED),
         )
         self.tasks[task_id] = task
         self.change(tasks=[task], revisions=[row])
@@ -283,15 +253,15 @@ async def agent(dispatcher, tmp_path):
     await asyncio.to_thread(remove_all, {tmp_path / "worker" / "runtime": None}, "")
 
 
-async def test_all_that_100_000_published_tasks_are_reached_by_is_taken(dispatcher, agent):
+async def test_agent_accepts_ingress_table_of_100_000_tasks(dispatcher, agent):
     """Twice what gRPC takes unasked: the session ended with it, and so did each one after."""
-    endpoint = PortEndpoint(target_port=80, host="10.0.10.10", port=40_000)
-    backend = IngressBackend(task_id="t" * 25, node_id="n" * 25, endpoints=[endpoint])
-    dispatcher.ingress = [IngressService(service_id="s9", backends=[backend] * 100_000)]
+    endpoint = api.PortEndpoint(target_port=80, host="10.0.10.10", port=40_000)
+    backend = api.IngressBackend(task_id="t" * 25, node_id="n" * 25, endpoints=[endpoint])
+    dispatcher.ingress = [api.IngressService(service_id="s9", backends=[backend] * 100_000)]
     await dispatcher.until(lambda: dispatcher.hellos)
     dispatcher.change(ingress=dispatcher.ingress)
     dispatcher.run("t1", "exec sleep 60")
-    await dispatcher.until_state("t1", TASK_STATE_RUNNING)
+    await dispatcher.until_state("t1", api.TASK_STATE_RUNNING)
     assert len(dispatcher.hellos) == 1
 
 
@@ -306,22 +276,22 @@ async def test_a_task_from_assignment_to_removal(dispatcher, agent, tmp_path):
     assert dict(hello.description.engine.labels) == {"disk": "ssd"}
 
     dispatcher.run("t1", "echo hello; echo world >&2; exec sleep 60")
-    status = await dispatcher.until_state("t1", TASK_STATE_RUNNING)
+    status = await dispatcher.until_state("t1", api.TASK_STATE_RUNNING)
     if os.geteuid() == 0:  # others have no right to a higher priority, and keep what they have
         assert os.getpriority(os.PRIO_PROCESS, agent.process.pid) < 0
         assert os.getpriority(os.PRIO_PROCESS, status.container.pid) == 0
     assert dispatcher.histories["t1"] == sorted(dispatcher.histories["t1"])
 
     # Followed: that it runs does not say that it has written already.
-    options = LogOptions(follow=True, tail=-1, stdout=True, stderr=True)
-    wanted = LogSubscription(id="sub", task_ids=["t1"], options=options)
-    dispatcher.send(ManagerMessage(log_subscription=wanted))
+    options = api.LogOptions(follow=True, tail=-1, stdout=True, stderr=True)
+    wanted = api.LogSubscription(id="sub", task_ids=["t1"], options=options)
+    dispatcher.send(api.ManagerMessage(log_subscription=wanted))
     await dispatcher.until(lambda: sum(len(batch.lines) for batch in dispatcher.logs) == 2)
     lines = [line for batch in dispatcher.logs for line in batch.lines]
     assert sorted(line.data for line in lines) == [b"hello", b"world"]
 
-    dispatcher.want("t1", TASK_STATE_SHUTDOWN)
-    status = await dispatcher.until_state("t1", TASK_STATE_SHUTDOWN)
+    dispatcher.want("t1", api.TASK_STATE_SHUTDOWN)
+    status = await dispatcher.until_state("t1", api.TASK_STATE_SHUTDOWN)
     assert status.container.exit_code == 143
     del dispatcher.tasks["t1"]
     dispatcher.change(removed_task_ids=["t1"])
@@ -338,19 +308,19 @@ async def test_an_agent_killed_finds_its_tasks_and_starts_none_twice(dispatcher,
         script = f"echo x >> {tmp_path}/{name}; {wait}; exit 7"
         dispatcher.run(name, script)
     for name in ("stays", "ends"):
-        await dispatcher.until_state(name, TASK_STATE_RUNNING)
+        await dispatcher.until_state(name, api.TASK_STATE_RUNNING)
     pid = dispatcher.statuses["stays"].container.pid
     await agent.kill()
     dispatcher.statuses.clear()
     (tmp_path / "go-ends").touch()
     await agent.start()
-    ended = await dispatcher.until_state("ends", TASK_STATE_FAILED)
+    ended = await dispatcher.until_state("ends", api.TASK_STATE_FAILED)
     assert ended.err == "task: non-zero exit (7)"
     assert ended.container.exit_code == 7
     await agent.until_event("session")
     assert dispatcher.hellos[-1].revision == dispatcher.revision
     (tmp_path / "go-stays").touch()
-    stays = await dispatcher.until_state("stays", TASK_STATE_FAILED)
+    stays = await dispatcher.until_state("stays", api.TASK_STATE_FAILED)
     assert stays.container.pid in (0, pid)
     assert [(tmp_path / name).read_text() for name in ("stays", "ends")] == ["x\n", "x\n"]
 
@@ -359,7 +329,7 @@ async def test_an_agent_killed_finds_its_tasks_and_starts_none_twice(dispatcher,
 async def test_when_the_agent_ends_its_tasks_stay(dispatcher, agent, how):
     await dispatcher.until(lambda: dispatcher.hellos)
     dispatcher.run("t1", "exec sleep 60")
-    status = await dispatcher.until_state("t1", TASK_STATE_RUNNING)
+    status = await dispatcher.until_state("t1", api.TASK_STATE_RUNNING)
     ways = {
         "stdin": lambda: agent.process.stdin.close(),
         "SIGTERM": lambda: agent.process.send_signal(signal.SIGTERM),
@@ -374,7 +344,7 @@ async def test_when_the_agent_ends_its_tasks_stay(dispatcher, agent, how):
 async def test_stop_all_leaves_nothing(dispatcher, agent, tmp_path):
     await dispatcher.until(lambda: dispatcher.hellos)
     dispatcher.run("t1", "exec sleep 60")
-    status = await dispatcher.until_state("t1", TASK_STATE_RUNNING)
+    status = await dispatcher.until_state("t1", api.TASK_STATE_RUNNING)
     assert await agent.end(lambda: agent.say({"cmd": "stop_all"})) == 0
     assert agent.events[-1] == {"event": "stopped"}
     with pytest.raises(ProcessLookupError):
@@ -387,13 +357,13 @@ async def test_a_published_port_leads_to_the_task(dispatcher, agent, tmp_path):
     await dispatcher.until(lambda: dispatcher.hellos)
     (tmp_path / "index.html").write_text("it works")
     published = 18080 + os.getpid() % 1000
-    ports = EndpointSpec(ports=[PortConfig(target_port=80, published_port=published)])
+    ports = api.EndpointSpec(ports=[api.PortConfig(target_port=80, published_port=published)])
     command = f"exec {sys.executable} -m http.server --bind 127.0.0.1 --directory {tmp_path} $PORT"
     dispatcher.run("t1", command, endpoint=ports)
-    status = await dispatcher.until_state("t1", TASK_STATE_RUNNING)
+    status = await dispatcher.until_state("t1", api.TASK_STATE_RUNNING)
     assert len(status.endpoints) == 1
-    backend = IngressBackend(task_id="t1", endpoints=status.endpoints)
-    service = IngressService(
+    backend = api.IngressBackend(task_id="t1", endpoints=status.endpoints)
+    service = api.IngressService(
         service_id="s-t1", service_name="web", ports=ports.ports, backends=[backend]
     )
     dispatcher.change(ingress=[service])
@@ -416,7 +386,7 @@ async def test_a_published_port_leads_to_the_task(dispatcher, agent, tmp_path):
 
 
 async def test_role_renewal_and_managers(dispatcher, agent, tmp_path):
-    dispatcher.role = NODE_ROLE_MANAGER
+    dispatcher.role = api.NODE_ROLE_MANAGER
     await dispatcher.until(lambda: dispatcher.hellos)
     dispatcher.send(dispatcher._info())
     await agent.until_event("role")
@@ -427,7 +397,7 @@ async def test_role_renewal_and_managers(dispatcher, agent, tmp_path):
     agent.say({"cmd": "managers", "addresses": ["127.0.0.1:1", dispatcher.address]})
     agent.say({"cmd": "dance"})
     dispatcher.run("t1", "exit 0")
-    await dispatcher.until_state("t1", TASK_STATE_COMPLETE)
+    await dispatcher.until_state("t1", api.TASK_STATE_COMPLETE)
 
 
 @pytest.fixture
@@ -436,7 +406,7 @@ async def fake(dispatcher, tmp_path):
     worker = bundle(dispatcher.root, Role.WORKER)
     runtime = FakeRuntime()
     database = Database(tmp_path / "agent.db")
-    surroundings = Surroundings(
+    surroundings = AgentDependencies(
         node_id="n",
         runtime=runtime,
         database=database,
@@ -451,9 +421,9 @@ async def fake(dispatcher, tmp_path):
         Loaded(
             rows=database.load(),
             managers=[dispatcher.address],
-            certificate_role=NODE_ROLE_WORKER,
+            certificate_role=api.NODE_ROLE_WORKER,
             root_certificate_pem=dispatcher.root.certificate_pem,
-            description=NodeDescription(),
+            description=api.NodeDescription(),
             address="127.0.0.1",
         )
     )
@@ -465,18 +435,20 @@ async def fake(dispatcher, tmp_path):
 async def test_refusals_failures_and_health_become_states(dispatcher, fake):
     fake.refusals["refused"] = RuntimeRefused("No such image: any", "image")
     fake.failures["failed"] = RuntimeFailed("the registry does not answer")
-    checked = TaskSpec(container=ContainerSpec(health_check=HealthCheck(test=["CMD", "true"])))
+    checked = api.TaskSpec(
+        container=api.ContainerSpec(health_check=api.HealthCheck(test=["CMD", "true"]))
+    )
     for name in ("refused", "failed", "ill", "well"):
         dispatcher.run(name, "true", task=checked)
-    status = await dispatcher.until_state("refused", TASK_STATE_REJECTED)
+    status = await dispatcher.until_state("refused", api.TASK_STATE_REJECTED)
     assert status.err == "No such image: any"
-    status = await dispatcher.until_state("failed", TASK_STATE_FAILED)
+    status = await dispatcher.until_state("failed", api.TASK_STATE_FAILED)
     assert status.err == "the registry does not answer"
     await dispatcher.until(lambda: {"ill", "well"} <= fake.tasks.keys())
     for name, health in (("ill", HealthStatus.UNHEALTHY), ("well", HealthStatus.HEALTHY)):
         fake.set_health(name, health)
-    await dispatcher.until_state("well", TASK_STATE_RUNNING)
-    status = await dispatcher.until_state("ill", TASK_STATE_FAILED)
+    await dispatcher.until_state("well", api.TASK_STATE_RUNNING)
+    status = await dispatcher.until_state("ill", api.TASK_STATE_FAILED)
     assert status.err == "task: unhealthy container"
     assert ("stop", "ill") in fake.calls
 
@@ -484,7 +456,7 @@ async def test_refusals_failures_and_health_become_states(dispatcher, fake):
 async def test_a_defect_of_a_driver_fails_the_task_and_no_more(dispatcher, fake):
     fake.failures["broken"] = ZeroDivisionError("division by zero")
     dispatcher.run("broken", "true")
-    status = await dispatcher.until_state("broken", TASK_STATE_FAILED)
+    status = await dispatcher.until_state("broken", api.TASK_STATE_FAILED)
     assert status.err == "ZeroDivisionError: division by zero"
 
 
@@ -501,8 +473,8 @@ async def test_preparing_what_nobody_wants_any_more_is_given_up(dispatcher, fake
     fake.prepare = hang
     dispatcher.run("t1", "true")
     await begun.wait()
-    dispatcher.want("t1", TASK_STATE_SHUTDOWN)
-    await dispatcher.until_state("t1", TASK_STATE_SHUTDOWN)
+    dispatcher.want("t1", api.TASK_STATE_SHUTDOWN)
+    await dispatcher.until_state("t1", api.TASK_STATE_SHUTDOWN)
     async with asyncio.timeout(5):
         await ended.wait()
 

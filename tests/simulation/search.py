@@ -19,6 +19,6 @@ class Search:
     at: int = 0
 
     def find(self, mutant: str) -> Result | None:
-        return runner.find(mutant, self.at, self.seeds - self.at, self.faults) or runner.find(
-            mutant, 0, self.at, self.faults
-        )
+        return runner.find_mutant(
+            mutant, self.at, self.seeds - self.at, self.faults
+        ) or runner.find_mutant(mutant, 0, self.at, self.faults)

@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 import pytest
 
-from swarm.api.v1.node_pb2 import NODE_STATE_DOWN, NODE_STATE_READY
+from swarm import api
 from swarm.simulation.cluster import Cluster
 from swarm.simulation.scenario import Scenario
 from swarm.simulation.trace import Trace
@@ -16,7 +16,7 @@ LOOK_S = 0.01
 
 def begun(scenario: Scenario) -> Cluster:
     cluster = Cluster(scenario, Trace())
-    cluster.begin()
+    cluster.start_machines()
     return cluster
 
 
@@ -40,7 +40,7 @@ def test_a_lost_worker_is_known_to_be_down_within_five_seconds(seed: int) -> Non
 
     def all_ready() -> bool:
         found = states(cluster)
-        return bool(found) and set(found.values()) == {NODE_STATE_READY}
+        return bool(found) and set(found.values()) == {api.NODE_STATE_READY}
 
     seconds_until(cluster, all_ready, 10.0)
     # At any moment between two heartbeats.
@@ -49,7 +49,9 @@ def test_a_lost_worker_is_known_to_be_down_within_five_seconds(seed: int) -> Non
     workers = [m for m in cluster.machines.values() if m.manager is None]
     lost = workers[seed % len(workers)]
     lost.power_off()
-    took_s = seconds_until(cluster, lambda: states(cluster).get(lost.name) == NODE_STATE_DOWN, 10.0)
+    took_s = seconds_until(
+        cluster, lambda: states(cluster).get(lost.name) == api.NODE_STATE_DOWN, 10.0
+    )
     assert took_s < 4.85
 
 

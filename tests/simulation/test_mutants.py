@@ -206,7 +206,7 @@ def test_a_mutant_is_found(mutant: str) -> None:
 def test_a_mutant_is_gone_afterwards() -> None:
     with MUTANTS.applied("double-slot"):
         pass
-    assert runner.find("", 0, 1, FAULTS) is None
+    assert runner.find_mutant("", 0, 1, FAULTS) is None
 
 
 def test_the_command_names_seed_and_invariant() -> None:

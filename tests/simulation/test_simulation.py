@@ -13,7 +13,7 @@ from typing import NoReturn
 import pytest
 
 from swarm.simulation import runner
-from swarm.simulation.scenario import EVERY_FAULT, FAULTS, draw
+from swarm.simulation.scenario import EVERY_FAULT, FAULTS, draw_scenario
 from swarm.simulation.simulation import Result, simulate
 
 REGRESSIONS = Path(__file__).with_name("regressions.txt")
@@ -54,9 +54,9 @@ def test_a_calm_cluster_does_what_it_is_asked(seed: int) -> None:
 
 
 def test_every_fault_can_be_drawn_and_switched_off() -> None:
-    drawn = set[str]().union(*(draw(seed).faults for seed in range(200)))
+    drawn = set[str]().union(*(draw_scenario(seed).faults for seed in range(200)))
     assert drawn == set(EVERY_FAULT)
-    assert draw(5, ["pause"]).faults <= {"pause"}
+    assert draw_scenario(5, ["pause"]).faults <= {"pause"}
 
 
 @pytest.mark.parametrize("seed", [3, 45])
@@ -114,7 +114,7 @@ def die(seed: int, mutant: str, faults: tuple[str, ...]) -> NoReturn:
 def test_a_process_that_dies_is_said_to_have_died(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    monkeypatch.setattr(runner, "_one", die)
+    monkeypatch.setattr(runner, "_run_seed", die)
     with pytest.raises(SystemExit) as ended:
         runner.run(first=70, count=20, mutant="", faults=FAULTS, jobs=2)
     assert ended.value.code == 3

@@ -18,14 +18,7 @@ from types import TracebackType
 
 import grpc
 
-from swarm.api.v1.control_pb2 import (
-    CreateServiceRequest,
-    GetServiceRequest,
-    ListServicesRequest,
-    ServiceView,
-    UpdateServiceRequest,
-)
-from swarm.api.v1.service_pb2 import ServiceSpec
+from swarm import api
 from swarm.cli.client.client import Client, NotFoundError, new_request_id
 from swarm.cli.client.endpoints import Endpoint, parse_endpoints
 from swarm.cli.framework.errors import CliError
@@ -169,13 +162,13 @@ class Session:
     ) -> None:
         self._client.close()
 
-    def read(self, key: str) -> tuple[bool, ServiceView | None]:
+    def read(self, key: str) -> tuple[bool, api.ServiceView | None]:
         """Whether it was answered, and what is there."""
         called_at = time.monotonic()
-        view: ServiceView | None = None
+        view: api.ServiceView | None = None
         outcome = Result.OK
         try:
-            request = GetServiceRequest(reference=key)
+            request = api.GetServiceRequest(reference=key)
             view = self._client.ask(lambda stubs: stubs.control.GetService, request).service
         except NotFoundError:
             pass
@@ -184,15 +177,19 @@ class Session:
         self._add(Op.READ, key, _value_of(view), called_at, outcome)
         return outcome is Result.OK, view
 
-    def change(self, key: str, view: ServiceView | None, padding_bytes: int) -> None:
+    def change(self, key: str, view: api.ServiceView | None, padding_bytes: int) -> None:
         """To a value of its own, if it still is as it was read."""
-        spec = _spec(key) if view is None else ServiceSpec.FromString(view.spec.SerializeToString())
+        spec = (
+            _spec(key)
+            if view is None
+            else api.ServiceSpec.FromString(view.spec.SerializeToString())
+        )
         labels = spec.annotations.labels
         labels[_VALUE], labels[_PADDING] = self._new_value(), "x" * padding_bytes
         if view is None:
             self._write(key, None, spec)
             return
-        request = UpdateServiceRequest(
+        request = api.UpdateServiceRequest(
             request_id=new_request_id(),
             service_id=view.service.id,
             version=view.service.meta.version,
@@ -216,17 +213,17 @@ class Session:
     def read_all(self, keys: Sequence[str]) -> None:
         """In one listing. CliError where there is no answer."""
         called_at = time.monotonic()
-        request = ListServicesRequest()
+        request = api.ListServicesRequest()
         views = self._client.ask(lambda stubs: stubs.control.ListServices, request).services
         values = {view.service.name: _value_of(view) for view in views}
         for key in keys:
             self._add(Op.READ, key, values.get(key), called_at, Result.OK)
 
-    def _write(self, key: str, expected: str | None, spec: ServiceSpec) -> None:
+    def _write(self, key: str, expected: str | None, spec: api.ServiceSpec) -> None:
         called_at = time.monotonic()
         outcome = Result.OK
         try:
-            request = CreateServiceRequest(request_id=new_request_id(), spec=spec)
+            request = api.CreateServiceRequest(request_id=new_request_id(), spec=spec)
             self._client.ask(lambda stubs: stubs.control.CreateService, request)
         except CliError as error:
             outcome = _outcome(error)
@@ -258,15 +255,15 @@ def _outcome(error: CliError) -> Result:
     return Result.FAIL if refused else Result.UNKNOWN
 
 
-def _spec(name: str) -> ServiceSpec:
-    spec = ServiceSpec()
+def _spec(name: str) -> api.ServiceSpec:
+    spec = api.ServiceSpec()
     spec.annotations.name = name
     spec.task.container.image = "swarm/demo:latest"
     spec.replicated.replicas = 0
     return spec
 
 
-def _value_of(view: ServiceView | None) -> str | None:
+def _value_of(view: api.ServiceView | None) -> str | None:
     return None if view is None else view.spec.annotations.labels[_VALUE]
 
 

@@ -17,7 +17,7 @@ import grpc.aio
 from benchmarks import processes
 from benchmarks.cluster import Cluster, NodeProcess, channel_to
 from benchmarks.network import Network
-from swarm.api.v1.daemon_pb2 import InfoRequest
+from swarm import api
 from swarm.api.v1.daemon_pb2_grpc import DaemonStub
 from tests.torture.disks import Disk
 
@@ -151,7 +151,7 @@ async def _leads(node: NodeProcess) -> bool:
         return False
     channel = channel_to(node.socket)
     try:
-        info = await DaemonStub(channel).Info(InfoRequest(), timeout=0.5)
+        info = await DaemonStub(channel).Info(api.InfoRequest(), timeout=0.5)
         return bool(info.raft_id) and info.raft_id == info.leader_raft_id
     except grpc.aio.AioRpcError:
         return False

@@ -7,8 +7,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from swarm.api.v1.raft_pb2 import HardState
-from swarm.api.v1.store_pb2 import TABLE_UNSPECIFIED, Table
+from swarm import api
 from swarm.manager.core.consensus import Consensus
 from swarm.manager.core.effects import Effect
 from swarm.manager.core.raft import MemoryStorage
@@ -34,16 +33,16 @@ def compare(state_dirs: Sequence[Path]) -> Compared:
     index = max(min(commits), *(one.storage.snapshot().index for one in opened))
     replayed = [_replay(one.store, one.storage, index) for one in opened]
     differing: list[str] = []
-    for table in set(Table.values()) - {TABLE_UNSPECIFIED}:
+    for table in set(api.Table.values()) - {api.TABLE_UNSPECIFIED}:
         digests = [store.digest(table) for store in replayed]
         if len(set(digests)) > 1:
-            differing.append(f"{Table.Name(table)} at index {index}: {digests}")
+            differing.append(f"{api.Table.Name(table)} at index {index}: {digests}")
     return Compared(index, "; ".join(differing))
 
 
 def _replay(store: Store, storage: MemoryStorage, index: int) -> Store:
     """As a manager does at its start, up to `index`."""
-    state = HardState()
+    state = api.HardState()
     state.CopyFrom(storage.initial_state()[0])
     state.commit = index
     storage.set_hard_state(state)
@@ -51,7 +50,7 @@ def _replay(store: Store, storage: MemoryStorage, index: int) -> Store:
     effects: list[Effect] = []
     while consensus.applied_index < index:
         before = consensus.applied_index
-        consensus.drain(0.0, effects)
+        consensus.process_readys(0.0, effects)
         if consensus.applied_index == before:
             raise RuntimeError(f"nothing can be applied above index {before}, of {index}")
     return consensus.store

@@ -12,7 +12,7 @@ from pathlib import Path
 
 from benchmarks.cluster import Cluster
 from benchmarks.network import Network
-from swarm.api.v1.daemon_pb2 import InitRequest
+from swarm import api
 from swarm.cli.framework.errors import CliError
 from tests.torture import replicas
 from tests.torture.clients import LAST_READER, Clients, History, Session
@@ -83,7 +83,7 @@ async def _cluster(settings: Settings) -> AsyncGenerator[Managers]:
         cluster = Cluster(
             managers=settings.managers,
             network=network,
-            init=InitRequest(snapshot_interval=_SNAPSHOT_INTERVAL),
+            init=api.InitRequest(snapshot_interval=_SNAPSHOT_INTERVAL),
             environment=_SAY_WHY,
         )
         try:

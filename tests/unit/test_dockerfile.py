@@ -2,7 +2,7 @@
 
 import pytest
 
-from swarm.build.dockerfile import DockerfileError, bases, line_of, parse
+from swarm.build.dockerfile import DockerfileError, base_images, line_of, parse
 
 TEXT = r"""# syntax=docker/dockerfile:1
 ARG TAG=3.8-slim
@@ -39,8 +39,12 @@ def test_instructions_with_their_lines() -> None:
 
 
 def test_bases_are_what_is_no_stage_of_its_own() -> None:
-    assert bases(parse(TEXT), {}) == ["python:3.8-slim", "nginx:1", "alpine"]
-    assert bases(parse(TEXT), {"TAG": "3.9", "OTHER": "x/y"}) == ["python:3.9", "nginx:1", "x/y"]
+    assert base_images(parse(TEXT), {}) == ["python:3.8-slim", "nginx:1", "alpine"]
+    assert base_images(parse(TEXT), {"TAG": "3.9", "OTHER": "x/y"}) == [
+        "python:3.9",
+        "nginx:1",
+        "x/y",
+    ]
 
 
 @pytest.mark.parametrize(
@@ -57,7 +61,7 @@ def test_bases_are_what_is_no_stage_of_its_own() -> None:
     ],
 )
 def test_bases_however_they_are_written(text: str, names: list[str]) -> None:
-    assert bases(parse(text), {}) == names
+    assert base_images(parse(text), {}) == names
 
 
 @pytest.mark.parametrize(

@@ -43,7 +43,7 @@ def test_all_but_one() -> None:
     ignore = Ignore("*\n!src\n")
     assert ignore.matches("README")
     assert not ignore.matches("src/main.py")
-    assert ignore.takes_back
+    assert ignore.has_exceptions
 
 
 def test_a_bad_pattern_is_named_by_its_line() -> None:

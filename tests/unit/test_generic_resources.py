@@ -2,7 +2,7 @@
 
 import pytest
 
-from swarm.api.v1.types_pb2 import GenericResource
+from swarm import api
 from swarm.model.generic_resources import parse_generic_resources, parse_reservation
 
 
@@ -10,12 +10,15 @@ from swarm.model.generic_resources import parse_generic_resources, parse_reserva
     ("texts", "found"),
     [
         ([], []),
-        (["gpu=4"], [GenericResource(kind="gpu", count=4)]),
+        (["gpu=4"], [api.GenericResource(kind="gpu", count=4)]),
         (
             ["gpu=a", "gpu=b", "ssd=1"],
-            [GenericResource(kind="gpu", names=["a", "b"]), GenericResource(kind="ssd", count=1)],
+            [
+                api.GenericResource(kind="gpu", names=["a", "b"]),
+                api.GenericResource(kind="ssd", count=1),
+            ],
         ),
-        (["gpu=a,gpu=b"], [GenericResource(kind="gpu", names=["a", "b"])]),
+        (["gpu=a,gpu=b"], [api.GenericResource(kind="gpu", names=["a", "b"])]),
     ],
 )
 def test_what_a_node_has(texts, found):
@@ -29,7 +32,7 @@ def test_what_no_node_can_have(text):
 
 
 def test_a_service_reserves_a_count():
-    assert parse_reservation("gpu=2") == GenericResource(kind="gpu", count=2)
+    assert parse_reservation("gpu=2") == api.GenericResource(kind="gpu", count=2)
 
 
 @pytest.mark.parametrize("text", ["gpu", "gpu=0", "gpu=-1", "gpu=a", "=2"])

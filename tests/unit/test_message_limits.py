@@ -4,8 +4,7 @@ import math
 
 import pytest
 
-from swarm.api.v1.control_pb2 import CreateServiceRequest, WatchRequest
-from swarm.api.v1.dispatcher_pb2 import SessionHello, TaskStatusUpdate
+from swarm import api
 from swarm.model.limits import (
     DURATION_NS_MAX,
     FROM_NODE,
@@ -14,33 +13,36 @@ from swarm.model.limits import (
     TASK_STATUS_BYTES_MAX,
     TIME_NS_MAX,
     Rate,
-    later,
+    time_after,
 )
-from swarm.model.message_limits import cut
+from swarm.model.message_limits import clamp_message
 from swarm.model.rate_limit import TokenBucket
 
 
 def test_message_within_limits_stays_as_it_is() -> None:
-    hello = SessionHello(address="10.0.0.1", revision=3)
+    hello = api.SessionHello(address="10.0.0.1", revision=3)
     hello.description.engine.labels["zone"] = "a"
     before = hello.SerializeToString()
-    assert cut(hello, FROM_NODE) == ""
+    assert clamp_message(hello, FROM_NODE) == ""
     assert hello.SerializeToString() == before
 
 
 def test_long_text_is_cut_and_named() -> None:
-    update = TaskStatusUpdate()
+    update = api.TaskStatusUpdate()
     update.status.err = "x" * 5_000
-    assert cut(update, FROM_NODE) == "status.err: 5000 characters are too many (at most 4096)"
+    assert (
+        clamp_message(update, FROM_NODE)
+        == "status.err: 5000 characters are too many (at most 4096)"
+    )
     assert update.status.err == "x" * 4096
 
 
 def test_numbers_that_would_overflow_are_clamped() -> None:
-    request = CreateServiceRequest()
+    request = api.CreateServiceRequest()
     request.spec.task.restart.delay_ns = 2_200_000 * 3600 * 10**9
     request.spec.task.force_update = 2**64 - 1
     request.spec.update.max_failure_ratio = math.nan
-    said = cut(request, FROM_USER)
+    said = clamp_message(request, FROM_USER)
     assert said == "spec.task.restart.delay_ns: 2200000h0m0s is too large (at most 876000h0m0s)"
     assert request.spec.task.restart.delay_ns == DURATION_NS_MAX
     assert request.spec.task.force_update == 2**53
@@ -48,48 +50,48 @@ def test_numbers_that_would_overflow_are_clamped() -> None:
 
 
 def test_unknown_enum_value_is_named() -> None:
-    assert "999 is not a known value" in cut(WatchRequest(tables=[999]), FROM_USER)  # type: ignore[list-item]
+    assert "999 is not a known value" in clamp_message(api.WatchRequest(tables=[999]), FROM_USER)  # type: ignore[list-item]
 
 
 def test_too_many_entries_are_dropped() -> None:
-    hello = SessionHello()
+    hello = api.SessionHello()
     hello.description.images.digests.extend(["sha256:1"] * 3_000)
     hello.description.engine.labels.update({f"{n:05}": "" for n in range(3_000)})
-    assert "3000 entries are too many (at most 2000)" in cut(hello, FROM_NODE)
+    assert "3000 entries are too many (at most 2000)" in clamp_message(hello, FROM_NODE)
     assert len(hello.description.images.digests) == 2_000
     assert max(hello.description.engine.labels) == "01999"
 
 
 def test_whole_message_has_a_limit_beside_its_fields() -> None:
-    hello = SessionHello()
+    hello = api.SessionHello()
     hello.description.hostname = "h"
     hello.description.engine.labels.update({f"{n}": "x" * 4_000 for n in range(2_000)})
-    assert "description: " in cut(hello, FROM_NODE)
+    assert "description: " in clamp_message(hello, FROM_NODE)
     assert hello.description.hostname == "h"
     assert hello.description.ByteSize() <= NODE_DESCRIPTION_BYTES_MAX
 
 
 def test_unknown_fields_count_too() -> None:
-    update = TaskStatusUpdate()
+    update = api.TaskStatusUpdate()
     # Field 1000, 1 MiB of bytes.
     update.status.MergeFromString(b"\xc2\x3e\x80\x80\x40" + bytes(1 << 20))
     update.status.message = "started"
     assert update.ByteSize() > 1 << 20
-    assert cut(update, FROM_NODE)
+    assert clamp_message(update, FROM_NODE)
     assert update.status.message == "started"
     assert update.status.ByteSize() < TASK_STATUS_BYTES_MAX
 
 
 @pytest.mark.parametrize("by_ns", [2**63 - 1, 2_200_000 * 3600 * 10**9])
 def test_sum_of_times_fits_into_a_message(by_ns: int) -> None:
-    assert later(1_800_000_000 * 10**9, by_ns) <= TIME_NS_MAX
-    assert later(5, -9) == 0
+    assert time_after(1_800_000_000 * 10**9, by_ns) <= TIME_NS_MAX
+    assert time_after(5, -9) == 0
 
 
 def test_bucket_allows_a_burst_and_then_its_rate() -> None:
     bucket = TokenBucket(Rate(per_s=2, burst=3))
-    assert [bucket.take(0.0) for _ in range(4)] == [True, True, True, False]
+    assert [bucket.try_acquire(0.0) for _ in range(4)] == [True, True, True, False]
     assert bucket.wait_s(0.0) == 0.5
-    assert bucket.take(0.5)
-    assert not bucket.take(0.5)
+    assert bucket.try_acquire(0.5)
+    assert not bucket.try_acquire(0.5)
     assert bucket.wait_s(9.0, tokens=99) == 0, "a full bucket is enough"

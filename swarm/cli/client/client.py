@@ -69,7 +69,7 @@ class AmbiguousError(CliError):
     """Several of a kind have this name, or ids that begin so."""
 
 
-class UnusableError(CliError):
+class UnusableEndpointError(CliError):
     """An address that can't be asked as things are here: there is no certificate for it."""
 
 
@@ -91,7 +91,7 @@ def find_each(
     return found, errors
 
 
-def again_while_outdated(change: Callable[[], Response]) -> Response:
+def retry_on_conflict(change: Callable[[], Response]) -> Response:
     """What `change` gives, which reads, changes and writes: once more where somebody else came
     between. Raises OutdatedError where that goes on."""
     for _ in range(_CHANGE_ATTEMPTS - 1):
@@ -166,7 +166,7 @@ class Client:
             return method(stubs)(request, timeout=timeout_s)
 
         changes = hasattr(request, "request_id")
-        return self._repeat(call, deadline_s or self._deadline_s, changes=changes)
+        return self._call_with_retries(call, deadline_s or self._deadline_s, changes=changes)
 
     def converse(
         self,
@@ -175,11 +175,11 @@ class Client:
     ) -> Iterator[Response]:
         """A stream each way, with one manager and once. Raises CliError."""
         try:
-            yield from method(self._connected())(requests)
+            yield from method(self._get_stubs())(requests)
         except grpc.RpcError as error:
             if _is_unreachable(error):
-                raise self._no_connection(self.endpoints[:1], error) from error
-            raise refusal(error) from error
+                raise self._connection_error(self.endpoints[:1], error) from error
+            raise from_rpc_error(error) from error
 
     def ask_local(
         self,
@@ -189,7 +189,7 @@ class Client:
         timeout_s: float,
     ) -> Response:
         """Call a method of this machine's daemon (the first address) once."""
-        return self._locally(lambda stubs: method(stubs)(request, timeout=timeout_s))
+        return self._call_once(lambda stubs: method(stubs)(request, timeout=timeout_s))
 
     def upload_local(
         self,
@@ -199,15 +199,15 @@ class Client:
         timeout_s: float,
     ) -> Response:
         """As `ask_local`, with all that `requests` gives."""
-        return self._locally(lambda stubs: method(stubs)(requests, timeout=timeout_s))
+        return self._call_once(lambda stubs: method(stubs)(requests, timeout=timeout_s))
 
-    def _locally(self, call: Callable[[Stubs], Response]) -> Response:
+    def _call_once(self, call: Callable[[Stubs], Response]) -> Response:
         try:
-            return call(self._connected(0))
+            return call(self._get_stubs(0))
         except grpc.RpcError as error:
             if _is_unreachable(error):
-                raise self._no_connection(self.endpoints[:1], error) from error
-            raise refusal(error) from error
+                raise self._connection_error(self.endpoints[:1], error) from error
+            raise from_rpc_error(error) from error
 
     def follow(
         self,
@@ -219,58 +219,58 @@ class Client:
         """A stream's answers; where its manager is lost, the stream of the next one, asked for
         with a new `make_request()`. Ends when a manager ends it. Raises CliError."""
         while True:
-            stream = self._repeat(
-                lambda stubs, _: _Opened(method(stubs)(make_request())), self._deadline_s
+            stream = self._call_with_retries(
+                lambda stubs, _: _OpenStream(method(stubs)(make_request())), self._deadline_s
             )
             try:
                 yield from stream
                 return
             except grpc.RpcError as error:
                 if not resume or self._closed or error.code() not in _RETRIED:
-                    raise refusal(error) from error
-                self._advance()
+                    raise from_rpc_error(error) from error
+                self._next_endpoint()
 
-    def _repeat(
+    def _call_with_retries(
         self,
         call: Callable[[Stubs, float], Response],
         deadline_s: float,
         *,
         changes: bool = False,
     ) -> Response:
-        rounds = _Rounds(len(self.endpoints), time.monotonic() + deadline_s, self._answered)
+        rounds = _Attempts(len(self.endpoints), time.monotonic() + deadline_s, self._answered)
         while True:
             left = max(rounds.deadline - time.monotonic(), 0.0)
             timeout_s = min(left, self._attempt_s) if len(self.endpoints) > 1 else left
             try:
-                answer = call(self._connected(), timeout_s)
+                answer = call(self._get_stubs(), timeout_s)
                 self._answered = True
                 return answer
             except grpc.RpcError as error:
-                rounds.failed(error)
-            except UnusableError as error:
-                rounds.passed_over(error)
-            if not rounds.go_on():
-                raise self._given_up(rounds, deadline_s, changes) from rounds.failure
-            self._advance()
-            rounds.pause()
+                rounds.record_failure(error)
+            except UnusableEndpointError as error:
+                rounds.record_skipped(error)
+            if not rounds.should_retry():
+                raise self._final_error(rounds, deadline_s, changes) from rounds.failure
+            self._next_endpoint()
+            rounds.pause_after_round()
 
-    def _given_up(self, rounds: _Rounds, deadline_s: float, changes: bool) -> CliError:
+    def _final_error(self, rounds: _Attempts, deadline_s: float, changes: bool) -> CliError:
         if rounds.failure is None:
             assert rounds.unusable is not None
             return rounds.unusable
         if rounds.refused:
-            return refusal(rounds.failure)
-        if rounds.nobody_there:
-            return self._no_connection(self.endpoints, rounds.failure, rounds.unusable)
+            return from_rpc_error(rounds.failure)
+        if rounds.all_unreachable:
+            return self._connection_error(self.endpoints, rounds.failure, rounds.unusable)
         details = _one_line(rounds.failure.details() or "").removesuffix(".")
         outcome = " The change may or may not have been made." if changes else ""
         return CliError(f"No answer within {deadline_s:g}s: {details}.{outcome}")
 
-    def _connected(self, index: int | None = None) -> Stubs:
+    def _get_stubs(self, index: int | None = None) -> Stubs:
         index = self._current if index is None else index
         stubs = self._stubs.get(index)
         if stubs is None:
-            channel = self._open(self.endpoints[index])
+            channel = self._open_channel(self.endpoints[index])
             stubs = Stubs(channel, ControlStub(channel), DaemonStub(channel))
             self._stubs[index] = stubs
         if self._closed:
@@ -279,29 +279,29 @@ class Client:
             raise CliError("The connection was closed.")
         return stubs
 
-    def _open(self, endpoint: Endpoint) -> grpc.Channel:
+    def _open_channel(self, endpoint: Endpoint) -> grpc.Channel:
         if endpoint.is_unix:
             return grpc.insecure_channel(endpoint.target, options=_CHANNEL_OPTIONS[:-1])
         if self._certificates is None:
-            raise UnusableError(
+            raise UnusableEndpointError(
                 f"Connecting to {endpoint.name} needs a certificate. Create one on a manager with "
                 "`swarmctl cert create`, copy the folder here, and set SWARM_CERT_PATH to it."
             )
         try:
             root, key, certificate = self._certificates.read()
         except CliError as error:
-            raise UnusableError(error.message) from error
+            raise UnusableEndpointError(error.message) from error
         credentials = grpc.ssl_channel_credentials(root, key, certificate)
         return grpc.secure_channel(endpoint.target, credentials, options=_CHANNEL_OPTIONS)
 
-    def _advance(self) -> None:
+    def _next_endpoint(self) -> None:
         self._current = (self._current + 1) % len(self.endpoints)
 
-    def _no_connection(
+    def _connection_error(
         self,
         endpoints: Sequence[Endpoint],
         error: grpc.RpcError,
-        unusable: UnusableError | None = None,
+        unusable: UnusableEndpointError | None = None,
     ) -> CliError:
         names = ", ".join(endpoint.name for endpoint in endpoints)
         details = (error.details() or "").lower()
@@ -313,7 +313,7 @@ class Client:
         if clock := _clock_problem(endpoints, error.details() or ""):
             return CliError(f"Cannot connect to swarmd at {names}: {clock}. Set the right time.")
         shown = None if all(endpoint.is_unix for endpoint in endpoints) else self._certificates
-        if shown is not None and (problem := shown.problem()):
+        if shown is not None and (problem := shown.find_problem()):
             return CliError(f"Cannot connect to swarmd at {names}: {problem}")
         if "handshake" in details or "certificate" in details:
             which = f"{shown.cert} or {shown.ca}" if shown is not None else "a certificate"
@@ -338,7 +338,7 @@ def _clock_problem(endpoints: Sequence[Endpoint], details: str) -> str:
 
 
 @dataclass
-class _Rounds:
+class _Attempts:
     """How often a call failed, and why, over the addresses in turn."""
 
     size: int
@@ -350,44 +350,44 @@ class _Rounds:
     refused: bool = False
     """An answer that no other manager would give differently."""
     failure: grpc.RpcError | None = None
-    unusable: UnusableError | None = None
+    unusable: UnusableEndpointError | None = None
 
-    def passed_over(self, error: UnusableError) -> None:
+    def record_skipped(self, error: UnusableEndpointError) -> None:
         self.tried += 1
         self.unreachable += 1
         self.unusable = self.unusable or error
 
-    def failed(self, error: grpc.RpcError) -> None:
+    def record_failure(self, error: grpc.RpcError) -> None:
         self.tried += 1
         self.unreachable += _is_unreachable(error)
-        self.foreign = self.foreign + 1 if _is_foreign(error) else 0
+        self.foreign = self.foreign + 1 if _is_not_manager(error) else 0
         others_may = 0 < self.foreign < self.size
         self.refused = error.code() not in _RETRIED and not others_may
-        if self.failure is None or _says(error) >= _says(self.failure):
+        if self.failure is None or _detail_rank(error) >= _detail_rank(self.failure):
             self.failure = error
 
     @property
-    def nobody_there(self) -> bool:
+    def all_unreachable(self) -> bool:
         return self.unreachable == self.tried
 
-    def go_on(self) -> bool:
+    def should_retry(self) -> bool:
         if self.refused:
             return False
         if self.failure is None and self.tried >= self.size:
             return False  # none of the addresses is of use here
-        rounds = 1 if _is_distrust(self.failure) else _UNREACHABLE_ROUNDS
+        rounds = 1 if _is_untrusted(self.failure) else _UNREACHABLE_ROUNDS
         enough = self.tried >= rounds * self.size
-        if self.nobody_there and enough and not self.answered_before:
+        if self.all_unreachable and enough and not self.answered_before:
             return False
         return time.monotonic() < self.deadline
 
-    def pause(self) -> None:
+    def pause_after_round(self) -> None:
         """Between two rounds."""
         if self.tried % self.size == 0:
             time.sleep(max(0.0, min(_ROUND_PAUSE_S, self.deadline - time.monotonic())))
 
 
-class _Opened(Iterator[Response]):
+class _OpenStream(Iterator[Response]):
     """A stream of which the first answer (or its end) is there already, so that a manager that
     can't serve it is found out while opening it."""
 
@@ -408,7 +408,7 @@ def new_request_id() -> str:
     return secrets.token_hex(16)
 
 
-def refusal(error: grpc.RpcError) -> CliError:
+def from_rpc_error(error: grpc.RpcError) -> CliError:
     """What the daemon answered, in one line."""
     details = _one_line(error.details() or "")
     match error.code():
@@ -447,12 +447,12 @@ def _is_unreachable(error: grpc.RpcError) -> bool:
     return (error.details() or "").startswith(("failed to connect", "connections to all backends"))
 
 
-def _is_distrust(error: grpc.RpcError | None) -> bool:
+def _is_untrusted(error: grpc.RpcError | None) -> bool:
     """Return True if this side refused the manager's certificate: another try changes nothing."""
     return error is not None and "CERTIFICATE_VERIFY_FAILED" in (error.details() or "")
 
 
-def _says(error: grpc.RpcError) -> int:
+def _detail_rank(error: grpc.RpcError) -> int:
     """How much a failure tells: a manager's own words more than a closed door, and that more than
     silence, which for the last attempt is a short one."""
     if error.code() == grpc.StatusCode.DEADLINE_EXCEEDED:
@@ -460,7 +460,7 @@ def _says(error: grpc.RpcError) -> int:
     return 1 if _is_unreachable(error) else 2
 
 
-def _is_foreign(error: grpc.RpcError) -> bool:
+def _is_not_manager(error: grpc.RpcError) -> bool:
     """A worker, or a daemon outside of the cluster: another address may be a manager's."""
     details = error.details() or ""
     return error.code() == grpc.StatusCode.FAILED_PRECONDITION and _NOT_A_MANAGER in details

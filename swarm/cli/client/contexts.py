@@ -13,9 +13,9 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, cast
 
-from swarm.cli.client.endpoints import CA_FILE, CERT_FILE, KEY_FILE, own_certificates
+from swarm.cli.client.endpoints import CA_FILE, CERT_FILE, KEY_FILE, user_config_dir
 from swarm.cli.framework.errors import CliError
-from swarm.cli.regular_file import write_whole
+from swarm.cli.regular_file import write_atomically
 
 DEFAULT = "default"
 _NAME = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.+-]+")
@@ -32,21 +32,21 @@ class Context:
     files: Mapping[str, str]
 
 
-def current(environment: Mapping[str, str]) -> str:
+def current_name(environment: Mapping[str, str]) -> str:
     """SWARM_HOST goes before SWARM_CONTEXT, and that before what was chosen with `context use`."""
     if environment.get("SWARM_HOST"):
         return DEFAULT
     if named := environment.get("SWARM_CONTEXT"):
         return named
     try:
-        return _chosen(environment).read_text().strip() or DEFAULT
+        return _current_file(environment).read_text().strip() or DEFAULT
     except OSError:
         return DEFAULT
 
 
 def load(environment: Mapping[str, str], name: str) -> Context:
     """Raises CliError."""
-    folder = _folder(environment) / name
+    folder = _contexts_dir(environment) / name
     try:
         if not _NAME.fullmatch(name):
             raise FileNotFoundError
@@ -65,8 +65,8 @@ def load(environment: Mapping[str, str], name: str) -> Context:
     )
 
 
-def names(environment: Mapping[str, str]) -> list[str]:
-    return sorted(path.parent.name for path in _folder(environment).glob(f"*/{_META}"))
+def list_names(environment: Mapping[str, str]) -> list[str]:
+    return sorted(path.parent.name for path in _contexts_dir(environment).glob(f"*/{_META}"))
 
 
 def create(
@@ -84,45 +84,45 @@ def create(
             f'context name "{name}" is invalid, names are validated against regexp '
             f'"^{_NAME.pattern}$"'
         )
-    if name in names(environment):
+    if name in list_names(environment):
         raise CliError(f'context "{name}" already exists')
     try:
         contents = {file: Path(path).read_bytes() for file, path in files.items()}
-        folder = _folder(environment) / name
+        folder = _contexts_dir(environment) / name
         folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     except OSError as error:
         raise CliError(f"{error.filename}: {error.strerror}") from error
     for file, content in contents.items():
-        write_whole(folder / file, content, 0o600)
+        write_atomically(folder / file, content, 0o600)
     meta = {"description": description, "hosts": list(hosts)}
-    write_whole(folder / _META, json.dumps(meta).encode(), 0o600)
+    write_atomically(folder / _META, json.dumps(meta).encode(), 0o600)
 
 
 def use(environment: Mapping[str, str], name: str) -> None:
     """Raises CliError."""
     if name == DEFAULT:
-        _chosen(environment).unlink(missing_ok=True)
+        _current_file(environment).unlink(missing_ok=True)
         return
     load(environment, name)
-    write_whole(_chosen(environment), name.encode(), 0o600)
+    write_atomically(_current_file(environment), name.encode(), 0o600)
 
 
 def remove(environment: Mapping[str, str], name: str, *, force: bool) -> None:
     """Raises CliError."""
     if name == DEFAULT:
         raise CliError('context "default" cannot be removed')
-    if name not in names(environment):
+    if name not in list_names(environment):
         raise CliError(f'context "{name}" does not exist', 0 if force else 1)
-    if name == current(environment):
+    if name == current_name(environment):
         if not force:
             raise CliError(f'context "{name}" is in use, set -f flag to force remove')
         use(environment, DEFAULT)
-    shutil.rmtree(_folder(environment) / name)
+    shutil.rmtree(_contexts_dir(environment) / name)
 
 
-def _folder(environment: Mapping[str, str]) -> Path:
-    return own_certificates(environment) / "contexts"
+def _contexts_dir(environment: Mapping[str, str]) -> Path:
+    return user_config_dir(environment) / "contexts"
 
 
-def _chosen(environment: Mapping[str, str]) -> Path:
-    return own_certificates(environment) / "current-context"
+def _current_file(environment: Mapping[str, str]) -> Path:
+    return user_config_dir(environment) / "current-context"

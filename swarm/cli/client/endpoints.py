@@ -43,7 +43,7 @@ class Certificates:
                 "folder that 'swarmctl cert create' has made."
             ) from error
 
-    def problem(self) -> str:
+    def find_problem(self) -> str:
         """Why no manager takes them, as far as can be known here; "" where they may be good."""
         from swarm.security.certificates import check_pair, validity_of, verify_chain
         from swarm.security.errors import SecurityError
@@ -90,21 +90,21 @@ def default_endpoint(environment: Mapping[str, str]) -> Endpoint:
     return _parse_endpoint(f"unix://{socket}")
 
 
-def certificates(
+def find_certificates(
     environment: Mapping[str, str], files: Mapping[str, str] | None = None
 ) -> Certificates | None:
     """The files given (by the names that they have in a folder), else those in SWARM_CERT_PATH,
     else in the user's own folder; None where there are none."""
     given = {name: Path(path) for name, path in (files or {}).items() if path}
     folder = environment.get("SWARM_CERT_PATH")
-    if not given and not folder and not (own_certificates(environment) / CERT_FILE).exists():
+    if not given and not folder and not (user_config_dir(environment) / CERT_FILE).exists():
         return None
-    base = Path(folder) if folder else own_certificates(environment)
+    base = Path(folder) if folder else user_config_dir(environment)
     ca, cert, key = (given.get(name, base / name) for name in (CA_FILE, CERT_FILE, KEY_FILE))
     return Certificates(ca, cert, key)
 
 
-def own_certificates(environment: Mapping[str, str]) -> Path:
+def user_config_dir(environment: Mapping[str, str]) -> Path:
     """Where a user's certificate is looked for without SWARM_CERT_PATH."""
     return Path(environment.get("HOME") or "/") / ".swarm"
 

@@ -32,7 +32,7 @@ _ANSWER_MAX_BYTES = 1 << 20
 _DOCKER_CERTS = Path("/etc/docker/certs.d")
 
 
-class _Answer(NamedTuple):
+class _Response(NamedTuple):
     status: int
     challenge: str
     body: bytes
@@ -53,17 +53,17 @@ class _NoRedirect(HTTPRedirectHandler):
         return None
 
 
-def check(server: str, login: Login) -> None:
+def check_login(server: str, login: Login) -> None:
     """Raises CliError: for a login that is refused, and for a registry that can't be reached."""
     host = "registry-1.docker.io" if server == DOCKER_HUB else server
     reason = ""
-    for root in _roots(host):
-        opener = _opener(host)
+    for root in _base_urls(host):
+        opener = _make_opener(host)
         try:
             _log_in(opener, f"{root}/v2/", server, login)
             return
         except (OSError, http.client.HTTPException, ValueError) as error:
-            reason = _reason(error)
+            reason = _describe_error(error)
     raise CliError(
         f"Registry {server} can't be reached ({reason}). Check its name and the network."
     )
@@ -72,15 +72,15 @@ def check(server: str, login: Login) -> None:
 def _log_in(opener: OpenerDirector, url: str, server: str, login: Login) -> None:
     pair = f"{login.username}:{login.password}"
     basic = f"Basic {base64.b64encode(pair.encode()).decode()}"
-    answer = _get(opener, url)
+    answer = _http_get(opener, url)
     if answer.status == 401:
         kind, _, rest = answer.challenge.partition(" ")
         if kind.lower() == "bearer":
-            answer = _token(opener, url, _parameters(rest), login.username, basic)
+            answer = _request_token(opener, url, _parse_challenge(rest), login.username, basic)
             if answer.status == 200:
-                answer = _get(opener, url, f"Bearer {_token_in(answer.body, server)}")
+                answer = _http_get(opener, url, f"Bearer {_token_in(answer.body, server)}")
         else:
-            answer = _get(opener, url, basic)
+            answer = _http_get(opener, url, basic)
     if answer.status in (401, 403):
         raise CliError(f"registry {server} refused the login: incorrect username or password")
     if answer.status != 200:
@@ -89,9 +89,9 @@ def _log_in(opener: OpenerDirector, url: str, server: str, login: Login) -> None
         )
 
 
-def _token(
+def _request_token(
     opener: OpenerDirector, url: str, asked: dict[str, str], username: str, basic: str
-) -> _Answer:
+) -> _Response:
     realm = urlsplit(asked.get("realm", ""))
     if realm.scheme != "https" and not (
         realm.scheme == "http" and url.startswith("http:") and is_loopback(realm.netloc)
@@ -103,7 +103,7 @@ def _token(
     query = {"account": username, "client_id": "swarmctl"}
     query |= {key: asked[key] for key in ("service", "scope") if key in asked}
     given = f"{realm.query}&" if realm.query else ""
-    return _get(opener, realm._replace(query=given + urlencode(query)).geturl(), basic)
+    return _http_get(opener, realm._replace(query=given + urlencode(query)).geturl(), basic)
 
 
 def _token_in(body: bytes, server: str) -> str:
@@ -114,30 +114,30 @@ def _token_in(body: bytes, server: str) -> str:
         raise CliError(f"Registry {server} accepted the login but sent no token.") from None
 
 
-def _get(opener: OpenerDirector, url: str, authorization: str = "") -> _Answer:
+def _http_get(opener: OpenerDirector, url: str, authorization: str = "") -> _Response:
     request = Request(url)  # noqa: S310 - http or https, see _roots and _token
     if authorization:
         request.add_unredirected_header("Authorization", authorization)
     try:
         with opener.open(request, timeout=_TIMEOUT_S) as answer:
-            return _Answer(answer.status, "", answer.read(_ANSWER_MAX_BYTES))
+            return _Response(answer.status, "", answer.read(_ANSWER_MAX_BYTES))
     except HTTPError as error:
         with error:
-            return _Answer(error.code, error.headers.get("WWW-Authenticate", ""), b"")
+            return _Response(error.code, error.headers.get("WWW-Authenticate", ""), b"")
 
 
-def _parameters(challenge: str) -> dict[str, str]:
+def _parse_challenge(challenge: str) -> dict[str, str]:
     pairs = [pair for pair in parse_http_list(challenge) if "=" in pair]
     return {key.lower(): value for key, value in parse_keqv_list(pairs).items()}
 
 
-def _roots(host: str) -> Iterator[str]:
+def _base_urls(host: str) -> Iterator[str]:
     yield f"https://{host}"
     if is_loopback(host):
         yield f"http://{host}"
 
 
-def _opener(host: str) -> OpenerDirector:
+def _make_opener(host: str) -> OpenerDirector:
     trust = ssl.create_default_context()
     for file in sorted((_DOCKER_CERTS / host).glob("*.crt")):
         trust.load_verify_locations(file)
@@ -145,7 +145,7 @@ def _opener(host: str) -> OpenerDirector:
     return build_opener(*handlers, *([ProxyHandler({})] if is_loopback(host) else []))
 
 
-def _reason(error: Exception) -> str:
+def _describe_error(error: Exception) -> str:
     cause = error.reason if isinstance(error, URLError) else error
     if isinstance(cause, OSError) and cause.strerror:
         return cause.strerror

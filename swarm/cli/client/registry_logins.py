@@ -28,7 +28,7 @@ class Login:
     password: str = field(default="", repr=False)
     identity_token: str = field(default="", repr=False)
 
-    def header(self, server: str) -> str:
+    def to_header(self, server: str) -> str:
         """Docker's X-Registry-Auth value."""
         shown = {
             "username": self.username,
@@ -50,7 +50,7 @@ def registry_auth(environment: Mapping[str, str], image: str) -> str:
     except ValueError:
         return ""  # whoever is asked for that image says so
     login = RegistryLogins(environment).get(server)
-    return login.header(server) if login is not None else ""
+    return login.to_header(server) if login is not None else ""
 
 
 class RegistryLogins:
@@ -62,18 +62,18 @@ class RegistryLogins:
         self.path = Path(folder).expanduser() / "config.json"
 
     def get(self, server: str) -> Login | None:
-        content = self._read()
+        content = self._read_config()
         helper = _helper_of(content, server)
         if helper:
             return self._ask_helper(helper, server)
-        for key, entry in _auths(content).items():
-            if server_of(key) == server and (login := _decoded(entry)) is not None:
+        for key, entry in _auths_of(content).items():
+            if server_of(key) == server and (login := _decode_login(entry)) is not None:
                 return login
         return None
 
-    def put(self, server: str, login: Login) -> bool:
+    def store(self, server: str, login: Login) -> bool:
         """Whether it is in the file, for whoever can read that."""
-        content = self._read()
+        content = self._read_config()
         helper = _helper_of(content, server)
         entry: dict[str, str] = {}
         if helper:
@@ -82,14 +82,14 @@ class RegistryLogins:
         else:
             pair = f"{login.username}:{login.password}"
             entry["auth"] = base64.b64encode(pair.encode()).decode()
-        content["auths"] = {**_auths(content), server: entry}
-        self._write(content)
+        content["auths"] = {**_auths_of(content), server: entry}
+        self._write_config(content)
         return not helper
 
     def erase(self, server: str) -> bool:
         """Whether there was one."""
-        content = self._read()
-        auths = _auths(content)
+        content = self._read_config()
+        auths = _auths_of(content)
         known = [key for key in auths if server_of(key) == server]
         helper = _helper_of(content, server)
         found = bool(known) or (bool(helper) and self._ask_helper(helper, server) is not None)
@@ -97,10 +97,10 @@ class RegistryLogins:
             self._run_helper(helper, "erase", server)
         if known:
             content["auths"] = {key: auths[key] for key in auths if key not in known}
-            self._write(content)
+            self._write_config(content)
         return found
 
-    def _read(self) -> dict[str, Any]:
+    def _read_config(self) -> dict[str, Any]:
         try:
             content = json.loads(self.path.read_text())
         except FileNotFoundError:
@@ -114,7 +114,7 @@ class RegistryLogins:
             )
         return cast("dict[str, Any]", content)
 
-    def _write(self, content: dict[str, Any]) -> None:
+    def _write_config(self, content: dict[str, Any]) -> None:
         """A file that is whole, and its owner's alone."""
         target = self.path.resolve()
         try:
@@ -182,12 +182,12 @@ def _helper_of(content: Mapping[str, Any], server: str) -> str:
     return str(content.get("credsStore") or "")
 
 
-def _auths(content: Mapping[str, Any]) -> dict[str, Any]:
+def _auths_of(content: Mapping[str, Any]) -> dict[str, Any]:
     auths = content.get("auths")
     return cast("dict[str, Any]", auths) if isinstance(auths, dict) else {}
 
 
-def _decoded(entry: object) -> Login | None:
+def _decode_login(entry: object) -> Login | None:
     if not isinstance(entry, dict):
         return None
     fields = cast("dict[str, Any]", entry)

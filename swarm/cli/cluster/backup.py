@@ -11,10 +11,9 @@ from typing import IO
 
 import click
 
-from swarm.api.v1 import control_pb2 as pb
-from swarm.api.v1 import daemon_pb2 as daemon
+from swarm import api
 from swarm.cli import regular_file
-from swarm.cli.cluster.group import ADVERTISED, LISTENED
+from swarm.cli.cluster.group import advertise_addr_option, listen_addr_option
 from swarm.cli.framework.command import DockerGroup
 from swarm.cli.framework.errors import CliError
 from swarm.cli.framework.flags import STRING
@@ -22,7 +21,7 @@ from swarm.cli.framework.session import Session
 from swarm.daemon.disk import FatalDiskError, fsync_folder, sync_file
 
 _RESTORE_TIMEOUT_S = 600.0
-_PORTION_BYTES = 256 << 10
+_CHUNK_BYTES = 256 << 10
 _PASSPHRASE_FILE = click.option(
     "--passphrase-file",
     type=STRING,
@@ -44,17 +43,17 @@ def cluster() -> None:
 @click.argument("file", metavar="FILE|-")
 @click.pass_obj
 def backup(session: Session, file: str, passphrase_file: str | None) -> None:
-    request = pb.BackupRequest(passphrase=_passphrase(passphrase_file, confirm=True))
+    request = api.BackupRequest(passphrase=_read_passphrase(passphrase_file, confirm=True))
     answers = session.client.follow(lambda stubs: stubs.control.Backup, lambda: request)
     if file == "-":
         _to_stdout(answers)
         return
-    with _written_beside(Path(file)) as target:
-        size = _copy(answers, target)
+    with _open_atomic(Path(file)) as target:
+        size = _write_backup(answers, target)
     click.echo(f"Backed up the swarm to {file} ({size} bytes).")
 
 
-def _to_stdout(answers: Iterator[pb.BackupResponse]) -> None:
+def _to_stdout(answers: Iterator[api.BackupResponse]) -> None:
     if sys.stdout.isatty():
         raise CliError(
             "The backup can't be shown in a terminal. Redirect stdout, or give a file name."
@@ -70,7 +69,7 @@ def _to_stdout(answers: Iterator[pb.BackupResponse]) -> None:
     stdout.flush()
 
 
-def _copy(answers: Iterator[pb.BackupResponse], target: IO[bytes]) -> int:
+def _write_backup(answers: Iterator[api.BackupResponse], target: IO[bytes]) -> int:
     """What a manager that was lost meanwhile has sent is overwritten."""
     for answer in answers:
         if answer.begins:
@@ -81,13 +80,13 @@ def _copy(answers: Iterator[pb.BackupResponse], target: IO[bytes]) -> int:
 
 
 @contextlib.contextmanager
-def _written_beside(path: Path) -> Generator[IO[bytes]]:
+def _open_atomic(path: Path) -> Generator[IO[bytes]]:
     """A file that takes `path`'s place when it is whole and on the disk. For its owner alone: it
     holds the swarm's root key."""
     if path.is_dir():
         raise CliError(f"{path} is a folder. Give a file name.")
     try:
-        path = regular_file.replaced_by(path)
+        path = regular_file.resolve_target(path)
         beside = path.with_name(f".{path.name}.{os.getpid()}.tmp")
         descriptor = os.open(beside, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
     except OSError as error:
@@ -111,8 +110,8 @@ def _written_beside(path: Path) -> Generator[IO[bytes]]:
     usage="[OPTIONS] FILE|-",
     help="Create a new cluster from a backup",
 )
-@ADVERTISED
-@LISTENED
+@advertise_addr_option
+@listen_addr_option
 @_PASSPHRASE_FILE
 @click.argument("file", metavar="FILE|-")
 @click.pass_obj
@@ -123,15 +122,15 @@ def restore(
     listen_addr: str | None,
     passphrase_file: str | None,
 ) -> None:
-    with _opened(file) as source:
-        settings = daemon.RestoreSettings(
+    with _open_input(file) as source:
+        settings = api.RestoreSettings(
             advertise_address=advertise_addr or "",
             listen_address=listen_addr or "",
-            passphrase=_passphrase(passphrase_file, confirm=False),
+            passphrase=_read_passphrase(passphrase_file, confirm=False),
         )
         answer = session.client.upload_local(
             lambda stubs: stubs.daemon.Restore,
-            _portions(source, settings),
+            _restore_requests(source, settings),
             timeout_s=_RESTORE_TIMEOUT_S,
         )
     click.echo(
@@ -143,15 +142,15 @@ def restore(
     )
 
 
-def _portions(
-    source: IO[bytes], settings: daemon.RestoreSettings
-) -> Iterator[daemon.RestoreRequest]:
-    yield daemon.RestoreRequest(settings=settings)
-    while data := source.read(_PORTION_BYTES):
-        yield daemon.RestoreRequest(data=data)
+def _restore_requests(
+    source: IO[bytes], settings: api.RestoreSettings
+) -> Iterator[api.RestoreRequest]:
+    yield api.RestoreRequest(settings=settings)
+    while data := source.read(_CHUNK_BYTES):
+        yield api.RestoreRequest(data=data)
 
 
-def _opened(file: str) -> contextlib.AbstractContextManager[IO[bytes]]:
+def _open_input(file: str) -> contextlib.AbstractContextManager[IO[bytes]]:
     if file == "-":
         return contextlib.nullcontext(sys.stdin.buffer)
     try:
@@ -160,7 +159,7 @@ def _opened(file: str) -> contextlib.AbstractContextManager[IO[bytes]]:
         raise CliError(f"cannot read {file}: {error.strerror}") from None
 
 
-def _passphrase(path: str | None, *, confirm: bool) -> str:
+def _read_passphrase(path: str | None, *, confirm: bool) -> str:
     """From the file, without its line's end; else from the terminal."""
     if path is None:
         if not sys.stdin.isatty():

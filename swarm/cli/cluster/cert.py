@@ -9,9 +9,9 @@ from pathlib import Path
 
 import click
 
-from swarm.api.v1 import control_pb2 as pb
+from swarm import api
 from swarm.cli.client.client import new_request_id
-from swarm.cli.client.endpoints import CA_FILE, CERT_FILE, KEY_FILE, own_certificates
+from swarm.cli.client.endpoints import CA_FILE, CERT_FILE, KEY_FILE, user_config_dir
 from swarm.cli.framework.command import DockerGroup
 from swarm.cli.framework.errors import CliError
 from swarm.cli.framework.flags import (
@@ -23,7 +23,7 @@ from swarm.cli.framework.flags import (
 )
 from swarm.cli.framework.session import Session
 from swarm.cli.output.tables import Column, print_list
-from swarm.cli.regular_file import write_whole
+from swarm.cli.regular_file import write_atomically
 from swarm.model.units import NS_PER_SECOND
 
 _COLUMNS = (
@@ -63,22 +63,22 @@ def create(
     from swarm.security.certificates import create_request, validity_of
 
     environment = session.environment
-    chosen = out or environment.get("SWARM_CERT_PATH") or str(own_certificates(environment))
+    chosen = out or environment.get("SWARM_CERT_PATH") or str(user_config_dir(environment))
     folder = Path(chosen).absolute()
-    _make_room(folder, force=force)
+    _prepare_folder(folder, force=force)
     if expiry is not None and expiry <= 0:
         raise CliError("a certificate's expiry must be at least 1h")
     keys = create_request()
-    request = pb.CreateAdminCertificateRequest(
+    request = api.CreateAdminCertificateRequest(
         request_id=new_request_id(),
         csr_pem=keys.csr_pem,
-        name=_login() if name is None else name,
+        name=_user_name() if name is None else name,
         lifetime_ns=expiry or 0,
     )
     answer = session.client.ask(lambda stubs: stubs.control.CreateAdminCertificate, request)
-    write_whole(folder / CA_FILE, answer.root_certificate_pem, 0o644)
-    write_whole(folder / CERT_FILE, answer.certificate_pem, 0o644)
-    write_whole(folder / KEY_FILE, keys.key_pem, 0o600)
+    write_atomically(folder / CA_FILE, answer.root_certificate_pem, 0o644)
+    write_atomically(folder / CERT_FILE, answer.certificate_pem, 0o644)
+    write_atomically(folder / KEY_FILE, keys.key_pem, 0o600)
     _, end = validity_of(answer.certificate_pem)
     click.echo(
         f'Certificate of administrator "{request.name}", valid until {end:%Y-%m-%d}: {folder}'
@@ -95,14 +95,14 @@ def create(
 @quiet_option()
 @click.pass_obj
 def ls(session: Session, format: str | None, quiet: bool) -> None:  # noqa: A002 - the flag's name
-    answer = session.client.ask(lambda stubs: stubs.control.GetCluster, pb.GetClusterRequest())
+    answer = session.client.ask(lambda stubs: stubs.control.GetCluster, api.GetClusterRequest())
     now_ns = datetime.now(UTC).timestamp() * NS_PER_SECOND
     rows = [
         {
             "ID": made.id,
             "Name": made.name,
-            "IssuedAt": _moment(made.issued_at_ns),
-            "ExpiresAt": _moment(made.expires_at_ns),
+            "IssuedAt": _format_time(made.issued_at_ns),
+            "ExpiresAt": _format_time(made.expires_at_ns),
             "Who": made.who,
         }
         for made in answer.cluster.cluster.admin_certificates
@@ -111,18 +111,18 @@ def ls(session: Session, format: str | None, quiet: bool) -> None:  # noqa: A002
     print_list(rows, _COLUMNS, format=format, quiet=quiet)
 
 
-def _moment(unix_ns: int) -> str:
+def _format_time(unix_ns: int) -> str:
     return f"{datetime.fromtimestamp(unix_ns / NS_PER_SECOND, UTC):%Y-%m-%d %H:%M:%S} UTC"
 
 
-def _login() -> str:
+def _user_name() -> str:
     try:
         return getpass.getuser()
     except (KeyError, OSError):
         return f"uid{os.getuid()}"
 
 
-def _make_room(folder: Path, *, force: bool) -> None:
+def _prepare_folder(folder: Path, *, force: bool) -> None:
     """The folder, with nothing of another certificate in it. CliError."""
     try:
         folder.mkdir(mode=0o700, parents=True, exist_ok=True)

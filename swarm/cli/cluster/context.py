@@ -79,10 +79,10 @@ def ls(session: Session, format: str | None, quiet: bool) -> None:  # noqa: A002
     environment = session.environment
     default = environment.get("SWARM_HOST") or default_endpoint(environment).name
     found = [(contexts.DEFAULT, "Current SWARM_HOST based configuration", default)]
-    for name in contexts.names(environment):
+    for name in contexts.list_names(environment):
         known = contexts.load(environment, name)
         found.append((name, known.description, ",".join(known.hosts)))
-    chosen = session.context or contexts.current(environment)
+    chosen = session.context or contexts.current_name(environment)
     rows = [
         {
             "Name": name,
@@ -108,7 +108,7 @@ def rm(session: Session, names: tuple[str, ...], force: bool) -> None:
 @context.command("show", help="Print the name of the current context")
 @click.pass_obj
 def show(session: Session) -> None:
-    click.echo(session.context or contexts.current(session.environment))
+    click.echo(session.context or contexts.current_name(session.environment))
 
 
 @context.command("use", help="Set the current context")
@@ -119,7 +119,7 @@ def use(session: Session, name: str) -> None:
     click.echo(name)
     click.echo(f'Current context is now "{name}"', err=True)
     for variable in ("SWARM_HOST", "SWARM_CONTEXT"):
-        if session.environment.get(variable) and name != contexts.current(session.environment):
+        if session.environment.get(variable) and name != contexts.current_name(session.environment):
             click.echo(
                 f"Warning: {variable} overrides the active context. Unset it, or use --context.",
                 err=True,

@@ -45,7 +45,7 @@ _CONFIG_FILE = Path("/etc/swarm/swarmd.toml")
 def diagnose(session: Session, output: str | None, log: str | None) -> None:
     moment = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime())
     name = f"swarm-diagnose-{platform.node()}-{moment}"
-    archive = _packed(name, _collected(session, log))
+    archive = _make_archive(name, _collect_files(session, log))
     if output == "-":
         if sys.stdout.isatty():
             raise CliError("The archive can't be shown in a terminal. Choose a file with -o FILE.")
@@ -58,17 +58,17 @@ def diagnose(session: Session, output: str | None, log: str | None) -> None:
     click.echo(f"Wrote {path}. Look through it before you share it.")
 
 
-def _collected(session: Session, log: str | None) -> dict[str, str]:
+def _collect_files(session: Session, log: str | None) -> dict[str, str]:
     """Texts by file name."""
     parts: dict[str, Callable[[], str]] = {
-        "versions.json": _versions,
-        "node.json": lambda: _json(_node(session)),
-        "nodes.json": lambda: _json(_nodes(session)),
-        "services.json": lambda: _json(_services(session)),
-        "tasks.json": lambda: _json(_tasks(session)),
+        "versions.json": _version_report,
+        "node.json": lambda: _to_json(_describe_self(session)),
+        "nodes.json": lambda: _to_json(_describe_nodes(session)),
+        "services.json": lambda: _to_json(_describe_services(session)),
+        "tasks.json": lambda: _to_json(_describe_tasks(session)),
         "swarmd.toml": lambda: redact(_config_file().read_text()),
-        "swarmd.log": lambda: redact(_log(log)),
-        "check.txt": _check,
+        "swarmd.log": lambda: redact(_read_log(log)),
+        "check.txt": _run_check,
     }
     texts: dict[str, str] = {}
     errors: list[str] = []
@@ -83,38 +83,38 @@ def _collected(session: Session, log: str | None) -> dict[str, str]:
     return texts
 
 
-def _versions() -> str:
+def _version_report() -> str:
     from swarm.version import VERSION
 
-    return _json(
+    return _to_json(
         {
             "swarm": VERSION,
             "python": platform.python_version(),
             "kernel": platform.release(),
             "machine": platform.machine(),
-            "distribution": _distribution(),
+            "distribution": _os_name(),
         }
     )
 
 
-def _distribution() -> str:
+def _os_name() -> str:
     try:
         return platform.freedesktop_os_release().get("PRETTY_NAME", "")
     except OSError:
         return ""
 
 
-def _node(session: Session) -> dict[str, Any]:
+def _describe_self(session: Session) -> dict[str, Any]:
     """This node, and Raft as it sees it."""
-    from swarm.api.v1.daemon_pb2 import InfoRequest, LocalNodeState
+    from swarm import api
 
-    info = session.client.ask(lambda s: s.daemon.Info, InfoRequest(), deadline_s=_TIMEOUT_S)
+    info = session.client.ask(lambda s: s.daemon.Info, api.InfoRequest(), deadline_s=_TIMEOUT_S)
     return {
         "id": info.node_id,
         "cluster": info.cluster_id,
         "hostname": info.hostname,
         "version": info.version,
-        "state": LocalNodeState.Name(info.state),
+        "state": api.LocalNodeState.Name(info.state),
         "error": redact(info.error),
         "address": info.node_address,
         "managers": list(info.manager_addresses),
@@ -124,21 +124,20 @@ def _node(session: Session) -> dict[str, Any]:
     }
 
 
-def _nodes(session: Session) -> list[dict[str, Any]]:
-    from swarm.api.v1.control_pb2 import ListNodesRequest, Reachability
-    from swarm.api.v1.node_pb2 import NodeAvailability, NodeRole, NodeState
+def _describe_nodes(session: Session) -> list[dict[str, Any]]:
+    from swarm import api
 
     ask = session.client.ask
-    answer = ask(lambda s: s.control.ListNodes, ListNodesRequest(), deadline_s=_TIMEOUT_S)
+    answer = ask(lambda s: s.control.ListNodes, api.ListNodesRequest(), deadline_s=_TIMEOUT_S)
     found: list[dict[str, Any]] = []
     for view in answer.nodes:
         node, manager = view.node, view.manager
         shown: dict[str, Any] = {
             "id": node.id,
             "hostname": node.description.hostname,
-            "role": NodeRole.Name(node.role),
-            "availability": NodeAvailability.Name(node.spec.availability),
-            "state": NodeState.Name(node.status.state),
+            "role": api.NodeRole.Name(node.role),
+            "availability": api.NodeAvailability.Name(node.spec.availability),
+            "state": api.NodeState.Name(node.status.state),
             "message": redact(node.status.message),
             "address": node.status.address,
             "version": node.description.engine.engine_version,
@@ -150,18 +149,18 @@ def _nodes(session: Session) -> list[dict[str, Any]]:
             shown["manager"] = {
                 "leader": manager.leader,
                 "learner": manager.learner,
-                "reachability": Reachability.Name(manager.reachability),
+                "reachability": api.Reachability.Name(manager.reachability),
                 "address": manager.address,
             }
         found.append(shown)
     return found
 
 
-def _services(session: Session) -> list[dict[str, Any]]:
-    from swarm.api.v1.control_pb2 import ListServicesRequest
+def _describe_services(session: Session) -> list[dict[str, Any]]:
+    from swarm import api
 
     ask = session.client.ask
-    answer = ask(lambda s: s.control.ListServices, ListServicesRequest(), deadline_s=_TIMEOUT_S)
+    answer = ask(lambda s: s.control.ListServices, api.ListServicesRequest(), deadline_s=_TIMEOUT_S)
     return [
         {
             "id": view.service.id,
@@ -176,20 +175,19 @@ def _services(session: Session) -> list[dict[str, Any]]:
     ]
 
 
-def _tasks(session: Session) -> list[dict[str, Any]]:
-    from swarm.api.v1.control_pb2 import ListTasksRequest
-    from swarm.api.v1.task_pb2 import TaskState
+def _describe_tasks(session: Session) -> list[dict[str, Any]]:
+    from swarm import api
 
     ask = session.client.ask
-    answer = ask(lambda s: s.control.ListTasks, ListTasksRequest(), deadline_s=_TIMEOUT_S)
+    answer = ask(lambda s: s.control.ListTasks, api.ListTasksRequest(), deadline_s=_TIMEOUT_S)
     return [
         {
             "id": view.task.id,
             "service": view.task.service_id,
             "slot": view.task.slot,
             "node": view.task.node_id,
-            "desired": TaskState.Name(view.task.desired_state),
-            "state": TaskState.Name(view.task.status.state),
+            "desired": api.TaskState.Name(view.task.desired_state),
+            "state": api.TaskState.Name(view.task.status.state),
         }
         for view in answer.tasks
     ]
@@ -199,7 +197,7 @@ def _config_file() -> Path:
     return Path(os.environ.get("SWARMD_CONFIG") or _CONFIG_FILE)
 
 
-def _log(path: str | None) -> str:
+def _read_log(path: str | None) -> str:
     """The last lines."""
     if path is None and not _LOG_FILE.exists():
         command = ["journalctl", "--unit=swarmd", f"--lines={_LOG_LINES}", "--no-pager"]
@@ -210,7 +208,7 @@ def _log(path: str | None) -> str:
     return "".join(lines[-_LOG_LINES:])
 
 
-def _check() -> str:
+def _run_check() -> str:
     command = [sys.executable, "-m", "swarm.node.main", "check"]
     if _config_file().exists():
         command[3:3] = ["--config", str(_config_file())]
@@ -220,11 +218,11 @@ def _check() -> str:
     return redact(done.stdout + done.stderr)
 
 
-def _json(value: object) -> str:
+def _to_json(value: object) -> str:
     return json.dumps(value, indent=2, sort_keys=True) + "\n"
 
 
-def _packed(folder: str, texts: dict[str, str]) -> bytes:
+def _make_archive(folder: str, texts: dict[str, str]) -> bytes:
     buffer = io.BytesIO()
     with tarfile.open(fileobj=buffer, mode="w:gz") as archive:
         for name, text in texts.items():

@@ -7,12 +7,10 @@ from typing import Any
 
 import click
 
-from swarm.api.v1 import control_pb2 as pb
-from swarm.api.v1 import daemon_pb2 as daemon
-from swarm.api.v1.node_pb2 import NODE_ROLE_MANAGER, NodeAvailability
-from swarm.cli.client.client import Client, again_while_outdated, new_request_id
+from swarm import api
+from swarm.cli.client.client import Client, new_request_id, retry_on_conflict
 from swarm.cli.cluster.unlock import ask_unlock_key, print_unlock_key, unlock, unlock_key
-from swarm.cli.framework.command import DockerGroup, changed
+from swarm.cli.framework.command import DockerGroup, was_given
 from swarm.cli.framework.errors import CliError
 from swarm.cli.framework.flags import DURATION, INT, STRING, UINT, Value, docker_bool_option
 from swarm.cli.framework.session import Session
@@ -30,12 +28,12 @@ _JOIN_TIMEOUT_S = 120.0
 _LEAVE_TIMEOUT_S = 24 * 3600.0
 
 _UNITS = "(ns|us|ms|s|m|h)"
-ADVERTISED = click.option(
+advertise_addr_option = click.option(
     "--advertise-addr",
     type=STRING,
     help='Advertised address (format: "<ip|interface>[:port]")',
 )
-LISTENED = click.option(
+listen_addr_option = click.option(
     "--listen-addr",
     type=Value("node-addr", str),
     help='Listen address (format: "<ip|interface>[:port]") (default 0.0.0.0:2377)',
@@ -64,7 +62,7 @@ swarm.add_command(unlock)
 swarm.add_command(unlock_key)
 
 
-def _settings(command: Any) -> Any:
+def _setting_flags(command: Any) -> Any:
     """The cluster's settings, None where not typed."""
     for decorate in (
         docker_bool_option(
@@ -100,15 +98,15 @@ def _settings(command: Any) -> Any:
     return command
 
 
-def _addresses(command: Any) -> Any:
+def _address_flags(command: Any) -> Any:
     for decorate in (
-        ADVERTISED,
+        advertise_addr_option,
         click.option(
             "--availability",
             type=STRING,
             help='Availability of the node ("active", "pause", "drain") (default "active")',
         ),
-        LISTENED,
+        listen_addr_option,
     ):
         command = decorate(command)
     return command
@@ -125,8 +123,8 @@ def _addresses(command: Any) -> Any:
         "--default-addr-pool-mask-length=value",
     ),
 )
-@_addresses
-@_settings
+@_address_flags
+@_setting_flags
 @docker_bool_option("--force-new-cluster", help="Force create a new cluster from current state")
 @click.pass_context
 def init(
@@ -144,12 +142,12 @@ def init(
 ) -> None:
     session: Session = ctx.obj
     if force_new_cluster:
-        _refuse_settings(ctx)
+        _reject_settings(ctx)
     history = _TASK_HISTORY_LIMIT if task_history_limit is None else task_history_limit
-    request = daemon.InitRequest(
+    request = api.InitRequest(
         advertise_address=advertise_addr or "",
         listen_address=listen_addr or "",
-        availability=_availability(availability),
+        availability=_parse_availability(availability),
         certificate_expiry_ns=cert_expiry or _CERTIFICATE_EXPIRY_NS,
         heartbeat_period_ns=dispatcher_heartbeat or _HEARTBEAT_NS,
         task_history_limit=history,
@@ -172,10 +170,10 @@ def init(
         print_unlock_key(answer.unlock_key)
 
 
-def _refuse_settings(ctx: click.Context) -> None:
+def _reject_settings(ctx: click.Context) -> None:
     """A new cluster of old state has its settings."""
     for name in ("availability", *_SETTINGS):
-        if changed(ctx, name):
+        if was_given(ctx, name):
             flag = name.replace("_", "-")
             verb = "node update" if name == "availability" else "swarm update"
             raise CliError(
@@ -195,7 +193,7 @@ def _print_join_line(role: str, token: str, address: str) -> None:
     help="Join a swarm as a node and/or manager",
     unsupported=("--data-path-addr=value",),
 )
-@_addresses
+@_address_flags
 @click.option("--token", type=STRING, help="Token for entry into the swarm")
 @click.argument("remote", metavar="HOST:PORT")
 @click.pass_obj
@@ -214,23 +212,23 @@ def join(
             "A join token is needed. Run 'swarmctl swarm join-token worker' on a manager, "
             "then use --token SWMTKN-1-…"
         )
-    request = daemon.JoinRequest(
+    request = api.JoinRequest(
         token=token,
         remote_addresses=[text.strip() for text in remote.split(",") if text.strip()],
         advertise_address=advertise_addr or "",
         listen_address=listen_addr or "",
-        availability=_availability(availability),
+        availability=_parse_availability(availability),
     )
     answer = session.client.ask_local(
         lambda stubs: stubs.daemon.Join, request, timeout_s=_JOIN_TIMEOUT_S
     )
-    role = "manager" if answer.role == NODE_ROLE_MANAGER else "worker"
+    role = "manager" if answer.role == api.NODE_ROLE_MANAGER else "worker"
     click.echo(f"This node joined a swarm as a {role}.")
 
 
-def _availability(word: str | None) -> NodeAvailability.ValueType:
+def _parse_availability(word: str | None) -> api.NodeAvailability.ValueType:
     try:
-        return AVAILABILITY.member((word or "active").lower())
+        return AVAILABILITY.value_of((word or "active").lower())
     except ApiError:
         raise CliError(
             f'invalid availability "{word}", only active, pause and drain are supported'
@@ -245,7 +243,7 @@ def _availability(word: str | None) -> NodeAvailability.ValueType:
 def join_token(session: Session, role: str, quiet: bool, rotate: bool) -> None:
     if role not in ("worker", "manager"):
         raise CliError(f"unknown role {role}")
-    request = pb.JoinTokensRequest(
+    request = api.JoinTokensRequest(
         request_id=new_request_id(),
         rotate_worker=rotate and role == "worker",
         rotate_manager=rotate and role == "manager",
@@ -271,7 +269,7 @@ def join_token(session: Session, role: str, quiet: bool, rotate: bool) -> None:
 )  # fmt: skip
 @click.pass_obj
 def ca(session: Session) -> None:
-    view = session.client.ask(lambda stubs: stubs.control.GetCluster, pb.GetClusterRequest())
+    view = session.client.ask(lambda stubs: stubs.control.GetCluster, api.GetClusterRequest())
     click.echo(view.cluster.cluster.root_certificate_pem.decode().rstrip("\n"))
 
 
@@ -281,14 +279,14 @@ def ca(session: Session) -> None:
 def leave(session: Session, force: bool) -> None:
     session.client.ask_local(
         lambda stubs: stubs.daemon.Leave,
-        daemon.LeaveRequest(force=force),
+        api.LeaveRequest(force=force),
         timeout_s=_LEAVE_TIMEOUT_S,
     )
     click.echo("Node left the swarm.")
 
 
 @swarm.command("update", help="Update the swarm", unsupported=_UNSUPPORTED_SETTINGS)
-@_settings
+@_setting_flags
 @click.pass_context
 def update(ctx: click.Context, **settings: int | None) -> None:
     if all(settings[name] is None for name in _SETTINGS):
@@ -312,9 +310,9 @@ def _update_cluster(client: Client, settings: dict[str, int | None]) -> None:
     }
 
     def update() -> None:
-        answer = client.ask(lambda stubs: stubs.control.GetCluster, pb.GetClusterRequest())
+        answer = client.ask(lambda stubs: stubs.control.GetCluster, api.GetClusterRequest())
         cluster = answer.cluster.cluster
-        request = pb.UpdateClusterRequest(
+        request = api.UpdateClusterRequest(
             request_id=new_request_id(), version=cluster.meta.version, spec=cluster.spec
         )
         for name, field in fields.items():
@@ -322,4 +320,4 @@ def _update_cluster(client: Client, settings: dict[str, int | None]) -> None:
                 setattr(request.spec, field, settings[name])
         client.ask(lambda stubs: stubs.control.UpdateCluster, request)
 
-    again_while_outdated(update)
+    retry_on_conflict(update)

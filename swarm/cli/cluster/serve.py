@@ -36,20 +36,20 @@ _HEAD_BYTES_MAX = 1 << 20
 @click.argument("address", metavar="unix://PATH", required=False)
 @click.pass_obj
 def serve(session: Session, group: str, address: str | None) -> None:
-    from swarm.api.v1 import control_pb2 as pb
+    from swarm import api
     from swarm.engine_api.server import Server
 
-    path = _path(session, address)
+    path = _socket_path(session, address)
     # Nobody is served where no manager answers; and the first connection is made by one thread.
-    session.client.ask(lambda stubs: stubs.control.GetCluster, pb.GetClusterRequest())
-    listening = _listen(path, group)
+    session.client.ask(lambda stubs: stubs.control.GetCluster, api.GetClusterRequest())
+    listening = _open_socket(path, group)
     try:
-        asyncio.run(_serve(Server(session.client), listening))
+        asyncio.run(_run_server(Server(session.client), listening))
     finally:
         path.unlink(missing_ok=True)
 
 
-def _path(session: Session, address: str | None) -> Path:
+def _socket_path(session: Session, address: str | None) -> Path:
     """Raises CliError."""
     if address is None:
         folder = session.environment.get("XDG_RUNTIME_DIR") or "/run/swarm"
@@ -60,7 +60,7 @@ def _path(session: Session, address: str | None) -> Path:
     return Path(endpoint.name.removeprefix("unix://"))
 
 
-def _listen(path: Path, group: str) -> socket.socket:
+def _open_socket(path: Path, group: str) -> socket.socket:
     """Raises CliError."""
     from swarm.daemon.sockets.unix_path import check_path, listen_at
 
@@ -72,14 +72,14 @@ def _listen(path: Path, group: str) -> socket.socket:
         raise CliError(str(error)) from error
 
 
-def _is_readable(record: logging.LogRecord) -> bool:
+def _is_safe_to_log(record: logging.LogRecord) -> bool:
     """Is it about a request that was HTTP?"""
     from aiohttp.http_exceptions import HttpProcessingError
 
     return not (record.exc_info and isinstance(record.exc_info[1], HttpProcessingError))
 
 
-async def _serve(server: Server, listening: socket.socket) -> None:
+async def _run_server(server: Server, listening: socket.socket) -> None:
     """Until it is told to end."""
     from aiohttp import web
 
@@ -94,7 +94,7 @@ async def _serve(server: Server, listening: socket.socket) -> None:
         max_field_size=_HEAD_BYTES_MAX,
     )
     # It would write down what it can't read, which may be a login.
-    logging.getLogger("aiohttp.server").addFilter(_is_readable)
+    logging.getLogger("aiohttp.server").addFilter(_is_safe_to_log)
     await runner.setup()
     await web.SockSite(runner, listening).start()
     click.echo(f"export DOCKER_HOST=unix://{listening.getsockname()}")

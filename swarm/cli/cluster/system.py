@@ -16,7 +16,7 @@ from swarm.cli.framework.errors import CliError
 from swarm.cli.framework.flags import inspect_format_option
 from swarm.cli.framework.session import Session
 from swarm.cli.output.inspect import print_inspect
-from swarm.model.docker.omitted import OMITTED
+from swarm.model.docker.omitted import ZERO_VALUES
 from swarm.model.units import NANO_CPUS, NS_PER_SECOND, bytes_size, format_duration, human_duration
 
 if TYPE_CHECKING:
@@ -36,7 +36,7 @@ def program_version() -> str:
 @inspect_format_option()
 @click.pass_obj
 def info(session: Session, format: str | None) -> None:  # noqa: A002 - the flag's name
-    shown = information(session.client)
+    shown = system_info(session.client)
     if format:
         _print_formatted(shown, format)
     else:
@@ -46,16 +46,16 @@ def info(session: Session, format: str | None) -> None:  # noqa: A002 - the flag
 def _print_formatted(shown: Json, format: str) -> None:  # noqa: A002 - the flag's name
     """One object, in no array. Raises CliError."""
     # In templates Docker writes it so, in JSON ApiVersion.
-    absent = {**OMITTED, "APIVersion": _API_VERSION}
+    absent = {**ZERO_VALUES, "APIVersion": _API_VERSION}
     print_inspect([shown], format="{{json .}}" if format == "json" else format, absent=absent)
 
 
-def information(client: Client) -> dict[str, Any]:
+def system_info(client: Client) -> dict[str, Any]:
     """Docker's Info, as far as a swarm has it."""
-    from swarm.api.v1.daemon_pb2 import InfoRequest
+    from swarm import api
     from swarm.model.docker.cluster import info_to_json
 
-    own = client.ask(lambda stubs: stubs.daemon.Info, InfoRequest())
+    own = client.ask(lambda stubs: stubs.daemon.Info, api.InfoRequest())
     swarm, machine = info_to_json(own), None
     if swarm["ControlAvailable"]:
         swarm, machine = _with_cluster(client, own, swarm)
@@ -98,16 +98,16 @@ def _with_cluster(
 ) -> tuple[dict[str, Any], dict[str, Any] | None]:
     """With what the managers know, also of the machine; without, and the reason as its error, if
     they don't answer."""
-    from swarm.api.v1 import control_pb2 as pb
+    from swarm import api
     from swarm.model.docker.cluster import info_to_json
     from swarm.model.docker.tls import tls_info_to_json
 
     try:
         cluster = client.ask(
-            lambda stubs: stubs.control.GetCluster, pb.GetClusterRequest(), deadline_s=_TIMEOUT_S
+            lambda stubs: stubs.control.GetCluster, api.GetClusterRequest(), deadline_s=_TIMEOUT_S
         ).cluster
         nodes = client.ask(
-            lambda stubs: stubs.control.ListNodes, pb.ListNodesRequest(), deadline_s=_TIMEOUT_S
+            lambda stubs: stubs.control.ListNodes, api.ListNodesRequest(), deadline_s=_TIMEOUT_S
         ).nodes
     except CliError as error:
         return swarm | {"Error": swarm["Error"] or error.message}, None
@@ -163,7 +163,7 @@ def _swarm_lines(swarm: Json) -> list[str]:
             f"   Snapshot Interval: {spec['Raft']['SnapshotInterval']}",
             f"   Number of Old Snapshots to Retain: {spec['Raft']['KeepOldSnapshots']}",
             "  Dispatcher:",
-            f"   Heartbeat Period: {_period(spec['Dispatcher']['HeartbeatPeriod'])}",
+            f"   Heartbeat Period: {_format_period(spec['Dispatcher']['HeartbeatPeriod'])}",
             "  CA Configuration:",
             f"   Expiry Duration: {human_duration(spec['CAConfig']['NodeCertExpiry'])}",
             f"  Autolock Managers: {str(spec['EncryptionConfig']['AutoLockManagers']).lower()}",
@@ -175,7 +175,7 @@ def _swarm_lines(swarm: Json) -> list[str]:
     return lines
 
 
-def _period(duration_ns: int) -> str:
+def _format_period(duration_ns: int) -> str:
     """A whole number of seconds in words, as Docker prints it; less than that exactly."""
     whole = duration_ns and duration_ns % NS_PER_SECOND == 0
     return human_duration(duration_ns) if whole else format_duration(duration_ns)
@@ -210,10 +210,10 @@ def version(session: Session, format: str | None) -> None:  # noqa: A002 - the f
 
 
 def _server_version(session: Session) -> tuple[dict[str, str] | None, CliError | None]:
-    from swarm.api.v1.daemon_pb2 import InfoRequest
+    from swarm import api
 
     try:
-        own = session.client.ask(lambda stubs: stubs.daemon.Info, InfoRequest())
+        own = session.client.ask(lambda stubs: stubs.daemon.Info, api.InfoRequest())
     except CliError as error:
         return None, error
     return {"Version": own.version, "ApiVersion": _API_VERSION, "Runtime": own.runtime}, None

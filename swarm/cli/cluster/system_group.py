@@ -6,7 +6,7 @@ import click
 
 from swarm.cli.framework.command import DockerGroup, LazyCommand
 from swarm.cli.framework.flags import docker_bool_option
-from swarm.cli.framework.pruning import is_agreed, prune_filter, prune_flags
+from swarm.cli.framework.pruning import confirm_prune, prune_filter, prune_flags
 
 
 @click.group(
@@ -61,7 +61,7 @@ def prune(
         prune_filter(filter, PRUNE_FILTERS)
     which = "all images that no service uses" if all else "all dangling images"
     which += ", and anonymous volumes of removed services" if volumes else ""
-    if force or is_agreed(f"all stopped containers, and {which}"):
+    if force or confirm_prune(f"all stopped containers, and {which}"):
         ctx.invoke(prune_containers, filter=filter, force=True)
         if volumes:
             ctx.invoke(prune_volumes, all=False, filter=filter, force=True)

@@ -6,8 +6,7 @@ import sys
 
 import click
 
-from swarm.api.v1 import control_pb2 as pb
-from swarm.api.v1 import daemon_pb2 as daemon
+from swarm import api
 from swarm.cli.client.client import Client, new_request_id
 from swarm.cli.framework.command import DockerCommand
 from swarm.cli.framework.errors import CliError
@@ -27,7 +26,7 @@ def unlock(session: Session) -> None:
         key = sys.stdin.readline()
     session.client.ask_local(
         lambda stubs: stubs.daemon.Unlock,
-        daemon.UnlockRequest(unlock_key=key.strip()),
+        api.UnlockRequest(unlock_key=key.strip()),
         timeout_s=_UNLOCK_TIMEOUT_S,
     )
 
@@ -50,7 +49,7 @@ def unlock_key(session: Session, quiet: bool, rotate: bool) -> None:
 
 def ask_unlock_key(client: Client, *, rotate: bool = False) -> str:
     """Empty: there is none."""
-    request = pb.UnlockKeyRequest(request_id=new_request_id(), rotate=rotate)
+    request = api.UnlockKeyRequest(request_id=new_request_id(), rotate=rotate)
     return client.ask(lambda stubs: stubs.control.UnlockKey, request).unlock_key
 
 

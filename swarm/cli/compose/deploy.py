@@ -9,13 +9,11 @@ from typing import TYPE_CHECKING
 
 import click
 
-from swarm.api.v1 import control_pb2 as pb
-from swarm.api.v1.service_pb2 import DEPENDENCY_CONDITION_COMPLETED
-from swarm.api.v1.store_pb2 import TABLE_CONFIG, TABLE_SECRET, TABLE_SERVICE
+from swarm import api
 from swarm.cli.client.client import Client, new_request_id
 from swarm.cli.framework.errors import CliError
 from swarm.cli.image.builds import build_images
-from swarm.cli.output.specdiff import differences
+from swarm.cli.output.specdiff import diff_specs
 from swarm.cli.service.wait import wait_for_service
 from swarm.model.docker.service import service_spec_to_json
 from swarm.model.stacks import IMAGE_LABEL, stack_of
@@ -24,25 +22,25 @@ from swarm.model.units import NS_PER_SECOND
 if TYPE_CHECKING:
     from swarm.compose.stack import Stack
 
-_SAID = re.compile(r"(?:Error response from daemon|Error): ")
-_OF_A_PART = re.compile(r"(?:service|secret|config) [^ :]+")
-_NOUNS = {TABLE_SERVICE: "service", TABLE_SECRET: "secret", TABLE_CONFIG: "config"}
-_DOES = {
-    pb.STACK_ACTION_CREATED: "Creating",
-    pb.STACK_ACTION_UPDATED: "Updating",
-    pb.STACK_ACTION_REMOVED: "Removing",
+_ERROR_PREFIX = re.compile(r"(?:Error response from daemon|Error): ")
+_OBJECT_NAME = re.compile(r"(?:service|secret|config) [^ :]+")
+_NOUNS = {api.TABLE_SERVICE: "service", api.TABLE_SECRET: "secret", api.TABLE_CONFIG: "config"}
+_PROGRESS_VERBS = {
+    api.STACK_ACTION_CREATED: "Creating",
+    api.STACK_ACTION_UPDATED: "Updating",
+    api.STACK_ACTION_REMOVED: "Removing",
 }
-_WOULD = {
-    pb.STACK_ACTION_CREATED: "create",
-    pb.STACK_ACTION_UPDATED: "update",
-    pb.STACK_ACTION_REMOVED: "remove",
+_PLAN_VERBS = {
+    api.STACK_ACTION_CREATED: "create",
+    api.STACK_ACTION_UPDATED: "update",
+    api.STACK_ACTION_REMOVED: "remove",
 }
 
 
-def request_of(
+def deploy_request(
     stack: Stack, *, prune: bool, plan: bool = False, check_index: int | None = None
-) -> pb.DeployStackRequest:
-    return pb.DeployStackRequest(
+) -> api.DeployStackRequest:
+    return api.DeployStackRequest(
         request_id=new_request_id(),
         name=stack.name,
         services=stack.services,
@@ -55,19 +53,19 @@ def request_of(
 
 
 @contextmanager
-def placed(stack: Stack) -> Generator[None]:
+def locate_errors(stack: Stack) -> Generator[None]:
     """What a manager says of a part, with where that is written. Raises CliError."""
     try:
         yield
     except CliError as error:
-        reason = _SAID.sub("", error.message, count=1)
-        named = _OF_A_PART.match(reason)
+        reason = _ERROR_PREFIX.sub("", error.message, count=1)
+        named = _OBJECT_NAME.match(reason)
         if named is None or named[0] not in stack.places:
             raise
         raise CliError(f"{stack.places[named[0]]}: {reason}") from None
 
 
-def keep_images(stack: Stack, running: Iterable[pb.ServiceView]) -> None:
+def keep_images(stack: Stack, running: Iterable[api.ServiceView]) -> None:
     """A service whose file names the same image as before stays with the one that it has, though
     the name may be another's now; but for images that this deployment builds."""
     built = {build.image for build in stack.builds}
@@ -98,23 +96,23 @@ def deploy(
         dependency.service_name
         for spec in stack.services
         for dependency in spec.depends_on
-        if dependency.condition == DEPENDENCY_CONDITION_COMPLETED
+        if dependency.condition == api.DEPENDENCY_CONDITION_COMPLETED
     }
-    request = request_of(stack, prune=prune, check_index=check_index)
+    request = deploy_request(stack, prune=prune, check_index=check_index)
     if login is not None:
         logins = {s.annotations.name: login(s.task.container.image) for s in stack.services}
         request.registry_auths.update({name: auth for name, auth in logins.items() if auth})
-    with placed(stack):
+    with locate_errors(stack):
         answer = client.ask(lambda stubs: stubs.control.DeployStack, request)
     for warning in answer.warnings:
         click.echo(f"warning: {warning}", err=True)
     if not quiet:
-        say_changes(answer.changes)
+        print_changes(answer.changes)
     return [
         change.name
         for change in answer.changes
-        if change.table == TABLE_SERVICE
-        and change.action != pb.STACK_ACTION_REMOVED
+        if change.table == api.TABLE_SERVICE
+        and change.action != api.STACK_ACTION_REMOVED
         and change.name not in completing
     ]
 
@@ -128,7 +126,7 @@ def wait_for_services(
     for name in names:
         if not quiet:
             click.echo(f"{name}:")
-        service = client.ask(lambda s: s.control.GetService, pb.GetServiceRequest(reference=name))
+        service = client.ask(lambda s: s.control.GetService, api.GetServiceRequest(reference=name))
         key = service.service.service.id
         if not wait_for_service(client, key, name, quiet=quiet, timeout_s=timeout_s):
             return False
@@ -137,47 +135,47 @@ def wait_for_services(
 
 def diff(client: Client, stack: Stack, *, prune: bool) -> bool:
     """Show how the cluster differs from the files. Whether it does."""
-    request = request_of(stack, prune=prune, plan=True)
-    with placed(stack):
+    request = deploy_request(stack, prune=prune, plan=True)
+    with locate_errors(stack):
         changes = client.ask(lambda stubs: stubs.control.DeployStack, request).changes
-    differing = [change for change in changes if change.action != pb.STACK_ACTION_UNCHANGED]
+    differing = [change for change in changes if change.action != api.STACK_ACTION_UNCHANGED]
     for change in differing:
-        click.echo(f"{_WOULD[change.action]} {_NOUNS[change.table]} {change.name}")
+        click.echo(f"{_PLAN_VERBS[change.action]} {_NOUNS[change.table]} {change.name}")
         if change.HasField("before") and change.HasField("after"):
             before, after = service_spec_to_json(change.before), service_spec_to_json(change.after)
-            for difference in differences(before, after):
+            for difference in diff_specs(before, after):
                 click.echo(f"  {difference}")
     if not differing:
         click.echo(f"Stack {stack.name} is up to date.")
     return bool(differing)
 
 
-def say_changes(changes: Sequence[pb.StackChange]) -> None:
+def print_changes(changes: Sequence[api.StackChange]) -> None:
     for change in changes:
-        click.echo(_said(change))
+        click.echo(_describe_change(change))
 
 
-def _said(change: pb.StackChange) -> str:
+def _describe_change(change: api.StackChange) -> str:
     noun = _NOUNS[change.table]
-    if change.action == pb.STACK_ACTION_UNCHANGED:
+    if change.action == api.STACK_ACTION_UNCHANGED:
         return f"Unchanged {noun} {change.name}"
-    known = f" (id: {change.id})" if change.action == pb.STACK_ACTION_UPDATED else ""
-    return f"{_DOES[change.action]} {noun} {change.name}{known}"
+    known = f" (id: {change.id})" if change.action == api.STACK_ACTION_UPDATED else ""
+    return f"{_PROGRESS_VERBS[change.action]} {noun} {change.name}{known}"
 
 
-def services_of(client: Client, name: str) -> list[pb.ServiceView]:
+def services_of(client: Client, name: str) -> list[api.ServiceView]:
     """Those of the stack, by name."""
-    answer = client.ask(lambda stubs: stubs.control.ListServices, pb.ListServicesRequest())
+    answer = client.ask(lambda stubs: stubs.control.ListServices, api.ListServicesRequest())
     found = [view for view in answer.services if stack_name(view) == name]
     return sorted(found, key=lambda view: view.service.name)
 
 
-def stack_name(view: pb.ServiceView) -> str:
+def stack_name(view: api.ServiceView) -> str:
     """Empty: of none."""
     return stack_of(view.spec.annotations.labels)
 
 
-def existing(client: Client, name: str) -> list[pb.ServiceView]:
+def require_services(client: Client, name: str) -> list[api.ServiceView]:
     """As `services_of`. Raises CliError where there are none."""
     found = services_of(client, name)
     if not found:

@@ -8,8 +8,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from swarm.api.v1 import control_pb2 as pb
-from swarm.api.v1.volume_pb2 import Volume
+from swarm import api
 from swarm.cli.client.client import Client
 from swarm.cli.compose.deploy import services_of
 from swarm.cli.compose.stack import remove_stack
@@ -21,14 +20,14 @@ from swarm.model.stacks import stack_of
 from swarm.model.units import NS_PER_SECOND
 
 if TYPE_CHECKING:
-    from swarm.cli.compose.group import Files
+    from swarm.cli.compose.group import ComposeOptions
 
 _GRACE_NS = 10 * NS_PER_SECOND
 # For managers and nodes to be done with tasks that were killed after their grace period.
 _TASKS_GONE_S = 30.0
 # A node removes a container after its task is gone from the managers' books.
 _CONTAINERS_GONE_S = 10.0
-_LOOK_AGAIN_S = 0.2
+_POLL_S = 0.2
 
 
 @click.command(
@@ -48,7 +47,7 @@ _LOOK_AGAIN_S = 0.2
     "anonymous volumes attached to containers",
 )
 @click.pass_obj
-def down(chosen: Files, remove_orphans: bool, volumes: bool) -> None:
+def down(chosen: ComposeOptions, remove_orphans: bool, volumes: bool) -> None:
     del remove_orphans  # all that is of the stack goes
     client, name = chosen.session.client, chosen.name
     services = services_of(client, name) if volumes else []
@@ -58,7 +57,7 @@ def down(chosen: Files, remove_orphans: bool, volumes: bool) -> None:
         _remove_volumes_of(client, name)
 
 
-def _wait_for_tasks(client: Client, services: Sequence[pb.ServiceView]) -> None:
+def _wait_for_tasks(client: Client, services: Sequence[api.ServiceView]) -> None:
     """Until none is left, or should be by then: a node that is down says nothing of its own."""
     if not services:  # a request for the tasks of no service is one for all tasks
         return
@@ -67,17 +66,17 @@ def _wait_for_tasks(client: Client, services: Sequence[pb.ServiceView]) -> None:
         one.stop_grace_period_ns if one.HasField("stop_grace_period_ns") else _GRACE_NS
         for one in containers
     )
-    request = pb.ListTasksRequest(service_ids=[view.service.id for view in services])
+    request = api.ListTasksRequest(service_ids=[view.service.id for view in services])
     deadline = time.monotonic() + grace_ns / NS_PER_SECOND + _TASKS_GONE_S
     while client.ask(lambda stubs: stubs.control.ListTasks, request).tasks:
         if time.monotonic() > deadline:
             return
-        time.sleep(_LOOK_AGAIN_S)
+        time.sleep(_POLL_S)
 
 
 def _remove_volumes_of(client: Client, stack: str) -> None:
     """Those that others made have no label of the stack. Raises CliError for what is still used."""
-    copies: dict[str, list[Volume]] = {}
+    copies: dict[str, list[api.Volume]] = {}
     for found in all_volumes(client):
         if stack_of(found.labels) == stack:
             copies.setdefault(found.name, []).append(found)
@@ -92,7 +91,7 @@ def _remove_volumes_of(client: Client, stack: str) -> None:
         raise CliError("\n".join(errors))
 
 
-def _remove_once_free(client: Client, volumes: Sequence[Volume]) -> None:
+def _remove_once_free(client: Client, volumes: Sequence[api.Volume]) -> None:
     """Raises CliError."""
     deadline = time.monotonic() + _CONTAINERS_GONE_S
     while True:
@@ -102,4 +101,4 @@ def _remove_once_free(client: Client, volumes: Sequence[Volume]) -> None:
         except CliError:
             if time.monotonic() > deadline:
                 raise
-        time.sleep(_LOOK_AGAIN_S)
+        time.sleep(_POLL_S)

@@ -7,15 +7,15 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from swarm.cli.container.exec import execute, running_tasks
+from swarm.cli.container.exec import exec_in_task, running_tasks
 from swarm.cli.framework.command import DockerCommand
 from swarm.cli.framework.errors import CliError
 from swarm.cli.framework.flags import INT, STRING, docker_bool_option
-from swarm.cli.service.create import variables_of
+from swarm.cli.service.create import read_env_flags
 from swarm.cli.service.flags import ENV
 
 if TYPE_CHECKING:
-    from swarm.cli.compose.group import Files
+    from swarm.cli.compose.group import ComposeOptions
 
 
 @click.command(
@@ -43,17 +43,22 @@ if TYPE_CHECKING:
 @click.argument("command", nargs=-1, required=True)
 @click.pass_obj
 def exec_(
-    chosen: Files, service: str, command: tuple[str, ...], index: int, no_tty: bool, **flags: Any
+    chosen: ComposeOptions,
+    service: str,
+    command: tuple[str, ...],
+    index: int,
+    no_tty: bool,
+    **flags: Any,
 ) -> int:
     session = chosen.session
-    (view,) = chosen.services([service])
+    (view,) = chosen.find_services([service])
     tasks = running_tasks(session.client, view.service.id)
     slot = index or min((task.slot for task in tasks), default=0)
     found = [task for task in tasks if task.slot == slot]
     if not found:
         which = f"container #{index}" if index else "container"
         raise CliError(f'service "{service}" has no running {which}')
-    flags["env"] = variables_of({**flags, "env_file": ()}, session.environment)
+    flags["env"] = read_env_flags({**flags, "env_file": ()}, session.environment)
     flags["interactive"] = True
     flags["tty"] = not no_tty and sys.stdin.isatty() and sys.stdout.isatty()
-    return execute(session.client, found[-1], command, flags)
+    return exec_in_task(session.client, found[-1], command, flags)

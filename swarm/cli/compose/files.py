@@ -67,8 +67,8 @@ def read_project(
     services: Sequence[str] = (),
 ) -> Project:
     """`services`: only those, and what they need. Raises CliError."""
-    with _said_in_a_line():
-        return _loader(environment).load(
+    with _as_cli_error():
+        return _new_loader(environment).load(
             files,
             name=name,
             env_files=env_files,
@@ -86,9 +86,9 @@ def read_name(
     project_folder: str = "",
 ) -> str:
     """The project's name alone; empty: neither files nor folder give one. Raises CliError."""
-    with _said_in_a_line():
-        loader = _loader(environment)
-        return loader.name(files, env_files=env_files, project_folder=project_folder)
+    with _as_cli_error():
+        loader = _new_loader(environment)
+        return loader.project_name(files, env_files=env_files, project_folder=project_folder)
 
 
 def read_stack(project: Project, name: str) -> Stack:
@@ -99,22 +99,22 @@ def read_stack(project: Project, name: str) -> Stack:
         check_stack_name(name)
     except ValueError as error:
         raise CliError(str(error)) from None
-    with _said_in_a_line():
+    with _as_cli_error():
         return stack_of(project, name)
 
 
-def say(notes: Iterable[Note]) -> None:
+def print_notes(notes: Iterable[Note]) -> None:
     """Each once, on stderr."""
     for line in dict.fromkeys(map(str, notes)):
         click.echo(line, err=True)
 
 
-def found_files(environment: Mapping[str, str], env_files: Sequence[str]) -> list[str]:
+def find_files(environment: Mapping[str, str], env_files: Sequence[str]) -> list[str]:
     """COMPOSE_FILE, or those that docker compose would find here or above. Raises CliError."""
     from swarm.compose.loader import DEFAULT_FILES, OVERRIDE_FILES
 
-    with _said_in_a_line():
-        variables = _loader(environment).variables(str(Path.cwd()), env_files)
+    with _as_cli_error():
+        variables = _new_loader(environment).read_variables(str(Path.cwd()), env_files)
     named = variables.get("COMPOSE_FILE", "")
     if named:
         return named.split(variables.get("COMPOSE_PATH_SEPARATOR") or os.pathsep)
@@ -126,14 +126,14 @@ def found_files(environment: Mapping[str, str], env_files: Sequence[str]) -> lis
     raise CliError("No Compose file in this folder. Choose one with -f.")
 
 
-def _loader(environment: Mapping[str, str]) -> Loader:
+def _new_loader(environment: Mapping[str, str]) -> Loader:
     from swarm.compose.loader import Loader
 
-    return Loader(_read, environment, str(Path.cwd()), str(Path.home()))
+    return Loader(_read_file, environment, str(Path.cwd()), str(Path.home()))
 
 
 @contextmanager
-def _said_in_a_line() -> Generator[None]:
+def _as_cli_error() -> Generator[None]:
     """What is wrong with the files, as a CliError."""
     from swarm.compose.errors import ComposeError, NoSuchServiceError
 
@@ -143,6 +143,6 @@ def _said_in_a_line() -> Generator[None]:
         raise CliError(str(error)) from None
 
 
-def _read(path: str) -> bytes:
+def _read_file(path: str) -> bytes:
     """Raises OSError."""
     return regular_file.read_all(sys.stdin.buffer) if path == "-" else regular_file.read(path)

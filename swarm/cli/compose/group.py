@@ -15,9 +15,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from swarm.api.v1 import control_pb2 as pb
-from swarm.api.v1.service_pb2 import ServiceSpec
-from swarm.api.v1.task_pb2 import TASK_STATE_COMPLETE, TASK_STATE_RUNNING
+from swarm import api
 from swarm.cli.client.client import Client
 from swarm.cli.client.registry_logins import registry_auth
 from swarm.cli.compose.deploy import deploy, services_of, stack_name, wait_for_services
@@ -25,14 +23,14 @@ from swarm.cli.compose.down import down
 from swarm.cli.compose.exec import exec_
 from swarm.cli.compose.files import (
     file_flags,
-    found_files,
+    find_files,
+    print_notes,
     read_name,
     read_project,
     read_stack,
-    say,
 )
 from swarm.cli.compose.images import port, pull, version
-from swarm.cli.compose.running import have_run, parse_scale, restart, scale, start, stop
+from swarm.cli.compose.running import finished_services, parse_scale, restart, scale, start, stop
 from swarm.cli.framework.command import DockerGroup
 from swarm.cli.framework.errors import CliError
 from swarm.cli.framework.flags import (
@@ -47,7 +45,7 @@ from swarm.cli.framework.flags import (
 )
 from swarm.cli.framework.session import Session
 from swarm.cli.image.builds import build_images
-from swarm.cli.output.names import hostnames, is_named, natural
+from swarm.cli.output.names import hostnames, matches_name, natural_key
 from swarm.cli.output.tables import Column, print_list
 from swarm.cli.service.flags import wait_timeout_flag
 from swarm.cli.service.logs import log_flags, print_logs
@@ -61,7 +59,7 @@ if TYPE_CHECKING:
 
 
 @dataclass(frozen=True)
-class Files:
+class ComposeOptions:
     """What was typed between `compose` and its verb."""
 
     session: Session
@@ -71,10 +69,10 @@ class Files:
     project_name: str | None
     project_directory: str | None
 
-    def project(self, services: Sequence[str] = ()) -> Project:
+    def load_project(self, services: Sequence[str] = ()) -> Project:
         """`services`: only those, and what they need. Raises CliError."""
         project = read_project(
-            self._found(),
+            self._file_paths(),
             self.session.environment,
             env_files=self.env_files,
             profiles=self.profiles,
@@ -85,8 +83,8 @@ class Files:
         _check_named(project.name)
         return project
 
-    def stack(self, services: Sequence[str] = ()) -> Stack:
-        project = self.project(services)
+    def load_stack(self, services: Sequence[str] = ()) -> Stack:
+        project = self.load_project(services)
         return read_stack(project, project.name)
 
     @cached_property
@@ -98,14 +96,14 @@ class Files:
         named = self.project_name or self.session.environment.get("COMPOSE_PROJECT_NAME", "")
         return named or _check_named(
             read_name(
-                self._found(),
+                self._file_paths(),
                 self.session.environment,
                 env_files=self.env_files,
                 project_folder=self.project_directory or "",
             )
         )
 
-    def services(self, names: Sequence[str], project: str = "") -> list[pb.ServiceView]:
+    def find_services(self, names: Sequence[str], project: str = "") -> list[api.ServiceView]:
         """Of the project, as they run in the swarm; only those of these names, if any. `project`:
         its name, where the files have been read already."""
         project = project or self.name
@@ -116,8 +114,8 @@ class Files:
             raise CliError(f"no such service: {min(missing).removeprefix(project + '_')}")
         return [view for view in found if not wanted or view.service.name in wanted]
 
-    def _found(self) -> Sequence[str]:
-        return self.files or found_files(self.session.environment, self.env_files)
+    def _file_paths(self) -> Sequence[str]:
+        return self.files or find_files(self.session.environment, self.env_files)
 
 
 def _check_named(project: str) -> str:
@@ -159,7 +157,7 @@ def compose(
     if not env_files:
         named = session.environment.get("COMPOSE_ENV_FILES", "")
         env_files = tuple(filter(None, named.split(",")))
-    ctx.obj = Files(session, files, env_files, profiles, project_name, project_directory)
+    ctx.obj = ComposeOptions(session, files, env_files, profiles, project_name, project_directory)
 
 
 for _verb in (restart, stop, start, scale, down, exec_, pull, port, version):
@@ -227,7 +225,7 @@ for _verb in (restart, stop, start, scale, down, exec_, pull, port, version):
 @click.argument("services", metavar="SERVICE", nargs=-1)
 @click.pass_obj
 def up(
-    chosen: Files,
+    chosen: ComposeOptions,
     services: tuple[str, ...],
     detach: bool,
     wait: bool,
@@ -245,18 +243,18 @@ def up(
     yes: bool,
 ) -> None:
     del build, no_color, quiet_pull, yes
-    stack = chosen.stack(services)
-    say(stack.notes)
+    stack = chosen.load_stack(services)
+    print_notes(stack.notes)
     client = chosen.session.client
-    _scale(stack, scale)
+    _apply_scales(stack, scale)
     running = services_of(client, stack.name)
-    _force(stack, have_run(client, running), set())
+    _force_update(stack, finished_services(client, running), set())
     if force_recreate:
-        _force(stack, running, {f"{stack.name}_{service}" for service in services})
+        _force_update(stack, running, {f"{stack.name}_{service}" for service in services})
     login = partial(registry_auth, chosen.session.environment) if with_registry_auth else None
     prune = remove_orphans and not services
     names = deploy(client, stack, prune=prune, quiet=quiet, login=login)
-    show = partial(_show, client, names, raw=no_log_prefix, timestamps=timestamps)
+    show = partial(_show_logs, client, names, raw=no_log_prefix, timestamps=timestamps)
     stays = not (detach or wait)
     try:
         waited = wait_for_services(client, names, quiet=quiet, timeout=wait_timeout)
@@ -286,16 +284,16 @@ def up(
 @click.argument("services", metavar="SERVICE", nargs=-1)
 @click.pass_obj
 def build(
-    chosen: Files,
+    chosen: ComposeOptions,
     services: tuple[str, ...],
     build_args: tuple[str, ...],
     no_cache: bool,
     quiet: bool,
 ) -> None:
-    from swarm.cli.image.build import arguments_of
+    from swarm.cli.image.build import parse_build_args
 
-    stack = chosen.stack(services)
-    typed = arguments_of(build_args, chosen.session.environment)
+    stack = chosen.load_stack(services)
+    typed = parse_build_args(build_args, chosen.session.environment)
     builds = [
         replace(b, arguments=b.arguments | typed, no_cache=b.no_cache or no_cache)
         for b in stack.builds
@@ -320,7 +318,7 @@ def build(
 @click.argument("services", metavar="SERVICE", nargs=-1)
 @click.pass_obj
 def ps(
-    chosen: Files,
+    chosen: ComposeOptions,
     services: tuple[str, ...],
     all: bool,  # noqa: A002 - the flag's name
     format: str | None,  # noqa: A002
@@ -329,20 +327,20 @@ def ps(
     names_only: bool,
 ) -> None:
     client = chosen.session.client
-    found = chosen.services(services)
+    found = chosen.find_services(services)
     if names_only:
         for view in found:
             click.echo(short_name(stack_name(view), view.service.name))
         return
-    request = pb.ListTasksRequest(service_ids=[view.service.id for view in found])
+    request = api.ListTasksRequest(service_ids=[view.service.id for view in found])
     # A request for the tasks of no service is one for all tasks.
     answer = (
         client.ask(lambda stubs: stubs.control.ListTasks, request)
         if found
-        else pb.ListTasksResponse()
+        else api.ListTasksResponse()
     )
     print_tasks(
-        [view for view in answer.tasks if all or _goes_on(view)],
+        [view for view in answer.tasks if all or _is_active(view)],
         hostnames(client),
         filters={},
         format=format,
@@ -352,11 +350,11 @@ def ps(
     )
 
 
-def _goes_on(view: pb.TaskView) -> bool:
+def _is_active(view: api.TaskView) -> bool:
     """Return True if the task runs or is to run. A job's task does until it is complete."""
     task = view.task
-    is_wanted = task.desired_state <= TASK_STATE_RUNNING and not view.node_down
-    return is_wanted and task.status.state != TASK_STATE_COMPLETE
+    is_wanted = task.desired_state <= api.TASK_STATE_RUNNING and not view.node_down
+    return is_wanted and task.status.state != api.TASK_STATE_COMPLETE
 
 
 @compose.command("ls", help="List running compose projects")
@@ -366,7 +364,7 @@ def _goes_on(view: pb.TaskView) -> bool:
 @quiet_option("Only display project names")
 @click.pass_obj
 def ls(
-    chosen: Files,
+    chosen: ComposeOptions,
     all: bool,  # noqa: A002 - the flag's name
     filter: tuple[str, ...],  # noqa: A002
     format: str | None,  # noqa: A002
@@ -374,17 +372,17 @@ def ls(
 ) -> None:
     names = parse_filters(filter, ("name",)).get("name", ())
     answer = chosen.session.client.ask(
-        lambda stubs: stubs.control.ListServices, pb.ListServicesRequest()
+        lambda stubs: stubs.control.ListServices, api.ListServicesRequest()
     )
     running: Counter[str] = Counter()
     for view in answer.services:
         running[stack_name(view)] += view.running_tasks
     rows = [
         {"Name": name, "Status": f"running({running[name]})" if running[name] else "exited"}
-        for name in sorted(running, key=natural)
+        for name in sorted(running, key=natural_key)
         if name
         and (all or running[name])
-        and (not names or any(is_named(name, text) for text in names))
+        and (not names or any(matches_name(name, text) for text in names))
     ]
     if format == "json" and not quiet:
         click.echo(to_json(rows))  # one list, unlike Docker's other commands
@@ -405,7 +403,7 @@ def ls(
 @click.argument("services", metavar="SERVICE", nargs=-1)
 @click.pass_obj
 def logs(
-    chosen: Files,
+    chosen: ComposeOptions,
     services: tuple[str, ...],
     no_color: bool,
     no_log_prefix: bool,
@@ -413,7 +411,7 @@ def logs(
     **flags: Any,
 ) -> None:
     del no_color
-    found = chosen.services(services)
+    found = chosen.find_services(services)
     if not found:
         raise CliError(f"nothing found in stack: {chosen.name}")
     references = [view.service.id for view in found]
@@ -443,7 +441,7 @@ def logs(
 @click.argument("services", metavar="SERVICE", nargs=-1)
 @click.pass_obj
 def config(
-    chosen: Files,
+    chosen: ComposeOptions,
     services: tuple[str, ...],
     format: str,  # noqa: A002 - the flag's name
     images: bool,
@@ -451,12 +449,12 @@ def config(
     names_only: bool,
     volumes: bool,
 ) -> None:
-    from swarm.compose.tree import plain
+    from swarm.compose.tree import to_plain
     from swarm.compose.yaml_text import dump
 
-    project = chosen.project(services)
+    project = chosen.load_project(services)
     stack = read_stack(project, project.name)
-    say(stack.notes)
+    print_notes(stack.notes)
     if quiet:
         return
     if names_only or images or volumes:
@@ -466,12 +464,12 @@ def config(
         lines += dict.fromkeys(s.task.container.image for s in stack.services) if images else ()
         click.echo("".join(f"{line}\n" for line in lines), nl=False)
     elif format == "json":
-        click.echo(json.dumps(plain(project.tree, "$$"), indent=2, ensure_ascii=False))
+        click.echo(json.dumps(to_plain(project.tree, "$$"), indent=2, ensure_ascii=False))
     else:
         click.echo(dump(project.tree), nl=False)
 
 
-def _scale(stack: Stack, wishes: Sequence[str]) -> None:
+def _apply_scales(stack: Stack, wishes: Sequence[str]) -> None:
     by_name = {spec.annotations.name: spec for spec in stack.services}
     for name, replicas in map(parse_scale, wishes):
         spec = by_name.get(f"{stack.name}_{name}")
@@ -482,16 +480,16 @@ def _scale(stack: Stack, wishes: Sequence[str]) -> None:
         spec.replicated.replicas = replicas
 
 
-def _force(stack: Stack, running: Sequence[pb.ServiceView], named: set[str]) -> None:
+def _force_update(stack: Stack, running: Sequence[api.ServiceView], named: set[str]) -> None:
     """What the named ones depend on is left alone, as docker compose leaves it; none: all."""
-    before: dict[str, ServiceSpec] = {view.service.name: view.spec for view in running}
+    before: dict[str, api.ServiceSpec] = {view.service.name: view.spec for view in running}
     for spec in stack.services:
         old = before.get(spec.annotations.name)
         if old is not None and (not named or spec.annotations.name in named):
             spec.task.force_update = old.task.force_update + 1
 
 
-def _show(
+def _show_logs(
     client: Client, names: Sequence[str], *, follow: bool, raw: bool, timestamps: bool
 ) -> None:
     """Output so far; or as it comes, until all has run that runs once. Ctrl-C ends the showing, not

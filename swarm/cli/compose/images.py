@@ -13,7 +13,7 @@ from swarm.cli.image.group import pull_image
 from swarm.model.docker.engine import published_ports
 
 if TYPE_CHECKING:
-    from swarm.cli.compose.group import Files
+    from swarm.cli.compose.group import ComposeOptions
 
 
 @click.command(
@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 @click.argument("services", metavar="SERVICE", nargs=-1)
 @click.pass_obj
 def pull(
-    chosen: Files,
+    chosen: ComposeOptions,
     services: tuple[str, ...],
     ignore_buildable: bool,
     ignore_pull_failures: bool,
@@ -40,7 +40,7 @@ def pull(
     quiet: bool,
 ) -> None:
     del ignore_buildable
-    stack = chosen.stack(services)
+    stack = chosen.load_stack(services)
     built = {build.image for build in stack.builds}
     named = {f"{stack.name}_{service}" for service in services}
     images = {
@@ -69,8 +69,8 @@ def pull(
 @click.argument("service", metavar="SERVICE")
 @click.argument("private_port", metavar="PRIVATE_PORT")
 @click.pass_obj
-def port(chosen: Files, service: str, private_port: str, protocol: str) -> None:
-    (view,) = chosen.services([service])
+def port(chosen: ComposeOptions, service: str, private_port: str, protocol: str) -> None:
+    (view,) = chosen.find_services([service])
     found = published_ports(view).get(f"{private_port}/{protocol}")
     if found is None:
         raise CliError(f"no port {private_port}/{protocol} for {view.service.name}")

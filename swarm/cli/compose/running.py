@@ -8,20 +8,18 @@ from typing import TYPE_CHECKING
 
 import click
 
-from swarm.api.v1 import control_pb2 as pb
-from swarm.api.v1.service_pb2 import ServiceSpec
-from swarm.api.v1.task_pb2 import Task
+from swarm import api
 from swarm.cli.client.client import Client
 from swarm.cli.compose.deploy import wait_for_services
 from swarm.cli.framework.command import DockerCommand
 from swarm.cli.framework.errors import CliError, act_on_each
-from swarm.cli.service.update import Change, change_service, scaled
+from swarm.cli.service.update import Change, change_service, scale_to
 from swarm.cli.service.wait import known_tasks
 from swarm.manager.core.orchestrator.restart import has_run
 from swarm.model.stacks import short_name
 
 if TYPE_CHECKING:
-    from swarm.cli.compose.group import Files
+    from swarm.cli.compose.group import ComposeOptions
     from swarm.compose.stack import Stack
 
 _COUNT = re.compile("[0-9]{1,9}")
@@ -36,11 +34,11 @@ _COUNT = re.compile("[0-9]{1,9}")
 )
 @click.argument("services", metavar="SERVICE", nargs=-1)
 @click.pass_obj
-def restart(chosen: Files, services: tuple[str, ...]) -> None:
-    changes = dict.fromkeys(_names(chosen, services), _forced)
-    if _stopped(chosen, services, chosen.name):
+def restart(chosen: ComposeOptions, services: tuple[str, ...]) -> None:
+    changes = dict.fromkeys(_short_names(chosen, services), _force_update)
+    if _stopped_names(chosen, services, chosen.name):
         try:
-            changes |= _starts(chosen, chosen.stack(services), services)
+            changes |= _start_changes(chosen, chosen.load_stack(services), services)
         except CliError as error:
             click.echo(f"Stopped services were not started: {error.message}", err=True)
     _change_each(chosen, chosen.name, changes)
@@ -55,8 +53,8 @@ def restart(chosen: Files, services: tuple[str, ...]) -> None:
 )
 @click.argument("services", metavar="SERVICE", nargs=-1)
 @click.pass_obj
-def stop(chosen: Files, services: tuple[str, ...]) -> None:
-    _change_each(chosen, chosen.name, dict.fromkeys(_names(chosen, services), _scaled(0)))
+def stop(chosen: ComposeOptions, services: tuple[str, ...]) -> None:
+    _change_each(chosen, chosen.name, dict.fromkeys(_short_names(chosen, services), _scale_to(0)))
 
 
 @click.command(
@@ -68,9 +66,9 @@ def stop(chosen: Files, services: tuple[str, ...]) -> None:
 )
 @click.argument("services", metavar="SERVICE", nargs=-1)
 @click.pass_obj
-def start(chosen: Files, services: tuple[str, ...]) -> None:
-    stack = chosen.stack(services)
-    _change_each(chosen, stack.name, _starts(chosen, stack, services))
+def start(chosen: ComposeOptions, services: tuple[str, ...]) -> None:
+    stack = chosen.load_stack(services)
+    _change_each(chosen, stack.name, _start_changes(chosen, stack, services))
 
 
 @click.command(
@@ -82,19 +80,19 @@ def start(chosen: Files, services: tuple[str, ...]) -> None:
 )
 @click.argument("wishes", metavar="SERVICE=REPLICAS", nargs=-1, required=True)
 @click.pass_obj
-def scale(chosen: Files, wishes: tuple[str, ...]) -> None:
+def scale(chosen: ComposeOptions, wishes: tuple[str, ...]) -> None:
     wanted = dict(map(parse_scale, wishes))
-    _names(chosen, tuple(wanted))
-    changes = {name: _scaled(replicas) for name, replicas in wanted.items()}
+    _short_names(chosen, tuple(wanted))
+    changes = {name: _scale_to(replicas) for name, replicas in wanted.items()}
     _change_each(chosen, chosen.name, changes)
 
 
-def have_run(client: Client, services: Sequence[pb.ServiceView]) -> list[pb.ServiceView]:
+def finished_services(client: Client, services: Sequence[api.ServiceView]) -> list[api.ServiceView]:
     """Those whose tasks have run to their end, with none to follow: `up` begins them again."""
     if not services:
         return []
-    request = pb.ListTasksRequest(service_ids=[view.service.id for view in services])
-    tasks: dict[str, list[Task]] = {}
+    request = api.ListTasksRequest(service_ids=[view.service.id for view in services])
+    tasks: dict[str, list[api.Task]] = {}
     for task in known_tasks(client.ask(lambda stubs: stubs.control.ListTasks, request).tasks):
         tasks.setdefault(task.service_id, []).append(task)
     return [
@@ -104,20 +102,22 @@ def have_run(client: Client, services: Sequence[pb.ServiceView]) -> list[pb.Serv
     ]
 
 
-def _starts(chosen: Files, stack: Stack, services: tuple[str, ...]) -> dict[str, Change]:
+def _start_changes(
+    chosen: ComposeOptions, stack: Stack, services: tuple[str, ...]
+) -> dict[str, Change]:
     """What is stopped gets the replicas that the files give it."""
-    stopped = _stopped(chosen, services, stack.name)
+    stopped = _stopped_names(chosen, services, stack.name)
     return {
-        short_name(stack.name, spec.annotations.name): _scaled(spec.replicated.replicas)
+        short_name(stack.name, spec.annotations.name): _scale_to(spec.replicated.replicas)
         for spec in stack.services
         if spec.annotations.name in stopped
     }
 
 
-def _stopped(chosen: Files, services: tuple[str, ...], project: str) -> set[str]:
+def _stopped_names(chosen: ComposeOptions, services: tuple[str, ...], project: str) -> set[str]:
     return {
         view.service.name
-        for view in chosen.services(services, project)
+        for view in chosen.find_services(services, project)
         if view.spec.HasField("replicated") and not view.spec.replicated.replicas
     }
 
@@ -130,25 +130,25 @@ def parse_scale(wish: str) -> tuple[str, int]:
     return name, int(count)
 
 
-def _names(chosen: Files, services: tuple[str, ...]) -> list[str]:
+def _short_names(chosen: ComposeOptions, services: tuple[str, ...]) -> list[str]:
     """Of those services, or of all that the project has in the swarm. Raises CliError."""
-    found = chosen.services(services)
+    found = chosen.find_services(services)
     if not found:
         raise CliError(f"nothing found in stack: {chosen.name}")
     return [short_name(chosen.name, view.service.name) for view in found]
 
 
-def _change_each(chosen: Files, project: str, changes: Mapping[str, Change]) -> None:
+def _change_each(chosen: ComposeOptions, project: str, changes: Mapping[str, Change]) -> None:
     client = chosen.session.client
     act_on_each(changes, lambda name: change_service(client, f"{project}_{name}", changes[name]))
     names = [f"{project}_{name}" for name in changes]
     wait_for_services(client, names, quiet=True, timeout=None)
 
 
-def _forced(spec: ServiceSpec) -> ServiceSpec:
+def _force_update(spec: api.ServiceSpec) -> api.ServiceSpec:
     spec.task.force_update += 1
     return spec
 
 
-def _scaled(replicas: int) -> Change:
-    return scaled(replicas, "{} is global and runs on every node until you remove it.")
+def _scale_to(replicas: int) -> Change:
+    return scale_to(replicas, "{} is global and runs on every node until you remove it.")

@@ -9,22 +9,22 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from swarm.api.v1 import control_pb2 as pb
+from swarm import api
 from swarm.cli.client.client import NotFoundError, new_request_id
 from swarm.cli.client.registry_logins import registry_auth
 from swarm.cli.compose.deploy import deploy as deploy_stack
-from swarm.cli.compose.deploy import diff as show_diff
 from swarm.cli.compose.deploy import (
-    existing,
+    deploy_request,
     keep_images,
-    placed,
-    request_of,
-    say_changes,
+    locate_errors,
+    print_changes,
+    require_services,
     services_of,
     stack_name,
     wait_for_services,
 )
-from swarm.cli.compose.files import file_flags, read_project, read_stack, say
+from swarm.cli.compose.deploy import diff as show_diff
+from swarm.cli.compose.files import file_flags, print_notes, read_project, read_stack
 from swarm.cli.framework.command import DockerGroup
 from swarm.cli.framework.errors import CliError
 from swarm.cli.framework.flags import (
@@ -36,7 +36,7 @@ from swarm.cli.framework.flags import (
     quiet_option,
 )
 from swarm.cli.framework.session import Session
-from swarm.cli.output.names import natural
+from swarm.cli.output.names import natural_key
 from swarm.cli.output.tables import Column, print_list
 from swarm.cli.service.flags import wait_timeout_flag
 from swarm.cli.service.list import FILTERS as SERVICE_FILTERS
@@ -108,14 +108,14 @@ def deploy(
 ) -> None:
     if resolve_image not in ("always", "changed", "never"):
         raise CliError(f"Invalid option {resolve_image} for flag --resolve-image")
-    read = _read(session, name, files, env_files, profiles)
+    read = _load_stack(session, name, files, env_files, profiles)
     check_format(plan, format)
     if resolve_image != "always":
         keep_images(read, services_of(session.client, name))
     if plan:
-        request = request_of(read, prune=prune, check_index=check_index)
-        change = pb.PlannedChange(deploy_stack=request)
-        with placed(read):
+        request = deploy_request(read, prune=prune, check_index=check_index)
+        change = api.PlannedChange(deploy_stack=request)
+        with locate_errors(read):
             code = show_plan(session.client, [change], format)
         raise click.exceptions.Exit(code)
     login = partial(registry_auth, session.environment) if with_registry_auth else None
@@ -141,7 +141,7 @@ def diff(
     profiles: tuple[str, ...],
     prune: bool,
 ) -> None:
-    read = _read(session, name, files, env_files, profiles)
+    read = _load_stack(session, name, files, env_files, profiles)
     differs = show_diff(session.client, read, prune=prune)
     raise click.exceptions.Exit(EXIT_CHANGES if differs else EXIT_NOTHING_TO_DO)
 
@@ -158,9 +158,9 @@ def config(
 ) -> None:
     from swarm.compose.yaml_text import dump
 
-    named = _named(files)
+    named = _split_paths(files)
     project = read_project(named, session.environment, env_files=env_files, profiles=profiles)
-    say(project.notes)
+    print_notes(project.notes)
     click.echo(dump(project.tree), nl=False)
 
 
@@ -169,12 +169,12 @@ def config(
 @click.pass_obj
 def ls(session: Session, format: str | None) -> None:  # noqa: A002 - the flag's name
     services = session.client.ask(
-        lambda stubs: stubs.control.ListServices, pb.ListServicesRequest()
+        lambda stubs: stubs.control.ListServices, api.ListServicesRequest()
     ).services
     counts = Counter(name for view in services if (name := stack_name(view)))
     rows = [
         {"Name": name, "Services": str(counts[name]), "Orchestrator": "Swarm"}
-        for name in sorted(counts, key=natural)
+        for name in sorted(counts, key=natural_key)
     ]
     columns = (
         Column("Name", "NAME"),
@@ -213,8 +213,8 @@ def services(
 @click.argument("name", metavar="STACK")
 @click.pass_obj
 def ps(session: Session, name: str, **flags: Any) -> None:
-    found = existing(session.client, name)
-    request = pb.ListTasksRequest(service_ids=[view.service.id for view in found])
+    found = require_services(session.client, name)
+    request = api.ListTasksRequest(service_ids=[view.service.id for view in found])
     list_tasks(session.client, request, **flags)
 
 
@@ -223,7 +223,7 @@ def ps(session: Session, name: str, **flags: Any) -> None:
 @click.argument("name", metavar="STACK")
 @click.pass_obj
 def logs(session: Session, name: str, **flags: Any) -> None:
-    references = [view.service.id for view in existing(session.client, name)]
+    references = [view.service.id for view in require_services(session.client, name)]
     print_logs(session.client, references, **flags)
 
 
@@ -244,16 +244,16 @@ def rm(session: Session, names: tuple[str, ...], detach: bool) -> None:
 
 def remove_stack(session: Session, name: str) -> None:
     """Says what goes; a stack that is not there is said, and no error, as in Docker."""
-    request = pb.RemoveStackRequest(request_id=new_request_id(), name=name)
+    request = api.RemoveStackRequest(request_id=new_request_id(), name=name)
     try:
         changes = session.client.ask(lambda stubs: stubs.control.RemoveStack, request).changes
     except NotFoundError:
         click.echo(f"Nothing found in stack: {name}", err=True)
         return
-    say_changes(changes)
+    print_changes(changes)
 
 
-def _named(files: Sequence[str]) -> list[str]:
+def _split_paths(files: Sequence[str]) -> list[str]:
     """One flag may name several, with commas between them. Raises CliError."""
     try:
         named = [name for text in files for name in comma_separated(text)]
@@ -264,17 +264,17 @@ def _named(files: Sequence[str]) -> list[str]:
     return named
 
 
-def _read(
+def _load_stack(
     session: Session,
     name: str,
     files: tuple[str, ...],
     env_files: tuple[str, ...],
     profiles: tuple[str, ...],
 ) -> Stack:
-    named = _named(files)
+    named = _split_paths(files)
     project = read_project(
         named, session.environment, env_files=env_files, profiles=profiles, name=name
     )
     read = read_stack(project, name)
-    say(read.notes)
+    print_notes(read.notes)
     return read

@@ -13,17 +13,9 @@ from dataclasses import dataclass
 
 import click
 
-from swarm.api.v1.attach_pb2 import (
-    Attached,
-    AttachExit,
-    AttachInput,
-    AttachOutput,
-    AttachStart,
-    StdinEnd,
-    TerminalSize,
-)
+from swarm import api
 from swarm.cli.client.client import Client
-from swarm.cli.container.list import find, is_up, newest_task
+from swarm.cli.container.list import find_container, is_up, newest_task
 from swarm.cli.framework.command import DockerCommand
 from swarm.cli.framework.errors import EXIT_USAGE, CliError
 from swarm.cli.framework.flags import STRING, docker_bool_option
@@ -35,7 +27,7 @@ _READ_BYTES = 32 * 1024
 # Frames typed and not sent yet: then nothing more is read of stdin.
 _WAITING_MAX = 4
 # How agents say that a task ended by itself.
-_ITS_OWN = "task: non-zero exit"
+_NONZERO_EXIT = "task: non-zero exit"
 
 
 @click.command(
@@ -57,14 +49,14 @@ _ITS_OWN = "task: non-zero exit"
 def attach(session: Session, reference: str, detach_keys: str, no_stdin: bool) -> int:
     keys = DetachKeys(detach_keys)
     client = session.client
-    task = newest_task(client, find(client, reference).service.id)
+    task = newest_task(client, find_container(client, reference).service.id)
     if task is None or not is_up(task):
         raise CliError("You cannot attach to a stopped container, start it first")
     spec = task.spec.task.container
     stdin = spec.open_stdin and not no_stdin
     if stdin and spec.tty:
         check_terminal()
-    ended = to_container(client, task.task.id, reference, stdin=stdin, keys=keys).run()
+    ended = attach_to(client, task.task.id, reference, stdin=stdin, keys=keys).run()
     return ended.report() if ended is not None else 0
 
 
@@ -75,7 +67,7 @@ def check_terminal() -> None:
 
 
 @dataclass(frozen=True, slots=True)
-class Ended:
+class ExitStatus:
     """The container's end. `reason` without a code: it never ran, or nobody saw how it ended."""
 
     exit_code: int | None
@@ -86,12 +78,12 @@ class Ended:
         there is no code."""
         if self.exit_code is None:
             raise CliError(f"swarmctl: {self.reason}", EXIT_USAGE)
-        if self.exit_code and self.reason and not self.reason.startswith(_ITS_OWN):
+        if self.exit_code and self.reason and not self.reason.startswith(_NONZERO_EXIT):
             click.echo(f"swarmctl: {self.reason}", err=True)
         return self.exit_code
 
 
-def to_container(
+def attach_to(
     client: Client, reference: str, name: str, *, stdin: bool, keys: DetachKeys
 ) -> Attachment:
     """To a container's own process. `name` is what the user calls it."""
@@ -99,7 +91,7 @@ def to_container(
         "If its node is up, the container keeps running. Attach again with `swarmctl attach "
         f"{name}`."
     )
-    start = AttachStart(reference=reference)
+    start = api.AttachStart(reference=reference)
     return Attachment(client, start, stdin=stdin, keys=keys, where_lost=where_lost)
 
 
@@ -110,7 +102,7 @@ class Attachment:
     def __init__(
         self,
         client: Client,
-        start: AttachStart,
+        start: api.AttachStart,
         *,
         stdin: bool,
         keys: DetachKeys | None = None,
@@ -121,12 +113,12 @@ class Attachment:
         self._stdin = stdin
         self._keys = keys
         self._where_lost = where_lost
-        self._typed: queue.Queue[AttachInput | None] = queue.Queue(_WAITING_MAX)
+        self._input: queue.Queue[api.AttachInput | None] = queue.Queue(_WAITING_MAX)
         self._tty = False
         self._attached = False
         self._detached = False
 
-    def run(self) -> Ended | None:
+    def run(self) -> ExitStatus | None:
         """Until the container has ended; None: it was left, and goes on.
 
         Raises CliError: it could not be attached to, or the connection to it is lost.
@@ -134,48 +126,48 @@ class Attachment:
         with ExitStack() as afterwards:
             try:
                 for output in self._client.converse(
-                    lambda stubs: stubs.control.Attach, self._requests()
+                    lambda stubs: stubs.control.Attach, self._input_frames()
                 ):
                     if output.HasField("exit"):
-                        return _ended(output.exit)
+                        return _exit_status(output.exit)
                     if output.HasField("attached"):
-                        self._check(output.attached)
-                        self._begin(output.attached, afterwards)
-                    _show(output)
+                        self._check_exec_support(output.attached)
+                        self._start_input(output.attached, afterwards)
+                    _write_output(output)
             except CliError as error:
                 if self._attached:
-                    raise self._lost(error.message) from None
+                    raise self._disconnect_error(error.message) from None
                 raise
         if self._detached:
             click.echo("read escape sequence", err=True)
             return None
-        raise self._lost("the manager closed it")
+        raise self._disconnect_error("the manager closed it")
 
-    def _requests(self) -> Iterator[AttachInput]:
-        yield AttachInput(start=self._start)
-        while (message := self._typed.get()) is not None:
+    def _input_frames(self) -> Iterator[api.AttachInput]:
+        yield api.AttachInput(start=self._start)
+        while (message := self._input.get()) is not None:
             yield message
 
-    def _check(self, attached: Attached) -> None:
+    def _check_exec_support(self, attached: api.Attached) -> None:
         if self._start.HasField("exec") and not attached.exec:
             raise CliError(
                 "This container can't be reached with this command, because its node or a "
                 "manager runs an older swarmd. Upgrade swarmd there."
             )
 
-    def _begin(self, attached: Attached, afterwards: ExitStack) -> None:
+    def _start_input(self, attached: api.Attached, afterwards: ExitStack) -> None:
         self._attached = True
         self._tty = attached.tty
         stdin = self._stdin and attached.stdin
         resized = -1
         if attached.tty:
             if stdin and sys.stdin.isatty():
-                afterwards.enter_context(terminal.raw(sys.stdin.fileno()))
-            resized = afterwards.enter_context(terminal.woken_by_resize())
-        self._tell_size()
-        threading.Thread(target=self._type, args=(stdin, resized), daemon=True).start()
+                afterwards.enter_context(terminal.raw_mode(sys.stdin.fileno()))
+            resized = afterwards.enter_context(terminal.resize_pipe())
+        self._send_size()
+        threading.Thread(target=self._forward_input, args=(stdin, resized), daemon=True).start()
 
-    def _type(self, stdin: bool, resized: int) -> None:
+    def _forward_input(self, stdin: bool, resized: int) -> None:
         """What is typed, and the terminal's sizes, to the end of both."""
         typing = sys.stdin.fileno() if stdin else -1
         watched = [descriptor for descriptor in (typing, resized) if descriptor >= 0]
@@ -184,45 +176,45 @@ class Attachment:
             if resized in ready:
                 if not os.read(resized, _READ_BYTES):
                     return
-                self._tell_size()
-            if typing in ready and not self._pass_on(typing):
+                self._send_size()
+            if typing in ready and not self._forward_stdin(typing):
                 watched.remove(typing)
 
-    def _pass_on(self, typing: int) -> bool:
+    def _forward_stdin(self, typing: int) -> bool:
         """Whether there may be more."""
         try:
             data = os.read(typing, _READ_BYTES)
         except OSError:
             data = b""
         if not data:
-            self._typed.put(AttachInput(stdin_end=StdinEnd()))
+            self._input.put(api.AttachInput(stdin_end=api.StdinEnd()))
             return False
         if self._tty and self._keys is not None:
             data, self._detached = self._keys.feed(data)
         if data:
-            self._typed.put(AttachInput(stdin=data))
+            self._input.put(api.AttachInput(stdin=data))
         if self._detached:
-            self._typed.put(None)
+            self._input.put(None)
         return not self._detached
 
-    def _tell_size(self) -> None:
+    def _send_size(self) -> None:
         """Without a terminal too: a command begins when it has heard."""
-        rows, columns = (terminal.size() if self._tty else None) or (0, 0)
-        self._typed.put(AttachInput(size=TerminalSize(rows=rows, columns=columns)))
+        rows, columns = (terminal.get_size() if self._tty else None) or (0, 0)
+        self._input.put(api.AttachInput(size=api.TerminalSize(rows=rows, columns=columns)))
 
-    def _lost(self, reason: str) -> CliError:
+    def _disconnect_error(self, reason: str) -> CliError:
         reason = reason.removeprefix("Error response from daemon: ").rstrip(".")
         return CliError(
             f"swarmctl: The connection to the container was lost ({reason}). {self._where_lost}"
         )
 
 
-def _show(output: AttachOutput) -> None:
+def _write_output(output: api.AttachOutput) -> None:
     for data, stream in ((output.stdout, sys.stdout), (output.stderr, sys.stderr)):
         if data:
             stream.buffer.write(data)
             stream.flush()
 
 
-def _ended(end: AttachExit) -> Ended:
-    return Ended(end.exit_code if end.HasField("exit_code") else None, end.message)
+def _exit_status(end: api.AttachExit) -> ExitStatus:
+    return ExitStatus(end.exit_code if end.HasField("exit_code") else None, end.message)

@@ -7,20 +7,18 @@ from typing import Any
 
 import click
 
-from swarm.api.v1 import control_pb2 as pb
-from swarm.api.v1.attach_pb2 import AttachStart, ExecCommand
-from swarm.api.v1.task_pb2 import TASK_STATE_RUNNING, TASK_STATE_STARTING, Task
+from swarm import api
 from swarm.cli.client.client import Client, NotFoundError
 from swarm.cli.container.attach import Attachment, check_terminal
 from swarm.cli.framework.command import DockerCommand
 from swarm.cli.framework.errors import CliError
 from swarm.cli.framework.flags import LIST, STRING, docker_bool_option
 from swarm.cli.framework.session import Session
-from swarm.cli.service.create import variables_of
+from swarm.cli.service.create import read_env_flags
 from swarm.cli.service.flags import ENV
 from swarm.cli.service.values import merge_env
 
-_AGAINST_LOSS = "If the container's node is up, the command was stopped."
+_DISCONNECT_HINT = "If the container's node is up, the command was stopped."
 
 
 @click.command(
@@ -46,23 +44,25 @@ _AGAINST_LOSS = "If the container's node is up, the command was stopped."
 @click.argument("command", nargs=-1, required=True)
 @click.pass_obj
 def exec_(session: Session, reference: str, command: tuple[str, ...], **flags: Any) -> int:
-    flags["env"] = variables_of(flags, session.environment)
-    return execute(session.client, container_task(session.client, reference), command, flags)
+    flags["env"] = read_env_flags(flags, session.environment)
+    return exec_in_task(session.client, container_task(session.client, reference), command, flags)
 
 
-def container_task(client: Client, reference: str) -> Task:
+def container_task(client: Client, reference: str) -> api.Task:
     """The container that is meant, as it runs. Raises CliError."""
-    return _only(_found(client, reference), reference)
+    return _single_task(_find_tasks(client, reference), reference)
 
 
-def execute(client: Client, task: Task, command: Sequence[str], flags: dict[str, Any]) -> int:
+def exec_in_task(
+    client: Client, task: api.Task, command: Sequence[str], flags: dict[str, Any]
+) -> int:
     """The command's exit code. Raises CliError where there is none."""
     stdin = flags["interactive"] and not flags["detach"]
     if stdin and flags["tty"]:
         check_terminal()
-    start = AttachStart(
+    start = api.AttachStart(
         reference=task.id,
-        exec=ExecCommand(
+        exec=api.ExecCommand(
             command=command,
             env=merge_env(flags["env"]),
             user=flags["user"] or "",
@@ -72,36 +72,36 @@ def execute(client: Client, task: Task, command: Sequence[str], flags: dict[str,
             detach=flags["detach"],
         ),
     )
-    ended = Attachment(client, start, stdin=stdin, where_lost=_AGAINST_LOSS).run()
+    ended = Attachment(client, start, stdin=stdin, where_lost=_DISCONNECT_HINT).run()
     if ended is None or ended.exit_code is None:
         raise CliError(ended.reason if ended is not None else "")
     return ended.report()
 
 
-def running_tasks(client: Client, service_id: str) -> list[Task]:
+def running_tasks(client: Client, service_id: str) -> list[api.Task]:
     """That a command can be run in: also before they are healthy. The newest last."""
-    request = pb.ListTasksRequest(service_ids=[service_id])
+    request = api.ListTasksRequest(service_ids=[service_id])
     tasks = client.ask(lambda s: s.control.ListTasks, request).tasks
-    running = [view.task for view in tasks if _runs(view)]
+    running = [view.task for view in tasks if _is_running(view)]
     return sorted(running, key=lambda task: task.meta.created_at_ns)
 
 
-def _found(client: Client, reference: str) -> list[Task]:
-    service = pb.GetServiceRequest(reference=reference)
+def _find_tasks(client: Client, reference: str) -> list[api.Task]:
+    service = api.GetServiceRequest(reference=reference)
     try:
         found = client.ask(lambda stubs: stubs.control.GetService, service).service
         return running_tasks(client, found.service.id)
     except NotFoundError:
         pass
     try:
-        task = pb.GetTaskRequest(reference=reference)
+        task = api.GetTaskRequest(reference=reference)
         view = client.ask(lambda stubs: stubs.control.GetTask, task).task
-        return [view.task] if _runs(view) else []
+        return [view.task] if _is_running(view) else []
     except NotFoundError:
         raise NotFoundError(f"Error: no such container: {reference}") from None
 
 
-def _only(tasks: Sequence[Task], reference: str) -> Task:
+def _single_task(tasks: Sequence[api.Task], reference: str) -> api.Task:
     """In an update a slot has two for a moment: the newest is meant."""
     if not tasks:
         raise CliError(f"container {reference} is not running")
@@ -113,6 +113,6 @@ def _only(tasks: Sequence[Task], reference: str) -> Task:
     return tasks[-1]
 
 
-def _runs(view: pb.TaskView) -> bool:
+def _is_running(view: api.TaskView) -> bool:
     state = view.task.status.state
-    return TASK_STATE_STARTING <= state <= TASK_STATE_RUNNING and not view.node_down
+    return api.TASK_STATE_STARTING <= state <= api.TASK_STATE_RUNNING and not view.node_down

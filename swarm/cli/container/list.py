@@ -9,40 +9,32 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 
 import click
 
-from swarm.api.v1 import control_pb2 as pb
-from swarm.api.v1.store_pb2 import TABLE_TASK
-from swarm.api.v1.task_pb2 import (
-    TASK_STATE_PENDING,
-    TASK_STATE_READY,
-    TASK_STATE_RUNNING,
-    TASK_STATE_STARTING,
-    Task,
-)
+from swarm import api
 from swarm.cli.client.client import Client, NotFoundError, new_request_id
 from swarm.cli.framework.command import DockerCommand
 from swarm.cli.framework.errors import EXIT_ERROR, EXIT_USAGE, CliError, act_on_each
 from swarm.cli.framework.flags import (
     INT,
-    choices,
     docker_bool_option,
+    filter_choices,
     filter_option,
     format_option,
     no_trunc_option,
     parse_filters,
     quiet_option,
 )
-from swarm.cli.framework.pruning import is_agreed, prune_filter, prune_flags
+from swarm.cli.framework.pruning import confirm_prune, prune_filter, prune_flags
 from swarm.cli.framework.session import Session
-from swarm.cli.output.names import display_image, hostnames, is_named, passes
+from swarm.cli.output.names import display_image, hostnames, matches_name, passes_filters
 from swarm.cli.output.tables import Column, print_list
-from swarm.cli.service.update import change_service, scaled
+from swarm.cli.service.update import change_service, scale_to
 from swarm.model.docker.json_values import map_to_json
 from swarm.model.docker.words import PROTOCOL
 from swarm.model.units import NS_PER_SECOND, ellipsis, human_duration, quote, truncate_id
 
 RUN_LABEL = "swarm.run"
 _COMMAND_WIDTH = 20
-_PATIENCE_S = 3.0
+_PENDING_NOTICE_S = 3.0
 FILTERS = ("ancestor", "id", "label", "name", "status")
 _STATES = ("created", "dead", "exited", "paused", "removing", "restarting", "running")
 _ALIVE = ("running", "restarting")
@@ -61,14 +53,14 @@ _COLUMNS = (
 )
 
 
-def tasks_as_they_change(client: Client, service_id: str) -> Iterator[Task]:
+def watch_tasks(client: Client, service_id: str) -> Iterator[api.Task]:
     """Those that there are, and then each that changes. Where none can begin for want of a node,
     stderr says so after a while.
 
     Raises CliError.
     """
-    request = pb.WatchRequest(tables=[TABLE_TASK], service_id=service_id)
-    reason = threading.Timer(_PATIENCE_S, _say_what_it_waits_for, (client.clone(), service_id))
+    request = api.WatchRequest(tables=[api.TABLE_TASK], service_id=service_id)
+    reason = threading.Timer(_PENDING_NOTICE_S, _print_pending_reason, (client.clone(), service_id))
     reason.daemon = True
     reason.start()
     try:
@@ -82,16 +74,16 @@ def tasks_as_they_change(client: Client, service_id: str) -> Iterator[Task]:
         reason.cancel()
 
 
-def _say_what_it_waits_for(client: Client, service_id: str) -> None:
+def _print_pending_reason(client: Client, service_id: str) -> None:
     """Only the answer to a request has the reason; the task as it is stored has not."""
     with contextlib.suppress(CliError, ValueError), contextlib.closing(client):
         task = newest_task(client, service_id)
-        if task is not None and task.task.status.state == TASK_STATE_PENDING:
+        if task is not None and task.task.status.state == api.TASK_STATE_PENDING:
             click.echo(f"swarmctl: waiting for a node: {task.task.status.err}", err=True)
 
 
-def has_ended(task: Task) -> bool:
-    return task.status.state > TASK_STATE_RUNNING
+def has_ended(task: api.Task) -> bool:
+    return task.status.state > api.TASK_STATE_RUNNING
 
 
 @click.command(
@@ -128,33 +120,33 @@ def ps(
     quiet: bool,
 ) -> None:
     filters = parse_filters(filter, FILTERS)
-    choices(filters, "status", _STATES)
+    filter_choices(filters, "status", _STATES)
     most = 1 if latest else max(last, 0)
     nodes = hostnames(session.client)
     every = all or most or "status" in filters
     rows = [
-        _row(view, task, nodes, no_trunc=no_trunc)
-        for view, task in _containers(session.client)
-        if (every or state_of(view, task) in _ALIVE) and _matches(view, task, filters)
+        _container_row(view, task, nodes, no_trunc=no_trunc)
+        for view, task in _list_containers(session.client)
+        if (every or state_of(view, task) in _ALIVE) and _passes_filters(view, task, filters)
     ]
     print_list(rows[: most or None], _COLUMNS, format=format, quiet=quiet, no_trunc=no_trunc)
 
 
-def _containers(client: Client) -> list[tuple[pb.ServiceView, pb.TaskView | None]]:
+def _list_containers(client: Client) -> list[tuple[api.ServiceView, api.TaskView | None]]:
     """Each with its newest task, the newest container first."""
-    services = client.ask(lambda s: s.control.ListServices, pb.ListServicesRequest()).services
+    services = client.ask(lambda s: s.control.ListServices, api.ListServicesRequest()).services
     ran = [view for view in services if RUN_LABEL in view.spec.annotations.labels]
-    newest: dict[str, pb.TaskView] = {}
+    newest: dict[str, api.TaskView] = {}
     if ran:
-        request = pb.ListTasksRequest(service_ids=[view.service.id for view in ran])
+        request = api.ListTasksRequest(service_ids=[view.service.id for view in ran])
         tasks = client.ask(lambda s: s.control.ListTasks, request).tasks
-        newest = {v.task.service_id: v for v in sorted(tasks, key=_age)}
-    ran.sort(key=_created, reverse=True)
+        newest = {v.task.service_id: v for v in sorted(tasks, key=_task_created_ns)}
+    ran.sort(key=_created_ns, reverse=True)
     return [(view, newest.get(view.service.id)) for view in ran]
 
 
-def _matches(
-    view: pb.ServiceView, task: pb.TaskView | None, filters: Mapping[str, Sequence[str]]
+def _passes_filters(
+    view: api.ServiceView, task: api.TaskView | None, filters: Mapping[str, Sequence[str]]
 ) -> bool:
     container, name = view.spec.task.container, view.spec.annotations.name
     ids = [view.service.id, *([task.task.id] if task is not None else [])]
@@ -162,13 +154,13 @@ def _matches(
         "ancestor": lambda text: display_image(text) == display_image(container.image),
         "id": lambda text: any(known.startswith(text) for known in ids),
         # Docker's names begin with a slash, and scripts that want the whole name say "^/web$".
-        "name": lambda text: is_named(name, text) or is_named(f"/{name}", text),
+        "name": lambda text: matches_name(name, text) or matches_name(f"/{name}", text),
         "status": lambda text: text.lower() == state_of(view, task),
     }
-    return passes(filters, fits, container.labels)
+    return passes_filters(filters, fits, container.labels)
 
 
-def state_of(view: pb.ServiceView, task: pb.TaskView | None) -> str:
+def state_of(view: api.ServiceView, task: api.TaskView | None) -> str:
     """Docker's word for a container's. Of one that was stopped long ago no task is kept; of one
     that was made just now there is none yet."""
     if has_ended(task.task) if task is not None else not view.spec.replicated.replicas:
@@ -177,7 +169,7 @@ def state_of(view: pb.ServiceView, task: pb.TaskView | None) -> str:
         return "running"
     # Only a task that follows one that has ended is held back, until the restart policy's delay
     # is over.
-    waits = task is not None and task.task.desired_state == TASK_STATE_READY
+    waits = task is not None and task.task.desired_state == api.TASK_STATE_READY
     return "restarting" if waits else "created"
 
 
@@ -199,7 +191,7 @@ def rm(session: Session, references: tuple[str, ...], force: bool, volumes: bool
 
     def remove(reference: str) -> None:
         try:
-            view = find(session.client, reference)
+            view = find_container(session.client, reference)
         except IsServiceError:
             raise
         except NotFoundError as error:
@@ -211,7 +203,7 @@ def rm(session: Session, references: tuple[str, ...], force: bool, volumes: bool
                 f"cannot remove container {reference}: container is {state}: stop the "
                 "container before removing or force remove"
             )
-        _remove(session.client, view.service.id)
+        _remove_service(session.client, view.service.id)
 
     act_on_each(references, remove)
 
@@ -221,33 +213,33 @@ def rm(session: Session, references: tuple[str, ...], force: bool, volumes: bool
 @click.pass_obj
 def prune(session: Session, filter: tuple[str, ...], force: bool) -> None:  # noqa: A002
     is_meant = prune_filter(filter)
-    if not (force or is_agreed("all stopped containers")):
+    if not (force or confirm_prune("all stopped containers")):
         return
     gone = [
         view.service.id
-        for view, task in _containers(session.client)
+        for view, task in _list_containers(session.client)
         if state_of(view, task) == "exited"
-        and is_meant(_created(view), view.spec.task.container.labels)
+        and is_meant(_created_ns(view), view.spec.task.container.labels)
     ]
     if gone:
         click.echo("Deleted Containers:")
-        act_on_each(gone, lambda service_id: remove_if_there(session.client, service_id))
+        act_on_each(gone, lambda service_id: remove_if_exists(session.client, service_id))
 
 
 class IsServiceError(NotFoundError):
     """The reference names a service or a task of one, not a container."""
 
 
-def find(client: Client, reference: str) -> pb.ServiceView:
+def find_container(client: Client, reference: str) -> api.ServiceView:
     """By the container's name, its service's id, or its task's. Raises CliError."""
-    request = pb.GetServiceRequest(reference=reference)
+    request = api.GetServiceRequest(reference=reference)
     try:
         found = client.ask(lambda stubs: stubs.control.GetService, request).service
     except NotFoundError:
         try:
-            task = pb.GetTaskRequest(reference=reference)
+            task = api.GetTaskRequest(reference=reference)
             owner = client.ask(lambda stubs: stubs.control.GetTask, task).task.task.service_id
-            request = pb.GetServiceRequest(reference=owner)
+            request = api.GetServiceRequest(reference=owner)
             found = client.ask(lambda stubs: stubs.control.GetService, request).service
         except NotFoundError:
             raise NotFoundError(f"Error: no such container: {reference}") from None
@@ -256,31 +248,31 @@ def find(client: Client, reference: str) -> pb.ServiceView:
     return found
 
 
-def newest_task(client: Client, service_id: str) -> pb.TaskView | None:
-    request = pb.ListTasksRequest(service_ids=[service_id])
+def newest_task(client: Client, service_id: str) -> api.TaskView | None:
+    request = api.ListTasksRequest(service_ids=[service_id])
     tasks = client.ask(lambda stubs: stubs.control.ListTasks, request).tasks
-    return max(tasks, key=_age, default=None)
+    return max(tasks, key=_task_created_ns, default=None)
 
 
-def scale_to_none(client: Client, service_id: str) -> None:
-    change_service(client, service_id, scaled(0))
+def scale_to_zero(client: Client, service_id: str) -> None:
+    change_service(client, service_id, scale_to(0))
 
 
-def _remove(client: Client, service_id: str) -> None:
-    request = pb.RemoveServiceRequest(request_id=new_request_id(), reference=service_id)
+def _remove_service(client: Client, service_id: str) -> None:
+    request = api.RemoveServiceRequest(request_id=new_request_id(), reference=service_id)
     client.ask(lambda stubs: stubs.control.RemoveService, request)
 
 
-def remove_if_there(client: Client, service_id: str) -> None:
+def remove_if_exists(client: Client, service_id: str) -> None:
     try:
-        _remove(client, service_id)
+        _remove_service(client, service_id)
     except NotFoundError:
         pass  # it was removed as soon as it was stopped
 
 
-def _row(
-    view: pb.ServiceView,
-    task: pb.TaskView | None,
+def _container_row(
+    view: api.ServiceView,
+    task: api.TaskView | None,
     nodes: Mapping[str, str],
     *,
     no_trunc: bool,
@@ -288,7 +280,7 @@ def _row(
     container = view.spec.task.container
     command = " ".join([*container.command, *container.args])
     labels, state = map_to_json(container.labels), state_of(view, task)
-    created_s = _created(view) // NS_PER_SECOND
+    created_s = _created_ns(view) // NS_PER_SECOND
 
     def label(name: str) -> str:
         return labels.get(name, "")
@@ -297,14 +289,14 @@ def _row(
         "ID": view.service.id,
         "Image": container.image,
         "Command": quote(command if no_trunc else ellipsis(command, _COMMAND_WIDTH)),
-        "RunningFor": f"{_since(_created(view))} ago",
-        "Status": _status(task, state) if task is not None else state.capitalize(),
+        "RunningFor": f"{_time_since(_created_ns(view))} ago",
+        "Status": _status_text(task, state) if task is not None else state.capitalize(),
         "State": state,
         "CreatedAt": time.strftime("%Y-%m-%d %H:%M:%S +0000 UTC", time.gmtime(created_s)),
         "Labels": ",".join(f"{key}={value}" for key, value in labels.items()),
         "Label": label,
         "Ports": ", ".join(
-            f"*:{port.published_port}->{port.target_port}/{PROTOCOL.word(port.protocol)}"
+            f"*:{port.published_port}->{port.target_port}/{PROTOCOL.name_of(port.protocol)}"
             for port in view.service.ports
         ),
         "Names": view.spec.annotations.name,
@@ -312,18 +304,18 @@ def _row(
     }
 
 
-def _status(task: pb.TaskView, state: str) -> str:
-    since = _since(task.task.status.timestamp_ns)
+def _status_text(task: api.TaskView, state: str) -> str:
+    since = _time_since(task.task.status.timestamp_ns)
     if state == "exited":
         return f"Exited ({exit_code(task)}) {since} ago"
     if state == "restarting":
-        return f"Restarting {_since(_age(task))} ago"
+        return f"Restarting {_time_since(_task_created_ns(task))} ago"
     if state != "running":
         return "Created"
     return f"Up {since} (health: starting)" if health_of(task) == "starting" else f"Up {since}"
 
 
-def exit_code(task: pb.TaskView) -> int:
+def exit_code(task: api.TaskView) -> int:
     """0 while it runs, and 125 where it never did."""
     status = task.task.status
     if status.container.HasField("exit_code"):
@@ -331,25 +323,25 @@ def exit_code(task: pb.TaskView) -> int:
     return 125 if has_ended(task.task) else 0
 
 
-def health_of(task: pb.TaskView | None) -> str:
+def health_of(task: api.TaskView | None) -> str:
     """Docker's word. A task is "starting" until its first check has passed, and for a moment where
     there is none; then it runs, and ends when it is healthy no more."""
-    if task is not None and task.task.status.state == TASK_STATE_STARTING:
+    if task is not None and task.task.status.state == api.TASK_STATE_STARTING:
         return "starting"
     return "healthy" if is_up(task) else "unhealthy"
 
 
-def is_up(task: pb.TaskView | None) -> bool:
-    return task is not None and task.task.status.state == TASK_STATE_RUNNING
+def is_up(task: api.TaskView | None) -> bool:
+    return task is not None and task.task.status.state == api.TASK_STATE_RUNNING
 
 
-def _since(at_ns: int) -> str:
+def _time_since(at_ns: int) -> str:
     return human_duration(max(time.time_ns() - at_ns, 0))
 
 
-def _created(view: pb.ServiceView) -> int:
+def _created_ns(view: api.ServiceView) -> int:
     return view.service.meta.created_at_ns
 
 
-def _age(view: pb.TaskView) -> int:
+def _task_created_ns(view: api.TaskView) -> int:
     return view.task.meta.created_at_ns

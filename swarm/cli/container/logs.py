@@ -9,11 +9,9 @@ from typing import Any
 import click
 import grpc
 
-from swarm.api.v1 import control_pb2 as pb
-from swarm.api.v1.logs_pb2 import LogLine, LogOptions
-from swarm.api.v1.task_pb2 import Task
+from swarm import api
 from swarm.cli.client.client import Client
-from swarm.cli.container.list import IsServiceError, find, has_ended, tasks_as_they_change
+from swarm.cli.container.list import IsServiceError, find_container, has_ended, watch_tasks
 from swarm.cli.framework.command import DockerCommand
 from swarm.cli.framework.errors import CliError
 from swarm.cli.framework.flags import STRING, docker_bool_option
@@ -53,7 +51,7 @@ from swarm.cli.service.logs import LogWriter, print_logs
 @click.pass_obj
 def logs(session: Session, reference: str, follow: bool, timestamps: bool, **flags: Any) -> None:
     try:
-        reference, is_container = find(session.client, reference).service.id, True
+        reference, is_container = find_container(session.client, reference).service.id, True
     except IsServiceError:
         is_container = False  # a service or one of its tasks, which may be many
     print_logs(
@@ -63,7 +61,7 @@ def logs(session: Session, reference: str, follow: bool, timestamps: bool, **fla
     )  # fmt: skip
 
 
-class Output:
+class LogFollower:
     """What a container writes, on this process's stdout and stderr, each line once: where it is
     asked for again, what had been shown before is passed over."""
 
@@ -72,51 +70,53 @@ class Output:
         self._service_id = service_id
         self._writer = LogWriter(lambda _: b"", raw=True)
         self._newest_ns = self._shown_ns = -1
-        self._is_unread = False
+        self._pipe_closed = False
         self._following = client.clone()
-        self._thread = threading.Thread(target=self._follow, daemon=True)
+        self._thread = threading.Thread(target=self._follow_logs, daemon=True)
         self._thread.start()
 
-    def read_to_its_end(self) -> Task:
+    def wait_for_exit(self) -> api.Task:
         """The task that has ended. Raises CliError, and BrokenPipeError where nobody reads."""
-        tasks = tasks_as_they_change(self._client, self._service_id)
+        tasks = watch_tasks(self._client, self._service_id)
         try:
             ended = next(filter(has_ended, tasks))
         except (CliError, ValueError):
-            if self._is_unread:
+            if self._pipe_closed:
                 raise BrokenPipeError from None
             raise
-        self._finish()
+        self._print_rest()
         return ended
 
-    def _follow(self) -> None:
+    def _follow_logs(self) -> None:
         try:
             for answer in self._following.follow(
-                lambda stubs: stubs.control.ServiceLogs, lambda: self._request(follow=True)
+                lambda stubs: stubs.control.ServiceLogs, lambda: self._next_request(follow=True)
             ):
-                self._print(answer.lines)
+                self._print_lines(answer.lines)
         except BrokenPipeError:
-            self._is_unread = True
+            self._pipe_closed = True
             self._client.close()  # who waits for the task's end need not
         except (CliError, grpc.RpcError, ValueError):
             pass  # closed: the rest is asked for by `_finish`
 
-    def _request(self, *, follow: bool) -> pb.ServiceLogsRequest:
+    def _next_request(self, *, follow: bool) -> api.ServiceLogsRequest:
         self._shown_ns = self._newest_ns
         since_ns = max(self._shown_ns, 0)
-        options = LogOptions(follow=follow, tail=-1, since_ns=since_ns, stdout=True, stderr=True)
-        return pb.ServiceLogsRequest(references=[self._service_id], options=options)
+        options = api.LogOptions(
+            follow=follow, tail=-1, since_ns=since_ns, stdout=True, stderr=True
+        )
+        return api.ServiceLogsRequest(references=[self._service_id], options=options)
 
-    def _print(self, lines: Sequence[LogLine]) -> None:
+    def _print_lines(self, lines: Sequence[api.LogLine]) -> None:
         fresh = [line for line in lines if line.timestamp_ns > self._shown_ns]
         self._newest_ns = max([self._newest_ns, *(line.timestamp_ns for line in fresh)])
         self._writer.write(fresh)
 
-    def _finish(self) -> None:
+    def _print_rest(self) -> None:
         """The task has ended: what it wrote last."""
         self._following.close()
         self._thread.join()
         for answer in self._client.follow(
-            lambda stubs: stubs.control.ServiceLogs, lambda: self._request(follow=False)
+            lambda stubs: stubs.control.ServiceLogs, lambda: self._next_request(follow=False)
         ):
-            self._print(answer.lines)
+            self._print_lines(answer.lines)

@@ -11,28 +11,19 @@ from typing import Any
 
 import click
 
-from swarm.api.v1 import control_pb2 as pb
-from swarm.api.v1.service_pb2 import (
-    MOUNT_TYPE_BIND,
-    MOUNT_TYPE_VOLUME,
-    RESTART_CONDITION_NONE,
-    Mount,
-    RestartPolicy,
-    ServiceSpec,
-    TaskSpec,
-)
+from swarm import api
 from swarm.cli.client.client import Client, new_request_id
 from swarm.cli.client.registry_logins import registry_auth
-from swarm.cli.container.attach import Ended, check_terminal, to_container
-from swarm.cli.container.list import RUN_LABEL, remove_if_there, scale_to_none
-from swarm.cli.container.logs import Output
+from swarm.cli.container.attach import ExitStatus, attach_to, check_terminal
+from swarm.cli.container.list import RUN_LABEL, remove_if_exists, scale_to_zero
+from swarm.cli.container.logs import LogFollower
 from swarm.cli.framework.command import DockerCommand
 from swarm.cli.framework.errors import EXIT_INTERRUPTED, EXIT_USAGE, CliError
 from swarm.cli.framework.flags import BYTES, DECIMAL, INT, LIST, STRING, Value, docker_bool_option
 from swarm.cli.framework.session import Session
 from swarm.cli.output import terminal
 from swarm.cli.output.names import random_name
-from swarm.cli.service.create import variables_of
+from swarm.cli.service.create import read_env_flags
 from swarm.cli.service.flags import (
     ADDRESS,
     CAPABILITY,
@@ -53,10 +44,10 @@ from swarm.model.units import NS_PER_SECOND
 
 # Attached, `run --rm` removes it when it has read all of its output; where it can't any more, the
 # swarm does after that time.
-_READ_TO_THE_END_NS = 30_000_000_000
+_REMOVE_AFTER_NS = 30_000_000_000
 TMPFS = Value("list", parse_tmpfs)
 RESTART = Value("string", parse_restart)
-_NO_RESTART = RestartPolicy(condition=RESTART_CONDITION_NONE)
+_NO_RESTART = api.RestartPolicy(condition=api.RESTART_CONDITION_NONE)
 # The last three mean something on Docker Desktop only.
 _VOLUME_OPTIONS = {"ro", "rw", "cached", "consistent", "delegated"}
 _PROPAGATIONS = {"private", "rprivate", "shared", "rshared", "slave", "rslave"}
@@ -162,19 +153,19 @@ def run(
     detach_keys: str,
     **flags: Any,
 ) -> int:
-    if rm and flags["restart"] and flags["restart"].condition != RESTART_CONDITION_NONE:
+    if rm and flags["restart"] and flags["restart"].condition != api.RESTART_CONDITION_NONE:
         raise CliError("conflicting options: cannot specify both --restart and --rm", EXIT_USAGE)
     keys = terminal.DetachKeys(detach_keys)
     if flags["tty"] and flags["interactive"] and not detach:
         check_terminal()
-    flags["env"] = variables_of(flags, session.environment)
+    flags["env"] = read_env_flags(flags, session.environment)
     spec = _spec(image, command, flags)
     by_stream = not detach and (flags["tty"] or flags["interactive"])
     spec.task.container.attach_first = by_stream
     if rm:
-        spec.remove_after_ns = 0 if detach else _READ_TO_THE_END_NS
+        spec.remove_after_ns = 0 if detach else _REMOVE_AFTER_NS
     client = session.client
-    request = pb.CreateServiceRequest(request_id=new_request_id(), spec=spec)
+    request = api.CreateServiceRequest(request_id=new_request_id(), spec=spec)
     if flags["with_registry_auth"]:
         request.registry_auth = registry_auth(session.environment, image)
     try:
@@ -187,23 +178,23 @@ def run(
     try:
         if by_stream:
             name, stdin = spec.annotations.name, flags["interactive"]
-            ended = to_container(client, service_id, name, stdin=stdin, keys=keys).run()
+            ended = attach_to(client, service_id, name, stdin=stdin, keys=keys).run()
         else:
-            ended = _read_to_its_end(client, service_id)
+            ended = _follow_until_exit(client, service_id)
     except KeyboardInterrupt:
-        scale_to_none(client, service_id)
+        scale_to_zero(client, service_id)
         if rm:
-            remove_if_there(client, service_id)
+            remove_if_exists(client, service_id)
         return EXIT_INTERRUPTED
     if ended is None:
         return 0
     if rm:
-        remove_if_there(client, service_id)
+        remove_if_exists(client, service_id)
     return ended.report()
 
 
-def _spec(image: str, command: Sequence[str], flags: Mapping[str, Any]) -> ServiceSpec:
-    spec = ServiceSpec()
+def _spec(image: str, command: Sequence[str], flags: Mapping[str, Any]) -> api.ServiceSpec:
+    spec = api.ServiceSpec()
     spec.annotations.name = flags["name"] or random_name()
     spec.annotations.labels[RUN_LABEL] = "true"
     spec.replicated.replicas = 1
@@ -239,7 +230,7 @@ def _spec(image: str, command: Sequence[str], flags: Mapping[str, Any]) -> Servi
     return spec
 
 
-def _limit(task: TaskSpec, flags: Mapping[str, Any]) -> None:
+def _limit(task: api.TaskSpec, flags: Mapping[str, Any]) -> None:
     """What the container may do, and how it is ended."""
     container = task.container
     add, drop = effective_capabilities(flags["cap_add"], flags["cap_drop"])
@@ -257,7 +248,7 @@ def _limit(task: TaskSpec, flags: Mapping[str, Any]) -> None:
     task.resources.pids_limit = max(flags["pids_limit"] or 0, 0)
 
 
-def _mount(text: str) -> Mount:
+def _mount(text: str) -> api.Mount:
     """SOURCE:TARGET[:ro], or TARGET alone; "./x" is in this folder. Raises CliError."""
     parts = text.split(":")
     source, target = ("", parts[0]) if len(parts) == 1 else (parts[0], parts[1])
@@ -268,8 +259,8 @@ def _mount(text: str) -> Mount:
     known = _VOLUME_OPTIONS | (_PROPAGATIONS if is_bind else {"nocopy"})
     if len(parts) > 3 or not target.startswith("/") or options - known:
         raise CliError(f"invalid volume specification: '{text}': SOURCE:TARGET[:ro]", EXIT_USAGE)
-    return Mount(
-        type=MOUNT_TYPE_BIND if is_bind else MOUNT_TYPE_VOLUME,
+    return api.Mount(
+        type=api.MOUNT_TYPE_BIND if is_bind else api.MOUNT_TYPE_VOLUME,
         source=source,
         target=target,
         read_only="ro" in options,
@@ -278,10 +269,10 @@ def _mount(text: str) -> Mount:
     )
 
 
-def _read_to_its_end(client: Client, service_id: str) -> Ended:
+def _follow_until_exit(client: Client, service_id: str) -> ExitStatus:
     """Without -i and -t it is read by its log, which outlives the loss of a manager."""
-    status = Output(client, service_id).read_to_its_end().status
+    status = LogFollower(client, service_id).wait_for_exit().status
     code = status.container.exit_code if status.container.HasField("exit_code") else None
     # A start that failed has a reason beside its code; nothing of it ran.
     never_ran = code == 0 and bool(status.err)
-    return Ended(None if never_ran else code, status.err or ("" if code else status.message))
+    return ExitStatus(None if never_ran else code, status.err or ("" if code else status.message))

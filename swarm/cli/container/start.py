@@ -4,15 +4,14 @@ from __future__ import annotations
 
 import click
 
-from swarm.api.v1.service_pb2 import ServiceSpec
-from swarm.api.v1.task_pb2 import TASK_STATE_RUNNING, Task
+from swarm import api
 from swarm.cli.client.client import Client
 from swarm.cli.container.list import (
-    find,
+    find_container,
     has_ended,
     newest_task,
     state_of,
-    tasks_as_they_change,
+    watch_tasks,
 )
 from swarm.cli.framework.command import DockerCommand
 from swarm.cli.framework.errors import CliError, act_on_each
@@ -34,7 +33,7 @@ from swarm.model.docker.engine import published_ports
 @click.argument("references", metavar="CONTAINER", nargs=-1, required=True)
 @click.pass_obj
 def start(session: Session, references: tuple[str, ...]) -> None:
-    act_on_each(references, lambda reference: _begin(session.client, reference, anew=False))
+    act_on_each(references, lambda reference: _start_task(session.client, reference, anew=False))
 
 
 @click.command(
@@ -47,27 +46,27 @@ def start(session: Session, references: tuple[str, ...]) -> None:
 @click.argument("references", metavar="CONTAINER", nargs=-1, required=True)
 @click.pass_obj
 def restart(session: Session, references: tuple[str, ...]) -> None:
-    act_on_each(references, lambda reference: _begin(session.client, reference, anew=True))
+    act_on_each(references, lambda reference: _start_task(session.client, reference, anew=True))
 
 
-def _begin(client: Client, reference: str, *, anew: bool) -> None:
+def _start_task(client: Client, reference: str, *, anew: bool) -> None:
     """Returns when it runs. `anew`: also one that runs already. Raises CliError."""
-    view = find(client, reference)
+    view = find_container(client, reference)
     before = newest_task(client, view.service.id)
     if state_of(view, before) == "running" and not anew:
         return
     before_id = before.task.id if before is not None else ""
     created_ns = before.task.meta.created_at_ns if before is not None else 0
-    change_service(client, view.service.id, _once_more)
-    for task in tasks_as_they_change(client, view.service.id):
+    change_service(client, view.service.id, _force_new_task)
+    for task in watch_tasks(client, view.service.id):
         is_new = task.id != before_id and task.meta.created_at_ns >= created_ns
-        if is_new and task.status.state >= TASK_STATE_RUNNING:
+        if is_new and task.status.state >= api.TASK_STATE_RUNNING:
             if has_ended(task) and not task.status.container.HasField("exit_code"):
                 raise CliError(f"cannot start container {reference}: {task.status.err}")
             return
 
 
-def _once_more(spec: ServiceSpec) -> ServiceSpec:
+def _force_new_task(spec: api.ServiceSpec) -> api.ServiceSpec:
     spec.replicated.replicas = 1
     spec.task.force_update += 1
     return spec
@@ -94,20 +93,20 @@ def wait(session: Session, references: tuple[str, ...]) -> None:
 
 def _exit_code(client: Client, reference: str) -> int:
     """Once it has ended. Raises CliError where nobody knows it."""
-    view = find(client, reference)
+    view = find_container(client, reference)
     newest = newest_task(client, view.service.id)
     if newest is None and state_of(view, newest) == "exited":
         raise CliError(f"Container {reference} was stopped. Its exit code is unknown.")
     task_id = newest.task.id if newest is not None else ""
-    ended = _end_of(client, view.service.id, task_id)
+    ended = _wait_for_exit(client, view.service.id, task_id)
     if not ended.status.container.HasField("exit_code"):
         raise CliError(f"container {reference} did not run: {ended.status.err}")
     return ended.status.container.exit_code
 
 
-def _end_of(client: Client, service_id: str, task_id: str) -> Task:
+def _wait_for_exit(client: Client, service_id: str, task_id: str) -> api.Task:
     """Of this task, or of the first one."""
-    tasks = tasks_as_they_change(client, service_id)
+    tasks = watch_tasks(client, service_id)
     return next(task for task in tasks if has_ended(task) and task_id in ("", task.id))
 
 
@@ -121,7 +120,7 @@ def _end_of(client: Client, service_id: str, task_id: str) -> Task:
 @click.argument("private_port", metavar="PRIVATE_PORT[/PROTO]", required=False)
 @click.pass_obj
 def port(session: Session, reference: str, private_port: str | None) -> None:
-    published = published_ports(find(session.client, reference))
+    published = published_ports(find_container(session.client, reference))
     if private_port is None:
         for target, addresses in published.items():
             for address in addresses:

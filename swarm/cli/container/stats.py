@@ -7,14 +7,12 @@ from collections.abc import Sequence
 
 import click
 
-from swarm.api.v1 import control_pb2 as pb
-from swarm.api.v1.task_pb2 import Task
-from swarm.api.v1.usage_pb2 import TaskUsage
+from swarm import api
 from swarm.cli.client.client import Client, NotFoundError
 from swarm.cli.framework.command import DockerCommand
 from swarm.cli.framework.flags import docker_bool_option, format_option, no_trunc_option
 from swarm.cli.framework.session import Session
-from swarm.cli.output.names import hostnames, natural
+from swarm.cli.output.names import hostnames, natural_key
 from swarm.cli.output.tables import Column, print_list
 from swarm.model.units import bytes_size, truncate_id
 
@@ -52,15 +50,15 @@ def stats(
     no_stream: bool,
     no_trunc: bool,
 ) -> None:
-    client, names = session.client, _Names(session.client)
-    request = pb.StatsRequest(references=references)
-    before: dict[str, TaskUsage] = {}
+    client, names = session.client, _NameCache(session.client)
+    request = api.StatsRequest(references=references)
+    before: dict[str, api.TaskUsage] = {}
     answers = client.follow(lambda stubs: stubs.control.Stats, lambda: request)
     for number, answer in enumerate(answers):
         if not (no_stream and number == 0):  # a share of the CPU takes two moments
             if sys.stdout.isatty() and not no_stream:
                 sys.stdout.write(_CLEAR)
-            rows = names.rows(answer.tasks, before)
+            rows = names.build_rows(answer.tasks, before)
             print_list(rows, _COLUMNS, format=format, no_trunc=no_trunc)
             sys.stdout.flush()
             if no_stream:
@@ -68,7 +66,7 @@ def stats(
         before = {usage.task_id: usage for usage in answer.tasks}
 
 
-class _Names:
+class _NameCache:
     """Of tasks and nodes, each asked for once."""
 
     def __init__(self, client: Client) -> None:
@@ -76,50 +74,50 @@ class _Names:
         self._tasks: dict[str, str] = {}
         self._nodes: dict[str, str] = {}
 
-    def rows(
-        self, usages: Sequence[TaskUsage], before: dict[str, TaskUsage]
+    def build_rows(
+        self, usages: Sequence[api.TaskUsage], before: dict[str, api.TaskUsage]
     ) -> list[dict[str, str]]:
         if len({usage.task_id for usage in usages} - self._tasks.keys()) > _ONE_BY_ONE_MAX:
-            views = self._client.ask(lambda s: s.control.ListTasks, pb.ListTasksRequest()).tasks
-            self._tasks |= {view.task.id: _name(view.task) for view in views}
+            views = self._client.ask(lambda s: s.control.ListTasks, api.ListTasksRequest()).tasks
+            self._tasks |= {view.task.id: _name_of(view.task) for view in views}
         shown = [
             {
                 "ID": usage.task_id,
                 "Container": usage.task_id,
-                "Name": self._task(usage.task_id),
+                "Name": self._task_name(usage.task_id),
                 "CPUPerc": _cpu_share(usage, before.get(usage.task_id)),
                 "MemUsage": f"{bytes_size(usage.memory_bytes)} / "
                 f"{bytes_size(usage.memory_limit_bytes)}",
                 "MemPerc": f"{100 * usage.memory_bytes / (usage.memory_limit_bytes or 1):.2f}%",
                 "PIDs": str(usage.pids),
-                "Node": self._node(usage.node_id),
+                "Node": self._node_name(usage.node_id),
             }
             for usage in usages
         ]
-        return sorted(shown, key=lambda row: natural(str(row["Name"])))
+        return sorted(shown, key=lambda row: natural_key(str(row["Name"])))
 
-    def _task(self, task_id: str) -> str:
+    def _task_name(self, task_id: str) -> str:
         if task_id not in self._tasks:
-            request = pb.GetTaskRequest(reference=task_id)
+            request = api.GetTaskRequest(reference=task_id)
             try:
-                name = _name(self._client.ask(lambda s: s.control.GetTask, request).task.task)
+                name = _name_of(self._client.ask(lambda s: s.control.GetTask, request).task.task)
             except NotFoundError:
                 name = "--"
             self._tasks[task_id] = name
         return self._tasks[task_id]
 
-    def _node(self, node_id: str) -> str:
+    def _node_name(self, node_id: str) -> str:
         if node_id not in self._nodes:
             self._nodes |= hostnames(self._client)
         return self._nodes.get(node_id, node_id)
 
 
-def _name(task: Task) -> str:
+def _name_of(task: api.Task) -> str:
     """As `service ps` has it."""
     return f"{task.service_name}.{task.slot or task.node_id}"
 
 
-def _cpu_share(usage: TaskUsage, before: TaskUsage | None) -> str:
+def _cpu_share(usage: api.TaskUsage, before: api.TaskUsage | None) -> str:
     """Of one CPU, as Docker has it: 200% are two."""
     past_ns = usage.measured_at_ns - before.measured_at_ns if before is not None else 0
     if before is None or past_ns <= 0:

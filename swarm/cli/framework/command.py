@@ -47,7 +47,7 @@ def lazy_verb(name: str, target: str, about: str, *aliases: str) -> LazyCommand:
     return LazyCommand(name, f"swarm.cli.{target}", about, aliases, is_group=False)
 
 
-def changed(ctx: click.Context, name: str) -> bool:
+def was_given(ctx: click.Context, name: str) -> bool:
     """Whether the flag with the python name `name` was typed (pflag's `Changed`)."""
     return ctx.get_parameter_source(name) is ParameterSource.COMMANDLINE
 
@@ -83,7 +83,7 @@ class _DockerSyntax(click.Command):
 
             offer_names(self)
             return super().parse_args(ctx, args)
-        options = {_key(p): p for p in self.get_params(ctx) if isinstance(p, click.Option)}
+        options = {_long_name(p): p for p in self.get_params(ctx) if isinstance(p, click.Option)}
         specs = self._flag_specs(options)
         try:
             parsed = parse_line(args, specs, interspersed=ctx.allow_interspersed_args)
@@ -113,22 +113,22 @@ class _DockerSyntax(click.Command):
     def _flag_error(self, ctx: click.Context, reason: str) -> CliError:
         if reason.endswith("not supported yet"):
             return CliError(reason, EXIT_USAGE)
-        return CliError(f"{reason}\n\n{self._hint(ctx)}", EXIT_USAGE)
+        return CliError(f"{reason}\n\n{self._usage_hint(ctx)}", EXIT_USAGE)
 
-    def _hint(self, ctx: click.Context) -> str:
+    def _usage_hint(self, ctx: click.Context) -> str:
         usage = self.usage_line(ctx)
         return f"{usage}\n\nRun '{ctx.command_path} --help' for more information"
 
     def _docker_error(self, ctx: click.Context, error: click.UsageError, count: int) -> CliError:
         """click's complaint about a value, a missing flag or the arguments, in Docker's words."""
         if isinstance(error, click.MissingParameter) and isinstance(error.param, click.Option):
-            name = _key(error.param).lstrip("-")
+            name = _long_name(error.param).lstrip("-")
             return self._flag_error(ctx, f'required flag(s) "{name}" not set')
         if isinstance(error, click.BadParameter) and isinstance(error.param, click.Option):
             return self._flag_error(ctx, _bad_value(error, error.param))
         expected = _expected_arguments(self, count)
         reason = f"'{ctx.command_path}' {expected}" if expected else error.format_message()
-        return CliError(f"{ctx.find_root().info_name}: {reason}\n\n{self._hint(ctx)}")
+        return CliError(f"{ctx.find_root().info_name}: {reason}\n\n{self._usage_hint(ctx)}")
 
     def _aliases_section(self, ctx: click.Context) -> str:
         if not self.aliases or ctx.info_name != self.name:
@@ -137,7 +137,7 @@ class _DockerSyntax(click.Command):
         names = [ctx.command_path, *(parent + alias for alias in self.aliases)]
         return f"Aliases:\n  {', '.join(names)}"
 
-    def _sections(self, ctx: click.Context) -> list[str]:
+    def _help_sections(self, ctx: click.Context) -> list[str]:
         title = "Options" if ctx.parent else "Global Options"
         options = help_text.describe_options(title, help_text.visible_options(self))
         return [self._aliases_section(ctx), options]
@@ -145,7 +145,13 @@ class _DockerSyntax(click.Command):
     def get_help(self, ctx: click.Context) -> str:
         about = (self.help or self.short_help or "").strip()
         example = help_text.describe_example(example_of(ctx.command_path))
-        sections = [self.usage_line(ctx), about, *self._sections(ctx), self.epilog or "", example]
+        sections = [
+            self.usage_line(ctx),
+            about,
+            *self._help_sections(ctx),
+            self.epilog or "",
+            example,
+        ]
         return "\n\n".join(section for section in sections if section)
 
 
@@ -185,12 +191,12 @@ class DockerGroup(_DockerSyntax, click.Group):
         ctx: click.Context,  # noqa: ARG002 - click's signature
         cmd_name: str,
     ) -> click.Command | None:
-        name = self._canonical(cmd_name)
+        name = self._resolve_alias(cmd_name)
         if name not in self.commands and name in self._lazy:
             self.commands[name] = self._lazy[name].load()
         return self.commands.get(name)
 
-    def _canonical(self, name: str) -> str:
+    def _resolve_alias(self, name: str) -> str:
         """The name of the command that `name` is an alias of; otherwise `name`."""
         for command in (*self._lazy.values(), *self.commands.values()):
             if name in getattr(command, "aliases", ()) and command.name:
@@ -211,17 +217,17 @@ class DockerGroup(_DockerSyntax, click.Group):
         command = self.get_command(ctx, args[0])
         if command is not None:
             # `rmi` is the command `rm` of images, and another one has that name here.
-            return self._canonical(args[0]), command, args[1:]
+            return self._resolve_alias(args[0]), command, args[1:]
         if args[0] in self.unsupported:
             message = f"'{ctx.command_path} {args[0]}' is not supported yet"
             raise CliError(message, EXIT_USAGE)
         program = ctx.find_root().info_name
         near = did_you_mean(args[0], self.list_commands(ctx), f"{ctx.command_path} ")
         raise CliError(
-            f"{program}: unknown command: {ctx.command_path} {args[0]}{near}\n\n{self._hint(ctx)}"
+            f"{program}: unknown command: {ctx.command_path} {args[0]}{near}\n\n{self._usage_hint(ctx)}"
         )
 
-    def _sections(self, ctx: click.Context) -> list[str]:
+    def _help_sections(self, ctx: click.Context) -> list[str]:
         groups: list[tuple[str, str]] = []
         verbs: list[tuple[str, str]] = []
         for name in self.list_commands(ctx):
@@ -232,7 +238,7 @@ class DockerGroup(_DockerSyntax, click.Group):
             about = lazy.help if lazy else _first_line(command)
             is_group = lazy.is_group if lazy else isinstance(command, click.Group)
             (groups if is_group else verbs).append((name, about))
-        aliases, options = super()._sections(ctx)
+        aliases, options = super()._help_sections(ctx)
         return [
             aliases,
             *([options] if ctx.parent else []),
@@ -254,7 +260,7 @@ def _first_line(command: click.Command | None) -> str:
     return about.strip().partition("\n")[0]
 
 
-def _key(option: click.Option) -> str:
+def _long_name(option: click.Option) -> str:
     """The spelling that names the option: the first long one."""
     return next((name for name in option.opts if name.startswith("--")), option.opts[0])
 
@@ -294,15 +300,15 @@ def _expected_arguments(command: click.Command, count: int) -> str:
     if count >= low and (high is None or count <= high):
         return ""
     if high is None:
-        return f"requires at least {low} {_plural(low)}"
+        return f"requires at least {low} {_argument_noun(low)}"
     if high == 0:
         return "accepts no arguments"
     if low == high:
-        return f"requires {low} {_plural(low)}"
+        return f"requires {low} {_argument_noun(low)}"
     if low == 0:
-        return f"requires at most {high} {_plural(high)}"
-    return f"requires at least {low} and at most {high} {_plural(high)}"
+        return f"requires at most {high} {_argument_noun(high)}"
+    return f"requires at least {low} and at most {high} {_argument_noun(high)}"
 
 
-def _plural(count: int) -> str:
+def _argument_noun(count: int) -> str:
     return "argument" if count == 1 else "arguments"

@@ -18,7 +18,7 @@ from swarm.cli.framework.session import Session
 from swarm.model.stacks import stack_of
 
 if TYPE_CHECKING:
-    from swarm.api.v1.types_pb2 import Annotations
+    from swarm import api
     from swarm.cli.client.client import Client
 
 _TIMEOUT_S = 2.0
@@ -69,13 +69,13 @@ def _complete_with(
 ) -> None:
     def complete(ctx: click.Context, incomplete: str) -> list[CompletionItem]:
         prefix, comma, start = incomplete.rpartition(",")
-        names = sorted(set(_ask(ctx, list_names)))
+        names = sorted(set(_fetch_names(ctx, list_names)))
         return [CompletionItem(prefix + comma + name) for name in names if name.startswith(start)]
 
     parameter.shell_complete = complete
 
 
-def _ask(ctx: click.Context, list_names: Callable[[Client], Iterable[str]]) -> list[str]:
+def _fetch_names(ctx: click.Context, list_names: Callable[[Client], Iterable[str]]) -> list[str]:
     """Nothing where nobody answers: a completion is no place for an error."""
     typed = ctx.find_root().params
     session = Session(tuple(typed.get("host") or ()), context=typed.get("context") or "")
@@ -87,72 +87,74 @@ def _ask(ctx: click.Context, list_names: Callable[[Client], Iterable[str]]) -> l
         session.close()
 
 
-def _annotations(client: Client) -> list[Annotations]:
+def _service_annotations(client: Client) -> list[api.Annotations]:
     """Those of all services."""
-    from swarm.api.v1.control_pb2 import ListServicesRequest
+    from swarm import api
 
     answer = client.ask(
-        lambda s: s.control.ListServices, ListServicesRequest(), deadline_s=_TIMEOUT_S
+        lambda s: s.control.ListServices, api.ListServicesRequest(), deadline_s=_TIMEOUT_S
     )
     return [view.spec.annotations for view in answer.services]
 
 
-def _services(client: Client) -> Iterable[str]:
-    return [found.name for found in _annotations(client)]
+def _service_names(client: Client) -> Iterable[str]:
+    return [found.name for found in _service_annotations(client)]
 
 
-def _stacks(client: Client) -> Iterable[str]:
-    return filter(None, (stack_of(found.labels) for found in _annotations(client)))
+def _stack_names(client: Client) -> Iterable[str]:
+    return filter(None, (stack_of(found.labels) for found in _service_annotations(client)))
 
 
-def _nodes(client: Client) -> Iterable[str]:
-    from swarm.api.v1.control_pb2 import ListNodesRequest
+def _node_names(client: Client) -> Iterable[str]:
+    from swarm import api
 
-    answer = client.ask(lambda s: s.control.ListNodes, ListNodesRequest(), deadline_s=_TIMEOUT_S)
+    answer = client.ask(
+        lambda s: s.control.ListNodes, api.ListNodesRequest(), deadline_s=_TIMEOUT_S
+    )
     return [view.node.description.hostname for view in answer.nodes]
 
 
-def _secrets(client: Client) -> Iterable[str]:
-    from swarm.api.v1.control_pb2 import ListSecretsRequest
+def _secret_names(client: Client) -> Iterable[str]:
+    from swarm import api
 
     answer = client.ask(
-        lambda s: s.control.ListSecrets, ListSecretsRequest(), deadline_s=_TIMEOUT_S
+        lambda s: s.control.ListSecrets, api.ListSecretsRequest(), deadline_s=_TIMEOUT_S
     )
     return [secret.spec.annotations.name for secret in answer.secrets]
 
 
-def _configs(client: Client) -> Iterable[str]:
-    from swarm.api.v1.control_pb2 import ListConfigsRequest
+def _config_names(client: Client) -> Iterable[str]:
+    from swarm import api
 
     answer = client.ask(
-        lambda s: s.control.ListConfigs, ListConfigsRequest(), deadline_s=_TIMEOUT_S
+        lambda s: s.control.ListConfigs, api.ListConfigsRequest(), deadline_s=_TIMEOUT_S
     )
     return [config.spec.annotations.name for config in answer.configs]
 
 
-def _volumes(client: Client) -> Iterable[str]:
-    from swarm.api.v1.control_pb2 import ListVolumesRequest
+def _volume_names(client: Client) -> Iterable[str]:
+    from swarm import api
 
     answer = client.ask(
-        lambda s: s.control.ListVolumes, ListVolumesRequest(), deadline_s=_TIMEOUT_S
+        lambda s: s.control.ListVolumes, api.ListVolumesRequest(), deadline_s=_TIMEOUT_S
     )
     return [volume.name for volume in answer.volumes]
 
 
-def _containers(client: Client) -> Iterable[str]:
+def _container_names(client: Client) -> Iterable[str]:
     from swarm.cli.container.list import RUN_LABEL
 
-    return [found.name for found in _annotations(client) if RUN_LABEL in found.labels]
+    return [found.name for found in _service_annotations(client) if RUN_LABEL in found.labels]
 
 
 _NAMES: tuple[tuple[str, Callable[[Client], Iterable[str]]], ...] = (
-    ("SERVICE", _services),
-    ("NODE", _nodes),
-    ("SECRET", _secrets),
-    ("CONFIG", _configs),
-    ("STACK", _stacks),
-    ("CONTAINER", _containers),
-    ("VOLUME", _volumes),
+    ("SERVICE", _service_names),
+    ("NODE", _node_names),
+    ("SECRET", _secret_names),
+    ("CONFIG", _config_names),
+    ("STACK", _stack_names),
+    ("CONTAINER", _container_names),
+    ("VOLUME", _volume_names),
     ("worker", lambda _: ("worker", "manager")),
     ("bash", lambda _: _SHELLS),
 )

@@ -196,7 +196,9 @@ def parse_filters(values: Sequence[str], allowed: Collection[str]) -> dict[str, 
     return filters
 
 
-def choices(filters: Mapping[str, Sequence[str]], key: str, known: Collection[str]) -> list[str]:
+def filter_choices(
+    filters: Mapping[str, Sequence[str]], key: str, known: Collection[str]
+) -> list[str]:
     """The filter's values, which may be written as a table shows them: "Running" is "running".
 
     Raises CliError for a value that nothing can have.

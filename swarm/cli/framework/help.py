@@ -49,7 +49,7 @@ def describe_options(title: str, options: Sequence[click.Option]) -> str:
     indent = max(len(head) for head in heads) + 3
     lines = [f"{title}:"]
     for head, option in zip(heads, options, strict=True):
-        text = _wrapped(f"{option.help or ''}{_default_note(option)}", indent)
+        text = _wrap_help(f"{option.help or ''}{_default_note(option)}", indent)
         lines.append(f"{head:<{indent}}{text}".rstrip())
     return "\n".join(lines)
 
@@ -77,11 +77,11 @@ def _option_head(option: click.Option) -> str:
     short_names = [name for name in option.opts if not name.startswith("--")]
     short = f"{short_names[0]}, " if short_names else "    "
     head = f"  {short}{long_names[0]}" if long_names else f"  {short_names[0]}"
-    kind = _kind(option)
+    kind = _type_name(option)
     return f"{head} {kind}" if kind else head
 
 
-def _kind(option: click.Option) -> str:
+def _type_name(option: click.Option) -> str:
     if isinstance(option, BoolFlag) or option.is_flag:
         return ""
     if option.metavar:
@@ -97,17 +97,17 @@ def _default_note(option: click.Option) -> str:
         return ""
     if default is True:
         return " (default true)"
-    if isinstance(default, str) and _kind(option) == "string":
+    if isinstance(default, str) and _type_name(option) == "string":
         return f' (default "{default}")'
     return f" (default {default})"
 
 
-def _wrapped(text: str, indent: int) -> str:
+def _wrap_help(text: str, indent: int) -> str:
     width = max(LINE_WIDTH - indent, _NARROWEST_HELP)
-    lines = [part for line in text.split("\n") for part in _wrap(line, width)]
+    lines = [part for line in text.split("\n") for part in _wrap_line(line, width)]
     return ("\n" + " " * indent).join(lines)
 
 
-def _wrap(line: str, width: int) -> list[str]:
+def _wrap_line(line: str, width: int) -> list[str]:
     # A value such as "global-job" stays whole.
     return textwrap.wrap(line, width, break_on_hyphens=False) or [""]

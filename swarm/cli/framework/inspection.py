@@ -7,9 +7,9 @@ from collections.abc import Callable, Mapping, Sequence
 
 import click
 
-from swarm.api.v1 import control_pb2 as pb
+from swarm import api
 from swarm.cli.client.client import AmbiguousError, Client, NotFoundError
-from swarm.cli.container.list import exit_code, find, health_of, newest_task, state_of
+from swarm.cli.container.list import exit_code, find_container, health_of, newest_task, state_of
 from swarm.cli.framework.command import DockerCommand
 from swarm.cli.framework.errors import EXIT_USAGE, CliError
 from swarm.cli.framework.flags import STRING, inspect_format_option
@@ -48,7 +48,7 @@ def inspect(
     if kind and kind not in _KINDS:
         known = ", ".join(_KINDS)
         raise CliError(f'"{kind}" is not a valid value for --type: use {known}', EXIT_USAGE)
-    _show(session, [kind] if kind else [*_KINDS], references, format)
+    _print_objects(session, [kind] if kind else [*_KINDS], references, format)
 
 
 @click.command(
@@ -66,10 +66,10 @@ def inspect_containers(
     references: tuple[str, ...],
     format: str | None,  # noqa: A002 - the flag's name
 ) -> None:
-    _show(session, ["container"], references, format)
+    _print_objects(session, ["container"], references, format)
 
 
-def _show(
+def _print_objects(
     session: Session,
     kinds: Sequence[str],
     references: Sequence[str],
@@ -80,13 +80,13 @@ def _show(
     errors: list[str] = []
     for reference in references:
         try:
-            objects.append(_found(session.client, kinds, reference))
+            objects.append(_find_object(session.client, kinds, reference))
         except (NotFoundError, AmbiguousError) as error:
             errors.append(error.message)
     print_inspect(objects, errors, format=format)
 
 
-def _found(client: Client, kinds: Sequence[str], reference: str) -> Json:
+def _find_object(client: Client, kinds: Sequence[str], reference: str) -> Json:
     """Raises NotFoundError, AmbiguousError, and CliError where nobody answers."""
     ambiguous: AmbiguousError | None = None
     for kind in kinds:
@@ -102,10 +102,10 @@ def _found(client: Client, kinds: Sequence[str], reference: str) -> Json:
     raise NotFoundError(f"Error: no such {kinds[0] if len(kinds) == 1 else 'object'}: {reference}")
 
 
-def _container(client: Client, reference: str) -> Json:
+def _container_json(client: Client, reference: str) -> Json:
     """Its task, with what templates for Docker's engine look for. Of one that was stopped no task
     is kept."""
-    view = find(client, reference)
+    view = find_container(client, reference)
     task = newest_task(client, view.service.id)
     word = state_of(view, task)
     state: Json = {"Status": word, "Running": word == "running"}
@@ -126,7 +126,7 @@ def _container(client: Client, reference: str) -> Json:
     return task_to_json(task) | shown
 
 
-def _image(client: Client, reference: str) -> Json:
+def _image_json(client: Client, reference: str) -> Json:
     if _BARE_ID.fullmatch(reference):
         reference = f"sha256:{reference}"
     try:
@@ -134,36 +134,36 @@ def _image(client: Client, reference: str) -> Json:
     except InvalidReference:
         # A manager refuses to look for it; another thing may have such a name.
         raise NotFoundError(f"Error: no such image: {reference}") from None
-    answer = client.ask(lambda s: s.control.GetImage, pb.GetImageRequest(reference=reference))
+    answer = client.ask(lambda s: s.control.GetImage, api.GetImageRequest(reference=reference))
     return image_to_json(answer.image, answer.config)
 
 
-def _service(client: Client, reference: str) -> Json:
-    request = pb.GetServiceRequest(reference=reference)
+def _service_json(client: Client, reference: str) -> Json:
+    request = api.GetServiceRequest(reference=reference)
     return service_to_json(client.ask(lambda s: s.control.GetService, request).service)
 
 
-def _task(client: Client, reference: str) -> Json:
-    request = pb.GetTaskRequest(reference=reference)
+def _task_json(client: Client, reference: str) -> Json:
+    request = api.GetTaskRequest(reference=reference)
     return task_to_json(client.ask(lambda s: s.control.GetTask, request).task)
 
 
-def _secret(client: Client, reference: str) -> Json:
-    request = pb.GetSecretRequest(reference=reference)
+def _secret_json(client: Client, reference: str) -> Json:
+    request = api.GetSecretRequest(reference=reference)
     return secret_to_json(client.ask(lambda s: s.control.GetSecret, request).secret)
 
 
-def _config(client: Client, reference: str) -> Json:
-    request = pb.GetConfigRequest(reference=reference)
+def _config_json(client: Client, reference: str) -> Json:
+    request = api.GetConfigRequest(reference=reference)
     return config_to_json(client.ask(lambda s: s.control.GetConfig, request).config)
 
 
 _KINDS: Mapping[str, Callable[[Client, str], Json]] = {
-    "container": _container,
-    "image": _image,
-    "service": _service,
-    "task": _task,
+    "container": _container_json,
+    "image": _image_json,
+    "service": _service_json,
+    "task": _task_json,
     "node": node_json,
-    "secret": _secret,
-    "config": _config,
+    "secret": _secret_json,
+    "config": _config_json,
 }

@@ -11,7 +11,7 @@ import click
 
 from swarm.cli.framework.errors import CliError
 from swarm.cli.framework.flags import docker_bool_option, metavar, parse_filters
-from swarm.cli.output.moment import parse_moment
+from swarm.cli.output.moment import parse_time
 from swarm.cli.output.names import has_label
 
 _FILTERS = ("label", "label!", "until")
@@ -39,19 +39,19 @@ def prune_filter(
         raise CliError("more than one until filter specified")
     if "" in until:
         raise CliError('invalid value for "until": it is empty')
-    until_ns = parse_moment("until", until[0], time.time_ns()) if until else inf
+    until_ns = parse_time("until", until[0], time.time_ns()) if until else inf
 
-    def is_meant(created_ns: int, labels: Mapping[str, str]) -> bool:
+    def should_prune(created_ns: int, labels: Mapping[str, str]) -> bool:
         return (
             created_ns <= until_ns
             and all(has_label(labels, text) for text in filters.get("label", ()))
             and not any(has_label(labels, text) for text in filters.get("label!", ()))
         )
 
-    return is_meant
+    return should_prune
 
 
-def is_agreed(what: str) -> bool:
+def confirm_prune(what: str) -> bool:
     """The user's word for it that `what` goes."""
     click.echo(f"WARNING! This will remove {what}.")
     return click.confirm("Are you sure you want to continue?", default=False)

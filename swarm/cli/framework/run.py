@@ -33,13 +33,13 @@ def run(
     except (click.Abort, KeyboardInterrupt):
         return EXIT_INTERRUPTED
     except click.ClickException as error:
-        return _said(error)
+        return _report_error(error)
     except BrokenPipeError:
-        _flush()
+        _flush_streams()
         return EXIT_ERROR
     except Exception as error:
         known = translate(error) if translate else None
-        return _said(known or CliError(f"{prog_name}: {_one_line(error)}"))
+        return _report_error(known or CliError(f"{prog_name}: {_one_line(error)}"))
     return result if isinstance(result, int) else 0
 
 
@@ -59,17 +59,17 @@ def _one_line(error: Exception) -> str:
     return f"{type(error).__name__}: {text}" if text else type(error).__name__
 
 
-def _said(error: click.ClickException) -> int:
+def _report_error(error: click.ClickException) -> int:
     """Its exit code, once it is told; what was found comes before what was not."""
-    _flush()
+    _flush_streams()
     try:
         error.show()
     except BrokenPipeError:
-        _flush()
+        _flush_streams()
     return error.exit_code
 
 
-def _flush() -> None:
+def _flush_streams() -> None:
     """What its reader did not wait for goes nowhere, without Python's complaint at exit."""
     for stream in (sys.stdout, sys.stderr):
         try:

@@ -28,19 +28,19 @@ class Session:
         if self._client is None:
             from swarm.cli.client.client import Client
 
-            hosts, files = self._managers()
+            hosts, files = self._resolve_hosts()
             found = endpoints.parse_endpoints(hosts)
             self._client = Client(
                 found or [endpoints.default_endpoint(self.environment)],
-                endpoints.certificates(self.environment, files),
+                endpoints.find_certificates(self.environment, files),
             )
         return self._client
 
-    def _managers(self) -> tuple[Sequence[str], Mapping[str, str]]:
+    def _resolve_hosts(self) -> tuple[Sequence[str], Mapping[str, str]]:
         """Their addresses, and files of a certificate for them: what is typed, or the context's."""
         if self.hosts:
             return self.hosts, self.certificate_files
-        name = self.context or contexts.current(self.environment)
+        name = self.context or contexts.current_name(self.environment)
         if name == contexts.DEFAULT:
             return (self.environment.get("SWARM_HOST", ""),), self.certificate_files
         context = contexts.load(self.environment, name)

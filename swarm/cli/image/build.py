@@ -13,7 +13,7 @@ from typing import IO
 
 import click
 
-from swarm.api.v1.image_pb2 import BuildImageRequest, BuildSettings, Image
+from swarm import api
 from swarm.build import dockerfile
 from swarm.build.dockerfile import DockerfileError, Instruction
 from swarm.build.dockerignore import BadPattern, Ignore
@@ -23,7 +23,7 @@ from swarm.cli.framework.command import DockerCommand
 from swarm.cli.framework.errors import CliError
 from swarm.cli.framework.flags import LIST, STRING, docker_bool_option
 from swarm.cli.framework.session import Session
-from swarm.cli.image.group import portions
+from swarm.cli.image.group import read_chunks
 from swarm.cli.service.values import to_map
 
 _STEP = re.compile(r"(?:\[\d+/\d+\] )?STEP (?P<part>\d+/\d+)\s?: (?P<text>.*)", re.IGNORECASE)
@@ -95,9 +95,9 @@ def build(
     path: str,
 ) -> None:
     del load, progress, rm
-    settings = BuildSettings(
+    settings = api.BuildSettings(
         names=tags,
-        build_args=arguments_of(build_args, session.environment),
+        build_args=parse_build_args(build_args, session.environment),
         labels=to_map(labels),
         target=target or "",
         no_cache=no_cache,
@@ -114,13 +114,13 @@ def build(
 
 def build_image(
     client: Client,
-    settings: BuildSettings,
+    settings: api.BuildSettings,
     context: Path,
     file: str | None,
     *,
     inline: str = "",
     quiet: bool = False,
-) -> Image:
+) -> api.Image:
     """Builds it on the node of the manager that answers; `file` is as typed after -f, `inline` a
     Dockerfile's text in place of one.
 
@@ -130,34 +130,34 @@ def build_image(
         raise CliError(f"unable to prepare context: path {str(context)!r} not found")
     if inline:
         source = Path(file or "dockerfile_inline")
-        text, instructions = inline.encode(), _parsed(source, inline)
+        text, instructions = inline.encode(), _parse_dockerfile(source, inline)
     else:
         source = Path(file) if file else context / "Dockerfile"
-        text, instructions = _read(source)
-    ignore = _ignored(context, source)
-    settings.names[:] = [_name(name) for name in settings.names]
-    settings.bases[:] = dockerfile.bases(instructions, dict(settings.build_args))
-    within = "" if inline or file == _STDIN else _inside(source, context)
+        text, instructions = _read_dockerfile(source)
+    ignore = _load_ignore(context, source)
+    settings.names[:] = [_normalize_tag(name) for name in settings.names]
+    settings.bases[:] = dockerfile.base_images(instructions, dict(settings.build_args))
+    within = "" if inline or file == _STDIN else _path_in_context(source, context)
     settings.dockerfile = within or _FROM_OUTSIDE
     with tempfile.TemporaryFile() as archive:
-        _pack(archive, context, ignore, {settings.dockerfile: text})
+        _pack_context(archive, context, ignore, {settings.dockerfile: text})
         archive.seek(0)
-        return _converse(client, settings, archive, source, instructions, quiet=quiet)
+        return _run_build(client, settings, archive, source, instructions, quiet=quiet)
 
 
-def _converse(
+def _run_build(
     client: Client,
-    settings: BuildSettings,
+    settings: api.BuildSettings,
     archive: IO[bytes],
     source: Path,
     instructions: list[Instruction],
     *,
     quiet: bool,
-) -> Image:
+) -> api.Image:
     step, said = "", ""
     try:
         for progress in client.converse(
-            lambda stubs: stubs.control.BuildImage, _requests(settings, archive)
+            lambda stubs: stubs.control.BuildImage, _build_requests(settings, archive)
         ):
             if progress.images:
                 return progress.images[0]
@@ -178,13 +178,15 @@ def _converse(
     raise CliError("The build ended without a result. Look in the manager's log.")
 
 
-def _requests(settings: BuildSettings, archive: IO[bytes]) -> Iterator[BuildImageRequest]:
-    yield BuildImageRequest(settings=settings, context_bytes=os.fstat(archive.fileno()).st_size)
-    for data in portions(archive):
-        yield BuildImageRequest(data=data)
+def _build_requests(
+    settings: api.BuildSettings, archive: IO[bytes]
+) -> Iterator[api.BuildImageRequest]:
+    yield api.BuildImageRequest(settings=settings, context_bytes=os.fstat(archive.fileno()).st_size)
+    for data in read_chunks(archive):
+        yield api.BuildImageRequest(data=data)
 
 
-def _read(source: Path) -> tuple[bytes, list[Instruction]]:
+def _read_dockerfile(source: Path) -> tuple[bytes, list[Instruction]]:
     try:
         from_stdin = str(source) == _STDIN
         content = (
@@ -193,17 +195,17 @@ def _read(source: Path) -> tuple[bytes, list[Instruction]]:
     except OSError as error:
         reason = (error.strerror or str(error)).lower()
         raise CliError(f"failed to read dockerfile: open {source}: {reason}") from None
-    return content, _parsed(source, content.decode(errors="replace"))
+    return content, _parse_dockerfile(source, content.decode(errors="replace"))
 
 
-def _parsed(source: Path, text: str) -> list[Instruction]:
+def _parse_dockerfile(source: Path, text: str) -> list[Instruction]:
     try:
         return dockerfile.parse(text)
     except DockerfileError as error:
         raise CliError(f"{source}:{error}") from None
 
 
-def _ignored(context: Path, source: Path) -> Ignore:
+def _load_ignore(context: Path, source: Path) -> Ignore:
     """`NAME.dockerignore` beside the Dockerfile goes before the context's."""
     for path in (source.with_name(f"{source.name}.dockerignore"), context / ".dockerignore"):
         try:
@@ -217,12 +219,14 @@ def _ignored(context: Path, source: Path) -> Ignore:
     return Ignore("")
 
 
-def _pack(archive: IO[bytes], context: Path, ignore: Ignore, always: Mapping[str, bytes]) -> None:
+def _pack_context(
+    archive: IO[bytes], context: Path, ignore: Ignore, always: Mapping[str, bytes]
+) -> None:
     """The context without what is ignored; the Dockerfile is sent in any case."""
     with tarfile.open(fileobj=archive, mode="w", format=tarfile.PAX_FORMAT) as tar:
-        for path, name in _files(context, "", ignore):
+        for path, name in _walk_context(context, "", ignore):
             if name not in always:
-                _add(tar, path, name)
+                _add_file(tar, path, name)
         for name, content in always.items():
             info = tarfile.TarInfo(name)
             info.size, info.mode = len(content), 0o644
@@ -232,7 +236,7 @@ def _pack(archive: IO[bytes], context: Path, ignore: Ignore, always: Mapping[str
                 tar.addfile(info, file)
 
 
-def _add(tar: tarfile.TarFile, path: Path, name: str) -> None:
+def _add_file(tar: tarfile.TarFile, path: Path, name: str) -> None:
     try:
         info = tar.gettarinfo(str(path), name)
         if info is None:  # pyright: ignore[reportUnnecessaryComparison] - sockets
@@ -249,17 +253,17 @@ def _add(tar: tarfile.TarFile, path: Path, name: str) -> None:
         raise CliError(f"error checking context: {path}: {reason}") from None
 
 
-def _files(folder: Path, below: str, ignore: Ignore) -> Iterator[tuple[Path, str]]:
+def _walk_context(folder: Path, below: str, ignore: Ignore) -> Iterator[tuple[Path, str]]:
     for entry in sorted(os.scandir(folder), key=lambda entry: entry.name):
         name = f"{below}{entry.name}"
         ignored = ignore.matches(name)
         if not ignored:
             yield Path(entry.path), name
-        if entry.is_dir(follow_symlinks=False) and (not ignored or ignore.takes_back):
-            yield from _files(Path(entry.path), f"{name}/", ignore)
+        if entry.is_dir(follow_symlinks=False) and (not ignored or ignore.has_exceptions):
+            yield from _walk_context(Path(entry.path), f"{name}/", ignore)
 
 
-def _inside(source: Path, context: Path) -> str:
+def _path_in_context(source: Path, context: Path) -> str:
     """Its name in the context; empty: it is outside."""
     try:
         return source.resolve().relative_to(context.resolve()).as_posix()
@@ -267,7 +271,7 @@ def _inside(source: Path, context: Path) -> str:
         return ""
 
 
-def arguments_of(pairs: Sequence[str], environment: Mapping[str, str]) -> dict[str, str]:
+def parse_build_args(pairs: Sequence[str], environment: Mapping[str, str]) -> dict[str, str]:
     """`NAME` alone takes the value that it has in the environment, if it has one."""
     values: dict[str, str] = {}
     for pair in pairs:
@@ -279,7 +283,7 @@ def arguments_of(pairs: Sequence[str], environment: Mapping[str, str]) -> dict[s
     return values
 
 
-def _name(text: str) -> str:
+def _normalize_tag(text: str) -> str:
     from swarm.model.reference import InvalidReference, parse
 
     try:

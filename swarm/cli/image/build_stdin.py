@@ -8,7 +8,7 @@ import tarfile
 import tempfile
 from pathlib import Path
 
-from swarm.api.v1.image_pb2 import BuildSettings, Image
+from swarm import api
 from swarm.build.archives import UnusableArchive, unpack
 from swarm.cli import regular_file
 from swarm.cli.client.client import Client
@@ -17,8 +17,8 @@ from swarm.cli.image.build import build_image
 
 
 def build_from_stdin(
-    client: Client, settings: BuildSettings, file: str | None, *, quiet: bool
-) -> Image:
+    client: Client, settings: api.BuildSettings, file: str | None, *, quiet: bool
+) -> api.Image:
     """`file`: the Dockerfile's name in the archive. Raises CliError."""
     if file == "-":
         raise CliError("invalid argument: can't use stdin for both build context and dockerfile")

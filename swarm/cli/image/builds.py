@@ -15,14 +15,14 @@ if TYPE_CHECKING:
 
 def build_images(client: Client, builds: Sequence[Build], *, quiet: bool = False) -> None:
     """Raises CliError for the first that can't be built, before anything is deployed."""
-    from swarm.api.v1.image_pb2 import BuildSettings
+    from swarm import api
     from swarm.cli.image.build import build_image
 
     for build in builds:
         context = Path(build.context)
         if not context.is_dir():
             raise CliError(f"{build.place}: the build context {build.context} is not a folder")
-        settings = BuildSettings(
+        settings = api.BuildSettings(
             names=[build.image, *build.tags],
             build_args=build.arguments,
             labels=build.labels,

@@ -15,8 +15,7 @@ from typing import IO
 
 import click
 
-from swarm.api.v1 import control_pb2 as pb
-from swarm.api.v1 import image_pb2 as img
+from swarm import api
 from swarm.cli import regular_file
 from swarm.cli.client.client import Client, NotFoundError, find_each, new_request_id
 from swarm.cli.client.registry_logins import registry_auth
@@ -24,8 +23,8 @@ from swarm.cli.framework.command import DockerGroup, LazyCommand
 from swarm.cli.framework.errors import CliError
 from swarm.cli.framework.flags import (
     STRING,
-    choices,
     docker_bool_option,
+    filter_choices,
     filter_option,
     format_option,
     inspect_format_option,
@@ -33,7 +32,7 @@ from swarm.cli.framework.flags import (
     parse_filters,
     quiet_option,
 )
-from swarm.cli.framework.pruning import is_agreed, prune_filter, prune_flags
+from swarm.cli.framework.pruning import confirm_prune, prune_filter, prune_flags
 from swarm.cli.framework.session import Session
 from swarm.cli.output.inspect import print_inspect
 from swarm.cli.output.names import has_label
@@ -42,7 +41,7 @@ from swarm.model.docker.image import image_to_json, size_of
 from swarm.model.docker.json_values import Json
 from swarm.model.units import human_duration, human_size, truncate_id
 
-PORTION_BYTES = 1 << 20
+CHUNK_BYTES = 1 << 20
 TRANSFER_TIMEOUT_S = 3600.0
 FILTERS = ("before", "dangling", "label", "reference", "since")
 _NONE = "<none>"
@@ -96,11 +95,11 @@ def ls(
 ) -> None:
     del all
     filters = parse_filters(filter, FILTERS)
-    filters["dangling"] = choices(filters, "dangling", ("0", "1", "false", "true"))
-    found = session.client.ask(lambda stubs: stubs.control.ListImages, pb.ListImagesRequest())
+    filters["dangling"] = filter_choices(filters, "dangling", ("0", "1", "false", "true"))
+    found = session.client.ask(lambda stubs: stubs.control.ListImages, api.ListImagesRequest())
     rows = [
-        _row(row, name)
-        for row, name in chosen(found.images, filters)
+        _to_row(row, name)
+        for row, name in filter_images(found.images, filters)
         if _is_named(name, repository)
     ]
     columns = [
@@ -124,7 +123,7 @@ def inspect(
     format: str | None,  # noqa: A002 - the flag's name
 ) -> None:
     def get(reference: str) -> Json:
-        request = pb.GetImageRequest(reference=reference)
+        request = api.GetImageRequest(reference=reference)
         answer = session.client.ask(lambda stubs: stubs.control.GetImage, request)
         return image_to_json(answer.image, answer.config)
 
@@ -142,7 +141,7 @@ def load(session: Session, source: str | None, quiet: bool) -> None:
     del quiet
     if source is None and sys.stdin.isatty():
         raise CliError("requested load from stdin, but stdin is empty. Choose a file with --input.")
-    with _opened(source) as file:
+    with _open_input(source) as file:
         answer = session.client.upload_local(
             lambda stubs: stubs.control.LoadImage,
             _load_requests(file),
@@ -172,7 +171,7 @@ def pull_image(session: Session, reference: str, *, quiet: bool) -> None:
     auth = registry_auth(session.environment, reference)
     for progress in session.client.follow(
         lambda stubs: stubs.control.PullImage,
-        lambda: img.PullImageRequest(reference=reference, registry_auth=auth),
+        lambda: api.PullImageRequest(reference=reference, registry_auth=auth),
         resume=False,
     ):
         if progress.text and not quiet:
@@ -194,10 +193,10 @@ def save(session: Session, references: tuple[str, ...], output: str | None) -> N
         raise CliError("cowardly refusing to save to a terminal. Use the -o flag or redirect")
     answers = session.client.follow(
         lambda stubs: stubs.control.SaveImage,
-        lambda: img.SaveImageRequest(references=references),
+        lambda: api.SaveImageRequest(references=references),
         resume=False,
     )
-    with _written(output) as target:
+    with _open_output(output) as target:
         for answer in answers:
             target.write(answer.data)
 
@@ -207,7 +206,7 @@ def save(session: Session, references: tuple[str, ...], output: str | None) -> N
 @click.argument("target", metavar="TARGET_IMAGE[:TAG]")
 @click.pass_obj
 def tag(session: Session, source: str, target: str) -> None:
-    request = pb.TagImageRequest(request_id=new_request_id(), source=source, target=target)
+    request = api.TagImageRequest(request_id=new_request_id(), source=source, target=target)
     session.client.ask(lambda stubs: stubs.control.TagImage, request)
 
 
@@ -250,12 +249,12 @@ def prune(
 ) -> None:
     is_meant = prune_filter(filter)
     which = "all images without at least one service using them" if all else "all dangling images"
-    if not (force or is_agreed(which)):
+    if not (force or confirm_prune(which)):
         return
-    request = pb.PruneImagesRequest(request_id=new_request_id(), all=all)
-    answer = pb.PruneImagesResponse()
+    request = api.PruneImagesRequest(request_id=new_request_id(), all=all)
+    answer = api.PruneImagesResponse()
     if filter:
-        known = session.client.ask(lambda stubs: stubs.control.ListImages, pb.ListImagesRequest())
+        known = session.client.ask(lambda stubs: stubs.control.ListImages, api.ListImagesRequest())
         request.image_ids.extend(
             row.id for row in known.images if is_meant(row.created_at_ns, row.labels)
         )
@@ -269,10 +268,10 @@ def prune(
     click.echo(f"Total reclaimed space: {human_size(answer.reclaimed_bytes)}")
 
 
-def _load_requests(file: IO[bytes]) -> Iterator[img.LoadImageRequest]:
-    yield img.LoadImageRequest(size_bytes=_size_of(file))
-    for data in portions(file):
-        yield img.LoadImageRequest(data=data)
+def _load_requests(file: IO[bytes]) -> Iterator[api.LoadImageRequest]:
+    yield api.LoadImageRequest(size_bytes=_size_of(file))
+    for data in read_chunks(file):
+        yield api.LoadImageRequest(data=data)
 
 
 def _size_of(file: IO[bytes]) -> int:
@@ -284,25 +283,25 @@ def _size_of(file: IO[bytes]) -> int:
     return status.st_size if stat.S_ISREG(status.st_mode) else 0
 
 
-def portions(file: IO[bytes]) -> Iterator[bytes]:
+def read_chunks(file: IO[bytes]) -> Iterator[bytes]:
     """Its content, in messages of a size that suits the wire."""
-    while data := file.read(PORTION_BYTES):
+    while data := file.read(CHUNK_BYTES):
         yield data
 
 
-def _remove(client: Client, reference: str, force: bool) -> pb.RemoveImageResponse:
-    request = pb.RemoveImageRequest(request_id=new_request_id(), reference=reference, force=force)
+def _remove(client: Client, reference: str, force: bool) -> api.RemoveImageResponse:
+    request = api.RemoveImageRequest(request_id=new_request_id(), reference=reference, force=force)
     return client.ask(lambda stubs: stubs.control.RemoveImage, request)
 
 
-def _print_removed(answer: pb.RemoveImageResponse | pb.PruneImagesResponse) -> None:
+def _print_removed(answer: api.RemoveImageResponse | api.PruneImagesResponse) -> None:
     for name in answer.untagged:
         click.echo(f"Untagged: {name}")
     for digest in answer.deleted:
         click.echo(f"Deleted: {digest}")
 
 
-def _opened(source: str | None) -> contextlib.AbstractContextManager[IO[bytes]]:
+def _open_input(source: str | None) -> contextlib.AbstractContextManager[IO[bytes]]:
     if source is None:
         return contextlib.nullcontext(sys.stdin.buffer)
     try:
@@ -312,13 +311,13 @@ def _opened(source: str | None) -> contextlib.AbstractContextManager[IO[bytes]]:
 
 
 @contextlib.contextmanager
-def _written(output: str | None) -> Generator[IO[bytes]]:
+def _open_output(output: str | None) -> Generator[IO[bytes]]:
     """A file that is whole or not there."""
     if output is None:
         yield sys.stdout.buffer
         return
     try:
-        target = regular_file.replaced_by(output)
+        target = regular_file.resolve_target(output)
         beside = target.with_name(f".{target.name}.{os.getpid()}.tmp")
         try:
             with beside.open("wb") as file:
@@ -330,7 +329,7 @@ def _written(output: str | None) -> Generator[IO[bytes]]:
         raise CliError(f"cannot write {output}: {error.strerror}") from None
 
 
-def _row(row: img.Image, name: str) -> dict[str, object]:
+def _to_row(row: api.Image, name: str) -> dict[str, object]:
     repository, _, tag_ = name.rpartition(":")
     age = human_duration(max(time.time_ns() - row.created_at_ns, 0))
     return {
@@ -344,25 +343,25 @@ def _row(row: img.Image, name: str) -> dict[str, object]:
     }
 
 
-def _seconds(row: img.Image) -> float:
+def _seconds(row: api.Image) -> float:
     return row.created_at_ns / 1e9
 
 
-def chosen(
-    images: Sequence[img.Image], filters: Mapping[str, Sequence[str]]
-) -> Iterator[tuple[img.Image, str]]:
+def filter_images(
+    images: Sequence[api.Image], filters: Mapping[str, Sequence[str]]
+) -> Iterator[tuple[api.Image, str]]:
     """Those that all filters of `ls` let through, the newest first, with each of their names; ""
     where there is none. Raises CliError."""
-    after_ns, before_ns = _bounds(images, filters)
+    after_ns, before_ns = _time_bounds(images, filters)
     for row in sorted(images, key=lambda row: -row.created_at_ns):
         if after_ns < row.created_at_ns < before_ns:
             for name in row.names or [""]:
-                if _matches(row, name, filters):
+                if _matches_filters(row, name, filters):
                     yield row, name
 
 
-def _bounds(
-    images: Iterable[img.Image], filters: Mapping[str, Sequence[str]]
+def _time_bounds(
+    images: Iterable[api.Image], filters: Mapping[str, Sequence[str]]
 ) -> tuple[float, float]:
     """Between which times an image is to be made. Raises CliError."""
     since = [_created_ns(images, text) for text in filters.get("since", ())]
@@ -370,7 +369,7 @@ def _bounds(
     return max(since, default=-inf), min(before, default=inf)
 
 
-def _created_ns(images: Iterable[img.Image], reference: str) -> int:
+def _created_ns(images: Iterable[api.Image], reference: str) -> int:
     """Of the image that has this name, or an id that begins so. Raises CliError."""
     start = reference.removeprefix("sha256:")
     for row in images:
@@ -381,10 +380,10 @@ def _created_ns(images: Iterable[img.Image], reference: str) -> int:
 
 
 def _is_named(name: str, wanted: str | None) -> bool:
-    return wanted is None or _fits(name, wanted)
+    return wanted is None or _matches_name(name, wanted)
 
 
-def _fits(name: str, pattern: str) -> bool:
+def _matches_name(name: str, pattern: str) -> bool:
     """With its tag or without. A registry at [::1]:5000 is no pattern."""
     names = (name, name.rpartition(":")[0])
     return pattern in names or any(_matches_pattern(text, pattern) for text in names)
@@ -396,11 +395,11 @@ def _matches_pattern(name: str, pattern: str) -> bool:
     return len(parts) == len(patterns) and all(map(fnmatchcase, parts, patterns))
 
 
-def _matches(row: img.Image, name: str, filters: Mapping[str, Sequence[str]]) -> bool:
+def _matches_filters(row: api.Image, name: str, filters: Mapping[str, Sequence[str]]) -> bool:
     for value in filters.get("dangling", ()):
         if (value in ("true", "1")) == bool(name):
             return False
     patterns: Iterable[str] = filters.get("reference", ())
-    if patterns and not any(_fits(name, pattern) for pattern in patterns):
+    if patterns and not any(_matches_name(name, pattern) for pattern in patterns):
         return False
     return all(has_label(row.labels, text) for text in filters.get("label", ()))

@@ -6,7 +6,7 @@ import sys
 
 import click
 
-from swarm.cli.client.registry_check import check
+from swarm.cli.client.registry_check import check_login
 from swarm.cli.client.registry_logins import Login, RegistryLogins
 from swarm.cli.framework.command import DockerCommand
 from swarm.cli.framework.errors import CliError
@@ -49,11 +49,11 @@ def login(
     known = None if username or password else logins.get(key)
     if known is not None and known.password:
         click.echo("Authenticating with existing credentials...")
-        check(key, known)
+        check_login(key, known)
     else:
-        given = _asked_for(username, password)
-        check(key, given)
-        if logins.put(key, given):
+        given = _prompt_login(username, password)
+        check_login(key, given)
+        if logins.store(key, given):
             _warn_of_plain_text(logins)
     click.echo("Login Succeeded")
 
@@ -74,7 +74,7 @@ def logout(session: Session, server: str | None) -> None:
         click.echo(f"Not logged in to {key}")
 
 
-def _asked_for(username: str | None, password: str | None) -> Login:
+def _prompt_login(username: str | None, password: str | None) -> Login:
     if not (username and password):
         if not sys.stdin.isatty():
             raise CliError(

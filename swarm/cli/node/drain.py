@@ -8,12 +8,10 @@ from collections.abc import Iterable, Sequence
 
 import click
 
-from swarm.api.v1 import control_pb2 as pb
-from swarm.api.v1.node_pb2 import NODE_AVAILABILITY_DRAIN
-from swarm.api.v1.task_pb2 import TASK_STATE_RUNNING, Task
+from swarm import api
 from swarm.cli.client.client import Client, NotFoundError
 from swarm.cli.framework.errors import CliError
-from swarm.cli.output.names import natural
+from swarm.cli.output.names import natural_key
 from swarm.model.units import NS_PER_SECOND, format_duration
 
 DEFAULT_TIMEOUT_S = 300.0
@@ -32,7 +30,7 @@ def wait_for_drain(
     if timeout_s is None and not sys.stdout.isatty():
         timeout_s = DEFAULT_TIMEOUT_S
     try:
-        _wait(client, node_id, name, quiet, timeout_s)
+        _poll_drain(client, node_id, name, quiet, timeout_s)
     except KeyboardInterrupt:
         click.echo("Operation continuing in background.")
         click.echo(f"Use `swarmctl node ps {name}` to check progress.")
@@ -40,10 +38,12 @@ def wait_for_drain(
     click.echo(f"verify: Node {name} is empty")
 
 
-def _wait(client: Client, node_id: str, name: str, quiet: bool, timeout_s: float | None) -> None:
+def _poll_drain(
+    client: Client, node_id: str, name: str, quiet: bool, timeout_s: float | None
+) -> None:
     started, shown = time.monotonic(), ""
-    while left := _left(client, node_id, name):
-        text = _text(client, left)
+    while left := _remaining_tasks(client, node_id, name):
+        text = _progress_line(client, left)
         if text != shown and not quiet:
             click.echo(text)
             shown = text
@@ -57,35 +57,35 @@ def _wait(client: Client, node_id: str, name: str, quiet: bool, timeout_s: float
         time.sleep(_PAUSE_S)
 
 
-def _left(client: Client, node_id: str, name: str) -> list[Task]:
+def _remaining_tasks(client: Client, node_id: str, name: str) -> list[api.Task]:
     """The node's tasks that have not ended. Raises CliError where it is drained no more."""
     try:
-        request = pb.GetNodeRequest(reference=node_id)
+        request = api.GetNodeRequest(reference=node_id)
         node = client.ask(lambda stubs: stubs.control.GetNode, request).node.node
     except NotFoundError as error:
         raise CliError(f"Node {name} was removed before it was empty.") from error
-    if node.spec.availability != NODE_AVAILABILITY_DRAIN:
+    if node.spec.availability != api.NODE_AVAILABILITY_DRAIN:
         raise CliError(f"Another update has ended the drain of node {name}.")
     listed = client.ask(
-        lambda stubs: stubs.control.ListTasks, pb.ListTasksRequest(node_ids=[node_id])
+        lambda stubs: stubs.control.ListTasks, api.ListTasksRequest(node_ids=[node_id])
     ).tasks
-    return [view.task for view in listed if view.task.status.state <= TASK_STATE_RUNNING]
+    return [view.task for view in listed if view.task.status.state <= api.TASK_STATE_RUNNING]
 
 
-def _text(client: Client, left: Sequence[Task]) -> str:
+def _progress_line(client: Client, left: Sequence[api.Task]) -> str:
     names = sorted({f"{t.service_name}.{t.slot}" if t.slot else t.service_name for t in left})
-    shown = ", ".join(sorted(names, key=natural)[:_NAMES_MAX])
+    shown = ", ".join(sorted(names, key=natural_key)[:_NAMES_MAX])
     more = f" and {len(left) - _NAMES_MAX} more" if len(left) > _NAMES_MAX else ""
     tasks = "task" if len(left) == 1 else "tasks"
-    waits = "".join(f"; {line}" for line in _reasons(client, left))
+    waits = "".join(f"; {line}" for line in _pending_reasons(client, left))
     return f"{len(left)} {tasks} left: {shown}{more}{waits}"
 
 
-def _reasons(client: Client, left: Iterable[Task]) -> Iterable[str]:
+def _pending_reasons(client: Client, left: Iterable[api.Task]) -> Iterable[str]:
     """Why replacements find no node."""
     for service_id in dict.fromkeys(task.service_id for task in left):
         try:
-            request = pb.GetServiceRequest(reference=service_id)
+            request = api.GetServiceRequest(reference=service_id)
             found = client.ask(lambda stubs: stubs.control.GetService, request).service.service
         except NotFoundError:
             continue

@@ -7,14 +7,13 @@ from typing import Any
 
 import click
 
-from swarm.api.v1 import control_pb2 as pb
-from swarm.api.v1.node_pb2 import NODE_ROLE_MANAGER, NODE_ROLE_WORKER, NodeRole, NodeSpec
+from swarm import api
 from swarm.cli.client.client import Client, find_each, new_request_id
 from swarm.cli.framework.command import DockerGroup
 from swarm.cli.framework.errors import CliError, act_on_each
 from swarm.cli.framework.flags import (
-    choices,
     docker_bool_option,
+    filter_choices,
     filter_option,
     format_option,
     inspect_format_option,
@@ -25,7 +24,7 @@ from swarm.cli.framework.flags import (
 from swarm.cli.framework.session import Session
 from swarm.cli.node.update import change_node, get_node, update
 from swarm.cli.output.inspect import print_inspect
-from swarm.cli.output.names import has_label, natural
+from swarm.cli.output.names import has_label, natural_key
 from swarm.cli.output.pretty import node_text
 from swarm.cli.output.tables import Column, print_list
 from swarm.cli.service.tasks import list_tasks, task_flags
@@ -67,15 +66,15 @@ node.add_command(update)
 def ls(session: Session, filter: tuple[str, ...], format: str | None, quiet: bool) -> None:  # noqa: A002
     filters = parse_filters(filter, FILTERS)
     filters |= {
-        "role": choices(filters, "role", NODE_ROLE.all),
-        "membership": choices(filters, "membership", ("accepted", "pending")),
+        "role": filter_choices(filters, "role", NODE_ROLE.all),
+        "membership": filter_choices(filters, "membership", ("accepted", "pending")),
     }
     client = session.client
-    nodes = client.ask(lambda stubs: stubs.control.ListNodes, pb.ListNodesRequest()).nodes
+    nodes = client.ask(lambda stubs: stubs.control.ListNodes, api.ListNodesRequest()).nodes
     own_id = get_node(client, "self").node.id
-    chosen = [view for view in nodes if is_chosen(view, filters)]
-    chosen.sort(key=lambda view: (natural(view.node.description.hostname), view.node.id))
-    rows = [_row(view, own_id) for view in chosen]
+    chosen = [view for view in nodes if matches_filters(view, filters)]
+    chosen.sort(key=lambda view: (natural_key(view.node.description.hostname), view.node.id))
+    rows = [_to_row(view, own_id) for view in chosen]
     if not quiet and format in (None, "table"):
         format = _TABLE  # noqa: A001
     print_list(rows, _COLUMNS, format=format, quiet=quiet)
@@ -85,31 +84,31 @@ def ls(session: Session, filter: tuple[str, ...], format: str | None, quiet: boo
             click.echo(f"WARNING: node {name} is {reason}", err=True)
 
 
-def _row(view: pb.NodeView, own_id: str) -> dict[str, object]:
+def _to_row(view: api.NodeView, own_id: str) -> dict[str, object]:
     found = view.node
     return {
         "ID": found.id,
         "Self": found.id == own_id,
         "Hostname": found.description.hostname,
-        "Status": NODE_STATE.word(found.status.state).capitalize(),
-        "Availability": AVAILABILITY.word(found.spec.availability).capitalize(),
+        "Status": NODE_STATE.name_of(found.status.state).capitalize(),
+        "Availability": AVAILABILITY.name_of(found.spec.availability).capitalize(),
         "ManagerStatus": _manager_status(view),
         "EngineVersion": found.description.engine.engine_version,
         "TLSStatus": "Ready",
     }
 
 
-def _manager_status(view: pb.NodeView) -> str:
+def _manager_status(view: api.NodeView) -> str:
     if not view.HasField("manager"):
         return ""
     if view.manager.leader:
         return "Leader"
     if view.manager.learner:
         return "Joining"
-    return REACHABILITY.word(view.manager.reachability).capitalize()
+    return REACHABILITY.name_of(view.manager.reachability).capitalize()
 
 
-def is_chosen(view: pb.NodeView, filters: Mapping[str, Sequence[str]]) -> bool:
+def matches_filters(view: api.NodeView, filters: Mapping[str, Sequence[str]]) -> bool:
     """Do all filters of `ls` let it through?"""
     found = view.node
     for key, value in (("id", found.id), ("name", found.description.hostname)):
@@ -117,7 +116,7 @@ def is_chosen(view: pb.NodeView, filters: Mapping[str, Sequence[str]]) -> bool:
         if wanted and not value.startswith(tuple(wanted)):
             return False
     roles = filters.get("role", ())
-    if roles and NODE_ROLE.word(found.role) not in roles:
+    if roles and NODE_ROLE.name_of(found.role) not in roles:
         return False
     memberships = filters.get("membership", ())
     if memberships and "accepted" not in memberships:
@@ -140,7 +139,7 @@ def is_chosen(view: pb.NodeView, filters: Mapping[str, Sequence[str]]) -> bool:
 @click.pass_obj
 def inspect(session: Session, nodes: tuple[str, ...], format: str | None, pretty: bool) -> None:  # noqa: A002
     pretty = wants_pretty(pretty, format)
-    found, errors = _find(session.client, nodes)
+    found, errors = _find_nodes(session.client, nodes)
     tls_info = tls_info_to_json(root_certificate(session.client)) if found else {}
     objects = [node_to_json(view, tls_info) for view in found]
     if not pretty:
@@ -157,7 +156,7 @@ def node_json(client: Client, reference: str) -> Json:
 
 
 def root_certificate(client: Client) -> bytes:
-    answer = client.ask(lambda stubs: stubs.control.GetCluster, pb.GetClusterRequest())
+    answer = client.ask(lambda stubs: stubs.control.GetCluster, api.GetClusterRequest())
     return answer.cluster.cluster.root_certificate_pem
 
 
@@ -170,9 +169,9 @@ def root_certificate(client: Client) -> bytes:
 @click.argument("nodes", nargs=-1)
 @click.pass_obj
 def ps(session: Session, nodes: tuple[str, ...], **flags: Any) -> None:
-    found, errors = _find(session.client, nodes or ("self",))
+    found, errors = _find_nodes(session.client, nodes or ("self",))
     if found:
-        request = pb.ListTasksRequest(node_ids=[view.node.id for view in found])
+        request = api.ListTasksRequest(node_ids=[view.node.id for view in found])
         list_tasks(session.client, request, **flags)
     if errors:
         raise CliError("\n".join(errors))
@@ -183,7 +182,11 @@ def ps(session: Session, nodes: tuple[str, ...], **flags: Any) -> None:
 @click.pass_obj
 def promote(session: Session, nodes: tuple[str, ...]) -> None:
     _set_roles(
-        session.client, nodes, NODE_ROLE_MANAGER, "is already a manager", "promoted to a manager in"
+        session.client,
+        nodes,
+        api.NODE_ROLE_MANAGER,
+        "is already a manager",
+        "promoted to a manager in",
     )
 
 
@@ -191,18 +194,18 @@ def promote(session: Session, nodes: tuple[str, ...]) -> None:
 @click.argument("nodes", metavar="NODE [NODE...]", nargs=-1, required=True)
 @click.pass_obj
 def demote(session: Session, nodes: tuple[str, ...]) -> None:
-    _set_roles(session.client, nodes, NODE_ROLE_WORKER, "is already a worker", "demoted in")
+    _set_roles(session.client, nodes, api.NODE_ROLE_WORKER, "is already a worker", "demoted in")
 
 
 def _set_roles(
     client: Client,
     references: Sequence[str],
-    role: NodeRole.ValueType,
+    role: api.NodeRole.ValueType,
     already: str,
     done: str,
 ) -> None:
-    def change(spec: NodeSpec) -> NodeSpec:
-        new = NodeSpec()
+    def change(spec: api.NodeSpec) -> api.NodeSpec:
+        new = api.NodeSpec()
         new.CopyFrom(spec)
         new.role = role
         return new
@@ -217,7 +220,7 @@ def _set_roles(
         except CliError as error:
             errors.append(error.message)
             continue
-        manager = "Manager " if role == NODE_ROLE_WORKER else "Node "
+        manager = "Manager " if role == api.NODE_ROLE_WORKER else "Node "
         click.echo(f"{manager}{reference} {done} the swarm.")
     if errors:
         raise CliError("\n".join(errors))
@@ -233,17 +236,17 @@ def _set_roles(
 @click.argument("nodes", nargs=-1, required=True)
 @click.pass_obj
 def rm(session: Session, nodes: tuple[str, ...], force: bool) -> None:
-    act_on_each(nodes, lambda reference: _remove(session.client, reference, force))
+    act_on_each(nodes, lambda reference: _remove_node(session.client, reference, force))
 
 
-def _remove(client: Client, reference: str, force: bool) -> None:
+def _remove_node(client: Client, reference: str, force: bool) -> None:
     if reference == "self":
         reference = get_node(client, reference).node.id
-    request = pb.RemoveNodeRequest(request_id=new_request_id(), reference=reference, force=force)
+    request = api.RemoveNodeRequest(request_id=new_request_id(), reference=reference, force=force)
     client.ask(lambda stubs: stubs.control.RemoveNode, request)
 
 
-def _find(client: Client, references: Sequence[str]) -> tuple[list[pb.NodeView], list[str]]:
+def _find_nodes(client: Client, references: Sequence[str]) -> tuple[list[api.NodeView], list[str]]:
     """Each node once, and a line for each that is not there."""
     found, errors = find_each(references, lambda reference: get_node(client, reference))
     return list({view.node.id: view for view in found}.values()), errors

@@ -7,9 +7,8 @@ from typing import Any
 
 import click
 
-from swarm.api.v1 import control_pb2 as pb
-from swarm.api.v1.node_pb2 import NodeSpec
-from swarm.cli.client.client import Client, again_while_outdated, new_request_id
+from swarm import api
+from swarm.cli.client.client import Client, new_request_id, retry_on_conflict
 from swarm.cli.framework.command import DockerCommand
 from swarm.cli.framework.errors import EXIT_USAGE, CliError
 from swarm.cli.framework.flags import LIST, STRING, UINT, docker_bool_option
@@ -79,16 +78,16 @@ def update(
     role = role and role.lower()
     _check_max_unavailable(max_unavailable, availability)
 
-    def change(spec: NodeSpec) -> NodeSpec:
-        new = NodeSpec()
+    def change(spec: api.NodeSpec) -> api.NodeSpec:
+        new = api.NodeSpec()
         new.CopyFrom(spec)
         if availability is not None:
-            new.availability = AVAILABILITY.member(availability)
+            new.availability = AVAILABILITY.value_of(availability)
             new.ClearField("drain")
         if max_unavailable:
             new.drain.max_unavailable = max_unavailable
         if role is not None:
-            new.role = NODE_ROLE.member(role)
+            new.role = NODE_ROLE.value_of(role)
         new.annotations.labels.update(to_map(label_add))
         for key in label_rm:
             if key not in new.annotations.labels:
@@ -97,8 +96,8 @@ def update(
         return new
 
     if plan:
-        request = _request(session.client, node_reference, change, check_index)
-        return show_plan(session.client, [pb.PlannedChange(update_node=request)], format)
+        request = _update_request(session.client, node_reference, change, check_index)
+        return show_plan(session.client, [api.PlannedChange(update_node=request)], format)
     node_id = change_node(session.client, node_reference, change, check_index)
     click.echo(node_reference)
     if max_unavailable and not detach:
@@ -120,15 +119,15 @@ def _check_max_unavailable(most: int | None, availability: str | None) -> None:
         )
 
 
-def get_node(client: Client, reference: str) -> pb.NodeView:
-    request = pb.GetNodeRequest(reference=reference)
+def get_node(client: Client, reference: str) -> api.NodeView:
+    request = api.GetNodeRequest(reference=reference)
     return client.ask(lambda stubs: stubs.control.GetNode, request).node
 
 
 def change_node(
     client: Client,
     reference: str,
-    change: Callable[[NodeSpec], NodeSpec],
+    change: Callable[[api.NodeSpec], api.NodeSpec],
     check_index: int | None = None,
 ) -> str:
     """Read, change, write; where somebody else came between, once more. Gives the node's id.
@@ -137,28 +136,28 @@ def change_node(
     """
 
     def update() -> str:
-        request = _request(client, reference, change, check_index)
+        request = _update_request(client, reference, change, check_index)
         answer = client.ask(lambda stubs: stubs.control.UpdateNode, request)
         for warning in answer.warnings:
             click.echo(f"Warning: {warning}", err=True)
         return request.node_id
 
-    return again_while_outdated(update)
+    return retry_on_conflict(update)
 
 
-def _request(
+def _update_request(
     client: Client,
     reference: str,
-    change: Callable[[NodeSpec], NodeSpec],
+    change: Callable[[api.NodeSpec], api.NodeSpec],
     check_index: int | None,
-) -> pb.UpdateNodeRequest:
+) -> api.UpdateNodeRequest:
     """From the spec as it is now."""
     found = get_node(client, reference).node
     try:
         spec = change(found.spec)
     except ApiError as error:
         raise CliError(str(error)) from error
-    return pb.UpdateNodeRequest(
+    return api.UpdateNodeRequest(
         request_id=new_request_id(),
         node_id=found.id,
         version=found.meta.version,

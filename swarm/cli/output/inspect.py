@@ -7,8 +7,8 @@ from collections.abc import Mapping, Sequence
 
 from swarm.cli.framework.errors import EXIT_TEMPLATE, CliError
 from swarm.gotemplate import Template, TemplateError, to_json
-from swarm.model.docker.omitted import OMITTED
-from swarm.model.docker.typed import typed
+from swarm.model.docker.omitted import ZERO_VALUES
+from swarm.model.docker.typed import with_go_types
 
 _JSON = "json"
 
@@ -18,7 +18,7 @@ def print_inspect(
     errors: Sequence[str] = (),
     *,
     format: str | None = None,  # noqa: A002 - the flag's name
-    absent: Mapping[str, object] = OMITTED,
+    absent: Mapping[str, object] = ZERO_VALUES,
 ) -> None:
     """Print objects (as from JSON) in an array indented by 4, on one line, or by a template each.
 
@@ -26,7 +26,7 @@ def print_inspect(
     is printed they are raised as one CliError. So are templates that fail for some object.
     `absent` is what a template finds where the JSON has no such key.
     """
-    template = _parse(format) if format and format != _JSON else None
+    template = _parse_template(format) if format and format != _JSON else None
     failed = list(errors)
     if template is None:
         text = _json_array(objects, compact=format == _JSON)
@@ -38,7 +38,7 @@ def print_inspect(
         raise CliError("\n".join(failed))
 
 
-def _parse(source: str) -> Template:
+def _parse_template(source: str) -> Template:
     try:
         return Template.parse(source)
     except TemplateError as error:
@@ -52,7 +52,7 @@ def _by_template(
     failed: list[str] = []
     for item in objects:
         try:
-            lines.append(template.render(typed(item), strict=True, absent=absent) + "\n")
+            lines.append(template.render(with_go_types(item), strict=True, absent=absent) + "\n")
         except TemplateError as error:
             failed.append(f"template parsing error: {error}")
     return "".join(lines) or "\n", failed

@@ -14,7 +14,7 @@ _FRACTION = re.compile(r"\.([0-9]+)")
 _LAST_NS = 2**63 - 1
 
 
-def parse_moment(flag: str, text: str | None, now_ns: int) -> int:
+def parse_time(flag: str, text: str | None, now_ns: int) -> int:
     """Unix nanoseconds of "42m" ago, a number of seconds, or an RFC 3339 time; 0 for none.
 
     Raises CliError.

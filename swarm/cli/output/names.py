@@ -6,7 +6,7 @@ import re
 import secrets
 from collections.abc import Callable, Mapping, Sequence
 
-from swarm.api.v1.control_pb2 import ListNodesRequest
+from swarm import api
 from swarm.cli.client.client import Client
 
 _ADJECTIVES = [
@@ -104,7 +104,7 @@ def random_name() -> str:
 
 def hostnames(client: Client) -> dict[str, str]:
     """Of all nodes, by id."""
-    nodes = client.ask(lambda stubs: stubs.control.ListNodes, ListNodesRequest()).nodes
+    nodes = client.ask(lambda stubs: stubs.control.ListNodes, api.ListNodesRequest()).nodes
     return {view.node.id: view.node.description.hostname for view in nodes}
 
 
@@ -119,13 +119,13 @@ def display_image(image: str) -> str:
     return _DOCKER_HUB.sub("", name)
 
 
-def natural(text: str) -> list[tuple[int, int, str]]:
+def natural_key(text: str) -> list[tuple[int, int, str]]:
     """A sort key in which "web.2" comes before "web.10"."""
     parts = enumerate(_DIGITS.split(text))
     return [(1, int(part), "") if number % 2 else (0, 0, part) for number, part in parts]
 
 
-def is_named(name: str, pattern: str) -> bool:
+def matches_name(name: str, pattern: str) -> bool:
     """A filter's part of a name, or a regular expression for one."""
     try:
         return pattern in name or re.search(pattern, name) is not None
@@ -133,7 +133,7 @@ def is_named(name: str, pattern: str) -> bool:
         return False
 
 
-def passes(
+def passes_filters(
     filters: Mapping[str, Sequence[str]],
     fits: Mapping[str, Callable[[str], bool]],
     labels: Mapping[str, str],

@@ -24,25 +24,28 @@ def service_text(service: Json, now_ns: int) -> str:
     task: Json = spec["TaskTemplate"]
     lines = ["", f"ID:\t\t{service['ID']}", f"Name:\t\t{spec['Name']}"]
     if spec["Labels"]:
-        lines += ["Labels:", *(f" {_pair(k, v)}" for k, v in sorted(spec["Labels"].items()))]
-    lines += _mode(spec["Mode"]) + _update_status(service.get("UpdateStatus"), now_ns)
-    lines += _placement(task.get("Placement", {}))
-    lines += _update("UpdateConfig", "Update order:      ", spec.get("UpdateConfig"))
-    lines += _update("RollbackConfig", "Rollback order:    ", spec.get("RollbackConfig"))
-    lines += _container(task["ContainerSpec"])
+        lines += [
+            "Labels:",
+            *(f" {_format_label(k, v)}" for k, v in sorted(spec["Labels"].items())),
+        ]
+    lines += _mode_lines(spec["Mode"]) + _update_status(service.get("UpdateStatus"), now_ns)
+    lines += _placement_lines(task.get("Placement", {}))
+    lines += _update_lines("UpdateConfig", "Update order:      ", spec.get("UpdateConfig"))
+    lines += _update_lines("RollbackConfig", "Rollback order:    ", spec.get("RollbackConfig"))
+    lines += _container_lines(task["ContainerSpec"])
     lines += _log_driver(task.get("LogDriver"))
-    lines += _resources(task.get("Resources"))
+    lines += _resource_lines(task.get("Resources"))
     lines.append(f"Endpoint Mode:\t{spec.get('EndpointSpec', {}).get('Mode', '')}")
-    lines += _ports(service["Endpoint"].get("Ports", []))
-    lines += _health(task["ContainerSpec"].get("Healthcheck"))
+    lines += _port_lines(service["Endpoint"].get("Ports", []))
+    lines += _health_lines(task["ContainerSpec"].get("Healthcheck"))
     return "\n".join(lines) + "\n\n"
 
 
-def _pair(key: str, value: str) -> str:
+def _format_label(key: str, value: str) -> str:
     return f"{key}={value}" if value else key
 
 
-def _mode(mode: Json) -> list[str]:
+def _mode_lines(mode: Json) -> list[str]:
     if "Global" in mode:
         return ["Service Mode:\tGlobal"]
     if "GlobalJob" in mode:
@@ -63,18 +66,18 @@ def _update_status(status: Json | None, now_ns: int) -> list[str]:
         return []
     lines = ["UpdateStatus:", f" State:\t\t{status['State']}"]
     if "StartedAt" in status:
-        lines.append(f" Started:\t{_ago(status['StartedAt'], now_ns)}")
+        lines.append(f" Started:\t{_time_ago(status['StartedAt'], now_ns)}")
     if status["State"] == "completed" and "CompletedAt" in status:
-        lines.append(f" Completed:\t{_ago(status['CompletedAt'], now_ns)}")
+        lines.append(f" Completed:\t{_time_ago(status['CompletedAt'], now_ns)}")
     return [*lines, f" Message:\t{status['Message']}"]
 
 
-def _ago(moment: str, now_ns: int) -> str:
+def _time_ago(moment: str, now_ns: int) -> str:
     at_ns = int(datetime.fromisoformat(moment).timestamp() * NS_PER_SECOND)
     return f"{human_duration(max(0, now_ns - at_ns)).lower()} ago"
 
 
-def _placement(placement: Json) -> list[str]:
+def _placement_lines(placement: Json) -> list[str]:
     lines = ["Placement:"]
     constraints = placement.get("Constraints", [])
     if constraints:
@@ -89,7 +92,7 @@ def _placement(placement: Json) -> list[str]:
     return lines
 
 
-def _update(title: str, order: str, config: Json | None) -> list[str]:
+def _update_lines(title: str, order: str, config: Json | None) -> list[str]:
     if config is None:
         return []
     lines = [f"{title}:", f" Parallelism:\t{config['Parallelism']}"]
@@ -102,7 +105,7 @@ def _update(title: str, order: str, config: Json | None) -> list[str]:
     return [*lines, f" {order}{config['Order']}"]
 
 
-def _container(container: Json) -> list[str]:
+def _container_lines(container: Json) -> list[str]:
     lines = ["ContainerSpec:", f" Image:\t\t{container.get('Image', '')}"]
     for title, key in (("Args", "Args"), ("Env", "Env")):
         if container.get(key):
@@ -113,18 +116,18 @@ def _container(container: Json) -> list[str]:
         lines.append(f" Init:\t\t{str(container['Init']).lower()}")
     if container.get("User"):
         lines.append(f" User: {container['User']}")
-    lines += _capabilities(container)
+    lines += _capability_lines(container)
     if container.get("Sysctls"):
         lines.append("SysCtls:")
         lines += [f" {key}: {value}" for key, value in sorted(container["Sysctls"].items())]
     if container.get("Ulimits"):
         lines.append("Ulimits:")
         lines += [f" {u['Name']}: {u['Soft']}:{u['Hard']}" for u in container["Ulimits"]]
-    lines += _mounts(container.get("Mounts", []))
-    return lines + _files(container, "Config") + _files(container, "Secret")
+    lines += _mount_lines(container.get("Mounts", []))
+    return lines + _reference_lines(container, "Config") + _reference_lines(container, "Secret")
 
 
-def _capabilities(container: Json) -> list[str]:
+def _capability_lines(container: Json) -> list[str]:
     add, drop = container.get("CapabilityAdd"), container.get("CapabilityDrop")
     lines = ["Capabilities:"] if add or drop else []
     if add:
@@ -134,7 +137,7 @@ def _capabilities(container: Json) -> list[str]:
     return lines
 
 
-def _files(container: Json, noun: str) -> list[str]:
+def _reference_lines(container: Json, noun: str) -> list[str]:
     lines: list[str] = []
     for reference in container.get(f"{noun}s", []):
         lines += [
@@ -144,7 +147,7 @@ def _files(container: Json, noun: str) -> list[str]:
     return [f"{noun}s:", *lines] if lines else []
 
 
-def _mounts(mounts: Iterable[Json]) -> list[str]:
+def _mount_lines(mounts: Iterable[Json]) -> list[str]:
     lines: list[str] = []
     for mount in mounts:
         lines += [
@@ -166,18 +169,18 @@ def _log_driver(driver: Json | None) -> list[str]:
     return [*lines, ""]
 
 
-def _resources(resources: Json | None) -> list[str]:
+def _resource_lines(resources: Json | None) -> list[str]:
     if resources is None:
         return []
     lines = ["Resources:"]
     for title in ("Reservations", "Limits"):
-        shown = _amounts(resources.get(title, {}))
+        shown = _amount_lines(resources.get(title, {}))
         if shown:
             lines += [f" {title}:", *shown]
     return lines
 
 
-def _amounts(amounts: Json) -> list[str]:
+def _amount_lines(amounts: Json) -> list[str]:
     lines: list[str] = []
     if amounts.get("NanoCPUs"):
         lines.append(f"  CPU:\t\t{format_cpus(amounts['NanoCPUs'])}")
@@ -188,7 +191,7 @@ def _amounts(amounts: Json) -> list[str]:
     return lines
 
 
-def _ports(ports: Iterable[Json]) -> list[str]:
+def _port_lines(ports: Iterable[Json]) -> list[str]:
     lines: list[str] = []
     for port in ports:
         lines += [
@@ -200,7 +203,7 @@ def _ports(ports: Iterable[Json]) -> list[str]:
     return ["Ports:", *lines] if lines else []
 
 
-def _health(health: Json | None) -> list[str]:
+def _health_lines(health: Json | None) -> list[str]:
     if health is None:
         return []
     lines = [
@@ -221,10 +224,10 @@ def secret_text(secret: Json) -> str:
         [
             f"ID:              {secret['ID']}",
             f"Name:              {spec['Name']}",
-            *_file_labels(spec),
+            *_label_lines(spec),
             "Driver:            ",
-            f"Created at:        {_joined_at(secret['CreatedAt'])}",
-            f"Updated at:        {_joined_at(secret['UpdatedAt'])}\n",
+            f"Created at:        {_go_time(secret['CreatedAt'])}",
+            f"Updated at:        {_go_time(secret['UpdatedAt'])}\n",
         ]
     )
 
@@ -235,19 +238,19 @@ def config_text(config: Json) -> str:
         [
             f"ID:\t\t\t{config['ID']}",
             f"Name:\t\t\t{spec['Name']}",
-            *_file_labels(spec),
-            f"Created at:            \t{_joined_at(config['CreatedAt'])}",
-            f"Updated at:            \t{_joined_at(config['UpdatedAt'])}",
+            *_label_lines(spec),
+            f"Created at:            \t{_go_time(config['CreatedAt'])}",
+            f"Updated at:            \t{_go_time(config['UpdatedAt'])}",
             "Data:",
             f"{base64.b64decode(spec['Data']).decode(errors='replace')}\n",
         ]
     )
 
 
-def _file_labels(spec: Json) -> list[str]:
+def _label_lines(spec: Json) -> list[str]:
     if not spec["Labels"]:
         return []
-    return ["Labels:", *(f" - {_pair(k, v)}" for k, v in sorted(spec["Labels"].items()))]
+    return ["Labels:", *(f" - {_format_label(k, v)}" for k, v in sorted(spec["Labels"].items()))]
 
 
 def node_text(node: Json) -> str:
@@ -255,10 +258,13 @@ def node_text(node: Json) -> str:
     platform, resources = description.get("Platform", {}), description.get("Resources", {})
     lines = [f"ID:\t\t\t{node['ID']}"]
     if spec["Labels"]:
-        lines += ["Labels:", *(f" - {_pair(k, v)}" for k, v in sorted(spec["Labels"].items()))]
+        lines += [
+            "Labels:",
+            *(f" - {_format_label(k, v)}" for k, v in sorted(spec["Labels"].items())),
+        ]
     lines += [
         f"Hostname:              \t{description.get('Hostname', '')}",
-        f"Joined at:             \t{_joined_at(node['CreatedAt'])}",
+        f"Joined at:             \t{_go_time(node['CreatedAt'])}",
         "Status:",
         f" State:\t\t\t{status['State'].capitalize()}",
     ]
@@ -267,7 +273,7 @@ def node_text(node: Json) -> str:
     lines.append(f" Availability:         \t{spec['Availability'].capitalize()}")
     if status.get("Addr"):
         lines.append(f" Address:\t\t{status['Addr']}")
-    lines += _manager(node.get("ManagerStatus"))
+    lines += _manager_lines(node.get("ManagerStatus"))
     lines += [
         "Platform:",
         f" Operating System:\t{platform.get('OS', '')}",
@@ -276,18 +282,18 @@ def node_text(node: Json) -> str:
         f" CPUs:\t\t\t{resources.get('NanoCPUs', 0) // NANO_CPUS}",
         f" Memory:\t\t{bytes_size(resources.get('MemoryBytes', 0))}",
     ]
-    lines += _engine(description.get("Engine", {}))
-    lines += _tls(description.get("TLSInfo"))
+    lines += _engine_lines(description.get("Engine", {}))
+    lines += _tls_lines(description.get("TLSInfo"))
     return "\n".join(lines) + "\n"
 
 
-def _joined_at(created_at: str) -> str:
+def _go_time(created_at: str) -> str:
     """As Go prints a time: 2026-11-23 22:21:11.593916809 +0000 utc."""
     day, _, rest = created_at.removesuffix("Z").partition("T")
     return f"{day} {rest} +0000 utc"
 
 
-def _manager(manager: Json | None) -> list[str]:
+def _manager_lines(manager: Json | None) -> list[str]:
     if manager is None:
         return []
     return [
@@ -298,7 +304,7 @@ def _manager(manager: Json | None) -> list[str]:
     ]
 
 
-def _engine(engine: Json) -> list[str]:
+def _engine_lines(engine: Json) -> list[str]:
     lines: list[str] = []
     names: dict[str, list[str]] = {}
     for plugin in engine.get("Plugins", []):
@@ -308,11 +314,14 @@ def _engine(engine: Json) -> list[str]:
     lines.append(f"Engine Version:\t\t{engine.get('EngineVersion', '')}")
     labels = engine.get("Labels", {})
     if labels:
-        lines += ["Engine Labels:", *(f" - {_pair(k, v)}" for k, v in sorted(labels.items()))]
+        lines += [
+            "Engine Labels:",
+            *(f" - {_format_label(k, v)}" for k, v in sorted(labels.items())),
+        ]
     return lines
 
 
-def _tls(tls: Json | None) -> list[str]:
+def _tls_lines(tls: Json | None) -> list[str]:
     if not tls:
         return []
     return [

@@ -99,7 +99,7 @@ class ServiceProgress:
         width = self._width if self._tty else _UNLIMITED_WIDTH
         lines = render(view, width, bars=self._tty)
         if lines != self._shown:
-            self._out.write(_redrawn(self._shown, lines) if self._tty else self._news(lines))
+            self._out.write(_redraw(self._shown, lines) if self._tty else self._new_lines(lines))
             self._out.flush()
             self._shown = lines
 
@@ -109,19 +109,19 @@ class ServiceProgress:
             return
         last = self._shown[-1] if self._shown else ""
         if self._tty and last.startswith("verify: "):
-            self._out.write(_redrawn(self._shown, [*self._shown[:-1], message]))
+            self._out.write(_redraw(self._shown, [*self._shown[:-1], message]))
         else:
             self._out.write(f"{message}\n")
         self._out.flush()
         self._shown = []
 
-    def _news(self, lines: Sequence[str]) -> str:
+    def _new_lines(self, lines: Sequence[str]) -> str:
         """Lines that were not shown in the last view."""
         old = set(self._shown)
         return "".join(f"{line}\n" for line in lines if line not in old)
 
 
-def _redrawn(old: Sequence[str], new: Sequence[str]) -> str:
+def _redraw(old: Sequence[str], new: Sequence[str]) -> str:
     """What to write below `old` lines so that `new` ones stand in their place.
 
     Only lines that differ are written; the cursor is left at the start of the line below.
@@ -146,7 +146,7 @@ def _overall_line(view: ServiceView) -> str:
 def _job_lines(view: ServiceView, bar_length: int) -> list[str]:
     digits = len(str(view.total))
     complete = f"{view.running:>{digits}} out of {view.total} complete"
-    lines = [f"job progress: {complete} {_bar(view.running, view.total, bar_length)}"]
+    lines = [f"job progress: {complete} {_draw_bar(view.running, view.total, bar_length)}"]
     if view.active_max or view.active:
         digits = len(str(max(view.active_max, view.active)))
         lines.append(
@@ -160,7 +160,7 @@ def _slot_line(slot: SlotView, job: bool, bar_length: int, longest: int) -> str:
         return f"{slot.name}: {_one_line(slot.error, longest)}"
     if slot.state not in _STEPS:
         return f"{slot.name}: {slot.state}"
-    bar = _bar(_STEPS[slot.state], _JOB_STEPS if job else _SERVICE_STEPS, bar_length)
+    bar = _draw_bar(_STEPS[slot.state], _JOB_STEPS if job else _SERVICE_STEPS, bar_length)
     return f"{slot.name}: {slot.state:<{_STATE_WIDTH}} {bar}"
 
 
@@ -170,7 +170,7 @@ def _bar_length(width: int) -> int:
     return _NARROW_BAR if width >= _WIDTH_FOR_NARROW_BAR else 0
 
 
-def _bar(current: int, total: int, length: int) -> str:
+def _draw_bar(current: int, total: int, length: int) -> str:
     """`[=====>    ]`; empty without a length or a total."""
     if not length or total <= 0:
         return ""

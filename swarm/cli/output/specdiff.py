@@ -21,7 +21,7 @@ _DURATIONS = (
     "Timeout",
     "Window",
 )
-_WORDS: Mapping[str, Callable[[int], str]] = {
+_FORMATTERS: Mapping[str, Callable[[int], str]] = {
     **dict.fromkeys(_DURATIONS, format_duration),
     "MemoryBytes": bytes_size,
     "NanoCPUs": format_cpus,
@@ -47,23 +47,23 @@ class Difference:
         return {"Path": self.path, "Old": self.old, "New": self.new}
 
 
-def differences(old: Json, new: Json) -> list[Difference]:
+def diff_specs(old: Json, new: Json) -> list[Difference]:
     """Every value that is other, in the order of the names; of lists, what came and what went."""
-    return list(_compare((), old, new))
+    return list(_diff_values((), old, new))
 
 
-def _compare(path: tuple[str, ...], old: object, new: object) -> Iterator[Difference]:
+def _diff_values(path: tuple[str, ...], old: object, new: object) -> Iterator[Difference]:
     if old == new:
         return
     if _is_object(old) and _is_object(new):
         before = cast("Json", {} if old is _ABSENT else old)
         after = cast("Json", {} if new is _ABSENT else new)
         for key in sorted({*before, *after}):
-            yield from _compare((*path, key), before.get(key, _ABSENT), after.get(key, _ABSENT))
+            yield from _diff_values((*path, key), before.get(key, _ABSENT), after.get(key, _ABSENT))
     elif _is_list(old) or _is_list(new):
-        yield from _compare_lists(path, _items(old), _items(new))
+        yield from _compare_lists(path, _as_list(old), _as_list(new))
     else:
-        yield Difference(_name(path), _text(path, old), _text(path, new))
+        yield Difference(_format_path(path), _format_value(path, old), _format_value(path, new))
 
 
 def _is_object(value: object) -> bool:
@@ -74,7 +74,7 @@ def _is_list(value: object) -> bool:
     return isinstance(value, list)
 
 
-def _items(value: object) -> list[Any]:
+def _as_list(value: object) -> list[Any]:
     return cast("list[Any]", value) if isinstance(value, list) else []
 
 
@@ -84,21 +84,21 @@ def _compare_lists(
     gone = [item for item in old if item not in new]
     come = [item for item in new if item not in old]
     if not gone and not come:
-        yield Difference(_name(path), _text(path, old), _text(path, new))
+        yield Difference(_format_path(path), _format_value(path, old), _format_value(path, new))
     for item in gone:
-        yield Difference(_name(path), _text(path, item), None)
+        yield Difference(_format_path(path), _format_value(path, item), None)
     for item in come:
-        yield Difference(_name(path), None, _text(path, item))
+        yield Difference(_format_path(path), None, _format_value(path, item))
 
 
-def _name(path: tuple[str, ...]) -> str:
+def _format_path(path: tuple[str, ...]) -> str:
     return ".".join(path[1:] if path[0] == "TaskTemplate" and len(path) > 1 else path)
 
 
-def _text(path: tuple[str, ...], value: object) -> str | None:
+def _format_value(path: tuple[str, ...], value: object) -> str | None:
     if value is _ABSENT or value is None:
         return None
-    words = _WORDS.get(path[-1])
+    words = _FORMATTERS.get(path[-1])
     if words is not None and isinstance(value, int):
         return words(value)
     return value if isinstance(value, str) else json.dumps(value, sort_keys=True)

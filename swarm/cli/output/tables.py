@@ -44,7 +44,7 @@ def print_list(
     `quiet` prints only `quiet_field`, where the format is the default one. Raises CliError for a
     template that is wrong, and then prints nothing.
     """
-    shown = [_shortened(row, columns, no_trunc) for row in rows]
+    shown = [_truncate_row(row, columns, no_trunc) for row in rows]
     chosen = format or _TABLE
     if chosen == _JSON:
         text = "".join(f"{to_json(row)}\n" for row in shown)
@@ -53,7 +53,7 @@ def print_list(
     elif chosen == _TABLE:
         fields = [column.field for column in columns if column.default]
         headers = [column.header for column in columns if column.default]
-        text = tabulate([headers, *([_cell(row.get(f)) for f in fields] for row in shown)])
+        text = tabulate([headers, *([_to_cell(row.get(f)) for f in fields] for row in shown)])
     elif chosen.startswith(_TABLE):
         text = _table_by_template(chosen.removeprefix(_TABLE), shown, columns)
     else:
@@ -100,7 +100,7 @@ def _column_widths(table: Sequence[Sequence[str]]) -> list[list[int]]:
     return widths
 
 
-def _shortened(
+def _truncate_row(
     row: Mapping[str, object], columns: Sequence[Column], no_trunc: bool
 ) -> Mapping[str, object]:
     """The row by field name, as Docker's JSON has it, with values cut where columns say so."""
@@ -112,13 +112,13 @@ def _shortened(
     return shown
 
 
-def _cell(value: object) -> str:
+def _to_cell(value: object) -> str:
     if isinstance(value, bool):
         return str(value).lower()
     return "" if value is None else str(value)
 
 
-def _parse(source: str) -> Template:
+def _parse_template(source: str) -> Template:
     unescaped = source.strip(" ").replace("\\t", "\t").replace("\\n", "\n")
     try:
         return Template.parse(unescaped)
@@ -127,7 +127,7 @@ def _parse(source: str) -> Template:
 
 
 def _lines_by_template(source: str, rows: Sequence[Mapping[str, object]]) -> list[str]:
-    template = _parse(source)
+    template = _parse_template(source)
     try:
         return [template.render(row, strict=True) for row in rows]
     except TemplateError as error:
@@ -141,17 +141,17 @@ def _bad_template(error: TemplateError) -> CliError:
 def _table_by_template(
     source: str, rows: Sequence[Mapping[str, object]], columns: Sequence[Column]
 ) -> str:
-    lines = [_header(source, columns), *_lines_by_template(source, rows)]
+    lines = [_render_header(source, columns), *_lines_by_template(source, rows)]
     return tabulate(cells.split("\t") for line in lines for cells in line.split("\n"))
 
 
-def _header(source: str, columns: Sequence[Column]) -> str:
+def _render_header(source: str, columns: Sequence[Column]) -> str:
     """The template applied to the columns' headers, with functions that leave them as they are."""
     headers: dict[str, object] = {column.field: column.header for column in columns}
     headers["Label"] = _label_header
     functions: dict[str, Callable[..., Any]] = dict.fromkeys(_SHAPING_FUNCTIONS, _first_text)
     try:
-        return _parse(source).render(headers, functions=functions)
+        return _parse_template(source).render(headers, functions=functions)
     except TemplateError:
         return ""
 

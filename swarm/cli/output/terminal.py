@@ -15,7 +15,7 @@ from swarm.cli.framework.errors import EXIT_USAGE, CliError
 DETACH_KEYS = "ctrl-p,ctrl-q"
 # What Ctrl and each of these makes, by its place.
 _CONTROL = "@abcdefghijklmnopqrstuvwxyz[\\]^_"
-_ENDING = (signal.SIGTERM, signal.SIGHUP)
+_FATAL_SIGNALS = (signal.SIGTERM, signal.SIGHUP)
 
 
 class DetachKeys:
@@ -23,23 +23,23 @@ class DetachKeys:
 
     def __init__(self, text: str) -> None:
         """As Docker writes them: "ctrl-p,ctrl-q". Raises CliError."""
-        self._keys = bytes(_key(name, text) for name in text.split(",")) if text else b""
-        self._begun = b""
+        self._keys = bytes(_parse_key(name, text) for name in text.split(",")) if text else b""
+        self._matched = b""
 
     def feed(self, typed: bytes) -> tuple[bytes, bool]:
         """What goes on to the container, and whether it is to be left."""
         passed = bytearray()
         for number in typed:
-            self._begun += bytes((number,))
-            if self._keys and self._begun == self._keys:
+            self._matched += bytes((number,))
+            if self._keys and self._matched == self._keys:
                 return bytes(passed), True
-            while self._begun and not self._keys.startswith(self._begun):
-                passed.append(self._begun[0])
-                self._begun = self._begun[1:]
+            while self._matched and not self._keys.startswith(self._matched):
+                passed.append(self._matched[0])
+                self._matched = self._matched[1:]
         return bytes(passed), False
 
 
-def _key(name: str, text: str) -> int:
+def _parse_key(name: str, text: str) -> int:
     if len(name) == 1 and name.isascii():
         return ord(name)
     control = name.removeprefix("ctrl-")
@@ -52,7 +52,7 @@ def _key(name: str, text: str) -> int:
 
 
 @contextmanager
-def raw(descriptor: int) -> Generator[None]:
+def raw_mode(descriptor: int) -> Generator[None]:
     """Every key is passed on as it is, Ctrl-C too; as it was on every way out, a signal's too."""
     saved = termios.tcgetattr(descriptor)
 
@@ -64,7 +64,7 @@ def raw(descriptor: int) -> Generator[None]:
         signal.signal(number, signal.SIG_DFL)
         os.kill(os.getpid(), number)
 
-    handlers = {number: signal.signal(number, end) for number in _ENDING}
+    handlers = {number: signal.signal(number, end) for number in _FATAL_SIGNALS}
     tty.setraw(descriptor, termios.TCSADRAIN)
     try:
         yield
@@ -74,7 +74,7 @@ def raw(descriptor: int) -> Generator[None]:
             signal.signal(number, handler)
 
 
-def size() -> tuple[int, int] | None:
+def get_size() -> tuple[int, int] | None:
     """Rows and columns of the terminal that is written to, or typed at; None: there is none."""
     for stream in (sys.stdout, sys.stdin):
         try:
@@ -86,11 +86,11 @@ def size() -> tuple[int, int] | None:
 
 
 @contextmanager
-def woken_by_resize() -> Generator[int]:
+def resize_pipe() -> Generator[int]:
     """A descriptor that something can be read of when the size has changed."""
     reading, writing = os.pipe()
     os.set_blocking(writing, False)
-    handler = signal.signal(signal.SIGWINCH, _wake)
+    handler = signal.signal(signal.SIGWINCH, _ignore_signal)
     before = signal.set_wakeup_fd(writing, warn_on_full_buffer=False)
     try:
         yield reading
@@ -100,5 +100,5 @@ def woken_by_resize() -> Generator[int]:
         os.close(writing)
 
 
-def _wake(_number: int, _frame: object) -> None:
+def _ignore_signal(_number: int, _frame: object) -> None:
     """The signal's byte in the pipe is all that is wanted of it."""

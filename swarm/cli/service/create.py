@@ -98,23 +98,23 @@ def _create_flags(command: Command) -> Command:
 @click.pass_obj
 def create(session: Session, image: str, command: tuple[str, ...], **flags: Any) -> int | None:
     check_format(flags["plan"], flags["format"])
-    flags["env"] = variables_of(flags, session.environment)
+    flags["env"] = read_env_flags(flags, session.environment)
     flags["name"] = flags["name"] or random_name()
     try:
         spec = create_spec(flags, image, command)
     except SpecError as error:
         raise CliError(str(error)) from error
 
-    from swarm.api.v1.control_pb2 import CreateServiceRequest, PlannedChange
+    from swarm import api
     from swarm.cli.client.client import new_request_id
     from swarm.cli.client.registry_logins import registry_auth
     from swarm.cli.service.plan import show_plan
     from swarm.cli.service.wait import wait_for_service
 
-    request = CreateServiceRequest(request_id=new_request_id(), spec=spec)
+    request = api.CreateServiceRequest(request_id=new_request_id(), spec=spec)
     if flags["plan"]:
         # --check-index has nothing to add: a service of that name is refused anyway.
-        change = PlannedChange(create_service=request)
+        change = api.PlannedChange(create_service=request)
         return show_plan(session.client, [change], flags["format"])
     if flags["with_registry_auth"]:
         request.registry_auth = registry_auth(session.environment, image)
@@ -134,7 +134,7 @@ def create(session: Session, image: str, command: tuple[str, ...], **flags: Any)
     return None
 
 
-def variables_of(flags: Mapping[str, Any], environment: Mapping[str, str]) -> list[str]:
+def read_env_flags(flags: Mapping[str, Any], environment: Mapping[str, str]) -> list[str]:
     """Variables of the files, then those of the command line. Raises CliError."""
     variables: list[str] = []
     for name in flags["env_file"]:

@@ -5,27 +5,27 @@ Source: docker/cli opts/swarmopts/secret.go and config.go, whose words the error
 
 from __future__ import annotations
 
-from swarm.api.v1.service_pb2 import ConfigReference, FileTarget, SecretReference
+from swarm import api
 from swarm.cli.service.values import comma_separated
 
-_MODE = 0o444
+_DEFAULT_MODE = 0o444
 
 
-def parse_secret(text: str) -> SecretReference:
+def parse_secret(text: str) -> api.SecretReference:
     """ "NAME" or "source=NAME,target=FILE,uid=1,gid=1,mode=0400". Raises ValueError."""
-    name, file = _parse("secret", text)
-    return SecretReference(secret_name=name, file=file)
+    name, file = _parse_reference("secret", text)
+    return api.SecretReference(secret_name=name, file=file)
 
 
-def parse_config(text: str) -> ConfigReference:
+def parse_config(text: str) -> api.ConfigReference:
     """ "NAME" or "source=NAME,target=/FILE,uid=1,gid=1,mode=0400". Raises ValueError."""
-    name, file = _parse("config", text)
-    return ConfigReference(config_name=name, file=file)
+    name, file = _parse_reference("config", text)
+    return api.ConfigReference(config_name=name, file=file)
 
 
-def _parse(noun: str, text: str) -> tuple[str, FileTarget]:
+def _parse_reference(noun: str, text: str) -> tuple[str, api.FileTarget]:
     fields = comma_separated(text)
-    file = FileTarget(mode=_MODE)
+    file = api.FileTarget(mode=_DEFAULT_MODE)
     name = ""
     for field in fields:
         key, equals, value = field.partition("=")
@@ -40,11 +40,11 @@ def _parse(noun: str, text: str) -> tuple[str, FileTarget]:
             case "target":
                 file.name = value
             case "uid":
-                file.uid = _number(key, value)
+                file.uid = _parse_id(key, value)
             case "gid":
-                file.gid = _number(key, value)
+                file.gid = _parse_id(key, value)
             case "mode":
-                file.mode = _mode(value)
+                file.mode = _parse_mode(value)
             case _:
                 raise ValueError(f"invalid field in {noun} request: {key}")
     if not name:
@@ -53,13 +53,13 @@ def _parse(noun: str, text: str) -> tuple[str, FileTarget]:
     return name, file
 
 
-def _number(key: str, text: str) -> int:
+def _parse_id(key: str, text: str) -> int:
     if not (text.isascii() and text.isdigit()) or int(text[:11]) >= 2**32:
         raise ValueError(f"invalid {key} specified: {text} is not a number")
     return int(text)
 
 
-def _mode(text: str) -> int:
+def _parse_mode(text: str) -> int:
     try:
         mode = int(text, 8)
     except ValueError:

@@ -53,7 +53,7 @@ def _waiting_time(text: str) -> int:
     return _positive_duration(f"{text}s" if text.isascii() and text.isdigit() else text)
 
 
-def _revision(text: str) -> int:
+def _parse_revision(text: str) -> int:
     number = UINT.convert(text, None, None)
     if not number:
         raise ValueError("revisions are counted from 1")
@@ -76,7 +76,7 @@ ADDRESS = Value("list", parse_address)
 DOMAIN = Value("list", parse_domain)
 CONFIG = Value("config", parse_config)
 SECRET = Value("secret", parse_secret)
-REVISION = Value("uint", _revision)
+REVISION = Value("uint", _parse_revision)
 CAPABILITY = Value("list", parse_capability)
 
 _DURATION_UNITS = "(ns|us|ms|s|m|h)"
@@ -221,11 +221,11 @@ def _health_flags() -> tuple[Decorator, ...]:
     )
 
 
-def _swap(text: str) -> int:
+def _parse_swap(text: str) -> int:
     return -1 if text == "-1" else parse_bytes(text)
 
 
-SWAP = Value("bytes", _swap)
+SWAP = Value("bytes", _parse_swap)
 
 
 def _small_count(text: str) -> int:

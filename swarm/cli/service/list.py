@@ -8,7 +8,7 @@ from typing import Any
 
 import click
 
-from swarm.api.v1 import control_pb2 as pb
+from swarm import api
 from swarm.cli.client.client import find_each
 from swarm.cli.framework.command import DockerCommand
 from swarm.cli.framework.errors import CliError
@@ -23,7 +23,7 @@ from swarm.cli.framework.flags import (
 )
 from swarm.cli.framework.session import Session
 from swarm.cli.output.inspect import print_inspect
-from swarm.cli.output.names import display_image, has_label, natural
+from swarm.cli.output.names import display_image, has_label, natural_key
 from swarm.cli.output.ports import display_ports
 from swarm.cli.output.pretty import service_text
 from swarm.cli.output.tables import Column, print_list
@@ -50,26 +50,26 @@ _COLUMNS = (
 def ls(session: Session, filter: tuple[str, ...], format: str | None, quiet: bool) -> None:  # noqa: A002
     filters = parse_filters(filter, FILTERS)
     services = session.client.ask(
-        lambda stubs: stubs.control.ListServices, pb.ListServicesRequest()
+        lambda stubs: stubs.control.ListServices, api.ListServicesRequest()
     ).services
     print_services(services, filters, format=format, quiet=quiet)
 
 
 def print_services(
-    services: Iterable[pb.ServiceView],
+    services: Iterable[api.ServiceView],
     filters: Mapping[str, Sequence[str]],
     *,
     format: str | None,  # noqa: A002 - the flag's name
     quiet: bool,
 ) -> None:
     """Those that the filters let through, by name."""
-    chosen = [view for view in services if is_chosen(view, filters)]
-    chosen.sort(key=lambda view: natural(view.service.name))
-    print_list([_row(view) for view in chosen], _COLUMNS, format=format, quiet=quiet)
+    chosen = [view for view in services if matches_filters(view, filters)]
+    chosen.sort(key=lambda view: natural_key(view.service.name))
+    print_list([_service_row(view) for view in chosen], _COLUMNS, format=format, quiet=quiet)
     _warn_of_quarantine(chosen)
 
 
-def _warn_of_quarantine(services: Iterable[pb.ServiceView]) -> None:
+def _warn_of_quarantine(services: Iterable[api.ServiceView]) -> None:
     """Say beside the table, for which it is too long, why services are left alone."""
     for view in services:
         if view.service.HasField("quarantine"):
@@ -77,22 +77,22 @@ def _warn_of_quarantine(services: Iterable[pb.ServiceView]) -> None:
             click.echo(f"WARNING: service {view.service.name} is {reason}", err=True)
 
 
-def _row(view: pb.ServiceView) -> dict[str, object]:
+def _service_row(view: api.ServiceView) -> dict[str, object]:
     return {
         "ID": view.service.id,
         "Name": view.service.name,
-        "Mode": _mode(view),
-        "Replicas": _replicas(view),
+        "Mode": _mode_name(view),
+        "Replicas": _format_replicas(view),
         "Image": display_image(view.spec.task.container.image),
         "Ports": display_ports(view.service.ports),
     }
 
 
-def _mode(view: pb.ServiceView) -> str:
+def _mode_name(view: api.ServiceView) -> str:
     return (view.spec.WhichOneof("mode") or "replicated").replace("_", " ")
 
 
-def _replicas(view: pb.ServiceView) -> str:
+def _format_replicas(view: api.ServiceView) -> str:
     text = f"{view.running_tasks}/{view.desired_tasks}"
     if view.service.HasField("quarantine"):
         return f"{text} (quarantine)"
@@ -103,11 +103,11 @@ def _replicas(view: pb.ServiceView) -> str:
         total = view.desired_tasks + view.completed_tasks
         return f"{text} ({view.completed_tasks}/{total} completed)"
     maximum = view.spec.task.placement.max_replicas_per_node
-    is_replicated = _mode(view) == "replicated"
+    is_replicated = _mode_name(view) == "replicated"
     return f"{text} (max {maximum} per node)" if maximum and is_replicated else text
 
 
-def is_chosen(view: pb.ServiceView, filters: Mapping[str, Sequence[str]]) -> bool:
+def matches_filters(view: api.ServiceView, filters: Mapping[str, Sequence[str]]) -> bool:
     """Do all filters of `ls` let it through?"""
     ids, names = filters.get("id", ()), filters.get("name", ())
     if ids and not view.service.id.startswith(tuple(ids)):
@@ -115,7 +115,7 @@ def is_chosen(view: pb.ServiceView, filters: Mapping[str, Sequence[str]]) -> boo
     if names and not view.service.name.startswith(tuple(names)):
         return False
     modes = filters.get("mode", ())
-    if modes and _mode(view).replace(" ", "-") not in modes:
+    if modes and _mode_name(view).replace(" ", "-") not in modes:
         return False
     labels = view.spec.annotations.labels
     return all(has_label(labels, text) for text in filters.get("label", ()))
@@ -131,9 +131,9 @@ def is_chosen(view: pb.ServiceView, filters: Mapping[str, Sequence[str]]) -> boo
 @click.argument("services", nargs=-1, required=True)
 @click.pass_obj
 def ps(session: Session, services: tuple[str, ...], **flags: Any) -> None:
-    found, errors = _find(session, services)
+    found, errors = _find_services(session, services)
     if found:
-        request = pb.ListTasksRequest(service_ids=[view.service.id for view in found])
+        request = api.ListTasksRequest(service_ids=[view.service.id for view in found])
         list_tasks(session.client, request, **flags)
         _warn_of_quarantine(found)
     if errors:
@@ -152,7 +152,7 @@ def ps(session: Session, services: tuple[str, ...], **flags: Any) -> None:
 @click.pass_obj
 def inspect(session: Session, services: tuple[str, ...], format: str | None, pretty: bool) -> None:  # noqa: A002
     pretty = wants_pretty(pretty, format)
-    found, errors = _find(session, services)
+    found, errors = _find_services(session, services)
     objects = [service_to_json(view) for view in found]
     if not pretty:
         print_inspect(objects, errors, format=format)
@@ -163,11 +163,13 @@ def inspect(session: Session, services: tuple[str, ...], format: str | None, pre
         raise CliError("\n".join(errors))
 
 
-def _find(session: Session, references: Sequence[str]) -> tuple[list[pb.ServiceView], list[str]]:
+def _find_services(
+    session: Session, references: Sequence[str]
+) -> tuple[list[api.ServiceView], list[str]]:
     """Each service once, and a line for each that is not there."""
 
-    def get(reference: str) -> pb.ServiceView:
-        request = pb.GetServiceRequest(reference=reference)
+    def get(reference: str) -> api.ServiceView:
+        request = api.GetServiceRequest(reference=reference)
         return session.client.ask(lambda stubs: stubs.control.GetService, request).service
 
     found, errors = find_each(references, get)

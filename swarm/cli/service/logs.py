@@ -11,14 +11,13 @@ from typing import Any, TextIO
 
 import click
 
-from swarm.api.v1 import control_pb2 as pb
-from swarm.api.v1.logs_pb2 import LOG_STREAM_STDERR, LogLine, LogOptions, LogStream
+from swarm import api
 from swarm.cli.client.client import Client, NotFoundError
 from swarm.cli.framework.command import DockerCommand
 from swarm.cli.framework.errors import CliError
 from swarm.cli.framework.flags import STRING, docker_bool_option, no_trunc_option
 from swarm.cli.framework.session import Session
-from swarm.cli.output.moment import fixed_nano, parse_moment
+from swarm.cli.output.moment import fixed_nano, parse_time
 from swarm.cli.output.names import hostnames
 from swarm.model.units import truncate_id
 
@@ -26,7 +25,7 @@ _LINES_MAX = 2**31 - 1
 
 
 @dataclass(frozen=True)
-class _Prefix:
+class _PrefixOptions:
     """How a line begins."""
 
     raw: bool
@@ -107,8 +106,8 @@ def print_logs(
     good, or `until_stopped` are scaled to 0. Raises CliError."""
     options = log_options(since, until, tail)
     options.follow, options.until_stopped = follow, until_stopped
-    prefix = _Prefix(raw, timestamps, details, not no_task_ids, no_trunc, no_resolve)
-    writer = LogWriter(_Names(client, references, prefix).prefix, raw=raw)
+    prefix = _PrefixOptions(raw, timestamps, details, not no_task_ids, no_trunc, no_resolve)
+    writer = LogWriter(_Prefixer(client, references, prefix).line_prefix, raw=raw)
     for answer in follow_logs(client, references, options):
         writer.write(answer.lines)
         for warning in answer.warnings:
@@ -116,13 +115,13 @@ def print_logs(
     writer.close()
 
 
-def log_options(since: str | None, until: str | None, tail: str) -> LogOptions:
+def log_options(since: str | None, until: str | None, tail: str) -> api.LogOptions:
     """Raises CliError."""
     now_ns = time.time_ns()
-    return LogOptions(
-        tail=_tail(tail),
-        since_ns=parse_moment("since", since, now_ns),
-        until_ns=parse_moment("until", until, now_ns),
+    return api.LogOptions(
+        tail=_parse_tail(tail),
+        since_ns=parse_time("since", since, now_ns),
+        until_ns=parse_time("until", until, now_ns),
         stdout=True,
         stderr=True,
     )
@@ -134,20 +133,20 @@ class LogWriter:
     A line that comes in pieces is one again, unless another line comes between them.
     """
 
-    def __init__(self, prefix: Callable[[LogLine], bytes], *, raw: bool) -> None:
+    def __init__(self, prefix: Callable[[api.LogLine], bytes], *, raw: bool) -> None:
         self._prefix = prefix
         self._raw = raw
-        self._unfinished: LogLine | None = None
+        self._unfinished: api.LogLine | None = None
 
-    def write(self, lines: Iterable[LogLine]) -> None:
+    def write(self, lines: Iterable[api.LogLine]) -> None:
         for stream, run in groupby(lines, lambda line: line.stream):
-            output = _output(stream)
+            output = _output_for(stream)
             for line in run:
                 begun = self._unfinished
                 if begun is None or (begun.task_id, begun.stream) != (line.task_id, line.stream):
                     if begun is not None and not (self._raw and begun.task_id == line.task_id):
-                        _output(begun.stream).buffer.write(b"\n")
-                        _output(begun.stream).flush()
+                        _output_for(begun.stream).buffer.write(b"\n")
+                        _output_for(begun.stream).flush()
                     output.buffer.write(self._prefix(line))
                 output.buffer.write(line.data if line.partial else line.data + b"\n")
                 self._unfinished = line if line.partial else None
@@ -156,15 +155,15 @@ class LogWriter:
     def close(self) -> None:
         """End the last line. Raw output is left as it is."""
         if self._unfinished is not None and not self._raw:
-            _output(self._unfinished.stream).buffer.write(b"\n")
-            _output(self._unfinished.stream).flush()
+            _output_for(self._unfinished.stream).buffer.write(b"\n")
+            _output_for(self._unfinished.stream).flush()
 
 
-def _output(stream: LogStream.ValueType) -> TextIO:
-    return sys.stderr if stream == LOG_STREAM_STDERR else sys.stdout
+def _output_for(stream: api.LogStream.ValueType) -> TextIO:
+    return sys.stderr if stream == api.LOG_STREAM_STDERR else sys.stdout
 
 
-def _tail(text: str) -> int:
+def _parse_tail(text: str) -> int:
     """-1 for all. Raises CliError."""
     if text == "all" or not text:
         return -1
@@ -176,37 +175,37 @@ def _tail(text: str) -> int:
 def follow_logs(
     client: Client,
     references: Sequence[str],
-    options: LogOptions,
-) -> Iterator[pb.ServiceLogsResponse]:
+    options: api.LogOptions,
+) -> Iterator[api.ServiceLogsResponse]:
     """Lines as they come. Where a manager is lost the next is asked for what is not here yet."""
     newest: dict[str, int] = {}
     seen: dict[str, int] = {}
     warned: dict[str, None] = {}
     warned_before: dict[str, None] = {}
 
-    def request() -> pb.ServiceLogsRequest:
+    def next_request() -> api.ServiceLogsRequest:
         seen.update(newest)
         warned_before.update(warned)
         if seen:
             options.since_ns = min(seen.values())
             options.tail = -1
-        return pb.ServiceLogsRequest(references=references, options=options)
+        return api.ServiceLogsRequest(references=references, options=options)
 
-    for answer in client.follow(lambda stubs: stubs.control.ServiceLogs, request):
+    for answer in client.follow(lambda stubs: stubs.control.ServiceLogs, next_request):
         fresh = [line for line in answer.lines if line.timestamp_ns > seen.get(line.task_id, -1)]
         newest.update((line.task_id, line.timestamp_ns) for line in fresh)
         warnings = [text for text in answer.warnings if text not in warned_before]
         warned.update(dict.fromkeys(warnings))
-        yield pb.ServiceLogsResponse(lines=fresh, warnings=warnings)
+        yield api.ServiceLogsResponse(lines=fresh, warnings=warnings)
 
 
 @dataclass
-class _Names:
+class _Prefixer:
     """Prefixes of lines, made once a task."""
 
     client: Client
     references: Sequence[str]
-    options: _Prefix
+    options: _PrefixOptions
     _width: int = 1
     _hostnames: Mapping[str, str] = field(default_factory=dict[str, str])
     _prefixes: dict[str, str] = field(default_factory=dict[str, str])
@@ -216,7 +215,7 @@ class _Names:
         if not (self.options.raw or self.options.no_resolve):
             self._hostnames = hostnames(self.client)
 
-    def prefix(self, line: LogLine) -> bytes:
+    def line_prefix(self, line: api.LogLine) -> bytes:
         text = f"{fixed_nano(line.timestamp_ns)} " if self.options.timestamps else ""
         if not self.options.raw:
             if line.task_id not in self._prefixes:
@@ -226,7 +225,7 @@ class _Names:
 
     def _slot_width(self, reference: str) -> int:
         """Digits of the highest slot. Raises CliError when there is no such service or task."""
-        request = pb.GetServiceRequest(reference=reference)
+        request = api.GetServiceRequest(reference=reference)
         try:
             service = self.client.ask(lambda s: s.control.GetService, request).service
         except NotFoundError:
@@ -234,16 +233,16 @@ class _Names:
         return len(str(service.spec.replicated.replicas))
 
     def _task_slot_width(self, reference: str) -> int:
-        request = pb.GetTaskRequest(reference=reference)
+        request = api.GetTaskRequest(reference=reference)
         try:
             return len(str(self.client.ask(lambda s: s.control.GetTask, request).task.task.slot))
         except NotFoundError as error:
             raise CliError(f"no such task or service: {reference}") from error
 
-    def _task_prefix(self, line: LogLine) -> str:
+    def _task_prefix(self, line: api.LogLine) -> str:
         slot, service = "0", line.task_id
         try:
-            request = pb.GetTaskRequest(reference=line.task_id)
+            request = api.GetTaskRequest(reference=line.task_id)
             task = self.client.ask(lambda s: s.control.GetTask, request).task.task
             slot = str(task.slot)
             service = task.service_id if self.options.no_resolve else task.service_name

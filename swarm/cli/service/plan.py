@@ -6,10 +6,9 @@ from collections.abc import Iterable, Sequence
 
 import click
 
-from swarm.api.v1 import control_pb2 as pb
-from swarm.api.v1.service_pb2 import ServiceSpec
+from swarm import api
 from swarm.cli.client.client import Client
-from swarm.cli.output.specdiff import Difference, differences
+from swarm.cli.output.specdiff import Difference, diff_specs
 from swarm.gotemplate import to_json
 from swarm.model.docker.json_values import Json
 from swarm.model.docker.node import node_spec_to_json
@@ -20,27 +19,27 @@ EXIT_CHANGES = 2
 _LINES_MAX = 50
 
 
-def show_plan(client: Client, changes: Sequence[pb.PlannedChange], format: str | None) -> int:  # noqa: A002
+def show_plan(client: Client, changes: Sequence[api.PlannedChange], format: str | None) -> int:  # noqa: A002
     """Print what the changes would lead to. Returns the exit code."""
-    answer = client.ask(lambda stubs: stubs.control.Plan, pb.PlanRequest(changes=changes))
-    diffs = [_differences(planned) for planned in answer.objects]
+    answer = client.ask(lambda stubs: stubs.control.Plan, api.PlanRequest(changes=changes))
+    diffs = [_diff_specs(planned) for planned in answer.objects]
     has_changes = bool(any(diffs) or answer.tasks_started or answer.tasks_stopped or answer.cut_off)
     if format == "json":
         click.echo(to_json(_to_json(answer, diffs, has_changes), indent=4))
     else:
-        click.echo("\n".join(_text(answer, diffs, has_changes)))
+        click.echo("\n".join(_plan_lines(answer, diffs, has_changes)))
     return EXIT_CHANGES if has_changes else EXIT_NOTHING_TO_DO
 
 
-def _differences(planned: pb.PlannedObject) -> list[Difference]:
+def _diff_specs(planned: api.PlannedObject) -> list[Difference]:
     if planned.HasField("old_node") or planned.HasField("new_node"):
-        return differences(node_spec_to_json(planned.old_node), node_spec_to_json(planned.new_node))
+        return diff_specs(node_spec_to_json(planned.old_node), node_spec_to_json(planned.new_node))
     old = service_spec_to_json(planned.old_service) if planned.HasField("old_service") else {}
     new = service_spec_to_json(planned.new_service) if planned.HasField("new_service") else {}
-    return differences(old, new)
+    return diff_specs(old, new)
 
 
-def _verb(planned: pb.PlannedObject) -> str:
+def _action_of(planned: api.PlannedObject) -> str:
     if planned.HasField("old_node"):
         return "update"
     if not planned.HasField("old_service"):
@@ -48,20 +47,20 @@ def _verb(planned: pb.PlannedObject) -> str:
     return "update" if planned.HasField("new_service") else "remove"
 
 
-def _noun(planned: pb.PlannedObject) -> str:
+def _kind_of(planned: api.PlannedObject) -> str:
     return "node" if planned.HasField("old_node") else "service"
 
 
-def _to_json(answer: pb.PlanResponse, diffs: list[list[Difference]], has_changes: bool) -> Json:
+def _to_json(answer: api.PlanResponse, diffs: list[list[Difference]], has_changes: bool) -> Json:
     return {
         "Index": answer.index,
         "Changes": has_changes,
         "Objects": [
             {
-                "Kind": _noun(planned),
+                "Kind": _kind_of(planned),
                 "ID": planned.id,
                 "Name": planned.name,
-                "Action": _verb(planned),
+                "Action": _action_of(planned),
                 "Differences": [diff.to_json() for diff in found],
             }
             for planned, found in zip(answer.objects, diffs, strict=True)
@@ -75,7 +74,7 @@ def _to_json(answer: pb.PlanResponse, diffs: list[list[Difference]], has_changes
     }
 
 
-def _task_to_json(task: pb.PlannedTask) -> Json:
+def _task_to_json(task: api.PlannedTask) -> Json:
     return {
         "Service": task.service_name,
         "Slot": task.slot,
@@ -84,7 +83,7 @@ def _task_to_json(task: pb.PlannedTask) -> Json:
     }
 
 
-def _waiting_to_json(group: pb.WaitingTasks) -> Json:
+def _waiting_to_json(group: api.WaitingTasks) -> Json:
     return {
         "Service": group.service_name,
         "Tasks": group.tasks,
@@ -95,36 +94,38 @@ def _waiting_to_json(group: pb.WaitingTasks) -> Json:
     }
 
 
-def _text(answer: pb.PlanResponse, diffs: list[list[Difference]], has_changes: bool) -> list[str]:
+def _plan_lines(
+    answer: api.PlanResponse, diffs: list[list[Difference]], has_changes: bool
+) -> list[str]:
     lines: list[str] = []
     for planned, all_found in zip(answer.objects, diffs, strict=True):
-        found = _chosen(all_found) if _verb(planned) == "create" else all_found
+        found = _omit_defaults(all_found) if _action_of(planned) == "create" else all_found
         if found:
-            lines.append(f"{_verb(planned)} {_noun(planned)} {planned.name}")
+            lines.append(f"{_action_of(planned)} {_kind_of(planned)} {planned.name}")
             lines += [f"  {diff}" for diff in found]
         else:
-            lines.append(f"{_noun(planned)} {planned.name}: no changes")
+            lines.append(f"{_kind_of(planned)} {planned.name}: no changes")
     if answer.started or answer.stopped or answer.waiting:
         lines += ["", "tasks"]
-        lines += _tasks("+", "start", answer.started, answer.tasks_started)
-        lines += _tasks("-", "stop", answer.stopped, answer.tasks_stopped)
+        lines += _task_lines("+", "start", answer.started, answer.tasks_started)
+        lines += _task_lines("-", "stop", answer.stopped, answer.tasks_stopped)
         lines += waiting_lines(answer.waiting, "  ! ")
-    lines += ["", _summary(answer, has_changes)]
+    lines += ["", _summary_line(answer, has_changes)]
     return lines
 
 
-def _chosen(found: list[Difference]) -> list[Difference]:
+def _omit_defaults(found: list[Difference]) -> list[Difference]:
     """Of a new service, without what every service has that nobody gave another value."""
     from swarm.manager.core.validate.service_spec import with_defaults
 
-    nobodys = ServiceSpec()
+    nobodys = api.ServiceSpec()
     nobodys.task.container.init = False
-    by_default = differences({}, service_spec_to_json(with_defaults(nobodys)))
+    by_default = diff_specs({}, service_spec_to_json(with_defaults(nobodys)))
     return [difference for difference in found if difference not in by_default]
 
 
-def _tasks(sign: str, verb: str, tasks: Sequence[pb.PlannedTask], total: int) -> list[str]:
-    names = [_name(task.service_name, task.slot) for task in tasks[:_LINES_MAX]]
+def _task_lines(sign: str, verb: str, tasks: Sequence[api.PlannedTask], total: int) -> list[str]:
+    names = [_task_name(task.service_name, task.slot) for task in tasks[:_LINES_MAX]]
     width = max(map(len, names), default=0)
     lines = [
         f"  {sign} {name:{width}}  {verb}s on {task.hostname}"
@@ -135,11 +136,11 @@ def _tasks(sign: str, verb: str, tasks: Sequence[pb.PlannedTask], total: int) ->
     return lines
 
 
-def waiting_lines(groups: Iterable[pb.WaitingTasks], margin: str) -> list[str]:
+def waiting_lines(groups: Iterable[api.WaitingTasks], margin: str) -> list[str]:
     """Tasks without a node, and why each node refuses them."""
     lines: list[str] = []
     for group in groups:
-        shown = ", ".join(_name(group.service_name, slot) for slot in group.slots[:5])
+        shown = ", ".join(_task_name(group.service_name, slot) for slot in group.slots[:5])
         more = group.tasks - min(len(group.slots), 5)
         suffix = f" and {more} more" if more else ""
         fits = "fits" if group.tasks == 1 else "fit"
@@ -156,11 +157,11 @@ def waiting_lines(groups: Iterable[pb.WaitingTasks], margin: str) -> list[str]:
     return lines
 
 
-def _name(service: str, slot: int) -> str:
+def _task_name(service: str, slot: int) -> str:
     return f"{service}.{slot}" if slot else service
 
 
-def _summary(answer: pb.PlanResponse, has_changes: bool) -> str:
+def _summary_line(answer: api.PlanResponse, has_changes: bool) -> str:
     if not has_changes:
         return f"Nothing to do (index {answer.index})."
     waiting = sum(group.tasks for group in answer.waiting)

@@ -7,13 +7,7 @@ from __future__ import annotations
 
 import re
 
-from swarm.api.v1.types_pb2 import (
-    PROTOCOL_TCP,
-    PUBLISH_MODE_INGRESS,
-    PortConfig,
-    Protocol,
-    PublishMode,
-)
+from swarm import api
 from swarm.cli.service.values import comma_separated
 from swarm.model.docker.json_values import ApiError
 from swarm.model.docker.words import PROTOCOL, PUBLISH_MODE
@@ -22,7 +16,7 @@ _PORT_MAX = 65_535
 _LONG_SYNTAX = re.compile(r"\w+=\w+(,\w+=\w+)*")
 
 
-def parse_publish(text: str) -> list[PortConfig]:
+def parse_publish(text: str) -> list[api.PortConfig]:
     """The ports of one flag: "8080:80/tcp", "8000-8002:80-82", "target=80,mode=host".
 
     Raises ValueError.
@@ -30,17 +24,17 @@ def parse_publish(text: str) -> list[PortConfig]:
     return [_parse_long(text)] if _LONG_SYNTAX.search(text) else _parse_short(text)
 
 
-def _parse_long(text: str) -> PortConfig:
-    port = PortConfig(protocol=PROTOCOL_TCP, publish_mode=PUBLISH_MODE_INGRESS)
+def _parse_long(text: str) -> api.PortConfig:
+    port = api.PortConfig(protocol=api.PROTOCOL_TCP, publish_mode=api.PUBLISH_MODE_INGRESS)
     for field in comma_separated(text):
         key, equals, value = field.lower().partition("=")
         if not equals or not key:
             raise ValueError(f"invalid field: {field}")
         match key:
             case "protocol":
-                port.protocol = _protocol(value, f"invalid protocol value '{value}'")
+                port.protocol = _parse_protocol(value, f"invalid protocol value '{value}'")
             case "mode":
-                port.publish_mode = _mode(value)
+                port.publish_mode = _parse_mode(value)
             case "target":
                 port.target_port = _long_number("target", value)
             case "published":
@@ -52,16 +46,16 @@ def _parse_long(text: str) -> PortConfig:
     return port
 
 
-def _protocol(word: str, complaint: str) -> Protocol.ValueType:
+def _parse_protocol(word: str, complaint: str) -> api.Protocol.ValueType:
     try:
-        return PROTOCOL.member(word)
+        return PROTOCOL.value_of(word)
     except ApiError:
         raise ValueError(complaint) from None
 
 
-def _mode(word: str) -> PublishMode.ValueType:
+def _parse_mode(word: str) -> api.PublishMode.ValueType:
     try:
-        return PUBLISH_MODE.member(word)
+        return PUBLISH_MODE.value_of(word)
     except ApiError:
         raise ValueError(
             f"invalid publish mode value ({word}): must be either 'ingress' or 'host'"
@@ -69,19 +63,19 @@ def _mode(word: str) -> PublishMode.ValueType:
 
 
 def _long_number(name: str, text: str) -> int:
-    number = _number(text)
+    number = _parse_port(text)
     if number is None:
         reason = "value out of range" if _is_digits(text) else "invalid syntax"
         raise ValueError(f"invalid {name} port ({text}): value must be an integer: {reason}")
     return number
 
 
-def _parse_short(text: str) -> list[PortConfig]:
+def _parse_short(text: str) -> list[api.PortConfig]:
     ports, slash, protocol_word = text.partition("/")
     address, _, rest = ports.rpartition(":")
     host_ip, _, published_text = address.rpartition(":")
     target_text = rest
-    protocol = _protocol(
+    protocol = _parse_protocol(
         protocol_word.lower() if slash else "tcp", f"invalid proto: {protocol_word}"
     )
     if host_ip:
@@ -90,20 +84,20 @@ def _parse_short(text: str) -> list[PortConfig]:
         raise ValueError("hostip is not supported")
     if not target_text:
         raise ValueError(f"no port specified: {text}<empty>")
-    targets = _range("containerPort", target_text)
-    published = _range("hostPort", published_text) if published_text else range(0)
+    targets = _parse_range("containerPort", target_text)
+    published = _parse_range("hostPort", published_text) if published_text else range(0)
     return [
-        PortConfig(
+        api.PortConfig(
             protocol=protocol,
             target_port=target,
             published_port=number,
-            publish_mode=PUBLISH_MODE_INGRESS,
+            publish_mode=api.PUBLISH_MODE_INGRESS,
         )
-        for target, number in _paired(targets, published, target_text, published_text)
+        for target, number in _pair_ports(targets, published, target_text, published_text)
     ]
 
 
-def _paired(
+def _pair_ports(
     targets: range, published: range, target_text: str, published_text: str
 ) -> list[tuple[int, int]]:
     if not published:
@@ -117,16 +111,16 @@ def _paired(
     )
 
 
-def _range(name: str, text: str) -> range:
+def _parse_range(name: str, text: str) -> range:
     first_text, dash, last_text = text.partition("-")
-    first = _number(first_text)
-    last = _number(last_text) if dash else first
+    first = _parse_port(first_text)
+    last = _parse_port(last_text) if dash else first
     if first is None or last is None or last < first:
         raise ValueError(f"invalid {name}: {text}")
     return range(first, last + 1)
 
 
-def _number(text: str) -> int | None:
+def _parse_port(text: str) -> int | None:
     if not _is_digits(text) or len(text) > 5:
         return None
     number = int(text)

@@ -9,21 +9,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any, Literal
 
-from swarm.api.v1.service_pb2 import (
-    ContainerSpec,
-    DnsConfig,
-    EndpointSpec,
-    HealthCheck,
-    LogDriver,
-    Placement,
-    PlacementPreference,
-    ResourceRequirements,
-    RestartPolicy,
-    ServiceSpec,
-    TaskSpec,
-    UpdateConfig,
-)
-from swarm.api.v1.types_pb2 import Annotations, Resources
+from swarm import api
 from swarm.cli.service.values import effective_capabilities, merge_env, to_map
 from swarm.model.docker.json_values import ApiError
 from swarm.model.docker.words import (
@@ -45,23 +31,23 @@ class SpecError(ValueError):
     """Flags that don't go together; one line."""
 
 
-def create_spec(flags: Flags, image: str, command: Sequence[str]) -> ServiceSpec:
+def create_spec(flags: Flags, image: str, command: Sequence[str]) -> api.ServiceSpec:
     """The spec that the flags of `service create` ask for. Raises SpecError."""
-    spec = ServiceSpec(
-        annotations=Annotations(name=flags["name"] or "", labels=to_map(flags["label"])),
-        task=TaskSpec(
+    spec = api.ServiceSpec(
+        annotations=api.Annotations(name=flags["name"] or "", labels=to_map(flags["label"])),
+        task=api.TaskSpec(
             container=_container(flags, image, command),
             resources=_resources(flags),
-            placement=Placement(
+            placement=api.Placement(
                 constraints=flags["constraint"],
                 preferences=[
-                    PlacementPreference(spread_descriptor=spread)
+                    api.PlacementPreference(spread_descriptor=spread)
                     for spread in flags["placement_pref"]
                 ],
                 max_replicas_per_node=flags["replicas_max_per_node"] or 0,
             ),
         ),
-        endpoint=EndpointSpec(
+        endpoint=api.EndpointSpec(
             ports=[port for ports in flags["publish"] for port in ports],
         ),
     )
@@ -74,9 +60,9 @@ def create_spec(flags: Flags, image: str, command: Sequence[str]) -> ServiceSpec
     return spec
 
 
-def _container(flags: Flags, image: str, command: Sequence[str]) -> ContainerSpec:
+def _container(flags: Flags, image: str, command: Sequence[str]) -> api.ContainerSpec:
     add, drop = effective_capabilities(flags["cap_add"], flags["cap_drop"])
-    container = ContainerSpec(
+    container = api.ContainerSpec(
         image=image,
         args=command,
         command=flags["entrypoint"] or (),
@@ -87,7 +73,7 @@ def _container(flags: Flags, image: str, command: Sequence[str]) -> ContainerSpe
         secrets=flags["secret"],
         configs=flags["config"],
         hosts=flags["host"],
-        dns=DnsConfig(
+        dns=api.DnsConfig(
             nameservers=flags["dns"], search=flags["dns_search"], options=flags["dns_option"]
         ),
         capability_add=add,
@@ -115,18 +101,18 @@ _SCALARS = {
 }
 
 
-def apply_scalars(container: ContainerSpec, flags: Flags) -> None:
+def apply_scalars(container: api.ContainerSpec, flags: Flags) -> None:
     for flag, field in _SCALARS.items():
         if flags[flag] is not None:
             setattr(container, field, flags[flag])
 
 
-def _resources(flags: Flags) -> ResourceRequirements:
-    resources = ResourceRequirements(
-        limits=Resources(
+def _resources(flags: Flags) -> api.ResourceRequirements:
+    resources = api.ResourceRequirements(
+        limits=api.Resources(
             nano_cpus=flags["limit_cpu"] or 0, memory_bytes=flags["limit_memory"] or 0
         ),
-        reservations=Resources(
+        reservations=api.Resources(
             nano_cpus=flags["reserve_cpu"] or 0,
             memory_bytes=flags["reserve_memory"] or 0,
             generic={generic.kind: generic for generic in flags["generic_resource"]}.values(),
@@ -137,7 +123,7 @@ def _resources(flags: Flags) -> ResourceRequirements:
     return resources
 
 
-def apply_swap(resources: ResourceRequirements, flags: Flags) -> None:
+def apply_swap(resources: api.ResourceRequirements, flags: Flags) -> None:
     """A swappiness of -1 is none of its own."""
     if flags["memory_swap"] is not None:
         resources.swap_bytes = flags["memory_swap"]
@@ -148,7 +134,7 @@ def apply_swap(resources: ResourceRequirements, flags: Flags) -> None:
 
 
 def set_mode(
-    spec: ServiceSpec, mode: str | None, replicas: int | None, max_concurrent: int | None
+    spec: api.ServiceSpec, mode: str | None, replicas: int | None, max_concurrent: int | None
 ) -> None:
     """Raises SpecError."""
     if max_concurrent is not None and mode != "replicated-job":
@@ -170,14 +156,14 @@ def set_mode(
             raise SpecError(f"Unknown mode: {mode}, only replicated and global supported")
 
 
-def apply_restart(task: TaskSpec, flags: Flags) -> None:
+def apply_restart(task: api.TaskSpec, flags: Flags) -> None:
     """Raises SpecError."""
     names = ("condition", "delay", "max_attempts", "window")
     typed = {name: flags[f"restart_{name}"] for name in names}
     if all(value is None for value in typed.values()):
         return
     if not task.HasField("restart"):
-        task.restart.CopyFrom(RestartPolicy(delay_ns=RESTART_DELAY_NS))
+        task.restart.CopyFrom(api.RestartPolicy(delay_ns=RESTART_DELAY_NS))
     if typed["condition"] is not None:
         task.restart.condition = _member(RESTART_CONDITION, typed["condition"])
     if typed["delay"] is not None:
@@ -188,15 +174,15 @@ def apply_restart(task: TaskSpec, flags: Flags) -> None:
         task.restart.window_ns = typed["window"]
 
 
-def apply_update(spec: ServiceSpec, which: Literal["update", "rollback"], flags: Flags) -> None:
+def apply_update(spec: api.ServiceSpec, which: Literal["update", "rollback"], flags: Flags) -> None:
     """UpdateConfig, or RollbackConfig. Raises SpecError."""
     names = ("parallelism", "delay", "failure_action", "monitor", "max_failure_ratio", "order")
     typed = {name: flags[f"{which}_{name}"] for name in names}
     if all(value is None for value in typed.values()):
         return
-    config: UpdateConfig = getattr(spec, which)
+    config: api.UpdateConfig = getattr(spec, which)
     if not spec.HasField(which):
-        config.CopyFrom(UpdateConfig(parallelism=1, monitor_ns=UPDATE_MONITOR_NS))
+        config.CopyFrom(api.UpdateConfig(parallelism=1, monitor_ns=UPDATE_MONITOR_NS))
     for name, field in (
         ("parallelism", "parallelism"),
         ("delay", "delay_ns"),
@@ -211,29 +197,29 @@ def apply_update(spec: ServiceSpec, which: Literal["update", "rollback"], flags:
         config.order = _member(UPDATE_ORDER, typed["order"])
 
 
-def apply_endpoint_mode(spec: ServiceSpec, flags: Flags) -> None:
+def apply_endpoint_mode(spec: api.ServiceSpec, flags: Flags) -> None:
     """Raises SpecError."""
     if flags["endpoint_mode"] is not None:
         spec.endpoint.mode = _member(ENDPOINT_MODE, flags["endpoint_mode"].lower())
 
 
-def apply_log_driver(task: TaskSpec, flags: Flags) -> None:
+def apply_log_driver(task: api.TaskSpec, flags: Flags) -> None:
     """Options replace all there were. Raises SpecError."""
     if flags["log_driver"]:
         options = to_map(flags["log_opt"])
-        task.log_driver.CopyFrom(LogDriver(name=flags["log_driver"], options=options))
+        task.log_driver.CopyFrom(api.LogDriver(name=flags["log_driver"], options=options))
     elif flags["log_opt"]:
         raise SpecError("--log-opt needs --log-driver")
 
 
-def apply_health(container: ContainerSpec, flags: Flags) -> None:
+def apply_health(container: api.ContainerSpec, flags: Flags) -> None:
     """Raises SpecError."""
     typed = {name: flags[f"health_{name}"] for name in _HEALTH_FLAGS}
     changed = any(value is not None for value in typed.values())
     if flags["no_healthcheck"]:
         if changed:
             raise SpecError("--no-healthcheck conflicts with --health-* options")
-        container.health_check.CopyFrom(HealthCheck(test=["NONE"]))
+        container.health_check.CopyFrom(api.HealthCheck(test=["NONE"]))
         return
     if not changed and flags["no_healthcheck"] is None:
         return

@@ -9,17 +9,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, MutableMapping, Sequence
 from typing import Any, TypeVar
 
-from swarm.api.v1.service_pb2 import (
-    ConfigReference,
-    ContainerSpec,
-    Mount,
-    Placement,
-    PlacementPreference,
-    SecretReference,
-    ServiceSpec,
-    TaskSpec,
-)
-from swarm.api.v1.types_pb2 import PortConfig
+from swarm import api
 from swarm.cli.service.spec import (
     Flags,
     SpecError,
@@ -35,12 +25,12 @@ from swarm.cli.service.values import to_map, updated_capabilities
 from swarm.model.docker.words import PROTOCOL, PUBLISH_MODE
 from swarm.model.file_target import target_path
 
-_Reference = TypeVar("_Reference", SecretReference, ConfigReference)
+_Reference = TypeVar("_Reference", api.SecretReference, api.ConfigReference)
 
 
-def update_spec(spec: ServiceSpec, flags: Flags) -> ServiceSpec:
+def update_spec(spec: api.ServiceSpec, flags: Flags) -> api.ServiceSpec:
     """A changed copy of `spec`. Raises SpecError."""
-    new = ServiceSpec()
+    new = api.ServiceSpec()
     new.CopyFrom(spec)
     _update_map(new.annotations.labels, flags["label_add"], flags["label_rm"])
     _update_container(new.task.container, flags)
@@ -61,7 +51,7 @@ def update_spec(spec: ServiceSpec, flags: Flags) -> ServiceSpec:
     return new
 
 
-def removals_without_effect(spec: ServiceSpec, flags: Flags) -> list[str]:
+def removals_without_effect(spec: api.ServiceSpec, flags: Flags) -> list[str]:
     """Return the `--*-rm` flags that name nothing in `spec`, as a user types them: "--env-rm A".
 
     Docker's client ignores such a flag.
@@ -83,19 +73,19 @@ def removals_without_effect(spec: ServiceSpec, flags: Flags) -> list[str]:
     ]
 
 
-def _removal_text(value: str | tuple[str, str] | list[PortConfig]) -> str:
+def _removal_text(value: str | tuple[str, str] | list[api.PortConfig]) -> str:
     if isinstance(value, str):
         return value
     if isinstance(value, list):
-        return ",".join(f"{port.target_port}/{PROTOCOL.word(port.protocol)}" for port in value)
+        return ",".join(f"{port.target_port}/{PROTOCOL.name_of(port.protocol)}" for port in value)
     host, address = value
     return f"{host}:{address}" if address else host
 
 
-def with_replicas(spec: ServiceSpec, replicas: int) -> ServiceSpec:
+def with_replicas(spec: api.ServiceSpec, replicas: int) -> api.ServiceSpec:
     """`spec` with another number of replicas, of a job: completions. Raises SpecError for a
     global service or job."""
-    new = ServiceSpec()
+    new = api.ServiceSpec()
     new.CopyFrom(spec)
     if spec.HasField("replicated_job"):
         new.replicated_job.total_completions = replicas
@@ -106,7 +96,7 @@ def with_replicas(spec: ServiceSpec, replicas: int) -> ServiceSpec:
     return new
 
 
-def _update_container(container: ContainerSpec, flags: Flags) -> None:
+def _update_container(container: api.ContainerSpec, flags: Flags) -> None:
     _update_map(container.labels, flags["container_label_add"], flags["container_label_rm"])
     if flags["image"] is not None:
         container.image = flags["image"]
@@ -139,7 +129,7 @@ def _update_container(container: ContainerSpec, flags: Flags) -> None:
         container.ulimits.extend(kept)
 
 
-def _update_task(task: TaskSpec, flags: Flags) -> None:
+def _update_task(task: api.TaskSpec, flags: Flags) -> None:
     limits = {"nano_cpus": flags["limit_cpu"], "memory_bytes": flags["limit_memory"]}
     reserved = {"nano_cpus": flags["reserve_cpu"], "memory_bytes": flags["reserve_memory"]}
     for resources, values in (("limits", limits), ("reservations", reserved)):
@@ -157,7 +147,7 @@ def _update_task(task: TaskSpec, flags: Flags) -> None:
         task.force_update += 1
 
 
-def _update_generic(task: TaskSpec, flags: Flags) -> None:
+def _update_generic(task: api.TaskSpec, flags: Flags) -> None:
     """Added ones replace those of their kind; removed by kind, whatever the count."""
     added, removed = flags["generic_resource_add"], flags["generic_resource_rm"]
     if not added and not removed:
@@ -172,14 +162,14 @@ def _update_generic(task: TaskSpec, flags: Flags) -> None:
     task.resources.reservations.generic.extend(kept)
 
 
-def _update_placement(placement: Placement, flags: Flags) -> None:
+def _update_placement(placement: api.Placement, flags: Flags) -> None:
     _update_list(placement.constraints, flags["constraint_add"], flags["constraint_rm"])
     if flags["placement_pref_add"] or flags["placement_pref_rm"]:
         removed = set(flags["placement_pref_rm"])
         kept = [p.spread_descriptor for p in placement.preferences]
         spreads = [s for s in kept if s not in removed] + list(flags["placement_pref_add"])
         del placement.preferences[:]
-        placement.preferences.extend(PlacementPreference(spread_descriptor=s) for s in spreads)
+        placement.preferences.extend(api.PlacementPreference(spread_descriptor=s) for s in spreads)
     if flags["replicas_max_per_node"] is not None:
         placement.max_replicas_per_node = flags["replicas_max_per_node"]
 
@@ -218,7 +208,7 @@ def _updated_env(env: Iterable[str], added: Iterable[str], removed: Sequence[str
 
 
 def _update_mounts(
-    container: ContainerSpec, added: Sequence[Mount], removed: Sequence[str]
+    container: api.ContainerSpec, added: Sequence[api.Mount], removed: Sequence[str]
 ) -> None:
     if not added and not removed:
         return
@@ -233,7 +223,7 @@ def _update_mounts(
     container.mounts.extend(kept)
 
 
-def _update_files(container: ContainerSpec, flags: Flags) -> None:
+def _update_files(container: api.ContainerSpec, flags: Flags) -> None:
     """Managers refuse an added file whose target is taken."""
     secrets = _without_files(container.secrets, flags["secret_rm"])
     configs = _without_files(container.configs, flags["config_rm"])
@@ -255,17 +245,17 @@ def _without_files(references: Iterable[_Reference], removed: Iterable[str]) -> 
     return left
 
 
-def _name_and_id(reference: SecretReference | ConfigReference) -> tuple[str, str]:
-    if isinstance(reference, SecretReference):
+def _name_and_id(reference: api.SecretReference | api.ConfigReference) -> tuple[str, str]:
+    if isinstance(reference, api.SecretReference):
         return reference.secret_name, reference.secret_id
     return reference.config_name, reference.config_id
 
 
 def _updated_ports(
-    ports: Iterable[PortConfig],
-    added: Sequence[Sequence[PortConfig]],
-    removed: Sequence[Sequence[PortConfig]],
-) -> list[PortConfig]:
+    ports: Iterable[api.PortConfig],
+    added: Sequence[Sequence[api.PortConfig]],
+    removed: Sequence[Sequence[api.PortConfig]],
+) -> list[api.PortConfig]:
     """Removed are those with the protocol, target and mode of a removal."""
     gone = {_target(port) for group in removed for port in group}
     kept = [port for port in ports if _target(port) not in gone]
@@ -275,10 +265,10 @@ def _updated_ports(
     return [together[text] for text in sorted(together)]
 
 
-def _target(port: PortConfig) -> tuple[int, int, int]:
+def _target(port: api.PortConfig) -> tuple[int, int, int]:
     return port.protocol, port.target_port, port.publish_mode
 
 
-def _port_text(port: PortConfig) -> str:
-    protocol, mode = PROTOCOL.word(port.protocol), PUBLISH_MODE.word(port.publish_mode)
+def _port_text(port: api.PortConfig) -> str:
+    protocol, mode = PROTOCOL.name_of(port.protocol), PUBLISH_MODE.name_of(port.publish_mode)
     return f"{port.published_port}:{port.target_port}/{protocol}/{mode}"

@@ -6,7 +6,7 @@ from typing import Any
 
 import click
 
-from swarm.api.v1 import control_pb2 as pb
+from swarm import api
 from swarm.cli.client.client import find_each
 from swarm.cli.framework.command import DockerGroup
 from swarm.cli.framework.flags import inspect_format_option
@@ -26,7 +26,7 @@ def task() -> None:
 @task_flags
 @click.pass_obj
 def ls(session: Session, **flags: Any) -> None:
-    list_tasks(session.client, pb.ListTasksRequest(), **flags)
+    list_tasks(session.client, api.ListTasksRequest(), **flags)
 
 
 @task.command(
@@ -39,7 +39,7 @@ def ls(session: Session, **flags: Any) -> None:
 @click.pass_obj
 def inspect(session: Session, tasks: tuple[str, ...], format: str | None) -> None:  # noqa: A002
     def get(reference: str) -> Json:
-        request = pb.GetTaskRequest(reference=reference)
+        request = api.GetTaskRequest(reference=reference)
         return task_to_json(session.client.ask(lambda stubs: stubs.control.GetTask, request).task)
 
     objects, errors = find_each(tasks, get)

@@ -6,23 +6,18 @@ import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any
 
-from swarm.api.v1.control_pb2 import (
-    GetNodeRequest,
-    ListTasksRequest,
-    TaskView,
-)
-from swarm.api.v1.task_pb2 import TASK_STATE_RUNNING, Task
+from swarm import api
 from swarm.cli.client.client import Client
 from swarm.cli.framework.flags import (
-    choices,
     docker_bool_option,
+    filter_choices,
     filter_option,
     format_option,
     no_trunc_option,
     parse_filters,
     quiet_option,
 )
-from swarm.cli.output.names import display_image, has_label, hostnames, natural
+from swarm.cli.output.names import display_image, has_label, hostnames, natural_key
 from swarm.cli.output.tables import Column, print_list
 from swarm.model.docker.task import desired_state, error_of, host_ports
 from swarm.model.docker.words import PROTOCOL, TASK_STATE
@@ -67,7 +62,7 @@ def task_flags(command: Callable[..., Any]) -> Callable[..., Any]:
 
 def list_tasks(
     client: Client,
-    request: ListTasksRequest,
+    request: api.ListTasksRequest,
     *,
     filter: Sequence[str],  # noqa: A002 - the flag's name
     **flags: Any,
@@ -82,12 +77,12 @@ def list_tasks(
 
 def node_id(client: Client, reference: str) -> str:
     """Of a node's name, id or its beginning, and of "self". Raises CliError."""
-    request = GetNodeRequest(reference=reference)
+    request = api.GetNodeRequest(reference=reference)
     return client.ask(lambda stubs: stubs.control.GetNode, request).node.node.id
 
 
 def print_tasks(
-    tasks: Iterable[TaskView],
+    tasks: Iterable[api.TaskView],
     nodes: Mapping[str, str],
     *,
     filters: Filters,
@@ -97,24 +92,24 @@ def print_tasks(
     no_resolve: bool,
 ) -> None:
     """`nodes`: their hostnames, by id. Raises CliError for a filter or a format that is wrong."""
-    chosen = filtered(tasks, filters)
-    named = [(_name(view.task, no_resolve), view) for view in chosen]
+    chosen = filter_tasks(tasks, filters)
+    named = [(_task_name(view.task, no_resolve), view) for view in chosen]
     named.sort(key=lambda pair: pair[1].task.meta.created_at_ns, reverse=True)
-    named.sort(key=lambda pair: natural(pair[0]))
+    named.sort(key=lambda pair: natural_key(pair[0]))
     indent = " \\_ " if (format or "table").startswith("table") else ""
     rows: list[dict[str, object]] = []
     previous = None
     for name, view in named:
         shown = f"{indent}{name}" if name == previous else name
         node = view.task.node_id
-        rows.append(_row(view, shown, node if no_resolve else nodes.get(node, node)))
+        rows.append(_task_row(view, shown, node if no_resolve else nodes.get(node, node)))
         previous = name
     print_list(rows, COLUMNS, format=format, quiet=quiet, no_trunc=no_trunc or quiet)
 
 
-def _row(view: TaskView, name: str, node: str) -> dict[str, object]:
+def _task_row(view: api.TaskView, name: str, node: str) -> dict[str, object]:
     task, error = view.task, " ".join(error_of(view.task).split())
-    if view.node_down and task.status.state <= TASK_STATE_RUNNING:
+    if view.node_down and task.status.state <= api.TASK_STATE_RUNNING:
         error = error or "its node is down"
     age_ns = time.time_ns() - task.status.timestamp_ns
     return {
@@ -124,31 +119,31 @@ def _row(view: TaskView, name: str, node: str) -> dict[str, object]:
         "Node": node,
         "DesiredState": desired_state(view).capitalize(),
         "CurrentState": (
-            f"{TASK_STATE.word(task.status.state).capitalize()} "
+            f"{TASK_STATE.name_of(task.status.state).capitalize()} "
             f"{human_duration(max(age_ns, 0)).lower()} ago"
         ),
         "Error": f'"{error}"' if error else "",
         "Ports": ",".join(
-            f"*:{port.published_port}->{port.target_port}/{PROTOCOL.word(port.protocol)}"
+            f"*:{port.published_port}->{port.target_port}/{PROTOCOL.name_of(port.protocol)}"
             for port in host_ports(view)
         ),
     }
 
 
-def _name(task: Task, no_resolve: bool) -> str:
+def _task_name(task: api.Task, no_resolve: bool) -> str:
     service = task.service_id if no_resolve else task.service_name or task.service_id
     return f"{service}.{task.slot or task.node_id}"
 
 
-def filtered(tasks: Iterable[TaskView], filters: Filters) -> list[TaskView]:
+def filter_tasks(tasks: Iterable[api.TaskView], filters: Filters) -> list[api.TaskView]:
     """Those that all filters of `ps` let through; of nodes by their ids."""
-    states = choices(filters, "desired-state", TASK_STATE.all)
+    states = filter_choices(filters, "desired-state", TASK_STATE.all)
     nodes = filters.get("node", ())
     return [
         view
         for view in tasks
-        if _matches(view.task.id, filters.get("id", ()))
-        and _matches(f"{_name(view.task, False)}.{view.task.id}", filters.get("name", ()))
+        if _has_prefix(view.task.id, filters.get("id", ()))
+        and _has_prefix(f"{_task_name(view.task, False)}.{view.task.id}", filters.get("name", ()))
         and (not states or desired_state(view) in states)
         and (not nodes or view.task.node_id in nodes)
         # A task has no labels of its own: Docker looks at those of its service.
@@ -156,5 +151,5 @@ def filtered(tasks: Iterable[TaskView], filters: Filters) -> list[TaskView]:
     ]
 
 
-def _matches(text: str, prefixes: Sequence[str]) -> bool:
+def _has_prefix(text: str, prefixes: Sequence[str]) -> bool:
     return not prefixes or text.startswith(tuple(prefixes))

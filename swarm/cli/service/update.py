@@ -8,11 +8,10 @@ from typing import Any
 
 import click
 
-from swarm.api.v1 import control_pb2 as pb
-from swarm.api.v1.service_pb2 import ServiceSpec
-from swarm.cli.client.client import Client, again_while_outdated, new_request_id
+from swarm import api
+from swarm.cli.client.client import Client, new_request_id, retry_on_conflict
 from swarm.cli.client.registry_logins import registry_auth
-from swarm.cli.framework.command import DockerCommand, changed
+from swarm.cli.framework.command import DockerCommand, was_given
 from swarm.cli.framework.errors import CliError, act_on_each
 from swarm.cli.framework.flags import LIST, STRING, UINT, docker_bool_option
 from swarm.cli.framework.session import Session
@@ -51,7 +50,7 @@ from swarm.cli.service.wait import wait_for_service
 
 _NOT_SCALABLE = "scale can only be used with replicated or replicated-job mode"
 
-Change = Callable[[ServiceSpec], ServiceSpec]
+Change = Callable[[api.ServiceSpec], api.ServiceSpec]
 
 
 def change_service(
@@ -62,7 +61,7 @@ def change_service(
     rollback_to: int = 0,
     check_index: int | None = None,
     login: Callable[[str], str] | None = None,
-) -> pb.UpdateServiceResponse:
+) -> api.UpdateServiceResponse:
     """Read the spec, change it and write it. Do it again if somebody else wrote in between.
 
     Without a `change`, the service returns to revision `rollback_to`, or to its previous spec if
@@ -71,23 +70,23 @@ def change_service(
     Raises CliError; so may `change`.
     """
 
-    def update() -> pb.UpdateServiceResponse:
-        request = _request(client, reference, change, rollback_to, check_index)
+    def try_update() -> api.UpdateServiceResponse:
+        request = _build_request(client, reference, change, rollback_to, check_index)
         if login is not None:
             request.registry_auth = login(request.spec.task.container.image)
         return client.ask(lambda stubs: stubs.control.UpdateService, request)
 
-    return again_while_outdated(update)
+    return retry_on_conflict(try_update)
 
 
-def _request(
+def _build_request(
     client: Client, reference: str, change: Change | None, rollback_to: int, check_index: int | None
-) -> pb.UpdateServiceRequest:
+) -> api.UpdateServiceRequest:
     """From the spec as it is now."""
     found = client.ask(
-        lambda stubs: stubs.control.GetService, pb.GetServiceRequest(reference=reference)
+        lambda stubs: stubs.control.GetService, api.GetServiceRequest(reference=reference)
     ).service
-    return pb.UpdateServiceRequest(
+    return api.UpdateServiceRequest(
         request_id=new_request_id(),
         service_id=found.service.id,
         version=found.service.meta.version,
@@ -98,15 +97,15 @@ def _request(
     )
 
 
-def _planned(
+def _plan_change(
     client: Client,
     reference: str,
     change: Change | None,
     check_index: int | None,
     rollback_to: int = 0,
-) -> pb.PlannedChange:
-    request = _request(client, reference, change, rollback_to, check_index)
-    return pb.PlannedChange(update_service=request)
+) -> api.PlannedChange:
+    request = _build_request(client, reference, change, rollback_to, check_index)
+    return api.PlannedChange(update_service=request)
 
 
 def _update_only_flags(command: Command) -> Command:
@@ -223,12 +222,12 @@ def _pair(name: str, added: Any, removed: Any, adds: str, removes: str) -> tuple
 def update(session: Session, service: str, **flags: Any) -> int | None:
     check_format(flags["plan"], flags["format"])
     if flags["rollback"]:
-        _check_alone(click.get_current_context())
+        _check_rollback_flags(click.get_current_context())
         return _roll_back(session, service, flags)
     flags["env_add"] = resolve_env(flags["env_add"], session.environment)
     without_effect: list[str] = []
 
-    def change(spec: ServiceSpec) -> ServiceSpec:
+    def change(spec: api.ServiceSpec) -> api.ServiceSpec:
         try:
             new = update_spec(spec, flags)
         except SpecError as error:
@@ -238,13 +237,13 @@ def update(session: Session, service: str, **flags: Any) -> int | None:
 
     check_index = flags["check_index"]
     if flags["plan"]:
-        planned = _planned(session.client, service, change, check_index)
+        planned = _plan_change(session.client, service, change, check_index)
         _warn_of_removals(service, without_effect)
         return show_plan(session.client, [planned], flags["format"])
     login = partial(registry_auth, session.environment) if flags["with_registry_auth"] else None
     answer = change_service(session.client, service, change, check_index=check_index, login=login)
     _warn_of_removals(service, without_effect)
-    _report(session.client, service, answer, flags)
+    _report_update(session.client, service, answer, flags)
     return None
 
 
@@ -254,10 +253,10 @@ def _warn_of_removals(service: str, without_effect: Sequence[str]) -> None:
         click.echo(text, err=True)
 
 
-def _report(
+def _report_update(
     client: Client,
     service: str,
-    answer: pb.UpdateServiceResponse,
+    answer: api.UpdateServiceResponse,
     flags: Mapping[str, Any],
     *,
     rollback_requested: bool = False,
@@ -277,7 +276,7 @@ def _report(
         )
 
 
-_GO_WITH_ROLLBACK = (
+_ROLLBACK_FLAGS = (
     "rollback",
     "detach",
     "quiet",
@@ -288,10 +287,10 @@ _GO_WITH_ROLLBACK = (
 )
 
 
-def _check_alone(ctx: click.Context) -> None:
+def _check_rollback_flags(ctx: click.Context) -> None:
     """Raises CliError."""
-    typed = {name for name in ctx.params if changed(ctx, name)}
-    if typed - {*_GO_WITH_ROLLBACK, "service"}:
+    typed = {name for name in ctx.params if was_given(ctx, name)}
+    if typed - {*_ROLLBACK_FLAGS, "service"}:
         raise CliError("other flags may not be combined with --rollback")
 
 
@@ -300,10 +299,10 @@ def _roll_back(
 ) -> int | None:
     client, check_index = session.client, flags["check_index"]
     if flags["plan"]:
-        planned = _planned(client, service, None, check_index, rollback_to)
+        planned = _plan_change(client, service, None, check_index, rollback_to)
         return show_plan(client, [planned], flags["format"])
     answer = change_service(client, service, None, rollback_to=rollback_to, check_index=check_index)
-    _report(client, service, answer, flags, rollback_requested=True)
+    _report_update(client, service, answer, flags, rollback_requested=True)
     return None
 
 
@@ -353,13 +352,17 @@ def scale(
     wanted = _parse_scales(services)
     if plan:
         client = session.client
-        changes = [_planned(client, name, scaled(count), check_index) for name, count in wanted]
+        changes = [
+            _plan_change(client, name, scale_to(count), check_index) for name, count in wanted
+        ]
         return show_plan(client, changes, format)
     errors: list[str] = []
     done: list[tuple[str, str]] = []
     for name, replicas in wanted:
         try:
-            answer = change_service(session.client, name, scaled(replicas), check_index=check_index)
+            answer = change_service(
+                session.client, name, scale_to(replicas), check_index=check_index
+            )
         except CliError as error:
             errors.append(f"{name}: {error.message}")
             continue
@@ -396,10 +399,10 @@ def _parse_scales(texts: tuple[str, ...]) -> list[tuple[str, int]]:
     return wanted
 
 
-def scaled(replicas: int, refusal: str = _NOT_SCALABLE) -> Change:
+def scale_to(replicas: int, refusal: str = _NOT_SCALABLE) -> Change:
     """`refusal`: what is said of a service that has no replicas, with {} for its name."""
 
-    def change(spec: ServiceSpec) -> ServiceSpec:
+    def change(spec: api.ServiceSpec) -> api.ServiceSpec:
         try:
             return with_replicas(spec, replicas)
         except SpecError as error:
@@ -419,7 +422,7 @@ def scaled(replicas: int, refusal: str = _NOT_SCALABLE) -> Change:
 @click.pass_obj
 def rm(session: Session, services: tuple[str, ...]) -> None:
     def remove(reference: str) -> None:
-        request = pb.RemoveServiceRequest(request_id=new_request_id(), reference=reference)
+        request = api.RemoveServiceRequest(request_id=new_request_id(), reference=reference)
         session.client.ask(lambda stubs: stubs.control.RemoveService, request)
 
     act_on_each(services, remove)

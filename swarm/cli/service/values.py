@@ -11,7 +11,7 @@ import re
 import shlex
 from collections.abc import Iterable, Mapping
 
-from swarm.api.v1.service_pb2 import Ulimit
+from swarm import api
 
 _ULIMITS = frozenset(
     [
@@ -76,7 +76,7 @@ def parse_spread(text: str) -> str:
     return fields[1]
 
 
-def parse_ulimit(text: str) -> Ulimit:
+def parse_ulimit(text: str) -> api.Ulimit:
     """NAME=SOFT[:HARD]."""
     name, equals, limits = text.partition("=")
     if not equals:
@@ -93,7 +93,7 @@ def parse_ulimit(text: str) -> Ulimit:
         raise ValueError(
             f"ulimit soft limit must be less than or equal to hard limit: {soft} > {hard}"
         )
-    return Ulimit(name=name, soft=soft, hard=hard)
+    return api.Ulimit(name=name, soft=soft, hard=hard)
 
 
 def parse_host(text: str) -> str:
@@ -162,7 +162,7 @@ def resolve_env(variables: Iterable[str], environment: Mapping[str, str]) -> lis
 
 def effective_capabilities(add: Iterable[str], drop: Iterable[str]) -> tuple[list[str], list[str]]:
     """What to add and to drop; adding wins, ALL stands for every other."""
-    added, dropped = _without_needless(add), _without_needless(drop)
+    added, dropped = _normalize_caps(add), _normalize_caps(drop)
     return sorted(added), sorted(dropped - added)
 
 
@@ -185,7 +185,7 @@ def updated_capabilities(
     return effective_capabilities(new_add, new_drop)
 
 
-def _without_needless(capabilities: Iterable[str]) -> set[str]:
+def _normalize_caps(capabilities: Iterable[str]) -> set[str]:
     found = set(capabilities)
     return {ALL_CAPABILITIES} if ALL_CAPABILITIES in found else found - {RESET_CAPABILITIES}
 

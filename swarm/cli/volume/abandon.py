@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import click
 
-from swarm.api.v1 import control_pb2 as pb
+from swarm import api
 from swarm.cli.client.client import new_request_id
 from swarm.cli.framework.command import DockerCommand
 from swarm.cli.framework.flags import STRING, docker_bool_option
@@ -25,7 +25,7 @@ from swarm.cli.framework.session import Session
 @click.argument("name", metavar="VOLUME")
 @click.pass_obj
 def abandon(session: Session, nodes: tuple[str, ...], undo: bool, name: str) -> None:
-    request = pb.AbandonVolumeRequest(
+    request = api.AbandonVolumeRequest(
         request_id=new_request_id(), name=name, nodes=nodes, undo=undo
     )
     answer = session.client.ask(lambda stubs: stubs.control.AbandonVolume, request)

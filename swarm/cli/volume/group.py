@@ -6,8 +6,7 @@ from collections.abc import Callable, Mapping, Sequence
 
 import click
 
-from swarm.api.v1 import control_pb2 as pb
-from swarm.api.v1.volume_pb2 import Volume, VolumeRemoval
+from swarm import api
 from swarm.cli.client.client import Client, NotFoundError
 from swarm.cli.framework.command import DockerGroup, LazyCommand
 from swarm.cli.framework.errors import CliError, act_on_each
@@ -20,10 +19,10 @@ from swarm.cli.framework.flags import (
     parse_filters,
     quiet_option,
 )
-from swarm.cli.framework.pruning import is_agreed, prune_filter, prune_flags
+from swarm.cli.framework.pruning import confirm_prune, prune_filter, prune_flags
 from swarm.cli.framework.session import Session
 from swarm.cli.output.inspect import print_inspect
-from swarm.cli.output.names import is_named, natural, passes
+from swarm.cli.output.names import matches_name, natural_key, passes_filters
 from swarm.cli.output.tables import Column, print_list
 from swarm.model.docker.volume import volume_to_json
 from swarm.model.units import human_size
@@ -77,7 +76,9 @@ def ls(
     for value in filters.get("dangling", ()):
         if value not in (*_TRUE, *_FALSE):
             raise CliError(f"invalid filter 'dangling={value}'")
-    rows = [_row(found) for found in all_volumes(session.client) if is_chosen(found, filters)]
+    rows = [
+        _to_row(found) for found in all_volumes(session.client) if matches_filters(found, filters)
+    ]
     if quiet:
         # `volume rm $(swarmctl volume ls -q)` removes a name from all nodes.
         rows = list({row["Name"]: row for row in rows}.values())
@@ -143,7 +144,7 @@ def prune(
 ) -> None:
     is_meant = prune_filter(filter, PRUNE_FILTERS)
     which = "all volumes that no service needs" if all else "anonymous volumes of removed services"
-    if not (force or is_agreed(which)):
+    if not (force or confirm_prune(which)):
         return
     dangling = [
         found
@@ -153,7 +154,7 @@ def prune(
         and is_meant(found.created_at_ns, found.labels)
     ]
     hostnames = {found.node_id: found.hostname for found in dangling}
-    gone, errors = _remove(session.client, dangling, dangling=True)
+    gone, errors = _try_remove(session.client, dangling, dangling=True)
     if gone:
         click.echo("Deleted Volumes:")
         for removal in gone:
@@ -164,11 +165,11 @@ def prune(
         raise CliError("\n".join(errors))
 
 
-def all_volumes(client: Client) -> list[Volume]:
+def all_volumes(client: Client) -> list[api.Volume]:
     """By name and node. Nodes that can't be asked are said."""
-    answer = client.ask(lambda stubs: stubs.control.ListVolumes, pb.ListVolumesRequest())
+    answer = client.ask(lambda stubs: stubs.control.ListVolumes, api.ListVolumesRequest())
     if answer.missing_nodes:
-        names = sorted(answer.missing_nodes, key=natural)
+        names = sorted(answer.missing_nodes, key=natural_key)
         more = [f"{len(names) - _NAMED_MAX} more"] if len(names) > _NAMED_MAX else []
         nodes = ", ".join([*names[:_NAMED_MAX], *more])
         click.echo(
@@ -176,24 +177,26 @@ def all_volumes(client: Client) -> list[Volume]:
             f"{nodes}",
             err=True,
         )
-    return sorted(answer.volumes, key=lambda found: (natural(found.name), natural(found.hostname)))
+    return sorted(
+        answer.volumes, key=lambda found: (natural_key(found.name), natural_key(found.hostname))
+    )
 
 
-def remove_volumes(client: Client, volumes: Sequence[Volume]) -> None:
+def remove_volumes(client: Client, volumes: Sequence[api.Volume]) -> None:
     """None of them where managers know that one is in use. Raises CliError."""
-    _, errors = _remove(client, volumes, dangling=False)
+    _, errors = _try_remove(client, volumes, dangling=False)
     if errors:
         raise CliError("\n".join(errors))
 
 
-def _remove(
-    client: Client, volumes: Sequence[Volume], *, dangling: bool
-) -> tuple[list[VolumeRemoval], list[str]]:
+def _try_remove(
+    client: Client, volumes: Sequence[api.Volume], *, dangling: bool
+) -> tuple[list[api.VolumeRemoval], list[str]]:
     """What is gone, and a line for each that is not."""
     if not volumes:
         return [], []
-    places = [pb.VolumePlace(name=found.name, node_id=found.node_id) for found in volumes]
-    request = pb.RemoveVolumesRequest(volumes=places, dangling=dangling)
+    places = [api.VolumePlace(name=found.name, node_id=found.node_id) for found in volumes]
+    request = api.RemoveVolumesRequest(volumes=places, dangling=dangling)
     removals = client.ask(lambda stubs: stubs.control.RemoveVolumes, request).removals
     errors = [f"Error response from daemon: {one.refusal}" for one in removals if one.refusal]
     answered = {(removal.node_id, removal.name) for removal in removals}
@@ -210,7 +213,7 @@ def _no_such(name: str) -> NotFoundError:
     return NotFoundError(f"Error: no such volume: {name}")
 
 
-def _row(found: Volume) -> dict[str, object]:
+def _to_row(found: api.Volume) -> dict[str, object]:
     labels = dict(found.labels)
 
     def label(name: str) -> str:
@@ -227,12 +230,12 @@ def _row(found: Volume) -> dict[str, object]:
     }
 
 
-def is_chosen(found: Volume, filters: Mapping[str, Sequence[str]]) -> bool:
+def matches_filters(found: api.Volume, filters: Mapping[str, Sequence[str]]) -> bool:
     """Do all filters of `ls` let it through?"""
     fits: dict[str, Callable[[str], bool]] = {
         "dangling": lambda text: (text in _TRUE) == found.dangling,
         "driver": lambda text: text == found.driver,
-        "name": lambda text: is_named(found.name, text),
+        "name": lambda text: matches_name(found.name, text),
         "node": lambda text: text in (found.hostname, found.node_id),
     }
-    return passes(filters, fits, found.labels)
+    return passes_filters(filters, fits, found.labels)

@@ -82,18 +82,18 @@ class DatagramRelay:
         self._flows: OrderedDict[tuple[Any, bytes], _Flow] = OrderedDict()
         self._wanted: Container[Target] | None = None
         self._takes_clients = True
-        self._loop.add_reader(sock, self._readable)
-        self._sweep = self._loop.call_later(IDLE_S / 4, self._forget_silent)
+        self._loop.add_reader(sock, self._on_readable)
+        self._sweep = self._loop.call_later(IDLE_S / 4, self._expire_flows)
 
     @property
     def port(self) -> int:
         return int(self._sock.getsockname()[1])
 
-    def keep_to(self, targets: Container[Target]) -> None:
+    def set_targets(self, targets: Container[Target]) -> None:
         """Others go on with their clients for as long as they answer them."""
         self._wanted = targets
 
-    def leave(self) -> None:
+    def stop_accepting(self) -> None:
         """No new clients."""
         self._takes_clients = False
 
@@ -102,24 +102,24 @@ class DatagramRelay:
         self._loop.remove_reader(self._sock)
         self._sock.close()
         for key in list(self._flows):
-            self._end(key)
+            self._close_flow(key)
 
-    def _readable(self) -> None:
+    def _on_readable(self) -> None:
         for _ in range(_PER_TURN):
             try:
                 data, details, _, client = self._sock.recvmsg(_BYTES_MAX, socket.CMSG_SPACE(20))
             except OSError:  # there is no more; or a client is gone, which is its own affair
                 return
-            self._pass_on(data, client, _own_address(details))
+            self._forward_datagram(data, client, _own_address(details))
 
-    def _pass_on(self, data: bytes, client: Any, own: bytes) -> None:
+    def _forward_datagram(self, data: bytes, client: Any, own: bytes) -> None:
         now, key = self._loop.time(), (client, own)
         for _ in range(2):  # of one that has ended meanwhile, the first that is sent hears
             flow = self._flows.get(key)
-            if flow is not None and self._has_lost(flow, now):
-                self._end(key)
+            if flow is not None and self._is_stale(flow, now):
+                self._close_flow(key)
                 flow = None
-            flow = flow or self._begin(key, now)
+            flow = flow or self._open_flow(key, now)
             if flow is None:
                 return
             try:
@@ -128,20 +128,20 @@ class DatagramRelay:
                 return  # as on any road that is full
             except OSError as error:
                 if error.errno != errno.EMSGSIZE:
-                    self._refused(key, flow)
+                    self._on_refused(key, flow)
                 continue
             flow.spoken_at = now
             flow.unanswered_since = flow.unanswered_since or now
             self._flows.move_to_end(key)
             return
 
-    def _has_lost(self, flow: _Flow, now: float) -> bool:
+    def _is_stale(self, flow: _Flow, now: float) -> bool:
         since = flow.unanswered_since
         if not since or now <= since + _ANSWERS_WITHIN_S:
             return False
         return self._wanted is not None and flow.target not in self._wanted
 
-    def _begin(self, key: tuple[Any, bytes], now: float) -> _Flow | None:
+    def _open_flow(self, key: tuple[Any, bytes], now: float) -> _Flow | None:
         target = self._pick(now) if self._takes_clients else None
         if target is None:
             return None
@@ -157,12 +157,12 @@ class DatagramRelay:
             self._failed(target, now)
             return None
         if len(self._flows) >= FLOWS_MAX:
-            self._end(next(iter(self._flows)))
+            self._close_flow(next(iter(self._flows)))
         flow = self._flows[key] = _Flow(sock, target, now)
-        self._loop.add_reader(sock, self._answered, key, flow)
+        self._loop.add_reader(sock, self._forward_replies, key, flow)
         return flow
 
-    def _answered(self, key: tuple[Any, bytes], flow: _Flow) -> None:
+    def _forward_replies(self, key: tuple[Any, bytes], flow: _Flow) -> None:
         client, own = key
         for _ in range(_PER_TURN):
             try:
@@ -172,29 +172,29 @@ class DatagramRelay:
             except OSError as error:
                 # A road is narrower than it seemed: what is sent from now on is cut to fit.
                 if error.errno != errno.EMSGSIZE:
-                    self._refused(key, flow)
+                    self._on_refused(key, flow)
                 return
             flow.spoken_at, flow.unanswered_since = self._loop.time(), 0.0
             self._flows.move_to_end(key)
             try:
-                self._sock.sendmsg([data], _from(own), 0, client)
+                self._sock.sendmsg([data], _source_info(own), 0, client)
             except OSError:
                 return  # the client is gone, or its road is full
 
-    def _refused(self, key: tuple[Any, bytes], flow: _Flow) -> None:
-        self._end(key)
+    def _on_refused(self, key: tuple[Any, bytes], flow: _Flow) -> None:
+        self._close_flow(key)
         self._failed(flow.target, self._loop.time())
 
-    def _end(self, key: tuple[Any, bytes]) -> None:
+    def _close_flow(self, key: tuple[Any, bytes]) -> None:
         flow = self._flows.pop(key)
         self._loop.remove_reader(flow.sock)
         flow.sock.close()
 
-    def _forget_silent(self) -> None:
+    def _expire_flows(self) -> None:
         until = self._loop.time() - IDLE_S
         while self._flows and next(iter(self._flows.values())).spoken_at <= until:
-            self._end(next(iter(self._flows)))
-        self._sweep = self._loop.call_later(IDLE_S / 4, self._forget_silent)
+            self._close_flow(next(iter(self._flows)))
+        self._sweep = self._loop.call_later(IDLE_S / 4, self._expire_flows)
 
 
 def _own_address(details: list[tuple[int, int, bytes]]) -> bytes:
@@ -207,7 +207,7 @@ def _own_address(details: list[tuple[int, int, bytes]]) -> bytes:
     return b""
 
 
-def _from(own: bytes) -> list[tuple[int, int, bytes]]:
+def _source_info(own: bytes) -> list[tuple[int, int, bytes]]:
     if len(own) == 4:
         return [(socket.IPPROTO_IP, _IP_PKTINFO, _V4_INFO.pack(0, own, bytes(4)))]
     if own:

@@ -47,7 +47,7 @@ class Listener:
         self._accepted = accepted
         self._loop = asyncio.get_running_loop()
         self._pause: asyncio.TimerHandle | None = None
-        self._listen()
+        self._start_accepting()
 
     @property
     def port(self) -> int:
@@ -62,11 +62,11 @@ class Listener:
             self._pause.cancel()
         self._sock.close()
 
-    def _listen(self) -> None:
+    def _start_accepting(self) -> None:
         self._pause = None
-        self._loop.add_reader(self._sock, self._readable)
+        self._loop.add_reader(self._sock, self._on_readable)
 
-    def _readable(self) -> None:
+    def _on_readable(self) -> None:
         for _ in range(ACCEPTS_PER_TURN):
             if not self._accept_one():
                 return
@@ -81,7 +81,7 @@ class Listener:
         except OSError as error:
             if error.errno in _EXHAUSTED:
                 self._loop.remove_reader(self._sock)
-                self._pause = self._loop.call_later(PAUSE_S, self._listen)
+                self._pause = self._loop.call_later(PAUSE_S, self._start_accepting)
             return False
         sock.setblocking(False)
         self._accepted(sock)

@@ -47,9 +47,9 @@ class _Side(asyncio.Protocol):
         elif self.other.transport.is_closing():
             self.transport.abort()
         else:
-            self.other.begin()
+            self.other.start_forwarding()
 
-    def begin(self) -> None:
+    def start_forwarding(self) -> None:
         """The other side is there now."""
         early, self._early = self._early, b""
         self.other.write(early)
@@ -131,7 +131,7 @@ class Relay:
             await loop.connect_accepted_socket(lambda: self.client, client)
         except BaseException:
             backend.close() if self.backend.transport is None else self.abort()
-            self._end()
+            self._notify_end()
             raise
 
     @property
@@ -165,14 +165,14 @@ class Relay:
     def side_lost(self) -> None:
         self._lost += 1
         if self._lost == 2:
-            self._end()
+            self._notify_end()
 
-    def _end(self) -> None:
-        on_end, self._on_end = self._on_end, _nothing
+    def _notify_end(self) -> None:
+        on_end, self._on_end = self._on_end, _do_nothing
         on_end(self)
 
 
-def _nothing(_: Relay) -> None:
+def _do_nothing(_: Relay) -> None:
     pass
 
 

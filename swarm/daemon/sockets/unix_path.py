@@ -27,7 +27,7 @@ def check_path(path: Path, group: str = "", *, advice: str) -> None:
         return
     if not stat.S_ISSOCK(mode):
         raise OSError(f"{path} exists and is not a socket, so {advice}.")
-    if answers(path):
+    if is_listening(path):
         raise OSError(f"Another process uses the socket {path}. Stop it, or {advice}.")
 
 
@@ -54,7 +54,7 @@ def listen_at(path: Path, group: str = "", *, mode: int = 0o660) -> socket.socke
     return listening
 
 
-def answers(path: Path) -> bool:
+def is_listening(path: Path) -> bool:
     """Whether somebody listens there. Blocking, for a moment."""
     with socket.socket(socket.AF_UNIX) as probe:
         probe.setblocking(False)

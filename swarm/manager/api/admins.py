@@ -3,8 +3,7 @@
 import time
 from datetime import UTC, datetime, timedelta
 
-from swarm.api.v1 import control_pb2 as pb
-from swarm.api.v1.cluster_pb2 import Cluster
+from swarm import api
 from swarm.manager.api.interceptor import Context
 from swarm.manager.api.join import manager_addresses
 from swarm.manager.api.requests import ControlRequests
@@ -16,8 +15,8 @@ from swarm.security.errors import SecurityError
 
 class AdminMethods(ControlRequests):
     async def CreateAdminCertificate(
-        self, request: pb.CreateAdminCertificateRequest, context: Context
-    ) -> pb.CreateAdminCertificateResponse:
+        self, request: api.CreateAdminCertificateRequest, context: Context
+    ) -> api.CreateAdminCertificateResponse:
         return await self.forwarding.on_leader(
             context,
             request,
@@ -26,8 +25,8 @@ class AdminMethods(ControlRequests):
         )
 
     async def _create(
-        self, request: pb.CreateAdminCertificateRequest, who: str
-    ) -> pb.CreateAdminCertificateResponse:
+        self, request: api.CreateAdminCertificateRequest, who: str
+    ) -> api.CreateAdminCertificateResponse:
         try:
             key_id = node_id_of(request.csr_pem)
         except SecurityError as error:
@@ -37,21 +36,21 @@ class AdminMethods(ControlRequests):
         )
         # Noted first: none is out there that nobody knows of.
         await self.commit(
-            request.request_id, lambda: cluster.note_certificate(self.manager.store, made)
+            request.request_id, lambda: cluster.record_certificate(self.manager.store, made)
         )
         found = self.manager.store.cluster()
         if found is None:
             raise Unavailable(
                 "This manager is still catching up with the cluster. Try again in a moment."
             )
-        return pb.CreateAdminCertificateResponse(
-            certificate_pem=_issue(found, request.csr_pem),
+        return api.CreateAdminCertificateResponse(
+            certificate_pem=_issue_recorded(found, request.csr_pem),
             root_certificate_pem=found.root_certificate_pem,
             manager_addresses=[a.address for a in manager_addresses(self.manager.store)],
         )
 
 
-def _issue(found: Cluster, csr_pem: bytes) -> bytes:
+def _issue_recorded(found: api.Cluster, csr_pem: bytes) -> bytes:
     """As it was noted, perhaps by an earlier leader that was asked the same."""
     key_id = node_id_of(csr_pem)
     noted = next(made for made in found.admin_certificates if made.id == key_id)

@@ -5,8 +5,7 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import aclosing
 from typing import TypeVar
 
-from swarm.api.v1.attach_pb2 import AttachExit, AttachInput, AttachOutput, AttachStart
-from swarm.api.v1.task_pb2 import Task
+from swarm import api
 from swarm.manager.api.forwarding import Forwarding
 from swarm.manager.api.interceptor import Context
 from swarm.manager.api.requests import ControlRequests
@@ -16,8 +15,8 @@ from swarm.manager.core.validate import ErrorCode, InvalidRequest, resolve
 from swarm.manager.manager import Manager
 
 # An agent that has a task's output says so within it; of one that never ran there is none.
-_LAST_WORDS_S = 2.0
-_NOT_RUNNING = AttachExit(message="the container is not running")
+_OUTPUT_GRACE_S = 2.0
+_NOT_RUNNING = api.AttachExit(message="the container is not running")
 
 _T = TypeVar("_T")
 
@@ -28,24 +27,26 @@ class AttachMethods(ControlRequests):
         self._broker = broker
 
     async def Attach(
-        self, request_iterator: AsyncIterator[AttachInput], context: Context
-    ) -> AsyncIterator[AttachOutput]:
+        self, request_iterator: AsyncIterator[api.AttachInput], context: Context
+    ) -> AsyncIterator[api.AttachOutput]:
         await self.read(context)
         first = await anext(request_iterator, None)
-        start = first.start if first is not None else AttachStart()
+        start = first.start if first is not None else api.AttachStart()
         is_exec = start.HasField("exec")
         if is_exec and not (start.exec.command or start.exec.HasField("signal")):
             raise InvalidRequest("no command given")
         reference = start.reference
-        task_id = start.reference = (await self._once(lambda: self._placed(reference))).id
-        async with aclosing(self._broker.anywhere(start, request_iterator)) as outputs:
+        task_id = start.reference = (await self._wait_for(lambda: self._placed_task(reference))).id
+        async with aclosing(self._broker.attach_task(start, request_iterator)) as outputs:
             opening = asyncio.ensure_future(anext(outputs, None))
-            silent = asyncio.create_task(self._has_ended_in_silence(task_id))
+            silent = asyncio.create_task(self._wait_for_silent_end(task_id))
             try:
                 await asyncio.wait({opening, silent}, return_when=asyncio.FIRST_COMPLETED)
                 if not opening.done():
-                    end = _NOT_RUNNING if is_exec else _exit(self.manager.store.task(task_id))
-                    yield AttachOutput(exit=end)
+                    end = (
+                        _NOT_RUNNING if is_exec else _stored_exit(self.manager.store.task(task_id))
+                    )
+                    yield api.AttachOutput(exit=end)
                     return
             finally:
                 for waiting in (opening, silent):
@@ -56,12 +57,12 @@ class AttachMethods(ControlRequests):
                 no_code = output.HasField("exit") and not output.exit.HasField("exit_code")
                 if no_code and not is_exec:
                     # Why it never ran is told better by what the agent made of it.
-                    await self._ended_within(task_id, _LAST_WORDS_S)
-                    output = AttachOutput(exit=_exit(self.manager.store.task(task_id)))
+                    await self._wait_until_ended(task_id, _OUTPUT_GRACE_S)
+                    output = api.AttachOutput(exit=_stored_exit(self.manager.store.task(task_id)))
                 yield output
                 output = await anext(outputs, None)
 
-    def _placed(self, reference: str) -> Task | None:
+    def _placed_task(self, reference: str) -> api.Task | None:
         """The task, once it has a node; None: not yet. Raises InvalidRequest."""
         store = self.manager.store
         try:
@@ -80,11 +81,11 @@ class AttachMethods(ControlRequests):
             )
         return tasks[-1] if tasks and tasks[-1].node_id else None
 
-    async def _has_ended_in_silence(self, task_id: str) -> None:
-        await self._ended_within(task_id, None)
-        await asyncio.sleep(_LAST_WORDS_S)
+    async def _wait_for_silent_end(self, task_id: str) -> None:
+        await self._wait_until_ended(task_id, None)
+        await asyncio.sleep(_OUTPUT_GRACE_S)
 
-    async def _ended_within(self, task_id: str, patience_s: float | None) -> None:
+    async def _wait_until_ended(self, task_id: str, patience_s: float | None) -> None:
         """Returns when the store says that the task has ended, or is not there."""
         store = self.manager.store
 
@@ -94,11 +95,11 @@ class AttachMethods(ControlRequests):
 
         try:
             async with asyncio.timeout(patience_s):
-                await self._once(look)
+                await self._wait_for(look)
         except TimeoutError:
             pass
 
-    async def _once(self, look: Callable[[], _T | None]) -> _T:
+    async def _wait_for(self, look: Callable[[], _T | None]) -> _T:
         """What `look` sees of the store as soon as it sees something."""
         while True:
             watch = self.manager.watches.open()
@@ -112,11 +113,11 @@ class AttachMethods(ControlRequests):
                 self.manager.watches.close(watch)
 
 
-def _exit(task: Task | None) -> AttachExit:
+def _stored_exit(task: api.Task | None) -> api.AttachExit:
     """Of a task that no agent has anything of."""
     if task is None:
-        return AttachExit(message="the container was removed")
-    end = AttachExit(message=task.status.err or task.status.message)
+        return api.AttachExit(message="the container was removed")
+    end = api.AttachExit(message=task.status.err or task.status.message)
     if task.status.container.HasField("exit_code"):
         end.exit_code = task.status.container.exit_code
     return end

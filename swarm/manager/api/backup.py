@@ -4,7 +4,7 @@ import asyncio
 import logging
 from collections.abc import AsyncIterator
 
-from swarm.api.v1 import control_pb2 as pb
+from swarm import api
 from swarm.manager.api.authorization import who_of
 from swarm.manager.api.interceptor import Context
 from swarm.manager.api.requests import ControlRequests
@@ -17,8 +17,8 @@ log = logging.getLogger(__name__)
 
 class BackupMethods(ControlRequests):
     async def Backup(
-        self, request: pb.BackupRequest, context: Context
-    ) -> AsyncIterator[pb.BackupResponse]:
+        self, request: api.BackupRequest, context: Context
+    ) -> AsyncIterator[api.BackupResponse]:
         """All that was committed before the call, at one index; encrypted on a thread, piece by
         piece, so that neither the loop nor memory is held up."""
         try:
@@ -31,10 +31,10 @@ class BackupMethods(ControlRequests):
                 "This manager is still catching up with the cluster. Try again in a moment."
             )
         who, _ = who_of(context)
-        image = self.manager.core.consensus.image()
+        image = self.manager.core.consensus.store_image()
         log.info("a backup at index %d for %s", image.header.index, who)
         data = write_backup(image.serialised(), request.passphrase)
         begins = True
         while (piece := await asyncio.to_thread(next, data, None)) is not None:
-            yield pb.BackupResponse(begins=begins, data=piece)
+            yield api.BackupResponse(begins=begins, data=piece)
             begins = False

@@ -15,11 +15,11 @@ import grpc
 import grpc.aio
 from google.protobuf.message_factory import GetMessageClass
 
-from swarm.api.v1.calls_pb2 import Call, CallAnswer, CallAnswerBatch, CallBatch
+from swarm import api
 from swarm.api.v1.control_pb2 import DESCRIPTOR
 from swarm.api.v1.control_pb2_grpc import ControlStub
 from swarm.manager.api.authorization import FORWARDED_FOR
-from swarm.manager.api.incoming import accepted, parser
+from swarm.manager.api.incoming import check_request, safe_parser
 from swarm.manager.api.interceptor import Check, Context, status_of
 from swarm.manager.core.validate import InvalidRequest
 
@@ -31,7 +31,7 @@ _ANSWER_BYTES_MAX = 30 << 20
 # So many begin, or are answered, in one turn of the loop.
 _CALLS_PER_TURN = 32
 # How a stream ends that was never let in. Any other end says nothing of the calls on it.
-_REFUSALS = frozenset(
+_REJECTIONS = frozenset(
     {
         grpc.StatusCode.PERMISSION_DENIED,
         grpc.StatusCode.UNAUTHENTICATED,
@@ -46,7 +46,7 @@ _REQUESTS = {
     if not method.client_streaming and not method.server_streaming
 }
 
-_Item = TypeVar("_Item", Call, CallAnswer)
+_Item = TypeVar("_Item", api.Call, api.CallAnswer)
 Metadata = Iterable[tuple[str, str]]
 
 
@@ -61,14 +61,14 @@ class ControlWithCalls:
         return getattr(self._control, name)
 
     async def Calls(
-        self, request_iterator: AsyncIterator[CallBatch], context: Context
-    ) -> AsyncIterator[CallAnswerBatch]:
-        answers: asyncio.Queue[CallAnswer | None] = asyncio.Queue()
+        self, request_iterator: AsyncIterator[api.CallBatch], context: Context
+    ) -> AsyncIterator[api.CallAnswerBatch]:
+        answers: asyncio.Queue[api.CallAnswer | None] = asyncio.Queue()
         caller = _Caller(context.peer(), context.auth_context())
         answering = asyncio.create_task(self._answer_all(request_iterator, caller, answers))
         try:
-            while together := await _together(answers):
-                yield CallAnswerBatch(answers=together)
+            while together := await _next_batch(answers):
+                yield api.CallAnswerBatch(answers=together)
             await answering
         finally:
             answering.cancel()
@@ -76,27 +76,27 @@ class ControlWithCalls:
 
     async def _answer_all(
         self,
-        batches: AsyncIterator[CallBatch],
+        batches: AsyncIterator[api.CallBatch],
         caller: "_Caller",
-        answers: "asyncio.Queue[CallAnswer | None]",
+        answers: "asyncio.Queue[api.CallAnswer | None]",
     ) -> None:
         try:
             async with asyncio.TaskGroup() as calls:
                 async for batch in batches:
-                    async for call in _in_turns(batch.calls):
-                        calls.create_task(self._answer(call, caller, answers))
+                    async for call in _cooperative_iter(batch.calls):
+                        calls.create_task(self._answer_call(call, caller, answers))
         finally:
             answers.put_nowait(None)
 
-    async def _answer(
-        self, call: Call, caller: "_Caller", answers: "asyncio.Queue[CallAnswer | None]"
+    async def _answer_call(
+        self, call: api.Call, caller: "_Caller", answers: "asyncio.Queue[api.CallAnswer | None]"
     ) -> None:
-        answer = CallAnswer(number=call.number)
+        answer = api.CallAnswer(number=call.number)
         context = _CallContext(caller, call)
         try:
             # At its deadline gRPC ends a call, too.
             async with asyncio.timeout(context.time_remaining()):
-                answer.response = await self._response(call, context)
+                answer.response = await self._invoke_method(call, context)
         except TimeoutError:
             answer.code = grpc.StatusCode.DEADLINE_EXCEEDED.value[0]
         except Exception as error:
@@ -104,16 +104,18 @@ class ControlWithCalls:
             answer.code = code.value[0]
         answers.put_nowait(answer)
 
-    async def _response(self, call: Call, context: Any) -> bytes:
+    async def _invoke_method(self, call: api.Call, context: Any) -> bytes:
         await self._check(context, call.method)
         kind = _REQUESTS.get(call.method)
         if kind is None:
             raise InvalidRequest(f"{call.method} is not a call with one request and one response")
-        request = accepted(parser(kind.FromString, call.method)(call.request), call.method)
+        request = check_request(
+            safe_parser(kind.FromString, call.method)(call.request), call.method
+        )
         behaviour = getattr(self._control, call.method.rsplit("/", 1)[-1])
         response = (await behaviour(request, context)).SerializeToString()
         if len(response) > _ANSWER_BYTES_MAX:
-            raise _error(
+            raise _rpc_error(
                 grpc.StatusCode.RESOURCE_EXHAUSTED,
                 f"The answer is too large ({len(response) >> 20} MiB). Ask for less at a time.",
             )
@@ -131,7 +133,7 @@ class _Caller:
 class _CallContext:
     """What the control API's methods ask of a gRPC call, for one on a stream."""
 
-    def __init__(self, caller: _Caller, call: Call) -> None:
+    def __init__(self, caller: _Caller, call: api.Call) -> None:
         self._caller = caller
         self._forwarded_for = call.forwarded_for
         self._deadline = time.monotonic() + call.timeout_ms / 1e3 if call.timeout_ms else None
@@ -172,7 +174,7 @@ class CallStream:
             if len(serialized) > _MESSAGE_BYTES:
                 alone = self._channel.unary_unary(method, bytes, response_deserializer)
                 return await alone(serialized, timeout=timeout, metadata=tuple(metadata))
-            message = Call(
+            message = api.Call(
                 method=method,
                 request=serialized,
                 timeout_ms=max(1, int(1e3 * timeout)) if timeout is not None else 0,
@@ -180,16 +182,16 @@ class CallStream:
             )
             try:
                 async with asyncio.timeout(timeout):
-                    answer = await self._open().ask(message)
+                    answer = await self._open_stream().send_call(message)
             except TimeoutError:
-                raise _error(grpc.StatusCode.DEADLINE_EXCEEDED, "Deadline Exceeded") from None
+                raise _rpc_error(grpc.StatusCode.DEADLINE_EXCEEDED, "Deadline Exceeded") from None
             if answer.code:
-                raise _error(_CODES[answer.code], answer.error)
+                raise _rpc_error(_CODES[answer.code], answer.error)
             return response_deserializer(answer.response)
 
         return call
 
-    def _open(self) -> "_Stream":
+    def _open_stream(self) -> "_Stream":
         if self._stream is None or self._stream.has_ended:
             self._stream = _Stream(self._channel)
         return self._stream
@@ -203,16 +205,16 @@ class CallStream:
 class _Stream:
     def __init__(self, channel: grpc.aio.Channel) -> None:
         self._number = 0
-        self._calls: asyncio.Queue[Call | None] = asyncio.Queue()
-        self._waiting: dict[int, asyncio.Future[CallAnswer]] = {}
-        self._task = asyncio.create_task(self._run(channel), name="calls")
-        self._task.add_done_callback(self._ended)
+        self._calls: asyncio.Queue[api.Call | None] = asyncio.Queue()
+        self._waiting: dict[int, asyncio.Future[api.CallAnswer]] = {}
+        self._task = asyncio.create_task(self._read_answers(channel), name="calls")
+        self._task.add_done_callback(self._fail_waiting)
 
     @property
     def has_ended(self) -> bool:
         return self._task.done()
 
-    async def ask(self, call: Call) -> CallAnswer:
+    async def send_call(self, call: api.Call) -> api.CallAnswer:
         """AioRpcError when the stream ends before the answer: whether it was done is unknown."""
         self._number = call.number = self._number + 1
         answer = self._waiting[call.number] = asyncio.get_running_loop().create_future()
@@ -222,38 +224,40 @@ class _Stream:
         finally:
             self._waiting.pop(call.number, None)
 
-    async def _run(self, channel: grpc.aio.Channel) -> None:
+    async def _read_answers(self, channel: grpc.aio.Channel) -> None:
         stream = ControlStub(channel).Calls()
-        asking = asyncio.create_task(self._ask_all(stream))
+        asking = asyncio.create_task(self._write_calls(stream))
         try:
             async for batch in stream:
-                async for answer in _in_turns(batch.answers):
-                    self._resolve(answer)
+                async for answer in _cooperative_iter(batch.answers):
+                    self._deliver_answer(answer)
         finally:
             stream.cancel()
             asking.cancel()
             await asyncio.gather(asking, return_exceptions=True)
 
-    def _ended(self, task: "asyncio.Task[None]") -> None:
+    def _fail_waiting(self, task: "asyncio.Task[None]") -> None:
         error = None if task.cancelled() else task.exception()
         code, why = grpc.StatusCode.UNAVAILABLE, str(error or "")
         if isinstance(error, grpc.aio.AioRpcError):
-            code = error.code() if error.code() in _REFUSALS else code
+            code = error.code() if error.code() in _REJECTIONS else code
             why = error.details()
         for waiting in self._waiting.values():
             if not waiting.done():
-                waiting.set_exception(_error(code, why or "the connection to the manager ended"))
+                waiting.set_exception(
+                    _rpc_error(code, why or "the connection to the manager ended")
+                )
 
-    async def _ask_all(
-        self, stream: "grpc.aio.StreamStreamCall[CallBatch, CallAnswerBatch]"
+    async def _write_calls(
+        self, stream: "grpc.aio.StreamStreamCall[api.CallBatch, api.CallAnswerBatch]"
     ) -> None:
-        while together := await _together(self._calls):
+        while together := await _next_batch(self._calls):
             # What had to wait for a manager that hangs is not done once its asker has given up.
             wanted = [call for call in together if call.number in self._waiting]
             if wanted:
-                await stream.write(CallBatch(calls=wanted))
+                await stream.write(api.CallBatch(calls=wanted))
 
-    def _resolve(self, answer: CallAnswer) -> None:
+    def _deliver_answer(self, answer: api.CallAnswer) -> None:
         waiting = self._waiting.get(answer.number)
         if waiting is not None and not waiting.done():
             waiting.set_result(answer)
@@ -263,7 +267,7 @@ class _Stream:
         await asyncio.gather(self._task, return_exceptions=True)
 
 
-async def _together(queue: "asyncio.Queue[_Item | None]") -> list[_Item]:
+async def _next_batch(queue: "asyncio.Queue[_Item | None]") -> list[_Item]:
     """Waits for one, and takes along those that came with it; none at the end."""
     items: list[_Item] = []
     size = 0
@@ -279,7 +283,7 @@ async def _together(queue: "asyncio.Queue[_Item | None]") -> list[_Item]:
     return items
 
 
-async def _in_turns(items: Iterable[_Item]) -> AsyncIterator[_Item]:
+async def _cooperative_iter(items: Iterable[_Item]) -> AsyncIterator[_Item]:
     """Whoever asks for thousands at once keeps no heartbeat waiting."""
     for taken, item in enumerate(items, 1):
         yield item
@@ -287,5 +291,5 @@ async def _in_turns(items: Iterable[_Item]) -> AsyncIterator[_Item]:
             await asyncio.sleep(0)
 
 
-def _error(code: grpc.StatusCode, details: str) -> grpc.aio.AioRpcError:
+def _rpc_error(code: grpc.StatusCode, details: str) -> grpc.aio.AioRpcError:
     return grpc.aio.AioRpcError(code, grpc.aio.Metadata(), grpc.aio.Metadata(), details=details)

@@ -1,8 +1,6 @@
 """Configs, as users ask for them."""
 
-from swarm.api.v1 import control_pb2 as pb
-from swarm.api.v1.config_pb2 import Config
-from swarm.api.v1.store_pb2 import Transaction
+from swarm import api
 from swarm.manager.api.interceptor import Context
 from swarm.manager.api.requests import ControlRequests
 from swarm.manager.core.requests import RequestIds
@@ -10,7 +8,7 @@ from swarm.manager.core.validate import files, resolve
 from swarm.model.limits import LISTED_DATA_BYTES_MAX
 
 
-def _describe(config: Config, listed: Config) -> None:
+def _describe(config: api.Config, listed: api.Config) -> None:
     """Copy all but the data."""
     listed.id, listed.who = config.id, config.who
     listed.meta.CopyFrom(config.meta)
@@ -20,24 +18,24 @@ def _describe(config: Config, listed: Config) -> None:
 
 class ConfigMethods(ControlRequests):
     async def CreateConfig(
-        self, request: pb.CreateConfigRequest, context: Context
-    ) -> pb.CreateConfigResponse:
+        self, request: api.CreateConfigRequest, context: Context
+    ) -> api.CreateConfigResponse:
         return await self.forwarding.on_leader(
             context, request, self._create, lambda leader: leader.CreateConfig
         )
 
     async def GetConfig(
-        self, request: pb.GetConfigRequest, context: Context
-    ) -> pb.GetConfigResponse:
+        self, request: api.GetConfigRequest, context: Context
+    ) -> api.GetConfigResponse:
         await self.read(context)
         found = resolve.config(self.manager.store, request.reference)
-        return pb.GetConfigResponse(config=found)
+        return api.GetConfigResponse(config=found)
 
     async def ListConfigs(
-        self, request: pb.ListConfigsRequest, context: Context
-    ) -> pb.ListConfigsResponse:
+        self, request: api.ListConfigsRequest, context: Context
+    ) -> api.ListConfigsResponse:
         await self.read(context)
-        answer, size = pb.ListConfigsResponse(), 0
+        answer, size = api.ListConfigsResponse(), 0
         for config in self.manager.store.configs():
             size += config.ByteSize()
             listed = answer.configs.add()
@@ -48,50 +46,50 @@ class ConfigMethods(ControlRequests):
         return answer
 
     async def UpdateConfig(
-        self, request: pb.UpdateConfigRequest, context: Context
-    ) -> pb.UpdateConfigResponse:
+        self, request: api.UpdateConfigRequest, context: Context
+    ) -> api.UpdateConfigResponse:
         return await self.forwarding.on_leader(
             context, request, self._update, lambda leader: leader.UpdateConfig
         )
 
     async def RemoveConfig(
-        self, request: pb.RemoveConfigRequest, context: Context
-    ) -> pb.RemoveConfigResponse:
+        self, request: api.RemoveConfigRequest, context: Context
+    ) -> api.RemoveConfigResponse:
         return await self.forwarding.on_leader(
             context, request, self._remove, lambda leader: leader.RemoveConfig
         )
 
-    async def _create(self, request: pb.CreateConfigRequest, who: str) -> pb.CreateConfigResponse:
+    async def _create(self, request: api.CreateConfigRequest, who: str) -> api.CreateConfigResponse:
         request_id = request.request_id
 
-        def build() -> Transaction:
+        def build() -> api.Transaction:
             ids = RequestIds(request_id)
             return files.create_config(self.manager.store, request.spec, ids, who)
 
         await self.commit(request_id, build)
-        return pb.CreateConfigResponse(config=self._shown(RequestIds(request_id).new()))
+        return api.CreateConfigResponse(config=self._shown(RequestIds(request_id).new()))
 
-    async def _update(self, request: pb.UpdateConfigRequest, who: str) -> pb.UpdateConfigResponse:
-        def build() -> Transaction:
+    async def _update(self, request: api.UpdateConfigRequest, who: str) -> api.UpdateConfigResponse:
+        def build() -> api.Transaction:
             return files.update_config(
                 self.manager.store, request.config_id, request.version, request.spec, who
             )
 
         await self.commit(request.request_id, build)
-        return pb.UpdateConfigResponse(config=self._shown(request.config_id))
+        return api.UpdateConfigResponse(config=self._shown(request.config_id))
 
-    async def _remove(self, request: pb.RemoveConfigRequest, who: str) -> pb.RemoveConfigResponse:
+    async def _remove(self, request: api.RemoveConfigRequest, who: str) -> api.RemoveConfigResponse:
         if self.is_done(request.request_id):
-            return pb.RemoveConfigResponse(config_id=request.reference)
+            return api.RemoveConfigResponse(config_id=request.reference)
         config_id = resolve.config(self.manager.store, request.reference).id
 
-        def build() -> Transaction:
+        def build() -> api.Transaction:
             return files.remove_config(self.manager.store, config_id, who)
 
         await self.commit(request.request_id, build)
-        return pb.RemoveConfigResponse(config_id=config_id)
+        return api.RemoveConfigResponse(config_id=config_id)
 
-    def _shown(self, config_id: str) -> Config:
+    def _shown(self, config_id: str) -> api.Config:
         """As it is now; empty if it was removed in the meantime."""
         found = self.manager.store.config(config_id)
-        return Config() if found is None else found
+        return api.Config() if found is None else found

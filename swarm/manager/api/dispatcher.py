@@ -4,10 +4,8 @@ import asyncio
 import time
 from collections.abc import AsyncIterator
 
-from swarm.api.v1.attach_pb2 import AttachInput, AttachOutput
-from swarm.api.v1.dispatcher_pb2 import AgentMessage, ManagerMessage
+from swarm import api
 from swarm.api.v1.dispatcher_pb2_grpc import DispatcherServicer
-from swarm.api.v1.image_pb2 import FindImageRequest, FindImageResponse
 from swarm.manager.api.authorization import caller_of
 from swarm.manager.api.interceptor import Context
 from swarm.manager.api.requests import READ_TIMEOUT_S
@@ -35,13 +33,13 @@ class DispatcherApi(DispatcherServicer):
         self._sessions = RateLimit(SESSIONS_PER_NODE)
 
     async def Session(  # type: ignore[override]
-        self, request_iterator: AsyncIterator[AgentMessage], context: Context
-    ) -> AsyncIterator[ManagerMessage | bytes]:
+        self, request_iterator: AsyncIterator[api.AgentMessage], context: Context
+    ) -> AsyncIterator[api.ManagerMessage | bytes]:
         node_id = caller_of(context).node_id
         if not self._sessions.allows(node_id, time.monotonic()):
             raise Unavailable("This agent connects too often. It tries again in a moment.")
         session = self._manager.open_session(node_id)
-        reading = asyncio.create_task(self._read(session, request_iterator))
+        reading = asyncio.create_task(self._read_messages(session, request_iterator))
         try:
             while (message := await session.outgoing.get()) is not None:
                 yield message
@@ -52,34 +50,42 @@ class DispatcherApi(DispatcherServicer):
             self._attached.session_closed(session)
             self._manager.close_session(session)
 
-    async def FindImage(self, request: FindImageRequest, context: Context) -> FindImageResponse:
+    async def FindImage(
+        self, request: api.FindImageRequest, context: Context
+    ) -> api.FindImageResponse:
         """What is committed by now: a task that names an image may be news to a follower."""
         await self._manager.read(READ_TIMEOUT_S)
         store, wanted = self._manager.store, request.digest or request.reference
-        image = store.image(wanted) if request.digest else images.named(store, wanted)
+        image = store.image(wanted) if request.digest else images.find_by_name(store, wanted)
         if image is None:
             raise InvalidRequest(f"image {wanted} not found", ErrorCode.NOT_FOUND)
         node_id = caller_of(context).node_id
-        peers = self._image_nodes.peers(image, node_id)
-        return FindImageResponse(image=image, peers=peers, ticket=self._image_nodes.ticket(node_id))
+        peers = self._image_nodes.choose_peers(image, node_id)
+        return api.FindImageResponse(
+            image=image, peers=peers, ticket=self._image_nodes.ticket_for(node_id)
+        )
 
     async def Attach(  # type: ignore[override]
-        self, request_iterator: AsyncIterator[AttachOutput], context: Context
-    ) -> AsyncIterator[AttachInput]:
-        async for message in self._attached.answered(caller_of(context).node_id, request_iterator):
+        self, request_iterator: AsyncIterator[api.AttachOutput], context: Context
+    ) -> AsyncIterator[api.AttachInput]:
+        async for message in self._attached.serve_agent(
+            caller_of(context).node_id, request_iterator
+        ):
             yield message
 
-    async def _read(self, session: AgentSession, messages: AsyncIterator[AgentMessage]) -> None:
+    async def _read_messages(
+        self, session: AgentSession, messages: AsyncIterator[api.AgentMessage]
+    ) -> None:
         """Read no faster than AGENT_MESSAGES. gRPC makes the agent wait meanwhile."""
         bucket = TokenBucket(AGENT_MESSAGES)
         try:
             async for message in messages:
                 if message.HasField("logs"):
-                    self._logs.received(session, message.logs)
+                    self._logs.ingest_batch(session, message.logs)
                     continue
                 cost = 1 + message.ByteSize() / AGENT_MESSAGE_UNIT_BYTES
                 await asyncio.sleep(bucket.wait_s(time.monotonic(), cost))
-                bucket.take(time.monotonic(), cost)
+                bucket.try_acquire(time.monotonic(), cost)
                 self._manager.session_message(session, message)
         except InvalidRequest as invalid:
             session.close_reason = str(invalid)

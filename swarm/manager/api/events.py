@@ -4,7 +4,7 @@ import asyncio
 import time
 from collections.abc import AsyncIterator, Iterable, Sequence
 
-from swarm.api.v1 import control_pb2 as pb
+from swarm import api
 from swarm.manager.api.interceptor import Context
 from swarm.manager.api.requests import ControlRequests
 from swarm.manager.core.cluster_events import events_of
@@ -17,30 +17,30 @@ _PAGE = 500
 
 class EventMethods(ControlRequests):
     async def Events(
-        self, request: pb.EventsRequest, context: Context
-    ) -> AsyncIterator[pb.EventsResponse]:
+        self, request: api.EventsRequest, context: Context
+    ) -> AsyncIterator[api.EventsResponse]:
         await self.read(context)
         watch = self.manager.watches.open()
         try:
             # No await between opening the watch and reading the store: nothing falls between.
-            past, missed = self._past(request)
-            reached = self.manager.store.revision
-            yield pb.EventsResponse(missed=missed)
+            past, missed = self._past_changes(request)
+            reached = self.manager.store.store_version
+            yield api.EventsResponse(missed=missed)
             for start in range(0, len(past), _PAGE):
-                yield self._answer(past[start : start + _PAGE], request)
-            yield pb.EventsResponse(revision=reached)
+                yield self._build_response(past[start : start + _PAGE], request)
+            yield api.EventsResponse(revision=reached)
             while (left_s := _left_s(request)) is None or left_s > 0:
-                changes = await _next(watch, left_s)
+                changes = await _next_changes(watch, left_s)
                 if changes is None:
                     raise Unavailable("The events came faster than they were read. Start again.")
-                answer = self._answer(changes, request)
+                answer = self._build_response(changes, request)
                 if answer.events:
                     answer.revision = changes[-1].revision
                     yield answer
         finally:
             self.manager.watches.close(watch)
 
-    def _past(self, request: pb.EventsRequest) -> tuple[Sequence[StoreChange], bool]:
+    def _past_changes(self, request: api.EventsRequest) -> tuple[Sequence[StoreChange], bool]:
         """What is to be told of what happened, and whether some of it is not kept any more."""
         store = self.manager.store
         if request.after_revision:
@@ -49,28 +49,28 @@ class EventMethods(ControlRequests):
         if not request.since_ns:
             return (), False
         kept = store.changes_kept()
-        forgotten = store.revision > len({change.revision for change in kept})
+        forgotten = store.store_version > len({change.revision for change in kept})
         missed = forgotten and (not kept or kept[0].at_ns > request.since_ns)
         return [change for change in kept if change.at_ns >= request.since_ns], missed
 
-    def _answer(
-        self, changes: Iterable[StoreChange], request: pb.EventsRequest
-    ) -> pb.EventsResponse:
+    def _build_response(
+        self, changes: Iterable[StoreChange], request: api.EventsRequest
+    ) -> api.EventsResponse:
         until_ns = request.until_ns or float("inf")
         events = [
             event
             for event in events_of(changes, self.manager.store)
             if event.at_ns <= until_ns and (not request.kinds or event.kind in request.kinds)
         ]
-        return pb.EventsResponse(events=events)
+        return api.EventsResponse(events=events)
 
 
-def _left_s(request: pb.EventsRequest) -> float | None:
+def _left_s(request: api.EventsRequest) -> float | None:
     """Until the end that was asked for; None: there is none."""
     return (request.until_ns - time.time_ns()) / 1e9 if request.until_ns else None
 
 
-async def _next(watch: Watch, timeout_s: float | None) -> Sequence[StoreChange] | None:
+async def _next_changes(watch: Watch, timeout_s: float | None) -> Sequence[StoreChange] | None:
     """The next changes, none where the time is up; None where the watch was cut off."""
     try:
         async with asyncio.timeout(timeout_s):

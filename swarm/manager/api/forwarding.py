@@ -17,12 +17,12 @@ from swarm.manager.api.authorization import FORWARDED_FOR, who_of
 from swarm.manager.api.calls import CallStream
 from swarm.manager.api.interceptor import Context
 from swarm.manager.core.requests import (
-    LOOK_AGAIN_S,
-    AskLeader,
-    Here,
-    NobodyLeads,
+    LEADER_POLL_S,
+    ForwardToLeader,
+    HandleLocally,
+    NoLeader,
     Route,
-    is_given_up,
+    is_leader_replaced,
 )
 from swarm.manager.manager import Manager, Unavailable
 
@@ -68,33 +68,33 @@ class Forwarding:
         route = Route(forwarded, time.monotonic() + patience_s - _ANSWER_S)
         while True:
             try:
-                match self._next(route):
-                    case Here():
+                match self._next_hop(route):
+                    case HandleLocally():
                         return await here(request, who)
-                    case AskLeader() as leader:
-                        return await self._forward(request, who, there, leader)
-                    case NobodyLeads():
+                    case ForwardToLeader() as leader:
+                        return await self._ask_leader(request, who, there, leader)
+                    case NoLeader():
                         raise Unavailable(self.manager.no_leader_message())
             except Unavailable:
-                if self._is_closed or not route.ask_again(time.monotonic()):
+                if self._is_closed or not route.should_retry(time.monotonic()):
                     raise
-            await self.manager.role_change(LOOK_AGAIN_S)
+            await self.manager.role_change(LEADER_POLL_S)
 
-    def _next(self, route: Route) -> AskLeader | Here | NobodyLeads:
+    def _next_hop(self, route: Route) -> ForwardToLeader | HandleLocally | NoLeader:
         core = self.manager.core
-        return route.next(
+        return route.next_step(
             leads=core.is_leader_ready,
             leader=core.leader,
             myself=core.raft_id,
             now=time.monotonic(),
         )
 
-    async def _forward(
+    async def _ask_leader(
         self,
         request: object,
         who: str,
         there: Callable[["ControlAsyncStub"], Callable[..., Awaitable[Response]]],
-        leader: AskLeader,
+        leader: ForwardToLeader,
     ) -> Response:
         address = self.manager.member_address(leader.raft_id)
         if not address:
@@ -103,7 +103,7 @@ class Forwarding:
         call = asyncio.ensure_future(
             method(request, metadata=((FORWARDED_FOR, who),), timeout=leader.timeout_s)
         )
-        changed = asyncio.ensure_future(self._somebody_else_leads(leader))
+        changed = asyncio.ensure_future(self._wait_for_new_leader(leader))
         try:
             await asyncio.wait({call, changed}, return_when=asyncio.FIRST_COMPLETED)
             if not call.done() or call.cancelled():
@@ -117,9 +117,9 @@ class Forwarding:
             call.cancel()
             changed.cancel()
 
-    async def _somebody_else_leads(self, asked: AskLeader) -> None:
+    async def _wait_for_new_leader(self, asked: ForwardToLeader) -> None:
         deadline = time.monotonic() + asked.timeout_s
-        while not is_given_up(asked.raft_id, self.manager.core.leader):
+        while not is_leader_replaced(asked.raft_id, self.manager.core.leader):
             left_s = deadline - time.monotonic()
             if left_s <= 0:
                 return

@@ -6,9 +6,7 @@ from collections.abc import AsyncIterator, Sequence
 
 import grpc.aio
 
-from swarm.api.v1 import control_pb2 as pb
-from swarm.api.v1 import image_pb2 as img
-from swarm.api.v1.store_pb2 import Transaction
+from swarm import api
 from swarm.manager.api.authorization import who_of
 from swarm.manager.api.forwarding import Forwarding
 from swarm.manager.api.interceptor import Context
@@ -28,99 +26,103 @@ class ImageMethods(ControlRequests):
         self._nodes = nodes
 
     async def ListImages(
-        self, request: pb.ListImagesRequest, context: Context
-    ) -> pb.ListImagesResponse:
+        self, request: api.ListImagesRequest, context: Context
+    ) -> api.ListImagesResponse:
         await self.read(context)
-        return pb.ListImagesResponse(images=self.manager.store.images())
+        return api.ListImagesResponse(images=self.manager.store.images())
 
-    async def GetImage(self, request: pb.GetImageRequest, context: Context) -> pb.GetImageResponse:
+    async def GetImage(
+        self, request: api.GetImageRequest, context: Context
+    ) -> api.GetImageResponse:
         await self.read(context)
         image = images.resolve(self.manager.store, request.reference)
         try:
-            async with self._nodes.own() as node:
-                wanted = img.ImageConfigRequest(digest=image.id)
+            async with self._nodes.local_agent() as node:
+                wanted = api.ImageConfigRequest(digest=image.id)
                 config = (await node.Config(wanted, timeout=_CONFIG_S)).config
         except (Unavailable, grpc.aio.AioRpcError):
             config = b""
-        return pb.GetImageResponse(image=image, config=config)
+        return api.GetImageResponse(image=image, config=config)
 
-    async def TagImage(self, request: pb.TagImageRequest, context: Context) -> pb.TagImageResponse:
+    async def TagImage(
+        self, request: api.TagImageRequest, context: Context
+    ) -> api.TagImageResponse:
         return await self.forwarding.on_leader(
             context, request, self._tag, lambda leader: leader.TagImage
         )
 
     async def RemoveImage(
-        self, request: pb.RemoveImageRequest, context: Context
-    ) -> pb.RemoveImageResponse:
+        self, request: api.RemoveImageRequest, context: Context
+    ) -> api.RemoveImageResponse:
         return await self.forwarding.on_leader(
             context, request, self._remove, lambda leader: leader.RemoveImage
         )
 
     async def PruneImages(
-        self, request: pb.PruneImagesRequest, context: Context
-    ) -> pb.PruneImagesResponse:
+        self, request: api.PruneImagesRequest, context: Context
+    ) -> api.PruneImagesResponse:
         answer = await self.forwarding.on_leader(
             context, request, self._prune, lambda leader: leader.PruneImages
         )
         if not who_of(context)[1] and not request.image_ids:
-            answer.reclaimed_bytes += await self._nodes.prune(every=request.all)
+            answer.reclaimed_bytes += await self._nodes.prune_images(every=request.all)
         return answer
 
     async def RegisterImages(
-        self, request: pb.RegisterImagesRequest, context: Context
-    ) -> pb.RegisterImagesResponse:
+        self, request: api.RegisterImagesRequest, context: Context
+    ) -> api.RegisterImagesResponse:
         return await self.forwarding.on_leader(
             context, request, self._register, lambda leader: leader.RegisterImages
         )
 
     async def LoadImage(
-        self, request_iterator: AsyncIterator[img.LoadImageRequest], context: Context
-    ) -> img.LoadImageResponse:
-        async with self._nodes.own() as node:
+        self, request_iterator: AsyncIterator[api.LoadImageRequest], context: Context
+    ) -> api.LoadImageResponse:
+        async with self._nodes.local_agent() as node:
             upload = Upload(request_iterator)
             call = node.Load(upload)
-            with upload.of(call):
+            with upload.watch_call(call):
                 loaded = await call
-        await self._make_known(loaded.images, context)
+        await self._register_local(loaded.images, context)
         return loaded
 
     async def SaveImage(
-        self, request: img.SaveImageRequest, context: Context
-    ) -> AsyncIterator[img.SaveImageResponse]:
+        self, request: api.SaveImageRequest, context: Context
+    ) -> AsyncIterator[api.SaveImageResponse]:
         await self.read(context)
         found = [
             f"{images.saved_name(self.manager.store, text)}={image.id}"
             for text in request.references
             for image in (images.resolve(self.manager.store, text),)
         ]
-        async with self._nodes.own() as node:
-            async for piece in node.Save(img.SaveImageRequest(references=found)):
+        async with self._nodes.local_agent() as node:
+            async for piece in node.Save(api.SaveImageRequest(references=found)):
                 yield piece
 
     async def PullImage(
-        self, request: img.PullImageRequest, context: Context
-    ) -> AsyncIterator[img.ImageProgress]:
+        self, request: api.PullImageRequest, context: Context
+    ) -> AsyncIterator[api.ImageProgress]:
         images.check_reference(request.reference)
-        async with self._nodes.own() as node:
+        async with self._nodes.local_agent() as node:
             async for progress in node.Pull(request):
-                await self._make_known(progress.images, context)
+                await self._register_local(progress.images, context)
                 yield progress
 
     async def BuildImage(
-        self, request_iterator: AsyncIterator[img.BuildImageRequest], context: Context
-    ) -> AsyncIterator[img.ImageProgress]:
+        self, request_iterator: AsyncIterator[api.BuildImageRequest], context: Context
+    ) -> AsyncIterator[api.ImageProgress]:
         await self.read(context)
-        async with self._nodes.own() as node:
+        async with self._nodes.local_agent() as node:
             upload = Upload(self._with_bases(request_iterator))
             call = node.Build(upload)
-            with upload.of(call):
+            with upload.watch_call(call):
                 async for progress in call:
-                    await self._make_known(progress.images, context)
+                    await self._register_local(progress.images, context)
                     yield progress
 
     async def _with_bases(
-        self, requests: AsyncIterator[img.BuildImageRequest]
-    ) -> AsyncIterator[img.BuildImageRequest]:
+        self, requests: AsyncIterator[api.BuildImageRequest]
+    ) -> AsyncIterator[api.BuildImageRequest]:
         """The images that the Dockerfile begins with, as far as the cluster knows them."""
         async for request in requests:
             if request.HasField("settings"):
@@ -132,11 +134,11 @@ class ImageMethods(ControlRequests):
                 ]
             yield request
 
-    async def _make_known(self, found: Sequence[img.Image], context: Context) -> None:
+    async def _register_local(self, found: Sequence[api.Image], context: Context) -> None:
         if not found:
             return
         own = self._nodes.own_node_id
-        request = pb.RegisterImagesRequest(images=found)
+        request = api.RegisterImagesRequest(images=found)
         for image in request.images:
             image.keeper_node_ids[:] = [own]
         await self.forwarding.on_leader(
@@ -144,46 +146,46 @@ class ImageMethods(ControlRequests):
         )
 
     async def _register(
-        self, request: pb.RegisterImagesRequest, who: str
-    ) -> pb.RegisterImagesResponse:
-        def build() -> Transaction:
+        self, request: api.RegisterImagesRequest, who: str
+    ) -> api.RegisterImagesResponse:
+        def build() -> api.Transaction:
             return images.register(self.manager.store, request.images, who)
 
         await self.commit(request.request_id, build)
-        return pb.RegisterImagesResponse()
+        return api.RegisterImagesResponse()
 
-    async def _tag(self, request: pb.TagImageRequest, who: str) -> pb.TagImageResponse:
-        def build() -> Transaction:
+    async def _tag(self, request: api.TagImageRequest, who: str) -> api.TagImageResponse:
+        def build() -> api.Transaction:
             return images.tag(self.manager.store, request.source, request.target, who)
 
         await self.commit(request.request_id, build)
-        return pb.TagImageResponse()
+        return api.TagImageResponse()
 
-    async def _remove(self, request: pb.RemoveImageRequest, who: str) -> pb.RemoveImageResponse:
+    async def _remove(self, request: api.RemoveImageRequest, who: str) -> api.RemoveImageResponse:
         if self.is_done(request.request_id):
-            return pb.RemoveImageResponse(untagged=[request.reference])
+            return api.RemoveImageResponse(untagged=[request.reference])
         removal = Removal()
 
-        def build() -> Transaction:
+        def build() -> api.Transaction:
             nonlocal removal
             store = self.manager.store
             removal = images.remove(store, request.reference, request.force, who)
             return removal.transaction
 
         await self.commit(request.request_id, build)
-        return pb.RemoveImageResponse(untagged=removal.untagged, deleted=removal.deleted)
+        return api.RemoveImageResponse(untagged=removal.untagged, deleted=removal.deleted)
 
-    async def _prune(self, request: pb.PruneImagesRequest, who: str) -> pb.PruneImagesResponse:
+    async def _prune(self, request: api.PruneImagesRequest, who: str) -> api.PruneImagesResponse:
         removal = Removal()
 
-        def build() -> Transaction:
+        def build() -> api.Transaction:
             nonlocal removal
             among = frozenset(request.image_ids)
             removal = images.prune(self.manager.store, request.all, who, among)
             return removal.transaction
 
         await self.commit(request.request_id, build)
-        return pb.PruneImagesResponse(
+        return api.PruneImagesResponse(
             untagged=removal.untagged,
             deleted=removal.deleted,
             reclaimed_bytes=removal.reclaimed_bytes,

@@ -7,7 +7,7 @@ from google.protobuf.message import DecodeError, Message
 
 from swarm.manager.core.validate import InvalidRequest
 from swarm.model.limits import AGENT_MESSAGE_BYTES_MAX, FROM_NODE, FROM_USER
-from swarm.model.message_limits import cut
+from swarm.model.message_limits import clamp_message
 
 # A user is told what is wrong. From a machine that joins, what is too much is dropped.
 _REFUSED = ("/swarm.api.v1.Control/", "/swarm.api.v1.Daemon/")
@@ -22,7 +22,7 @@ _CUT = (
 _FROM_AGENTS = "/swarm.api.v1.Dispatcher/"
 
 
-def parser(parse: Callable[[bytes], Any], method: str) -> Callable[[bytes], Any]:
+def safe_parser(parse: Callable[[bytes], Any], method: str) -> Callable[[bytes], Any]:
     """Return a deserializer for gRPC that returns an InvalidRequest instead of raising an error.
 
     For an error gRPC would log a traceback, and anybody could fill the disk with them.
@@ -39,19 +39,19 @@ def parser(parse: Callable[[bytes], Any], method: str) -> Callable[[bytes], Any]
     return parse_or_refuse
 
 
-def accepted(request: Any, method: str) -> Any:
+def check_request(request: Any, method: str) -> Any:
     """Return the request, within its limits. Raises InvalidRequest."""
     if isinstance(request, InvalidRequest):
         raise request
     if isinstance(request, Message):
         if method.startswith(_CUT):
-            cut(request, FROM_NODE)
-        elif method.startswith(_REFUSED) and (excess := cut(request, FROM_USER)):
+            clamp_message(request, FROM_NODE)
+        elif method.startswith(_REFUSED) and (excess := clamp_message(request, FROM_USER)):
             raise InvalidRequest(excess)
     return request
 
 
-async def all_accepted(requests: AsyncIterator[Any], method: str) -> AsyncIterator[Any]:
+async def check_stream(requests: AsyncIterator[Any], method: str) -> AsyncIterator[Any]:
     """Do the same for each message of a stream."""
     async for request in requests:
-        yield accepted(request, method)
+        yield check_request(request, method)

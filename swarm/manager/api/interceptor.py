@@ -14,7 +14,7 @@ from typing import Any, NoReturn
 import grpc
 import grpc.aio
 
-from swarm.manager.api.incoming import accepted, all_accepted, parser
+from swarm.manager.api.incoming import check_request, check_stream, safe_parser
 from swarm.manager.core.validate import ErrorCode, InvalidRequest
 from swarm.manager.manager import Unavailable
 from swarm.security.errors import AccessDenied, SecurityError
@@ -38,7 +38,7 @@ Check = Callable[[Context, str], Awaitable[None]]
 
 # Of the 8 KiB that a client takes of headers. gRPC writes all but these characters as three.
 _STATUS_BYTES_MAX = 6 * 1024
-_AS_THEY_ARE = frozenset(range(0x20, 0x7F)) - {ord("%")}
+_UNESCAPED = frozenset(range(0x20, 0x7F)) - {ord("%")}
 
 
 class Interceptor(grpc.aio.ServerInterceptor):
@@ -46,7 +46,7 @@ class Interceptor(grpc.aio.ServerInterceptor):
 
     def __init__(self, check: Check) -> None:
         self.check = check
-        self._guards: dict[str, Any] = {}
+        self._handlers: dict[str, Any] = {}
 
     async def intercept_service(
         self,
@@ -54,15 +54,15 @@ class Interceptor(grpc.aio.ServerInterceptor):
         handler_call_details: grpc.HandlerCallDetails,
     ) -> Any:
         method = str(handler_call_details.method)  # pyright: ignore[reportAttributeAccessIssue, reportUnknownArgumentType]
-        guarded = self._guards.get(method)
+        guarded = self._handlers.get(method)
         if guarded is None:
             handler = await continuation(handler_call_details)
             if handler is None:
                 return None
-            guarded = self._guards[method] = self._guarded(handler, method)
+            guarded = self._handlers[method] = self._wrap_handler(handler, method)
         return guarded
 
-    def _guarded(self, handler: Any, method: str) -> Any:
+    def _wrap_handler(self, handler: Any, method: str) -> Any:
         kinds = {
             (False, False): ("unary_unary", grpc.unary_unary_rpc_method_handler),
             (False, True): ("unary_stream", grpc.unary_stream_rpc_method_handler),
@@ -71,52 +71,52 @@ class Interceptor(grpc.aio.ServerInterceptor):
         }
         name, make = kinds[handler.request_streaming, handler.response_streaming]
         behaviour: _Handler = getattr(handler, name)
-        guard = self._guard_stream if handler.response_streaming else self._guard_unary
-        accept = all_accepted if handler.request_streaming else accepted
+        guard = self._wrap_stream if handler.response_streaming else self._wrap_unary
+        accept = check_stream if handler.request_streaming else check_request
         return make(
             guard(lambda request, context: behaviour(accept(request, method), context), method),
-            request_deserializer=parser(handler.request_deserializer, method),
-            response_serializer=_unless_done(handler.response_serializer),
+            request_deserializer=safe_parser(handler.request_deserializer, method),
+            response_serializer=_pass_bytes_through(handler.response_serializer),
         )
 
-    def _guard_unary(self, behaviour: _Handler, method: str) -> _Handler:
+    def _wrap_unary(self, behaviour: _Handler, method: str) -> _Handler:
         async def guarded(request: Any, context: Context) -> Any:
             try:
                 await self.check(context, method)
                 return await behaviour(request, context)
             except Exception as error:
-                await _abort(context, method, error)
+                await _abort_call(context, method, error)
 
         return guarded
 
-    def _guard_stream(self, behaviour: _Handler, method: str) -> _Handler:
+    def _wrap_stream(self, behaviour: _Handler, method: str) -> _Handler:
         async def guarded(request: Any, context: Context) -> AsyncIterator[Any]:
             try:
                 await self.check(context, method)
                 async for answer in behaviour(request, context):
                     yield answer
             except Exception as error:
-                await _abort(context, method, error)
+                await _abort_call(context, method, error)
 
         return guarded
 
 
-def _unless_done(serializer: Callable[[Any], bytes]) -> Callable[[Any], bytes]:
+def _pass_bytes_through(serializer: Callable[[Any], bytes]) -> Callable[[Any], bytes]:
     """What many callers are told alike comes serialised, and goes as it is."""
     return lambda answer: answer if isinstance(answer, bytes) else serializer(answer)
 
 
-async def _abort(context: Context, method: str, error: Exception) -> NoReturn:
+async def _abort_call(context: Context, method: str, error: Exception) -> NoReturn:
     if isinstance(error, grpc.aio.AbortError):
         raise error
     code, said = status_of(error, method)
-    await context.abort(code, _beginning(said))
+    await context.abort(code, _truncate_status(said))
 
 
-def _beginning(said: str) -> str:
+def _truncate_status(said: str) -> str:
     """As much as a status takes: of a longer one the caller would be told nothing at all."""
     data = said.encode(errors="replace")
-    sizes = accumulate(1 if byte in _AS_THEY_ARE else 3 for byte in data)
+    sizes = accumulate(1 if byte in _UNESCAPED else 3 for byte in data)
     fits = sum(size <= _STATUS_BYTES_MAX for size in sizes)
     return said if fits == len(data) else data[:fits].decode(errors="ignore") + " ..."
 

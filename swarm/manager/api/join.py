@@ -12,19 +12,8 @@ from datetime import UTC, datetime, timedelta
 import grpc
 import grpc.aio
 
-from swarm.api.v1.cluster_pb2 import Cluster
-from swarm.api.v1.dispatcher_pb2 import ManagerAddress
-from swarm.api.v1.join_pb2 import (
-    JoinClusterRequest,
-    JoinClusterResponse,
-    RenewCertificateRequest,
-    RenewCertificateResponse,
-    RootCertificateRequest,
-    RootCertificateResponse,
-)
+from swarm import api
 from swarm.api.v1.join_pb2_grpc import CertificatesServicer, JoinServicer, JoinStub
-from swarm.api.v1.node_pb2 import NODE_ROLE_MANAGER, NODE_ROLE_WORKER, Node, NodeRole
-from swarm.api.v1.store_pb2 import Transaction
 from swarm.manager.api.authorization import caller_of
 from swarm.manager.api.interceptor import Context
 from swarm.manager.api.requests import ControlRequests
@@ -43,7 +32,7 @@ log = logging.getLogger(__name__)
 _PASSED_ON = "swarm-passed-on"
 TOO_MANY = "Too many nodes are joining at the same time. Try again in a moment."
 # How long a join waits for a leader.
-_PATIENCE_S = 5.0
+_LEADER_TIMEOUT_S = 5.0
 
 OpenChannel = Callable[[str], grpc.aio.Channel]
 
@@ -55,22 +44,22 @@ class JoinApi(ControlRequests, JoinServicer):
     limit: TokenBucket = TokenBucket(JOIN_REQUESTS)
 
     async def GetRootCertificate(  # type: ignore[override]
-        self, request: RootCertificateRequest, context: Context
-    ) -> RootCertificateResponse:
+        self, request: api.RootCertificateRequest, context: Context
+    ) -> api.RootCertificateResponse:
         self._count_request()
-        return RootCertificateResponse(certificate_pem=self._cluster().root_certificate_pem)
+        return api.RootCertificateResponse(certificate_pem=self._cluster().root_certificate_pem)
 
     async def JoinCluster(  # type: ignore[override]
-        self, request: JoinClusterRequest, context: Context
-    ) -> JoinClusterResponse:
+        self, request: api.JoinClusterRequest, context: Context
+    ) -> api.JoinClusterResponse:
         self._count_request()
         passed_on = _PASSED_ON in dict(context.invocation_metadata() or ())
-        deadline = time.monotonic() + (0 if passed_on else _PATIENCE_S)
+        deadline = time.monotonic() + (0 if passed_on else _LEADER_TIMEOUT_S)
         while True:
             try:
                 if self.manager.core.is_leader_ready:
-                    return await self._join(request)
-                return await self._pass_on(request, passed_on)
+                    return await self._admit_node(request)
+                return await self._forward_join(request, passed_on)
             except Unavailable:
                 if time.monotonic() > deadline:
                     raise
@@ -79,10 +68,12 @@ class JoinApi(ControlRequests, JoinServicer):
 
     def _count_request(self) -> None:
         """Over all callers: an open port must not cost the manager its loop. Raises Unavailable."""
-        if not self.limit.take(time.monotonic()):
+        if not self.limit.try_acquire(time.monotonic()):
             raise Unavailable(TOO_MANY)
 
-    async def _pass_on(self, request: JoinClusterRequest, passed_on: bool) -> JoinClusterResponse:
+    async def _forward_join(
+        self, request: api.JoinClusterRequest, passed_on: bool
+    ) -> api.JoinClusterResponse:
         member = self.manager.store.member(self.manager.core.leader)
         if passed_on or member is None or self.manager.leading:
             raise Unavailable(self.manager.no_leader_message())
@@ -90,7 +81,7 @@ class JoinApi(ControlRequests, JoinServicer):
             stub = JoinStub(channel)
             try:
                 return await stub.JoinCluster(
-                    request, timeout=_PATIENCE_S, metadata=((_PASSED_ON, "1"),)
+                    request, timeout=_LEADER_TIMEOUT_S, metadata=((_PASSED_ON, "1"),)
                 )
             except grpc.aio.AioRpcError as error:
                 if error.code() in (
@@ -100,20 +91,20 @@ class JoinApi(ControlRequests, JoinServicer):
                     raise Unavailable(error.details() or "") from None
                 raise
 
-    async def _join(self, request: JoinClusterRequest) -> JoinClusterResponse:
+    async def _admit_node(self, request: api.JoinClusterRequest) -> api.JoinClusterResponse:
         cluster = self._cluster()
         role = _role_of_token(request.token, cluster)
-        if role == NODE_ROLE_MANAGER and request.cannot_manage:
+        if role == api.NODE_ROLE_MANAGER and request.cannot_manage:
             raise InvalidRequest(request.cannot_manage, ErrorCode.FAILED_PRECONDITION)
         node_id = node_id_of(request.csr_pem)
         known = self.manager.store.node(node_id)
         if known is None:
-            await self.commit("", lambda: self._node(request, node_id, role))
+            await self.commit("", lambda: self._join_transaction(request, node_id, role))
         elif known.role != role:
-            raise _known_otherwise(known)
-        certificate = issue(cluster, request.csr_pem, node_id, role)
+            raise _role_mismatch(known)
+        certificate = sign_node_request(cluster, request.csr_pem, node_id, role)
         log.info("node %s (%s) joined", node_id, request.description.hostname)
-        return JoinClusterResponse(
+        return api.JoinClusterResponse(
             node_id=node_id,
             cluster_id=cluster.id,
             role=role,
@@ -122,9 +113,9 @@ class JoinApi(ControlRequests, JoinServicer):
             managers=manager_addresses(self.manager.store),
         )
 
-    def _node(
-        self, request: JoinClusterRequest, node_id: str, role: NodeRole.ValueType
-    ) -> Transaction:
+    def _join_transaction(
+        self, request: api.JoinClusterRequest, node_id: str, role: api.NodeRole.ValueType
+    ) -> api.Transaction:
         return node.join(
             self.manager.store,
             node_id,
@@ -135,7 +126,7 @@ class JoinApi(ControlRequests, JoinServicer):
             time.time_ns(),
         )
 
-    def _cluster(self) -> Cluster:
+    def _cluster(self) -> api.Cluster:
         cluster = self.manager.store.cluster()
         if cluster is None:
             raise Unavailable(
@@ -151,49 +142,51 @@ class CertificatesApi(CertificatesServicer):
         self._manager = manager
 
     async def RenewCertificate(  # type: ignore[override]
-        self, request: RenewCertificateRequest, context: Context
-    ) -> RenewCertificateResponse:
+        self, request: api.RenewCertificateRequest, context: Context
+    ) -> api.RenewCertificateResponse:
         await self._manager.read(5.0)
-        return renew(self._manager.store, caller_of(context).node_id, request.csr_pem)
+        return renew_certificate(self._manager.store, caller_of(context).node_id, request.csr_pem)
 
 
-def renew(view: View, node_id: str, csr_pem: bytes) -> RenewCertificateResponse:
+def renew_certificate(view: View, node_id: str, csr_pem: bytes) -> api.RenewCertificateResponse:
     """A certificate with the role that the store has for the node. InvalidRequest."""
-    found: Node | None = view.node(node_id)
+    found: api.Node | None = view.node(node_id)
     cluster = view.cluster()
     if found is None or cluster is None:
         raise InvalidRequest("This node was removed from the cluster.", ErrorCode.NOT_FOUND)
-    return RenewCertificateResponse(
+    return api.RenewCertificateResponse(
         role=found.role,
-        certificate_pem=issue(cluster, csr_pem, found.id, found.role),
+        certificate_pem=sign_node_request(cluster, csr_pem, found.id, found.role),
         root_certificate_pem=cluster.root_certificate_pem,
     )
 
 
-def issue(cluster: Cluster, csr_pem: bytes, node_id: str, role: NodeRole.ValueType) -> bytes:
+def sign_node_request(
+    cluster: api.Cluster, csr_pem: bytes, node_id: str, role: api.NodeRole.ValueType
+) -> bytes:
     """A node certificate with the cluster's lifetime. SecurityError for a bad request."""
     return issue_node_certificate(
         KeyPair(cluster.root_certificate_pem, cluster.secrets.root_key_pem),
         csr_pem,
         node_id=node_id,
         cluster_id=cluster.id,
-        role=Role.MANAGER if role == NODE_ROLE_MANAGER else Role.WORKER,
+        role=Role.MANAGER if role == api.NODE_ROLE_MANAGER else Role.WORKER,
         now=datetime.now(UTC),
         lifetime=timedelta(microseconds=cluster.spec.certificate_expiry_ns / 1e3),
     )
 
 
-def manager_addresses(view: View) -> list[ManagerAddress]:
+def manager_addresses(view: View) -> list[api.ManagerAddress]:
     return [
-        ManagerAddress(node_id=m.node_id, address=m.address)
+        api.ManagerAddress(node_id=m.node_id, address=m.address)
         for m in view.members()
         if not m.removed and not m.learner
     ]
 
 
-def _known_otherwise(node: Node) -> InvalidRequest:
+def _role_mismatch(node: api.Node) -> InvalidRequest:
     """Its join was cut off, and the token is of another role this time."""
-    name = "manager" if node.role == NODE_ROLE_MANAGER else "worker"
+    name = "manager" if node.role == api.NODE_ROLE_MANAGER else "worker"
     return InvalidRequest(
         f"This machine is already in the cluster as {name} {node.id}. Use a {name}'s token, "
         f"or remove it first with `swarmctl node rm {node.id}`.",
@@ -201,11 +194,11 @@ def _known_otherwise(node: Node) -> InvalidRequest:
     )
 
 
-def _role_of_token(token: str, cluster: Cluster) -> NodeRole.ValueType:
+def _role_of_token(token: str, cluster: api.Cluster) -> api.NodeRole.ValueType:
     if tokens_equal(token, cluster.secrets.manager_token):
-        return NODE_ROLE_MANAGER
+        return api.NODE_ROLE_MANAGER
     if tokens_equal(token, cluster.secrets.worker_token):
-        return NODE_ROLE_WORKER
+        return api.NODE_ROLE_WORKER
     raise AccessDenied(
         "The join token is not valid. It may have been replaced. Print the current one on a "
         "manager with `swarmctl join-token worker`."

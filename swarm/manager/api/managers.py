@@ -3,14 +3,7 @@
 from collections.abc import AsyncIterator
 from contextlib import suppress
 
-from swarm.api.v1.attach_pb2 import AttachInput, AttachOutput
-from swarm.api.v1.logs_pb2 import LogBatch, LogSubscription
-from swarm.api.v1.managers_pb2 import (
-    JoinRaftRequest,
-    JoinRaftResponse,
-    RelayBatch,
-    RelaySummary,
-)
+from swarm import api
 from swarm.api.v1.managers_pb2_grpc import ManagersServicer
 from swarm.manager.api.authorization import caller_of
 from swarm.manager.api.interceptor import Context
@@ -28,30 +21,34 @@ class ManagersApi(ManagersServicer):
         self._logs = logs
         self._attached = attached
 
-    async def JoinRaft(self, request: JoinRaftRequest, context: Context) -> JoinRaftResponse:  # type: ignore[override]
+    async def JoinRaft(
+        self, request: api.JoinRaftRequest, context: Context
+    ) -> api.JoinRaftResponse:  # type: ignore[override]
         """Only the leader answers; the caller asks the managers it knows in turn."""
         if not self._manager.core.is_leader_ready:
             raise Unavailable(self._manager.no_leader_message())
         node_id = caller_of(context).node_id
         raft_id = await self._manager.join_raft(node_id, request.address, request.join_address)
-        return JoinRaftResponse(raft_id=raft_id, members=self._manager.store.members())
+        return api.JoinRaftResponse(raft_id=raft_id, members=self._manager.store.members())
 
     async def Relay(  # type: ignore[override]
-        self, request_iterator: AsyncIterator[RelayBatch], context: Context
-    ) -> RelaySummary:
+        self, request_iterator: AsyncIterator[api.RelayBatch], context: Context
+    ) -> api.RelaySummary:
         async for batch in request_iterator:
-            self._manager.relayed(batch)
-        return RelaySummary()
+            self._manager.receive_relay(batch)
+        return api.RelaySummary()
 
-    async def Logs(self, request: LogSubscription, context: Context) -> AsyncIterator[LogBatch]:  # type: ignore[override]
+    async def Logs(
+        self, request: api.LogSubscription, context: Context
+    ) -> AsyncIterator[api.LogBatch]:  # type: ignore[override]
         """Of tasks that may be news to this manager: whoever asks has seen them placed."""
         with suppress(Unavailable):
             await self._manager.read(_CATCH_UP_S)
-        async for batch in self._logs.local(request.task_ids, request.options):
+        async for batch in self._logs.read_local(request.task_ids, request.options):
             yield batch
 
     async def Attach(  # type: ignore[override]
-        self, request_iterator: AsyncIterator[AttachInput], context: Context
-    ) -> AsyncIterator[AttachOutput]:
-        async for output in self._attached.relayed(request_iterator):
+        self, request_iterator: AsyncIterator[api.AttachInput], context: Context
+    ) -> AsyncIterator[api.AttachOutput]:
+        async for output in self._attached.serve_manager(request_iterator):
             yield output

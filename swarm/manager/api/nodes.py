@@ -2,9 +2,7 @@
 
 import time
 
-from swarm.api.v1 import control_pb2 as pb
-from swarm.api.v1.node_pb2 import Node
-from swarm.api.v1.store_pb2 import Transaction
+from swarm import api
 from swarm.manager.api.interceptor import Context
 from swarm.manager.api.requests import READ_TIMEOUT_S, ControlRequests, cooperative_iter, index_of
 from swarm.manager.api.views import node_view
@@ -12,23 +10,23 @@ from swarm.manager.core.validate import node, resolve
 
 
 class NodeMethods(ControlRequests):
-    async def GetNode(self, request: pb.GetNodeRequest, context: Context) -> pb.GetNodeResponse:
+    async def GetNode(self, request: api.GetNodeRequest, context: Context) -> api.GetNodeResponse:
         """Whether another manager is reachable the leader knows, who then answers."""
         await self.read(context)
-        found = node_view(self._resolve(request.reference), self.manager)
-        if not found.HasField("manager") or found.manager.reachability != pb.REACHABILITY_UNKNOWN:
-            return pb.GetNodeResponse(node=found)
+        found = node_view(self._resolve_node(request.reference), self.manager)
+        if not found.HasField("manager") or found.manager.reachability != api.REACHABILITY_UNKNOWN:
+            return api.GetNodeResponse(node=found)
         return await self.forwarding.on_leader(
             context,
-            pb.GetNodeRequest(reference=found.node.id),
+            api.GetNodeRequest(reference=found.node.id),
             self._get,
             lambda leader: leader.GetNode,
             READ_TIMEOUT_S,
         )
 
     async def ListNodes(
-        self, request: pb.ListNodesRequest, context: Context
-    ) -> pb.ListNodesResponse:
+        self, request: api.ListNodesRequest, context: Context
+    ) -> api.ListNodesResponse:
         """Reachability of managers is what the leader knows, so it answers."""
         return await self.forwarding.on_leader(
             context,
@@ -39,27 +37,27 @@ class NodeMethods(ControlRequests):
         )
 
     async def UpdateNode(
-        self, request: pb.UpdateNodeRequest, context: Context
-    ) -> pb.UpdateNodeResponse:
+        self, request: api.UpdateNodeRequest, context: Context
+    ) -> api.UpdateNodeResponse:
         return await self.forwarding.on_leader(
             context, request, self._update, lambda leader: leader.UpdateNode
         )
 
     async def RemoveNode(
-        self, request: pb.RemoveNodeRequest, context: Context
-    ) -> pb.RemoveNodeResponse:
+        self, request: api.RemoveNodeRequest, context: Context
+    ) -> api.RemoveNodeResponse:
         return await self.forwarding.on_leader(
             context, request, self._remove, lambda leader: leader.RemoveNode
         )
 
-    async def _get(self, request: pb.GetNodeRequest, who: str) -> pb.GetNodeResponse:
+    async def _get(self, request: api.GetNodeRequest, who: str) -> api.GetNodeResponse:
         found = resolve.node(self.manager.store, request.reference)
-        return pb.GetNodeResponse(node=node_view(found, self.manager))
+        return api.GetNodeResponse(node=node_view(found, self.manager))
 
-    async def _list(self, request: pb.ListNodesRequest, who: str) -> pb.ListNodesResponse:
+    async def _list(self, request: api.ListNodesRequest, who: str) -> api.ListNodesResponse:
         core = self.manager.core
         await self.manager.read(5.0)
-        answer = pb.ListNodesResponse()
+        answer = api.ListNodesResponse()
         async for row in cooperative_iter(core.store.nodes()):
             view = node_view(row, self.manager)
             # Who has which image is for managers: of many nodes it is more than a message takes.
@@ -67,10 +65,10 @@ class NodeMethods(ControlRequests):
             answer.nodes.append(view)
         return answer
 
-    async def _update(self, request: pb.UpdateNodeRequest, who: str) -> pb.UpdateNodeResponse:
+    async def _update(self, request: api.UpdateNodeRequest, who: str) -> api.UpdateNodeResponse:
         core = self.manager.core
 
-        def build() -> Transaction:
+        def build() -> api.Transaction:
             reachable = self.manager.reachable_members() or frozenset[int]()
             return node.update(
                 core.store,
@@ -86,24 +84,24 @@ class NodeMethods(ControlRequests):
         await self.commit(request.request_id, build)
         found = core.store.node(request.node_id)
         if found is None:
-            return pb.UpdateNodeResponse()
-        return pb.UpdateNodeResponse(
+            return api.UpdateNodeResponse()
+        return api.UpdateNodeResponse(
             node=node_view(found, self.manager), warnings=node.drain_warnings(core.store, found)
         )
 
-    async def _remove(self, request: pb.RemoveNodeRequest, who: str) -> pb.RemoveNodeResponse:
+    async def _remove(self, request: api.RemoveNodeRequest, who: str) -> api.RemoveNodeResponse:
         if self.is_done(request.request_id):
-            return pb.RemoveNodeResponse(node_id=request.reference)
+            return api.RemoveNodeResponse(node_id=request.reference)
         store = self.manager.store
         node_id = resolve.node(store, request.reference).id
 
-        def build() -> Transaction:
+        def build() -> api.Transaction:
             return node.remove(store, node_id, request.force, who)
 
         await self.commit(request.request_id, build)
-        return pb.RemoveNodeResponse(node_id=node_id)
+        return api.RemoveNodeResponse(node_id=node_id)
 
-    def _resolve(self, reference: str) -> Node:
+    def _resolve_node(self, reference: str) -> api.Node:
         if reference == "self":
             member = self.manager.store.member(self.manager.core.raft_id)
             reference = member.node_id if member is not None else reference

@@ -7,8 +7,7 @@ import time
 from collections.abc import Callable
 from typing import TypeVar
 
-from swarm.api.v1 import control_pb2 as pb
-from swarm.api.v1.raft_pb2 import ConfState
+from swarm import api
 from swarm.manager.api.forwarding import Forwarding
 from swarm.manager.api.interceptor import Context
 from swarm.manager.api.requests import ControlRequests
@@ -25,17 +24,19 @@ class PlanMethods(ControlRequests):
         super().__init__(manager, forwarding)
         self._turn = asyncio.Semaphore()
 
-    async def Plan(self, request: pb.PlanRequest, context: Context) -> pb.PlanResponse:
+    async def Plan(self, request: api.PlanRequest, context: Context) -> api.PlanResponse:
         ids = RandomIds(random.SystemRandom().getrandbits)
-        return await self._aside(
+        return await self._run_on_copy(
             context,
             lambda store, is_awaited: plan(store, request.changes, ids, time.time_ns(), is_awaited),
         )
 
-    async def Explain(self, request: pb.ExplainRequest, context: Context) -> pb.ExplainResponse:
-        return await self._aside(context, lambda store, _: explain(store, request, time.time_ns()))
+    async def Explain(self, request: api.ExplainRequest, context: Context) -> api.ExplainResponse:
+        return await self._run_on_copy(
+            context, lambda store, _: explain(store, request, time.time_ns())
+        )
 
-    async def _aside(
+    async def _run_on_copy(
         self, context: Context, work: Callable[[Store, Callable[[], bool]], _Answer]
     ) -> _Answer:
         """Do the work in a thread, over a copy of the store as it is now. `work` also gets a
@@ -51,7 +52,9 @@ class PlanMethods(ControlRequests):
         try:
             await self.read(context)
             began = time.monotonic()
-            image = self.manager.store.snapshot(self.manager.store.applied_index, 0, ConfState())
+            image = self.manager.store.snapshot(
+                self.manager.store.applied_index, 0, api.ConfState()
+            )
             running = asyncio.ensure_future(
                 asyncio.to_thread(lambda: work(Store.from_image(image), lambda: bool(awaited)))
             )

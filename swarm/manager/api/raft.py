@@ -5,15 +5,8 @@ import logging
 from collections.abc import AsyncIterator
 from dataclasses import dataclass
 
-from swarm.api.v1.raft_pb2 import (
-    Message,
-    RaftBatch,
-    RaftStreamSummary,
-    SnapshotChunk,
-    SnapshotReceipt,
-)
+from swarm import api
 from swarm.api.v1.raft_pb2_grpc import RaftServicer
-from swarm.api.v1.store_pb2 import SnapshotPiece
 from swarm.daemon.disk import NoSpaceError
 from swarm.manager.api.authorization import caller_of
 from swarm.manager.api.interceptor import Context
@@ -37,31 +30,31 @@ class RaftApi(RaftServicer):
         self._manager = manager
 
     async def Stream(  # type: ignore[override]
-        self, request_iterator: AsyncIterator[RaftBatch], context: Context
-    ) -> RaftStreamSummary:
-        sender = _Sender.of(context)
-        self._admit(sender)
+        self, request_iterator: AsyncIterator[api.RaftBatch], context: Context
+    ) -> api.RaftStreamSummary:
+        sender = _Sender.from_context(context)
+        self._admit_sender(sender)
         async for batch in request_iterator:
             # A stream speaks for its own member alone, and for no longer than it is one.
-            self._admit(sender)
-            self._manager.received([m for m in batch.messages if m.from_ == sender.raft_id])
-        return RaftStreamSummary()
+            self._admit_sender(sender)
+            self._manager.receive_messages([m for m in batch.messages if m.from_ == sender.raft_id])
+        return api.RaftStreamSummary()
 
     async def SendSnapshot(  # type: ignore[override]
-        self, request_iterator: AsyncIterator[SnapshotChunk], context: Context
-    ) -> SnapshotReceipt:
+        self, request_iterator: AsyncIterator[api.SnapshotChunk], context: Context
+    ) -> api.SnapshotReceipt:
         """Write it down and read it into fresh tables, piece by piece, then hand both over."""
-        sender = _Sender.of(context)
-        self._admit(sender)
+        sender = _Sender.from_context(context)
+        self._admit_sender(sender)
         first = await anext(aiter(request_iterator))
-        message: Message = first.message
+        message: api.Message = first.message
         if message.from_ != sender.raft_id:
             raise InvalidRequest("the snapshot is not the caller's", ErrorCode.INVALID)
         disk = self._manager.disk
         try:
             writer = await disk.on_snapshot_thread(disk.begin_snapshot, message.snapshot)
             try:
-                store = await self._receive(request_iterator, writer)
+                store = await self._receive_snapshot(request_iterator, writer)
             except BaseException:
                 disk.discard_snapshot(writer)
                 raise
@@ -72,10 +65,12 @@ class RaftApi(RaftServicer):
             raise Unavailable(str(error)) from None
         except DiskClosed as error:
             raise Unavailable(str(error)) from None
-        self._manager.received_snapshot(message, store)
-        return SnapshotReceipt(accepted=True)
+        self._manager.receive_snapshot(message, store)
+        return api.SnapshotReceipt(accepted=True)
 
-    async def _receive(self, chunks: AsyncIterator[SnapshotChunk], writer: SnapshotWriter) -> Store:
+    async def _receive_snapshot(
+        self, chunks: AsyncIterator[api.SnapshotChunk], writer: SnapshotWriter
+    ) -> Store:
         restoration = Restoration()
         on_thread = self._manager.disk.on_snapshot_thread
         async for chunk in chunks:
@@ -83,20 +78,20 @@ class RaftApi(RaftServicer):
                 await on_thread(writer.commit, chunk.checksum)
                 return restoration.finish()
             await on_thread(writer.write, chunk.data)
-            piece = SnapshotPiece.FromString(chunk.data)
+            piece = api.SnapshotPiece.FromString(chunk.data)
             restoration.add(piece)
-            self._manager.new_rows.came(len(piece.objects))
+            self._manager.new_rows.count_rows(len(piece.objects))
             await asyncio.sleep(_PAUSE_S)
         raise InvalidRequest("the end of the snapshot is missing", ErrorCode.INVALID)
 
-    def _admit(self, sender: "_Sender") -> None:
+    def _admit_sender(self, sender: "_Sender") -> None:
         """One that was removed is told so, by a word that it knows."""
-        refused = admission.refusal(
+        refused = admission.peer_rejection(
             self._manager.store, sender.raft_id, sender.node_id, sender.incarnation
         )
         if refused:
             raise InvalidRequest(refused, ErrorCode.FAILED_PRECONDITION)
-        self._manager.introduced(sender.raft_id, sender.address)
+        self._manager.introduce_peer(sender.raft_id, sender.address)
 
 
 @dataclass(frozen=True, slots=True)
@@ -109,7 +104,7 @@ class _Sender:
     address: str
 
     @staticmethod
-    def of(context: Context) -> "_Sender":
+    def from_context(context: Context) -> "_Sender":
         metadata = dict(context.invocation_metadata() or ())
         return _Sender(
             raft_id=int(metadata.get(RAFT_ID_METADATA, "0")),

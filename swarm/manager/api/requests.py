@@ -4,8 +4,7 @@ import asyncio
 from collections.abc import AsyncIterator, Callable, Iterable
 from typing import TypeVar, cast
 
-from swarm.api.v1.control_pb2 import UpdateNodeRequest, UpdateServiceRequest
-from swarm.api.v1.store_pb2 import Transaction, Verdict
+from swarm import api
 from swarm.manager.api.forwarding import Forwarding
 from swarm.manager.api.interceptor import Context
 from swarm.manager.core import requests
@@ -34,7 +33,7 @@ class ControlRequests:
         patience_s = READ_TIMEOUT_S if remaining is None else max(0.0, remaining - _ANSWER_S)
         await self.manager.read(min(patience_s, READ_TIMEOUT_S))
 
-    async def commit(self, request_id: str, build: Callable[[], Transaction]) -> Verdict:
+    async def commit(self, request_id: str, build: Callable[[], api.Transaction]) -> api.Verdict:
         """The verdict of the attempt that took effect (`core.requests.commit`)."""
         attempts = requests.commit(request_id, lambda: self.manager.store, build)
         try:
@@ -42,14 +41,14 @@ class ControlRequests:
             while True:
                 transaction = attempts.send(await self.manager.propose(transaction))
         except StopIteration as done:
-            return cast("Verdict", done.value)
+            return cast("api.Verdict", done.value)
 
     def is_done(self, request_id: str) -> bool:
         """Did an earlier asking of this request take effect?"""
-        return requests.effect_of(self.manager.store, request_id) is not None
+        return requests.earlier_success(self.manager.store, request_id) is not None
 
 
-def index_of(request: UpdateServiceRequest | UpdateNodeRequest) -> int | None:
+def index_of(request: api.UpdateServiceRequest | api.UpdateNodeRequest) -> int | None:
     """The store's revision after which nobody may have changed it; None: any."""
     return request.check_index if request.HasField("check_index") else None
 

@@ -1,8 +1,6 @@
 """Secrets, as users ask for them: never with their data."""
 
-from swarm.api.v1 import control_pb2 as pb
-from swarm.api.v1.secret_pb2 import Secret
-from swarm.api.v1.store_pb2 import Transaction
+from swarm import api
 from swarm.manager.api.interceptor import Context
 from swarm.manager.api.requests import ControlRequests
 from swarm.manager.api.views import without_data
@@ -12,72 +10,72 @@ from swarm.manager.core.validate import files, resolve
 
 class SecretMethods(ControlRequests):
     async def CreateSecret(
-        self, request: pb.CreateSecretRequest, context: Context
-    ) -> pb.CreateSecretResponse:
+        self, request: api.CreateSecretRequest, context: Context
+    ) -> api.CreateSecretResponse:
         return await self.forwarding.on_leader(
             context, request, self._create, lambda leader: leader.CreateSecret
         )
 
     async def GetSecret(
-        self, request: pb.GetSecretRequest, context: Context
-    ) -> pb.GetSecretResponse:
+        self, request: api.GetSecretRequest, context: Context
+    ) -> api.GetSecretResponse:
         await self.read(context)
         found = resolve.secret(self.manager.store, request.reference)
-        return pb.GetSecretResponse(secret=without_data(found))
+        return api.GetSecretResponse(secret=without_data(found))
 
     async def ListSecrets(
-        self, request: pb.ListSecretsRequest, context: Context
-    ) -> pb.ListSecretsResponse:
+        self, request: api.ListSecretsRequest, context: Context
+    ) -> api.ListSecretsResponse:
         await self.read(context)
-        return pb.ListSecretsResponse(
+        return api.ListSecretsResponse(
             secrets=[without_data(row) for row in self.manager.store.secrets()]
         )
 
     async def UpdateSecret(
-        self, request: pb.UpdateSecretRequest, context: Context
-    ) -> pb.UpdateSecretResponse:
+        self, request: api.UpdateSecretRequest, context: Context
+    ) -> api.UpdateSecretResponse:
         return await self.forwarding.on_leader(
             context, request, self._update, lambda leader: leader.UpdateSecret
         )
 
     async def RemoveSecret(
-        self, request: pb.RemoveSecretRequest, context: Context
-    ) -> pb.RemoveSecretResponse:
+        self, request: api.RemoveSecretRequest, context: Context
+    ) -> api.RemoveSecretResponse:
         return await self.forwarding.on_leader(
             context, request, self._remove, lambda leader: leader.RemoveSecret
         )
 
-    async def _create(self, request: pb.CreateSecretRequest, who: str) -> pb.CreateSecretResponse:
+    async def _create(self, request: api.CreateSecretRequest, who: str) -> api.CreateSecretResponse:
         request_id = request.request_id
 
-        def build() -> Transaction:
+        def build() -> api.Transaction:
             ids = RequestIds(request_id)
             return files.create_secret(self.manager.store, request.spec, ids, who)
 
         await self.commit(request_id, build)
-        return pb.CreateSecretResponse(secret=self._shown(RequestIds(request_id).new()))
+        return api.CreateSecretResponse(secret=self._shown(RequestIds(request_id).new()))
 
-    async def _update(self, request: pb.UpdateSecretRequest, who: str) -> pb.UpdateSecretResponse:
-        def build() -> Transaction:
+    async def _update(self, request: api.UpdateSecretRequest, who: str) -> api.UpdateSecretResponse:
+        def build() -> api.Transaction:
             return files.update_secret(
                 self.manager.store, request.secret_id, request.version, request.spec, who
             )
 
         await self.commit(request.request_id, build)
-        return pb.UpdateSecretResponse(secret=self._shown(request.secret_id))
+        return api.UpdateSecretResponse(secret=self._shown(request.secret_id))
 
-    async def _remove(self, request: pb.RemoveSecretRequest, who: str) -> pb.RemoveSecretResponse:
+    async def _remove(self, request: api.RemoveSecretRequest, who: str) -> api.RemoveSecretResponse:
         if self.is_done(request.request_id):
-            return pb.RemoveSecretResponse(secret_id=request.reference)
+            return api.RemoveSecretResponse(secret_id=request.reference)
         secret_id = resolve.secret(self.manager.store, request.reference).id
 
-        def build() -> Transaction:
+        def build() -> api.Transaction:
             return files.remove_secret(self.manager.store, secret_id, who)
 
         await self.commit(request.request_id, build)
-        return pb.RemoveSecretResponse(secret_id=secret_id)
+        return api.RemoveSecretResponse(secret_id=secret_id)
 
-    def _shown(self, secret_id: str) -> Secret:
+    def _shown(self, secret_id: str) -> api.Secret:
         """As it is now; empty if it was removed in the meantime."""
         found = self.manager.store.secret(secret_id)
-        return Secret() if found is None else without_data(found)
+        return api.Secret() if found is None else without_data(found)

@@ -5,14 +5,7 @@ from contextlib import aclosing
 from dataclasses import dataclass, field
 from typing import TypeVar
 
-from swarm.api.v1 import control_pb2 as pb
-from swarm.api.v1.task_pb2 import (
-    TASK_STATE_ASSIGNED,
-    TASK_STATE_REJECTED,
-    TASK_STATE_RUNNING,
-    TASK_STATE_STARTING,
-    Task,
-)
+from swarm import api
 from swarm.manager.api.forwarding import Forwarding
 from swarm.manager.api.interceptor import Context
 from swarm.manager.api.requests import ControlRequests, cooperative_iter
@@ -35,7 +28,7 @@ class _LogSource:
     service_ids: list[str] = field(default_factory=list[str])
     task_ids: list[str] = field(default_factory=list[str])
 
-    def tasks(self) -> list[Task]:
+    def tasks(self) -> list[api.Task]:
         """Return all that a node began. Others have no log."""
         found = [self.store.task(task_id) for task_id in self.task_ids]
         for service_id in self.service_ids:
@@ -43,7 +36,7 @@ class _LogSource:
         return [
             task
             for task in found
-            if task is not None and task.node_id and task.status.state != TASK_STATE_REJECTED
+            if task is not None and task.node_id and task.status.state != api.TASK_STATE_REJECTED
         ]
 
     def has_ended(self, until_stopped: bool) -> bool:
@@ -72,38 +65,38 @@ class TaskMethods(ControlRequests):
         self._logs = logs
         self._usages = usages
 
-    async def GetTask(self, request: pb.GetTaskRequest, context: Context) -> pb.GetTaskResponse:
+    async def GetTask(self, request: api.GetTaskRequest, context: Context) -> api.GetTaskResponse:
         await self.read(context)
         found = resolve.task(self.manager.store, request.reference)
-        return pb.GetTaskResponse(task=task_view(found, self.manager.store))
+        return api.GetTaskResponse(task=task_view(found, self.manager.store))
 
     async def ListTasks(
-        self, request: pb.ListTasksRequest, context: Context
-    ) -> pb.ListTasksResponse:
+        self, request: api.ListTasksRequest, context: Context
+    ) -> api.ListTasksResponse:
         await self.read(context)
         store = self.manager.store
-        answer = pb.ListTasksResponse()
-        async for task in cooperative_iter(self._tasks(request)):
+        answer = api.ListTasksResponse()
+        async for task in cooperative_iter(self._filter_tasks(request)):
             answer.tasks.append(task_view(task, store))
         return answer
 
     async def ServiceLogs(
-        self, request: pb.ServiceLogsRequest, context: Context
-    ) -> AsyncIterator[pb.ServiceLogsResponse]:
+        self, request: api.ServiceLogsRequest, context: Context
+    ) -> AsyncIterator[api.ServiceLogsResponse]:
         """Lines of all tasks as they come; what is missing becomes a warning, not a failure."""
         await self.read(context)
         source = self._log_source(request.references)
         options = request.options
         tasks = source.tasks()
         batches = (
-            self._logs.follow(
+            self._logs.follow_logs(
                 source.tasks, options, lambda: source.has_ended(options.until_stopped)
             )
             if options.follow
-            else self._logs.everywhere(tasks, options)
+            else self._logs.read_logs(tasks, options)
         )
-        if options.follow and (warnings := self._missing(tasks, self._nodes_up(tasks))):
-            yield pb.ServiceLogsResponse(warnings=warnings)
+        if options.follow and (warnings := self._missing_logs(tasks, self._nodes_up(tasks))):
+            yield api.ServiceLogsResponse(warnings=warnings)
         answered: set[str] = set()
         async with aclosing(batches):
             async for batch in batches:
@@ -111,27 +104,27 @@ class TaskMethods(ControlRequests):
                     answered.add(batch.node_id)
                 warnings = [batch.error] if batch.error else []
                 if batch.lines or warnings:
-                    yield pb.ServiceLogsResponse(lines=batch.lines, warnings=warnings)
-        if not options.follow and (warnings := self._missing(tasks, answered)):
-            yield pb.ServiceLogsResponse(warnings=warnings)
+                    yield api.ServiceLogsResponse(lines=batch.lines, warnings=warnings)
+        if not options.follow and (warnings := self._missing_logs(tasks, answered)):
+            yield api.ServiceLogsResponse(warnings=warnings)
 
     async def Stats(
-        self, request: pb.StatsRequest, context: Context
-    ) -> AsyncIterator[pb.StatsResponse]:
+        self, request: api.StatsRequest, context: Context
+    ) -> AsyncIterator[api.StatsResponse]:
         await self.read(context)
         references = request.references
-        self._named(references)
+        self._resolve_tasks(references)
 
-        def running() -> list[Task] | None:
+        def running() -> list[api.Task] | None:
             """None: all."""
-            found = {task.id: task for task in self._named(references) if _is_running(task)}
+            found = {task.id: task for task in self._resolve_tasks(references) if _is_running(task)}
             return list(found.values()) if references else None
 
         async with aclosing(self._usages.follow(running)) as usages:
             async for tasks in _until_gone(usages):
-                yield pb.StatsResponse(tasks=tasks)
+                yield api.StatsResponse(tasks=tasks)
 
-    def _tasks(self, request: pb.ListTasksRequest) -> Iterable[Task]:
+    def _filter_tasks(self, request: api.ListTasksRequest) -> Iterable[api.Task]:
         """The narrower of the two indexes, then the other condition."""
         store = self.manager.store
         services, nodes = set(request.service_ids), set(request.node_ids)
@@ -150,13 +143,13 @@ class TaskMethods(ControlRequests):
             try:
                 source.service_ids.append(resolve.service(store, reference).id)
             except InvalidRequest:
-                source.task_ids.extend(task.id for task in self._named([reference]))
+                source.task_ids.extend(task.id for task in self._resolve_tasks([reference]))
         return source
 
-    def _named(self, references: Iterable[str]) -> list[Task]:
+    def _resolve_tasks(self, references: Iterable[str]) -> list[api.Task]:
         """Of services, all. Raises InvalidRequest."""
         store = self.manager.store
-        tasks: list[Task] = []
+        tasks: list[api.Task] = []
         for reference in references:
             try:
                 tasks.extend(store.tasks_of_service(resolve.service(store, reference).id))
@@ -169,12 +162,12 @@ class TaskMethods(ControlRequests):
                     raise no_service from None
         return tasks
 
-    def _nodes_up(self, tasks: Iterable[Task]) -> set[str]:
+    def _nodes_up(self, tasks: Iterable[api.Task]) -> set[str]:
         return {task.node_id for task in tasks if self.manager.core.is_up(task.node_id)}
 
-    def _missing(self, tasks: Iterable[Task], answered: Collection[str]) -> list[str]:
+    def _missing_logs(self, tasks: Iterable[api.Task], answered: Collection[str]) -> list[str]:
         """A line for each node that has tasks that ran, and was not heard."""
-        ran = {task.node_id for task in tasks if task.status.state > TASK_STATE_ASSIGNED}
+        ran = {task.node_id for task in tasks if task.status.state > api.TASK_STATE_ASSIGNED}
         nodes = [(node_id, self.manager.store.node(node_id)) for node_id in sorted(ran)]
         return [
             "The logs of tasks on node "
@@ -185,8 +178,8 @@ class TaskMethods(ControlRequests):
         ]
 
 
-def _is_running(task: Task) -> bool:
-    return TASK_STATE_STARTING <= task.status.state <= TASK_STATE_RUNNING
+def _is_running(task: api.Task) -> bool:
+    return api.TASK_STATE_STARTING <= task.status.state <= api.TASK_STATE_RUNNING
 
 
 async def _until_gone(answers: AsyncIterator[_T]) -> AsyncIterator[_T]:

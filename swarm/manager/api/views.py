@@ -1,27 +1,9 @@
 """Stored objects as users see them: with what is computed when asked, without what is secret."""
 
-from swarm.api.v1.cluster_pb2 import Cluster
-from swarm.api.v1.control_pb2 import (
-    REACHABILITY_REACHABLE,
-    REACHABILITY_UNKNOWN,
-    REACHABILITY_UNREACHABLE,
-    ClusterView,
-    ManagerView,
-    NodeView,
-    ServiceView,
-    TaskView,
-)
-from swarm.api.v1.node_pb2 import (
-    NODE_ROLE_MANAGER,
-    Member,
-    Node,
-)
-from swarm.api.v1.secret_pb2 import Secret
-from swarm.api.v1.service_pb2 import Service
-from swarm.api.v1.task_pb2 import Task
+from swarm import api
 from swarm.manager.core.orchestrator.dependencies import waited_for
 from swarm.manager.core.scheduler.demand import demand_of
-from swarm.manager.core.scheduler.fit import misfit
+from swarm.manager.core.scheduler.fit import why_unfit
 from swarm.manager.core.state_machine import ManagerCore
 from swarm.manager.core.store import Store, View, is_desired_running, is_down
 from swarm.manager.core.validate.registry_login import without_login
@@ -29,24 +11,24 @@ from swarm.manager.manager import Manager
 from swarm.model.modes import desired_tasks, is_job
 
 
-def node_view(node: Node, manager: Manager) -> NodeView:
+def node_view(node: api.Node, manager: Manager) -> api.NodeView:
     member = _member_of(manager.store, node.id)
     if member is None:
-        return NodeView(node=node)
-    return NodeView(node=node, manager=manager_view(member, manager))
+        return api.NodeView(node=node)
+    return api.NodeView(node=node, manager=manager_view(member, manager))
 
 
-def manager_view(member: Member, manager: Manager) -> ManagerView:
+def manager_view(member: api.Member, manager: Manager) -> api.ManagerView:
     """Reachability as the leader knows it; a follower knows of itself and the leader only."""
     core, reachable = manager.core, manager.reachable_members()
     if reachable is None:
         known = member.raft_id in (core.raft_id, core.leader)
-        reachability = REACHABILITY_REACHABLE if known else REACHABILITY_UNKNOWN
+        reachability = api.REACHABILITY_REACHABLE if known else api.REACHABILITY_UNKNOWN
     elif member.raft_id in reachable:
-        reachability = REACHABILITY_REACHABLE
+        reachability = api.REACHABILITY_REACHABLE
     else:
-        reachability = REACHABILITY_UNREACHABLE
-    return ManagerView(
+        reachability = api.REACHABILITY_UNREACHABLE
+    return api.ManagerView(
         leader=member.raft_id == core.leader,
         reachability=reachability,
         address=member.join_address,
@@ -54,9 +36,9 @@ def manager_view(member: Member, manager: Manager) -> ManagerView:
     )
 
 
-def service_view(service: Service, store: Store) -> ServiceView:
+def service_view(service: api.Service, store: Store) -> api.ServiceView:
     count = store.task_count(service.id)
-    answer = ServiceView(
+    answer = api.ServiceView(
         service=without_login(service),
         spec=store.spec(service.id, service.revision),
         running_tasks=count.running,
@@ -68,14 +50,14 @@ def service_view(service: Service, store: Store) -> ServiceView:
     row = store.revision_row(service.id, service.revision)
     answer.spec_created_at_ns = row.meta.created_at_ns if row is not None else 0
     if is_job(answer.spec):
-        answer.completed_tasks = store.completions(service.id, service.task_revision)
+        answer.completed_tasks = store.completed_slots(service.id, service.task_revision)
     answer.desired_tasks = desired_tasks(answer.spec, count.wanted)
     answer.waits_for.extend(waited_for(store, service))
     return answer
 
 
-def task_view(task: Task, view: View) -> TaskView:
-    answer = TaskView(
+def task_view(task: api.Task, view: View) -> api.TaskView:
+    answer = api.TaskView(
         task=task,
         spec=view.spec(task.service_id, task.revision),
         node_down=bool(task.node_id) and is_down(view.node(task.node_id)),
@@ -92,40 +74,40 @@ def task_view(task: Task, view: View) -> TaskView:
     return answer
 
 
-def _is_left_as_is(task: Task, view: View) -> bool:
+def _is_left_as_is(task: api.Task, view: View) -> bool:
     service = view.service(task.service_id)
     if task.slot or service is None or task.revision == service.task_revision:
         return False
     node = view.node(task.node_id)
     demand = demand_of(view.spec(service.id, service.task_revision))
-    return node is not None and misfit(node, demand) is not None
+    return node is not None and why_unfit(node, demand) is not None
 
 
-def cluster_view(cluster: Cluster, core: ManagerCore) -> ClusterView:
+def cluster_view(cluster: api.Cluster, core: ManagerCore) -> api.ClusterView:
     leader = core.store.member(core.leader)
     nodes = list(core.store.nodes())
-    return ClusterView(
+    return api.ClusterView(
         cluster=without_secrets(cluster),
-        managers=sum(node.role == NODE_ROLE_MANAGER for node in nodes),
+        managers=sum(node.role == api.NODE_ROLE_MANAGER for node in nodes),
         nodes=len(nodes),
         leader_node_id=leader.node_id if leader is not None else "",
     )
 
 
-def without_secrets(cluster: Cluster) -> Cluster:
-    public = Cluster()
+def without_secrets(cluster: api.Cluster) -> api.Cluster:
+    public = api.Cluster()
     public.CopyFrom(cluster)
     public.ClearField("secrets")
     return public
 
 
-def without_data(secret: Secret) -> Secret:
-    public = Secret()
+def without_data(secret: api.Secret) -> api.Secret:
+    public = api.Secret()
     public.CopyFrom(secret)
     public.spec.ClearField("data")
     return public
 
 
-def _member_of(view: View, node_id: str) -> Member | None:
+def _member_of(view: View, node_id: str) -> api.Member | None:
     members = [m for m in view.members() if m.node_id == node_id and not m.removed]
     return members[-1] if members else None

@@ -2,9 +2,7 @@
 
 from collections import defaultdict
 
-from swarm.api.v1 import control_pb2 as pb
-from swarm.api.v1.store_pb2 import Transaction
-from swarm.api.v1.volume_pb2 import VolumeRemoval
+from swarm import api
 from swarm.manager.api.forwarding import Forwarding
 from swarm.manager.api.interceptor import Context
 from swarm.manager.api.requests import ControlRequests
@@ -19,15 +17,15 @@ class VolumeMethods(ControlRequests):
         self._nodes = nodes
 
     async def ListVolumes(
-        self, request: pb.ListVolumesRequest, context: Context
-    ) -> pb.ListVolumesResponse:
+        self, request: api.ListVolumesRequest, context: Context
+    ) -> api.ListVolumesResponse:
         found = await self._nodes.list()
         # What came to name one meanwhile counts.
         await self.read(context)
         store = self.manager.store
         needed = volumes.NeededVolumes(store)
         hostnames = {node.id: node.description.hostname or node.id for node in store.nodes()}
-        answer = pb.ListVolumesResponse(
+        answer = api.ListVolumesResponse(
             volumes=[volume for on_node in found.values() for volume in on_node],
             missing_nodes=[hostnames[key] for key in hostnames if key not in found],
         )
@@ -37,39 +35,41 @@ class VolumeMethods(ControlRequests):
         return answer
 
     async def RemoveVolumes(
-        self, request: pb.RemoveVolumesRequest, context: Context
-    ) -> pb.RemoveVolumesResponse:
+        self, request: api.RemoveVolumesRequest, context: Context
+    ) -> api.RemoveVolumesResponse:
         await self.read(context)
         store = self.manager.store
         if not request.dangling:
             volumes.check_free(store, request.volumes)
         needed = volumes.NeededVolumes(store) if request.dangling else None
         going: defaultdict[str, list[str]] = defaultdict(list)
-        left: list[VolumeRemoval] = []
+        left: list[api.VolumeRemoval] = []
         for place in request.volumes:
             if needed is not None and needed.has(place.node_id, place.name):
                 refusal = f"Volume {place.name} was not removed, because a service needs it now."
-                left.append(VolumeRemoval(name=place.name, node_id=place.node_id, refusal=refusal))
+                left.append(
+                    api.VolumeRemoval(name=place.name, node_id=place.node_id, refusal=refusal)
+                )
             else:
                 going[place.node_id].append(place.name)
-        return pb.RemoveVolumesResponse(removals=[*left, *await self._nodes.remove(going)])
+        return api.RemoveVolumesResponse(removals=[*left, *await self._nodes.remove(going)])
 
     async def AbandonVolume(
-        self, request: pb.AbandonVolumeRequest, context: Context
-    ) -> pb.AbandonVolumeResponse:
+        self, request: api.AbandonVolumeRequest, context: Context
+    ) -> api.AbandonVolumeResponse:
         return await self.forwarding.on_leader(
             context, request, self._abandon, lambda leader: leader.AbandonVolume
         )
 
     async def _abandon(
-        self, request: pb.AbandonVolumeRequest, who: str
-    ) -> pb.AbandonVolumeResponse:
+        self, request: api.AbandonVolumeRequest, who: str
+    ) -> api.AbandonVolumeResponse:
         store = self.manager.store
         name, nodes = abandoned_volumes.find(store, request.name, request.nodes)
 
-        def build() -> Transaction:
+        def build() -> api.Transaction:
             return abandoned_volumes.abandon(store, name, nodes, who, undo=request.undo)
 
         await self.commit(request.request_id, build)
         hostnames = [node.description.hostname or node.id for node in nodes]
-        return pb.AbandonVolumeResponse(name=name, hostnames=hostnames)
+        return api.AbandonVolumeResponse(name=name, hostnames=hostnames)

@@ -17,19 +17,8 @@ from collections import deque
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 
-from swarm.api.v1.raft_pb2 import (
-    ENTRY_CONF_CHANGE,
-    MSG_SNAP,
-    ConfChange,
-    ConfState,
-    Entry,
-    HardState,
-    Message,
-    Snapshot,
-)
-from swarm.api.v1.store_pb2 import LogPayload, Verdict
+from swarm import api
 from swarm.manager.core.effects import (
-    Again,
     Changed,
     CompactLog,
     Effect,
@@ -41,6 +30,7 @@ from swarm.manager.core.effects import (
     Send,
     SendSnapshot,
     Stop,
+    Yield,
 )
 from swarm.manager.core.raft import (
     Config,
@@ -101,9 +91,9 @@ class AppliedEntry:
 
     index: int
     term: int
-    verdicts: Sequence[Verdict]
+    verdicts: Sequence[api.Verdict]
     changes: Sequence[StoreChange]
-    conf_change: ConfChange | None = None
+    conf_change: api.ConfChange | None = None
 
 
 @dataclass(slots=True)
@@ -129,7 +119,7 @@ class Consensus:
     node: RawNode = field(init=False)
     leader: int = field(init=False, default=0)
     role: Role = field(init=False, default=Role.FOLLOWER)
-    conf_state: ConfState = field(init=False)
+    conf_state: api.ConfState = field(init=False)
     applied_index: int = field(init=False)
     applied_term: int = field(init=False)
     _reads: Reads = field(init=False)
@@ -137,7 +127,7 @@ class Consensus:
     _received: dict[tuple[int, int], Store] = field(init=False)
     _snapshot_index: int = field(init=False)
     _saving_snapshot: bool = field(init=False, default=False)
-    _saved_conf_state: ConfState = field(init=False)
+    _saved_conf_state: api.ConfState = field(init=False)
     _hung: bool = field(init=False, default=False)
     _last_heir: int = field(init=False, default=0)
 
@@ -176,48 +166,48 @@ class Consensus:
     def tick(self, now: float, tick_s: float) -> None:
         self._reads.tick()
         self.node.tick()
-        self._hand_over_if_disk_hangs(now, tick_s)
+        self._transfer_if_disk_hangs(now, tick_s)
 
-    def received(self, messages: Sequence[Message]) -> None:
+    def step_messages(self, messages: Sequence[api.Message]) -> None:
         """Messages go by address. One to a raft id that this node had in an earlier life is not
         for this one: it speaks of another log."""
         for message in messages:
             if message.to == self.raft_id:
-                self._step(message)
+                self._step_message(message)
 
-    def received_snapshot(self, message: Message, store: Store) -> None:
+    def step_snapshot(self, message: api.Message, store: Store) -> None:
         """`store` holds the tables of the snapshot that `message` announces."""
         key = (message.snapshot.index, message.snapshot.term)
         self._received[key] = store
-        self._step(message)
+        self._step_message(message)
         wanted = self.node.raft.log.unstable.next_snapshot()
         if wanted is None or (wanted.index, wanted.term) != key:
             del self._received[key]  # it came late, and would take as much memory as the store
 
-    def persisted(self, number: int, out: list[Effect]) -> None:
+    def on_persisted(self, number: int, out: list[Effect]) -> None:
         """All up to `number` are durable, and with them those behind that need no sync."""
         while self._unpersisted:
             ready = self._unpersisted[0].ready
             if ready.number > number and ready.must_sync:
                 break
             self._unpersisted.popleft()
-            self._is_durable(ready, out)
+            self._finish_write(ready, out)
 
-    def snapshot_saved(self, index: int, out: list[Effect]) -> None:
+    def on_snapshot_saved(self, index: int, out: list[Effect]) -> None:
         """The log below a saved snapshot goes, but for a rest that slow followers need."""
         self._saving_snapshot = False
         if index <= self.storage.snapshot().index:
             return  # a newer one came from a leader meanwhile
         self.storage.create_snapshot(index, self._saved_conf_state)
-        near = self.storage.after_which_fit(self.timing.kept_bytes, index)
+        near = self.storage.tail_start(self.timing.kept_bytes, index)
         near = max(near, index - self.timing.kept_entries)
-        kept_from = min(near, self._lacking_above(index))
+        kept_from = min(near, self._slowest_peer_index(index))
         compact_to = max(kept_from, self.storage.first_index() - 1)
         if compact_to >= self.storage.first_index():
             self.storage.compact(compact_to)
         out.append(CompactLog(compact_to))
 
-    def _lacking_above(self, index: int) -> int:
+    def _slowest_peer_index(self, index: int) -> int:
         """Members that are heard of, and can still be served from the log, lack what is above."""
         peers = [p for p in self.node.status().progress.values() if p.recent_active]
         known = [max(p.match, p.pending_snapshot) for p in peers]
@@ -225,15 +215,15 @@ class Consensus:
         bytes_max = _KEPT_INTERVALS_MAX * self.timing.snapshot_bytes
         furthest = max(
             index - _KEPT_INTERVALS_MAX * self._snapshot_interval(),
-            self.storage.after_which_fit(bytes_max, index),
+            self.storage.tail_start(bytes_max, index),
         )
         return max(min(lacking, default=index), furthest)
 
-    def snapshot_failed(self) -> None:
+    def on_snapshot_failed(self) -> None:
         """The log keeps what it has; the next snapshot is due an interval later."""
         self._saving_snapshot = False
 
-    def read(self, token: int) -> None:
+    def request_read(self, token: int) -> None:
         self._reads.add(token)
 
     def propose(self, data: bytes) -> int | None:
@@ -248,7 +238,7 @@ class Consensus:
         except ProposalDropped:
             return None
 
-    def propose_conf_change(self, change: ConfChange) -> str | None:
+    def propose_conf_change(self, change: api.ConfChange) -> str | None:
         """Why it was not proposed, in a line, or None when it was."""
         if (size := change.ByteSize()) > ENTRY_BYTES_MAX:
             return str(EntryTooLarge(size))
@@ -275,37 +265,37 @@ class Consensus:
 
     # What follows
 
-    def drain(self, now: float, out: list[Effect]) -> list[AppliedEntry]:
+    def process_readys(self, now: float, out: list[Effect]) -> list[AppliedEntry]:
         """Perform the Readys that wait, a bounded number of them."""
         applied: list[AppliedEntry] = []
-        self._ask_reads()
+        self._start_read_rounds()
         readys = 0
         while self.node.has_ready():
             if readys == _READYS_PER_TURN or _changes_in(applied) > _CHANGES_PER_TURN:
-                out.append(Again())
+                out.append(Yield())
                 break
-            self._perform(self.node.ready(), now, out, applied)
+            self._process_ready(self.node.ready(), now, out, applied)
             readys += 1
-            self._ask_reads()  # there may be a leader now, or an end to a round that they wait for
-        out += [ReadReady(token) for token in self._reads.ready(self.applied_index)]
+            self._start_read_rounds()  # there may be a leader now, or an end to a round that they wait for
+        out += [ReadReady(token) for token in self._reads.pop_ready(self.applied_index)]
         self._take_snapshot_if_due(out)
         return applied
 
-    def _perform(
+    def _process_ready(
         self, ready: Ready, now: float, out: list[Effect], applied: list[AppliedEntry]
     ) -> None:
-        self._note_roles(ready, out)
-        self._send(ready.messages, out)
-        self._write(ready, now, out)
+        self._update_role(ready, out)
+        self._send_messages(ready.messages, out)
+        self._persist_ready(ready, now, out)
         for state in ready.read_states:
-            self._reads.confirmed(state.request_ctx, state.index)
+            self._reads.confirm_round(state.request_ctx, state.index)
         if ready.snapshot is not None:
-            self._restore(ready.snapshot, out)
+            self._restore_snapshot(ready.snapshot, out)
         if ready.committed_entries:
-            applied += [self._apply(entry, out) for entry in ready.committed_entries]
+            applied += [self._apply_entry(entry, out) for entry in ready.committed_entries]
             self.node.applied(self.applied_index)
 
-    def _note_roles(self, ready: Ready, out: list[Effect]) -> None:
+    def _update_role(self, ready: Ready, out: list[Effect]) -> None:
         if ready.soft_state is None:
             return
         if ready.soft_state.lead != self.leader:
@@ -314,7 +304,7 @@ class Consensus:
         if not self.leading:
             out.append(RoleChanged(self.term, self.leader, leading=False))
 
-    def _write(self, ready: Ready, now: float, out: list[Effect]) -> None:
+    def _persist_ready(self, ready: Ready, now: float, out: list[Effect]) -> None:
         if ready.snapshot is not None:
             self.storage.apply_snapshot(ready.snapshot)
         if ready.entries:
@@ -334,42 +324,42 @@ class Consensus:
             )
         if not ready.must_sync and not self._unpersisted:
             # A commit index alone may be lost: nothing depends on it.
-            self._is_durable(ready, out)
+            self._finish_write(ready, out)
         else:
             self._unpersisted.append(_Unpersisted(ready, now))
 
-    def _is_durable(self, ready: Ready, out: list[Effect]) -> None:
-        self._send(ready.messages_after_append, out)
+    def _finish_write(self, ready: Ready, out: list[Effect]) -> None:
+        self._send_messages(ready.messages_after_append, out)
         self.node.persisted(ready)
 
-    def _send(self, messages: Sequence[Message], out: list[Effect]) -> None:
+    def _send_messages(self, messages: Sequence[api.Message], out: list[Effect]) -> None:
         if not messages:
             return
-        plain = [m for m in messages if m.type != MSG_SNAP]
+        plain = [m for m in messages if m.type != api.MSG_SNAP]
         if plain:
             out.append(Send(plain))
         if len(plain) < len(messages):
-            out += [SendSnapshot(m) for m in messages if m.type == MSG_SNAP]
+            out += [SendSnapshot(m) for m in messages if m.type == api.MSG_SNAP]
 
-    def _apply(self, entry: Entry, out: list[Effect]) -> AppliedEntry:
+    def _apply_entry(self, entry: api.Entry, out: list[Effect]) -> AppliedEntry:
         self.applied_index, self.applied_term = entry.index, entry.term
-        if entry.type == ENTRY_CONF_CHANGE:
+        if entry.type == api.ENTRY_CONF_CHANGE:
             return self._apply_conf_change(entry, out)
         if not entry.data:
             return AppliedEntry(entry.index, entry.term, (), ())
-        payload = LogPayload.FromString(entry.data)
+        payload = api.LogPayload.FromString(entry.data)
         result = self.store.apply(entry.index, entry.term, payload)
         if result.changes:
             out.append(Changed(result.changes, self.store))
         return AppliedEntry(entry.index, entry.term, result.verdicts, result.changes)
 
-    def _apply_conf_change(self, entry: Entry, out: list[Effect]) -> AppliedEntry:
-        change = ConfChange.FromString(entry.data)
+    def _apply_conf_change(self, entry: api.Entry, out: list[Effect]) -> AppliedEntry:
+        change = api.ConfChange.FromString(entry.data)
         try:
             self.conf_state = self.node.apply_conf_change(change)
         except ValueError:
             # Invalid on every manager alike, and without effect.
-            change = ConfChange()
+            change = api.ConfChange()
         result = self.store.apply_member_change(entry.index, change, self.conf_state)
         if result.changes:
             out.append(Changed(result.changes, self.store))
@@ -379,7 +369,7 @@ class Consensus:
             out.append(Stop("this manager was removed from the cluster"))
         return AppliedEntry(entry.index, entry.term, result.verdicts, result.changes, change)
 
-    def _restore(self, snapshot: Snapshot, out: list[Effect]) -> None:
+    def _restore_snapshot(self, snapshot: api.Snapshot, out: list[Effect]) -> None:
         """Swap the tables for those that came with the snapshot."""
         store = self._received.pop((snapshot.index, snapshot.term))
         self._received.clear()
@@ -395,7 +385,7 @@ class Consensus:
         if self._saving_snapshot:
             return
         entries = self.applied_index - self._snapshot_index
-        size = self.storage.size(self._snapshot_index, self.applied_index)
+        size = self.storage.size_between(self._snapshot_index, self.applied_index)
         if entries < self._snapshot_interval() and size < self.timing.snapshot_bytes:
             return
         self._saving_snapshot = True
@@ -404,9 +394,9 @@ class Consensus:
         cluster = self.store.cluster()
         older = cluster.spec.max_snapshots if cluster is not None else 0
         index, term = self.applied_index, self.applied_term
-        out.append(SaveSnapshot(index, term, self.conf_state, self.image(), older))
+        out.append(SaveSnapshot(index, term, self.conf_state, self.store_image(), older))
 
-    def image(self) -> StoreImage:
+    def store_image(self) -> StoreImage:
         """The store now, with its place in the log."""
         return self.store.snapshot(self.applied_index, self.applied_term, self.conf_state)
 
@@ -414,13 +404,13 @@ class Consensus:
         cluster = self.store.cluster()
         return (cluster.spec.snapshot_interval if cluster is not None else 0) or _SNAPSHOT_INTERVAL
 
-    def _ask_reads(self) -> None:
+    def _start_read_rounds(self) -> None:
         if self.leader == 0:
             return
         while (context := self._reads.next_context()) is not None:
             self.node.read_index(context)
 
-    def _step(self, message: Message) -> None:
+    def _step_message(self, message: api.Message) -> None:
         try:
             self.node.step(message)
         except (ProposalDropped, StepLocalMessage, StepPeerNotFound):
@@ -428,7 +418,7 @@ class Consensus:
             # RaftCorrupt: who lost a part of its log must not go on.
             pass
 
-    def _hand_over_if_disk_hangs(self, now: float, tick_s: float) -> None:
+    def _transfer_if_disk_hangs(self, now: float, tick_s: float) -> None:
         """A leader whose append hangs still sends heartbeats, and would block the cluster for
         ever (hashicorp/raft#503): its followers have the log, so one of them leads on."""
         limit = self.timing.election_ticks * tick_s
@@ -462,7 +452,7 @@ def _changes_in(applied: Sequence[AppliedEntry]) -> int:
 
 
 def storage_from(
-    snapshot: Snapshot | None, hard_state: HardState, entries: Sequence[Entry]
+    snapshot: api.Snapshot | None, hard_state: api.HardState, entries: Sequence[api.Entry]
 ) -> MemoryStorage:
     """The log as it was read from disk."""
     storage = MemoryStorage()

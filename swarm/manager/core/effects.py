@@ -8,11 +8,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from swarm.api.v1.dispatcher_pb2 import ManagerMessage
-from swarm.api.v1.managers_pb2 import RelayBatch
-from swarm.api.v1.node_pb2 import Member
-from swarm.api.v1.raft_pb2 import ConfState, Entry, HardState, Message, Snapshot
-from swarm.api.v1.store_pb2 import Verdict
+from swarm import api
 from swarm.manager.core.store import Store, StoreChange
 
 
@@ -22,9 +18,9 @@ class Persist:
     order of `number`; several may share one fsync. Handed back as `Persisted`."""
 
     number: int
-    snapshot: Snapshot | None
-    entries: Sequence[Entry]
-    hard_state: HardState | None
+    snapshot: api.Snapshot | None
+    entries: Sequence[api.Entry]
+    hard_state: api.HardState | None
     must_sync: bool
 
 
@@ -32,14 +28,14 @@ class Persist:
 class Send:
     """To peers' outboxes. May be lost."""
 
-    messages: Sequence[Message]
+    messages: Sequence[api.Message]
 
 
 @dataclass(frozen=True, slots=True)
 class SendSnapshot:
     """Stream the newest saved snapshot with this MSG_SNAP. Handed back as `SnapshotSent`."""
 
-    message: Message
+    message: api.Message
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,7 +44,7 @@ class SaveSnapshot:
 
     index: int
     term: int
-    conf_state: ConfState
+    conf_state: api.ConfState
     image: Any
     # So many older ones are kept beside it.
     older: int = 0
@@ -67,7 +63,7 @@ class Answer:
     takes effect is unknown; it may be asked again with the same request id."""
 
     token: int
-    verdict: Verdict | None
+    verdict: api.Verdict | None
     # What to say where nothing was proposed at all; it is safe to ask another manager.
     refused: str = ""
 
@@ -88,17 +84,17 @@ class JoinAnswer:
 @dataclass(frozen=True, slots=True)
 class SessionSend:
     session_id: str
-    message: ManagerMessage
+    message: api.ManagerMessage
     # More of the same message, serialised already: many sessions are told as much.
     shared: bytes = b""
 
-    def written(self) -> bytes:
+    def to_bytes(self) -> bytes:
         """As it goes to the agent. What is written behind a message adds to it (protobuf)."""
         return self.message.SerializeToString() + self.shared
 
-    def whole(self) -> ManagerMessage:
+    def full_message(self) -> api.ManagerMessage:
         """As the agent reads it."""
-        return ManagerMessage.FromString(self.written()) if self.shared else self.message
+        return api.ManagerMessage.FromString(self.to_bytes()) if self.shared else self.message
 
 
 @dataclass(frozen=True, slots=True)
@@ -112,7 +108,7 @@ class Relay:
     """To the leader."""
 
     raft_id: int
-    batch: RelayBatch
+    batch: api.RelayBatch
 
 
 @dataclass(frozen=True, slots=True)
@@ -129,7 +125,7 @@ class Changed:
 class MembersChanged:
     """Whom the transport talks to. Removed members are in it, marked so."""
 
-    members: Sequence[Member]
+    members: Sequence[api.Member]
 
 
 @dataclass(frozen=True, slots=True)
@@ -150,7 +146,7 @@ class Notice:
 
 
 @dataclass(frozen=True, slots=True)
-class Again:
+class Yield:
     """There is more to do: hand in `Resume` after other events had their turn."""
 
 
@@ -177,6 +173,6 @@ Effect = (
     | MembersChanged
     | RoleChanged
     | Notice
-    | Again
+    | Yield
     | Stop
 )

@@ -9,22 +9,22 @@ from __future__ import annotations
 from collections.abc import Callable, Hashable, Iterable, Iterator
 from typing import Any
 
-from swarm.api.v1.service_pb2 import ServiceSpec
+from swarm import api
 
 _KeysOf = Callable[[Any], Iterable[Hashable]]
 
 
-def keep_entry_order(spec: ServiceSpec, earlier: ServiceSpec) -> None:
+def keep_entry_order(spec: api.ServiceSpec, earlier: api.ServiceSpec) -> None:
     """Put each list of `spec` that differs from the one in `earlier` only by its order into that
     order. Then the specs are equal if nothing else differs."""
-    lists = zip(_lists_in_any_order(spec), _lists_in_any_order(earlier), strict=True)
+    lists = zip(_unordered_lists(spec), _unordered_lists(earlier), strict=True)
     for (entries, keys_of), (before, _) in lists:
         if entries != before and _by_key(entries, keys_of) == _by_key(before, keys_of):
             del entries[:]
             entries.extend(before)
 
 
-def _lists_in_any_order(spec: ServiceSpec) -> Iterator[tuple[Any, _KeysOf]]:
+def _unordered_lists(spec: api.ServiceSpec) -> Iterator[tuple[Any, _KeysOf]]:
     """Yield each list with a function from an entry to its keys. Entries that share a key keep
     their order: the last value of a variable counts, and the first address of a host.
 
@@ -39,22 +39,22 @@ def _lists_in_any_order(spec: ServiceSpec) -> Iterator[tuple[Any, _KeysOf]]:
     yield container.secrets, lambda secret: (secret.file.name,)
     yield container.configs, lambda config: (config.file.name,)
     yield container.ulimits, lambda ulimit: (ulimit.name,)
-    yield container.groups, _itself
-    yield container.capability_add, _itself
-    yield container.capability_drop, _itself
+    yield container.groups, _text_key
+    yield container.capability_add, _text_key
+    yield container.capability_drop, _text_key
     yield task.resources.reservations.generic, lambda generic: (generic.kind,)
-    yield task.placement.constraints, _itself
-    yield task.placement.platforms, _content
-    yield spec.endpoint.ports, _content
+    yield task.placement.constraints, _text_key
+    yield task.placement.platforms, _message_key
+    yield spec.endpoint.ports, _message_key
     yield spec.depends_on, lambda dependency: (dependency.service_name,)
-    yield spec.aliases, _itself
+    yield spec.aliases, _text_key
 
 
-def _itself(text: str) -> tuple[str]:
+def _text_key(text: str) -> tuple[str]:
     return (text,)
 
 
-def _content(message: Any) -> tuple[bytes]:
+def _message_key(message: Any) -> tuple[bytes]:
     return (message.SerializeToString(),)
 
 

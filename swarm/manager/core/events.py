@@ -7,10 +7,7 @@ them (ids, raft ids) was made by the shell, so that the core stays a function of
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from swarm.api.v1.dispatcher_pb2 import AgentMessage
-from swarm.api.v1.managers_pb2 import RelayBatch
-from swarm.api.v1.raft_pb2 import Message
-from swarm.api.v1.store_pb2 import Transaction
+from swarm import api
 from swarm.manager.core.store import Store
 
 
@@ -28,7 +25,7 @@ class Resume:
 class Received:
     """Messages of a peer, in the order in which they came."""
 
-    messages: Sequence[Message]
+    messages: Sequence[api.Message]
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,7 +53,7 @@ class SnapshotFailed:
 class SnapshotReceived:
     """A peer's snapshot is durable here, and read into fresh tables."""
 
-    message: Message
+    message: api.Message
     store: Store
 
 
@@ -80,7 +77,7 @@ class Propose:
     """A user's change, validated against this store. Answered by `Answer` with the token."""
 
     token: int
-    transaction: Transaction
+    transaction: api.Transaction
 
 
 @dataclass(frozen=True, slots=True)
@@ -108,7 +105,7 @@ class Resign:
 
 
 @dataclass(frozen=True, slots=True)
-class RoomOnDisk:
+class DiskSpace:
     """Whether the log has room for more."""
 
     enough: bool
@@ -125,7 +122,7 @@ class SessionOpened:
 @dataclass(frozen=True, slots=True)
 class SessionMessage:
     session_id: str
-    message: AgentMessage
+    message: api.AgentMessage
 
 
 @dataclass(frozen=True, slots=True)
@@ -137,7 +134,7 @@ class SessionClosed:
 class Relayed:
     """What another manager heard from its agents."""
 
-    batch: RelayBatch
+    batch: api.RelayBatch
 
 
 Event = (
@@ -154,7 +151,7 @@ Event = (
     | Read
     | JoinRaft
     | Resign
-    | RoomOnDisk
+    | DiskSpace
     | SessionOpened
     | SessionMessage
     | SessionClosed

@@ -9,20 +9,10 @@ from collections.abc import Generator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 
-from swarm.api.v1.dispatcher_pb2 import TaskStatusUpdate
-from swarm.api.v1.managers_pb2 import RelayBatch
-from swarm.api.v1.node_pb2 import NODE_ROLE_MANAGER, Member
-from swarm.api.v1.raft_pb2 import CONF_CHANGE_ADD_LEARNER_NODE, ConfChange, ConfChangeSingle
-from swarm.api.v1.store_pb2 import (
-    LogPayload,
-    MemberChange,
-    TaskStatusChange,
-    Transaction,
-    Verdict,
-)
+from swarm import api
 from swarm.manager.core.consensus import AppliedEntry, Consensus, EntryTooLarge
 from swarm.manager.core.dispatcher.reports import supersedes
-from swarm.manager.core.effects import Again, Effect, JoinAnswer, Notice
+from swarm.manager.core.effects import Effect, JoinAnswer, Notice, Yield
 from swarm.manager.core.events import JoinRaft
 from swarm.manager.core.membership.decide import ProposeConfChange
 from swarm.manager.core.proposer import NOBODY, Proposer
@@ -34,17 +24,17 @@ from swarm.model.limits import STATUS_DETAILS_PER_NODE
 from swarm.model.rate_limit import RateLimit
 
 # Independent of each other: an entry takes as many of them as are quickly applied.
-_STATUSES_TOGETHER = 200
+_STATUS_BATCH_MAX = 200
 # After a failure that would repeat itself, the log gets a traceback a minute.
 _RESTART_S = 1.0
 _RESTART_MAX_S = 60.0
 
 
 @dataclass(slots=True)
-class _Piece:
+class _Proposal:
     """One of the reconciler's proposals. `index`: 0 until it is in the log."""
 
-    transactions: Sequence[Transaction]
+    transactions: Sequence[api.Transaction]
     index: int = 0
 
 
@@ -57,7 +47,7 @@ class Leadership:
     term: int = field(init=False)
     _reconciler: Reconciler = field(init=False)
     _changes: list[StoreChange] = field(init=False, default_factory=list[StoreChange])
-    _pieces: deque[_Piece] = field(init=False, default_factory=deque[_Piece])
+    _pieces: deque[_Proposal] = field(init=False, default_factory=deque[_Proposal])
     # Who waits for the entry that adds this raft id.
     _joining: dict[int, int] = field(init=False, default_factory=dict[int, int])
     _wake_at: float | None = field(init=False)
@@ -71,16 +61,16 @@ class Leadership:
 
     def __post_init__(self) -> None:
         self.term = self.consensus.term
-        self._start(self.now)
+        self._start_reconciler(self.now)
 
-    def _start(self, now: float) -> None:
+    def _start_reconciler(self, now: float) -> None:
         self._reconciler = Reconciler(self.ids, self.consensus.node.status, self.budget)
         self._restart_at, self._wake_at = None, now
-        with self._deciding():
+        with self._catch_failure():
             self._reconciler.start(self.consensus.store, self.term, now)
 
     @contextmanager
-    def _deciding(self) -> Generator[None]:
+    def _catch_failure(self) -> Generator[None]:
         """Keep an exception from ending the process: its cause may be stored, and would end the
         next leader too."""
         try:
@@ -89,37 +79,37 @@ class Leadership:
             self._failure = error
 
     @property
-    def is_of_now(self) -> bool:
+    def is_current(self) -> bool:
         """False once it was lost, also where this manager leads again in another term."""
         return self.consensus.leading and self.consensus.term == self.term
 
-    def late(self, seconds: float) -> None:
+    def extend_deadlines(self, seconds: float) -> None:
         """This manager's loop woke up late: silence meanwhile was its own."""
-        with self._deciding():
-            self._reconciler.late(seconds)
+        with self._catch_failure():
+            self._reconciler.extend_deadlines(seconds)
 
-    def told(self, batch: RelayBatch, now: float, proposer: Proposer) -> None:
+    def apply_reports(self, batch: api.RelayBatch, now: float, proposer: Proposer) -> None:
         """What agents said, to this manager or to another one."""
-        with self._deciding():
+        with self._catch_failure():
             for heard in batch.nodes:
-                self._reconciler.heard(heard, now)
+                self._reconciler.record_heartbeat(heard, now)
         if batch.nodes and self._reconciler.liveness.has_news:
             self._wake_at = now
-        transaction = _of_agents()
+        transaction = _status_transaction()
         size = 0
         for update in batch.statuses:
-            if not self._is_news(update, now):
+            if not self._should_store(update, now):
                 continue
             size += update.ByteSize()
-            if size > BATCH_BYTES_MAX or len(transaction.changes) == _STATUSES_TOGETHER:
+            if size > BATCH_BYTES_MAX or len(transaction.changes) == _STATUS_BATCH_MAX:
                 proposer.add(NOBODY, transaction)
-                transaction, size = _of_agents(), update.ByteSize()
-            change = TaskStatusChange(task_id=update.task_id, status=update.status)
+                transaction, size = _status_transaction(), update.ByteSize()
+            change = api.TaskStatusChange(task_id=update.task_id, status=update.status)
             transaction.changes.add(task_status=change)
         if transaction.changes:
             proposer.add(NOBODY, transaction)
 
-    def _is_news(self, update: TaskStatusUpdate, now: float) -> bool:
+    def _should_store(self, update: api.TaskStatusUpdate, now: float) -> bool:
         """Return whether to store a status now.
 
         One that is left out comes again: the manager that has the agent's session repeats it until
@@ -130,43 +120,45 @@ class Leadership:
             return False
         return task.status.state != update.status.state or self._details.allows(task.node_id, now)
 
-    def isolate(self, failures: Sequence[Failure]) -> None:
+    def quarantine_objects(self, failures: Sequence[Failure]) -> None:
         """Put objects in quarantine that this manager failed on while it served agents."""
-        with self._deciding():
-            self._reconciler.isolate(failures)
+        with self._catch_failure():
+            self._reconciler.quarantine_objects(failures)
             self._wake_at = float("-inf")
 
-    def join(self, event: JoinRaft, now_ns: int, out: list[Effect]) -> None:
+    def add_learner(self, event: JoinRaft, now_ns: int, out: list[Effect]) -> None:
         """Add the node as a learner under a fresh raft id; answered when that is applied."""
         node = self.consensus.store.node(event.node_id)
         refused = None
         if node is None:
             refused = "this node is not in the cluster"
-        elif node.role != NODE_ROLE_MANAGER or node.spec.role != NODE_ROLE_MANAGER:
+        elif node.role != api.NODE_ROLE_MANAGER or node.spec.role != api.NODE_ROLE_MANAGER:
             refused = "This node is not a manager. Promote it first with `swarmctl node promote`."
         else:
-            refused = self.consensus.propose_conf_change(_add_learner(event, now_ns))
+            refused = self.consensus.propose_conf_change(_learner_change(event, now_ns))
         if refused is not None:
             out.append(JoinAnswer(event.token, 0, refused))
         else:
             self._joining[event.raft_id] = event.token
 
-    def applied(self, entry: AppliedEntry, out: list[Effect]) -> None:
+    def on_applied(self, entry: AppliedEntry, out: list[Effect]) -> None:
         """An entry took effect, perhaps one of the reconciler's."""
         if self._pieces and self._pieces[0].index == entry.index:
             piece = self._pieces.popleft()
-            with self._deciding():
-                self._reconciler.settled(piece.transactions, entry.verdicts, self.consensus.store)
+            with self._catch_failure():
+                self._reconciler.proposal_done(
+                    piece.transactions, entry.verdicts, self.consensus.store
+                )
             self._wake_at = self._wake_at if self._pieces else float("-inf")
         if entry.conf_change is not None:
-            self._reconciler.membership_settled()
+            self._reconciler.conf_change_done()
             for single in entry.conf_change.changes:
                 token = self._joining.pop(single.node_id, None)
                 if token is not None:
                     out.append(JoinAnswer(token, single.node_id))
         self._changes.extend(entry.changes)
 
-    def think(self, now: float, now_ns: int, out: list[Effect]) -> None:
+    def run_reconciler(self, now: float, now_ns: int, out: list[Effect]) -> None:
         """Let the reconciler see what changed, or that its time has come."""
         self._restart_if_failed(now, out)
         due = self._wake_at is not None and now >= self._wake_at
@@ -174,13 +166,13 @@ class Leadership:
             return
         changes, self._changes = self._changes, []
         output = ReconcilerOutput()
-        with self._deciding():
+        with self._catch_failure():
             output = self._reconciler.handle(changes, self.consensus.store, now, now_ns)
         self._wake_at = output.next_wakeup
-        self._pieces.extend(_Piece(transactions) for transactions in output.proposals)
+        self._pieces.extend(_Proposal(transactions) for transactions in output.proposals)
         out.extend(Notice(text) for text in output.notices)
-        out.extend(failure.notice(self.consensus.store) for failure in output.failures)
-        self._perform_membership(output, out)
+        out.extend(failure.to_notice(self.consensus.store) for failure in output.failures)
+        self._change_membership(output, out)
 
     def _restart_if_failed(self, now: float, out: list[Effect]) -> None:
         """Begin again from the store, once what the failed reconciler had proposed is applied."""
@@ -193,21 +185,21 @@ class Leadership:
         if self._restart_at is not None:
             self._changes.clear()
             if now >= self._restart_at and not self._pieces:
-                self._start(now)
+                self._start_reconciler(now)
 
-    def has_more(self, now: float) -> bool:
+    def has_work(self, now: float) -> bool:
         """Does the reconciler want another turn at once, also for what it has not seen yet?"""
         if self._restart_at is not None:
             return False
         return bool(self._changes) or (self._wake_at is not None and self._wake_at <= now)
 
-    def propose(self, now_ns: int, out: list[Effect]) -> bool:
+    def propose_pending(self, now_ns: int, out: list[Effect]) -> bool:
         """Put the reconciler's pieces into the log, bound to this term. True when one went in."""
         proposed = False
         for piece in list(self._pieces):
             if piece.index:
                 continue
-            payload = LogPayload(
+            payload = api.LogPayload(
                 proposed_at_ns=now_ns, only_in_term=self.term, transactions=piece.transactions
             )
             try:
@@ -216,8 +208,8 @@ class Leadership:
                 # Not looked at again before something changes: it would come out as large.
                 out.append(Notice(str(error)))
                 self._pieces.remove(piece)
-                done = [Verdict()] * len(piece.transactions)
-                self._reconciler.settled(piece.transactions, done, self.consensus.store)
+                done = [api.Verdict()] * len(piece.transactions)
+                self._reconciler.proposal_done(piece.transactions, done, self.consensus.store)
                 self._wake_at = float("-inf")
                 continue
             if index is None:
@@ -226,14 +218,14 @@ class Leadership:
             proposed = True
         return proposed
 
-    def end(self, out: list[Effect]) -> None:
+    def reject_joins(self, out: list[Effect]) -> None:
         """Leadership is lost: whoever waits asks the next leader."""
         out.extend(
             JoinAnswer(token, 0, "The leader changed. Try again.")
             for token in self._joining.values()
         )
 
-    def _perform_membership(self, output: ReconcilerOutput, out: list[Effect]) -> None:
+    def _change_membership(self, output: ReconcilerOutput, out: list[Effect]) -> None:
         decision = output.membership
         if decision is None:
             return
@@ -241,18 +233,18 @@ class Leadership:
         if isinstance(decision, ProposeConfChange):
             refused = self.consensus.propose_conf_change(decision.conf_change)
             if refused is not None:
-                self._reconciler.membership_settled()
+                self._reconciler.conf_change_done()
         else:
             self.consensus.node.transfer_leader(decision.to)
-        out.append(Again())  # to send it off: this turn's Readys may be done
+        out.append(Yield())  # to send it off: this turn's Readys may be done
 
 
-def _of_agents() -> Transaction:
-    return Transaction(who="agents")
+def _status_transaction() -> api.Transaction:
+    return api.Transaction(who="agents")
 
 
-def _add_learner(event: JoinRaft, now_ns: int) -> ConfChange:
-    member = Member(
+def _learner_change(event: JoinRaft, now_ns: int) -> api.ConfChange:
+    member = api.Member(
         id=str(event.raft_id),
         raft_id=event.raft_id,
         node_id=event.node_id,
@@ -260,7 +252,9 @@ def _add_learner(event: JoinRaft, now_ns: int) -> ConfChange:
         join_address=event.join_address,
         learner=True,
     )
-    return ConfChange(
-        changes=[ConfChangeSingle(type=CONF_CHANGE_ADD_LEARNER_NODE, node_id=event.raft_id)],
-        context=MemberChange(member=member, proposed_at_ns=now_ns).SerializeToString(),
+    return api.ConfChange(
+        changes=[
+            api.ConfChangeSingle(type=api.CONF_CHANGE_ADD_LEARNER_NODE, node_id=event.raft_id)
+        ],
+        context=api.MemberChange(member=member, proposed_at_ns=now_ns).SerializeToString(),
     )

@@ -7,10 +7,7 @@ store has it. Only the latest status per task counts.
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 
-from swarm.api.v1.dispatcher_pb2 import TaskStatusUpdate
-from swarm.api.v1.managers_pb2 import NodeHeartbeat, RelayBatch
-from swarm.api.v1.node_pb2 import Node, NodeDescription
-from swarm.api.v1.task_pb2 import Task
+from swarm import api
 from swarm.manager.core.dispatcher.reports import supersedes
 from swarm.manager.core.store import View
 from swarm.model.limits import DESCRIPTIONS_PER_NODE
@@ -22,21 +19,21 @@ REPEAT_S = 1.0
 
 
 @dataclass(slots=True)
-class _Heard:
+class _Heartbeat:
     at: float
     goodbye: bool = False
 
 
 @dataclass(slots=True)
-class _Described:
+class _Description:
     """What an agent said of its node. `told_at`: -inf until the leader was told."""
 
-    description: NodeDescription
+    description: api.NodeDescription
     address: str
     stored: bool
     told_at: float = float("-inf")
 
-    def is_in(self, node: Node | None) -> bool:
+    def is_stored_in(self, node: api.Node | None) -> bool:
         return (
             node is not None
             and node.description == self.description
@@ -45,42 +42,44 @@ class _Described:
 
 
 @dataclass(slots=True)
-class Outgoing:
-    _heard: dict[str, _Heard] = field(default_factory=dict[str, _Heard])
-    _described: dict[str, _Described] = field(default_factory=dict[str, _Described])
-    _statuses: dict[str, TaskStatusUpdate] = field(default_factory=dict[str, TaskStatusUpdate])
-    _told: dict[str, tuple[TaskStatusUpdate, float]] = field(
-        default_factory=dict[str, tuple[TaskStatusUpdate, float]]
+class StatusForwarder:
+    _heard: dict[str, _Heartbeat] = field(default_factory=dict[str, _Heartbeat])
+    _described: dict[str, _Description] = field(default_factory=dict[str, _Description])
+    _statuses: dict[str, api.TaskStatusUpdate] = field(
+        default_factory=dict[str, api.TaskStatusUpdate]
+    )
+    _told: dict[str, tuple[api.TaskStatusUpdate, float]] = field(
+        default_factory=dict[str, tuple[api.TaskStatusUpdate, float]]
     )
     _descriptions: RateLimit = field(default_factory=lambda: RateLimit(DESCRIPTIONS_PER_NODE))
 
-    def heard(self, node_id: str, now: float, *, goodbye: bool = False) -> None:
-        self._heard[node_id] = _Heard(now, goodbye)
+    def add_heartbeat(self, node_id: str, now: float, *, goodbye: bool = False) -> None:
+        self._heard[node_id] = _Heartbeat(now, goodbye)
 
-    def described(
-        self, node_id: str, description: NodeDescription, address: str, stored: Node | None
+    def add_description(
+        self, node_id: str, description: api.NodeDescription, address: str, stored: api.Node | None
     ) -> None:
         """`address` may be empty: as before. `stored` is the node's row here."""
         earlier = self._described.get(node_id)
         address = address or (earlier.address if earlier is not None else "")
-        described = self._described[node_id] = _Described(description, address, stored=False)
-        described.stored = described.is_in(stored)
+        described = self._described[node_id] = _Description(description, address, stored=False)
+        described.stored = described.is_stored_in(stored)
 
-    def node_stored(self, node_id: str, node: Node | None) -> None:
+    def node_stored(self, node_id: str, node: api.Node | None) -> None:
         """The store has something new of the node."""
         described = self._described.get(node_id)
         if node is None:
             self._described.pop(node_id, None)
-            self._descriptions.forget(node_id)
+            self._descriptions.forget_node(node_id)
         elif described is not None:
-            described.stored = described.is_in(node)
+            described.stored = described.is_stored_in(node)
 
-    def statuses(self, updates: Iterable[TaskStatusUpdate]) -> None:
+    def add_statuses(self, updates: Iterable[api.TaskStatusUpdate]) -> None:
         for update in updates:
             self._statuses[update.task_id] = update
             self._told.pop(update.task_id, None)
 
-    def stored(self, task_id: str, task: Task | None) -> None:
+    def task_stored(self, task_id: str, task: api.Task | None) -> None:
         """The store has something new of the task: a status that it supersedes is of no use."""
         told = self._told.get(task_id)
         update = self._statuses.get(task_id) or (told[0] if told is not None else None)
@@ -88,14 +87,14 @@ class Outgoing:
             self._statuses.pop(task_id, None)
             self._told.pop(task_id, None)
 
-    def restored(self, view: View) -> None:
+    def store_replaced(self, view: View) -> None:
         """The store was swapped for another one."""
         for task_id in [*self._statuses, *self._told]:
-            self.stored(task_id, view.task(task_id))
+            self.task_stored(task_id, view.task(task_id))
         for node_id in list(self._described):
             self.node_stored(node_id, view.node(node_id))
 
-    def take(self, now: float) -> RelayBatch | None:
+    def next_batch(self, now: float) -> api.RelayBatch | None:
         """What is to be told now."""
         for task_id, (update, at) in list(self._told.items()):
             if now - at < REPEAT_S:
@@ -104,18 +103,18 @@ class Outgoing:
             self._statuses.setdefault(task_id, update)
         if not self._heard and not self._statuses:
             return None
-        batch = RelayBatch(statuses=self._statuses.values())
+        batch = api.RelayBatch(statuses=self._statuses.values())
         for node_id, heard in self._heard.items():
-            batch.nodes.append(self._sign_of_life(node_id, heard, now))
+            batch.nodes.append(self._build_heartbeat(node_id, heard, now))
         self._told |= {task_id: (update, now) for task_id, update in self._statuses.items()}
         self._statuses = {}
         self._heard = {}
         return batch
 
-    def _sign_of_life(self, node_id: str, heard: _Heard, now: float) -> NodeHeartbeat:
+    def _build_heartbeat(self, node_id: str, heard: _Heartbeat, now: float) -> api.NodeHeartbeat:
         """With what the store lacks of the node's description. One that has changed too often comes
         with a later sign of life."""
-        node = NodeHeartbeat(
+        node = api.NodeHeartbeat(
             node_id=node_id, age_ns=int((now - heard.at) * 1e9), goodbye=heard.goodbye
         )
         described = self._described.get(node_id)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
-from swarm.api.v1.store_pb2 import Transaction
+from swarm import api
 from swarm.manager.core.membership.decide import ProposeConfChange, TransferLeadership
 from swarm.manager.core.quarantine import Failure
 from swarm.manager.core.store.grouping import BATCH_CHANGES_MAX
@@ -31,7 +31,7 @@ class ReconcilerOutput:
 
     # Each piece is for one log entry (see `Budget`), in this order, with
     # only_in_term set. `Reconciler.settled` is owed for every piece.
-    proposals: list[list[Transaction]] = field(default_factory=list[list[Transaction]])
+    proposals: list[list[api.Transaction]] = field(default_factory=list[list[api.Transaction]])
     membership: ProposeConfChange | TransferLeadership | None = None
     # One line each, for the log.
     notices: list[str] = field(default_factory=list[str])

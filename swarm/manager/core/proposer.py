@@ -10,13 +10,13 @@ from collections import deque
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 
-from swarm.api.v1.store_pb2 import VERDICT_PRECONDITION, LogPayload, Transaction, Verdict
+from swarm import api
 from swarm.manager.core.effects import Answer
 from swarm.manager.core.store.grouping import BATCH_BYTES_MAX, BATCH_CHANGES_MAX
 
 # An entry costs every manager the same work whatever is in it, so another one sets out while
 # entries are under way only when so many transactions wait.
-_WORTH_AN_ENTRY = 32
+_PIPELINE_BATCH_MIN = 32
 _IN_FLIGHT_MAX = 4
 _WAITING_MAX = 10_000
 
@@ -31,12 +31,14 @@ class _InFlight:
 
 @dataclass(slots=True)
 class Proposer:
-    _waiting: deque[tuple[int, Transaction]] = field(default_factory=deque[tuple[int, Transaction]])
+    _waiting: deque[tuple[int, api.Transaction]] = field(
+        default_factory=deque[tuple[int, api.Transaction]]
+    )
     _in_flight: deque[_InFlight] = field(default_factory=deque[_InFlight])
     # Transactions whose answer somebody waits for.
     _awaited: int = 0
 
-    def add(self, token: int, transaction: Transaction) -> bool:
+    def add(self, token: int, transaction: api.Transaction) -> bool:
         """False when too many wait already. Token NOBODY: no answer is wanted."""
         if len(self._waiting) >= _WAITING_MAX:
             return False
@@ -45,18 +47,18 @@ class Proposer:
         return True
 
     @property
-    def somebody_waits(self) -> bool:
+    def has_waiters(self) -> bool:
         return self._awaited > 0
 
     @property
     def wants_to_propose(self) -> bool:
         if not self._in_flight:
             return bool(self._waiting)
-        return len(self._waiting) >= _WORTH_AN_ENTRY and len(self._in_flight) < _IN_FLIGHT_MAX
+        return len(self._waiting) >= _PIPELINE_BATCH_MIN and len(self._in_flight) < _IN_FLIGHT_MAX
 
-    def next_batch(self, now_ns: int) -> tuple[LogPayload, list[int]]:
+    def next_batch(self, now_ns: int) -> tuple[api.LogPayload, list[int]]:
         """As many of those that wait as one entry takes, and whom each is for."""
-        payload = LogPayload(proposed_at_ns=now_ns)
+        payload = api.LogPayload(proposed_at_ns=now_ns)
         tokens: list[int] = []
         size = changes = 0
         while self._waiting:
@@ -70,21 +72,21 @@ class Proposer:
             tokens.append(token)
         return payload, tokens
 
-    def proposed(self, index: int, tokens: list[int]) -> None:
+    def mark_proposed(self, index: int, tokens: list[int]) -> None:
         self._in_flight.append(_InFlight(index, tokens))
 
-    def put_back(self, payload: LogPayload, tokens: list[int]) -> None:
+    def put_back(self, payload: api.LogPayload, tokens: list[int]) -> None:
         """The entry was refused for now: in front again, in order."""
         self._waiting.extendleft(zip(reversed(tokens), reversed(payload.transactions), strict=True))
 
-    def refuse(self, tokens: Sequence[int], why: str) -> list[Answer]:
+    def reject_batch(self, tokens: Sequence[int], why: str) -> list[Answer]:
         """What was to be proposed for them never can be."""
-        verdict = Verdict(code=VERDICT_PRECONDITION, message=why, refused=True)
+        verdict = api.Verdict(code=api.VERDICT_PRECONDITION, message=why, refused=True)
         answers = [Answer(token, verdict) for token in tokens if token != NOBODY]
         self._awaited -= len(answers)
         return answers
 
-    def applied(self, index: int, verdicts: Sequence[Verdict]) -> list[Answer]:
+    def on_applied(self, index: int, verdicts: Sequence[api.Verdict]) -> list[Answer]:
         """Answers for the entry at this index, if it is one of ours."""
         if not self._in_flight or self._in_flight[0].index != index:
             return []

@@ -16,26 +16,17 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from types import TracebackType
 
-from swarm.api.v1.image_pb2 import Image
-from swarm.api.v1.node_pb2 import Member, Node
-from swarm.api.v1.service_pb2 import Service, ServiceRevision
-from swarm.api.v1.store_pb2 import (
-    TABLE_IMAGE,
-    TABLE_NODE,
-    TABLE_SERVICE,
-    Table,
-)
-from swarm.api.v1.task_pb2 import Task
+from swarm import api
 from swarm.manager.core.effects import Notice
 from swarm.manager.core.store import Draft, StoreChange, StoreObject, View, noun_of, table_of
 
-RowKey = tuple[Table.ValueType, str]
+RowKey = tuple[api.Table.ValueType, str]
 
 # What users read.
-_WORDS: Mapping[int, str] = {
-    TABLE_SERVICE: "in quarantine, so its tasks are left alone. Update it or remove it ({})",
-    TABLE_NODE: "in quarantine, so it gets no new tasks. Update it or remove it ({})",
-    TABLE_IMAGE: "in quarantine, so it isn't copied to nodes. Load it again or remove it ({})",
+_MESSAGES: Mapping[int, str] = {
+    api.TABLE_SERVICE: "in quarantine, so its tasks are left alone. Update it or remove it ({})",
+    api.TABLE_NODE: "in quarantine, so it gets no new tasks. Update it or remove it ({})",
+    api.TABLE_IMAGE: "in quarantine, so it isn't copied to nodes. Load it again or remove it ({})",
 }
 
 # Of an exception's text: it may quote a whole object.
@@ -54,10 +45,10 @@ class Failure:
     error: Exception
     is_new: bool
 
-    def notice(self, view: View) -> Notice:
+    def to_notice(self, view: View) -> Notice:
         """Return the line for the log."""
         table, key = self.row
-        service = view.service(key) if table == TABLE_SERVICE else None
+        service = view.service(key) if table == api.TABLE_SERVICE else None
         name = f"{service.name} ({key})" if service is not None else key
         text = f"{noun_of(table)} {name} is in quarantine until it changes: {self.reason}"
         return Notice(text, self.error if self.is_new else None)
@@ -73,10 +64,10 @@ def reason_of(error: Exception) -> str:
 
 def subject_of(row: StoreObject) -> RowKey:
     """Return the object that a row belongs to: a task's is its service, a member's its node."""
-    if isinstance(row, Task | ServiceRevision):
-        return TABLE_SERVICE, row.service_id
-    if isinstance(row, Member):
-        return TABLE_NODE, row.node_id
+    if isinstance(row, api.Task | api.ServiceRevision):
+        return api.TABLE_SERVICE, row.service_id
+    if isinstance(row, api.Member):
+        return api.TABLE_NODE, row.node_id
     return table_of(row), row.id
 
 
@@ -95,19 +86,19 @@ class Quarantine:
         # Rows whose stored mark may differ from `_reasons`.
         self._unwritten: dict[RowKey, None] = {}
 
-    def guard(self, table: Table.ValueType, key: str) -> Guard:
+    def guard(self, table: api.Table.ValueType, key: str) -> Guard:
         """Return a context that puts the object in quarantine if an exception leaves it."""
         return Guard(self, (table, key))
 
-    def holds(self, table: Table.ValueType, key: str) -> bool:
+    def contains(self, table: api.Table.ValueType, key: str) -> bool:
         """Return True if the object is to be left alone."""
         return (table, key) in self._reasons
 
-    def put(self, row: RowKey, error: Exception) -> None:
+    def add_failure(self, row: RowKey, error: Exception) -> None:
         """Put an object in quarantine. Nothing is said again of one that is there already."""
         if row in self._reasons:
             return
-        place = _place_of(error)
+        place = _origin_of(error)
         is_new = place not in self._places and len(self._places) < _PLACES_MAX
         if is_new:
             self._places.add(place)
@@ -115,13 +106,13 @@ class Quarantine:
         self._fresh.append(Failure(row, reason, error, is_new))
         self._unwritten[row] = None
 
-    def take_fresh(self) -> list[Failure]:
+    def pop_failures(self) -> list[Failure]:
         """Return what was put in quarantine since the last call."""
         fresh, self._fresh = self._fresh, []
         return fresh
 
     @property
-    def fresh_count(self) -> int:
+    def failure_count(self) -> int:
         """How many `take_fresh` would return."""
         return len(self._fresh)
 
@@ -146,7 +137,7 @@ class Quarantine:
     def has_unwritten(self) -> bool:
         return bool(self._unwritten)
 
-    def try_again(self, row: Service | Node | Image) -> bool:
+    def retry_marked(self, row: api.Service | api.Node | api.Image) -> bool:
         """Follow a new leader's start: the mark of an earlier one goes unless this one fails too.
         Return True if there is a mark."""
         has_mark = row.HasField("quarantine")
@@ -154,7 +145,7 @@ class Quarantine:
             self.check_mark(row)
         return has_mark
 
-    def check_mark(self, row: Service | Node | Image) -> None:
+    def check_mark(self, row: api.Service | api.Node | api.Image) -> None:
         """Compare the stored mark with what is known here, in the next `write_marks`."""
         self._unwritten[table_of(row), row.id] = None
 
@@ -162,7 +153,7 @@ class Quarantine:
         """Store why objects are in quarantine, and clear the marks of those that are not."""
         for key in self._unwritten:
             row = _marked_row(draft, key)
-            reason = _WORDS[key[0]].format(self._reasons[key]) if key in self._reasons else ""
+            reason = _MESSAGES[key[0]].format(self._reasons[key]) if key in self._reasons else ""
             if row is None or row.quarantine.reason == reason:
                 continue
             changed = type(row)()
@@ -191,11 +182,11 @@ class Guard:
     ) -> bool:
         if isinstance(error, Exception):
             self.failed = True
-            self._quarantine.put(self._row, error)
+            self._quarantine.add_failure(self._row, error)
         return self.failed
 
 
-def _place_of(error: Exception) -> tuple[str, int]:
+def _origin_of(error: Exception) -> tuple[str, int]:
     """Return the file and line that raised it."""
     traceback = error.__traceback__
     while traceback is not None and traceback.tb_next is not None:
@@ -207,22 +198,22 @@ def _place_of(error: Exception) -> tuple[str, int]:
 
 def _is_changed(old: StoreObject | None, new: StoreObject | None) -> bool:
     """Return True for a change that is not the leader's own: it may have removed the cause."""
-    if isinstance(old, Service) and isinstance(new, Service):
+    if isinstance(old, api.Service) and isinstance(new, api.Service):
         # An update to the same spec clears the mark.
         cleared = old.HasField("quarantine") and not new.HasField("quarantine")
         return cleared or old.revision != new.revision
-    if isinstance(old, Node) and isinstance(new, Node):
+    if isinstance(old, api.Node) and isinstance(new, api.Node):
         return old.spec != new.spec or old.description != new.description
-    if isinstance(old, Image) and isinstance(new, Image):
+    if isinstance(old, api.Image) and isinstance(new, api.Image):
         return old.names != new.names
     return True
 
 
-def _marked_row(draft: Draft, key: RowKey) -> Service | Node | Image | None:
-    readers: Mapping[int, Callable[[str], Service | Node | Image | None]] = {
-        TABLE_SERVICE: draft.service,
-        TABLE_NODE: draft.node,
-        TABLE_IMAGE: draft.image,
+def _marked_row(draft: Draft, key: RowKey) -> api.Service | api.Node | api.Image | None:
+    readers: Mapping[int, Callable[[str], api.Service | api.Node | api.Image | None]] = {
+        api.TABLE_SERVICE: draft.service,
+        api.TABLE_NODE: draft.node,
+        api.TABLE_IMAGE: draft.image,
     }
     read = readers.get(key[0])
     return read(key[1]) if read is not None else None

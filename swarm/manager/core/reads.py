@@ -61,13 +61,13 @@ class Reads:
         self._waiting = []
         return context
 
-    def confirmed(self, context: bytes, index: int) -> None:
+    def confirm_round(self, context: bytes, index: int) -> None:
         """The leader led when it was asked, and had committed up to `index`."""
         round_ = self._rounds.pop(context, None)
         if round_ is not None:
             self._confirmed.append((index, round_.tokens))
 
-    def ready(self, applied: int) -> list[int]:
+    def pop_ready(self, applied: int) -> list[int]:
         """Tokens whose read may be served from a store that has applied this much."""
         if not self._confirmed:
             return []

@@ -11,16 +11,16 @@ import hashlib
 from collections.abc import Callable, Generator
 from dataclasses import dataclass
 
-from swarm.api.v1.store_pb2 import VERDICT_OK, Transaction, Verdict
-from swarm.manager.core.store import Store, check_room
+from swarm import api
+from swarm.manager.core.store import Store, check_capacity
 from swarm.manager.core.store.ids import id_from_number
-from swarm.manager.core.validate import ErrorCode, InvalidRequest, refusal, verdict_of
+from swarm.manager.core.validate import ErrorCode, InvalidRequest, rejection_error, result_of
 
 _ATTEMPTS = 5
 # Of one call to the leader; another manager may lead by then.
 _CALL_S = 5.0
 # How long to wait for somebody else to lead before looking again.
-LOOK_AGAIN_S = 0.1
+LEADER_POLL_S = 0.1
 
 
 class RequestIds:
@@ -43,8 +43,8 @@ def _id_for(text: str) -> str:
 
 
 def commit(
-    request_id: str, store: Callable[[], Store], build: Callable[[], Transaction]
-) -> Generator[Transaction, Verdict, Verdict]:
+    request_id: str, store: Callable[[], Store], build: Callable[[], api.Transaction]
+) -> Generator[api.Transaction, api.Verdict, api.Verdict]:
     """Build a transaction from the store as it is, and commit it. Where another change came
     between, it is built again; what can't be is an InvalidRequest.
 
@@ -56,53 +56,53 @@ def commit(
     refusal that follows from what is stored is proposed as well: the log decides whether it or
     the effect came first, and no copy that arrives late undoes what a client was told.
     """
-    verdict = Verdict()
-    for attempt_id in _attempts(request_id):
-        known = store().verdict(attempt_id) if attempt_id else None
-        verdict = known or (yield _transaction(attempt_id, store, build))
-        if verdict.code == VERDICT_OK:
+    verdict = api.Verdict()
+    for attempt_id in _attempt_ids(request_id):
+        known = store().request_result(attempt_id) if attempt_id else None
+        verdict = known or (yield _build_attempt(attempt_id, store, build))
+        if verdict.code == api.VERDICT_OK:
             return verdict
         if verdict.refused:
             break
-    raise refusal(verdict)
+    raise rejection_error(verdict)
 
 
-def effect_of(store: Store, request_id: str) -> Verdict | None:
+def earlier_success(store: Store, request_id: str) -> api.Verdict | None:
     """The verdict with which an earlier asking of this request took effect, if one did."""
     if not request_id:
         return None
-    verdicts = map(store.verdict, _attempts(request_id))
-    return next((v for v in verdicts if v is not None and v.code == VERDICT_OK), None)
+    verdicts = map(store.request_result, _attempt_ids(request_id))
+    return next((v for v in verdicts if v is not None and v.code == api.VERDICT_OK), None)
 
 
-def _attempts(request_id: str) -> list[str]:
+def _attempt_ids(request_id: str) -> list[str]:
     return [f"{request_id}#{attempt}" if request_id else "" for attempt in range(_ATTEMPTS)]
 
 
-def _transaction(
-    attempt_id: str, store: Callable[[], Store], build: Callable[[], Transaction]
-) -> Transaction:
+def _build_attempt(
+    attempt_id: str, store: Callable[[], Store], build: Callable[[], api.Transaction]
+) -> api.Transaction:
     """Raises InvalidRequest for what is wrong whenever it is asked, and without an id."""
     try:
         transaction = build()
-        no_room = check_room(store(), transaction)
+        no_room = check_capacity(store(), transaction)
         if no_room:
             raise InvalidRequest(no_room)
     except InvalidRequest as invalid:
         if not attempt_id or invalid.code is ErrorCode.INVALID:
             raise
-        transaction = Transaction(refusal=verdict_of(invalid))
+        transaction = api.Transaction(refusal=result_of(invalid))
     transaction.request_id = attempt_id
     return transaction
 
 
 @dataclass(frozen=True, slots=True)
-class Here:
+class HandleLocally:
     """This manager leads: perform it."""
 
 
 @dataclass(frozen=True, slots=True)
-class AskLeader:
+class ForwardToLeader:
     """Pass it on, once; no answer within `timeout_s` means that the outcome is unknown."""
 
     raft_id: int
@@ -110,11 +110,11 @@ class AskLeader:
 
 
 @dataclass(frozen=True, slots=True)
-class NobodyLeads:
+class NoLeader:
     """There is nobody to ask now."""
 
 
-Step = Here | AskLeader | NobodyLeads
+Step = HandleLocally | ForwardToLeader | NoLeader
 
 
 @dataclass(frozen=True, slots=True)
@@ -128,20 +128,20 @@ class Route:
     forwarded: bool
     deadline: float
 
-    def next(self, *, leads: bool, leader: int, myself: int, now: float) -> Step:
+    def next_step(self, *, leads: bool, leader: int, myself: int, now: float) -> Step:
         """`leads`: and knows all that was committed before. `leader`: 0 for nobody."""
         if leads:
-            return Here()
+            return HandleLocally()
         if self.forwarded or leader in (0, myself):
             # Its sender knows better now, or soon; and one that has just begun to lead will know.
-            return NobodyLeads()
-        return AskLeader(leader, max(LOOK_AGAIN_S, min(_CALL_S, self.deadline - now)))
+            return NoLeader()
+        return ForwardToLeader(leader, max(LEADER_POLL_S, min(_CALL_S, self.deadline - now)))
 
-    def ask_again(self, now: float) -> bool:
+    def should_retry(self, now: float) -> bool:
         """Whether what is unknown or could not be asked is asked again, with its id."""
         return not self.forwarded and now <= self.deadline
 
 
-def is_given_up(asked: int, leader: int) -> bool:
+def is_leader_replaced(asked: int, leader: int) -> bool:
     """A leader that fell silent answers nobody: who waits for it gives up when another leads."""
     return leader not in (0, asked)

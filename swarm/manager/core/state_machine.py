@@ -12,16 +12,14 @@ from typing import Any
 
 from google.protobuf.message import Message
 
-from swarm.api.v1.dispatcher_pb2 import ManagerMessage, SessionHello, StatusAck
-from swarm.api.v1.node_pb2 import NODE_STATE_READY
-from swarm.api.v1.store_pb2 import TABLE_NODE, TABLE_TASK
+from swarm import api
 from swarm.manager.core import effects as fx
 from swarm.manager.core import events as ev
 from swarm.manager.core.consensus import AppliedEntry, Consensus, EntryTooLarge, Timing
 from swarm.manager.core.dispatcher.intake import Intake
 from swarm.manager.core.dispatcher.sessions import Sessions
 from swarm.manager.core.leadership import Leadership
-from swarm.manager.core.outgoing import Outgoing
+from swarm.manager.core.outgoing import StatusForwarder
 from swarm.manager.core.proposer import Proposer
 from swarm.manager.core.quarantine import reason_of
 from swarm.manager.core.raft import MemoryStorage
@@ -36,7 +34,7 @@ _FLUSH_S = 0.05
 # change would otherwise wait for a pass.
 _USERS_FIRST_S = 0.005
 # A leader without room for its log asks another one to lead so often: perhaps none has any.
-_ROOM_ELSEWHERE_S = 60.0
+_DISK_FULL_TRANSFER_RETRY_S = 60.0
 # Rounds of Raft, follow-ups and proposals in one turn.
 _ROUNDS_MAX = 4
 
@@ -60,28 +58,28 @@ class ManagerCore:
         self.consensus = Consensus(raft_id, storage, store, rng, nonce, timing or Timing())
         self.sessions = Sessions()
         self._intake = Intake()
-        self._followed = store
+        self._known_store = store
         # Streams by session, from before their hello on.
-        self._nodes: dict[str, str] = {}
+        self._node_id_by_session: dict[str, str] = {}
         self._ids = ids
         self._budget = budget or Budget()
         self._proposer = Proposer()
         self._leadership: Leadership | None = None
-        self._outgoing = Outgoing()
+        self._forwarder = StatusForwarder()
         self._flush_at = 0.0
         # When the reconciler began to wait for users' changes. Not when the users began to wait:
         # on a slow disk their answers would come after its passes.
         self._yielding_since: float | None = None
         self._leaderless_since: float | None = None
         self._ticked_at: float | None = None
-        self._enough_room = True
+        self._has_disk_space = True
         # From when on somebody else is asked to lead, because there is not.
-        self._room_elsewhere_at = 0.0
+        self._disk_full_transfer_at = 0.0
         self._resigning = False
-        self._said_superseded = False
+        self._logged_superseded = False
         self._known_leader = (0, 0)
         self._handlers: dict[type[Any], Callable[[Any, float, int, list[fx.Effect]], None]] = {
-            ev.Tick: self._tick,
+            ev.Tick: self._on_tick,
             ev.Resume: self._resume,
             ev.Received: self._received,
             ev.Persisted: self._persisted,
@@ -90,15 +88,15 @@ class ManagerCore:
             ev.SnapshotReceived: self._snapshot_received,
             ev.SnapshotSent: self._snapshot_sent,
             ev.PeerUnreachable: self._peer_unreachable,
-            ev.Propose: self._propose,
+            ev.Propose: self._on_propose,
             ev.Read: self._read,
             ev.JoinRaft: self._join_raft,
             ev.Resign: self._resign,
-            ev.RoomOnDisk: self._room_on_disk,
+            ev.DiskSpace: self._on_disk_space,
             ev.SessionOpened: self._session_opened,
-            ev.SessionMessage: self._session_message,
+            ev.SessionMessage: self._on_agent_message,
             ev.SessionClosed: self._session_closed,
-            ev.Relayed: self._relayed,
+            ev.Relayed: self._on_relayed,
         }
 
     @property
@@ -121,7 +119,7 @@ class ManagerCore:
 
     def is_up(self, node_id: str) -> bool:
         node = self.store.node(node_id)
-        return node is not None and node.status.state == NODE_STATE_READY
+        return node is not None and node.status.state == api.NODE_STATE_READY
 
     def reachable_members(self) -> frozenset[int] | None:
         """Members heard of lately; only the leader knows, others say None."""
@@ -149,20 +147,22 @@ class ManagerCore:
                 self._handlers[type(event)](event, now, now_ns, out)
         users_first = self._users_go_first(now)
         for _ in range(_ROUNDS_MAX):
-            entries = self.consensus.drain(now, out)
-            if self.store is not self._followed:
-                self._followed = self.store
-                self.sessions.restored(self.store, now)
-                self._outgoing.restored(self.store)
+            entries = self.consensus.process_readys(now, out)
+            if self.store is not self._known_store:
+                self._known_store = self.store
+                self.sessions.store_restored(self.store, now)
+                self._forwarder.store_replaced(self.store)
             for entry in entries:
-                self._follow(entry, now, out)
-            self._tell_leader(now, out)
-            self._follow_leadership(now, now_ns, out, users_first)
-            if not self._propose_what_waits(now, now_ns, out):
+                self._on_applied(entry, now, out)
+            self._forward_reports(now, out)
+            self._update_leadership(now, now_ns, out, users_first)
+            if not self._propose_pending(now, now_ns, out):
                 break
         more = self._flush_sessions(now, out)
-        if self._thinks_again(now) or more:  # asked every time: it notes who goes before whom
-            out.append(fx.Again())
+        if (
+            self._reconciler_wants_turn(now) or more
+        ):  # asked every time: it notes who goes before whom
+            out.append(fx.Yield())
         return out
 
     def _handle_request(
@@ -188,46 +188,46 @@ class ManagerCore:
 
     # Raft
 
-    def _tick(self, event: ev.Tick, now: float, now_ns: int, out: list[fx.Effect]) -> None:
+    def _on_tick(self, event: ev.Tick, now: float, now_ns: int, out: list[fx.Effect]) -> None:
         self.consensus.tick(now, TICK_S)
         if self._leadership is not None and self._ticked_at is not None:
             late_s = now - self._ticked_at - TICK_S
             # Every tick is a little late. Only one that another should have followed counts:
             # otherwise all those moments add up to the deadlines of nodes that are gone.
             if late_s > TICK_S:
-                self._leadership.late(late_s)
+                self._leadership.extend_deadlines(late_s)
         self._ticked_at = now
         self._close_sessions_without_leader(now, out)
         if self._resigning and self.leading:
             self.consensus.transfer_leadership()
-        self._look_for_room_elsewhere(now)
+        self._transfer_if_disk_full(now)
 
     def _resume(self, event: ev.Resume, now: float, now_ns: int, out: list[fx.Effect]) -> None:
         """Nothing of its own: the turn goes on with what waits."""
 
     def _received(self, event: ev.Received, now: float, now_ns: int, out: list[fx.Effect]) -> None:
-        self.consensus.received(event.messages)
+        self.consensus.step_messages(event.messages)
 
     def _persisted(
         self, event: ev.Persisted, now: float, now_ns: int, out: list[fx.Effect]
     ) -> None:
-        self.consensus.persisted(event.number, out)
+        self.consensus.on_persisted(event.number, out)
 
     def _snapshot_saved(
         self, event: ev.SnapshotSaved, now: float, now_ns: int, out: list[fx.Effect]
     ) -> None:
-        self.consensus.snapshot_saved(event.index, out)
+        self.consensus.on_snapshot_saved(event.index, out)
 
     def _snapshot_failed(
         self, event: ev.SnapshotFailed, now: float, now_ns: int, out: list[fx.Effect]
     ) -> None:
         out.append(fx.Notice(event.reason))
-        self.consensus.snapshot_failed()
+        self.consensus.on_snapshot_failed()
 
     def _snapshot_received(
         self, event: ev.SnapshotReceived, now: float, now_ns: int, out: list[fx.Effect]
     ) -> None:
-        self.consensus.received_snapshot(event.message, event.store)
+        self.consensus.step_snapshot(event.message, event.store)
 
     def _snapshot_sent(
         self, event: ev.SnapshotSent, now: float, now_ns: int, out: list[fx.Effect]
@@ -244,32 +244,32 @@ class ManagerCore:
         if self.leading:
             self.consensus.transfer_leadership()
 
-    def _room_on_disk(
-        self, event: ev.RoomOnDisk, now: float, now_ns: int, out: list[fx.Effect]
+    def _on_disk_space(
+        self, event: ev.DiskSpace, now: float, now_ns: int, out: list[fx.Effect]
     ) -> None:
         """Without room for another log segment, writes are refused before an append can fail,
         and somebody with room leads."""
-        self._enough_room = event.enough
+        self._has_disk_space = event.enough
         if not event.enough:
             out.append(fx.Notice("The disk is too full for the cluster's log. Free some space."))
-            self._room_elsewhere_at = now
-            self._look_for_room_elsewhere(now)
+            self._disk_full_transfer_at = now
+            self._transfer_if_disk_full(now)
 
-    def _look_for_room_elsewhere(self, now: float) -> None:
+    def _transfer_if_disk_full(self, now: float) -> None:
         """Also later on: this manager may be elected without room, and nobody else be heard of
         at first."""
-        if self._enough_room or not self.leading or now < self._room_elsewhere_at:
+        if self._has_disk_space or not self.leading or now < self._disk_full_transfer_at:
             return
         if self.consensus.transfer_leadership():
-            self._room_elsewhere_at = now + _ROOM_ELSEWHERE_S
+            self._disk_full_transfer_at = now + _DISK_FULL_TRANSFER_RETRY_S
 
     # Users
 
-    def _propose(self, event: ev.Propose, now: float, now_ns: int, out: list[fx.Effect]) -> None:
+    def _on_propose(self, event: ev.Propose, now: float, now_ns: int, out: list[fx.Effect]) -> None:
         refused = ""
         if not self.is_leader_ready:
             refused = "this manager is not the leader"
-        elif not self._enough_room:
+        elif not self._has_disk_space:
             refused = "The leader's disk is too full for the cluster's log. Free some space there."
         elif not self._proposer.add(event.token, event.transaction):
             refused = "Too many changes are waiting. Try again in a moment."
@@ -277,29 +277,29 @@ class ManagerCore:
             out.append(fx.Answer(event.token, None, refused))
 
     def _read(self, event: ev.Read, now: float, now_ns: int, out: list[fx.Effect]) -> None:
-        self.consensus.read(event.token)
+        self.consensus.request_read(event.token)
 
     def _join_raft(self, event: ev.JoinRaft, now: float, now_ns: int, out: list[fx.Effect]) -> None:
         if self._leadership is None:
             out.append(fx.JoinAnswer(event.token, 0, "this manager is not the leader"))
         else:
-            self._leadership.join(event, now_ns, out)
+            self._leadership.add_learner(event, now_ns, out)
 
     # Agents
 
     def _session_opened(
         self, event: ev.SessionOpened, now: float, now_ns: int, out: list[fx.Effect]
     ) -> None:
-        self._nodes[event.session_id] = event.node_id
+        self._node_id_by_session[event.session_id] = event.node_id
 
-    def _session_message(
+    def _on_agent_message(
         self, event: ev.SessionMessage, now: float, now_ns: int, out: list[fx.Effect]
     ) -> None:
-        node_id = self._nodes.get(event.session_id)
+        node_id = self._node_id_by_session.get(event.session_id)
         if node_id is None:
             return
         message = event.message
-        self._limit(node_id, message, now, out)
+        self._enforce_limits(node_id, message, now, out)
         match message.WhichOneof("kind"):
             case "hello":
                 hello = message.hello
@@ -308,43 +308,45 @@ class ManagerCore:
                         event.session_id, "this cluster was replaced by a newer one", out
                     )
                     return
-                self._outgoing.heard(node_id, now)
+                self._forwarder.add_heartbeat(node_id, now)
                 row = self.store.node(node_id)
-                self._outgoing.described(node_id, hello.description, hello.address, row)
-                older = self.sessions.opened(event.session_id, node_id, hello, now)
+                self._forwarder.add_description(node_id, hello.description, hello.address, row)
+                older = self.sessions.open_session(event.session_id, node_id, hello, now)
                 if older is not None:
                     self._close_session(older, "the agent has connected again", out)
             case "heartbeat":
-                self._outgoing.heard(node_id, now)
-                out.append(fx.SessionSend(event.session_id, _ALIVE))
+                self._forwarder.add_heartbeat(node_id, now)
+                out.append(fx.SessionSend(event.session_id, _HEARTBEAT_ACK))
             case "description":
-                self._outgoing.heard(node_id, now)
+                self._forwarder.add_heartbeat(node_id, now)
                 row = self.store.node(node_id)
-                self._outgoing.described(node_id, message.description, "", row)
+                self._forwarder.add_description(node_id, message.description, "", row)
             case "goodbye":
-                self._outgoing.heard(node_id, now, goodbye=True)
+                self._forwarder.add_heartbeat(node_id, now, goodbye=True)
             case "statuses":
-                self._outgoing.heard(node_id, now)
+                self._forwarder.add_heartbeat(node_id, now)
                 updates = message.statuses.updates
-                reported = self.sessions.reported(event.session_id, updates, self.store, now)
-                self._outgoing.statuses(reported.relay)
+                reported = self.sessions.ingest_statuses(event.session_id, updates, self.store, now)
+                self._forwarder.add_statuses(reported.relay)
             case _:
                 pass
 
-    def _limit(self, node_id: str, message: Message, now: float, out: list[fx.Effect]) -> None:
+    def _enforce_limits(
+        self, node_id: str, message: Message, now: float, out: list[fx.Effect]
+    ) -> None:
         """Bring a node's words within the limits, whoever passes them on."""
-        notice = self._intake.limit(node_id, message, now)
+        notice = self._intake.enforce_limits(node_id, message, now)
         if notice is not None:
             out.append(fx.Notice(notice))
 
-    def _is_superseded(self, hello: SessionHello, out: list[fx.Effect]) -> bool:
+    def _is_superseded(self, hello: api.SessionHello, out: list[fx.Effect]) -> bool:
         """Whether the agent has seen a later incarnation than this manager's. One agent's word
         does not end a manager: it is only said, and the agent sent on."""
         cluster = self.store.cluster()
         if cluster is None or hello.incarnation <= cluster.incarnation:
             return False
-        if not self._said_superseded:
-            self._said_superseded = True
+        if not self._logged_superseded:
+            self._logged_superseded = True
             out.append(
                 fx.Notice(
                     "This manager belongs to an old cluster. Its nodes follow a newer one, "
@@ -357,19 +359,19 @@ class ManagerCore:
     def _session_closed(
         self, event: ev.SessionClosed, now: float, now_ns: int, out: list[fx.Effect]
     ) -> None:
-        self._nodes.pop(event.session_id, None)
-        self.sessions.closed(event.session_id)
+        self._node_id_by_session.pop(event.session_id, None)
+        self.sessions.close_session(event.session_id)
 
-    def _relayed(self, event: ev.Relayed, now: float, now_ns: int, out: list[fx.Effect]) -> None:
+    def _on_relayed(self, event: ev.Relayed, now: float, now_ns: int, out: list[fx.Effect]) -> None:
         """Dropped where this manager leads no more: its sender tells the new leader again."""
         if self._leadership is None:
             return
         for heard in event.batch.nodes:
-            self._limit(heard.node_id, heard, now, out)
+            self._enforce_limits(heard.node_id, heard, now, out)
         for update in event.batch.statuses:
             task = self.store.task(update.task_id)
-            self._limit(task.node_id if task is not None else "", update, now, out)
-        self._leadership.told(event.batch, now, self._proposer)
+            self._enforce_limits(task.node_id if task is not None else "", update, now, out)
+        self._leadership.apply_reports(event.batch, now, self._proposer)
 
     def _close_sessions_without_leader(self, now: float, out: list[fx.Effect]) -> None:
         """Agents of a manager that lost touch look for one that has not."""
@@ -380,62 +382,62 @@ class ManagerCore:
             self._leaderless_since = now
         patience_s = 2 * self.consensus.timing.election_ticks * TICK_S
         if now - self._leaderless_since > patience_s:
-            for session_id in list(self._nodes):
+            for session_id in list(self._node_id_by_session):
                 self._close_session(session_id, "this manager can't find a leader", out)
 
     def _close_session(self, session_id: str, reason: str, out: list[fx.Effect]) -> None:
-        self._nodes.pop(session_id, None)
-        self.sessions.closed(session_id)
+        self._node_id_by_session.pop(session_id, None)
+        self.sessions.close_session(session_id)
         out.append(fx.SessionClose(session_id, reason))
 
     # What follows
 
-    def _follow(self, entry: AppliedEntry, now: float, out: list[fx.Effect]) -> None:
+    def _on_applied(self, entry: AppliedEntry, now: float, out: list[fx.Effect]) -> None:
         """An entry was applied: answer, tell sessions, let the reconciler know."""
-        out.extend(self._proposer.applied(entry.index, entry.verdicts))
+        out.extend(self._proposer.on_applied(entry.index, entry.verdicts))
         if entry.changes:
-            self.sessions.changed(entry.changes, self.store, now)
-            self._say_failures(out)
-            self._forget_told(entry.changes)
+            self.sessions.apply_changes(entry.changes, self.store, now)
+            self._report_failures(out)
+            self._drop_stored_reports(entry.changes)
         if self._leadership is not None:
-            self._leadership.applied(entry, out)
+            self._leadership.on_applied(entry, out)
 
-    def _forget_told(self, changes: Sequence[StoreChange]) -> None:
+    def _drop_stored_reports(self, changes: Sequence[StoreChange]) -> None:
         for change in changes:
-            if change.table == TABLE_TASK:
+            if change.table == api.TABLE_TASK:
                 row = change.new if change.new is not None else change.old
                 assert row is not None
-                self._outgoing.stored(row.id, self.store.task(row.id))
-            elif change.table == TABLE_NODE:
+                self._forwarder.task_stored(row.id, self.store.task(row.id))
+            elif change.table == api.TABLE_NODE:
                 row = change.new if change.new is not None else change.old
                 assert row is not None
-                self._outgoing.node_stored(row.id, self.store.node(row.id))
+                self._forwarder.node_stored(row.id, self.store.node(row.id))
 
     def _users_go_first(self, now: float) -> bool:
         """Does somebody wait for a change, and the reconciler not yet for too long?"""
         since = self._yielding_since
-        if self._proposer.somebody_waits and (since is None or now - since < _USERS_FIRST_S):
+        if self._proposer.has_waiters and (since is None or now - since < _USERS_FIRST_S):
             return True
         self._yielding_since = None
         return False
 
-    def _thinks_again(self, now: float) -> bool:
+    def _reconciler_wants_turn(self, now: float) -> bool:
         """Return True if the reconciler wants another turn now. While users wait, their changes
         bring the next turn."""
-        if self._leadership is None or not self._leadership.has_more(now):
+        if self._leadership is None or not self._leadership.has_work(now):
             return False
-        if not self._proposer.somebody_waits:
+        if not self._proposer.has_waiters:
             return True
         if self._yielding_since is None:
             self._yielding_since = now
         return False
 
-    def _follow_leadership(
+    def _update_leadership(
         self, now: float, now_ns: int, out: list[fx.Effect], users_first: bool
     ) -> None:
-        self._note_leader(out)
-        if self._leadership is not None and not self._leadership.is_of_now:
-            self._leadership.end(out)
+        self._track_leader(out)
+        if self._leadership is not None and not self._leadership.is_current:
+            self._leadership.reject_joins(out)
             self._leadership = None
             out.extend(self._proposer.lost_leadership())
         if self._leadership is None:
@@ -444,19 +446,19 @@ class ManagerCore:
                 # Not when it was elected: whoever waits for a leader can ask it from now on.
                 out.append(fx.RoleChanged(self.consensus.term, self.leader, leading=True))
         elif not users_first:
-            self._leadership.think(now, now_ns, out)
+            self._leadership.run_reconciler(now, now_ns, out)
 
-    def _note_leader(self, out: list[fx.Effect]) -> None:
+    def _track_leader(self, out: list[fx.Effect]) -> None:
         known = (self.consensus.term, self.leader)
         if known != self._known_leader:
             self._known_leader = known
-            self._outgoing.leader_changed()
+            self._forwarder.leader_changed()
             if self.leading:
                 self._resigning = False
             if not self.leading and self._leadership is None:
                 out.extend(self._proposer.lost_leadership())
 
-    def _propose_what_waits(self, now: float, now_ns: int, out: list[fx.Effect]) -> bool:
+    def _propose_pending(self, now: float, now_ns: int, out: list[fx.Effect]) -> bool:
         """Put what waits into log entries; True when Raft has something to do."""
         proposed = False
         if not self.is_leader_ready:
@@ -466,42 +468,42 @@ class ManagerCore:
             try:
                 index = self.consensus.propose(payload.SerializeToString())
             except EntryTooLarge as error:
-                out += [fx.Notice(str(error)), *self._proposer.refuse(tokens, str(error))]
+                out += [fx.Notice(str(error)), *self._proposer.reject_batch(tokens, str(error))]
                 continue
             if index is None:
                 self._proposer.put_back(payload, tokens)
                 break
-            self._proposer.proposed(index, tokens)
+            self._proposer.mark_proposed(index, tokens)
             proposed = True
         if self._leadership is not None:
-            proposed |= self._leadership.propose(now_ns, out)
+            proposed |= self._leadership.propose_pending(now_ns, out)
         return proposed
 
     def _flush_sessions(self, now: float, out: list[fx.Effect]) -> bool:
         """True: there is more to be sent at once."""
         flush = self.sessions.flush(self.store, now)
-        self._say_failures(out)
+        self._report_failures(out)
         out.extend(flush.messages)
         for session_id in flush.close:
             self._close_session(session_id, "the node was removed from the cluster", out)
         return flush.more
 
-    def _say_failures(self, out: list[fx.Effect]) -> None:
+    def _report_failures(self, out: list[fx.Effect]) -> None:
         """Objects that agents can't be told of: the leader notes them in the store."""
-        failures = self.sessions.quarantine.take_fresh()
+        failures = self.sessions.quarantine.pop_failures()
         if failures and self._leadership is not None:
-            self._leadership.isolate(failures)
+            self._leadership.quarantine_objects(failures)
         else:
-            out.extend(failure.notice(self.store) for failure in failures)
+            out.extend(failure.to_notice(self.store) for failure in failures)
 
-    def _tell_leader(self, now: float, out: list[fx.Effect]) -> None:
+    def _forward_reports(self, now: float, out: list[fx.Effect]) -> None:
         """What agents said goes to the leader in batches: at once where that is this manager."""
         if self._leadership is not None:
-            batch = self._outgoing.take(now)
+            batch = self._forwarder.next_batch(now)
             if batch is not None:
-                self._leadership.told(batch, now, self._proposer)
+                self._leadership.apply_reports(batch, now, self._proposer)
         elif self.leader and not self.leading and now >= self._flush_at:
-            batch = self._outgoing.take(now)
+            batch = self._forwarder.next_batch(now)
             if batch is not None:
                 out.append(fx.Relay(self.leader, batch))
                 self._flush_at = now + _FLUSH_S
@@ -517,4 +519,4 @@ _REQUESTS = (
     ev.SessionClosed,
     ev.Relayed,
 )
-_ALIVE = ManagerMessage(acknowledged=StatusAck())
+_HEARTBEAT_ACK = api.ManagerMessage(acknowledged=api.StatusAck())

@@ -4,8 +4,7 @@ from __future__ import annotations
 
 from itertools import islice
 
-from swarm.api.v1.store_pb2 import TABLE_SERVICE
-from swarm.api.v1.task_pb2 import Task
+from swarm import api
 from swarm.manager.core.orchestrator import node as nodes
 from swarm.manager.core.orchestrator.work_queue import WorkQueue
 from swarm.manager.core.quarantine import Quarantine
@@ -35,14 +34,14 @@ class Takeover:
             any_left = True
             task = view.task(task_id)
             if task is not None:
-                with self._quarantine.guard(TABLE_SERVICE, task.service_id):
+                with self._quarantine.guard(api.TABLE_SERVICE, task.service_id):
                     self._count_task(task, view)
         return any_left
 
-    def _count_task(self, task: Task, view: View) -> None:
+    def _count_task(self, task: api.Task, view: View) -> None:
         self._scheduler.task_changed(task, view)
         if is_terminal(task):
-            self._scheduler.nodes.failed(task)
+            self._scheduler.nodes.record_failure(task)
         elif task.node_id:
             demand = self._scheduler.nodes.demand(view, task.service_id, task.revision)
             if not nodes.keeps_tasks(view.node(task.node_id), demand):

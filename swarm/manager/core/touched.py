@@ -4,25 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from swarm.api.v1.image_pb2 import Image
-from swarm.api.v1.node_pb2 import Node
-from swarm.api.v1.service_pb2 import Service, ServiceRevision
-from swarm.api.v1.store_pb2 import (
-    TABLE_IMAGE,
-    TABLE_NODE,
-    TABLE_SERVICE,
-    TABLE_SERVICE_REVISION,
-    TABLE_TASK,
-    Deletion,
-    Object,
-    Transaction,
-)
-from swarm.api.v1.task_pb2 import Task
+from swarm import api
 
-Row = Task | Node | Service | ServiceRevision | Image
+Row = api.Task | api.Node | api.Service | api.ServiceRevision | api.Image
 
 
-def touched_rows(transaction: Transaction) -> Iterator[Row]:
+def touched_rows(transaction: api.Transaction) -> Iterator[Row]:
     """The rows as they were proposed; of a deletion only the key is known."""
     for change in transaction.changes:
         match change.WhichOneof("operation"):
@@ -38,7 +25,7 @@ def touched_rows(transaction: Transaction) -> Iterator[Row]:
             yield row
 
 
-def _row(wrapped: Object) -> Row | None:
+def _row(wrapped: api.Object) -> Row | None:
     match wrapped.WhichOneof("kind"):
         case "task":
             return wrapped.task
@@ -54,16 +41,16 @@ def _row(wrapped: Object) -> Row | None:
             return None
 
 
-def _key_only(deletion: Deletion) -> Row | None:
-    if deletion.table == TABLE_TASK:
-        return Task(id=deletion.id)
-    if deletion.table == TABLE_NODE:
-        return Node(id=deletion.id)
-    if deletion.table == TABLE_IMAGE:
-        return Image(id=deletion.id)
-    if deletion.table == TABLE_SERVICE:
-        return Service(id=deletion.id)
-    if deletion.table == TABLE_SERVICE_REVISION:
+def _key_only(deletion: api.Deletion) -> Row | None:
+    if deletion.table == api.TABLE_TASK:
+        return api.Task(id=deletion.id)
+    if deletion.table == api.TABLE_NODE:
+        return api.Node(id=deletion.id)
+    if deletion.table == api.TABLE_IMAGE:
+        return api.Image(id=deletion.id)
+    if deletion.table == api.TABLE_SERVICE:
+        return api.Service(id=deletion.id)
+    if deletion.table == api.TABLE_SERVICE_REVISION:
         service_id, _, revision = deletion.id.rpartition(".")
-        return ServiceRevision(id=deletion.id, service_id=service_id, revision=int(revision))
+        return api.ServiceRevision(id=deletion.id, service_id=service_id, revision=int(revision))
     return None

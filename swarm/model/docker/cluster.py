@@ -4,11 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from swarm.api.v1.cluster_pb2 import Cluster, ClusterSpec
-from swarm.api.v1.control_pb2 import ClusterView
-from swarm.api.v1.daemon_pb2 import InfoResponse
-from swarm.api.v1.node_pb2 import NODE_ROLE_MANAGER
-from swarm.api.v1.types_pb2 import Annotations
+from swarm import api
 from swarm.model.docker.json_values import (
     Json,
     get_bool,
@@ -18,12 +14,12 @@ from swarm.model.docker.json_values import (
     get_text,
     map_to_json,
     meta_to_json,
-    refuse,
+    reject_keys,
 )
 from swarm.model.docker.words import LOCAL_NODE_STATE
 
 
-def cluster_to_json(cluster: Cluster, tls_info: Json | None = None) -> Json:
+def cluster_to_json(cluster: api.Cluster, tls_info: Json | None = None) -> Json:
     """ClusterInfo: Swarm without its join tokens. `tls_info`: see `tls.tls_info_to_json`."""
     shown: Json = {"ID": cluster.id} | meta_to_json(cluster.meta)
     return shown | {
@@ -33,7 +29,7 @@ def cluster_to_json(cluster: Cluster, tls_info: Json | None = None) -> Json:
     }
 
 
-def cluster_spec_to_json(spec: ClusterSpec) -> Json:
+def cluster_spec_to_json(spec: api.ClusterSpec) -> Json:
     return {
         "Name": spec.annotations.name,
         "Labels": map_to_json(spec.annotations.labels),
@@ -49,17 +45,19 @@ def cluster_spec_to_json(spec: ClusterSpec) -> Json:
     }
 
 
-def cluster_spec_from_json(source: Json) -> ClusterSpec:
+def cluster_spec_from_json(source: Json) -> api.ClusterSpec:
     """Raises ApiError."""
     orchestration = get_object(source, "Orchestration") or {}
     raft = get_object(source, "Raft") or {}
     dispatcher = get_object(source, "Dispatcher") or {}
     ca = get_object(source, "CAConfig") or {}
-    refuse(ca, ("ExternalCAs", "SigningCACert", "SigningCAKey", "ForceRotate"))
-    refuse(get_object(source, "TaskDefaults") or {}, ("LogDriver",))
+    reject_keys(ca, ("ExternalCAs", "SigningCACert", "SigningCAKey", "ForceRotate"))
+    reject_keys(get_object(source, "TaskDefaults") or {}, ("LogDriver",))
     encryption = get_object(source, "EncryptionConfig") or {}
-    return ClusterSpec(
-        annotations=Annotations(name=get_text(source, "Name"), labels=get_map(source, "Labels")),
+    return api.ClusterSpec(
+        annotations=api.Annotations(
+            name=get_text(source, "Name"), labels=get_map(source, "Labels")
+        ),
         task_history_limit=get_int(orchestration, "TaskHistoryRetentionLimit", low=-(2**63)),
         heartbeat_period_ns=get_int(dispatcher, "HeartbeatPeriod"),
         certificate_expiry_ns=get_int(ca, "NodeCertExpiry"),
@@ -70,8 +68,8 @@ def cluster_spec_from_json(source: Json) -> ClusterSpec:
 
 
 def info_to_json(
-    info: InfoResponse,
-    view: ClusterView | None = None,
+    info: api.InfoResponse,
+    view: api.ClusterView | None = None,
     managers: Mapping[str, str] | None = None,
     tls_info: Json | None = None,
 ) -> Json:
@@ -82,8 +80,8 @@ def info_to_json(
     shown: Json = {
         "NodeID": info.node_id,
         "NodeAddr": info.node_address,
-        "LocalNodeState": LOCAL_NODE_STATE.word(info.state),
-        "ControlAvailable": bool(info.node_id) and info.role == NODE_ROLE_MANAGER,
+        "LocalNodeState": LOCAL_NODE_STATE.name_of(info.state),
+        "ControlAvailable": bool(info.node_id) and info.role == api.NODE_ROLE_MANAGER,
         "Error": info.error,
         "RemoteManagers": peers or None,
     }

@@ -2,14 +2,7 @@
 
 from __future__ import annotations
 
-from swarm.api.v1.service_pb2 import (
-    MOUNT_TYPE_VOLUME,
-    ContainerSpec,
-    DnsConfig,
-    HealthCheck,
-    Mount,
-    Ulimit,
-)
+from swarm import api
 from swarm.model.docker.file import (
     config_reference_from_json,
     config_reference_to_json,
@@ -27,13 +20,13 @@ from swarm.model.docker.json_values import (
     get_text,
     get_texts,
     map_to_json,
-    refuse,
+    reject_keys,
     without_empty,
 )
 from swarm.model.docker.words import MOUNT_TYPE
 
 
-def container_to_json(spec: ContainerSpec) -> Json:
+def container_to_json(spec: api.ContainerSpec) -> Json:
     health = _health_to_json(spec.health_check) if spec.HasField("health_check") else None
     fields: Json = {
         "Image": spec.image,
@@ -68,7 +61,7 @@ def container_to_json(spec: ContainerSpec) -> Json:
     return {key: shown[key] for key in fields if key in shown}
 
 
-def _pointers_to_json(spec: ContainerSpec) -> Json:
+def _pointers_to_json(spec: api.ContainerSpec) -> Json:
     """Fields that are pointers in Go: there even when zero, if they were given."""
     pointers: Json = {}
     if spec.HasField("init"):
@@ -80,13 +73,13 @@ def _pointers_to_json(spec: ContainerSpec) -> Json:
     return pointers
 
 
-def container_from_json(source: Json) -> ContainerSpec:
+def container_from_json(source: Json) -> api.ContainerSpec:
     """Raises ApiError."""
     if any((get_object(source, "Privileges") or {}).values()):  # clients write empty ones, too
         raise ApiError("Privileges is not supported yet")
     if get_text(source, "Isolation") not in ("", "default"):
         raise ApiError("Isolation is not supported yet")
-    spec = ContainerSpec(
+    spec = api.ContainerSpec(
         image=get_text(source, "Image"),
         labels=get_map(source, "Labels"),
         command=get_texts(source, "Command"),
@@ -113,7 +106,7 @@ def container_from_json(source: Json) -> ContainerSpec:
     return spec
 
 
-def _pointers_from_json(source: Json, spec: ContainerSpec) -> None:
+def _pointers_from_json(source: Json, spec: api.ContainerSpec) -> None:
     if source.get("Init") is not None:
         spec.init = get_bool(source, "Init")
     if source.get("StopGracePeriod") is not None:
@@ -126,7 +119,7 @@ def _pointers_from_json(source: Json, spec: ContainerSpec) -> None:
     dns = get_object(source, "DNSConfig")
     if dns is not None:
         spec.dns.CopyFrom(
-            DnsConfig(
+            api.DnsConfig(
                 nameservers=get_texts(dns, "Nameservers"),
                 search=get_texts(dns, "Search"),
                 options=get_texts(dns, "Options"),
@@ -134,10 +127,10 @@ def _pointers_from_json(source: Json, spec: ContainerSpec) -> None:
         )
 
 
-def mount_to_json(mount: Mount) -> Json:
+def mount_to_json(mount: api.Mount) -> Json:
     return without_empty(
         {
-            "Type": MOUNT_TYPE.word(mount.type),
+            "Type": MOUNT_TYPE.name_of(mount.type),
             "Source": mount.source,
             "Target": mount.target,
             "ReadOnly": mount.read_only,
@@ -153,7 +146,7 @@ def mount_to_json(mount: Mount) -> Json:
     )
 
 
-def _volume_options_to_json(mount: Mount) -> Json | None:
+def _volume_options_to_json(mount: api.Mount) -> Json | None:
     driver = without_empty(
         {"Name": mount.volume_driver, "Options": map_to_json(mount.volume_options) or None}
     )
@@ -167,18 +160,18 @@ def _volume_options_to_json(mount: Mount) -> Json | None:
     return options or None
 
 
-def mount_from_json(source: Json) -> Mount:
+def mount_from_json(source: Json) -> api.Mount:
     """Raises ApiError."""
     bind = get_object(source, "BindOptions") or {}
     volume = get_object(source, "VolumeOptions") or {}
     tmpfs = get_object(source, "TmpfsOptions") or {}
-    refuse(source, ("ClusterOptions", "ImageOptions"))
-    refuse(bind, ("NonRecursive", "ReadOnlyNonRecursive", "ReadOnlyForceRecursive"))
-    refuse(volume, ("Subpath",))
-    refuse(tmpfs, ("Options",))
+    reject_keys(source, ("ClusterOptions", "ImageOptions"))
+    reject_keys(bind, ("NonRecursive", "ReadOnlyNonRecursive", "ReadOnlyForceRecursive"))
+    reject_keys(volume, ("Subpath",))
+    reject_keys(tmpfs, ("Options",))
     driver = get_object(volume, "DriverConfig") or {}
-    return Mount(
-        type=MOUNT_TYPE.member(get_text(source, "Type"), MOUNT_TYPE_VOLUME),
+    return api.Mount(
+        type=MOUNT_TYPE.value_of(get_text(source, "Type"), api.MOUNT_TYPE_VOLUME),
         source=get_text(source, "Source"),
         target=get_text(source, "Target"),
         read_only=get_bool(source, "ReadOnly"),
@@ -192,7 +185,7 @@ def mount_from_json(source: Json) -> Mount:
     )
 
 
-def _health_to_json(health: HealthCheck) -> Json:
+def _health_to_json(health: api.HealthCheck) -> Json:
     return without_empty(
         {
             "Test": list(health.test),
@@ -205,8 +198,8 @@ def _health_to_json(health: HealthCheck) -> Json:
     )
 
 
-def _health_from_json(source: Json) -> HealthCheck:
-    return HealthCheck(
+def _health_from_json(source: Json) -> api.HealthCheck:
+    return api.HealthCheck(
         test=get_texts(source, "Test"),
         interval_ns=get_int(source, "Interval"),
         timeout_ns=get_int(source, "Timeout"),
@@ -216,7 +209,7 @@ def _health_from_json(source: Json) -> HealthCheck:
     )
 
 
-def _dns_to_json(dns: DnsConfig) -> Json:
+def _dns_to_json(dns: api.DnsConfig) -> Json:
     return without_empty(
         {
             "Nameservers": list(dns.nameservers),
@@ -226,8 +219,8 @@ def _dns_to_json(dns: DnsConfig) -> Json:
     )
 
 
-def _ulimit_from_json(source: Json) -> Ulimit:
-    return Ulimit(
+def _ulimit_from_json(source: Json) -> api.Ulimit:
+    return api.Ulimit(
         name=get_text(source, "Name"),
         soft=get_int(source, "Soft", low=-1),
         hard=get_int(source, "Hard", low=-1),

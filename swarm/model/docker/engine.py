@@ -6,18 +6,13 @@ here. Pure.
 
 from __future__ import annotations
 
-from swarm.api.v1.control_pb2 import ServiceView
-from swarm.api.v1.service_pb2 import (
-    RESTART_CONDITION_NONE,
-    RESTART_CONDITION_ON_FAILURE,
-    RestartPolicy,
-)
+from swarm import api
 from swarm.model.docker.container import mount_to_json
 from swarm.model.docker.json_values import Json, map_to_json, rfc3339_nano
 from swarm.model.docker.words import PROTOCOL
 
 
-def engine_json(view: ServiceView) -> Json:
+def engine_json(view: api.ServiceView) -> Json:
     """Of the service that `swarmctl run` made for it."""
     spec, container = view.spec.task, view.spec.task.container
     limits = spec.resources.limits
@@ -48,18 +43,18 @@ def engine_json(view: ServiceView) -> Json:
     }
 
 
-def published_ports(view: ServiceView) -> dict[str, list[dict[str, str]]]:
+def published_ports(view: api.ServiceView) -> dict[str, list[dict[str, str]]]:
     """From "80/tcp" to the addresses on every node that lead there."""
     found: dict[str, list[dict[str, str]]] = {}
     for port in view.service.ports:
-        target = f"{port.target_port}/{PROTOCOL.word(port.protocol)}"
+        target = f"{port.target_port}/{PROTOCOL.name_of(port.protocol)}"
         address = {"HostIp": "0.0.0.0", "HostPort": str(port.published_port)}  # noqa: S104
         found.setdefault(target, []).append(address)
     return found
 
 
-def _restart_to_json(policy: RestartPolicy) -> Json:
-    names = {RESTART_CONDITION_NONE: "no", RESTART_CONDITION_ON_FAILURE: "on-failure"}
+def _restart_to_json(policy: api.RestartPolicy) -> Json:
+    names = {api.RESTART_CONDITION_NONE: "no", api.RESTART_CONDITION_ON_FAILURE: "on-failure"}
     return {
         "Name": names.get(policy.condition, "always"),
         "MaximumRetryCount": policy.max_attempts,

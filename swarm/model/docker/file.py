@@ -5,10 +5,7 @@ from __future__ import annotations
 import base64
 import binascii
 
-from swarm.api.v1.config_pb2 import Config, ConfigSpec
-from swarm.api.v1.secret_pb2 import Secret, SecretSpec
-from swarm.api.v1.service_pb2 import ConfigReference, FileTarget, SecretReference
-from swarm.api.v1.types_pb2 import Annotations
+from swarm import api
 from swarm.model.docker.json_values import (
     ApiError,
     Json,
@@ -18,24 +15,24 @@ from swarm.model.docker.json_values import (
     get_text,
     map_to_json,
     meta_to_json,
-    refuse,
+    reject_keys,
 )
 
 _MODE = 0o444
 
 
-def secret_to_json(secret: Secret) -> Json:
+def secret_to_json(secret: api.Secret) -> Json:
     """Without its data, whatever the message holds."""
     return _row_to_json(secret)
 
 
-def config_to_json(config: Config) -> Json:
+def config_to_json(config: api.Config) -> Json:
     shown = _row_to_json(config)
     shown["Spec"]["Data"] = base64.b64encode(config.spec.data).decode()
     return shown
 
 
-def _row_to_json(row: Secret | Config) -> Json:
+def _row_to_json(row: api.Secret | api.Config) -> Json:
     spec: Json = {
         "Name": row.spec.annotations.name,
         "Labels": map_to_json(row.spec.annotations.labels),
@@ -45,23 +42,23 @@ def _row_to_json(row: Secret | Config) -> Json:
     return {"ID": row.id} | meta_to_json(row.meta) | {"Spec": spec}
 
 
-def secret_spec_from_json(source: Json) -> SecretSpec:
+def secret_spec_from_json(source: Json) -> api.SecretSpec:
     """Raises ApiError."""
-    refuse(source, ("Driver",))
-    return SecretSpec(
+    reject_keys(source, ("Driver",))
+    return api.SecretSpec(
         annotations=_annotations(source), data=_data(source), template_driver=_templating(source)
     )
 
 
-def config_spec_from_json(source: Json) -> ConfigSpec:
+def config_spec_from_json(source: Json) -> api.ConfigSpec:
     """Raises ApiError."""
-    return ConfigSpec(
+    return api.ConfigSpec(
         annotations=_annotations(source), data=_data(source), template_driver=_templating(source)
     )
 
 
-def _annotations(source: Json) -> Annotations:
-    return Annotations(name=get_text(source, "Name"), labels=get_map(source, "Labels"))
+def _annotations(source: Json) -> api.Annotations:
+    return api.Annotations(name=get_text(source, "Name"), labels=get_map(source, "Labels"))
 
 
 def _data(source: Json) -> bytes:
@@ -75,7 +72,7 @@ def _templating(source: Json) -> str:
     return get_text(get_object(source, "Templating") or {}, "Name")
 
 
-def secret_reference_to_json(reference: SecretReference) -> Json:
+def secret_reference_to_json(reference: api.SecretReference) -> Json:
     return {
         "File": _file_to_json(reference.file),
         "SecretID": reference.secret_id,
@@ -83,7 +80,7 @@ def secret_reference_to_json(reference: SecretReference) -> Json:
     }
 
 
-def config_reference_to_json(reference: ConfigReference) -> Json:
+def config_reference_to_json(reference: api.ConfigReference) -> Json:
     return {
         "File": _file_to_json(reference.file),
         "ConfigID": reference.config_id,
@@ -91,33 +88,33 @@ def config_reference_to_json(reference: ConfigReference) -> Json:
     }
 
 
-def secret_reference_from_json(source: Json) -> SecretReference:
+def secret_reference_from_json(source: Json) -> api.SecretReference:
     """Raises ApiError."""
-    return SecretReference(
+    return api.SecretReference(
         secret_id=get_text(source, "SecretID"),
         secret_name=get_text(source, "SecretName"),
         file=_file_from_json(source),
     )
 
 
-def config_reference_from_json(source: Json) -> ConfigReference:
+def config_reference_from_json(source: Json) -> api.ConfigReference:
     """Raises ApiError."""
-    refuse(source, ("Runtime",))
-    return ConfigReference(
+    reject_keys(source, ("Runtime",))
+    return api.ConfigReference(
         config_id=get_text(source, "ConfigID"),
         config_name=get_text(source, "ConfigName"),
         file=_file_from_json(source),
     )
 
 
-def _file_to_json(file: FileTarget) -> Json:
+def _file_to_json(file: api.FileTarget) -> Json:
     mode = file.mode if file.HasField("mode") else _MODE
     return {"Name": file.name, "UID": str(file.uid), "GID": str(file.gid), "Mode": mode}
 
 
-def _file_from_json(source: Json) -> FileTarget:
+def _file_from_json(source: Json) -> api.FileTarget:
     file = get_object(source, "File") or {}
-    target = FileTarget(
+    target = api.FileTarget(
         name=get_text(file, "Name"), uid=_owner(file, "UID"), gid=_owner(file, "GID")
     )
     if file.get("Mode") is not None:

@@ -5,15 +5,15 @@ from __future__ import annotations
 import json
 from typing import Any
 
-from swarm.api.v1.image_pb2 import Image
+from swarm import api
 
 
-def size_of(image: Image) -> int:
+def size_of(image: api.Image) -> int:
     """Bytes on a node's disk."""
     return sum(blob.size_bytes for blob in image.blobs)
 
 
-def image_to_json(image: Image, config: bytes) -> dict[str, Any]:
+def image_to_json(image: api.Image, config: bytes) -> dict[str, Any]:
     """`config` is the image's configuration, or "" if no node could be asked for it."""
     own: dict[str, Any] = json.loads(config) if config else {}
     root: dict[str, Any] = own.get("rootfs") or {}

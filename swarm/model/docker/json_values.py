@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from datetime import UTC, datetime
 from typing import Any, cast
 
-from swarm.api.v1.types_pb2 import Meta
+from swarm import api
 
 Json = dict[str, Any]
 
@@ -43,7 +43,7 @@ def map_to_json(texts: Mapping[str, str]) -> dict[str, str]:
     return dict(sorted(texts.items()))
 
 
-def meta_to_json(meta: Meta) -> Json:
+def meta_to_json(meta: api.Meta) -> Json:
     return {
         "Version": {"Index": meta.version},
         "CreatedAt": rfc3339_nano(meta.created_at_ns),
@@ -136,7 +136,7 @@ def get_map(source: Mapping[str, Any], key: str) -> dict[str, str]:
     return cast("dict[str, str]", value)
 
 
-def refuse(source: Mapping[str, Any], keys: tuple[str, ...]) -> None:
+def reject_keys(source: Mapping[str, Any], keys: tuple[str, ...]) -> None:
     """Fields that would change what runs, and that nobody here honours yet. Raises ApiError."""
     for key in keys:
         if source.get(key):

@@ -2,15 +2,7 @@
 
 from __future__ import annotations
 
-from swarm.api.v1.control_pb2 import ManagerView, NodeView
-from swarm.api.v1.node_pb2 import (
-    NODE_AVAILABILITY_ACTIVE,
-    NODE_ROLE_WORKER,
-    NodeDescription,
-    NodeSpec,
-    NodeStatus,
-)
-from swarm.api.v1.types_pb2 import Annotations
+from swarm import api
 from swarm.model.docker.json_values import (
     Json,
     get_map,
@@ -23,7 +15,7 @@ from swarm.model.docker.service import generic_to_json
 from swarm.model.docker.words import AVAILABILITY, NODE_ROLE, NODE_STATE, REACHABILITY
 
 
-def node_to_json(view: NodeView, tls_info: Json | None = None) -> Json:
+def node_to_json(view: api.NodeView, tls_info: Json | None = None) -> Json:
     """`tls_info`: see `tls.tls_info_to_json`."""
     node = view.node
     shown: Json = {"ID": node.id} | meta_to_json(node.meta)
@@ -39,30 +31,32 @@ def node_to_json(view: NodeView, tls_info: Json | None = None) -> Json:
     return shown
 
 
-def node_spec_to_json(spec: NodeSpec) -> Json:
+def node_spec_to_json(spec: api.NodeSpec) -> Json:
     shown: Json = without_empty({"Name": spec.annotations.name})
     if spec.HasField("drain"):
         # Docker has none: its drains are not in turn.
         shown["Drain"] = {"MaxUnavailable": spec.drain.max_unavailable}
     return shown | {
         "Labels": map_to_json(spec.annotations.labels),
-        "Role": NODE_ROLE.word(spec.role),
-        "Availability": AVAILABILITY.word(spec.availability),
+        "Role": NODE_ROLE.name_of(spec.role),
+        "Availability": AVAILABILITY.name_of(spec.availability),
     }
 
 
-def node_spec_from_json(source: Json) -> NodeSpec:
+def node_spec_from_json(source: Json) -> api.NodeSpec:
     """Raises ApiError."""
-    return NodeSpec(
-        annotations=Annotations(name=get_text(source, "Name"), labels=get_map(source, "Labels")),
-        role=NODE_ROLE.member(get_text(source, "Role"), NODE_ROLE_WORKER),
-        availability=AVAILABILITY.member(
-            get_text(source, "Availability"), NODE_AVAILABILITY_ACTIVE
+    return api.NodeSpec(
+        annotations=api.Annotations(
+            name=get_text(source, "Name"), labels=get_map(source, "Labels")
+        ),
+        role=NODE_ROLE.value_of(get_text(source, "Role"), api.NODE_ROLE_WORKER),
+        availability=AVAILABILITY.value_of(
+            get_text(source, "Availability"), api.NODE_AVAILABILITY_ACTIVE
         ),
     )
 
 
-def _description_to_json(description: NodeDescription) -> Json:
+def _description_to_json(description: api.NodeDescription) -> Json:
     resources, engine = description.resources, description.engine
     # Docker has no field for the runtime; a plugin is what its clients print.
     plugins = [{"Type": "Runtime", "Name": engine.runtime}] if engine.runtime else []
@@ -93,21 +87,21 @@ def _description_to_json(description: NodeDescription) -> Json:
     )
 
 
-def _status_to_json(status: NodeStatus) -> Json:
+def _status_to_json(status: api.NodeStatus) -> Json:
     return without_empty(
         {
-            "State": NODE_STATE.word(status.state),
+            "State": NODE_STATE.name_of(status.state),
             "Message": status.message,
             "Addr": status.address,
         }
     )
 
 
-def _manager_to_json(manager: ManagerView) -> Json:
+def _manager_to_json(manager: api.ManagerView) -> Json:
     return without_empty(
         {
             "Leader": manager.leader,
-            "Reachability": REACHABILITY.word(manager.reachability),
+            "Reachability": REACHABILITY.name_of(manager.reachability),
             "Addr": manager.address,
         }
     )

@@ -41,7 +41,7 @@ _LISTS = (
 )  # fmt: skip
 _MAPS = ("ExposedPorts", "Labels", "Sysctls")
 
-OMITTED: Mapping[str, object] = {
+ZERO_VALUES: Mapping[str, object] = {
     **dict.fromkeys(_TEXTS, ""),
     **dict.fromkeys(_NUMBERS, 0),
     **dict.fromkeys(_DURATIONS, Duration(0)),

@@ -4,29 +4,24 @@ from __future__ import annotations
 
 import re
 
-from swarm.api.v1.service_pb2 import (
-    RESTART_CONDITION_ANY,
-    RESTART_CONDITION_NONE,
-    RESTART_CONDITION_ON_FAILURE,
-    RestartPolicy,
-)
+from swarm import api
 
 # A service's, so that one whose file says nothing of it is the same as one whose file says always.
 _DELAY_NS = 5_000_000_000
 _ATTEMPTS = re.compile("[0-9]{1,9}")
 
 
-def parse_restart(text: str) -> RestartPolicy:
+def parse_restart(text: str) -> api.RestartPolicy:
     """no, always, unless-stopped or on-failure[:COUNT]. Raises ValueError."""
     word, colon, count = text.partition(":")
-    policy = RestartPolicy(delay_ns=_DELAY_NS)
+    policy = api.RestartPolicy(delay_ns=_DELAY_NS)
     match word:
         case "no":
-            policy.condition = RESTART_CONDITION_NONE
+            policy.condition = api.RESTART_CONDITION_NONE
         case "always" | "unless-stopped":
-            policy.condition = RESTART_CONDITION_ANY
+            policy.condition = api.RESTART_CONDITION_ANY
         case "on-failure":
-            policy.condition = RESTART_CONDITION_ON_FAILURE
+            policy.condition = api.RESTART_CONDITION_ON_FAILURE
             if colon and not _ATTEMPTS.fullmatch(count):
                 raise ValueError("write on-failure:COUNT")
             policy.max_attempts = int(count) if colon else 0

@@ -4,37 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from swarm.api.v1.control_pb2 import ServiceView
-from swarm.api.v1.service_pb2 import (
-    ENDPOINT_MODE_VIP,
-    RESTART_CONDITION_ANY,
-    UPDATE_FAILURE_ACTION_PAUSE,
-    UPDATE_ORDER_STOP_FIRST,
-    UPDATE_STATE_PAUSED,
-    EndpointSpec,
-    GlobalJob,
-    GlobalService,
-    LogDriver,
-    Placement,
-    PlacementPreference,
-    ReplicatedJob,
-    ReplicatedService,
-    ResourceRequirements,
-    RestartPolicy,
-    ServiceSpec,
-    TaskSpec,
-    UpdateConfig,
-    UpdateStatus,
-)
-from swarm.api.v1.types_pb2 import (
-    PROTOCOL_TCP,
-    PUBLISH_MODE_INGRESS,
-    Annotations,
-    GenericResource,
-    Platform,
-    PortConfig,
-    Resources,
-)
+from swarm import api
 from swarm.model.docker.container import container_from_json, container_to_json
 from swarm.model.docker.json_values import (
     ApiError,
@@ -48,7 +18,7 @@ from swarm.model.docker.json_values import (
     get_texts,
     map_to_json,
     meta_to_json,
-    refuse,
+    reject_keys,
     rfc3339_nano,
     without_empty,
 )
@@ -64,7 +34,7 @@ from swarm.model.docker.words import (
 from swarm.model.modes import is_job
 
 
-def service_to_json(view: ServiceView, *, with_status: bool = False) -> Json:
+def service_to_json(view: api.ServiceView, *, with_status: bool = False) -> Json:
     """`with_status` adds ServiceStatus, as Docker's list does when asked with `status=true`."""
     service = view.service
     shown: Json = {"ID": service.id} | meta_to_json(service.meta)
@@ -75,7 +45,7 @@ def service_to_json(view: ServiceView, *, with_status: bool = False) -> Json:
     if service.HasField("quarantine"):
         # Docker's clients show this message, and wait no longer for an update.
         shown["UpdateStatus"] = {
-            "State": UPDATE_STATE.word(UPDATE_STATE_PAUSED),
+            "State": UPDATE_STATE.name_of(api.UPDATE_STATE_PAUSED),
             "StartedAt": rfc3339_nano(service.quarantine.since_ns),
             "Message": service.quarantine.reason,
         }
@@ -100,8 +70,8 @@ def job_iteration(task_revision: int) -> Json:
     return {"Index": task_revision - 1}
 
 
-def _update_status_to_json(status: UpdateStatus) -> Json:
-    shown: Json = {"State": UPDATE_STATE.word(status.state)}
+def _update_status_to_json(status: api.UpdateStatus) -> Json:
+    shown: Json = {"State": UPDATE_STATE.name_of(status.state)}
     if status.started_at_ns:
         shown["StartedAt"] = rfc3339_nano(status.started_at_ns)
     if status.completed_at_ns:
@@ -109,7 +79,7 @@ def _update_status_to_json(status: UpdateStatus) -> Json:
     return shown | {"Message": status.message}
 
 
-def _endpoint_to_json(view: ServiceView) -> Json:
+def _endpoint_to_json(view: api.ServiceView) -> Json:
     if not view.service.ports:
         return {"Spec": {}}
     return {
@@ -118,7 +88,7 @@ def _endpoint_to_json(view: ServiceView) -> Json:
     }
 
 
-def service_spec_to_json(spec: ServiceSpec) -> Json:
+def service_spec_to_json(spec: api.ServiceSpec) -> Json:
     shown: Json = {
         "Name": spec.annotations.name,
         "Labels": map_to_json(spec.annotations.labels),
@@ -134,11 +104,13 @@ def service_spec_to_json(spec: ServiceSpec) -> Json:
     return shown
 
 
-def service_spec_from_json(source: Json) -> ServiceSpec:
+def service_spec_from_json(source: Json) -> api.ServiceSpec:
     """Raises ApiError."""
-    refuse(source, ("Networks",))
-    spec = ServiceSpec(
-        annotations=Annotations(name=get_text(source, "Name"), labels=get_map(source, "Labels")),
+    reject_keys(source, ("Networks",))
+    spec = api.ServiceSpec(
+        annotations=api.Annotations(
+            name=get_text(source, "Name"), labels=get_map(source, "Labels")
+        ),
         task=task_spec_from_json(get_object(source, "TaskTemplate") or {}),
     )
     _mode_from_json(get_object(source, "Mode") or {}, spec)
@@ -151,15 +123,15 @@ def service_spec_from_json(source: Json) -> ServiceSpec:
     endpoint = get_object(source, "EndpointSpec")
     if endpoint is not None:
         spec.endpoint.CopyFrom(
-            EndpointSpec(
-                mode=ENDPOINT_MODE.member(get_text(endpoint, "Mode"), ENDPOINT_MODE_VIP),
+            api.EndpointSpec(
+                mode=ENDPOINT_MODE.value_of(get_text(endpoint, "Mode"), api.ENDPOINT_MODE_VIP),
                 ports=[_port_from_json(port) for port in get_objects(endpoint, "Ports")],
             )
         )
     return spec
 
 
-def _mode_to_json(spec: ServiceSpec) -> Json:
+def _mode_to_json(spec: api.ServiceSpec) -> Json:
     match spec.WhichOneof("mode"):
         case "global":
             return {"Global": {}}
@@ -177,7 +149,7 @@ def _mode_to_json(spec: ServiceSpec) -> Json:
             return {"Replicated": {"Replicas": spec.replicated.replicas}}
 
 
-def _mode_from_json(source: Json, spec: ServiceSpec) -> None:
+def _mode_from_json(source: Json, spec: api.ServiceSpec) -> None:
     given = [key for key in source if source[key] is not None]
     if len(given) > 1:
         raise ApiError(f"Mode must be one of {', '.join(given)}")
@@ -186,21 +158,21 @@ def _mode_from_json(source: Json, spec: ServiceSpec) -> None:
     match mode.lower():  # as Go reads keys: the client for Python writes small letters
         case "replicated":
             replicas = 1 if fields.get("Replicas") is None else get_int(fields, "Replicas")
-            spec.replicated.CopyFrom(ReplicatedService(replicas=replicas))
+            spec.replicated.CopyFrom(api.ReplicatedService(replicas=replicas))
         case "global":
-            getattr(spec, "global").CopyFrom(GlobalService())
+            getattr(spec, "global").CopyFrom(api.GlobalService())
         case "replicatedjob":
             concurrent = get_int(fields, "MaxConcurrent") or 1
             total = get_int(fields, "TotalCompletions") or concurrent
-            job = ReplicatedJob(max_concurrent=concurrent, total_completions=total)
+            job = api.ReplicatedJob(max_concurrent=concurrent, total_completions=total)
             spec.replicated_job.CopyFrom(job)
         case "globaljob":
-            spec.global_job.CopyFrom(GlobalJob())
+            spec.global_job.CopyFrom(api.GlobalJob())
         case _:
             raise ApiError(f'invalid Mode: "{mode}"')
 
 
-def task_spec_to_json(task: TaskSpec) -> Json:
+def task_spec_to_json(task: api.TaskSpec) -> Json:
     """TaskTemplate of a service, Spec of a task."""
     shown: Json = {"ContainerSpec": container_to_json(task.container)}
     if task.HasField("resources"):
@@ -217,12 +189,12 @@ def task_spec_to_json(task: TaskSpec) -> Json:
     return shown
 
 
-def task_spec_from_json(source: Json) -> TaskSpec:
+def task_spec_from_json(source: Json) -> api.TaskSpec:
     """Raises ApiError."""
-    refuse(source, ("Networks", "PluginSpec", "NetworkAttachmentSpec"))
+    reject_keys(source, ("Networks", "PluginSpec", "NetworkAttachmentSpec"))
     if get_text(source, "Runtime") not in ("", "container"):
         raise ApiError(f"Runtime {source['Runtime']} is not supported yet")
-    task = TaskSpec(
+    task = api.TaskSpec(
         container=container_from_json(get_object(source, "ContainerSpec") or {}),
         force_update=get_int(source, "ForceUpdate"),
     )
@@ -238,12 +210,12 @@ def task_spec_from_json(source: Json) -> TaskSpec:
     driver = get_object(source, "LogDriver")
     if driver is not None:
         task.log_driver.CopyFrom(
-            LogDriver(name=get_text(driver, "Name"), options=get_map(driver, "Options"))
+            api.LogDriver(name=get_text(driver, "Name"), options=get_map(driver, "Options"))
         )
     return task
 
 
-def _requirements_to_json(requirements: ResourceRequirements) -> Json:
+def _requirements_to_json(requirements: api.ResourceRequirements) -> Json:
     shown: Json = {}
     if requirements.HasField("limits") or requirements.pids_limit:
         limits = _resources_to_json(requirements.limits)
@@ -257,8 +229,8 @@ def _requirements_to_json(requirements: ResourceRequirements) -> Json:
     return shown
 
 
-def _requirements_from_json(source: Json) -> ResourceRequirements:
-    requirements = ResourceRequirements()
+def _requirements_from_json(source: Json) -> api.ResourceRequirements:
+    requirements = api.ResourceRequirements()
     limits = get_object(source, "Limits")
     if limits is not None:
         requirements.limits.CopyFrom(_resources_from_json(limits))
@@ -273,7 +245,7 @@ def _requirements_from_json(source: Json) -> ResourceRequirements:
     return requirements
 
 
-def _resources_to_json(resources: Resources) -> Json:
+def _resources_to_json(resources: api.Resources) -> Json:
     return without_empty(
         {
             "NanoCPUs": resources.nano_cpus,
@@ -283,7 +255,7 @@ def _resources_to_json(resources: Resources) -> Json:
     )
 
 
-def generic_to_json(resources: Iterable[GenericResource]) -> list[Json]:
+def generic_to_json(resources: Iterable[api.GenericResource]) -> list[Json]:
     """A count is one discrete resource, names are one named resource each."""
     shown: list[Json] = []
     for resource in resources:
@@ -298,41 +270,43 @@ def generic_to_json(resources: Iterable[GenericResource]) -> list[Json]:
     return shown
 
 
-def _resources_from_json(source: Json) -> Resources:
-    return Resources(
+def _resources_from_json(source: Json) -> api.Resources:
+    return api.Resources(
         nano_cpus=get_int(source, "NanoCPUs"),
         memory_bytes=get_int(source, "MemoryBytes"),
         generic=_generic_from_json(get_objects(source, "GenericResources")),
     )
 
 
-def _generic_from_json(items: Iterable[Json]) -> list[GenericResource]:
-    counted: list[GenericResource] = []
-    named: dict[str, GenericResource] = {}
+def _generic_from_json(items: Iterable[Json]) -> list[api.GenericResource]:
+    counted: list[api.GenericResource] = []
+    named: dict[str, api.GenericResource] = {}
     for item in items:
         discrete = get_object(item, "DiscreteResourceSpec")
         name = get_object(item, "NamedResourceSpec")
         if discrete is not None:
             kind, count = get_text(discrete, "Kind"), get_int(discrete, "Value")
-            counted.append(GenericResource(kind=kind, count=count))
+            counted.append(api.GenericResource(kind=kind, count=count))
         elif name is not None:
             kind = get_text(name, "Kind")
-            named.setdefault(kind, GenericResource(kind=kind))
+            named.setdefault(kind, api.GenericResource(kind=kind))
             named[kind].names.append(get_text(name, "Value"))
     return [*named.values(), *counted]
 
 
-def _restart_to_json(policy: RestartPolicy) -> Json:
-    shown: Json = {"Condition": RESTART_CONDITION.word(policy.condition)}
+def _restart_to_json(policy: api.RestartPolicy) -> Json:
+    shown: Json = {"Condition": RESTART_CONDITION.name_of(policy.condition)}
     if policy.HasField("delay_ns"):
         shown["Delay"] = policy.delay_ns
     shown["MaxAttempts"] = policy.max_attempts
     return shown | without_empty({"Window": policy.window_ns})
 
 
-def _restart_from_json(source: Json) -> RestartPolicy:
-    policy = RestartPolicy(
-        condition=RESTART_CONDITION.member(get_text(source, "Condition"), RESTART_CONDITION_ANY),
+def _restart_from_json(source: Json) -> api.RestartPolicy:
+    policy = api.RestartPolicy(
+        condition=RESTART_CONDITION.value_of(
+            get_text(source, "Condition"), api.RESTART_CONDITION_ANY
+        ),
         max_attempts=get_int(source, "MaxAttempts"),
         window_ns=get_int(source, "Window"),
     )
@@ -341,7 +315,7 @@ def _restart_from_json(source: Json) -> RestartPolicy:
     return policy
 
 
-def _placement_to_json(placement: Placement) -> Json:
+def _placement_to_json(placement: api.Placement) -> Json:
     return without_empty(
         {
             "Constraints": list(placement.constraints),
@@ -358,76 +332,78 @@ def _placement_to_json(placement: Placement) -> Json:
     )
 
 
-def _placement_from_json(source: Json) -> Placement:
+def _placement_from_json(source: Json) -> api.Placement:
     spreads = [get_object(item, "Spread") or {} for item in get_objects(source, "Preferences")]
-    return Placement(
+    return api.Placement(
         constraints=get_texts(source, "Constraints"),
         preferences=[
-            PlacementPreference(spread_descriptor=get_text(spread, "SpreadDescriptor"))
+            api.PlacementPreference(spread_descriptor=get_text(spread, "SpreadDescriptor"))
             for spread in spreads
         ],
         max_replicas_per_node=get_int(source, "MaxReplicas"),
         platforms=[
-            Platform(architecture=get_text(item, "Architecture"), os=get_text(item, "OS"))
+            api.Platform(architecture=get_text(item, "Architecture"), os=get_text(item, "OS"))
             for item in get_objects(source, "Platforms")
         ],
     )
 
 
-def _update_to_json(config: UpdateConfig) -> Json:
+def _update_to_json(config: api.UpdateConfig) -> Json:
     shown: Json = {"Parallelism": config.parallelism}
     if config.delay_ns:
         shown["Delay"] = config.delay_ns
-    shown["FailureAction"] = FAILURE_ACTION.word(config.failure_action)
+    shown["FailureAction"] = FAILURE_ACTION.name_of(config.failure_action)
     if config.HasField("monitor_ns"):
         shown["Monitor"] = config.monitor_ns
     shown["MaxFailureRatio"] = float32(config.max_failure_ratio)
-    shown["Order"] = UPDATE_ORDER.word(config.order)
+    shown["Order"] = UPDATE_ORDER.name_of(config.order)
     return shown
 
 
-def _update_from_json(source: Json) -> UpdateConfig:
+def _update_from_json(source: Json) -> api.UpdateConfig:
     ratio = source.get("MaxFailureRatio") or 0
     if isinstance(ratio, bool) or not isinstance(ratio, int | float):
         raise ApiError("MaxFailureRatio must be a number")
     action = get_text(source, "FailureAction")
-    config = UpdateConfig(
+    config = api.UpdateConfig(
         parallelism=get_int(source, "Parallelism"),
         delay_ns=get_int(source, "Delay"),
-        failure_action=FAILURE_ACTION.member(action, UPDATE_FAILURE_ACTION_PAUSE),
+        failure_action=FAILURE_ACTION.value_of(action, api.UPDATE_FAILURE_ACTION_PAUSE),
         max_failure_ratio=ratio,
-        order=UPDATE_ORDER.member(get_text(source, "Order"), UPDATE_ORDER_STOP_FIRST),
+        order=UPDATE_ORDER.value_of(get_text(source, "Order"), api.UPDATE_ORDER_STOP_FIRST),
     )
     if source.get("Monitor") is not None:
         config.monitor_ns = get_int(source, "Monitor")
     return config
 
 
-def _endpoint_spec_to_json(endpoint: EndpointSpec) -> Json:
-    shown: Json = {"Mode": ENDPOINT_MODE.word(endpoint.mode)}
+def _endpoint_spec_to_json(endpoint: api.EndpointSpec) -> Json:
+    shown: Json = {"Mode": ENDPOINT_MODE.name_of(endpoint.mode)}
     return shown | without_empty({"Ports": ports_to_json(endpoint.ports)})
 
 
-def ports_to_json(ports: Iterable[PortConfig]) -> list[Json]:
+def ports_to_json(ports: Iterable[api.PortConfig]) -> list[Json]:
     return [
         without_empty(
             {
                 "Name": port.name,
-                "Protocol": PROTOCOL.word(port.protocol),
+                "Protocol": PROTOCOL.name_of(port.protocol),
                 "TargetPort": port.target_port,
                 "PublishedPort": port.published_port,
-                "PublishMode": PUBLISH_MODE.word(port.publish_mode),
+                "PublishMode": PUBLISH_MODE.name_of(port.publish_mode),
             }
         )
         for port in ports
     ]
 
 
-def _port_from_json(source: Json) -> PortConfig:
-    return PortConfig(
+def _port_from_json(source: Json) -> api.PortConfig:
+    return api.PortConfig(
         name=get_text(source, "Name"),
-        protocol=PROTOCOL.member(get_text(source, "Protocol"), PROTOCOL_TCP),
+        protocol=PROTOCOL.value_of(get_text(source, "Protocol"), api.PROTOCOL_TCP),
         target_port=get_int(source, "TargetPort"),
         published_port=get_int(source, "PublishedPort"),
-        publish_mode=PUBLISH_MODE.member(get_text(source, "PublishMode"), PUBLISH_MODE_INGRESS),
+        publish_mode=PUBLISH_MODE.value_of(
+            get_text(source, "PublishMode"), api.PUBLISH_MODE_INGRESS
+        ),
     )

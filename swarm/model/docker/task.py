@@ -2,14 +2,7 @@
 
 from __future__ import annotations
 
-from swarm.api.v1.control_pb2 import TaskView
-from swarm.api.v1.task_pb2 import (
-    TASK_STATE_COMPLETE,
-    TASK_STATE_REMOVE,
-    TASK_STATE_RUNNING,
-    Task,
-)
-from swarm.api.v1.types_pb2 import PUBLISH_MODE_HOST, PortConfig
+from swarm import api
 from swarm.model.docker.json_values import Json, meta_to_json, rfc3339_nano, without_empty
 from swarm.model.docker.service import (
     generic_to_json,
@@ -21,7 +14,7 @@ from swarm.model.docker.words import TASK_STATE
 from swarm.model.modes import is_job
 
 
-def task_to_json(view: TaskView) -> Json:
+def task_to_json(view: api.TaskView) -> Json:
     task = view.task
     shown: Json = {"ID": task.id} | meta_to_json(task.meta) | {"Labels": {}}
     shown["Spec"] = task_spec_to_json(view.spec.task)
@@ -37,33 +30,35 @@ def task_to_json(view: TaskView) -> Json:
     return shown
 
 
-def desired_state(view: TaskView) -> str:
+def desired_state(view: api.TaskView) -> str:
     """What the task is to reach; Docker's word for a job's tasks is complete, not running."""
     task = view.task
-    done = task.status.state == TASK_STATE_COMPLETE and task.desired_state < TASK_STATE_REMOVE
-    if is_job(view.spec) and (done or task.desired_state == TASK_STATE_RUNNING):
-        return TASK_STATE.word(TASK_STATE_COMPLETE)
-    return TASK_STATE.word(task.desired_state)
+    done = (
+        task.status.state == api.TASK_STATE_COMPLETE and task.desired_state < api.TASK_STATE_REMOVE
+    )
+    if is_job(view.spec) and (done or task.desired_state == api.TASK_STATE_RUNNING):
+        return TASK_STATE.name_of(api.TASK_STATE_COMPLETE)
+    return TASK_STATE.name_of(task.desired_state)
 
 
-def host_ports(view: TaskView) -> list[PortConfig]:
+def host_ports(view: api.TaskView) -> list[api.PortConfig]:
     """Ports of the task's own node that lead to it: those published in host mode, while it
     runs."""
-    if view.task.status.state != TASK_STATE_RUNNING:
+    if view.task.status.state != api.TASK_STATE_RUNNING:
         return []
-    return [p for p in view.spec.endpoint.ports if p.publish_mode == PUBLISH_MODE_HOST]
+    return [p for p in view.spec.endpoint.ports if p.publish_mode == api.PUBLISH_MODE_HOST]
 
 
-def error_of(task: Task) -> str:
+def error_of(task: api.Task) -> str:
     """What went wrong with it, or with its node."""
     return task.status.err or task.evicted
 
 
-def _status_to_json(task: Task, ports: list[PortConfig]) -> Json:
+def _status_to_json(task: api.Task, ports: list[api.PortConfig]) -> Json:
     status = task.status
     shown: Json = {
         "Timestamp": rfc3339_nano(status.timestamp_ns),
-        "State": TASK_STATE.word(status.state),
+        "State": TASK_STATE.name_of(status.state),
     }
     shown |= without_empty({"Message": status.message, "Err": error_of(task)})
     if status.HasField("container"):

@@ -16,17 +16,17 @@ _PART = re.compile(
 )
 
 
-def unix(moment: str) -> int:
+def unix_seconds(moment: str) -> int:
     """Seconds since 1970."""
     return int(datetime.fromisoformat(moment).timestamp())
 
 
-def formatted(moment: str, layout: str) -> str:
+def format_time(moment: str, layout: str) -> str:
     """`moment` as JSON has it, in UTC: 2026-11-23T22:21:11.5Z."""
     whole, _, fraction = moment.removesuffix("Z").partition(".")
     at, nanoseconds = datetime.fromisoformat(whole), fraction.ljust(9, "0")
 
-    def shown(match: re.Match[str]) -> str:
+    def format_part(match: re.Match[str]) -> str:
         part = match[0]
         if part in _WORDS:
             return at.strftime(_WORDS[part])
@@ -44,4 +44,4 @@ def formatted(moment: str, layout: str) -> str:
             return "UTC"
         return "Z" if part[0] == "Z" else "+" + part[1:].replace("7", "0")
 
-    return _PART.sub(shown, layout)
+    return _PART.sub(format_part, layout)

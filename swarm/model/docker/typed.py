@@ -8,7 +8,7 @@ from types import MappingProxyType
 from typing import Any, cast
 
 from swarm.gotemplate.values import Stringer, TextMap
-from swarm.model.docker.time_layout import formatted, unix
+from swarm.model.docker.time_layout import format_time, unix_seconds
 from swarm.model.units import NS_PER_SECOND, format_duration
 
 _DURATIONS = (
@@ -19,17 +19,17 @@ _TIMES = ("CompletedAt", "CreatedAt", "LastExecution", "StartedAt", "Timestamp",
 # In JSON they are base64.
 _BYTES = ("Data",)
 # What a user named is nothing of ours.
-_OF_USERS = ("Labels", "Options", "Sysctls")
+_USER_MAPS = ("Labels", "Options", "Sysctls")
 
 
-def _seconds(duration_ns: int) -> float:
+def _to_seconds(duration_ns: int) -> float:
     return duration_ns / NS_PER_SECOND
 
 
 class Duration(int, Stringer):
     """Nanoseconds."""
 
-    methods = MappingProxyType({"Seconds": _seconds})
+    methods = MappingProxyType({"Seconds": _to_seconds})
 
     def __str__(self) -> str:
         return format_duration(int(self))
@@ -39,22 +39,22 @@ class Time(str, Stringer):
     """As JSON has it: 2026-11-23T22:21:11.5Z."""
 
     __slots__ = ()
-    methods = MappingProxyType({"Format": formatted, "Unix": unix})
+    methods = MappingProxyType({"Format": format_time, "Unix": unix_seconds})
 
     def __str__(self) -> str:
         day, _, rest = self.removesuffix("Z").partition("T")
         return f"{day} {rest} +0000 UTC"
 
 
-def typed(value: object, name: str = "") -> object:
+def with_go_types(value: object, name: str = "") -> object:
     """The JSON `value`, which `name` holds, for a template."""
     if isinstance(value, dict):
         fields = cast("Mapping[str, Any]", value)
-        if name in _OF_USERS:
+        if name in _USER_MAPS:
             return TextMap(fields)
-        return {key: typed(item, key) for key, item in fields.items()}
+        return {key: with_go_types(item, key) for key, item in fields.items()}
     if isinstance(value, list):
-        return [typed(item) for item in cast("list[object]", value)]
+        return [with_go_types(item) for item in cast("list[object]", value)]
     if isinstance(value, int) and name in _DURATIONS:
         return Duration(value)
     if isinstance(value, str) and name in _TIMES:

@@ -8,38 +8,36 @@ from __future__ import annotations
 
 from google.protobuf.message import Message
 
-from swarm.api.v1.cluster_pb2 import ClusterSpec
-from swarm.api.v1.node_pb2 import NODE_AVAILABILITY_DRAIN, NodeSpec
-from swarm.api.v1.service_pb2 import ServiceSpec
+from swarm import api
 from swarm.model.docker.cluster import cluster_spec_to_json
 from swarm.model.docker.json_values import Json
 
 # Words of later versions than the one that is served: a client that knows them may say them.
-_LATER_OF_RESOURCES = ("swap_bytes", "memory_swappiness")
-_LATER_OF_CONTAINER = ("oom_score_adj",)
+_NEWER_RESOURCE_FIELDS = ("swap_bytes", "memory_swappiness")
+_NEWER_CONTAINER_FIELDS = ("oom_score_adj",)
 
 
-def keep_of_service(spec: ServiceSpec, current: ServiceSpec) -> None:
+def preserve_service_fields(spec: api.ServiceSpec, current: api.ServiceSpec) -> None:
     """Leave in `spec`, which is to follow `current`, all but aliases as it is: networks have
     those."""
     spec.depends_on.extend(current.depends_on)
-    _keep(spec, current, ("remove_after_ns",))
-    _keep(spec.task.resources, current.task.resources, _LATER_OF_RESOURCES)
+    _copy_unset(spec, current, ("remove_after_ns",))
+    _copy_unset(spec.task.resources, current.task.resources, _NEWER_RESOURCE_FIELDS)
     container, before = spec.task.container, current.task.container
-    _keep(container, before, _LATER_OF_CONTAINER)
+    _copy_unset(container, before, _NEWER_CONTAINER_FIELDS)
     container.attach_first = before.attach_first
     # Clients write out which tag is meant: no other image, and no reason for other tasks.
     if container.image == f"{before.image}:latest":
         container.image = before.image
 
 
-def keep_of_node(spec: NodeSpec, current: NodeSpec) -> None:
+def preserve_node_fields(spec: api.NodeSpec, current: api.NodeSpec) -> None:
     """A drain in turn stays one."""
-    if spec.availability == NODE_AVAILABILITY_DRAIN and current.HasField("drain"):
+    if spec.availability == api.NODE_AVAILABILITY_DRAIN and current.HasField("drain"):
         spec.drain.CopyFrom(current.drain)
 
 
-def keep_of_cluster(said: Json, current: ClusterSpec) -> Json:
+def preserve_cluster_fields(said: Json, current: api.ClusterSpec) -> Json:
     """All of a cluster's spec, of which a client says what is to change: sections and their fields
     may be missing."""
     whole = cluster_spec_to_json(current)
@@ -51,7 +49,7 @@ def keep_of_cluster(said: Json, current: ClusterSpec) -> Json:
     return whole
 
 
-def _keep(message: Message, current: Message, names: tuple[str, ...]) -> None:
+def _copy_unset(message: Message, current: Message, names: tuple[str, ...]) -> None:
     for name in names:
         if current.HasField(name) and not message.HasField(name):
             setattr(message, name, getattr(current, name))

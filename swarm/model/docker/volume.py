@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from swarm.api.v1.volume_pb2 import Volume
+from swarm import api
 from swarm.model.docker.json_values import Json, map_to_json, rfc3339_nano
 
 
-def volume_to_json(volume: Volume) -> Json:
+def volume_to_json(volume: api.Volume) -> Json:
     return {
         "CreatedAt": rfc3339_nano(volume.created_at_ns) if volume.created_at_ns else "",
         "Driver": volume.driver,

@@ -5,18 +5,13 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Generic, TypeVar
 
-from swarm.api.v1 import control_pb2 as control
-from swarm.api.v1 import daemon_pb2 as daemon
-from swarm.api.v1 import node_pb2 as node
-from swarm.api.v1 import service_pb2 as service
-from swarm.api.v1 import task_pb2 as task
-from swarm.api.v1 import types_pb2 as types
+from swarm import api
 from swarm.model.docker.json_values import ApiError
 
 Member = TypeVar("Member", bound=int)
 
 
-class Words(Generic[Member]):
+class EnumNames(Generic[Member]):
     """One enumeration. `what` names it in errors."""
 
     def __init__(self, what: str, words: Mapping[Member, str]) -> None:
@@ -24,11 +19,11 @@ class Words(Generic[Member]):
         self._words = dict(words)
         self._members = {word: member for member, word in self._words.items()}
 
-    def word(self, member: int) -> str:
+    def name_of(self, member: int) -> str:
         """Docker's word; "unknown" for a number of a later version."""
         return self._words.get(member, "unknown")  # type: ignore[call-overload]
 
-    def member(self, word: str, default: Member | None = None) -> Member:
+    def value_of(self, word: str, default: Member | None = None) -> Member:
         """The number; `default` for the empty word. Raises ApiError with the words there are."""
         if not word and default is not None:
             return default
@@ -42,110 +37,110 @@ class Words(Generic[Member]):
         return list(self._members)
 
 
-PROTOCOL = Words(
+PROTOCOL = EnumNames(
     "protocol",
-    {types.PROTOCOL_TCP: "tcp", types.PROTOCOL_UDP: "udp", types.PROTOCOL_SCTP: "sctp"},
+    {api.PROTOCOL_TCP: "tcp", api.PROTOCOL_UDP: "udp", api.PROTOCOL_SCTP: "sctp"},
 )
-PUBLISH_MODE = Words(
-    "publish mode", {types.PUBLISH_MODE_INGRESS: "ingress", types.PUBLISH_MODE_HOST: "host"}
+PUBLISH_MODE = EnumNames(
+    "publish mode", {api.PUBLISH_MODE_INGRESS: "ingress", api.PUBLISH_MODE_HOST: "host"}
 )
-MOUNT_TYPE = Words(
+MOUNT_TYPE = EnumNames(
     "mount type",
     {
-        service.MOUNT_TYPE_BIND: "bind",
-        service.MOUNT_TYPE_VOLUME: "volume",
-        service.MOUNT_TYPE_TMPFS: "tmpfs",
+        api.MOUNT_TYPE_BIND: "bind",
+        api.MOUNT_TYPE_VOLUME: "volume",
+        api.MOUNT_TYPE_TMPFS: "tmpfs",
     },
 )
-RESTART_CONDITION = Words(
+RESTART_CONDITION = EnumNames(
     "restart condition",
     {
-        service.RESTART_CONDITION_ANY: "any",
-        service.RESTART_CONDITION_ON_FAILURE: "on-failure",
-        service.RESTART_CONDITION_NONE: "none",
+        api.RESTART_CONDITION_ANY: "any",
+        api.RESTART_CONDITION_ON_FAILURE: "on-failure",
+        api.RESTART_CONDITION_NONE: "none",
     },
 )
-FAILURE_ACTION = Words(
+FAILURE_ACTION = EnumNames(
     "update failure action",
     {
-        service.UPDATE_FAILURE_ACTION_PAUSE: "pause",
-        service.UPDATE_FAILURE_ACTION_CONTINUE: "continue",
-        service.UPDATE_FAILURE_ACTION_ROLLBACK: "rollback",
+        api.UPDATE_FAILURE_ACTION_PAUSE: "pause",
+        api.UPDATE_FAILURE_ACTION_CONTINUE: "continue",
+        api.UPDATE_FAILURE_ACTION_ROLLBACK: "rollback",
     },
 )
-UPDATE_ORDER = Words(
+UPDATE_ORDER = EnumNames(
     "update order",
     {
-        service.UPDATE_ORDER_STOP_FIRST: "stop-first",
-        service.UPDATE_ORDER_START_FIRST: "start-first",
+        api.UPDATE_ORDER_STOP_FIRST: "stop-first",
+        api.UPDATE_ORDER_START_FIRST: "start-first",
     },
 )
-UPDATE_STATE = Words(
+UPDATE_STATE = EnumNames(
     "update state",
     {
-        service.UPDATE_STATE_UPDATING: "updating",
-        service.UPDATE_STATE_PAUSED: "paused",
-        service.UPDATE_STATE_COMPLETED: "completed",
-        service.UPDATE_STATE_ROLLBACK_STARTED: "rollback_started",
-        service.UPDATE_STATE_ROLLBACK_PAUSED: "rollback_paused",
-        service.UPDATE_STATE_ROLLBACK_COMPLETED: "rollback_completed",
+        api.UPDATE_STATE_UPDATING: "updating",
+        api.UPDATE_STATE_PAUSED: "paused",
+        api.UPDATE_STATE_COMPLETED: "completed",
+        api.UPDATE_STATE_ROLLBACK_STARTED: "rollback_started",
+        api.UPDATE_STATE_ROLLBACK_PAUSED: "rollback_paused",
+        api.UPDATE_STATE_ROLLBACK_COMPLETED: "rollback_completed",
     },
 )
-ENDPOINT_MODE = Words(
-    "endpoint mode", {service.ENDPOINT_MODE_VIP: "vip", service.ENDPOINT_MODE_DNSRR: "dnsrr"}
+ENDPOINT_MODE = EnumNames(
+    "endpoint mode", {api.ENDPOINT_MODE_VIP: "vip", api.ENDPOINT_MODE_DNSRR: "dnsrr"}
 )
-NODE_ROLE = Words("role", {node.NODE_ROLE_WORKER: "worker", node.NODE_ROLE_MANAGER: "manager"})
-AVAILABILITY = Words(
+NODE_ROLE = EnumNames("role", {api.NODE_ROLE_WORKER: "worker", api.NODE_ROLE_MANAGER: "manager"})
+AVAILABILITY = EnumNames(
     "availability",
     {
-        node.NODE_AVAILABILITY_ACTIVE: "active",
-        node.NODE_AVAILABILITY_PAUSE: "pause",
-        node.NODE_AVAILABILITY_DRAIN: "drain",
+        api.NODE_AVAILABILITY_ACTIVE: "active",
+        api.NODE_AVAILABILITY_PAUSE: "pause",
+        api.NODE_AVAILABILITY_DRAIN: "drain",
     },
 )
-NODE_STATE = Words(
+NODE_STATE = EnumNames(
     "node state",
     {
-        node.NODE_STATE_UNKNOWN: "unknown",
-        node.NODE_STATE_DOWN: "down",
-        node.NODE_STATE_READY: "ready",
-        node.NODE_STATE_DISCONNECTED: "disconnected",
+        api.NODE_STATE_UNKNOWN: "unknown",
+        api.NODE_STATE_DOWN: "down",
+        api.NODE_STATE_READY: "ready",
+        api.NODE_STATE_DISCONNECTED: "disconnected",
     },
 )
-REACHABILITY = Words(
+REACHABILITY = EnumNames(
     "reachability",
     {
-        control.REACHABILITY_UNKNOWN: "unknown",
-        control.REACHABILITY_UNREACHABLE: "unreachable",
-        control.REACHABILITY_REACHABLE: "reachable",
+        api.REACHABILITY_UNKNOWN: "unknown",
+        api.REACHABILITY_UNREACHABLE: "unreachable",
+        api.REACHABILITY_REACHABLE: "reachable",
     },
 )
-LOCAL_NODE_STATE = Words(
+LOCAL_NODE_STATE = EnumNames(
     "local node state",
     {
-        daemon.LOCAL_NODE_STATE_INACTIVE: "inactive",
-        daemon.LOCAL_NODE_STATE_PENDING: "pending",
-        daemon.LOCAL_NODE_STATE_ACTIVE: "active",
-        daemon.LOCAL_NODE_STATE_ERROR: "error",
-        daemon.LOCAL_NODE_STATE_LOCKED: "locked",
+        api.LOCAL_NODE_STATE_INACTIVE: "inactive",
+        api.LOCAL_NODE_STATE_PENDING: "pending",
+        api.LOCAL_NODE_STATE_ACTIVE: "active",
+        api.LOCAL_NODE_STATE_ERROR: "error",
+        api.LOCAL_NODE_STATE_LOCKED: "locked",
     },
 )
-TASK_STATE = Words(
+TASK_STATE = EnumNames(
     "task state",
     {
-        task.TASK_STATE_NEW: "new",
-        task.TASK_STATE_PENDING: "pending",
-        task.TASK_STATE_ASSIGNED: "assigned",
-        task.TASK_STATE_ACCEPTED: "accepted",
-        task.TASK_STATE_PREPARING: "preparing",
-        task.TASK_STATE_READY: "ready",
-        task.TASK_STATE_STARTING: "starting",
-        task.TASK_STATE_RUNNING: "running",
-        task.TASK_STATE_COMPLETE: "complete",
-        task.TASK_STATE_SHUTDOWN: "shutdown",
-        task.TASK_STATE_FAILED: "failed",
-        task.TASK_STATE_REJECTED: "rejected",
-        task.TASK_STATE_REMOVE: "remove",
-        task.TASK_STATE_ORPHANED: "orphaned",
+        api.TASK_STATE_NEW: "new",
+        api.TASK_STATE_PENDING: "pending",
+        api.TASK_STATE_ASSIGNED: "assigned",
+        api.TASK_STATE_ACCEPTED: "accepted",
+        api.TASK_STATE_PREPARING: "preparing",
+        api.TASK_STATE_READY: "ready",
+        api.TASK_STATE_STARTING: "starting",
+        api.TASK_STATE_RUNNING: "running",
+        api.TASK_STATE_COMPLETE: "complete",
+        api.TASK_STATE_SHUTDOWN: "shutdown",
+        api.TASK_STATE_FAILED: "failed",
+        api.TASK_STATE_REJECTED: "rejected",
+        api.TASK_STATE_REMOVE: "remove",
+        api.TASK_STATE_ORPHANED: "orphaned",
     },
 )

@@ -10,7 +10,7 @@ from swarm.manager.core import effects as fx
 from swarm.manager.core.consensus import AppliedEntry
 from swarm.manager.core.recovery import NewCluster
 from swarm.manager.core.store import Store
-from swarm.simulation.invariants.carried import CarriedInvariants
+from swarm.simulation.invariants.carried import KeepInPlaceInvariants
 from swarm.simulation.invariants.delays import DelayInvariants
 from swarm.simulation.invariants.drains import DrainInvariants
 from swarm.simulation.invariants.expiry import ExpiryInvariants
@@ -22,7 +22,7 @@ from swarm.simulation.invariants.log import CommittedLog, TookEffect
 from swarm.simulation.invariants.overlap import OverlapInvariants
 from swarm.simulation.invariants.placement import PlacementInvariants
 from swarm.simulation.invariants.raft import RaftInvariants
-from swarm.simulation.invariants.refusals import RefusalInvariants
+from swarm.simulation.invariants.refusals import RejectionInvariants
 from swarm.simulation.invariants.states import States
 from swarm.simulation.invariants.statuses import StatusInvariants
 from swarm.simulation.invariants.tasks import TaskInvariants
@@ -43,7 +43,7 @@ class Invariants:
         self.tasks = TaskInvariants()
         self.poison = cluster.poison
         self.placement = PlacementInvariants()
-        self.carried = CarriedInvariants()
+        self.carried = KeepInPlaceInvariants()
         self.volumes = VolumeInvariants()
         self.files = FileInvariants()
         self.updates = UpdateInvariants()
@@ -51,9 +51,9 @@ class Invariants:
         self.drains = DrainInvariants()
         self.expiry = ExpiryInvariants()
         self.overlap = OverlapInvariants(
-            lambda node_id, task_id: cluster.machines[node_id].containers.runs(task_id)
+            lambda node_id, task_id: cluster.machines[node_id].containers.is_running(task_id)
         )
-        self.refusals = RefusalInvariants(self.log.refused_requests)
+        self.refusals = RejectionInvariants(self.log.refused_requests)
         self.statuses = StatusInvariants()
         self.delays = DelayInvariants(cluster.loop)
         self.history = History(cluster.loop)
@@ -62,69 +62,69 @@ class Invariants:
 
     def begin(self, store: Store) -> None:
         """What every manager begins with, at index 1."""
-        self.log.begin(store.revision)
+        self.log.begin(store.store_version)
         self.placement.begin(store)
         self.carried.begin(store)
         self.volumes.begin(store)
         self.overlap.begin(store)
-        self.refusals.begin(store.snapshot(0, 0, ConfState()).rows, store.revision)
+        self.refusals.begin(store.snapshot(0, 0, ConfState()).rows, store.store_version)
 
-    def recovered(
+    def on_recovered(
         self, entries: Sequence[Entry], applied: Sequence[AppliedEntry], store: Store
     ) -> None:
         """Made anew of a log that is the longest of its group: all of it counts as committed,
         and nothing that was is missing."""
         for entry, done in zip(entries, applied, strict=True):
-            self._took_effect(self.log.recovered(entry, done), done)
+            self._took_effect(self.log.on_recovered(entry, done), done)
         self.log.check_recovered(store)
 
-    def begun_anew(self, beginning: NewCluster) -> None:
+    def on_new_cluster(self, beginning: NewCluster) -> None:
         """A new group, whose log goes on from there."""
-        self.log.begun_anew(beginning)
-        self.raft.begun_anew(beginning.index)
+        self.log.on_new_cluster(beginning)
+        self.raft.on_new_cluster(beginning.index)
         self.refusals.begin(beginning.image.rows, beginning.image.header.revision)
 
-    def started(self, host: ManagerHost, hard_state: HardState) -> None:
-        self.raft.started(host, hard_state)
+    def on_start(self, host: ManagerHost, hard_state: HardState) -> None:
+        self.raft.on_start(host, hard_state)
 
-    def ended(self, host: ManagerHost) -> None:
-        self.raft.ended(host)
-        self.states.ended(host)
+    def on_stop(self, host: ManagerHost) -> None:
+        self.raft.on_stop(host)
+        self.states.on_stop(host)
 
-    def applied(self, host: ManagerHost, entry: AppliedEntry) -> None:
+    def on_applied(self, host: ManagerHost, entry: AppliedEntry) -> None:
         """A manager applied an entry; the first to do so says what it means."""
-        self._took_effect(self.log.applied(host, entry), entry)
+        self._took_effect(self.log.on_applied(host, entry), entry)
 
     def _took_effect(self, effects: TookEffect | None, entry: AppliedEntry) -> None:
         if effects is not None:
             self.history.took_effect(effects)
-            self.tasks.applied(entry.changes)
+            self.tasks.check_entry(entry.changes)
             for node in self.log.refused_nodes:
                 self.placement.refused(node)
                 self.drains.refused(node)
                 self.volumes.refused(node)
                 self.overlap.refused(node)
-            self.poison.applied(entry.changes)
-            self.placement.applied(entry.changes)
-            self.carried.applied(entry.changes)
-            self.volumes.applied(entry.changes)
-            self.files.applied(entry.changes)
-            self.updates.applied(entry.changes)
-            self.jobs.applied(entry.changes)
-            self.drains.applied(entry.changes)
-            self.overlap.applied(entry.changes)
-            self.expiry.applied(entry.changes, {revision for _, revision in effects})
-            self.history.applied(entry.changes)
-            self.refusals.applied(entry)
-            self.statuses.applied(entry.changes)
-            self.delays.applied(entry.changes)
+            self.poison.check_entry(entry.changes)
+            self.placement.check_entry(entry.changes)
+            self.carried.check_entry(entry.changes)
+            self.volumes.check_entry(entry.changes)
+            self.files.check_entry(entry.changes)
+            self.updates.check_entry(entry.changes)
+            self.jobs.check_entry(entry.changes)
+            self.drains.check_entry(entry.changes)
+            self.overlap.check_entry(entry.changes)
+            self.expiry.check_entry(entry.changes, {revision for _, revision in effects})
+            self.history.check_entry(entry.changes)
+            self.refusals.on_applied(entry)
+            self.statuses.check_entry(entry.changes)
+            self.delays.check_entry(entry.changes)
 
-    def handled(self, host: ManagerHost, events: int, effects: Sequence[fx.Effect]) -> None:
+    def on_turn(self, host: ManagerHost, events: int, effects: Sequence[fx.Effect]) -> None:
         """A manager took so many events in one turn."""
         self.checked += events
-        self.raft.handled(host, effects)
+        self.raft.on_turn(host, effects)
         check_entries(host.name, effects)
-        self.log.compare(host)
+        self.log.compare_state(host)
         if host.store.applied_index == self.log.last_index:
-            self.refusals.compare(host.store)
-        self.states.handled(host)
+            self.refusals.compare_store(host.store)
+        self.states.on_turn(host)

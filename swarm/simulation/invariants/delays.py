@@ -9,32 +9,18 @@ from __future__ import annotations
 from collections.abc import Sequence
 from itertools import groupby
 
-from swarm.api.v1.service_pb2 import (
-    UPDATE_STATE_COMPLETED,
-    UPDATE_STATE_ROLLBACK_COMPLETED,
-    Service,
-    ServiceRevision,
-    ServiceSpec,
-)
-from swarm.api.v1.task_pb2 import (
-    TASK_STATE_COMPLETE,
-    TASK_STATE_FAILED,
-    TASK_STATE_READY,
-    TASK_STATE_REJECTED,
-    TASK_STATE_RUNNING,
-    Task,
-)
+from swarm import api
 from swarm.manager.core.orchestrator.update_status import config_of, monitor_ns
 from swarm.manager.core.store import SlotKey, StoreChange, is_desired_running, slot_key
 from swarm.simulation.loop import Loop
-from swarm.simulation.trace_format import short
+from swarm.simulation.trace_format import short_id
 from swarm.simulation.violation import Violation
 
-_ENDED_BY_ITSELF = (TASK_STATE_COMPLETE, TASK_STATE_FAILED, TASK_STATE_REJECTED)
-_COMPLETED = (UPDATE_STATE_COMPLETED, UPDATE_STATE_ROLLBACK_COMPLETED)
+_ENDED_BY_ITSELF = (api.TASK_STATE_COMPLETE, api.TASK_STATE_FAILED, api.TASK_STATE_REJECTED)
+_COMPLETED = (api.UPDATE_STATE_COMPLETED, api.UPDATE_STATE_ROLLBACK_COMPLETED)
 _DEFAULT_RESTART_DELAY_NS = 5_000_000_000
 # Clocks run up to two percent fast.
-_FAST = 0.95
+_DRIFT_MARGIN = 0.95
 
 
 class DelayInvariants:
@@ -42,53 +28,56 @@ class DelayInvariants:
 
     def __init__(self, loop: Loop) -> None:
         self._loop = loop
-        self._specs: dict[tuple[str, int], ServiceSpec] = {}
-        self._services: dict[str, Service] = {}
+        self._specs: dict[tuple[str, int], api.ServiceSpec] = {}
+        self._services: dict[str, api.Service] = {}
         # By service, in true time: when an update's task last began to run.
         self._ran_at: dict[str, float] = {}
 
-    def applied(self, changes: Sequence[StoreChange]) -> None:
+    def check_entry(self, changes: Sequence[StoreChange]) -> None:
         for _, transaction in groupby(changes, lambda change: change.revision):
-            self._transaction(list(transaction))
+            self._check_transaction(list(transaction))
 
-    def _transaction(self, changes: Sequence[StoreChange]) -> None:
-        ended: dict[SlotKey, Task] = {}
+    def _check_transaction(self, changes: Sequence[StoreChange]) -> None:
+        ended: dict[SlotKey, api.Task] = {}
         for change in changes:
             old, new = change.old, change.new
-            if isinstance(new, ServiceRevision):
+            if isinstance(new, api.ServiceRevision):
                 self._specs[new.service_id, new.revision] = new.spec
-            elif isinstance(new, Service):
-                self._service(old if isinstance(old, Service) else None, new)
-            elif isinstance(new, Task) and isinstance(old, Task):
+            elif isinstance(new, api.Service):
+                self._check_service(old if isinstance(old, api.Service) else None, new)
+            elif isinstance(new, api.Task) and isinstance(old, api.Task):
                 if (
                     is_desired_running(old)
                     and not is_desired_running(new)
                     and old.status.state in _ENDED_BY_ITSELF
                 ):
                     ended[slot_key(old)] = old
-                self._task(old, new, change.at_ns)
+                self._check_task(old, new, change.at_ns)
         for change in changes:
-            if change.old is None and isinstance(change.new, Task):
+            if change.old is None and isinstance(change.new, api.Task):
                 before = ended.get(slot_key(change.new))
                 if before is not None:
                     self._check_restart(before, change.new, change.at_ns)
 
-    def _task(self, old: Task, new: Task, at_ns: int) -> None:
-        runs = old.status.state < TASK_STATE_RUNNING == new.status.state
+    def _check_task(self, old: api.Task, new: api.Task, at_ns: int) -> None:
+        runs = old.status.state < api.TASK_STATE_RUNNING == new.status.state
         service = self._services.get(new.service_id)
         is_newest = service is not None and new.revision == service.task_revision
         # In a global service, a node that comes back late holds nobody up.
         if runs and new.slot and new.by_update and is_newest and is_desired_running(new):
             self._ran_at[new.service_id] = self._loop.now
-        begins = old.desired_state == TASK_STATE_READY and new.desired_state == TASK_STATE_RUNNING
+        begins = (
+            old.desired_state == api.TASK_STATE_READY
+            and new.desired_state == api.TASK_STATE_RUNNING
+        )
         if begins and old.meta.created_at_ns <= at_ns < old.start_after_ns:
             raise Violation(
                 "a task starts when its restart delay is over",
-                f"task {short(new.id)} of {new.service_name}: "
+                f"task {short_id(new.id)} of {new.service_name}: "
                 f"{(old.start_after_ns - at_ns) / 1e9:g} s early",
             )
 
-    def _check_restart(self, before: Task, task: Task, at_ns: int) -> None:
+    def _check_restart(self, before: api.Task, task: api.Task, at_ns: int) -> None:
         if task.by_update or task.revision != before.revision:
             return
         policy = self._specs[task.service_id, task.revision].task.restart
@@ -99,12 +88,12 @@ class DelayInvariants:
         if delay_ns and task.start_after_ns < since_ns + delay_ns:
             raise Violation(
                 "a restart delay begins at the end of the task before",
-                f"task {short(task.id)} of {task.service_name} is to start "
+                f"task {short_id(task.id)} of {task.service_name} is to start "
                 f"{(task.start_after_ns - since_ns) / 1e9:g} s after the end of "
-                f"{short(before.id)}, not {delay_ns / 1e9:g} s",
+                f"{short_id(before.id)}, not {delay_ns / 1e9:g} s",
             )
 
-    def _service(self, old: Service | None, new: Service) -> None:
+    def _check_service(self, old: api.Service | None, new: api.Service) -> None:
         self._services[new.id] = new
         if old is None or old.revision != new.revision:
             self._ran_at.pop(new.id, None)
@@ -116,7 +105,7 @@ class DelayInvariants:
             return  # it had nothing to replace
         config = config_of(old, self._specs[new.id, new.revision])
         watched_s = monitor_ns(config) / 1e9
-        if ran_at is not None and self._loop.now - ran_at < _FAST * watched_s:
+        if ran_at is not None and self._loop.now - ran_at < _DRIFT_MARGIN * watched_s:
             raise Violation(
                 "an update is watched after its last task runs",
                 f"{new.name} was complete {self._loop.now - ran_at:.2f} s later, "

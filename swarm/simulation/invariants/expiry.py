@@ -5,20 +5,13 @@ from __future__ import annotations
 
 from collections.abc import Collection, Sequence
 
-from swarm.api.v1.service_pb2 import Service, ServiceRevision, ServiceSpec
-from swarm.api.v1.task_pb2 import (
-    TASK_STATE_COMPLETE,
-    TASK_STATE_FAILED,
-    TASK_STATE_REJECTED,
-    TASK_STATE_REMOVE,
-    Task,
-)
+from swarm import api
 from swarm.manager.core.orchestrator.update_status import is_paused
 from swarm.manager.core.store import StoreChange, is_desired_running, is_terminal
-from swarm.simulation.trace_format import short
+from swarm.simulation.trace_format import short_id
 from swarm.simulation.violation import Violation
 
-_ENDED_BY_ITSELF = (TASK_STATE_COMPLETE, TASK_STATE_FAILED, TASK_STATE_REJECTED)
+_ENDED_BY_ITSELF = (api.TASK_STATE_COMPLETE, api.TASK_STATE_FAILED, api.TASK_STATE_REJECTED)
 _RULE = "a service goes by itself only when it has run"
 
 
@@ -26,42 +19,45 @@ class ExpiryInvariants:
     """Follows the log's changes once, whoever applies them first."""
 
     def __init__(self) -> None:
-        self._specs: dict[tuple[str, int], ServiceSpec] = {}
+        self._specs: dict[tuple[str, int], api.ServiceSpec] = {}
         # Per service, oldest first: leaders' clocks may say otherwise.
-        self._tasks: dict[str, dict[str, Task]] = {}
+        self._tasks: dict[str, dict[str, api.Task]] = {}
 
-    def applied(self, changes: Sequence[StoreChange], asked_for: Collection[int]) -> None:
+    def check_entry(self, changes: Sequence[StoreChange], asked_for: Collection[int]) -> None:
         """`asked_for`: the revisions of the store that requests of clients made."""
         for change in changes:
             row = change.new if change.new is not None else change.old
-            if isinstance(row, ServiceRevision):
+            if isinstance(row, api.ServiceRevision):
                 self._specs[row.service_id, row.revision] = row.spec
-            elif isinstance(row, Task):
+            elif isinstance(row, api.Task):
                 tasks = self._tasks.setdefault(row.service_id, {})
                 if change.new is not None:
                     tasks[row.id] = row
                 else:
                     tasks.pop(row.id, None)
             elif (
-                isinstance(change.old, Service)
+                isinstance(change.old, api.Service)
                 and change.new is None
                 and change.revision not in asked_for
             ):
-                self._check(change.old, change.at_ns)
+                self._check_removal(change.old, change.at_ns)
 
-    def _check(self, service: Service, at_ns: int) -> None:
+    def _check_removal(self, service: api.Service, at_ns: int) -> None:
         spec = self._specs[service.id, service.revision]
         if not spec.HasField("remove_after_ns"):
             raise Violation(_RULE, f"{service.name} was to stay")
         tasks = list(self._tasks.get(service.id, {}).values())
         for task in tasks:
             if is_desired_running(task) and not is_terminal(task):
-                raise Violation(_RULE, f"task {short(task.id)} of {service.name} is still wanted")
+                raise Violation(
+                    _RULE, f"task {short_id(task.id)} of {service.name} is still wanted"
+                )
         # Others are of an update that was taken back, or of a drain that needed them no more.
         newest = [
             task
             for task in tasks
-            if task.revision == service.task_revision and task.desired_state != TASK_STATE_REMOVE
+            if task.revision == service.task_revision
+            and task.desired_state != api.TASK_STATE_REMOVE
         ][-1:]
         has_run = any(map(_has_run, newest))
         # One that is paused makes no other, and what it made may be forgotten.
@@ -77,5 +73,5 @@ class ExpiryInvariants:
             )
 
 
-def _has_run(task: Task) -> bool:
+def _has_run(task: api.Task) -> bool:
     return task.status.state in _ENDED_BY_ITSELF

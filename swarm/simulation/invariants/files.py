@@ -5,16 +5,7 @@ from __future__ import annotations
 from collections.abc import Generator, Sequence
 from typing import TYPE_CHECKING
 
-from swarm.api.v1.config_pb2 import Config
-from swarm.api.v1.secret_pb2 import Secret
-from swarm.api.v1.service_pb2 import (
-    UPDATE_STATE_PAUSED,
-    UPDATE_STATE_UPDATING,
-    Service,
-    ServiceRevision,
-)
-from swarm.api.v1.store_pb2 import TABLE_CONFIG, TABLE_SECRET
-from swarm.api.v1.task_pb2 import Task
+from swarm import api
 from swarm.manager.core.dispatcher.dependencies import needed_by
 from swarm.manager.core.store import (
     FileKey,
@@ -24,7 +15,7 @@ from swarm.manager.core.store import (
     is_desired_running,
     is_terminal,
 )
-from swarm.simulation.trace_format import short
+from swarm.simulation.trace_format import short_id
 from swarm.simulation.violation import Violation
 from swarm.worker.core.state_machine import AgentCore
 from swarm.worker.core.task import Phase
@@ -32,7 +23,7 @@ from swarm.worker.core.task import Phase
 if TYPE_CHECKING:
     from swarm.simulation.cluster import Cluster
 
-_LOOK_S = 0.5
+_POLL_S = 0.5
 _TO_PREPARE = (Phase.PREPARE_QUEUED, Phase.PREPARE_SAVING)
 
 
@@ -42,24 +33,26 @@ class FileInvariants:
     def __init__(self) -> None:
         self._there: dict[FileKey, None] = {}
         self._named: dict[tuple[str, int], frozenset[FileKey]] = {}
-        self._services: dict[str, Service] = {}
+        self._services: dict[str, api.Service] = {}
         # Numbers of tasks that are wanted, of each revision that names something.
         self._wanted: dict[tuple[str, int], int] = {}
 
-    def applied(self, changes: Sequence[StoreChange]) -> None:
+    def check_entry(self, changes: Sequence[StoreChange]) -> None:
         for change in changes:
             old, new = change.old, change.new
-            if isinstance(old, Service) or isinstance(new, Service):
-                self._service(old, new)
-            elif isinstance(new, ServiceRevision):
+            if isinstance(old, api.Service) or isinstance(new, api.Service):
+                self._track_service(old, new)
+            elif isinstance(new, api.ServiceRevision):
                 named = frozenset(files_of_container(new.spec.task.container))
                 self._named[new.service_id, new.revision] = named
                 for key in named - self._there.keys():
                     raise Violation("a spec names files that are there", f"{new.id}: {key[1]}")
-            elif isinstance(old, Task) or isinstance(new, Task):
-                self._count(old, -1)
-                self._count(new, +1)
-            elif isinstance(old, Secret | Config) or isinstance(new, Secret | Config):
+            elif isinstance(old, api.Task) or isinstance(new, api.Task):
+                self._count_task(old, -1)
+                self._count_task(new, +1)
+            elif isinstance(old, api.Secret | api.Config) or isinstance(
+                new, api.Secret | api.Config
+            ):
                 row = new if new is not None else old
                 assert row is not None
                 key = (change.table, row.id)
@@ -69,14 +62,14 @@ class FileInvariants:
                     del self._there[key]
                     self._check_unused(key)
 
-    def _service(self, old: object, new: object) -> None:
-        if isinstance(new, Service):
+    def _track_service(self, old: object, new: object) -> None:
+        if isinstance(new, api.Service):
             self._services[new.id] = new
-        elif isinstance(old, Service):
+        elif isinstance(old, api.Service):
             del self._services[old.id]
 
-    def _count(self, task: object, sign: int) -> None:
-        if isinstance(task, Task) and is_desired_running(task):
+    def _count_task(self, task: object, sign: int) -> None:
+        if isinstance(task, api.Task) and is_desired_running(task):
             key = (task.service_id, task.revision)
             self._wanted[key] = self._wanted.get(key, 0) + sign
 
@@ -88,27 +81,27 @@ class FileInvariants:
             if revision in _may_run(service) or self._wanted.get((service_id, revision), 0):
                 raise Violation(
                     "what is removed is not in use",
-                    f"{key[1]} is named in {short(service_id)} r{revision}",
+                    f"{key[1]} is named in {short_id(service_id)} r{revision}",
                 )
 
 
-def _may_run(service: Service) -> tuple[int, ...]:
+def _may_run(service: api.Service) -> tuple[int, ...]:
     """Return the service's revision, and the one that an update may still go back to."""
-    if service.update.state in (UPDATE_STATE_UPDATING, UPDATE_STATE_PAUSED):
+    if service.update.state in (api.UPDATE_STATE_UPDATING, api.UPDATE_STATE_PAUSED):
         return service.revision, service.previous_revision
     return (service.revision,)
 
 
-def watch(cluster: Cluster) -> Generator[float]:
+def watch_usage(cluster: Cluster) -> Generator[float]:
     """Look again and again whether the managers know which secrets and configs are in use."""
     while True:
-        yield _LOOK_S
+        yield _POLL_S
         for host in cluster.managers()[:1]:
-            if problem := _misjudged(host.store):
+            if problem := _usage_problem(host.store):
                 raise Violation("a secret is in use while a service may need it", problem)
 
 
-def _misjudged(store: Store) -> str | None:
+def _usage_problem(store: Store) -> str | None:
     """Return what the store takes for used and is not, or the other way round."""
     running = {
         (task.service_id, task.revision) for task in store.tasks() if is_desired_running(task)
@@ -121,7 +114,7 @@ def _misjudged(store: Store) -> str | None:
                 continue
             for key in files_of_container(spec.task.container):
                 users.setdefault(key, set()).add(service.name)
-    for table, rows in ((TABLE_SECRET, store.secrets()), (TABLE_CONFIG, store.configs())):
+    for table, rows in ((api.TABLE_SECRET, store.secrets()), (api.TABLE_CONFIG, store.configs())):
         for row in rows:
             found = store.services_using(table, row.id)
             if found != sorted(users.get((table, row.id), ())):
@@ -136,12 +129,15 @@ def check_given(name: str, core: AgentCore) -> None:
             continue
         if life.spec is None or not is_desired_running(life.task) or is_terminal(life.task):
             continue
-        held = {TABLE_SECRET: core.dependencies.secrets, TABLE_CONFIG: core.dependencies.configs}
+        held = {
+            api.TABLE_SECRET: core.dependencies.secrets,
+            api.TABLE_CONFIG: core.dependencies.configs,
+        }
         for table, key in files_of_container(life.spec.task.container):
             if key not in held[table]:
                 raise Violation(
                     "a task has its secrets and configs before it is prepared",
-                    f"{name} lacks {key} for task {short(life.id)}",
+                    f"{name} lacks {key} for task {short_id(life.id)}",
                 )
 
 
@@ -161,11 +157,11 @@ def check_held(name: str, core: AgentCore) -> None:
             raise Violation("a node holds what its tasks need", f"{name} holds {key}")
 
 
-def surplus(name: str, core: AgentCore, store: Store) -> str | None:
+def holdings_problem(name: str, core: AgentCore, store: Store) -> str | None:
     """At rest: what a node holds and its tasks do not need, or need and it does not hold."""
     needed = {key for task in store.tasks_of_node(name) for key in needed_by(task, store)}
-    secrets = {key for table, key in needed if table == TABLE_SECRET}
-    configs = {key for table, key in needed if table == TABLE_CONFIG}
+    secrets = {key for table, key in needed if table == api.TABLE_SECRET}
+    configs = {key for table, key in needed if table == api.TABLE_CONFIG}
     held = core.dependencies
     if set(held.secrets) != secrets or set(held.configs) != configs:
         return f"{name} holds {len(held.secrets)}+{len(held.configs)} files, needs {len(needed)}"

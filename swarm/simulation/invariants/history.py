@@ -16,9 +16,9 @@ from bisect import bisect_right
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 
-from swarm.api.v1.service_pb2 import Service, ServiceRevision, ServiceSpec
+from swarm import api
 from swarm.manager.core.store import StoreChange, revision_id
-from swarm.simulation.api import Done, Outcome, Refused
+from swarm.simulation.control import Done, Outcome, Refused
 from swarm.simulation.invariants.log import TookEffect
 from swarm.simulation.linearizability import Op, Result, Value, check
 from swarm.simulation.linearizability import Operation as Recorded
@@ -44,7 +44,7 @@ class Operation:
 
 
 @dataclass(frozen=True, slots=True)
-class Wish:
+class IntendedWrite:
     """What a write makes of one service: who wrote it last, or None for its removal."""
 
     service: str
@@ -53,7 +53,7 @@ class Wish:
     replaces: Value = None
 
 
-def writer_of(spec: ServiceSpec) -> str | None:
+def writer_of(spec: api.ServiceSpec) -> str | None:
     """Whose request wrote the spec; a spec that is gone back to keeps its writer."""
     return spec.annotations.labels.get(WRITER)
 
@@ -73,7 +73,7 @@ class History:
         self._effects: dict[str, int] = {}
         self._refused: dict[str, str] = {}
         self._services: dict[str, _Versions] = {}
-        self._written: dict[str, ServiceRevision] = {}
+        self._written: dict[str, api.ServiceRevision] = {}
         self._recorded: list[Recorded] = []
         # Services that somebody has asked for, by name.
         self._named: dict[str, None] = {}
@@ -97,46 +97,52 @@ class History:
                 )
             self._effects[request_id] = revision
 
-    def applied(self, changes: Sequence[StoreChange]) -> None:
+    def check_entry(self, changes: Sequence[StoreChange]) -> None:
         for change in changes:
-            if isinstance(change.new, ServiceRevision):
+            if isinstance(change.new, api.ServiceRevision):
                 self._written[change.new.id] = change.new
         for change in changes:
             row = change.new if change.new is not None else change.old
-            if isinstance(change.old, Service) and isinstance(change.new, Service):
+            if isinstance(change.old, api.Service) and isinstance(change.new, api.Service):
                 self._rolled_back(change.old, change.new)
-            if isinstance(change.old, Service) and change.new is None:
-                self._went(change.old)
-            if isinstance(row, Service):
+            if isinstance(change.old, api.Service) and change.new is None:
+                self._record_expiry(change.old)
+            if isinstance(row, api.Service):
                 versions = self._services.setdefault(row.id, _Versions())
                 versions.at.append(change.revision)
                 versions.spec.append(row.revision if change.new is not None else 0)
 
-    def _rolled_back(self, old: Service, new: Service) -> None:
+    def _rolled_back(self, old: api.Service, new: api.Service) -> None:
         """Record a rollback by the reconciler like a client's change, made at any time."""
         row = self._written.get(revision_id(new.id, new.revision))
         if row is None or row.who != "reconciler" or old.revision == new.revision:
             return
         before = writer_of(self._written[revision_id(old.id, old.revision)].spec)
         asked = Operation("reconciler", "rolls back", 0.0, 0)
-        self._record(asked, Op.CAS, new.name, writer_of(row.spec), Result.OK, before)
+        self._record_op(asked, Op.CAS, new.name, writer_of(row.spec), Result.OK, before)
 
-    def _went(self, service: Service) -> None:
+    def _record_expiry(self, service: api.Service) -> None:
         """One that is to go once it has run; it may have been over at any time."""
         row = self._written[revision_id(service.id, service.revision)]
         if row.spec.HasField("remove_after_ns"):
             asked = Operation("reconciler", "removes", 0.0, 0)
-            self._record(asked, Op.WRITE, service.name, None)
+            self._record_op(asked, Op.WRITE, service.name, None)
 
     # From clients
 
-    def begin(self, client: str, what: str, wish: Wish | None = None) -> Operation:
+    def begin_operation(
+        self, client: str, what: str, wish: IntendedWrite | None = None
+    ) -> Operation:
         if wish is not None:
             self._named.setdefault(wish.service)
         return Operation(client, what, self._loop.now, self._floor)
 
     def end_write(
-        self, operation: Operation, request_id: str, outcome: Outcome, wish: Wish | None = None
+        self,
+        operation: Operation,
+        request_id: str,
+        outcome: Outcome,
+        wish: IntendedWrite | None = None,
     ) -> None:
         if wish is not None:
             self._record_write(operation, outcome, wish)
@@ -157,7 +163,7 @@ class History:
                     f"{operation.name} {request_id} was answered with revision "
                     f"{outcome.revision}, the log says {self._effects.get(request_id)}",
                 )
-            self._in_order(operation, outcome.revision, is_write=True)
+            self._check_order(operation, outcome.revision, is_write=True)
         else:
             self.counts["unknown"] += 1
 
@@ -171,8 +177,8 @@ class History:
         """The answer: spec revisions by service id, and who wrote each service, by name."""
         self.counts["reads"] += 1
         for name in self._named:
-            self._record(operation, Op.READ, name, writers.get(name))
-        self._in_order(operation, revision, is_write=False)
+            self._record_op(operation, Op.READ, name, writers.get(name))
+        self._check_order(operation, revision, is_write=False)
         for service_id, spec_revision in services.items():
             expected = self._spec_at(service_id, revision)
             if spec_revision != expected:
@@ -182,22 +188,22 @@ class History:
                     f"{revision}, the log says {expected}",
                 )
 
-    def end(self) -> None:
+    def check_linearizable(self) -> None:
         """Nobody asks any more: can any order explain all answers?"""
         anomaly = check(self._recorded)
         if anomaly is not None:
             raise Violation("the history is linearizable", str(anomaly))
 
-    def _record_write(self, operation: Operation, outcome: Outcome, wish: Wish) -> None:
+    def _record_write(self, operation: Operation, outcome: Outcome, wish: IntendedWrite) -> None:
         result = Result.OK
         if isinstance(outcome, Refused):
             result = Result.FAIL
         elif not isinstance(outcome, Done):
             result = Result.UNKNOWN
         op = Op.WRITE if wish.written is None else Op.CAS
-        self._record(operation, op, wish.service, wish.written, result, wish.replaces)
+        self._record_op(operation, op, wish.service, wish.written, result, wish.replaces)
 
-    def _record(
+    def _record_op(
         self,
         operation: Operation,
         op: Op,
@@ -211,7 +217,7 @@ class History:
             Recorded(operation.client, op, service, value, began, ended, result, expected)
         )
 
-    def _in_order(self, operation: Operation, revision: int, *, is_write: bool) -> None:
+    def _check_order(self, operation: Operation, revision: int, *, is_write: bool) -> None:
         if revision < operation.floor + is_write:
             raise Violation(
                 "operations are linearizable",

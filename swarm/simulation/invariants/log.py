@@ -5,9 +5,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from swarm.api.v1.node_pb2 import Node
-from swarm.api.v1.raft_pb2 import ENTRY_CONF_CHANGE, Entry
-from swarm.api.v1.store_pb2 import VERDICT_OK, VERDICT_VERSION, LogPayload
+from swarm import api
 from swarm.manager.core.consensus import AppliedEntry
 from swarm.manager.core.raft.tracker import TrackerConfig
 from swarm.manager.core.recovery import NewCluster
@@ -27,7 +25,7 @@ class CommittedLog:
 
     def __init__(self) -> None:
         # Position 0 is index 2: index 1 is the snapshot that everybody begins with.
-        self._entries: list[Entry] = []
+        self._entries: list[api.Entry] = []
         # Highest term in which the entry can have been committed: its first applier's.
         self._terms: list[int] = []
         self._state_at: dict[int, tuple[int, ...]] = {}
@@ -36,7 +34,7 @@ class CommittedLog:
         self._revision = 0
         self._empty_since = 1
         # Rows of nodes that a leader was to write by the newest entry, after somebody else had.
-        self.refused_nodes: list[Node] = []
+        self.refused_nodes: list[api.Node] = []
         # Ids of clients' requests that were refused.
         self.refused_requests: dict[str, None] = {}
 
@@ -52,24 +50,24 @@ class CommittedLog:
         """Of the last entry that is not a new leader's empty one."""
         return self._empty_since
 
-    def committed_before(self, term: int) -> Entry | None:
+    def committed_before(self, term: int) -> api.Entry | None:
         """The last entry that is known to have been committed before that term."""
         for position in range(len(self._terms) - 1, -1, -1):
             if self._terms[position] < term:
                 return self._entries[position]
         return None
 
-    def applied(self, host: ManagerHost, applied: AppliedEntry) -> TookEffect | None:
+    def on_applied(self, host: ManagerHost, applied: AppliedEntry) -> TookEffect | None:
         """None where it was known; else what took effect with it."""
         core = host.core
         assert core is not None, "it applies"
         index = applied.index
         entry = core.consensus.storage.entries(index, index + 1, 1 << 60)[0]
-        return self._take(host.name, entry, applied, core.consensus.node.raft.term)
+        return self._record_entry(host.name, entry, applied, core.consensus.node.raft.term)
 
-    def recovered(self, entry: Entry, applied: AppliedEntry) -> TookEffect | None:
+    def on_recovered(self, entry: api.Entry, applied: AppliedEntry) -> TookEffect | None:
         """As `applied`, by who makes a new cluster of the log that holds the entry."""
-        return self._take("the survivor", entry, applied, entry.term)
+        return self._record_entry("the survivor", entry, applied, entry.term)
 
     def check_recovered(self, store: Store) -> None:
         """That store is what the new cluster begins with."""
@@ -86,15 +84,17 @@ class CommittedLog:
                 f"the survivor at {index}: {state_of(store)} instead of {known}",
             )
 
-    def begun_anew(self, beginning: NewCluster) -> None:
+    def on_new_cluster(self, beginning: NewCluster) -> None:
         """The log goes on after a snapshot; what came between are no entries."""
         index, term = beginning.index, beginning.term
         while self.last_index < index:
-            self._entries.append(Entry(index=self.last_index + 1, term=term))
+            self._entries.append(api.Entry(index=self.last_index + 1, term=term))
             self._terms.append(term)
         self._empty_since, self._revision = index, beginning.image.header.revision
 
-    def _take(self, who: str, entry: Entry, applied: AppliedEntry, term: int) -> TookEffect | None:
+    def _record_entry(
+        self, who: str, entry: api.Entry, applied: AppliedEntry, term: int
+    ) -> TookEffect | None:
         index = entry.index
         if index <= self.last_index:
             known = self._entries[index - 2]
@@ -114,19 +114,19 @@ class CommittedLog:
         self.refused_nodes = []
         if entry.data:
             self._empty_since = index
-        if entry.type == ENTRY_CONF_CHANGE:
+        if entry.type == api.ENTRY_CONF_CHANGE:
             self._revision = max([self._revision, *(c.revision for c in applied.changes)])
             return []
-        return self._effects(entry, applied)
+        return self._effects_of(entry, applied)
 
-    def _effects(self, entry: Entry, applied: AppliedEntry) -> TookEffect:
+    def _effects_of(self, entry: api.Entry, applied: AppliedEntry) -> TookEffect:
         """A transaction took effect when it made the revision that comes next; one that was
         known already is answered with an older one."""
         effects: TookEffect = []
         if not entry.data:
             return effects
         made = {change.revision for change in applied.changes}
-        payload = LogPayload.FromString(entry.data)
+        payload = api.LogPayload.FromString(entry.data)
         if made and payload.only_in_term not in (0, entry.term):
             raise Violation(
                 "one leader acts",
@@ -134,19 +134,19 @@ class CommittedLog:
                 f"{entry.index} of term {entry.term}",
             )
         for transaction, verdict in zip(payload.transactions, applied.verdicts, strict=True):
-            if payload.only_in_term and verdict.code == VERDICT_VERSION:
+            if payload.only_in_term and verdict.code == api.VERDICT_VERSION:
                 rows = (change.replace for change in transaction.changes)
                 self.refused_nodes += [row.node for row in rows if row.HasField("node")]
-            if verdict.code != VERDICT_OK and transaction.request_id:
+            if verdict.code != api.VERDICT_OK and transaction.request_id:
                 self.refused_requests[transaction.request_id] = None
-            fresh = verdict.code == VERDICT_OK and verdict.revision in made
+            fresh = verdict.code == api.VERDICT_OK and verdict.revision in made
             if fresh and verdict.revision > self._revision:
                 self._revision = verdict.revision
                 if transaction.request_id:
                     effects.append((transaction.request_id, verdict.revision))
         return effects
 
-    def compare(self, host: ManagerHost) -> None:
+    def compare_state(self, host: ManagerHost) -> None:
         """Tables and members of this manager with those of any other at the same index."""
         core = host.core
         assert core is not None, "it has just handled an event"
@@ -173,4 +173,4 @@ class CommittedLog:
 
 def state_of(store: Store) -> tuple[int, ...]:
     digests = [store.digest(table) for table in TABLES]
-    return (store.revision, store.remembered_requests, *digests)
+    return (store.store_version, store.remembered_requests, *digests)

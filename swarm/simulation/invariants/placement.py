@@ -11,13 +11,11 @@ import math
 from collections import Counter
 from collections.abc import Sequence
 
-from swarm.api.v1.node_pb2 import Node
-from swarm.api.v1.service_pb2 import ServiceRevision
-from swarm.api.v1.task_pb2 import TASK_STATE_ASSIGNED, TASK_STATE_RUNNING, Task
+from swarm import api
 from swarm.manager.core.orchestrator.node import keeps_tasks
 from swarm.manager.core.scheduler.demand import NO_DEMAND, Demand, amounts_of, demand_of
 from swarm.manager.core.store import Store, StoreChange, is_desired_running
-from swarm.simulation.trace_format import short
+from swarm.simulation.trace_format import short_id
 from swarm.simulation.violation import Violation
 
 
@@ -27,30 +25,30 @@ class PlacementInvariants:
     def __init__(self) -> None:
         self._demands: dict[tuple[str, int], Demand] = {}
         # The newest row of each node, and the one before it.
-        self._nodes: dict[str, list[Node]] = {}
-        self._on: dict[str, dict[str, Task]] = {}
+        self._nodes: dict[str, list[api.Node]] = {}
+        self._on: dict[str, dict[str, api.Task]] = {}
         # Placed or carried by one decision, however many entries it takes: all of them are proposed
         # at one moment.
         self._decided_at_ns = 0
-        self._together: list[Task] = []
+        self._together: list[api.Task] = []
 
     def begin(self, store: Store) -> None:
         for node in store.nodes():
             self._nodes[node.id] = [node]
 
-    def applied(self, changes: Sequence[StoreChange]) -> None:
-        placed: list[Task] = []
+    def check_entry(self, changes: Sequence[StoreChange]) -> None:
+        placed: list[api.Task] = []
         # Taken over to another revision, where they are.
-        carried: list[Task] = []
+        carried: list[api.Task] = []
         for change in changes:
             old, new = change.old, change.new
-            if isinstance(new, ServiceRevision):
+            if isinstance(new, api.ServiceRevision):
                 self._demands[new.service_id, new.revision] = demand_of(new.spec)
-            elif isinstance(new, Node):
+            elif isinstance(new, api.Node):
                 self._nodes[new.id] = [new, *self._nodes.get(new.id, ())][:2]
-            elif isinstance(old, Task) or isinstance(new, Task):
-                before = old if isinstance(old, Task) and _holds(old) else None
-                after = new if isinstance(new, Task) and _holds(new) else None
+            elif isinstance(old, api.Task) or isinstance(new, api.Task):
+                before = old if isinstance(old, api.Task) and _holds_resources(old) else None
+                after = new if isinstance(new, api.Task) and _holds_resources(new) else None
                 if before is not None:
                     self._on[before.node_id].pop(before.id, None)
                 if after is not None:
@@ -60,67 +58,67 @@ class PlacementInvariants:
                     elif before.revision != after.revision:
                         carried.append(after)
         for task in placed:
-            self._check(task)
+            self._check_placed(task)
         if changes and changes[0].at_ns != self._decided_at_ns:
             self._decided_at_ns, self._together = changes[0].at_ns, []
         if placed or carried:
             self._together += [*placed, *carried]
             self._check_replicas(self._together)
 
-    def refused(self, node: Node) -> None:
+    def refused(self, node: api.Node) -> None:
         """What a leader had heard of the node, and could not write down as somebody changed the row
         before. It has placed tasks by it."""
         self._nodes[node.id] = [*self._nodes.get(node.id, ())[:1], node]
 
-    def _demand(self, task: Task) -> Demand:
+    def _demand_of(self, task: api.Task) -> Demand:
         return self._demands.get((task.service_id, task.revision), NO_DEMAND)
 
-    def _check(self, task: Task) -> None:
+    def _check_placed(self, task: api.Task) -> None:
         rows = self._nodes.get(task.node_id, [])
-        demand = self._demand(task)
+        demand = self._demand_of(task)
         if not any(keeps_tasks(row, demand) for row in rows):
             raise Violation(
                 "constraints hold, and no task goes to a drained node",
-                f"task {short(task.id)} of {task.service_name} went to {task.node_id}",
+                f"task {short_id(task.id)} of {task.service_name} went to {task.node_id}",
             )
         if rows and not any(self._has_room(row, task) for row in rows):
             raise Violation(
                 "no node above its reservations",
-                f"task {short(task.id)} of {task.service_name} went to {task.node_id}, which has "
+                f"task {short_id(task.id)} of {task.service_name} went to {task.node_id}, which has "
                 f"{rows[0].description.resources}, to {len(self._on[task.node_id])} tasks",
             )
         if rows:
             self._check_names(task.node_id)
 
-    def _check_replicas(self, placed: Sequence[Task]) -> None:
+    def _check_replicas(self, placed: Sequence[api.Task]) -> None:
         """The log does not say in what order a decision's tasks were placed: the most may be where
         those with the lowest limit came first."""
-        of_place: dict[tuple[str, str], list[Task]] = {}
+        of_place: dict[tuple[str, str], list[api.Task]] = {}
         for task in placed:
             of_place.setdefault((task.node_id, task.service_id), []).append(task)
         for (node_id, service_id), tasks in of_place.items():
             there = [t for t in self._on[node_id].values() if t.service_id == service_id]
             count = sum(map(is_desired_running, there)) - sum(map(is_desired_running, tasks))
-            for task in sorted(tasks, key=self._limit):
+            for task in sorted(tasks, key=self._limit_of):
                 count += is_desired_running(task)
-                if count > self._limit(task):
+                if count > self._limit_of(task):
                     raise Violation(
                         "no more replicas on a node than may be",
                         f"{len(there)} of {task.service_name} r{task.revision} on {node_id}: "
                         f"{', '.join(f'{t.slot} r{t.revision}' for t in there)}; "
-                        f"{self._limit(task)} may be",
+                        f"{self._limit_of(task)} may be",
                     )
 
-    def _limit(self, task: Task) -> float:
-        limit = self._demand(task).max_replicas_per_node
+    def _limit_of(self, task: api.Task) -> float:
+        limit = self._demand_of(task).max_replicas_per_node
         return limit if task.slot and limit else math.inf
 
-    def _has_room(self, node: Node, placed: Task) -> bool:
+    def _has_room(self, node: api.Node, placed: api.Task) -> bool:
         """For what the task reserves, and all others on the node: those that hold more of anything
         else than there is any more are on their way."""
         has, room = node.description.resources, amounts_of(node.description.resources)
-        wish = self._demand(placed)
-        demands = [self._demand(task) for task in self._on[node.id].values()]
+        wish = self._demand_of(placed)
+        demands = [self._demand_of(task) for task in self._on[node.id].values()]
         generic: Counter[str] = Counter()
         for demand in demands:
             generic.update(dict(demand.generic))
@@ -140,5 +138,5 @@ class PlacementInvariants:
             )
 
 
-def _holds(task: Task) -> bool:
-    return TASK_STATE_ASSIGNED <= task.status.state <= TASK_STATE_RUNNING
+def _holds_resources(task: api.Task) -> bool:
+    return api.TASK_STATE_ASSIGNED <= task.status.state <= api.TASK_STATE_RUNNING

@@ -6,13 +6,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from swarm.api.v1.raft_pb2 import (
-    MSG_APP_RESP,
-    MSG_VOTE_RESP,
-    Entry,
-    HardState,
-    Message,
-)
+from swarm import api
 from swarm.manager.core import effects as fx
 from swarm.manager.core.raft import Role
 from swarm.manager.core.raft.tracker import TrackerConfig
@@ -47,7 +41,7 @@ class RaftInvariants:
         self._entries: dict[tuple[int, int], tuple[int, bytes]] = {}
         self.elections = 0
 
-    def started(self, host: ManagerHost, hard_state: HardState) -> None:
+    def on_start(self, host: ManagerHost, hard_state: api.HardState) -> None:
         """Term, vote and what was promised never go back over a restart."""
         seen = self._seen.setdefault(host.raft_id, _Seen())
         if hard_state.term < seen.promised_term:
@@ -81,18 +75,18 @@ class RaftInvariants:
         seen.term, seen.commit, seen.role = hard_state.term, 0, Role.FOLLOWER
         seen.vote, seen.config = hard_state.vote, None
 
-    def begun_anew(self, index: int) -> None:
+    def on_new_cluster(self, index: int) -> None:
         """Another group goes on from `index`. Its terms and its entries above that are its own;
         a leader of the old group's last term leads it no more."""
         self._leaders.clear()
         self._entries = {key: known for key, known in self._entries.items() if key[0] <= index}
 
-    def ended(self, host: ManagerHost) -> None:
+    def on_stop(self, host: ManagerHost) -> None:
         """Of its volatile state nothing is expected any more."""
         seen = self._seen[host.raft_id]
         seen.commit, seen.role = 0, Role.FOLLOWER
 
-    def handled(self, host: ManagerHost, effects: Sequence[fx.Effect]) -> None:
+    def on_turn(self, host: ManagerHost, effects: Sequence[fx.Effect]) -> None:
         assert host.core is not None, "it has just handled an event"
         raft = host.core.consensus.node.raft
         seen = self._seen[host.raft_id]
@@ -108,7 +102,7 @@ class RaftInvariants:
                 f"{host.name}: {seen.vote} to {raft.vote} in term {raft.term}",
             )
         if raft.role is Role.LEADER and (seen.role is not Role.LEADER or raft.term != seen.term):
-            self._elected(host, raft.term)
+            self._check_election(host, raft.term)
         # Elected in this very turn, it may have learnt of a commit as a follower before.
         led = seen.role is Role.LEADER and raft.term == seen.term
         if led and raft.role is Role.LEADER and raft.log.committed > seen.commit:
@@ -118,10 +112,10 @@ class RaftInvariants:
         seen.term, seen.commit, seen.role = raft.term, raft.log.committed, raft.role
         for effect in effects:
             if isinstance(effect, fx.Persist):
-                self._appended(host, effect, seen)
+                self._check_append(host, effect, seen)
             elif isinstance(effect, fx.Send):
                 for message in effect.messages:
-                    self._sent(seen, message)
+                    self._check_sent(seen, message)
 
     def _check_quorum(self, host: ManagerHost, commit: int, before: TrackerConfig) -> None:
         """What a leader commits by counting is on the disks of a quorum, of the configuration
@@ -131,7 +125,7 @@ class RaftInvariants:
         if self._has_quorum(host, commit, before) or self._has_quorum(host, commit, now):
             return
         voters = now.voters.ids()
-        durable = [raft_id for raft_id in voters if self._durable(host, raft_id) >= commit]
+        durable = [raft_id for raft_id in voters if self._synced_index(host, raft_id) >= commit]
         raise Violation(
             "a quorum has what is committed",
             f"{host.name} commits {commit}: of the voters {sorted(voters)} only "
@@ -141,18 +135,18 @@ class RaftInvariants:
     def _has_quorum(self, host: ManagerHost, commit: int, config: TrackerConfig) -> bool:
         halves = (config.voters.incoming, config.voters.outgoing)
         return all(
-            2 * sum(self._durable(host, raft_id) >= commit for raft_id in voters) > len(voters)
+            2 * sum(self._synced_index(host, raft_id) >= commit for raft_id in voters) > len(voters)
             for voters in halves
             if voters
         )
 
-    def _durable(self, leader: ManagerHost, raft_id: int) -> int:
+    def _synced_index(self, leader: ManagerHost, raft_id: int) -> int:
         if raft_id == leader.raft_id:
             return leader.disk.durable_index
         seen = self._seen.get(raft_id)
         return seen.promised_index if seen is not None else 0
 
-    def _elected(self, host: ManagerHost, term: int) -> None:
+    def _check_election(self, host: ManagerHost, term: int) -> None:
         self.elections += 1
         other = self._leaders.setdefault(term, host.raft_id)
         if other != host.raft_id:
@@ -164,14 +158,14 @@ class RaftInvariants:
         log = host.core.consensus.node.raft.log
         if committed is None or log.first_index() > committed.index + 1:
             return
-        if not log.matches(committed.index, committed.term):
+        if not log.match_term(committed.index, committed.term):
             raise Violation(
                 "leader completeness",
                 f"{host.name} leads in term {term} without entry {committed.index} "
                 f"of term {committed.term}",
             )
 
-    def _appended(self, host: ManagerHost, persist: fx.Persist, seen: _Seen) -> None:
+    def _check_append(self, host: ManagerHost, persist: fx.Persist, seen: _Seen) -> None:
         if not persist.entries:
             return
         # A tail that a newer leader replaces is not promised any more.
@@ -180,10 +174,10 @@ class RaftInvariants:
         first = persist.entries[0]
         before = host.core.consensus.node.raft.log.known_term(first.index - 1)
         for entry in persist.entries:
-            self._match(host, entry, before)
+            self._check_matching(host, entry, before)
             before = entry.term
 
-    def _match(self, host: ManagerHost, entry: Entry, before: int) -> None:
+    def _check_matching(self, host: ManagerHost, entry: api.Entry, before: int) -> None:
         """`before` is the term of the entry before it, 0 where that is not known any more."""
         key = (entry.index, entry.term)
         known = self._entries.get(key)
@@ -197,9 +191,9 @@ class RaftInvariants:
                 f"or another one before it ({before} instead of {known[0]})",
             )
 
-    def _sent(self, seen: _Seen, message: Message) -> None:
+    def _check_sent(self, seen: _Seen, message: api.Message) -> None:
         kind = message.type
-        if kind == MSG_VOTE_RESP and not message.reject:
+        if kind == api.MSG_VOTE_RESP and not message.reject:
             candidate = self._votes.setdefault((message.from_, message.term), message.to)
             if candidate != message.to:
                 raise Violation(
@@ -207,9 +201,9 @@ class RaftInvariants:
                     f"{message.from_} votes for {message.to} in term {message.term}, "
                     f"and had voted for {candidate}",
                 )
-        if kind in (MSG_VOTE_RESP, MSG_APP_RESP):
+        if kind in (api.MSG_VOTE_RESP, api.MSG_APP_RESP):
             seen.promised_term = max(seen.promised_term, message.term)
-        if kind == MSG_APP_RESP and not message.reject:
+        if kind == api.MSG_APP_RESP and not message.reject:
             seen.promised_index = max(seen.promised_index, message.index)
 
 

@@ -6,12 +6,11 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Iterable, Mapping, Sequence
 
-from swarm.api.v1.raft_pb2 import ConfState
-from swarm.api.v1.store_pb2 import TABLE_TASK, VERDICT_OK, Table
+from swarm import api
 from swarm.manager.core.consensus import AppliedEntry
 from swarm.manager.core.store import Store, StoreChange
 from swarm.manager.core.store.objects import TABLES, StoreObject
-from swarm.simulation.api import Done, Outcome, Refused
+from swarm.simulation.control import Done, Outcome, Refused
 from swarm.simulation.violation import Violation
 
 _NO_TRACES = "a refused transaction leaves no traces"
@@ -20,10 +19,10 @@ _INDEXES_CHECKED_MAX = 3
 # How many of the newest changes that a watch would be told are compared.
 _CHANGES_COMPARED = 20
 
-_Rows = Mapping[Table.ValueType, dict[str, StoreObject]]
+_Rows = Mapping[api.Table.ValueType, dict[str, StoreObject]]
 
 
-class RefusalInvariants:
+class RejectionInvariants:
     """Keeps the rows that the log's changes make. After a refusal, a store must hold the same."""
 
     def __init__(self, refused_requests: Mapping[str, None]) -> None:
@@ -41,7 +40,7 @@ class RefusalInvariants:
         self._revision = revision
         self._newest.clear()
 
-    def applied(self, entry: AppliedEntry) -> None:
+    def on_applied(self, entry: AppliedEntry) -> None:
         """The entry was applied for the first time."""
         for change in entry.changes:
             row = change.new if change.new is not None else change.old
@@ -52,24 +51,26 @@ class RefusalInvariants:
                 del self._rows[change.table][row.id]
             self._revision = change.revision
         self._newest.extend(entry.changes)
-        if any(verdict.code != VERDICT_OK for verdict in entry.verdicts):
+        if any(verdict.code != api.VERDICT_OK for verdict in entry.verdicts):
             self._to_compare = True
 
-    def compare(self, store: Store) -> None:
+    def compare_store(self, store: Store) -> None:
         """`store` has applied all that is known of the log."""
         if not self._to_compare:
             return
         self._to_compare = False
-        if store.revision != self._revision:
-            raise Violation(_NO_TRACES, f"revision {store.revision} instead of {self._revision}")
-        found = _by_id(store.snapshot(0, 0, ConfState()).rows)
+        if store.store_version != self._revision:
+            raise Violation(
+                _NO_TRACES, f"revision {store.store_version} instead of {self._revision}"
+            )
+        found = _by_id(store.snapshot(0, 0, api.ConfState()).rows)
         for table, rows in self._rows.items():
             if found[table] != rows:
-                raise Violation(_NO_TRACES, _difference(table, found[table], rows))
-        if list(found[TABLE_TASK]) != list(self._rows[TABLE_TASK]):
+                raise Violation(_NO_TRACES, _describe_diff(table, found[table], rows))
+        if list(found[api.TABLE_TASK]) != list(self._rows[api.TABLE_TASK]):
             raise Violation(_NO_TRACES, "tasks are not in the order in which they came in")
-        kept = [_place(change) for change in store.changes_kept()[-_CHANGES_COMPARED:]]
-        newest = [_place(change) for change in self._newest]
+        kept = [_change_key(change) for change in store.changes_kept()[-_CHANGES_COMPARED:]]
+        newest = [_change_key(change) for change in self._newest]
         both = min(len(kept), len(newest))
         if both and kept[-both:] != newest[-both:]:
             raise Violation(_NO_TRACES, "a watch would be told of changes that were not made")
@@ -77,7 +78,7 @@ class RefusalInvariants:
             self._indexes_checked += 1
             check_indexes(store)
 
-    def told(self, request_id: str, outcome: Outcome) -> None:
+    def check_answer(self, request_id: str, outcome: Outcome) -> None:
         """A client was answered."""
         if not isinstance(outcome, Refused) or outcome.whenever_asked:
             return
@@ -87,7 +88,7 @@ class RefusalInvariants:
                 f"{request_id} was refused: {outcome.message}",
             )
 
-    def told_again(self, request_id: str, first: Outcome, again: Outcome) -> None:
+    def check_repeat(self, request_id: str, first: Outcome, again: Outcome) -> None:
         """The same request came a second time, and was answered."""
         same = first == again
         if isinstance(first, Refused) and first.whenever_asked:
@@ -112,14 +113,14 @@ def _by_id(rows: Iterable[Sequence[StoreObject]]) -> _Rows:
     return {table: {row.id: row for row in rows} for table, rows in tables}
 
 
-def _difference(
-    table: Table.ValueType, found: dict[str, StoreObject], rows: dict[str, StoreObject]
+def _describe_diff(
+    table: api.Table.ValueType, found: dict[str, StoreObject], rows: dict[str, StoreObject]
 ) -> str:
     keys = [key for key in {**rows, **found} if found.get(key) != rows.get(key)]
-    return f"in {Table.Name(table)} {', '.join(keys[:3])} is not as the log's changes made it"
+    return f"in {api.Table.Name(table)} {', '.join(keys[:3])} is not as the log's changes made it"
 
 
-def _place(change: StoreChange) -> tuple[int, int, str]:
+def _change_key(change: StoreChange) -> tuple[int, int, str]:
     row = change.new if change.new is not None else change.old
     assert row is not None, "a change from nothing to nothing"
     return change.revision, change.table, row.id

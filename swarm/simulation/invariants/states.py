@@ -16,11 +16,11 @@ from swarm.manager.core.raft import Role
 if TYPE_CHECKING:
     from swarm.simulation.manager_host import ManagerHost
 
-_FAR = 8
+_LAG_MAX = 8
 _ROLES = {role: number for number, role in enumerate(Role)}
 
 # Role, term, last index, commit, applied, first index, voters, outgoing voters, learners.
-_Looks = tuple[int, int, int, int, int, int, int, int, int]
+_RaftState = tuple[int, int, int, int, int, int, int, int, int]
 
 
 class States:
@@ -28,13 +28,13 @@ class States:
 
     def __init__(self) -> None:
         self.seen: set[int] = set()
-        self._looks: dict[int, _Looks] = {}
+        self._looks: dict[int, _RaftState] = {}
 
-    def ended(self, host: ManagerHost) -> None:
+    def on_stop(self, host: ManagerHost) -> None:
         self._looks.pop(host.raft_id, None)
 
-    def handled(self, host: ManagerHost) -> None:
-        looks = _looks_of(host)
+    def on_turn(self, host: ManagerHost) -> None:
+        looks = _raft_state(host)
         if self._looks.get(host.raft_id) == looks:
             return
         self._looks[host.raft_id] = looks
@@ -42,12 +42,12 @@ class States:
         _, terms, lasts, commits, *_ = zip(*all_looks, strict=True)
         term, last, commit = max(terms), max(lasts), min(commits)
         self.seen.add(
-            hash(tuple(sorted([_situation(one, term, last, commit) for one in all_looks])))
+            hash(tuple(sorted([_relative_state(one, term, last, commit) for one in all_looks])))
             & 0xFFFFFFFF
         )
 
 
-def _looks_of(host: ManagerHost) -> _Looks:
+def _raft_state(host: ManagerHost) -> _RaftState:
     assert host.core is not None, "it has just handled an event"
     consensus = host.core.consensus
     raft, conf = consensus.node.raft, consensus.conf_state
@@ -65,14 +65,14 @@ def _looks_of(host: ManagerHost) -> _Looks:
     )
 
 
-def _situation(looks: _Looks, term: int, last: int, commit: int) -> tuple[int, ...]:
+def _relative_state(looks: _RaftState, term: int, last: int, commit: int) -> tuple[int, ...]:
     role, own_term, own_last, committed, applied, first, *config = looks
     return (
         role,
-        min(term - own_term, _FAR),
-        min(last - own_last, _FAR),
-        min(own_last - committed, _FAR),
-        min(committed - applied, _FAR),
+        min(term - own_term, _LAG_MAX),
+        min(last - own_last, _LAG_MAX),
+        min(own_last - committed, _LAG_MAX),
+        min(committed - applied, _LAG_MAX),
         int(first > commit + 1),
         *config,
     )

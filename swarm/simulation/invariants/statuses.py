@@ -4,10 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 
-from swarm.api.v1.dispatcher_pb2 import TaskStatusUpdate
-from swarm.api.v1.task_pb2 import Task, TaskStatus
+from swarm import api
 from swarm.manager.core.store import Store, StoreChange
-from swarm.simulation.trace_format import short, state
+from swarm.simulation.trace_format import short_id, state
 from swarm.simulation.violation import Violation
 from swarm.worker.core.state_machine import AgentCore
 
@@ -17,37 +16,37 @@ class StatusInvariants:
 
     def __init__(self) -> None:
         # All that the log has had of each task, oldest first.
-        self._statuses: dict[str, list[TaskStatus]] = {}
+        self._statuses: dict[str, list[api.TaskStatus]] = {}
 
-    def applied(self, changes: Sequence[StoreChange]) -> None:
+    def check_entry(self, changes: Sequence[StoreChange]) -> None:
         for change in changes:
-            if isinstance(change.new, Task):
+            if isinstance(change.new, api.Task):
                 self._statuses.setdefault(change.new.id, []).append(change.new.status)
-            elif isinstance(change.old, Task):
+            elif isinstance(change.old, api.Task):
                 del self._statuses[change.old.id]
 
-    def acknowledged(self, manager: str, updates: Iterable[TaskStatusUpdate]) -> None:
+    def check_acks(self, manager: str, updates: Iterable[api.TaskStatusUpdate]) -> None:
         """The manager lets an agent forget these."""
         for update in updates:
             stored = self._statuses.get(update.task_id, ())
-            if stored and not any(_includes(one, update.status) for one in reversed(stored)):
+            if stored and not any(_is_as_new(one, update.status) for one in reversed(stored)):
                 raise Violation(
                     "an acknowledged status is committed",
                     f"{manager} acknowledged {state(update.status.state)} of task "
-                    f"{short(update.task_id)}, the log has {state(stored[-1].state)}",
+                    f"{short_id(update.task_id)}, the log has {state(stored[-1].state)}",
                 )
 
 
-def unknown(name: str, core: AgentCore, store: Store) -> str | None:
+def status_problem(name: str, core: AgentCore, store: Store) -> str | None:
     """At rest: what the agent knows of a task and the store does not."""
     for life in core.tasks.values():
         task = store.task(life.id)
-        if task is not None and not _includes(task.status, life.status):
-            return f"{name} knows of task {short(life.id)} what the store does not"
+        if task is not None and not _is_as_new(task.status, life.status):
+            return f"{name} knows of task {short_id(life.id)} what the store does not"
     return None
 
 
-def _includes(stored: TaskStatus, told: TaskStatus) -> bool:
+def _is_as_new(stored: api.TaskStatus, told: api.TaskStatus) -> bool:
     """Return True if `stored` is as new as `told`: states only grow, and times within a state."""
     if stored.state != told.state:
         return stored.state > told.state

@@ -5,24 +5,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
 
-from swarm.api.v1.service_pb2 import (
-    RESTART_CONDITION_ANY,
-    UPDATE_FAILURE_ACTION_CONTINUE,
-    UPDATE_STATE_ROLLBACK_COMPLETED,
-    UPDATE_STATE_ROLLBACK_STARTED,
-    Service,
-    ServiceRevision,
-    ServiceSpec,
-    UpdateConfig,
-)
-from swarm.api.v1.task_pb2 import (
-    TASK_STATE_COMPLETE,
-    TASK_STATE_FAILED,
-    TASK_STATE_REJECTED,
-    TASK_STATE_RUNNING,
-    TASK_STATE_SHUTDOWN,
-    Task,
-)
+from swarm import api
 from swarm.manager.core.orchestrator.update_status import (
     config_of,
     in_progress,
@@ -30,26 +13,26 @@ from swarm.manager.core.orchestrator.update_status import (
     monitor_ns,
 )
 from swarm.manager.core.store import SlotKey, StoreChange, is_desired_running, slot_key
-from swarm.simulation.trace_format import short
+from swarm.simulation.trace_format import short_id
 from swarm.simulation.violation import Violation
 
-_ENDED_BY_ITSELF = (TASK_STATE_COMPLETE, TASK_STATE_FAILED, TASK_STATE_REJECTED)
+_ENDED_BY_ITSELF = (api.TASK_STATE_COMPLETE, api.TASK_STATE_FAILED, api.TASK_STATE_REJECTED)
 
 
 class UpdateInvariants:
     """Follows the log's changes once, whoever applies them first."""
 
     def __init__(self) -> None:
-        self._services: dict[str, Service] = {}
-        self._revisions: dict[tuple[str, int], ServiceRevision] = {}
+        self._services: dict[str, api.Service] = {}
+        self._revisions: dict[tuple[str, int], api.ServiceRevision] = {}
         # Tasks that are wanted, oldest first, per slot of each service.
-        self._wanted: dict[str, dict[SlotKey, dict[str, Task]]] = {}
+        self._wanted: dict[str, dict[SlotKey, dict[str, api.Task]]] = {}
         # By service: a failure that was not counted, as the decision that it is in ends the update.
         self._uncounted: dict[str, str] = {}
 
-    def applied(self, changes: Sequence[StoreChange]) -> None:
+    def check_entry(self, changes: Sequence[StoreChange]) -> None:
         for change in changes:
-            if isinstance(change.new, ServiceRevision):
+            if isinstance(change.new, api.ServiceRevision):
                 self._revisions[change.new.service_id, change.new.revision] = change.new
         # By entries, not by transactions: what makes room for a slot may come behind it.
         self._check_failures(changes)
@@ -57,27 +40,27 @@ class UpdateInvariants:
         before = {
             row.service_id: self._in_flux(row.service_id, at_ns)
             for change in changes
-            if isinstance(row := change.new or change.old, Task)
+            if isinstance(row := change.new or change.old, api.Task)
         }
-        self._take_in(changes)
-        made = {slot_key(c.new) for c in changes if c.old is None and isinstance(c.new, Task)}
+        self._track_changes(changes)
+        made = {slot_key(c.new) for c in changes if c.old is None and isinstance(c.new, api.Task)}
         self._check_parallelism(before, made, at_ns)
 
-    def _take_in(self, changes: Sequence[StoreChange]) -> None:
+    def _track_changes(self, changes: Sequence[StoreChange]) -> None:
         for change in changes:
             old, new = change.old, change.new
-            if isinstance(old, Service) and isinstance(new, Service):
+            if isinstance(old, api.Service) and isinstance(new, api.Service):
                 self._check_rollback(old, new)
                 self._check_uncounted(old, new)
-            if isinstance(old, Task) or isinstance(new, Task):
+            if isinstance(old, api.Task) or isinstance(new, api.Task):
                 self._note_task(_task(old), _task(new))
-            if isinstance(new, Service):
+            if isinstance(new, api.Service):
                 self._services[new.id] = new
-            elif isinstance(old, Service):
+            elif isinstance(old, api.Service):
                 self._services.pop(old.id, None)
                 self._uncounted.pop(old.id, None)
 
-    def _note_task(self, old: Task | None, new: Task | None) -> None:
+    def _note_task(self, old: api.Task | None, new: api.Task | None) -> None:
         task = new or old
         assert task is not None, "a change of a task"
         tasks = self._wanted.setdefault(task.service_id, {}).setdefault(slot_key(task), {})
@@ -94,7 +77,7 @@ class UpdateInvariants:
     ) -> None:
         for service_id, before in in_flux_before.items():
             slots = self._in_flux(service_id, at_ns)
-            config = self._config(service_id)
+            config = self._config_of(service_id)
             if self._has_surplus(service_id):
                 continue  # which slots go is not said yet
             # Not those that come back to the task of an earlier update.
@@ -104,13 +87,13 @@ class UpdateInvariants:
             if begun and config is not None and 0 < config.parallelism < len(counted):
                 raise Violation(
                     "an update takes no more than its parallelism down at once",
-                    f"{len(counted)} slots of {short(service_id)} are being updated, "
+                    f"{len(counted)} slots of {short_id(service_id)} are being updated, "
                     f"{config.parallelism} may be",
                 )
 
     def _in_flux(self, service_id: str, at_ns: int) -> list[SlotKey]:
         """Return slots whose newest task an update made, until it runs and the delay is over."""
-        service, config = self._services.get(service_id), self._config(service_id)
+        service, config = self._services.get(service_id), self._config_of(service_id)
         if service is None or config is None:
             return []
         newest = {
@@ -124,38 +107,42 @@ class UpdateInvariants:
             if task.by_update
             and task.revision == service.task_revision
             and (
-                task.status.state < TASK_STATE_RUNNING
+                task.status.state < api.TASK_STATE_RUNNING
                 or task.running_at_ns <= at_ns < task.running_at_ns + config.delay_ns
             )
         ]
 
     def _has_surplus(self, service_id: str) -> bool:
         service = self._services.get(service_id)
-        spec = self._spec(service_id, service.revision) if service is not None else ServiceSpec()
+        spec = (
+            self._spec_of(service_id, service.revision)
+            if service is not None
+            else api.ServiceSpec()
+        )
         there = sum(1 for tasks in self._wanted.get(service_id, {}).values() if tasks)
         return there > spec.replicated.replicas
 
-    def _config(self, service_id: str) -> UpdateConfig | None:
+    def _config_of(self, service_id: str) -> api.UpdateConfig | None:
         service = self._services.get(service_id)
         if service is None:
             return None
-        return config_of(service, self._spec(service_id, service.revision))
+        return config_of(service, self._spec_of(service_id, service.revision))
 
     def _check_failures(self, changes: Sequence[StoreChange]) -> None:
-        rows = {c.new.id: c.new for c in changes if isinstance(c.new, Service)}
+        rows = {c.new.id: c.new for c in changes if isinstance(c.new, api.Service)}
         for change in changes:
             old, new = change.old, change.new
-            if not isinstance(old, Task) or not isinstance(new, Task):
+            if not isinstance(old, api.Task) or not isinstance(new, api.Task):
                 continue
             service = self._services.get(new.service_id)
             if service is None or not self._is_failure(service, old, new):
                 continue
             after = rows.get(service.id, service)
             if after.revision == service.revision and after.update == service.update:
-                detail = f"task {short(new.id)} of {service.name} r{new.revision}"
+                detail = f"task {short_id(new.id)} of {service.name} r{new.revision}"
                 self._uncounted.setdefault(service.id, detail)
 
-    def _check_uncounted(self, old: Service, new: Service) -> None:
+    def _check_uncounted(self, old: api.Service, new: api.Service) -> None:
         """A decision may take several entries: the one that ends the update comes behind."""
         if new.revision == old.revision and new.update == old.update:
             return
@@ -163,9 +150,9 @@ class UpdateInvariants:
         if detail is not None and new.revision == old.revision and not is_paused(new):
             raise Violation("a failure that an update watches for is counted", detail)
 
-    def _is_failure(self, service: Service, old: Task, new: Task) -> bool:
+    def _is_failure(self, service: api.Service, old: api.Task, new: api.Task) -> bool:
         """Is it given up now, having ended by itself while an update watched it?"""
-        spec = self._spec(service.id, service.revision)
+        spec = self._spec_of(service.id, service.revision)
         config = config_of(service, spec)
         ran_ns = old.meta.updated_at_ns - old.running_at_ns
         return (
@@ -173,36 +160,36 @@ class UpdateInvariants:
             and old.revision == service.task_revision
             and spec.HasField("replicated")
             and in_progress(service)
-            and config.failure_action != UPDATE_FAILURE_ACTION_CONTINUE
+            and config.failure_action != api.UPDATE_FAILURE_ACTION_CONTINUE
             and old.status.state in _ENDED_BY_ITSELF
             # What is to run once, and does, is none.
             and (
-                old.status.state != TASK_STATE_COMPLETE
-                or spec.task.restart.condition == RESTART_CONDITION_ANY
+                old.status.state != api.TASK_STATE_COMPLETE
+                or spec.task.restart.condition == api.RESTART_CONDITION_ANY
             )
             and is_desired_running(old)
-            and new.desired_state == TASK_STATE_SHUTDOWN
+            and new.desired_state == api.TASK_STATE_SHUTDOWN
             and (not old.running_at_ns or ran_ns <= monitor_ns(config))
         )
 
-    def _check_rollback(self, old: Service, new: Service) -> None:
+    def _check_rollback(self, old: api.Service, new: api.Service) -> None:
         state, before = new.update.state, old.update.state
-        if state == UPDATE_STATE_ROLLBACK_COMPLETED and old.revision != new.revision:
+        if state == api.UPDATE_STATE_ROLLBACK_COMPLETED and old.revision != new.revision:
             raise Violation("a rollback ends at the old spec", f"{new.name} went on to another")
-        if state != UPDATE_STATE_ROLLBACK_STARTED or new.revision == old.revision:
+        if state != api.UPDATE_STATE_ROLLBACK_STARTED or new.revision == old.revision:
             return
         row = self._revisions[new.id, new.revision]
-        if row.spec != self._spec(new.id, old.previous_revision):
+        if row.spec != self._spec_of(new.id, old.previous_revision):
             raise Violation(
                 "a rollback ends at the old spec",
                 f"{new.name} r{new.revision} is not as r{old.previous_revision} was",
             )
-        if row.who == "reconciler" and before == UPDATE_STATE_ROLLBACK_STARTED:
+        if row.who == "reconciler" and before == api.UPDATE_STATE_ROLLBACK_STARTED:
             raise Violation("a rollback is never rolled back", f"{new.name} r{new.revision}")
 
-    def _spec(self, service_id: str, revision: int) -> ServiceSpec:
+    def _spec_of(self, service_id: str, revision: int) -> api.ServiceSpec:
         return self._revisions[service_id, revision].spec
 
 
-def _task(row: object) -> Task | None:
-    return row if isinstance(row, Task) else None
+def _task(row: object) -> api.Task | None:
+    return row if isinstance(row, api.Task) else None

@@ -4,9 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from swarm.api.v1.node_pb2 import Node
-from swarm.api.v1.service_pb2 import MOUNT_TYPE_VOLUME, ServiceRevision
-from swarm.api.v1.task_pb2 import TASK_STATE_ASSIGNED, Task
+from swarm import api
 from swarm.manager.core.store import (
     SlotKey,
     Store,
@@ -15,7 +13,7 @@ from swarm.manager.core.store import (
     is_terminal,
     slot_key,
 )
-from swarm.simulation.trace_format import short
+from swarm.simulation.trace_format import short_id
 from swarm.simulation.violation import Violation
 
 
@@ -28,39 +26,39 @@ class VolumeInvariants:
 
     def __init__(self) -> None:
         self._sources: dict[tuple[str, int], list[str]] = {}
-        self._rows: dict[str, list[Node]] = {}
-        self._slots: dict[SlotKey, dict[str, Task]] = {}
+        self._rows: dict[str, list[api.Node]] = {}
+        self._slots: dict[SlotKey, dict[str, api.Task]] = {}
 
     def begin(self, store: Store) -> None:
         for node in store.nodes():
             self._rows[node.id] = [node]
 
-    def refused(self, node: Node) -> None:
+    def refused(self, node: api.Node) -> None:
         """Take a row that a leader knew, and could not store."""
         self._rows[node.id] = [*self._rows.get(node.id, ())[:1], node]
 
-    def applied(self, changes: Sequence[StoreChange]) -> None:
-        placed: list[Task] = []
+    def check_entry(self, changes: Sequence[StoreChange]) -> None:
+        placed: list[api.Task] = []
         for change in changes:
             old, new = change.old, change.new
-            if isinstance(new, ServiceRevision):
+            if isinstance(new, api.ServiceRevision):
                 mounts = new.spec.task.container.mounts
-                sources = [m.source for m in mounts if m.type == MOUNT_TYPE_VOLUME]
+                sources = [m.source for m in mounts if m.type == api.MOUNT_TYPE_VOLUME]
                 self._sources[new.service_id, new.revision] = sources
-            elif isinstance(new, Node):
+            elif isinstance(new, api.Node):
                 self._rows[new.id] = [new, *self._rows.get(new.id, ())][:2]
-            elif isinstance(old, Node):
+            elif isinstance(old, api.Node):
                 self._rows.pop(old.id, None)
-            elif isinstance(new, Task):
+            elif isinstance(new, api.Task):
                 self._slots.setdefault(slot_key(new), {})[new.id] = new
-                if new.status.state >= TASK_STATE_ASSIGNED and not _had_node(old):
+                if new.status.state >= api.TASK_STATE_ASSIGNED and not _had_node(old):
                     placed.append(new)
-            elif isinstance(old, Task):
+            elif isinstance(old, api.Task):
                 self._slots[slot_key(old)].pop(old.id, None)
         for task in placed:
-            self._check(task)
+            self._check_placed(task)
 
-    def _check(self, task: Task) -> None:
+    def _check_placed(self, task: api.Task) -> None:
         if not task.slot:
             return
         for name in self._volumes_of(task):
@@ -75,17 +73,19 @@ class VolumeInvariants:
             if own and not (is_back and self._any_has(task.node_id, name)):
                 raise Violation(
                     "a task goes back to its volume",
-                    f"task {short(task.id)} of {task.service_name} went to {task.node_id}, and its "
+                    f"task {short_id(task.id)} of {task.service_name} went to {task.node_id}, and its "
                     f"volume {name} is on {', '.join(sorted(own))}",
                 )
             if known and not self._may_find(task, name, known, earlier):
                 raise Violation(
                     "no task starts with an empty volume while one with data is known",
-                    f"task {short(task.id)} of {task.service_name} went to {task.node_id}, and "
+                    f"task {short_id(task.id)} of {task.service_name} went to {task.node_id}, and "
                     f"volume {name} is on {', '.join(sorted(known))}",
                 )
 
-    def _may_find(self, task: Task, name: str, known: set[str], earlier: Sequence[Task]) -> bool:
+    def _may_find(
+        self, task: api.Task, name: str, known: set[str], earlier: Sequence[api.Task]
+    ) -> bool:
         if self._any_has(task.node_id, name):
             return True
         if any(other.node_id == task.node_id for other in earlier):
@@ -108,9 +108,9 @@ class VolumeInvariants:
         return not earlier and known <= siblings
 
     def _any_has(self, node_id: str, name: str) -> bool:
-        return any(_has(row, name) for row in self._rows.get(node_id, ()))
+        return any(_has_volume(row, name) for row in self._rows.get(node_id, ()))
 
-    def _volumes_of(self, task: Task) -> set[str]:
+    def _volumes_of(self, task: api.Task) -> set[str]:
         """Return the names of the task's volumes, as far as they are known."""
         sources = self._sources.get((task.service_id, task.revision), ())
         named = {source.replace("{{.Task.Slot}}", str(task.slot)) for source in sources if source}
@@ -125,14 +125,16 @@ class VolumeInvariants:
 
 def _had_node(task: object) -> bool:
     return (
-        isinstance(task, Task) and task.status.state >= TASK_STATE_ASSIGNED and task.node_id != ""
+        isinstance(task, api.Task)
+        and task.status.state >= api.TASK_STATE_ASSIGNED
+        and task.node_id != ""
     )
 
 
-def _has(row: Node, name: str) -> bool:
+def _has_volume(row: api.Node, name: str) -> bool:
     volumes = {volume.name for volume in row.description.volumes}
     return name in volumes and name not in row.abandoned_volumes
 
 
-def _all_have(rows: Sequence[Node], name: str) -> bool:
-    return bool(rows) and all(_has(row, name) for row in rows)
+def _all_have(rows: Sequence[api.Node], name: str) -> bool:
+    return bool(rows) and all(_has_volume(row, name) for row in rows)

@@ -5,15 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any
 
-from swarm.api.v1.dispatcher_pb2 import TaskStatusUpdate
-from swarm.api.v1.task_pb2 import (
-    TASK_STATE_ASSIGNED,
-    TASK_STATE_READY,
-    TASK_STATE_RUNNING,
-    TASK_STATE_STARTING,
-    Task,
-    TaskStatus,
-)
+from swarm import api
 from swarm.manager.core.dispatcher.reports import Reported, Reports, supersedes
 from swarm.manager.core.dispatcher.sessions import Sessions
 from swarm.manager.core.store import View
@@ -32,7 +24,7 @@ def _missing_started_again() -> list[Patch]:
     missing = TaskStateMachine._missing
 
     def again(self: TaskStateMachine, now_ns: int) -> None:
-        if self.status.state < TASK_STATE_RUNNING:
+        if self.status.state < api.TASK_STATE_RUNNING:
             self.phase = Phase.NEW
         else:
             missing(self, now_ns)
@@ -45,11 +37,11 @@ def _start_not_saved() -> list[Patch]:
     row = TaskStateMachine.row
 
     def without(self: TaskStateMachine) -> bytes:
-        if self.status.state != TASK_STATE_STARTING:
+        if self.status.state != api.TASK_STATE_STARTING:
             return row(self)
-        task = Task()
+        task = api.Task()
         task.CopyFrom(self.task)
-        task.status.state = TASK_STATE_READY
+        task.status.state = api.TASK_STATE_READY
         return task.SerializeToString()
 
     return [(TaskStateMachine, "row", without)]
@@ -60,7 +52,7 @@ def _ended_taken_for_created() -> list[Patch]:
     compared = TaskStateMachine._compared
 
     def again(self: TaskStateMachine, found: Found | None, now_ns: int) -> None:
-        is_new = self.phase is Phase.UNKNOWN and self.status.state < TASK_STATE_RUNNING
+        is_new = self.phase is Phase.UNKNOWN and self.status.state < api.TASK_STATE_RUNNING
         if found is not None and found.state is ContainerState.EXITED and is_new:
             self.phase = Phase.CREATED
         else:
@@ -74,15 +66,15 @@ def _assigned_anew() -> list[Patch]:
     not know yet that it has ended."""
     take = AgentCore._take_task
 
-    def anew(self: AgentCore, task: Task, now: float, now_ns: int, *, complete: bool) -> None:
-        life = self._lives.get(task.id)
+    def anew(self: AgentCore, task: api.Task, now: float, now_ns: int, *, complete: bool) -> None:
+        life = self._tasks.get(task.id)
         if (
             life is not None
             and complete
             and life.phase is Phase.ENDED
-            and TASK_STATE_ASSIGNED <= task.status.state <= TASK_STATE_RUNNING
+            and api.TASK_STATE_ASSIGNED <= task.status.state <= api.TASK_STATE_RUNNING
         ):
-            del self._lives[task.id]
+            del self._tasks[task.id]
         take(self, task, now, now_ns, complete=complete)
 
     return [(AgentCore, "_take_task", anew)]
@@ -90,20 +82,20 @@ def _assigned_anew() -> list[Patch]:
 
 def _acknowledged_on_receipt() -> list[Patch]:
     """A status is acknowledged as soon as a manager has it."""
-    take = Reports.take
+    take = Reports.ingest_statuses
 
-    def at_once(self: Reports, updates: Iterable[TaskStatusUpdate], view: View) -> Reported:
+    def at_once(self: Reports, updates: Iterable[api.TaskStatusUpdate], view: View) -> Reported:
         reported = take(self, updates, view)
         self.acks.extend(reported.relay)
         return reported
 
-    return [(Reports, "take", at_once)]
+    return [(Reports, "ingest_statuses", at_once)]
 
 
 def _acknowledged_on_change() -> list[Patch]:
     """Any change of a task acknowledges what its agent said last."""
 
-    def task_changed(self: Reports, task_id: str, task: Task | None) -> bool:
+    def task_changed(self: Reports, task_id: str, task: api.Task | None) -> bool:
         del task
         update = self.waiting.pop(task_id, None)
         if update is not None:
@@ -116,7 +108,7 @@ def _acknowledged_on_change() -> list[Patch]:
 def _acknowledged_by_state() -> list[Patch]:
     """A status counts as stored if the state is, whatever else it says."""
 
-    def by_state(task: Task, status: TaskStatus) -> bool:
+    def by_state(task: api.Task, status: api.TaskStatus) -> bool:
         return task.status.state >= status.state
 
     return everywhere(supersedes, by_state)
@@ -137,7 +129,7 @@ def _acknowledged_when_relayed() -> list[Patch]:
 def _any_acknowledgement_counts() -> list[Patch]:
     """An agent takes the acknowledgement of an earlier status for that of the newest."""
 
-    def acknowledge(self: Outbox, updates: Iterable[TaskStatusUpdate]) -> None:
+    def acknowledge(self: Outbox, updates: Iterable[api.TaskStatusUpdate]) -> None:
         for update in updates:
             self.discard(update.task_id)
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from swarm.api.v1.raft_pb2 import ENTRY_CONF_CHANGE, MSG_PRE_VOTE, ConfChange, Message
+from swarm import api
 from swarm.manager.core import effects as fx
 from swarm.manager.core.consensus import Consensus
 from swarm.manager.core.raft import RawNode, Ready, Role
@@ -97,7 +97,7 @@ def _stale_reads() -> list[Patch]:
     def read(self: Consensus, token: int) -> None:
         self._reads._confirmed.append((0, [token]))  # noqa: SLF001  # pyright: ignore
 
-    return [(Consensus, "read", read)]
+    return [(Consensus, "request_read", read)]
 
 
 def _learner_counts() -> list[Patch]:
@@ -127,9 +127,9 @@ def _counts_itself_early() -> list[Patch]:
 def _pre_vote_clears_vote() -> list[Patch]:
     """Who grants a pre-vote forgets whom it has voted for (canonical/raft#196)."""
 
-    def handle(raft: Raft, message: Message) -> None:
+    def handle(raft: Raft, message: api.Message) -> None:
         handle_vote_request(raft, message)
-        if message.type == MSG_PRE_VOTE:
+        if message.type == api.MSG_PRE_VOTE:
             raft.vote = NOBODY
 
     return everywhere(handle_vote_request, handle)
@@ -138,15 +138,15 @@ def _pre_vote_clears_vote() -> list[Patch]:
 def _config_on_append() -> list[Patch]:
     """A change of the members is in force when it is appended, however it ends, with no joint
     configuration between."""
-    write = Consensus._write  # noqa: SLF001  # pyright: ignore[reportPrivateUsage]
+    write = Consensus._persist_ready  # noqa: SLF001  # pyright: ignore[reportPrivateUsage]
 
     def early(self: Consensus, ready: Ready, now: float, out: list[fx.Effect]) -> None:
         write(self, ready, now, out)
         for entry in ready.entries:
-            if entry.type == ENTRY_CONF_CHANGE:
-                self.node.apply_conf_change(ConfChange.FromString(entry.data))
+            if entry.type == api.ENTRY_CONF_CHANGE:
+                self.node.apply_conf_change(api.ConfChange.FromString(entry.data))
 
-    return [(Consensus, "_write", early)]
+    return [(Consensus, "_persist_ready", early)]
 
 
 MAKERS: dict[str, Maker] = {

@@ -4,11 +4,10 @@ from __future__ import annotations
 
 from typing import Any
 
-from swarm.api.v1.service_pb2 import Service, ServiceSpec, UpdateConfig
-from swarm.api.v1.task_pb2 import TASK_STATE_RUNNING, Task
+from swarm import api
 from swarm.manager.core.orchestrator import expiry, slot, update_status
-from swarm.manager.core.orchestrator.update import Rollouts, in_flux_until_ns
-from swarm.manager.core.orchestrator.work import Work
+from swarm.manager.core.orchestrator.update import Rollouts, updating_until_ns
+from swarm.manager.core.orchestrator.work import PassContext
 from swarm.simulation.mutants.patches import Maker, Patch, everywhere
 from swarm.worker.core.task import TaskStateMachine
 
@@ -21,58 +20,60 @@ _SECOND_NS = 1_000_000_000
 def _update_delay_from_creation() -> list[Patch]:
     """The delay between an update's tasks begins when a task is made, not when it runs."""
 
-    def until(made: Task, config: UpdateConfig) -> int | None:
-        if made.status.state < TASK_STATE_RUNNING:
+    def until(made: api.Task, config: api.UpdateConfig) -> int | None:
+        if made.status.state < api.TASK_STATE_RUNNING:
             return None
         return made.meta.created_at_ns + config.delay_ns
 
-    return everywhere(in_flux_until_ns, until)
+    return everywhere(updating_until_ns, until)
 
 
 def _update_delay_by_worker() -> list[Patch]:
     """The delay between an update's tasks is counted from what the worker's clock said."""
 
-    def until(made: Task, config: UpdateConfig) -> int | None:
-        if made.status.state < TASK_STATE_RUNNING:
+    def until(made: api.Task, config: api.UpdateConfig) -> int | None:
+        if made.status.state < api.TASK_STATE_RUNNING:
             return None
         return made.status.timestamp_ns + config.delay_ns
 
-    return everywhere(in_flux_until_ns, until)
+    return everywhere(updating_until_ns, until)
 
 
 def _monitor_from_begin() -> list[Patch]:
     """An update is watched from its begin on, not from when its last task runs."""
 
-    def is_over(self: Rollouts, work: Work, service: Service, spec: ServiceSpec) -> bool:
+    def is_over(
+        self: Rollouts, work: PassContext, service: api.Service, spec: api.ServiceSpec
+    ) -> bool:
         if not update_status.in_progress(service):
             return True
         watched_ns = update_status.monitor_ns(update_status.config_of(service, spec))
         at_ns = service.update.started_at_ns + watched_ns
         if work.now_ns < self._complete_at.setdefault(service.id, at_ns):
             return False
-        update_status.complete(work, service)
+        update_status.complete_update(work, service)
         return True
 
-    return [(Rollouts, "_is_over", is_over)]
+    return [(Rollouts, "_complete_if_due", is_over)]
 
 
 def _restart_delay_from_start() -> list[Patch]:
     """The delay before a restart begins when the task that ended was started."""
-    follow = slot.follow_ended
+    follow = slot.restart_task
 
-    def early(work: Work, service: Service, key: Any, old: Task) -> None:
+    def early(work: PassContext, service: api.Service, key: Any, old: api.Task) -> None:
         now_ns = work.now_ns
         work.now_ns = old.running_at_ns or now_ns
         follow(work, service, key, old)
         work.now_ns = now_ns
 
-    return [(slot, "follow_ended", early)]
+    return [(slot, "restart_task", early)]
 
 
 def _restart_delay_in_seconds() -> list[Patch]:
     """Whole seconds are compared to see whether a restart's delay is over."""
 
-    def is_delayed(work: Work, task: Task) -> bool:
+    def is_delayed(work: PassContext, task: api.Task) -> bool:
         return work.now_ns // _SECOND_NS < task.start_after_ns // _SECOND_NS
 
     return [(slot, "_is_delayed", is_delayed)]
@@ -80,13 +81,13 @@ def _restart_delay_in_seconds() -> list[Patch]:
 
 def _run_goes_by_creation() -> list[Patch]:
     """How long a run stays is counted from when its task was made."""
-    over_since = expiry._over_since_ns
+    over_since = expiry._finished_at_ns
 
     def created(work: Any, service: Any, spec: Any, tasks: Any) -> int | None:
         over_ns = over_since(work, service, spec, tasks)
         return tasks[-1].meta.created_at_ns if over_ns and tasks else over_ns
 
-    return [(expiry, "_over_since_ns", created)]
+    return [(expiry, "_finished_at_ns", created)]
 
 
 def _grace_from_start() -> list[Patch]:

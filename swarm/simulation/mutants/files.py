@@ -4,13 +4,11 @@ from __future__ import annotations
 
 from typing import Any
 
-from swarm.api.v1.service_pb2 import UPDATE_STATE_UPDATING, Service
-from swarm.api.v1.store_pb2 import TABLE_IMAGE
-from swarm.api.v1.task_pb2 import Task
+from swarm import api
 from swarm.manager.core.dispatcher.dependencies import SentDependencies, needed_by
 from swarm.manager.core.store import View
 from swarm.manager.core.store.naming_index import revisions_in_use
-from swarm.manager.core.store.settling import Settling
+from swarm.manager.core.store.settling import DirtyServices
 from swarm.manager.core.store.tables import Tables
 from swarm.simulation.mutants.patches import Maker, Patch, everywhere
 
@@ -22,7 +20,7 @@ def secret_kept() -> list[Patch]:
         del self
         return [], [], []
 
-    return [(SentDependencies, "withdrawn", withdrawn)]
+    return [(SentDependencies, "withdraw_unused", withdrawn)]
 
 
 def secret_in_use_goes() -> list[Patch]:
@@ -38,8 +36,8 @@ def secret_in_use_goes() -> list[Patch]:
 def secrets_of_paused_update() -> list[Patch]:
     """What a paused update may go back to counts as unused."""
 
-    def in_use(table: Any, service: Service) -> tuple[int, ...]:
-        if table == TABLE_IMAGE or service.update.state == UPDATE_STATE_UPDATING:
+    def in_use(table: Any, service: api.Service) -> tuple[int, ...]:
+        if table == api.TABLE_IMAGE or service.update.state == api.UPDATE_STATE_UPDATING:
             return service.revision, service.previous_revision
         return (service.revision,)
 
@@ -52,26 +50,26 @@ def secrets_of_old_tasks() -> list[Patch]:
     def wants(*_: Any) -> bool:
         return False
 
-    return [(Settling, "wants", wants)]
+    return [(DirtyServices, "has_desired_tasks", wants)]
 
 
 def secrets_of_history() -> list[Patch]:
     """A secret counts as used as long as history keeps a task that had it."""
 
-    def wants(self: Settling, service_id: str, revision: int) -> bool:
-        return self.uses(service_id, revision) > 0
+    def wants(self: DirtyServices, service_id: str, revision: int) -> bool:
+        return self.revision_uses(service_id, revision) > 0
 
-    return [(Settling, "wants", wants)]
+    return [(DirtyServices, "has_desired_tasks", wants)]
 
 
 def secrets_of_newest_spec() -> list[Patch]:
     """A node is given what the service's newest spec names, whatever its task runs."""
 
-    def needed(task: Task | None, view: View) -> Any:
+    def needed(task: api.Task | None, view: View) -> Any:
         service = view.service(task.service_id) if task is not None else None
         if task is None or service is None:
             return needed_by(task, view)
-        newest = Task()
+        newest = api.Task()
         newest.CopyFrom(task)
         newest.revision = service.task_revision
         return needed_by(newest, view)
@@ -81,7 +79,7 @@ def secrets_of_newest_spec() -> list[Patch]:
 
 def secret_goes_with_first() -> list[Patch]:
     """When one of a node's tasks needs a secret no more, it is withdrawn from all of them."""
-    put = SentDependencies.put
+    put = SentDependencies.set_needs
 
     def first(self: Any, task_id: str, needed: Any) -> None:
         gone = set(self._needs.get(task_id, ())) - set(needed)
@@ -90,7 +88,7 @@ def secret_goes_with_first() -> list[Patch]:
             for user in self._users.pop(key, {}):
                 self._needs[user] = tuple(k for k in self._needs[user] if k != key)
 
-    return [(SentDependencies, "put", first)]
+    return [(SentDependencies, "set_needs", first)]
 
 
 MAKERS: dict[str, Maker] = {

@@ -22,7 +22,7 @@ def _ingress_of_removed() -> list[Patch]:
 
     def refresh(self: IngressTable, view: View) -> None:
         for service_id in self._dirty:
-            entry, old = ingress._entry(service_id, view), self._entries.get(service_id)
+            entry, old = ingress._build_entry(service_id, view), self._entries.get(service_id)
             if not (entry.ports or entry.names):
                 self._entries.pop(service_id, None)
             elif old is None or old[1] != entry:
@@ -41,20 +41,20 @@ def _ingress_of_first_endpoints() -> list[Patch]:
         return _serves(old) == _serves(new)
 
     def _serves(task: Any) -> bool:
-        return task is not None and ingress._serves(task)
+        return task is not None and ingress._is_backend(task)
 
     return [(ingress, "_same_backend", same)]
 
 
 def _ingress_of_old_snapshot() -> list[Patch]:
     """A manager that was sent a snapshot goes on with the table of before."""
-    restored = Sessions.restored
+    restored = Sessions.store_restored
 
     def keep(self: Sessions, view: View, now: float) -> None:
         restored(self, view, now)
         self._started = True
 
-    return [(Sessions, "restored", keep)]
+    return [(Sessions, "store_restored", keep)]
 
 
 def _ingress_added_to_old() -> list[Patch]:
@@ -71,13 +71,13 @@ def _ingress_added_to_old() -> list[Patch]:
 
 def _ingress_misses_newest() -> list[Patch]:
     """Of several entries that changed, a session that has an older table gets one."""
-    since = IngressTable.since
+    since = IngressTable.entries_since
 
     def newest(self: IngressTable, number: int) -> Iterable[Any]:
         entries = list(since(self, number))
         return entries[:1] if number else entries
 
-    return [(IngressTable, "since", newest)]
+    return [(IngressTable, "entries_since", newest)]
 
 
 MAKERS: dict[str, Maker] = {

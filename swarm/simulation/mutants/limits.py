@@ -19,7 +19,7 @@ def _node_says_anything() -> list[Patch]:
     def limit(self: Intake, node_id: str, message: Message, now: float) -> None:
         del self, node_id, message, now
 
-    return [(Intake, "limit", limit)]
+    return [(Intake, "enforce_limits", limit)]
 
 
 def _times_overflow() -> list[Patch]:
@@ -31,7 +31,7 @@ def _times_overflow() -> list[Patch]:
     def later(at_ns: int, by_ns: int) -> int:
         return at_ns + by_ns
 
-    return [(hostile, "accepted", accepted), *everywhere(limits.later, later)]
+    return [(hostile, "check_request", accepted), *everywhere(limits.time_after, later)]
 
 
 def _log_counted_in_entries() -> list[Patch]:
@@ -41,7 +41,7 @@ def _log_counted_in_entries() -> list[Patch]:
         del self, after, to
         return 0
 
-    return [(MemoryStorage, "size", size)]
+    return [(MemoryStorage, "size_between", size)]
 
 
 MAKERS: dict[str, Maker] = {

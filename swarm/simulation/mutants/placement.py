@@ -6,21 +6,18 @@ import dataclasses
 from collections.abc import Callable, Iterable
 from typing import Any
 
-from swarm.api.v1.node_pb2 import Node
-from swarm.api.v1.service_pb2 import ServiceSpec
-from swarm.api.v1.task_pb2 import TASK_STATE_ASSIGNED, TASK_STATE_RUNNING
-from swarm.api.v1.types_pb2 import GenericResource
+from swarm import api
 from swarm.manager.core.orchestrator import carried
 from swarm.manager.core.orchestrator import node as nodes
 from swarm.manager.core.orchestrator.carried import keep_in_place
 from swarm.manager.core.scheduler.demand import Demand, demand_of
-from swarm.manager.core.scheduler.excess import in_excess
+from swarm.manager.core.scheduler.excess import excess_tasks
 from swarm.manager.core.scheduler.nodes import NodeInfo
 from swarm.simulation.mutants.patches import Maker, Patch, everywhere
 
 
-def without(**fields: Any) -> Callable[[ServiceSpec | None], Demand]:
-    def demand(spec: ServiceSpec | None) -> Demand:
+def without(**fields: Any) -> Callable[[api.ServiceSpec | None], Demand]:
+    def demand(spec: api.ServiceSpec | None) -> Demand:
         return dataclasses.replace(demand_of(spec), **fields)
 
     return demand
@@ -44,17 +41,17 @@ def generic_ignored() -> list[Patch]:
 def name_given_twice() -> list[Patch]:
     """Who has which of a node's named resources is not kept."""
 
-    def forget(self: NodeInfo, task_id: str, assigned: Iterable[GenericResource]) -> None:
+    def forget(self: NodeInfo, task_id: str, assigned: Iterable[api.GenericResource]) -> None:
         del self, task_id, assigned
 
-    return [(NodeInfo, "hold", forget)]
+    return [(NodeInfo, "hold_generic", forget)]
 
 
 def drain_leaves_tasks() -> list[Patch]:
     """What runs on a node stays, though the node is drained."""
 
-    def keeps_tasks(node: Node | None, demand: Demand) -> bool:
-        return node is not None and demand.suits(node)
+    def keeps_tasks(node: api.Node | None, demand: Demand) -> bool:
+        return node is not None and demand.allows_node(node)
 
     return [(nodes, "keeps_tasks", keeps_tasks)]
 
@@ -65,7 +62,7 @@ def excess_stays() -> list[Patch]:
     def nothing(*_: Any) -> frozenset[str]:
         return frozenset()
 
-    return everywhere(in_excess, nothing)
+    return everywhere(excess_tasks, nothing)
 
 
 def placement_replaces_all() -> list[Patch]:
@@ -82,10 +79,10 @@ def carried_anywhere() -> list[Patch]:
     """An update of the placement alone leaves every task where it is."""
 
     def may_stay(work: Any, service: Any, task: Any) -> bool:
-        runs = TASK_STATE_ASSIGNED <= task.status.state <= TASK_STATE_RUNNING
-        return runs and work.differ_in_placement_alone(service, task)
+        runs = api.TASK_STATE_ASSIGNED <= task.status.state <= api.TASK_STATE_RUNNING
+        return runs and work.only_placement_differs(service, task)
 
-    return [(carried, "_may_stay", may_stay)]
+    return [(carried, "_fits_new_placement", may_stay)]
 
 
 MAKERS: dict[str, Maker] = {

@@ -15,7 +15,7 @@ def half_decided() -> list[Patch]:
     def undo(*_: Any) -> None:
         return
 
-    return [(Draft, "undo", undo)]
+    return [(Draft, "undo_changes", undo)]
 
 
 def quarantine_for_good() -> list[Patch]:

@@ -6,13 +6,12 @@ import dataclasses
 from collections.abc import Iterable
 from typing import Any
 
-from swarm.api.v1.service_pb2 import ServiceSpec
-from swarm.api.v1.task_pb2 import Task, TaskStatus
+from swarm import api
 from swarm.manager.core import effects as fx
 from swarm.manager.core.consensus import Consensus
 from swarm.manager.core.dispatcher.reports import supersedes
 from swarm.manager.core.leadership import Leadership
-from swarm.manager.core.orchestrator.work import Work
+from swarm.manager.core.orchestrator.work import PassContext
 from swarm.manager.core.scheduler.demand import Demand, demand_of
 from swarm.manager.core.state_machine import ManagerCore
 from swarm.manager.core.store import Store
@@ -24,16 +23,16 @@ from swarm.simulation.mutants.patches import Maker, Patch, everywhere
 
 def _double_slot() -> list[Patch]:
     """A slot's task is made twice now and then."""
-    create = Work.create
+    create = PassContext.create_task
     made = [0]
 
-    def twice(self: Work, *args: Any, **named: Any) -> Any:
+    def twice(self: PassContext, *args: Any, **named: Any) -> Any:
         made[0] += 1
         if made[0] % 10 == 0:
             create(self, *args, **named)
         return create(self, *args, **named)
 
-    return [(Work, "create", twice)]
+    return [(PassContext, "create_task", twice)]
 
 
 def _request_twice() -> list[Patch]:
@@ -47,7 +46,7 @@ def _request_twice() -> list[Patch]:
 
 def _restore_merges() -> list[Patch]:
     """A snapshot's rows are added to those that are there (jgroups-raft#301)."""
-    restore = Consensus._restore  # noqa: SLF001  # pyright: ignore
+    restore = Consensus._restore_snapshot  # noqa: SLF001  # pyright: ignore
 
     def merge(self: Consensus, snapshot: Any, out: list[fx.Effect]) -> None:
         old = self.store
@@ -56,9 +55,9 @@ def _restore_merges() -> list[Patch]:
             mine = self.store._rows[table]  # noqa: SLF001  # pyright: ignore
             for key, row in old._rows[table].items():  # noqa: SLF001  # pyright: ignore
                 if key not in mine:
-                    self.store.load(table, row)
+                    self.store.load_row(table, row)
 
-    return [(Consensus, "_restore", merge)]
+    return [(Consensus, "_restore_snapshot", merge)]
 
 
 def _reconciler_outlives_term() -> list[Patch]:
@@ -67,7 +66,7 @@ def _reconciler_outlives_term() -> list[Patch]:
 
     def follow(self: Any, now: float, now_ns: int, out: list[fx.Effect], users_first: bool) -> None:
         del users_first
-        self._note_leader(out)
+        self._track_leader(out)
         if self._leadership is None:
             if self.is_leader_ready:
                 self._leadership = Leadership(self.consensus, self._ids, now, self._budget)
@@ -75,25 +74,25 @@ def _reconciler_outlives_term() -> list[Patch]:
             self._leadership.term = 0
             self._leadership.think(now, now_ns, out)
 
-    return [(ManagerCore, "_follow_leadership", follow)]
+    return [(ManagerCore, "_update_leadership", follow)]
 
 
 def _status_goes_back() -> list[Patch]:
     """Any status that is another one than the stored one is taken, however old."""
 
-    def differs(old: TaskStatus, new: TaskStatus) -> bool:
+    def differs(old: api.TaskStatus, new: api.TaskStatus) -> bool:
         return old != new
 
-    def same(task: Task, status: TaskStatus) -> bool:
+    def same(task: api.Task, status: api.TaskStatus) -> bool:
         return task.status == status
 
-    return [(store_module, "_advances", differs), *everywhere(supersedes, same)]
+    return [(store_module, "_is_newer_status", differs), *everywhere(supersedes, same)]
 
 
 def _reservation_ignored() -> list[Patch]:
     """The scheduler takes every task for one that reserves nothing."""
 
-    def nothing(spec: ServiceSpec) -> Demand:
+    def nothing(spec: api.ServiceSpec) -> Demand:
         return dataclasses.replace(demand_of(spec), nano_cpus=0, memory_bytes=0)
 
     return everywhere(demand_of, nothing)
@@ -101,13 +100,13 @@ def _reservation_ignored() -> list[Patch]:
 
 def _request_forgotten_in_snapshot() -> list[Patch]:
     """Which requests were answered is not in snapshots."""
-    loaded = Store.loaded
+    loaded = Store.finish_loading
 
     def without(self: Store, header: Any, verdicts: Iterable[Any]) -> None:
         del verdicts
         loaded(self, header, ())
 
-    return [(Store, "loaded", without)]
+    return [(Store, "finish_loading", without)]
 
 
 MAKERS: dict[str, Maker] = {

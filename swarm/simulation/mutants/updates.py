@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from swarm.api.v1.service_pb2 import UPDATE_STATE_ROLLBACK_STARTED
+from swarm import api
 from swarm.manager.core.orchestrator import expiry, jobs, move, slot, update_status
 from swarm.manager.core.orchestrator.update import Rollout
 from swarm.manager.core.reconciler import Reconciler
@@ -18,29 +18,29 @@ def monitor_ignored() -> list[Patch]:
     def judge_end(*_: Any) -> None:
         return
 
-    return [(slot, "judge_end", judge_end)]
+    return [(slot, "count_failure", judge_end)]
 
 
 def parallelism_off_by_one() -> list[Patch]:
     """One slot more than may be is updated at once."""
-    take = Rollout.take
+    take = Rollout.next_batch
 
     def one_more(self: Rollout, parallelism: int) -> list[SlotKey]:
         return take(self, parallelism + 1 if parallelism else 0)
 
-    return [(Rollout, "take", one_more)]
+    return [(Rollout, "next_batch", one_more)]
 
 
 def rollback_of_a_rollback() -> list[Patch]:
     """A rollback that fails is rolled back to what failed before."""
-    act = update_status._act  # noqa: SLF001  # pyright: ignore
+    act = update_status._apply_failure_action  # noqa: SLF001  # pyright: ignore
 
     def back_again(work: Any, service: Any, status: Any, config: Any, task: Any) -> None:
-        back = service.update.state == UPDATE_STATE_ROLLBACK_STARTED
+        back = service.update.state == api.UPDATE_STATE_ROLLBACK_STARTED
         if not back or update_status._roll_back(work, service, status, "again"):  # noqa: SLF001  # pyright: ignore
             act(work, service, status, config, task)
 
-    return [(update_status, "_act", back_again)]
+    return [(update_status, "_apply_failure_action", back_again)]
 
 
 def completion_counted_twice() -> list[Patch]:
@@ -64,17 +64,17 @@ def drain_stops_first() -> list[Patch]:
     def never(*_: Any) -> bool:
         return False
 
-    return [(slot, "is_moving", never)]
+    return [(slot, "covers_drain", never)]
 
 
 def drain_one_more() -> list[Patch]:
     """One slot more than may be is on its way from a node."""
-    most = move._most  # noqa: SLF001  # pyright: ignore
+    most = move._max_unavailable  # noqa: SLF001  # pyright: ignore
 
     def one_more(work: Any, key: SlotKey) -> int:
         return most(work, key) + 1
 
-    return [(move, "_most", one_more)]
+    return [(move, "_max_unavailable", one_more)]
 
 
 def stop_awaited_a_minute() -> list[Patch]:
@@ -105,21 +105,19 @@ def run_goes_early() -> list[Patch]:
         del work, service, spec
         return 0 if tasks else None
 
-    return [(expiry, "_over_since_ns", filled)]
+    return [(expiry, "_finished_at_ns", filled)]
 
 
 def rest_forgotten() -> list[Patch]:
     """A pass that ends at its budget forgets what it did not get to."""
-    orchestrate = Reconciler._orchestrate  # noqa: SLF001  # pyright: ignore
+    orchestrate = Reconciler._run_orchestrators  # noqa: SLF001  # pyright: ignore
 
     def once(self: Any, work: Any) -> None:
         orchestrate(self, work)
-        while (
-            self._work_queue.take_service() is not None or self._work_queue.take_slot() is not None
-        ):
+        while self._work_queue.pop_service() is not None or self._work_queue.pop_slot() is not None:
             pass
 
-    return [(Reconciler, "_orchestrate", once)]
+    return [(Reconciler, "_run_orchestrators", once)]
 
 
 MAKERS: dict[str, Maker] = {

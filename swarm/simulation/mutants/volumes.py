@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Any
 
-from swarm.api.v1.node_pb2 import Node
+from swarm import api
 from swarm.manager.core.scheduler import home
-from swarm.manager.core.scheduler.home import home_of, may_leave
+from swarm.manager.core.scheduler.home import affinity_of, may_go_elsewhere
 from swarm.manager.core.scheduler.volumes import volumes_in_use
 from swarm.simulation.mutants.patches import Maker, Patch, everywhere
 
@@ -17,7 +17,7 @@ def volumes_ignored() -> list[Patch]:
     def anywhere(*_: Any) -> None:
         return None
 
-    return everywhere(home_of, anywhere)
+    return everywhere(affinity_of, anywhere)
 
 
 def own_volume_forgotten() -> list[Patch]:
@@ -35,13 +35,13 @@ def volume_left_when_full() -> list[Patch]:
     def always(*_: Any) -> bool:
         return True
 
-    return everywhere(may_leave, always)
+    return everywhere(may_go_elsewhere, always)
 
 
 def abandoned_volume_binds() -> list[Patch]:
     """Tasks still wait for a volume that a user gave up."""
 
-    def all_of(node: Node) -> set[str]:
+    def all_of(node: api.Node) -> set[str]:
         return {volume.name for volume in node.description.volumes}
 
     return everywhere(volumes_in_use, all_of)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from swarm.api.v1.attach_pb2 import AttachRequest
+from swarm import api
 from swarm.worker.core.effects import Attach, Effect
 
 
@@ -10,9 +10,9 @@ class Attachments:
     """Of the session of now: its manager asks again where the session ends before that."""
 
     def __init__(self) -> None:
-        self._waiting: dict[str, tuple[int, AttachRequest]] = {}
+        self._waiting: dict[str, tuple[int, api.AttachRequest]] = {}
 
-    def add(self, session: int, request: AttachRequest) -> None:
+    def add(self, session: int, request: api.AttachRequest) -> None:
         """Its task may be assigned later than it is asked for."""
         self._waiting[request.id] = (session, request)
 

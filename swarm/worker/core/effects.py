@@ -9,10 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from swarm.api.v1.attach_pb2 import AttachRequest
-from swarm.api.v1.dispatcher_pb2 import AgentMessage, IngressService
-from swarm.api.v1.logs_pb2 import LogOptions
-from swarm.api.v1.node_pb2 import NodeRole
+from swarm import api
 from swarm.worker.core.events import Row
 from swarm.worker.runtime.port import Endpoint, Port, TaskRun
 
@@ -50,7 +47,7 @@ class Connect:
 @dataclass(frozen=True, slots=True)
 class Send:
     session: int
-    message: AgentMessage
+    message: api.AgentMessage
 
 
 @dataclass(frozen=True, slots=True)
@@ -162,7 +159,7 @@ class UpdateIngress:
     """What is published in the cluster; `complete` replaces all that was known."""
 
     complete: bool
-    services: Sequence[IngressService]
+    services: Sequence[api.IngressService]
 
 
 @dataclass(frozen=True, slots=True)
@@ -172,7 +169,7 @@ class ReadLogs:
     session: int
     subscription_id: str
     task_id: str
-    options: LogOptions
+    options: api.LogOptions
 
 
 @dataclass(frozen=True, slots=True)
@@ -186,7 +183,7 @@ class Attach:
     own to the session's manager. Nothing completes it."""
 
     session: int
-    request: AttachRequest
+    request: api.AttachRequest
 
 
 @dataclass(frozen=True, slots=True)
@@ -212,7 +209,7 @@ class SessionDown:
 class RoleChanged:
     """The node's role is no longer its certificate's: it is time to renew that."""
 
-    role: NodeRole.ValueType
+    role: api.NodeRole.ValueType
 
 
 @dataclass(frozen=True, slots=True)

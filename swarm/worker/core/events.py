@@ -11,9 +11,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from swarm.api.v1.dispatcher_pb2 import ManagerMessage
-from swarm.api.v1.node_pb2 import NodeDescription, NodeRole, NodeVolume
-from swarm.api.v1.task_pb2 import PortEndpoint
+from swarm import api
 from swarm.worker.runtime.port import Exit, Found, Health, Started
 
 
@@ -36,9 +34,9 @@ class Loaded:
 
     rows: Sequence[Row]
     managers: Sequence[str]
-    certificate_role: NodeRole.ValueType
+    certificate_role: api.NodeRole.ValueType
     root_certificate_pem: bytes
-    description: NodeDescription
+    description: api.NodeDescription
     address: str
 
 
@@ -74,7 +72,7 @@ class RuntimeListFailed:
 class VolumesListed:
     """The volumes whose data is on this node's disk."""
 
-    volumes: Sequence[NodeVolume]
+    volumes: Sequence[api.NodeVolume]
 
 
 @dataclass(frozen=True, slots=True)
@@ -90,7 +88,7 @@ class VolumesRemoved:
 @dataclass(frozen=True, slots=True)
 class Received:
     session: int
-    message: ManagerMessage
+    message: api.ManagerMessage
 
 
 @dataclass(frozen=True, slots=True)
@@ -111,7 +109,7 @@ class ManagersGiven:
 class CertificateRenewed:
     """The certificate on disk changed: the next session uses it."""
 
-    role: NodeRole.ValueType
+    role: api.NodeRole.ValueType
     root_certificate_pem: bytes
 
 
@@ -119,7 +117,7 @@ class CertificateRenewed:
 class Described:
     """The node's description changed. Its volumes are left out: the core knows them."""
 
-    description: NodeDescription
+    description: api.NodeDescription
 
 
 @dataclass(frozen=True, slots=True)
@@ -128,7 +126,7 @@ class StopAll:
 
 
 @dataclass(frozen=True, slots=True)
-class Goodbye:
+class Deregister:
     """The agent is about to end for longer: the managers need not wait until it is overdue."""
 
 
@@ -137,7 +135,7 @@ class Prepared:
     """`volumes` are those that the task has on this node's disk."""
 
     task_id: str
-    volumes: Sequence[NodeVolume] = ()
+    volumes: Sequence[api.NodeVolume] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -216,7 +214,7 @@ class PortsOpened:
     """Every port of the task is listened on; `endpoints` is where."""
 
     task_id: str
-    endpoints: Sequence[PortEndpoint]
+    endpoints: Sequence[api.PortEndpoint]
 
 
 @dataclass(frozen=True, slots=True)
@@ -275,7 +273,7 @@ Event = (
     | CertificateRenewed
     | Described
     | StopAll
-    | Goodbye
+    | Deregister
     | LogsEnded
     | TaskEvent
 )

@@ -17,7 +17,7 @@ from typing import Any, Protocol
 
 PIECE_BYTES = 1 << 20
 # Among so many of a peer's pieces the rarest is looked for: a glance is enough.
-GLANCE = 64
+RAREST_SAMPLE = 64
 
 
 class Rng(Protocol):
@@ -209,7 +209,7 @@ class Fetch:
         # inf: somebody may have something of it.
         self._nobody_at = float("inf")
         self._managers_answer = True
-        self._trouble = "no running node has it"
+        self._last_error = "no running node has it"
         self._over = False
 
     def handle(self, event: Event, now: float) -> list[Effect]:
@@ -220,36 +220,36 @@ class Fetch:
                 self._give_up_at = now + self._times.patience_s
                 for blob, numbers in here.items():
                     for number in numbers:
-                        self._is_here(Piece(blob, number))
+                        self._mark_present(Piece(blob, number))
             case PeersFound(peers):
                 self._finding, self._managers_answer = False, True
                 for peer in peers:
                     self._peers.setdefault(peer, _Peer())
             case PeersUnknown(reason):
                 self._finding, self._managers_answer = False, False
-                self._trouble = reason
+                self._last_error = reason
             case PeerHas(peer, pieces):
                 self._peer_has(self._peers.setdefault(peer, _Peer()), pieces)
             case PeerLost(peer, reason):
-                self._trouble = reason
-                self._lost(peer, now)
+                self._last_error = reason
+                self._on_peer_lost(peer, now)
             case Arrived(peer, piece):
-                self._answered(peer, piece)
-                self._is_here(piece)
+                self._on_answer(peer, piece)
+                self._mark_present(piece)
                 self._give_up_at = now + self._times.patience_s
             case Wrong(peer, piece):
-                self._answered(peer, piece)
-                self._trouble = f"node {peer} sent wrong data"
+                self._on_answer(peer, piece)
+                self._last_error = f"node {peer} sent wrong data"
                 self._peers[peer].banned = True
                 self._forget_pieces(self._peers[peer])
             case Failed(peer, piece, reason):
-                self._answered(peer, piece)
-                self._trouble = reason
+                self._on_answer(peer, piece)
+                self._last_error = reason
                 # It said that it has it: it may be overloaded, or about to go.
                 self._peers[peer].again_at = now + self._times.peer_again_s
             case Tick():
                 pass
-        return self._decide(now)
+        return self._next_effects(now)
 
     def next_wakeup(self) -> float | None:
         """When a Tick is due."""
@@ -269,7 +269,7 @@ class Fetch:
 
     # What was heard
 
-    def _is_here(self, piece: Piece) -> None:
+    def _mark_present(self, piece: Piece) -> None:
         if piece in self._missing:
             del self._missing[piece]
             for peer in self._peers.values():
@@ -288,7 +288,7 @@ class Fetch:
             self._holders[piece] = self._holders.get(piece, 0) + 1
         peer.nothing_mine = False
 
-    def _lost(self, name: str, now: float) -> None:
+    def _on_peer_lost(self, name: str, now: float) -> None:
         peer = self._peers[name]
         peer.watched = peer.answers = False
         peer.again_at = now + self._times.peer_again_s
@@ -303,7 +303,7 @@ class Fetch:
         peer.offers.clear()
         peer.has = 0
 
-    def _answered(self, name: str, piece: Piece) -> None:
+    def _on_answer(self, name: str, piece: Piece) -> None:
         self._peers[name].asked -= 1
         if self._asked.get(piece) == name:
             del self._asked[piece]
@@ -312,7 +312,7 @@ class Fetch:
 
     # What is to be done
 
-    def _decide(self, now: float) -> list[Effect]:
+    def _next_effects(self, now: float) -> list[Effect]:
         if not self._missing:
             self._over = True
             return [Done()]
@@ -322,7 +322,7 @@ class Fetch:
             self._nobody_at = now + self._times.nobody_s
         if now >= min(self._give_up_at, self._nobody_at):
             self._over = True
-            return [GiveUp(self._trouble)]
+            return [GiveUp(self._last_error)]
         effects: list[Effect] = []
         if not self._finding and now >= self._find_at:
             self._finding = True
@@ -337,7 +337,7 @@ class Fetch:
                 if not peer.watched:
                     peer.watched = True
                     effects.append(WatchPeer(name))
-        return effects + self._asks(now)
+        return effects + self._request_pieces(now)
 
     def _nobody_has_any(self) -> bool:
         """As far as those know who should: whoever can't be reached may have it."""
@@ -345,10 +345,10 @@ class Fetch:
             peer.banned or (peer.answers and not peer.has) for peer in self._peers.values()
         )
 
-    def _asks(self, now: float) -> list[Effect]:
+    def _request_pieces(self, now: float) -> list[Effect]:
         effects: list[Effect] = []
         if len(self._asked) < self._times.asked_max:
-            self._share()
+            self._assign_owners()
         while len(self._asked) < self._times.asked_max:
             asked = self._ask_one(self._is_idle(now))
             if asked is None:
@@ -366,7 +366,7 @@ class Fetch:
             self._idle_at = float("-inf")
         return self._idle_at == float("-inf")
 
-    def _share(self) -> None:
+    def _assign_owners(self) -> None:
         """Who takes which piece first: of this node and those that are on it as well."""
         takers = [
             name
@@ -383,7 +383,7 @@ class Fetch:
     def _is_mine(self, piece: Piece) -> bool:
         owner = self._owners.get(piece)
         if owner is None:
-            owner = max(self._owners_among, key=lambda name: _weight(piece, name))
+            owner = max(self._owners_among, key=lambda name: _rendezvous_hash(piece, name))
             self._owners[piece] = owner
         return owner == self._me
 
@@ -416,11 +416,11 @@ class Fetch:
             if best is None or self._holders[piece] < self._holders[best]:
                 best = piece
             seen += 1
-            if seen >= GLANCE:
+            if seen >= RAREST_SAMPLE:
                 break
         peer.nothing_mine = only_mine and best is None
         return best
 
 
-def _weight(piece: Piece, name: str) -> bytes:
+def _rendezvous_hash(piece: Piece, name: str) -> bytes:
     return hashlib.sha256(f"{piece.blob} {piece.number} {name}".encode()).digest()

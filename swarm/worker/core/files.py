@@ -12,14 +12,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 
-from swarm.api.v1.config_pb2 import Config
-from swarm.api.v1.secret_pb2 import Secret
-from swarm.api.v1.service_pb2 import (
-    ConfigReference,
-    ContainerSpec,
-    FileTarget,
-    SecretReference,
-)
+from swarm import api
 from swarm.gotemplate import Limits, Template, TemplateError
 from swarm.model.file_target import target_path
 from swarm.worker.core.dependencies import Dependencies
@@ -37,25 +30,25 @@ class _File:
 
     noun: str
     name: str
-    reference: SecretReference | ConfigReference
-    row: Secret | Config
+    reference: api.SecretReference | api.ConfigReference
+    row: api.Secret | api.Config
 
 
-def needs_files(container: ContainerSpec) -> bool:
+def needs_files(container: api.ContainerSpec) -> bool:
     return bool(container.secrets or container.configs)
 
 
 def task_files(
-    container: ContainerSpec, dependencies: Dependencies, values: Values, env: Sequence[str]
+    container: api.ContainerSpec, dependencies: Dependencies, values: Values, env: Sequence[str]
 ) -> tuple[TaskFile, ...]:
     """Raises RuntimeRefused for what no manager has, and for a template that is wrong."""
-    secrets = [_secret(reference, dependencies) for reference in container.secrets]
-    configs = [_config(reference, dependencies) for reference in container.configs]
+    secrets = [_find_secret(reference, dependencies) for reference in container.secrets]
+    configs = [_find_config(reference, dependencies) for reference in container.configs]
     expansion = _Expansion(secrets, configs, values, env)
     return tuple(
         TaskFile(
             target=target_path(file.reference),
-            data=expansion.data(file),
+            data=expansion.file_data(file),
             mode=file.reference.file.mode if file.reference.file.HasField("mode") else 0o444,
             uid=file.reference.file.uid,
             gid=file.reference.file.gid,
@@ -64,21 +57,21 @@ def task_files(
     )
 
 
-def _secret(reference: SecretReference, dependencies: Dependencies) -> _File:
+def _find_secret(reference: api.SecretReference, dependencies: Dependencies) -> _File:
     row = dependencies.secrets.get(reference.secret_id)
     if row is None:
-        raise _gone("secret", reference.secret_name)
+        raise _removed_error("secret", reference.secret_name)
     return _File("secret", reference.secret_name, reference, row)
 
 
-def _config(reference: ConfigReference, dependencies: Dependencies) -> _File:
+def _find_config(reference: api.ConfigReference, dependencies: Dependencies) -> _File:
     row = dependencies.configs.get(reference.config_id)
     if row is None:
-        raise _gone("config", reference.config_name)
+        raise _removed_error("config", reference.config_name)
     return _File("config", reference.config_name, reference, row)
 
 
-def _gone(noun: str, name: str) -> RuntimeRefused:
+def _removed_error(noun: str, name: str) -> RuntimeRefused:
     return RuntimeRefused(
         f"The {noun} {name} was removed from the cluster. Update the service to use another "
         f"{noun}.",
@@ -96,18 +89,18 @@ class _Expansion:
     ) -> None:
         self._values = values
         self._functions = {
-            "secret": _reader("secret", SecretReference, secrets),
-            "config": _reader("config", ConfigReference, configs),
-            "env": _environment(env),
+            "secret": _file_reader("secret", api.SecretReference, secrets),
+            "config": _file_reader("config", api.ConfigReference, configs),
+            "env": _env_reader(env),
         }
 
-    def data(self, file: _File) -> bytes:
+    def file_data(self, file: _File) -> bytes:
         """Raises RuntimeRefused."""
         if file.row.spec.template_driver != GOLANG:
             return file.row.spec.data
-        return self._expanded(file).encode()
+        return self._render_template(file).encode()
 
-    def _expanded(self, file: _File) -> str:
+    def _render_template(self, file: _File) -> str:
         text = ""
         try:
             text = file.row.spec.data.decode()
@@ -153,15 +146,15 @@ class _NoSuchFileError(ValueError):
         return f'"{self._target}"' in template or f"`{self._target}`" in template
 
 
-def _reader(
-    noun: str, reference: type[SecretReference | ConfigReference], files: Sequence[_File]
+def _file_reader(
+    noun: str, reference: type[api.SecretReference | api.ConfigReference], files: Sequence[_File]
 ) -> Callable[[str], str]:
     """Return the template's function that reads a file by its target in the task. It gives the data
     as stored, with no template filled in."""
     data_by_path = {target_path(file.reference): file.row.spec.data for file in files}
 
     def read(target: str) -> str:
-        path = target_path(reference(file=FileTarget(name=target)))
+        path = target_path(reference(file=api.FileTarget(name=target)))
         if path not in data_by_path:
             raise _NoSuchFileError(noun, target, [file.reference.file.name for file in files])
         return data_by_path[path].decode()
@@ -169,6 +162,6 @@ def _reader(
     return read
 
 
-def _environment(env: Sequence[str]) -> Callable[[str], str]:
+def _env_reader(env: Sequence[str]) -> Callable[[str], str]:
     variables = {name: value for name, _, value in (line.partition("=") for line in env)}
     return lambda name: variables.get(name, "")

@@ -20,7 +20,7 @@ class ConcurrencyLimit:
         self._inside.discard(task_id)
         self._waiting.pop(task_id, None)
 
-    def admit(self) -> str | None:
+    def admit_next(self) -> str | None:
         """The next one that may go in, who then is inside; None when full or nobody waits."""
         if not self._waiting or len(self._inside) >= self._limit:
             return None

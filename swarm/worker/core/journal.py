@@ -14,50 +14,50 @@ class Journal:
 
     def __init__(self) -> None:
         self._ticket = 0
-        self._gathering: dict[tuple[str, str], bytes | None] = {}
+        self._pending: dict[tuple[str, str], bytes | None] = {}
         self._waiting: list[str] = []
-        self._under_way: dict[tuple[str, str], bytes | None] | None = None
-        self._under_way_waiting: list[str] = []
+        self._in_flight: dict[tuple[str, str], bytes | None] | None = None
+        self._in_flight_waiting: list[str] = []
 
     @property
     def is_clean(self) -> bool:
         """Everything is durable."""
-        return self._under_way is None and not self._gathering
+        return self._in_flight is None and not self._pending
 
     def put(self, kind: str, key: str, value: bytes) -> None:
-        self._gathering[kind, key] = value
+        self._pending[kind, key] = value
 
     def delete(self, kind: str, key: str) -> None:
-        self._gathering[kind, key] = None
+        self._pending[kind, key] = None
 
-    def notify(self, task_id: str) -> None:
+    def add_waiter(self, task_id: str) -> None:
         """`task_id` is to be told (by `saved`) when all that was put so far is durable."""
         self._waiting.append(task_id)
 
     def next_save(self) -> Save | None:
         """The next transaction, unless one is under way or there is nothing to do."""
-        if self._under_way is not None or not (self._gathering or self._waiting):
+        if self._in_flight is not None or not (self._pending or self._waiting):
             return None
         self._ticket += 1
-        self._under_way, self._gathering = self._gathering, {}
-        self._under_way_waiting, self._waiting = self._waiting, []
-        puts = [Row(kind, key, v) for (kind, key), v in self._under_way.items() if v is not None]
-        deletes = [place for place, value in self._under_way.items() if value is None]
+        self._in_flight, self._pending = self._pending, {}
+        self._in_flight_waiting, self._waiting = self._waiting, []
+        puts = [Row(kind, key, v) for (kind, key), v in self._in_flight.items() if v is not None]
+        deletes = [place for place, value in self._in_flight.items() if value is None]
         return Save(self._ticket, puts, deletes)
 
-    def saved(self, ticket: int) -> list[str]:
+    def finish_save(self, ticket: int) -> list[str]:
         """The tasks that waited for this transaction."""
-        if self._under_way is None or ticket != self._ticket:
+        if self._in_flight is None or ticket != self._ticket:
             return []
-        told, self._under_way_waiting = self._under_way_waiting, []
-        self._under_way = None
+        told, self._in_flight_waiting = self._in_flight_waiting, []
+        self._in_flight = None
         return told
 
-    def failed(self, ticket: int) -> bool:
+    def abort_save(self, ticket: int) -> bool:
         """Takes the transaction back; False if it is not the one under way."""
-        if self._under_way is None or ticket != self._ticket:
+        if self._in_flight is None or ticket != self._ticket:
             return False
-        self._gathering = self._under_way | self._gathering
-        self._waiting = self._under_way_waiting + self._waiting
-        self._under_way, self._under_way_waiting = None, []
+        self._pending = self._in_flight | self._pending
+        self._waiting = self._in_flight_waiting + self._waiting
+        self._in_flight, self._in_flight_waiting = None, []
         return True

@@ -4,10 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from swarm.api.v1.dispatcher_pb2 import StatusReport, TaskStatusUpdate
-from swarm.api.v1.task_pb2 import TaskStatus
+from swarm import api
 from swarm.model.limits import FROM_NODE
-from swarm.model.message_limits import cut
+from swarm.model.message_limits import clamp_message
 
 # Of up to TASK_STATUS_BYTES_MAX each: less than AGENT_MESSAGE_BYTES_MAX in all.
 REPORT_MAX = 60
@@ -15,7 +14,7 @@ REPORT_MAX = 60
 
 class Outbox:
     def __init__(self) -> None:
-        self._unacknowledged: dict[str, TaskStatus] = {}
+        self._unacknowledged: dict[str, api.TaskStatus] = {}
         self._unsent: dict[str, None] = {}
 
     def __len__(self) -> int:
@@ -25,11 +24,11 @@ class Outbox:
     def has_unsent(self) -> bool:
         return bool(self._unsent)
 
-    def put(self, task_id: str, status: TaskStatus) -> None:
-        kept = TaskStatus()
+    def put(self, task_id: str, status: api.TaskStatus) -> None:
+        kept = api.TaskStatus()
         kept.CopyFrom(status)
         # Managers would cut it too, and acknowledge something else than what was sent.
-        cut(kept, FROM_NODE)
+        clamp_message(kept, FROM_NODE)
         self._unacknowledged[task_id] = kept
         self._unsent[task_id] = None
 
@@ -37,25 +36,25 @@ class Outbox:
         self._unacknowledged.pop(task_id, None)
         self._unsent.pop(task_id, None)
 
-    def acknowledge(self, updates: Iterable[TaskStatusUpdate]) -> None:
+    def acknowledge(self, updates: Iterable[api.TaskStatusUpdate]) -> None:
         """Forgets what is committed, or superseded by a later state."""
         for update in updates:
             kept = self._unacknowledged.get(update.task_id)
             if kept is not None and (update.status.state > kept.state or update.status == kept):
                 self.discard(update.task_id)
 
-    def resend(self) -> None:
+    def mark_all_unsent(self) -> None:
         """A new session: all of it is unsent again."""
         self._unsent = dict.fromkeys(self._unacknowledged)
 
-    def reports(self) -> list[StatusReport]:
+    def pop_reports(self) -> list[api.StatusReport]:
         """What is unsent, in messages of a bearable size; it then counts as sent."""
         task_ids = list(self._unsent)
         self._unsent = {}
         return [
-            StatusReport(
+            api.StatusReport(
                 updates=[
-                    TaskStatusUpdate(task_id=task_id, status=self._unacknowledged[task_id])
+                    api.TaskStatusUpdate(task_id=task_id, status=self._unacknowledged[task_id])
                     for task_id in task_ids[start : start + REPORT_MAX]
                 ]
             )

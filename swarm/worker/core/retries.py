@@ -10,7 +10,7 @@ class Retries:
         self._times: dict[str, float] = {}
         self._failures: dict[str, int] = {}
 
-    def failed(self, operation: str, now: float) -> int:
+    def note_failure(self, operation: str, now: float) -> int:
         """How often it has failed in a row by now."""
         failures = self._failures.get(operation, 0)
         self._failures[operation] = failures + 1
@@ -18,11 +18,11 @@ class Retries:
         self._times[operation] = now + pause
         return failures + 1
 
-    def succeeded(self, operation: str) -> None:
+    def note_success(self, operation: str) -> None:
         self._failures.pop(operation, None)
         self._times.pop(operation, None)
 
-    def pauses(self, operation: str) -> bool:
+    def is_paused(self, operation: str) -> bool:
         return operation in self._times
 
     def end_pauses(self, now: float) -> None:

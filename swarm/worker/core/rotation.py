@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from enum import Enum
 
-from swarm.api.v1.task_pb2 import PortEndpoint
+from swarm import api
 from swarm.worker.core.effects import ClosePorts, OpenPorts, TaskPort
 
 
@@ -27,23 +27,23 @@ class Rotation:
     """`announce_s`: seconds between the decision to leave and the closing of the listeners."""
 
     def __init__(self, task_id: str, announce_s: float) -> None:
-        self.endpoints: Sequence[PortEndpoint] = ()
+        self.endpoints: Sequence[api.PortEndpoint] = ()
         self._task_id = task_id
         self._announce_s = announce_s
         self._state = _State.CLOSED
         self._close_at: float | None = None
 
     @property
-    def opening(self) -> bool:
+    def is_opening(self) -> bool:
         return self._state is _State.OPENING
 
     @property
-    def closed(self) -> bool:
+    def is_closed(self) -> bool:
         """Neither listener nor connection."""
         return self._state is _State.CLOSED
 
     @property
-    def left(self) -> bool:
+    def has_left(self) -> bool:
         """No listener, and no request worth waiting for."""
         return self._state in (_State.QUIET, _State.CLOSED)
 
@@ -56,7 +56,7 @@ class Rotation:
         self._state = _State.OPENING
         return [OpenPorts(self._task_id, ports)]
 
-    def opened(self, endpoints: Sequence[PortEndpoint]) -> bool:
+    def on_opened(self, endpoints: Sequence[api.PortEndpoint]) -> bool:
         """Whether that is news."""
         if self._state is not _State.OPENING:
             return False
@@ -80,7 +80,7 @@ class Rotation:
         self._state = _State.CLOSING
         return [ClosePorts(self._task_id, drain_s, cut=False)]
 
-    def cut(self, drain_s: float) -> list[ClosePorts]:
+    def cut_connections(self, drain_s: float) -> list[ClosePorts]:
         """The task has ended. To be called until `closed`."""
         self._close_at = None
         if self._state not in (_State.OPEN, _State.QUIET):
@@ -88,7 +88,7 @@ class Rotation:
         self._state = _State.CUTTING
         return [ClosePorts(self._task_id, drain_s, cut=True)]
 
-    def drained(self) -> None:
+    def on_drained(self) -> None:
         if self._state is _State.CLOSING:
             self._state = _State.QUIET
         elif self._state is _State.CUTTING:

@@ -6,23 +6,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import Literal, NamedTuple
 
-from swarm.api.v1.service_pb2 import (
-    MOUNT_TYPE_BIND,
-    MOUNT_TYPE_TMPFS,
-    MOUNT_TYPE_VOLUME,
-    ContainerSpec,
-    HealthCheck,
-    ServiceSpec,
-)
-from swarm.api.v1.service_pb2 import Mount as MountSpec
-from swarm.api.v1.task_pb2 import Task
-from swarm.api.v1.types_pb2 import (
-    PROTOCOL_SCTP,
-    PROTOCOL_TCP,
-    PROTOCOL_UDP,
-    PUBLISH_MODE_HOST,
-    Protocol,
-)
+from swarm import api
 from swarm.gotemplate.values import StrictTextMap
 from swarm.model.container_values import (
     check_bind_source,
@@ -49,19 +33,19 @@ from swarm.worker.runtime.port import (
 DEFAULT_STOP_GRACE_NS = 10_000_000_000
 
 _MOUNT_KINDS: dict[int, Literal["bind", "volume", "tmpfs"]] = {
-    MOUNT_TYPE_BIND: "bind",
-    MOUNT_TYPE_VOLUME: "volume",
-    MOUNT_TYPE_TMPFS: "tmpfs",
+    api.MOUNT_TYPE_BIND: "bind",
+    api.MOUNT_TYPE_VOLUME: "volume",
+    api.MOUNT_TYPE_TMPFS: "tmpfs",
 }
 _PROTOCOL_NAMES: dict[int, Literal["tcp", "udp", "sctp"]] = {
-    PROTOCOL_TCP: "tcp",
-    PROTOCOL_UDP: "udp",
-    PROTOCOL_SCTP: "sctp",
+    api.PROTOCOL_TCP: "tcp",
+    api.PROTOCOL_UDP: "udp",
+    api.PROTOCOL_SCTP: "sctp",
 }
-_PROTOCOLS: dict[str, Protocol.ValueType] = {
-    "tcp": PROTOCOL_TCP,
-    "udp": PROTOCOL_UDP,
-    "sctp": PROTOCOL_SCTP,
+_PROTOCOLS: dict[str, api.Protocol.ValueType] = {
+    "tcp": api.PROTOCOL_TCP,
+    "udp": api.PROTOCOL_UDP,
+    "sctp": api.PROTOCOL_SCTP,
 }
 
 
@@ -77,13 +61,13 @@ class NodeFacts:
     names: bool = False
 
 
-def task_name(task: Task) -> str:
+def task_name(task: api.Task) -> str:
     """Docker Swarm's name of a task and of its container."""
     slot = str(task.slot) if task.slot else task.node_id
     return f"{task.service_name}.{slot}.{task.id}"
 
 
-def stop_grace_s(spec: ServiceSpec) -> float:
+def stop_grace_s(spec: api.ServiceSpec) -> float:
     """Seconds between the stop signal and the kill; 10 unless set."""
     container = spec.task.container
     if container.HasField("stop_grace_period_ns"):
@@ -91,22 +75,22 @@ def stop_grace_s(spec: ServiceSpec) -> float:
     return DEFAULT_STOP_GRACE_NS / 1e9
 
 
-def published_ports(spec: ServiceSpec) -> list[tuple[Port, int | None]]:
+def published_ports(spec: api.ServiceSpec) -> list[tuple[Port, int | None]]:
     """Every target port once per way it is published: its host port, or None for ingress."""
     ports: dict[tuple[Port, int | None], None] = {}
     for config in spec.endpoint.ports:
         port = Port(config.target_port, _PROTOCOL_NAMES[config.protocol])
-        host = config.published_port if config.publish_mode == PUBLISH_MODE_HOST else None
+        host = config.published_port if config.publish_mode == api.PUBLISH_MODE_HOST else None
         ports[port, host] = None
     return list(ports)
 
 
-def protocol_number(port: Port) -> Protocol.ValueType:
+def protocol_number(port: Port) -> api.Protocol.ValueType:
     return _PROTOCOLS[port.protocol]
 
 
 def task_run(
-    task: Task, spec: ServiceSpec, node: NodeFacts, dependencies: Dependencies | None = None
+    task: api.Task, spec: api.ServiceSpec, node: NodeFacts, dependencies: Dependencies | None = None
 ) -> TaskRun:
     """What to run. Raises RuntimeRefused for a placeholder that can't be expanded, or that makes a
     value which is not allowed, and for a secret or a config that is not among the `dependencies`.
@@ -180,7 +164,7 @@ def task_run(
     )
 
 
-def _is_job(spec: ServiceSpec) -> bool:
+def _is_job(spec: api.ServiceSpec) -> bool:
     return spec.HasField("replicated_job") or spec.HasField("global_job")
 
 
@@ -202,7 +186,7 @@ class _Dns(NamedTuple):
     options: tuple[str, ...]
 
 
-def _dns(container: ContainerSpec, stack: str) -> _Dns:
+def _dns(container: api.ContainerSpec, stack: str) -> _Dns:
     """Of a stack: the node's server first, and the names of the stack before all others."""
     servers, search = tuple(container.dns.nameservers), tuple(container.dns.search)
     options = tuple(container.dns.options)
@@ -214,7 +198,7 @@ def _dns(container: ContainerSpec, stack: str) -> _Dns:
     return _Dns(servers, search, options)
 
 
-def _values(task: Task, spec: ServiceSpec, node: NodeFacts) -> Values:
+def _values(task: api.Task, spec: api.ServiceSpec, node: NodeFacts) -> Values:
     return {
         "Service": {
             "ID": task.service_id,
@@ -230,7 +214,7 @@ def _values(task: Task, spec: ServiceSpec, node: NodeFacts) -> Values:
     }
 
 
-def _generic_env(task: Task) -> tuple[str, ...]:
+def _generic_env(task: api.Task) -> tuple[str, ...]:
     """What the task holds of its node's generic resources, as Docker tells it to containers."""
     return tuple(
         f"DOCKER_RESOURCE_{generic.kind.upper()}={','.join(generic.names) or generic.count}"
@@ -238,7 +222,7 @@ def _generic_env(task: Task) -> tuple[str, ...]:
     )
 
 
-def _demo_env(task: Task, container: ContainerSpec, node: NodeFacts) -> tuple[str, ...]:
+def _demo_env(task: api.Task, container: api.ContainerSpec, node: NodeFacts) -> tuple[str, ...]:
     """The demonstration image shows where it runs; an engine would not tell it."""
     if not is_demo(container.image):
         return ()
@@ -250,10 +234,10 @@ def _demo_env(task: Task, container: ContainerSpec, node: NodeFacts) -> tuple[st
     )
 
 
-def _healthcheck(container: ContainerSpec) -> Healthcheck | None:
+def _healthcheck(container: api.ContainerSpec) -> Healthcheck | None:
     if not container.HasField("health_check"):
         return None
-    check: HealthCheck = container.health_check
+    check: api.HealthCheck = container.health_check
     return Healthcheck(
         test=tuple(check.test),
         interval_ns=check.interval_ns,
@@ -264,7 +248,7 @@ def _healthcheck(container: ContainerSpec) -> Healthcheck | None:
     )
 
 
-def _mount(mount: MountSpec, values: Values) -> Mount:
+def _mount(mount: api.Mount, values: Values) -> Mount:
     return Mount(
         kind=_MOUNT_KINDS[mount.type],
         source=expand(mount.source, values),

@@ -11,21 +11,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import Protocol
 
-from swarm.api.v1.attach_pb2 import AttachRequest
-from swarm.api.v1.dispatcher_pb2 import (
-    AgentMessage,
-    Assignments,
-    Dependencies,
-    ManagerMessage,
-    SessionGoodbye,
-    SessionHeartbeat,
-    SessionHello,
-    SessionInfo,
-)
-from swarm.api.v1.image_pb2 import ImageDuties
-from swarm.api.v1.logs_pb2 import LogBatch, LogSubscription
-from swarm.api.v1.node_pb2 import NodeDescription, NodeRole
-from swarm.api.v1.task_pb2 import TaskStatus
+from swarm import api
 from swarm.worker.core import effects as do
 from swarm.worker.core import events as ev
 from swarm.worker.core.outbox import Outbox
@@ -59,34 +45,34 @@ class SessionTimes:
 class TakeAssignments:
     """For the agent: newer than all that was taken before."""
 
-    assignments: Assignments
+    assignments: api.Assignments
 
 
 @dataclass(frozen=True, slots=True)
 class TakeDependencies:
     """For the agent: secrets and configs that the next assignments need."""
 
-    dependencies: Dependencies
+    dependencies: api.Dependencies
 
 
 @dataclass(frozen=True, slots=True)
 class TakeManagers:
     """For the agent: what this manager says of managers and of this node."""
 
-    info: SessionInfo
+    info: api.SessionInfo
 
 
 @dataclass(frozen=True, slots=True)
 class TakeImageDuties:
     """For the agent: which images it is to keep."""
 
-    duties: ImageDuties
+    duties: api.ImageDuties
 
 
 @dataclass(frozen=True, slots=True)
 class Subscribe:
     session: int
-    subscription: LogSubscription
+    subscription: api.LogSubscription
 
 
 @dataclass(frozen=True, slots=True)
@@ -97,7 +83,7 @@ class Unsubscribe:
 @dataclass(frozen=True, slots=True)
 class AttachTo:
     session: int
-    request: AttachRequest
+    request: api.AttachRequest
 
 
 @dataclass(frozen=True, slots=True)
@@ -105,7 +91,7 @@ class SessionOver:
     """Nothing can be sent on it any more."""
 
 
-SessionWish = (
+SessionRequest = (
     TakeAssignments
     | TakeDependencies
     | TakeImageDuties
@@ -133,11 +119,11 @@ class Session:
         self._rng = rng
         self._times = times
         self._outbox = outbox
-        self._description = NodeDescription()
-        self._told_description = NodeDescription()  # in this session
+        self._description = api.NodeDescription()
+        self._sent_description = api.NodeDescription()  # in this session
         self._address = ""
-        self._role: NodeRole.ValueType = NodeRole.NODE_ROLE_WORKER
-        self._wanted_role: NodeRole.ValueType | None = None
+        self._role: api.NodeRole.ValueType = api.NodeRole.NODE_ROLE_WORKER
+        self._wanted_role: api.NodeRole.ValueType | None = None
         self._role_again_at = 0.0
         self._root = b""
         self._given: tuple[str, ...] = ()
@@ -153,16 +139,18 @@ class Session:
         self._answer_by = 0.0
         self._heartbeat_s = times.heartbeat_s
         self._heartbeat_at = 0.0
-        self._heard_at = 0.0
+        self._received_at = 0.0
         self._report_at = 0.0
         self._expected_wakeup: float | None = None
         self._ended = False
-        self._out: list[do.Effect | SessionWish] = []
+        self._out: list[do.Effect | SessionRequest] = []
 
     @property
     def managers(self) -> list[str]:
         """HOST:PORT of all that are known, the one that serves this node first."""
-        return list(dict.fromkeys([*([self._manager] if self.is_up else []), *self._managers()]))
+        return list(
+            dict.fromkeys([*([self._manager] if self.is_up else []), *self._all_managers()])
+        )
 
     @property
     def is_up(self) -> bool:
@@ -178,36 +166,36 @@ class Session:
         self._known = tuple(known)
         self._connect_at = now
 
-    def handle(self, event: SessionEvent, now: float) -> list[do.Effect | SessionWish]:
+    def handle(self, event: SessionEvent, now: float) -> list[do.Effect | SessionRequest]:
         self._out = []
         match event:
             case ev.Wake():
-                self._forgive_lateness(now)
+                self._extend_deadlines(now)
             case ev.Received(session=session, message=message):
                 if session == self._session:
-                    self._received(message, now)
+                    self._on_message(message, now)
             case ev.SessionClosed(session=session, reason=reason, refused=refused):
                 if session == self._session:
-                    self._lost(reason, now, refused=refused)
+                    self._on_lost(reason, now, refused=refused)
             case ev.ManagersGiven(addresses=addresses):
                 self._managers_given(addresses, now)
             case ev.CertificateRenewed(role=role, root_certificate_pem=root):
                 self._certificate_renewed(role, root, now)
             case ev.Described(description=description):
-                self._described(description)
+                self._on_described(description)
         return self._out
 
-    def settle(self, now: float) -> list[do.Effect | SessionWish]:
+    def run_timers(self, now: float) -> list[do.Effect | SessionRequest]:
         """What the time asks for; to be called after every event, once statuses are put."""
         self._out = []
         if self._session is None:
             if self._connect_at is not None and now >= self._connect_at:
-                self._connect(now)
+                self._open_session(now)
         elif not self._answered:
             if now >= self._answer_by:
                 self._give_up(f"manager {self._manager} doesn't answer", now)
         else:
-            self._keep_up(now)
+            self._keep_alive(now)
         self._expected_wakeup = self.next_wakeup()
         return self._out
 
@@ -221,33 +209,39 @@ class Session:
             times.append(self._report_at)
         return min(times)
 
-    def put_status(self, task_id: str, status: TaskStatus) -> None:
+    def put_status(self, task_id: str, status: api.TaskStatus) -> None:
         self._outbox.put(task_id, status)
 
     def forget_status(self, task_id: str) -> None:
         self._outbox.discard(task_id)
 
     def logs_done(self, subscription_id: str, error: str) -> list[do.Effect]:
-        batch = LogBatch(subscription_id=subscription_id, done=True, error=error)
-        return self._sent(AgentMessage(logs=batch))
+        batch = api.LogBatch(subscription_id=subscription_id, done=True, error=error)
+        return self._send_message(api.AgentMessage(logs=batch))
 
-    def goodbye(self) -> list[do.Effect]:
+    def deregister(self) -> list[do.Effect]:
         """The last words; after them the session is left to end by itself, and none follows."""
-        effects = self.flush() + self._sent(AgentMessage(goodbye=SessionGoodbye()))
+        effects = self.flush_statuses() + self._send_message(
+            api.AgentMessage(goodbye=api.SessionGoodbye())
+        )
         self._session = None
         self._connect_at = None
         self._ended = True
         return effects
 
-    def flush(self) -> list[do.Effect]:
+    def flush_statuses(self) -> list[do.Effect]:
         """Reports what is unsent without waiting for the batch to grow."""
         if not self.is_up:
             return []
-        return [e for r in self._outbox.reports() for e in self._sent(AgentMessage(statuses=r))]
+        return [
+            e
+            for r in self._outbox.pop_reports()
+            for e in self._send_message(api.AgentMessage(statuses=r))
+        ]
 
     # --- finding a manager
 
-    def _connect(self, now: float) -> None:
+    def _open_session(self, now: float) -> None:
         address = self._pick_manager()
         if address is None:
             self._connect_at = None  # until somebody gives us one
@@ -259,18 +253,18 @@ class Session:
         self._connect_at = None
         self._answer_by = now + self._times.answer_s
         incarnation, revision = self.position
-        self._told_description = self._description
-        hello = SessionHello(
+        self._sent_description = self._description
+        hello = api.SessionHello(
             description=self._description,
             address=self._address,
             incarnation=incarnation,
             revision=revision,
         )
         self._out.append(do.Connect(self._session, address))
-        self._out.append(do.Send(self._session, AgentMessage(hello=hello)))
+        self._out.append(do.Send(self._session, api.AgentMessage(hello=hello)))
 
     def _pick_manager(self) -> str | None:
-        candidates = self._managers()
+        candidates = self._all_managers()
         self._untried = [address for address in self._untried if address in candidates]
         if not self._untried:
             self._untried = candidates
@@ -278,7 +272,7 @@ class Session:
             return None
         return self._untried.pop(self._rng.randrange(len(self._untried)))
 
-    def _managers(self) -> list[str]:
+    def _all_managers(self) -> list[str]:
         return list(dict.fromkeys(self._known + self._given))
 
     def _managers_given(self, addresses: Sequence[str], now: float) -> None:
@@ -286,7 +280,7 @@ class Session:
         if self._session is None and not self._ended:
             self._connect_at = now
 
-    def _certificate_renewed(self, role: NodeRole.ValueType, root: bytes, now: float) -> None:
+    def _certificate_renewed(self, role: api.NodeRole.ValueType, root: bytes, now: float) -> None:
         """A session with the old certificate is replaced, at once and without a pause."""
         self._role = role
         self._root = root
@@ -295,20 +289,20 @@ class Session:
             return
         if self._session is not None:
             self._out.append(do.Disconnect(self._session))
-            self._over()
+            self._end_session()
         self._connect_at = now
 
     # --- being served
 
-    def _received(self, message: ManagerMessage, now: float) -> None:
-        self._heard_at = now
+    def _on_message(self, message: api.ManagerMessage, now: float) -> None:
+        self._received_at = now
         match message.WhichOneof("kind"):
             case "info":
-                self._info(message.info, now)
+                self._on_info(message.info, now)
             case "dependencies":
                 self._out.append(TakeDependencies(message.dependencies))
             case "assignments":
-                self._assignments(message.assignments, now)
+                self._on_assignments(message.assignments, now)
             case "image_duties":
                 self._out.append(TakeImageDuties(message.image_duties))
             case "acknowledged":
@@ -326,7 +320,7 @@ class Session:
             case _:
                 pass
 
-    def _info(self, info: SessionInfo, now: float) -> None:
+    def _on_info(self, info: api.SessionInfo, now: float) -> None:
         if info.heartbeat_period_ns > 0:
             self._heartbeat_s = info.heartbeat_period_ns / 1e9
         if info.managers:
@@ -335,30 +329,30 @@ class Session:
             self._answered = True
             self._heartbeat_at = now + self._heartbeat_s * self._rng.random()
             self._report_at = now
-            self._outbox.resend()
+            self._outbox.mark_all_unsent()
             self._out.append(do.SessionUp(self._manager))
-            self._tell_description()
+            self._send_description()
         self._out.append(TakeManagers(info))
         self._compare_role(info, now)
         if info.root_certificate_pem and info.root_certificate_pem != self._root:
             self._root = info.root_certificate_pem
             self._out.append(do.RootChanged(info.root_certificate_pem))
 
-    def _compare_role(self, info: SessionInfo, now: float) -> None:
+    def _compare_role(self, info: api.SessionInfo, now: float) -> None:
         if not info.HasField("node"):
             return
         if info.node.role == self._role:
             self._wanted_role = None
         elif info.node.role != self._wanted_role:
             self._wanted_role = info.node.role
-            self._tell_role(now)
+            self._report_role(now)
 
-    def _tell_role(self, now: float) -> None:
+    def _report_role(self, now: float) -> None:
         if self._wanted_role is not None:
             self._role_again_at = now + self._times.role_again_s
             self._out.append(do.RoleChanged(self._wanted_role))
 
-    def _assignments(self, assignments: Assignments, now: float) -> None:
+    def _on_assignments(self, assignments: api.Assignments, now: float) -> None:
         position = (assignments.incarnation, assignments.revision)
         if position < self.position:
             self._give_up(f"manager {self._manager} has older data than this node", now)
@@ -371,66 +365,68 @@ class Session:
             self._untried = []
             self._out.append(TakeAssignments(assignments))
 
-    def protest(self, reason: str, now: float) -> list[do.Effect | SessionWish]:
+    def reject_assignments(self, reason: str, now: float) -> list[do.Effect | SessionRequest]:
         """What the manager sent makes no sense: another one may do better."""
         self._out = []
         if self._session is not None:
             self._give_up(reason, now)
         return self._out
 
-    def _described(self, description: NodeDescription) -> None:
+    def _on_described(self, description: api.NodeDescription) -> None:
         self._description = description
         if self.is_up:
-            self._tell_description()
+            self._send_description()
 
-    def _tell_description(self) -> None:
+    def _send_description(self) -> None:
         """Where it has changed since the hello."""
-        if self._description != self._told_description:
-            self._told_description = self._description
-            self._out += self._sent(AgentMessage(description=self._description))
+        if self._description != self._sent_description:
+            self._sent_description = self._description
+            self._out += self._send_message(api.AgentMessage(description=self._description))
 
-    def _keep_up(self, now: float) -> None:
+    def _keep_alive(self, now: float) -> None:
         if now >= self._silent_from():
             self._give_up(f"manager {self._manager} has stopped answering", now)
             return
         if now >= self._heartbeat_at:
             self._heartbeat_at = now + self._heartbeat_s * (0.9 + 0.2 * self._rng.random())
-            self._out += self._sent(AgentMessage(heartbeat=SessionHeartbeat()))
+            self._out += self._send_message(api.AgentMessage(heartbeat=api.SessionHeartbeat()))
             if now >= self._role_again_at:
-                self._tell_role(now)
+                self._report_role(now)
         if self._outbox.has_unsent and now >= self._report_at:
             self._report_at = now + self._times.status_batch_s
-            self._out += self.flush()
+            self._out += self.flush_statuses()
 
-    def _sent(self, message: AgentMessage) -> list[do.Effect]:
+    def _send_message(self, message: api.AgentMessage) -> list[do.Effect]:
         return [do.Send(self._session, message)] if self._session is not None else []
 
     # --- losing a manager
 
     def _silent_from(self) -> float:
         silence = self._heartbeat_s * self._times.silent_periods
-        return self._heard_at + max(silence, self._times.silent_min_s)
+        return self._received_at + max(silence, self._times.silent_min_s)
 
-    def _forgive_lateness(self, now: float) -> None:
+    def _extend_deadlines(self, now: float) -> None:
         """If we were late ourselves, what the manager said may still wait to be read."""
         if self._expected_wakeup is not None and now > self._expected_wakeup:
-            self._heard_at += now - self._expected_wakeup
+            self._received_at += now - self._expected_wakeup
             self._answer_by += now - self._expected_wakeup
 
     def _give_up(self, reason: str, now: float) -> None:
         assert self._session is not None
         self._out.append(do.Disconnect(self._session))
-        self._lost(reason, now, refused=False)
+        self._on_lost(reason, now, refused=False)
 
-    def _lost(self, reason: str, now: float, *, refused: bool) -> None:
+    def _on_lost(self, reason: str, now: float, *, refused: bool) -> None:
         if self._answered:
-            self._untried = [address for address in self._managers() if address != self._manager]
-        self._over()
+            self._untried = [
+                address for address in self._all_managers() if address != self._manager
+            ]
+        self._end_session()
         self._out.append(do.SessionDown(reason, refused))
         self._connect_at = now + self._backoff_s * (0.5 + self._rng.random())
         self._backoff_s = min(self._backoff_s * 2, self._times.backoff_max_s)
 
-    def _over(self) -> None:
+    def _end_session(self) -> None:
         self._session = None
         self._answered = self._complete = False
         self._out.append(SessionOver())

@@ -4,19 +4,19 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from swarm.api.v1.task_pb2 import PortEndpoint, TaskState, TaskStatus
+from swarm import api
 from swarm.worker.runtime.port import Exit, Started
 
 
 def next_status(
-    previous: TaskStatus,
-    state: TaskState.ValueType,
+    previous: api.TaskStatus,
+    state: api.TaskState.ValueType,
     at_ns: int,
     started: Started | None,
-    endpoints: Sequence[PortEndpoint],
-) -> TaskStatus:
+    endpoints: Sequence[api.PortEndpoint],
+) -> api.TaskStatus:
     """The status of a later state; what is known of the container is carried along."""
-    status = TaskStatus(state=state, timestamp_ns=at_ns, message=previous.message)
+    status = api.TaskStatus(state=state, timestamp_ns=at_ns, message=previous.message)
     if previous.HasField("container"):
         status.container.CopyFrom(previous.container)
     if started is not None:

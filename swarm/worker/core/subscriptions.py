@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
-from swarm.api.v1.logs_pb2 import LogOptions, LogSubscription
+from swarm import api
 from swarm.worker.core.effects import Effect, ReadLogs, StopLogs
 
 
 @dataclass(slots=True)
 class _Subscription:
     session: int
-    options: LogOptions
+    options: api.LogOptions
     waiting: set[str] = field(default_factory=set[str])  # not started yet
     reading: set[str] = field(default_factory=set[str])
     seen: set[str] = field(default_factory=set[str])
@@ -27,7 +27,7 @@ class Subscriptions:
         self._by_id: dict[str, _Subscription] = {}
         self._waiting_for: dict[str, set[str]] = {}  # task id -> subscription ids
 
-    def add(self, session: int, wanted: LogSubscription) -> list[str]:
+    def add(self, session: int, wanted: api.LogSubscription) -> list[str]:
         """The tasks that are new in it; a known id is extended."""
         known = self._by_id.get(wanted.id)
         if known is None:
@@ -42,7 +42,7 @@ class Subscriptions:
     def waits_for(self, task_id: str) -> bool:
         return task_id in self._waiting_for
 
-    def readable(self, task_id: str) -> list[Effect]:
+    def start_reading(self, task_id: str) -> list[Effect]:
         """The task has output: every subscription that waits for it reads."""
         effects: list[Effect] = []
         for subscription_id in sorted(self._waiting_for.pop(task_id, ())):
@@ -54,7 +54,7 @@ class Subscriptions:
             )
         return effects
 
-    def unreadable(self, task_id: str, *, following: bool, error: str = "") -> None:
+    def skip_task(self, task_id: str, *, following: bool, error: str = "") -> None:
         """The task has no output; with `following`, even those that follow need not wait."""
         waiting = self._waiting_for.get(task_id, set())
         for subscription_id in list(waiting):
@@ -67,7 +67,7 @@ class Subscriptions:
         if not waiting:
             self._waiting_for.pop(task_id, None)
 
-    def ended(self, subscription_id: str, task_id: str, error: str) -> None:
+    def finish_reading(self, subscription_id: str, task_id: str, error: str) -> None:
         subscription = self._by_id.get(subscription_id)
         if subscription is None:
             return
@@ -75,7 +75,7 @@ class Subscriptions:
         if error:
             subscription.errors.append(error)
 
-    def take_done(self) -> list[tuple[str, str]]:
+    def pop_done(self) -> list[tuple[str, str]]:
         """The subscriptions that are done, and their errors; they are forgotten."""
         done = [(key, s) for key, s in self._by_id.items() if s.done]
         for key, _ in done:

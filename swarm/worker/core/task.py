@@ -19,22 +19,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from enum import Enum
 
-from swarm.api.v1.service_pb2 import ServiceSpec
-from swarm.api.v1.task_pb2 import (
-    TASK_STATE_ACCEPTED,
-    TASK_STATE_COMPLETE,
-    TASK_STATE_FAILED,
-    TASK_STATE_PREPARING,
-    TASK_STATE_READY,
-    TASK_STATE_REJECTED,
-    TASK_STATE_RUNNING,
-    TASK_STATE_SHUTDOWN,
-    TASK_STATE_STARTING,
-    PortEndpoint,
-    Task,
-    TaskState,
-    TaskStatus,
-)
+from swarm import api
 from swarm.model.stacks import stack_of
 from swarm.worker.core import effects as do
 from swarm.worker.core import events as ev
@@ -53,19 +38,19 @@ from swarm.worker.core.run import (
 )
 from swarm.worker.core.status import exit_error, next_status
 from swarm.worker.core.wishes import (
+    AcquireLimit,
+    Admitted,
+    AgentRequest,
     Assigned,
     Compared,
     Due,
-    Entered,
-    EnterGate,
-    Forget,
-    GateName,
-    LeaveGate,
-    LifeEvent,
-    Report,
+    ForgetTask,
+    LimitName,
+    ReleaseLimit,
+    ReportStatus,
     SaveTask,
+    TaskInput,
     TaskSaved,
-    Wish,
     Withdrawn,
 )
 from swarm.worker.runtime.port import (
@@ -109,9 +94,9 @@ class Phase(Enum):
 
 
 _OVER = (Phase.ENDED, Phase.REMOVE_QUEUED, Phase.REMOVING, Phase.GONE)
-_BEGUN = (Phase.STARTING, Phase.UP, *_OVER)
+_STARTED = (Phase.STARTING, Phase.UP, *_OVER)
 _HEALTHY = (HealthStatus.NONE, HealthStatus.HEALTHY)
-_GATE_OF: dict[Phase, GateName] = {
+_LIMIT_BY_PHASE: dict[Phase, LimitName] = {
     Phase.PREPARE_QUEUED: "prepare",
     Phase.PREPARE_SAVING: "prepare",
     Phase.PREPARING: "prepare",
@@ -131,13 +116,13 @@ class TaskStateMachine:
 
     def __init__(
         self,
-        task: Task,
-        spec: ServiceSpec | None,
+        task: api.Task,
+        spec: api.ServiceSpec | None,
         node: NodeFacts,
         times: TaskTimes,
         dependencies: Dependencies | None = None,
     ) -> None:
-        self.task = Task()
+        self.task = api.Task()
         self.task.CopyFrom(task)
         self.spec = spec
         self.phase = Phase.UNKNOWN
@@ -147,7 +132,7 @@ class TaskStateMachine:
         self._dependencies = dependencies or Dependencies()
         self._node = node
         self._times = times
-        self._out: list[do.Effect | Wish] = []
+        self._out: list[do.Effect | AgentRequest] = []
         self._rotation = Rotation(task.id, times.announce_s)
         self._started: Started | None = None
         self._health: HealthStatus | None = None
@@ -159,7 +144,7 @@ class TaskStateMachine:
         self._cancelled = False
         self._stop_sent = False
         self._touched = False  # the runtime may know it
-        self._was_begun = False  # it may have written something
+        self._was_started = False  # it may have written something
         self._retries = Retries(times.retry_min_s, times.retry_max_s)
 
     @property
@@ -167,7 +152,7 @@ class TaskStateMachine:
         return self.task.id
 
     @property
-    def status(self) -> TaskStatus:
+    def status(self) -> api.TaskStatus:
         return self.task.status
 
     @property
@@ -178,11 +163,11 @@ class TaskStateMachine:
     @property
     def has_output(self) -> bool:
         """Whether its container has been started, so that there are logs to read."""
-        return self._was_begun and (self._runs_already or self.can_be_attached)
+        return self._was_started and (self._runs_already or self.can_be_attached)
 
     @property
     def will_have_output(self) -> bool:
-        return not self.has_output and self.status.state < TASK_STATE_COMPLETE
+        return not self.has_output and self.status.state < api.TASK_STATE_COMPLETE
 
     def row(self) -> bytes:
         return self.task.SerializeToString()
@@ -191,31 +176,31 @@ class TaskStateMachine:
         times = (self._retries.next_wakeup(), self._rotation.next_wakeup())
         return min((at for at in times if at is not None), default=None)
 
-    def handle(self, event: LifeEvent, now: float, now_ns: int) -> list[do.Effect | Wish]:
+    def handle(self, event: TaskInput, now: float, now_ns: int) -> list[do.Effect | AgentRequest]:
         self._out = []
-        self._learn(event, now, now_ns)
+        self._apply_event(event, now, now_ns)
         self._advance(now, now_ns)
         return self._out
 
     # --- what an event teaches
 
-    def _learn(self, event: LifeEvent, now: float, now_ns: int) -> None:
+    def _apply_event(self, event: TaskInput, now: float, now_ns: int) -> None:
         match event:
             case Assigned(task):
                 self.served = True
-                self._assigned(task)
+                self._on_assigned(task)
             case Withdrawn():
                 self.withdrawn = True
             case Compared(found):
                 self._compared(found, now_ns)
-            case Entered():
-                self._entered(now_ns)
+            case Admitted():
+                self._on_admitted(now_ns)
             case TaskSaved():
-                self._saved(now_ns)
+                self._on_saved(now_ns)
             case Due():
                 self._retries.end_pauses(now)
             case ev.Prepared():
-                self._prepared(now_ns)
+                self._on_prepared(now_ns)
             case ev.PrepareFailed(error=error, refused=refused):
                 self._prepare_failed(error, refused, now_ns)
             case ev.TaskStarted(started=started):
@@ -223,39 +208,42 @@ class TaskStateMachine:
             case ev.StartFailed():
                 self._start_failed(event, now, now_ns)
             case ev.Exited(exit=end):
-                self._exited(end, now_ns)
+                self._on_exited(end, now_ns)
             case ev.WaitFailed():
                 self._waits = False
-                self._retries.failed("wait", now)
+                self._retries.note_failure("wait", now)
             case ev.HealthReported(health=health):
                 self._health_reported(health.status)
             case ev.HealthFailed():
                 self._watches_health = False
-                self._retries.failed("health", now)
+                self._retries.note_failure("health", now)
             case ev.Stopped():
-                self._stopped(now_ns)
+                self._on_stopped(now_ns)
             case ev.StopFailed():
                 self._stop_sent = False
-                self._retries.failed("stop", now)
+                self._retries.note_failure("stop", now)
             case ev.Removed():
-                self._removed()
+                self._on_removed()
             case ev.RemoveFailed():
                 self._remove_failed(now)
             case ev.PortsOpened(endpoints=endpoints):
                 self._ports_opened(endpoints)
             case ev.PortsFailed(error=error):
                 self._rotation.open_failed()
-                if not self._ending:
+                if not self._is_ending:
                     self._fault = error
             case ev.PortsDrained():
-                self._rotation.drained()
+                self._rotation.on_drained()
 
-    def _assigned(self, task: Task) -> None:
+    def _on_assigned(self, task: api.Task) -> None:
         """Desired state only rises; a final state that a manager gave it ends it here as well."""
         changed = task.desired_state > self.task.desired_state
         if changed:
             self.task.desired_state = task.desired_state
-        if task.status.state >= TASK_STATE_COMPLETE and self.status.state < TASK_STATE_COMPLETE:
+        if (
+            task.status.state >= api.TASK_STATE_COMPLETE
+            and self.status.state < api.TASK_STATE_COMPLETE
+        ):
             self.task.status.CopyFrom(task.status)
             changed = True
         self.task.start_after_ns = task.start_after_ns
@@ -266,55 +254,57 @@ class TaskStateMachine:
         if self.phase is not Phase.UNKNOWN:
             return
         state = self.status.state
-        self._touched = found is not None or state >= TASK_STATE_PREPARING
-        self._was_begun = (
+        self._touched = found is not None or state >= api.TASK_STATE_PREPARING
+        self._was_started = (
             found.state is not ContainerState.CREATED
             if found is not None
             else self.status.HasField("container")
         )
-        if state >= TASK_STATE_COMPLETE and not (found and found.state is ContainerState.RUNNING):
+        if state >= api.TASK_STATE_COMPLETE and not (
+            found and found.state is ContainerState.RUNNING
+        ):
             self.phase = Phase.ENDED
         elif found is None or (
-            found.state is ContainerState.CREATED and state >= TASK_STATE_RUNNING
+            found.state is ContainerState.CREATED and state >= api.TASK_STATE_RUNNING
         ):
             self._missing(now_ns)
         elif found.state is ContainerState.CREATED:
-            self.phase = Phase.CREATED if state >= TASK_STATE_READY else Phase.NEW
-        elif found.state is ContainerState.RUNNING and not self._ending:
+            self.phase = Phase.CREATED if state >= api.TASK_STATE_READY else Phase.NEW
+        elif found.state is ContainerState.RUNNING and not self._is_ending:
             self._runs_already = True
             self.phase = Phase.CREATED
         else:
             self.phase = Phase.UP
             if found.state is ContainerState.EXITED and (found.exit or self.spec is None):
-                self._exited(found.exit or Exit(None, now_ns), now_ns)
+                self._on_exited(found.exit or Exit(None, now_ns), now_ns)
 
     def _missing(self, now_ns: int) -> None:
         """Never start again what may have been started already."""
-        if self.status.state < TASK_STATE_STARTING:
+        if self.status.state < api.TASK_STATE_STARTING:
             self.phase = Phase.NEW
             return
         self.phase = Phase.ENDED
         if self._to_stop:
-            self._observe(TASK_STATE_SHUTDOWN, "shutdown", now_ns)
+            self._set_state(api.TASK_STATE_SHUTDOWN, "shutdown", now_ns)
         else:
             error = "task: its container was removed from this node"
-            self._observe(TASK_STATE_FAILED, self.status.message, now_ns, error)
+            self._set_state(api.TASK_STATE_FAILED, self.status.message, now_ns, error)
 
-    def _entered(self, now_ns: int) -> None:
+    def _on_admitted(self, now_ns: int) -> None:
         if self.phase is Phase.PREPARE_QUEUED:
             self.phase = Phase.PREPARE_SAVING
-            self._observe(TASK_STATE_PREPARING, "preparing", now_ns)
+            self._set_state(api.TASK_STATE_PREPARING, "preparing", now_ns)
             self._out.append(SaveTask(wait=True))
         elif self.phase is Phase.START_QUEUED:
             self.phase = Phase.START_SAVING
-            self._observe(TASK_STATE_STARTING, "starting", now_ns)
+            self._set_state(api.TASK_STATE_STARTING, "starting", now_ns)
             self._out.append(SaveTask(wait=True))
         elif self.phase is Phase.REMOVE_QUEUED:
             self.phase = Phase.REMOVING
             self._out.append(do.Remove(self.id))
 
-    def _saved(self, now_ns: int) -> None:
-        if self.phase is Phase.PREPARE_SAVING and not self._ending:
+    def _on_saved(self, now_ns: int) -> None:
+        if self.phase is Phase.PREPARE_SAVING and not self._is_ending:
             assert self.spec is not None
             try:
                 run = task_run(self.task, self.spec, self._node, self._dependencies)
@@ -324,27 +314,27 @@ class TaskStateMachine:
             self.phase = Phase.PREPARING
             self._touched = True
             self._out.append(do.Prepare(run))
-        elif self.phase is Phase.START_SAVING and not self._ending:
+        elif self.phase is Phase.START_SAVING and not self._is_ending:
             self.phase = Phase.STARTING
-            self._was_begun = True
+            self._was_started = True
             assert self.spec is not None
             nameservers = tuple(self.spec.task.container.dns.nameservers)
             self._out.append(do.Start(self.id, nameservers))
 
-    def _prepared(self, now_ns: int) -> None:
+    def _on_prepared(self, now_ns: int) -> None:
         if self.phase is Phase.PREPARING:
-            self._leave_gate(Phase.CREATED)
-            self._observe(TASK_STATE_READY, "prepared", now_ns)
+            self._finish_step(Phase.CREATED)
+            self._set_state(api.TASK_STATE_READY, "prepared", now_ns)
 
     def _prepare_failed(self, error: str, refused: bool, now_ns: int) -> None:
         if self.phase in (Phase.PREPARING, Phase.PREPARE_SAVING):
-            self._leave_gate(Phase.ENDED)
-            state = TASK_STATE_REJECTED if refused else TASK_STATE_FAILED
-            self._observe(state, "preparing", now_ns, error)
+            self._finish_step(Phase.ENDED)
+            state = api.TASK_STATE_REJECTED if refused else api.TASK_STATE_FAILED
+            self._set_state(state, "preparing", now_ns, error)
 
     def _task_started(self, started: Started) -> None:
         if self.phase is Phase.STARTING:
-            self._leave_gate(Phase.UP)
+            self._finish_step(Phase.UP)
             self._started = started
 
     def _start_failed(self, failed: ev.StartFailed, now: float, now_ns: int) -> None:
@@ -353,80 +343,80 @@ class TaskStateMachine:
         if self._runs_already:
             self._adoption_failed(failed.error, now)
             return
-        self._leave_gate(Phase.ENDED)
+        self._finish_step(Phase.ENDED)
         if self._to_stop:
-            self._observe(TASK_STATE_SHUTDOWN, "shutdown", now_ns)
+            self._set_state(api.TASK_STATE_SHUTDOWN, "shutdown", now_ns)
             return
-        state = TASK_STATE_REJECTED if failed.refused else TASK_STATE_FAILED
+        state = api.TASK_STATE_REJECTED if failed.refused else api.TASK_STATE_FAILED
         error = f"starting container failed: {failed.error}"
-        self._observe(state, "starting", now_ns, error, failed.exit_code)
+        self._set_state(state, "starting", now_ns, error, failed.exit_code)
 
     def _adoption_failed(self, error: str, now: float) -> None:
         """It runs, but the runtime does not tell of it: not worth its life at the first time."""
-        self._leave_gate(Phase.CREATED)
-        if self._retries.failed("start", now) >= ADOPTION_ATTEMPTS and not self._ending:
+        self._finish_step(Phase.CREATED)
+        if self._retries.note_failure("start", now) >= ADOPTION_ATTEMPTS and not self._is_ending:
             self._fault = f"task: cannot take over its container: {error}"
 
-    def _exited(self, end: Exit, now_ns: int) -> None:
+    def _on_exited(self, end: Exit, now_ns: int) -> None:
         if self.phase is not Phase.UP:
             return
         self.phase = Phase.ENDED
         self._waits = False
         at_ns = end.finished_at_ns or now_ns
         if self._fault:
-            self._observe(TASK_STATE_FAILED, "started", at_ns, self._fault, end.exit_code)
+            self._set_state(api.TASK_STATE_FAILED, "started", at_ns, self._fault, end.exit_code)
         elif self._to_stop:
-            self._observe(TASK_STATE_SHUTDOWN, "shutdown", at_ns, "", end.exit_code)
+            self._set_state(api.TASK_STATE_SHUTDOWN, "shutdown", at_ns, "", end.exit_code)
         elif end.exit_code == 0:
-            self._observe(TASK_STATE_COMPLETE, "finished", at_ns, "", 0)
+            self._set_state(api.TASK_STATE_COMPLETE, "finished", at_ns, "", 0)
         else:
-            self._observe(TASK_STATE_FAILED, "started", at_ns, exit_error(end), end.exit_code)
+            self._set_state(api.TASK_STATE_FAILED, "started", at_ns, exit_error(end), end.exit_code)
 
-    def _stopped(self, now_ns: int) -> None:
-        self._retries.succeeded("stop")
+    def _on_stopped(self, now_ns: int) -> None:
+        self._retries.note_success("stop")
         if self.phase is Phase.UP and self.spec is None:
-            self._exited(Exit(None, now_ns), now_ns)
+            self._on_exited(Exit(None, now_ns), now_ns)
 
-    def _removed(self) -> None:
+    def _on_removed(self) -> None:
         if self.phase is Phase.REMOVING:
-            self._leave_gate(Phase.GONE)
+            self._finish_step(Phase.GONE)
 
     def _remove_failed(self, now: float) -> None:
         if self.phase is Phase.REMOVING:
-            self._leave_gate(Phase.ENDED)
-            self._retries.failed("remove", now)
+            self._finish_step(Phase.ENDED)
+            self._retries.note_failure("remove", now)
 
     def _health_reported(self, status: HealthStatus) -> None:
-        self._retries.succeeded("health")
+        self._retries.note_success("health")
         self._health = status
-        if status is HealthStatus.UNHEALTHY and not self._ending:
+        if status is HealthStatus.UNHEALTHY and not self._is_ending:
             self._fault = "task: unhealthy container"
 
-    def _ports_opened(self, endpoints: Sequence[PortEndpoint]) -> None:
-        if not self._rotation.opened(endpoints):
+    def _ports_opened(self, endpoints: Sequence[api.PortEndpoint]) -> None:
+        if not self._rotation.on_opened(endpoints):
             return
         known = list(self.status.endpoints)
-        if self.status.state == TASK_STATE_RUNNING and known != list(endpoints):
+        if self.status.state == api.TASK_STATE_RUNNING and known != list(endpoints):
             # Adopted: the ports that other nodes connect to are others now.
             # Newer than the status with the old ports, which may arrive late and must not win.
             at_ns = self.status.timestamp_ns + 1
-            self._put_status(self._next_status(TASK_STATE_RUNNING, at_ns))
+            self._put_status(self._next_status(api.TASK_STATE_RUNNING, at_ns))
 
     # --- what is missing next
 
     @property
     def _to_stop(self) -> bool:
-        return self.withdrawn or self.task.desired_state >= TASK_STATE_SHUTDOWN
+        return self.withdrawn or self.task.desired_state >= api.TASK_STATE_SHUTDOWN
 
     @property
-    def _ending(self) -> bool:
+    def _is_ending(self) -> bool:
         """Nothing more is to be begun for it."""
-        return self._to_stop or bool(self._fault) or self.status.state >= TASK_STATE_COMPLETE
+        return self._to_stop or bool(self._fault) or self.status.state >= api.TASK_STATE_COMPLETE
 
     @property
     def _wants_start(self) -> bool:
-        wanted = self._runs_already or self.task.desired_state == TASK_STATE_RUNNING
-        return wanted and not self._retries.pauses("start")
+        wanted = self._runs_already or self.task.desired_state == api.TASK_STATE_RUNNING
+        return wanted and not self._retries.is_paused("start")
 
     @property
     def _has_files(self) -> bool:
@@ -436,57 +426,57 @@ class TaskStateMachine:
     def _advance(self, now: float, now_ns: int) -> None:
         if self.phase is Phase.UNKNOWN:
             return
-        if self._ending:
-            self._give_up_beginning(now_ns)
+        if self._is_ending:
+            self._cancel_startup(now_ns)
         else:
-            self._begin(now_ns)
+            self._queue_next_step(now_ns)
         if self.phase is Phase.UP:
             self._look_after(now, now_ns)
         if self.phase in _OVER:
-            self._out += self._rotation.cut(self._times.drain_max_s)
+            self._out += self._rotation.cut_connections(self._times.drain_max_s)
         if self.phase is Phase.ENDED:
             self._clean_up()
-        if self.phase is Phase.GONE and self._rotation.closed:
-            self._out.append(Forget())
+        if self.phase is Phase.GONE and self._rotation.is_closed:
+            self._out.append(ForgetTask())
 
-    def _begin(self, now_ns: int) -> None:
-        self._observe(TASK_STATE_ACCEPTED, "accepted", now_ns)
+    def _queue_next_step(self, now_ns: int) -> None:
+        self._set_state(api.TASK_STATE_ACCEPTED, "accepted", now_ns)
         if self.phase is Phase.NEW and self._has_files:
             self.phase = Phase.PREPARE_QUEUED
-            self._out.append(EnterGate("prepare"))
+            self._out.append(AcquireLimit("prepare"))
         elif self.phase is Phase.CREATED and self._wants_start:
             self.phase = Phase.START_QUEUED
-            self._out.append(EnterGate("start"))
+            self._out.append(AcquireLimit("start"))
 
-    def _give_up_beginning(self, now_ns: int) -> None:
+    def _cancel_startup(self, now_ns: int) -> None:
         """What has not been started never will be; said at once, as a replacement may wait."""
-        if self.phase in _BEGUN:
+        if self.phase in _STARTED:
             return
         if self._runs_already:
-            self._leave_gate(Phase.UP)
+            self._finish_step(Phase.UP)
             return
-        self._observe(TASK_STATE_SHUTDOWN, "shutdown", now_ns)
+        self._set_state(api.TASK_STATE_SHUTDOWN, "shutdown", now_ns)
         if self.phase is not Phase.PREPARING:
-            self._leave_gate(Phase.ENDED)
+            self._finish_step(Phase.ENDED)
         elif not self._cancelled:
             self._cancelled = True
             self._out.append(do.CancelPrepare(self.id))
 
     def _look_after(self, now: float, now_ns: int) -> None:
-        if self.spec is not None and not self._waits and not self._retries.pauses("wait"):
+        if self.spec is not None and not self._waits and not self._retries.is_paused("wait"):
             self._waits = True
             self._out.append(do.Wait(self.id))
-        if self._ending:
-            self._stop(now)
+        if self._is_ending:
+            self._stop_container(now)
             return
         if self._started is None:
             return  # found ended: Wait tells the rest
         self._out += self._rotation.enter(self._task_ports())
-        if not self._watches_health and not self._retries.pauses("health"):
+        if not self._watches_health and not self._retries.is_paused("health"):
             self._watches_health = True
             self._out.append(do.WatchHealth(self.id))
-        if self._health in _HEALTHY and not self._rotation.opening:
-            self._observe(TASK_STATE_RUNNING, "started", now_ns)
+        if self._health in _HEALTHY and not self._rotation.is_opening:
+            self._set_state(api.TASK_STATE_RUNNING, "started", now_ns)
 
     def _task_ports(self) -> list[do.TaskPort]:
         """What to listen on: ports that the runtime has no way into are left out."""
@@ -504,11 +494,11 @@ class TaskStateMachine:
             ports.append(do.TaskPort(ANY_PORT, Endpoint(self._started.address, 0), None, preferred))
         return ports
 
-    def _stop(self, now: float) -> None:
+    def _stop_container(self, now: float) -> None:
         if self._stop_began is None:
             self._stop_began = now
         self._out += self._rotation.leave(now, self._drain_s())
-        if self._rotation.left and not self._stop_sent and not self._retries.pauses("stop"):
+        if self._rotation.has_left and not self._stop_sent and not self._retries.is_paused("stop"):
             self._stop_sent = True
             self._out.append(do.Stop(self.id, self._grace_left_s(now)))
 
@@ -526,32 +516,32 @@ class TaskStateMachine:
         return max(grace - spent, grace / 2)
 
     def _clean_up(self) -> None:
-        if not self.withdrawn or self._retries.pauses("remove"):
+        if not self.withdrawn or self._retries.is_paused("remove"):
             return
         if self._touched:
             self.phase = Phase.REMOVE_QUEUED
-            self._out.append(EnterGate("remove"))
+            self._out.append(AcquireLimit("remove"))
         else:
             self.phase = Phase.GONE
 
     # --- small steps
 
-    def _leave_gate(self, phase: Phase) -> None:
-        gate = _GATE_OF.get(self.phase)
+    def _finish_step(self, phase: Phase) -> None:
+        gate = _LIMIT_BY_PHASE.get(self.phase)
         self.phase = phase
         if gate is not None:
-            self._out.append(LeaveGate(gate))
+            self._out.append(ReleaseLimit(gate))
 
-    def _observe(
+    def _set_state(
         self,
-        state: TaskState.ValueType,
+        state: api.TaskState.ValueType,
         message: str,
         at_ns: int,
         error: str = "",
         exit_code: int | None = None,
     ) -> None:
         """The observed state, if it is a later one; a final one stays as it is."""
-        if state <= self.status.state or self.status.state >= TASK_STATE_COMPLETE:
+        if state <= self.status.state or self.status.state >= api.TASK_STATE_COMPLETE:
             return
         status = self._next_status(state, at_ns)
         status.message = message
@@ -560,11 +550,11 @@ class TaskStateMachine:
             status.container.exit_code = exit_code
         self._put_status(status)
 
-    def _next_status(self, state: TaskState.ValueType, at_ns: int) -> TaskStatus:
-        endpoints = self._rotation.endpoints if state == TASK_STATE_RUNNING else ()
+    def _next_status(self, state: api.TaskState.ValueType, at_ns: int) -> api.TaskStatus:
+        endpoints = self._rotation.endpoints if state == api.TASK_STATE_RUNNING else ()
         return next_status(self.status, state, at_ns, self._started, endpoints)
 
-    def _put_status(self, status: TaskStatus) -> None:
+    def _put_status(self, status: api.TaskStatus) -> None:
         self.task.status.CopyFrom(status)
         self._out.append(SaveTask())
-        self._out.append(Report())
+        self._out.append(ReportStatus())

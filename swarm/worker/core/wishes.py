@@ -5,11 +5,11 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Literal
 
-from swarm.api.v1.task_pb2 import Task
+from swarm import api
 from swarm.worker.core.events import TaskEvent
 from swarm.worker.runtime.port import Found
 
-GateName = Literal["prepare", "start", "remove"]
+LimitName = Literal["prepare", "start", "remove"]
 
 # What a life is told by the agent around it.
 
@@ -18,7 +18,7 @@ GateName = Literal["prepare", "start", "remove"]
 class Assigned:
     """The manager's newest word on the task."""
 
-    task: Task
+    task: api.Task
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,7 +34,7 @@ class Compared:
 
 
 @dataclass(frozen=True, slots=True)
-class Entered:
+class Admitted:
     """Let in at the gate that it waited for."""
 
 
@@ -48,20 +48,20 @@ class Due:
     """The time it wanted to be woken at has come."""
 
 
-LifeEvent = Assigned | Withdrawn | Compared | Entered | TaskSaved | Due | TaskEvent
+TaskInput = Assigned | Withdrawn | Compared | Admitted | TaskSaved | Due | TaskEvent
 
 
 # What a life wants of the agent around it.
 
 
 @dataclass(frozen=True, slots=True)
-class EnterGate:
-    gate: GateName
+class AcquireLimit:
+    gate: LimitName
 
 
 @dataclass(frozen=True, slots=True)
-class LeaveGate:
-    gate: GateName
+class ReleaseLimit:
+    gate: LimitName
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,13 +72,13 @@ class SaveTask:
 
 
 @dataclass(frozen=True, slots=True)
-class Report:
+class ReportStatus:
     """Its status is news for the managers."""
 
 
 @dataclass(frozen=True, slots=True)
-class Forget:
+class ForgetTask:
     """Nothing is left of it, here or in the runtime."""
 
 
-Wish = EnterGate | LeaveGate | SaveTask | Report | Forget
+AgentRequest = AcquireLimit | ReleaseLimit | SaveTask | ReportStatus | ForgetTask

@@ -18,15 +18,15 @@ from swarm.worker.images.layout import (
     INDEX_TYPES,
     JSON_BYTES_MAX,
     LAYER_TYPE,
+    MALFORMED,
     MANIFEST_TYPE,
-    MISSHAPEN,
     NAME,
     Descriptor,
     ImageDamaged,
     Layout,
 )
-from swarm.worker.images.room import WHAT_TO_DO, NoRoom, check_room, room_bytes
-from swarm.worker.runtime.oci.unpack import decompressed
+from swarm.worker.images.room import DISK_FULL_HINT, NoRoom, check_room, room_bytes
+from swarm.worker.runtime.oci.unpack import open_decompressed
 
 MEMBERS_MAX = 100_000
 READ_BYTES_MAX = 2 * JSON_BYTES_MAX
@@ -45,7 +45,7 @@ def load_archive(layout: Layout, archive: Path) -> list[Loaded]:
     """The images that it held. Raises ImageDamaged, or OSError."""
     try:
         with archive.open("rb") as file, tarfile.open(fileobj=_plain(file), mode="r:") as tar:
-            source = _Archive(tar, _members(tar, archive.parent))
+            source = _Archive(tar, _list_members(tar, archive.parent))
             names = source.names
             # A newer `docker save` is both; as an OCI layout its digests are those of the registry.
             if "index.json" in names and "oci-layout" in names:
@@ -54,12 +54,12 @@ def load_archive(layout: Layout, archive: Path) -> list[Loaded]:
                 return _load_docker(layout, source)
     except tarfile.ReadError:
         raise ImageDamaged("it is not a tar archive, or it is incomplete") from None
-    except (tarfile.TarError, EOFError, zlib.error, lzma.LZMAError, *MISSHAPEN) as error:
+    except (tarfile.TarError, EOFError, zlib.error, lzma.LZMAError, *MALFORMED) as error:
         raise ImageDamaged(f"it is damaged ({type(error).__name__}: {error})") from None
     raise ImageDamaged("it is neither a `docker save` archive nor an OCI archive")
 
 
-class _Plain:
+class _BoundedReader:
     """An archive's bytes. No single read may be larger than any that makes sense: a header says
     itself how long it is, and is in memory at once."""
 
@@ -79,17 +79,17 @@ class _Plain:
 
 
 def _plain(file: BinaryIO) -> BinaryIO:
-    return cast("BinaryIO", _Plain(decompressed(file)))
+    return cast("BinaryIO", _BoundedReader(open_decompressed(file)))
 
 
-def _members(tar: tarfile.TarFile, folder: Path) -> dict[str, tarfile.TarInfo]:
+def _list_members(tar: tarfile.TarFile, folder: Path) -> dict[str, tarfile.TarInfo]:
     """By name. What is compressed may become any size: it is refused before it does."""
     room = room_bytes(folder)
     members: dict[str, tarfile.TarInfo] = {}
     for count, member in enumerate(tar):
         room -= member.size
         if room < 0:
-            raise NoRoom(f"This node's disk has no room for the image. {WHAT_TO_DO}")
+            raise NoRoom(f"This node's disk has no room for the image. {DISK_FULL_HINT}")
         if count >= MEMBERS_MAX:
             raise ImageDamaged(f"it has more than {MEMBERS_MAX} files")
         members[member.name.removeprefix("./")] = member
@@ -109,13 +109,13 @@ class _Archive:
             raise ImageDamaged(f"{name} is not a file")
         return cast("BinaryIO", content)
 
-    def json(self, name: str) -> Any:
+    def read_json(self, name: str) -> Any:
         return json.loads(self.open(name).read(JSON_BYTES_MAX))
 
 
 def _load_docker(layout: Layout, source: _Archive) -> list[Loaded]:
     loaded: list[Loaded] = []
-    for image in source.json("manifest.json"):
+    for image in source.read_json("manifest.json"):
         config, config_size = layout.write_blob(source.open(image["Config"]))
         layers: list[Descriptor] = []
         for name in image["Layers"]:
@@ -130,35 +130,35 @@ def _load_docker(layout: Layout, source: _Archive) -> list[Loaded]:
         content = json.dumps(manifest, sort_keys=True).encode()
         digest, size = layout.write_blob(io.BytesIO(content))
         descriptor: Descriptor = {"mediaType": MANIFEST_TYPE, "digest": digest, "size": size}
-        layout.image(descriptor)
-        loaded.append(Loaded(descriptor, _familiar(image.get("RepoTags") or [])))
+        layout.read_image(descriptor)
+        loaded.append(Loaded(descriptor, _short_names(image.get("RepoTags") or [])))
     return loaded
 
 
 def _load_oci(layout: Layout, source: _Archive) -> list[Loaded]:
     loaded: list[Loaded] = []
-    for descriptor in source.json("index.json")["manifests"]:
-        _copy(layout, source, descriptor, needed=True)
-        layout.image(descriptor)
+    for descriptor in source.read_json("index.json")["manifests"]:
+        _copy_manifest(layout, source, descriptor, needed=True)
+        layout.read_image(descriptor)
         annotations: dict[str, str] = descriptor.get("annotations") or {}
         name = annotations.get(CONTAINERD_NAME) or annotations.get(NAME, "")
         kept = {key: value for key, value in descriptor.items() if key != "annotations"}
-        names = _familiar([name] if ":" in name or "/" in name else [])
+        names = _short_names([name] if ":" in name or "/" in name else [])
         loaded.append(Loaded(kept, names))
     return loaded
 
 
-def _copy(layout: Layout, source: _Archive, descriptor: Descriptor, needed: bool) -> None:
+def _copy_manifest(layout: Layout, source: _Archive, descriptor: Descriptor, needed: bool) -> None:
     """A manifest or index with all below it; an index may name platforms that are left out."""
     path = f"blobs/{descriptor['digest'].replace(':', '/')}"
     layout.blob_path(descriptor["digest"])
     if not needed and path not in source.names:
         return
     layout.write_blob(source.open(path), descriptor["digest"])
-    inner = layout.referenced(descriptor["digest"])
+    inner = layout.read_children(descriptor["digest"])
     if descriptor.get("mediaType") in INDEX_TYPES:
         for manifest in inner:
-            _copy(layout, source, manifest, needed=False)
+            _copy_manifest(layout, source, manifest, needed=False)
         return
     for blob in inner:
         if not layout.has_blob(blob["digest"]):
@@ -166,7 +166,7 @@ def _copy(layout: Layout, source: _Archive, descriptor: Descriptor, needed: bool
             layout.write_blob(source.open(name), blob["digest"])
 
 
-def _familiar(names: list[str]) -> list[str]:
+def _short_names(names: list[str]) -> list[str]:
     return [references.familiar(references.parse(name)) for name in names]
 
 
@@ -175,7 +175,7 @@ def name_loaded(layout: Layout, loaded: list[Loaded]) -> list[str]:
     said: list[str] = []
     for image in loaded:
         for name in image.names or [""]:
-            layout.name(image.descriptor, name)
+            layout.tag_image(image.descriptor, name)
         said += image.names or [image.descriptor["digest"]]
     return said
 
@@ -187,7 +187,7 @@ def save_archives(
     entries: list[Descriptor] = []
     docker: list[dict[str, Any]] = []
     for descriptor, names in images:
-        image = layout.image(descriptor)
+        image = layout.read_image(descriptor)
         plain = {key: value for key, value in descriptor.items() if key != "annotations"}
         entries += [
             {**plain, "annotations": {NAME: name, CONTAINERD_NAME: name}} if name else plain
@@ -202,7 +202,7 @@ def save_archives(
             }
         )
     index = {"schemaVersion": 2, "manifests": entries}
-    blobs = {digest: layout.blob_path(digest) for digest in sorted(layout.reachable(entries))}
+    blobs = {digest: layout.blob_path(digest) for digest in sorted(layout.reachable_blobs(entries))}
     needed = sum(path.stat().st_size for path in blobs.values())
     check_room(archive.parent, needed, "the image archive")
     with tarfile.open(archive, "w") as tar:

@@ -12,29 +12,29 @@ from collections.abc import AsyncIterator, Mapping
 from pathlib import Path
 from typing import Any, Protocol, cast
 
-from swarm.api.v1.image_pb2 import BuildSettings
+from swarm import api
 from swarm.build.archives import UnusableArchive, unpack
 from swarm.model.registry_reference import parse
 from swarm.worker.images.room import tree_bytes
 from swarm.worker.runtime.port import RuntimeFailed, RuntimeRefused
-from swarm.worker.runtime.subprocess_exec import end_with_all_below
+from swarm.worker.runtime.subprocess_exec import kill_process_tree
 
 LINE_BYTES_MAX = 1 << 20
 READ_BYTES = 64 * 1024
 _REGISTRIES = Path("/etc/containers/registries.conf")
 _SEARCHED = "unqualified-search-registries"
 # How buildah prints the state of its own.
-_INNARDS = re.compile(
+_INTERNAL_STATE = re.compile(
     r"(error during bulk transfer for copier\.request|&imagebuilder\.Step)\{.*\}:? ?"
 )
 
 
 class Builder(Protocol):
-    async def take_base(self, name: str, archive: Path) -> None:
+    async def load_base(self, name: str, archive: Path) -> None:
         """An image that the Dockerfile may name; the archive gives it this name."""
         ...
 
-    def build(self, settings: BuildSettings, context: Path, result: Path) -> AsyncIterator[str]:
+    def build(self, settings: api.BuildSettings, context: Path, result: Path) -> AsyncIterator[str]:
         """What is going on, line by line; at the end `result` is an archive with the image.
 
         `context` is a tar archive. Raises RuntimeRefused for what is wrong with it, RuntimeFailed.
@@ -54,15 +54,15 @@ class EngineBuilder:
         self._images = images
         self._client = client
 
-    async def take_base(self, name: str, archive: Path) -> None:
+    async def load_base(self, name: str, archive: Path) -> None:
         del name
         await self._images.load(archive)
 
     async def build(
-        self, settings: BuildSettings, context: Path, result: Path
+        self, settings: api.BuildSettings, context: Path, result: Path
     ) -> AsyncIterator[str]:
         image = ""
-        async for piece in self._pieces(settings, context):
+        async for piece in self._post_build(settings, context):
             if "stream" in piece:
                 yield str(piece["stream"])
             elif "aux" in piece:
@@ -75,8 +75,8 @@ class EngineBuilder:
             raise RuntimeFailed("Docker ended the build without a result.")
         await self._images.save(image, result)
 
-    async def _pieces(
-        self, settings: BuildSettings, context: Path
+    async def _post_build(
+        self, settings: api.BuildSettings, context: Path
     ) -> AsyncIterator[dict[str, Any]]:
         import aiohttp
 
@@ -126,22 +126,22 @@ class BuildahBuilder:
     async def prune(self, *, every: bool) -> int:
         before = await asyncio.to_thread(tree_bytes, self._folder)
         # Of builds that were killed: these hold images.
-        await self._said("rm", "--all")
-        await self._said("rmi", "--force", "--all" if every else "--prune")
+        await self._run_buildah("rm", "--all")
+        await self._run_buildah("rmi", "--force", "--all" if every else "--prune")
         return max(0, before - await asyncio.to_thread(tree_bytes, self._folder))
 
-    async def take_base(self, name: str, archive: Path) -> None:
+    async def load_base(self, name: str, archive: Path) -> None:
         reference = parse(name)
-        pulled = await self._said("pull", f"docker-archive:{archive}")
+        pulled = await self._run_buildah("pull", f"docker-archive:{archive}")
         names = [name, f"{reference.name}:{reference.tag}"]
-        await self._said("tag", pulled.strip().splitlines()[-1], *dict.fromkeys(names))
+        await self._run_buildah("tag", pulled.strip().splitlines()[-1], *dict.fromkeys(names))
 
     async def build(
-        self, settings: BuildSettings, context: Path, result: Path
+        self, settings: api.BuildSettings, context: Path, result: Path
     ) -> AsyncIterator[str]:
         folder = context.with_name("context")
         await asyncio.to_thread(unpack_context, context, folder)
-        dockerfile = _dockerfile(folder, settings.dockerfile)
+        dockerfile = _find_dockerfile(folder, settings.dockerfile)
         identity = context.with_name("id")
         flags = [
             "--format=docker", "--isolation=chroot", "--network=host", "--layers", "--force-rm",
@@ -154,15 +154,15 @@ class BuildahBuilder:
         flags += [f"--target={settings.target}"] if settings.target else []
         flags += ["--no-cache"] if settings.no_cache else []
         process = await asyncio.create_subprocess_exec(
-            *await self._command(), "build", *flags, str(folder),
+            *await self._base_argv(), "build", *flags, str(folder),
             stdout=PIPE, stderr=STDOUT, start_new_session=True,
             # Layers on their way: they are to go with the context, also where it is killed.
-            env={**_environment(), "TMPDIR": str(context.parent)},
+            env={**_buildah_env(), "TMPDIR": str(context.parent)},
         )  # fmt: skip
         last = held = ""
         try:
             assert process.stdout is not None
-            async for line in _lines(process.stdout):
+            async for line in _read_lines(process.stdout):
                 text = line.decode(errors="replace")
                 last = text.strip() or last
                 # Why it failed is its last line, and is raised; others are shown.
@@ -172,15 +172,15 @@ class BuildahBuilder:
             code = await process.wait()
         finally:
             if process.returncode is None:
-                await end_with_all_below(process)  # a RUN goes on by itself
+                await kill_process_tree(process)  # a RUN goes on by itself
         if code != 0:
-            raise RuntimeRefused(_reason(last, folder))
+            raise RuntimeRefused(_clean_error(last, folder))
         image = await asyncio.to_thread(identity.read_text)
-        await self._said("push", image.strip(), f"docker-archive:{result}")
+        await self._run_buildah("push", image.strip(), f"docker-archive:{result}")
 
-    async def _said(self, *words: str) -> str:
+    async def _run_buildah(self, *words: str) -> str:
         process = await asyncio.create_subprocess_exec(
-            *await self._command(), *words, stdout=PIPE, stderr=PIPE, env=_environment()
+            *await self._base_argv(), *words, stdout=PIPE, stderr=PIPE, env=_buildah_env()
         )
         out, err = await process.communicate()
         if process.returncode != 0:
@@ -188,20 +188,20 @@ class BuildahBuilder:
             raise RuntimeFailed(f"buildah {words[0]}: {why[-1]}")
         return out.decode()
 
-    async def _command(self) -> list[str]:
+    async def _base_argv(self) -> list[str]:
         """Overlay mounts where the folder's file system has them."""
         if not self._driver:
             await asyncio.to_thread(_write_registries, self._folder / "registries.conf")
         for driver in ("overlay", "vfs"):
             if not self._driver:
                 process = await asyncio.create_subprocess_exec(
-                    *self._with(driver), "images", stdout=PIPE, stderr=PIPE, env=_environment()
+                    *self._argv_for(driver), "images", stdout=PIPE, stderr=PIPE, env=_buildah_env()
                 )
                 await process.communicate()
                 self._driver = driver if process.returncode == 0 else ""
-        return self._with(self._driver or "vfs")
+        return self._argv_for(self._driver or "vfs")
 
-    def _with(self, driver: str) -> list[str]:
+    def _argv_for(self, driver: str) -> list[str]:
         root, run = self._folder / driver, self._folder / "run"
         options = ["--root", str(root), "--runroot", str(run), "--storage-driver", driver]
         options.append(f"--registries-conf={self._folder / 'registries.conf'}")
@@ -211,7 +211,7 @@ class BuildahBuilder:
         return ["buildah", *options]
 
 
-async def _lines(output: asyncio.StreamReader) -> AsyncIterator[bytes]:
+async def _read_lines(output: asyncio.StreamReader) -> AsyncIterator[bytes]:
     """With their ends. What a RUN writes may have none for long: then it comes in pieces."""
     rest = b""
     while data := await output.read(READ_BYTES):
@@ -235,7 +235,7 @@ def _write_registries(path: Path) -> None:
     path.write_text(known)
 
 
-def _reason(last: str, context: Path) -> str:
+def _clean_error(last: str, context: Path) -> str:
     """Buildah's last line, without what only its makers can read."""
     if "Unknown instruction" in last:
         # Who sent the Dockerfile has looked at its instructions: this is the text below one.
@@ -243,7 +243,7 @@ def _reason(last: str, context: Path) -> str:
             "This node's buildah doesn't support here-documents (<<). Install version 1.33 or "
             "later."
         )
-    text = _INNARDS.sub("", last.removeprefix("Error: ").removeprefix("error "))
+    text = _INTERNAL_STATE.sub("", last.removeprefix("Error: ").removeprefix("error "))
     text = re.sub(r'^building at STEP ".*?": (?=[a-z])', "", text)
     return text.replace(f"{context}/", "").replace(str(context), "the build context")
 
@@ -270,7 +270,7 @@ def unpack_context(archive: Path, folder: Path) -> None:
         raise RuntimeRefused(f"The build context can't be used: {error}") from None
 
 
-def _dockerfile(folder: Path, name: str) -> Path:
+def _find_dockerfile(folder: Path, name: str) -> Path:
     """Raises RuntimeRefused: a file of the node is none of a context's."""
     path = (folder / (name or "Dockerfile")).resolve()
     if not path.is_relative_to(folder.resolve()) or not path.is_file():
@@ -278,7 +278,7 @@ def _dockerfile(folder: Path, name: str) -> Path:
     return path
 
 
-def _environment() -> Mapping[str, str]:
+def _buildah_env() -> Mapping[str, str]:
     proxies = ("http_proxy", "https_proxy", "no_proxy")
     kept = ("PATH", "HOME", "TMPDIR", *proxies, *(name.upper() for name in proxies))
     return {name: os.environ[name] for name in kept if name in os.environ}

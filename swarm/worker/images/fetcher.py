@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar
 
 import grpc.aio
 
-from swarm.api.v1 import image_pb2 as pb
+from swarm import api
 from swarm.api.v1.image_pb2_grpc import ImagePeerStub
 from swarm.worker.core import fetch as core
 from swarm.worker.core.fetch import PIECE_BYTES, Fetch, Piece, WantedBlob
@@ -34,7 +34,7 @@ PIECES_AT_ONCE = 16
 P = ParamSpec("P")
 T = TypeVar("T")
 # Raises UnknownImage, or ConnectionError where no manager answers.
-Find = Callable[[str], Awaitable[pb.FindImageResponse]]
+Find = Callable[[str], Awaitable[api.FindImageResponse]]
 # To a node, by address and id.
 OpenChannel = Callable[[str, str], grpc.aio.Channel]
 
@@ -53,21 +53,21 @@ class ImageFetcher:
         self._node_id = node_id
         self._find = find
         self._channels = _Channels(open_channel)
-        self._underway: dict[str, _Underway] = {}
+        self._underway: dict[str, _SharedFetch] = {}
         # Blobs that an image takes at this moment; it is told of whoever waits for one.
-        self._taken: dict[str, asyncio.Event] = {}
+        self._claimed_blobs: dict[str, asyncio.Event] = {}
         self._pieces = asyncio.Semaphore(PIECES_AT_ONCE)
 
-    async def ensure(self, digest: str) -> None:
+    async def ensure_image(self, digest: str) -> None:
         """The image is here when this returns. Who asks for what is under way shares its end.
 
         Raises UnknownImage, RuntimeFailed.
         """
-        if digest in self._store.layout.held():
+        if digest in self._store.layout.pinned_digests():
             return
         underway = self._underway.get(digest)
         if underway is None:
-            underway = _Underway(asyncio.create_task(self._fetch(digest)))
+            underway = _SharedFetch(asyncio.create_task(self._fetch_image(digest)))
             self._underway[digest] = underway
         underway.waiting += 1
         try:
@@ -80,7 +80,7 @@ class ImageFetcher:
                 if self._underway.get(digest) is underway:
                     del self._underway[digest]
 
-    async def _fetch(self, digest: str) -> None:
+    async def _fetch_image(self, digest: str) -> None:
         try:
             found = await self._find(digest)
         except ConnectionError as error:
@@ -88,36 +88,40 @@ class ImageFetcher:
         blobs = {blob.digest: blob for blob in found.image.blobs}
         layout = self._store.layout
         try:
-            with layout.expecting(blobs):
+            with layout.protect_blobs(blobs):
                 while missing := [blob for blob in blobs if not layout.has_blob(blob)]:
-                    check_room(layout.directory, _to_come(layout, blobs, missing), "the image")
-                    await self._take(found, [blobs[blob] for blob in missing])
-                await self._store.adopt(found.image)
+                    check_room(layout.directory, _bytes_left(layout, blobs, missing), "the image")
+                    await self._fetch_blobs(found, [blobs[blob] for blob in missing])
+                await self._store.adopt_image(found.image)
         except OSError as error:
             raise RuntimeFailed(f"image {found.image.id}: {error.strerror or error}") from None
         except ImageDamaged as error:
             raise RuntimeFailed(f"image {found.image.id} can't be used: {error}") from None
 
-    async def _take(self, found: pb.FindImageResponse, missing: Sequence[pb.ImageBlob]) -> None:
+    async def _fetch_blobs(
+        self, found: api.FindImageResponse, missing: Sequence[api.ImageBlob]
+    ) -> None:
         """Those that no other image takes; where others take all of them, waits for one: what they
         can't have may still be had from this image's nodes."""
-        mine = [blob for blob in missing if blob.digest not in self._taken]
+        mine = [blob for blob in missing if blob.digest not in self._claimed_blobs]
         if not mine:
-            await self._taken[missing[0].digest].wait()
+            await self._claimed_blobs[missing[0].digest].wait()
             return
         ended = asyncio.Event()
-        self._taken.update((blob.digest, ended) for blob in mine)
+        self._claimed_blobs.update((blob.digest, ended) for blob in mine)
         try:
-            fetch = Fetch(self._node_id, _wanted(mine), random.Random())
-            await _Taking(self._store, found, fetch, self._find, self._channels, self._pieces).run()
+            fetch = Fetch(self._node_id, _wanted_blobs(mine), random.Random())
+            await _Download(
+                self._store, found, fetch, self._find, self._channels, self._pieces
+            ).run()
         finally:
             for blob in mine:
-                del self._taken[blob.digest]
+                del self._claimed_blobs[blob.digest]
             ended.set()
 
 
 @dataclass(slots=True)
-class _Underway:
+class _SharedFetch:
     task: asyncio.Task[None]
     waiting: int = 0
 
@@ -130,7 +134,7 @@ class _Channels:
         self._open: dict[tuple[str, str], grpc.aio.Channel] = {}
         self._users: Counter[tuple[str, str]] = Counter()
 
-    def use(self, address: str, node_id: str) -> grpc.aio.Channel:
+    def acquire(self, address: str, node_id: str) -> grpc.aio.Channel:
         """To be let go as often as it was used."""
         key = address, node_id
         self._users[key] += 1
@@ -138,7 +142,7 @@ class _Channels:
             self._open[key] = self._open_channel(address, node_id)
         return self._open[key]
 
-    async def let_go(self, address: str, node_id: str) -> None:
+    async def release(self, address: str, node_id: str) -> None:
         key = address, node_id
         self._users[key] -= 1
         if not self._users[key]:
@@ -146,11 +150,11 @@ class _Channels:
             await self._open.pop(key).close()
 
 
-class _Taking:
+class _Download:
     def __init__(
         self,
         store: ImageStore,
-        found: pb.FindImageResponse,
+        found: api.FindImageResponse,
         fetch: Fetch,
         find: Find,
         channels: _Channels,
@@ -176,7 +180,7 @@ class _Taking:
         """Raises RuntimeFailed when it can't be had, OSError."""
         try:
             async with asyncio.TaskGroup() as group:
-                await self._work(group)
+                await self._process_events(group)
                 for task in self._tasks:
                     task.cancel()
         except ExceptionGroup as failures:
@@ -185,12 +189,12 @@ class _Taking:
             for digest in self._wanted:
                 self._store.partial.pop(digest, None)
             for address, peer in self._stubs:
-                await self._channels.let_go(address, peer)
+                await self._channels.release(address, peer)
 
-    async def _work(self, group: asyncio.TaskGroup) -> None:
+    async def _process_events(self, group: asyncio.TaskGroup) -> None:
         loop = asyncio.get_running_loop()
-        self._know(self._found)
-        event: core.Event = core.Begin(await _in_thread(self._left_over))
+        self._update_peers(self._found)
+        event: core.Event = core.Begin(await _in_thread(self._resume_partials))
         self._events.put_nowait(core.PeersFound(list(self._addresses)))
         while True:
             for effect in self._fetch.handle(event, loop.time()):
@@ -199,15 +203,15 @@ class _Taking:
                         return
                     case core.GiveUp(reason):
                         raise RuntimeFailed(
-                            f"cannot copy image {_short(self._found.image)} from other "
+                            f"cannot copy image {_display_name(self._found.image)} from other "
                             f"nodes: {reason}"
                         )
                     case core.FindPeers():
-                        self._spawn(group, self._find_peers())
+                        self._spawn_task(group, self._find_peers())
                     case core.WatchPeer(peer):
-                        self._spawn(group, self._watch(peer))
+                        self._spawn_task(group, self._watch_peer(peer))
                     case core.Ask(peer, piece):
-                        self._spawn(group, self._ask(peer, piece))
+                        self._spawn_task(group, self._fetch_piece(peer, piece))
             event = await self._next_event()
 
     async def _next_event(self) -> core.Event:
@@ -217,12 +221,12 @@ class _Taking:
         except TimeoutError:
             return core.Tick()
 
-    def _spawn(self, group: asyncio.TaskGroup, work: Coroutine[Any, Any, None]) -> None:
+    def _spawn_task(self, group: asyncio.TaskGroup, work: Coroutine[Any, Any, None]) -> None:
         task = group.create_task(work)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
-    def _left_over(self) -> dict[str, set[int]]:
+    def _resume_partials(self) -> dict[str, set[int]]:
         """What an attempt before this one had taken already."""
         here: dict[str, set[int]] = {}
         layout = self._store.layout
@@ -248,55 +252,55 @@ class _Taking:
 
     async def _find_peers(self) -> None:
         try:
-            self._know(await self._find(self._found.image.id))
+            self._update_peers(await self._find(self._found.image.id))
         except (RuntimeRefused, ConnectionError) as error:
             self._events.put_nowait(core.PeersUnknown(str(error)))
         else:
             self._events.put_nowait(core.PeersFound(list(self._addresses)))
 
-    def _know(self, found: pb.FindImageResponse) -> None:
+    def _update_peers(self, found: api.FindImageResponse) -> None:
         self._addresses.update((peer.node_id, peer.address) for peer in found.peers)
         self._ticket = found.ticket
 
-    def _shown(self) -> tuple[tuple[str, bytes]]:
+    def _call_metadata(self) -> tuple[tuple[str, bytes]]:
         return ((TICKET, self._ticket),)
 
-    def _stub(self, peer: str) -> ImagePeerAsyncStub:
+    def _stub_for(self, peer: str) -> ImagePeerAsyncStub:
         key = self._addresses[peer], peer
         if key not in self._stubs:
-            self._stubs[key] = ImagePeerStub(self._channels.use(*key))
+            self._stubs[key] = ImagePeerStub(self._channels.acquire(*key))
         return self._stubs[key]
 
-    async def _watch(self, peer: str) -> None:
+    async def _watch_peer(self, peer: str) -> None:
         reason = f"node {peer} closed the connection"
         try:
-            request = pb.WatchPiecesRequest(blobs=list(self._wanted))
-            stub, shown = self._stub(peer), self._shown()
+            request = api.WatchPiecesRequest(blobs=list(self._wanted))
+            stub, shown = self._stub_for(peer), self._call_metadata()
             async for answer in stub.WatchPieces(request, metadata=shown):
-                pieces = [piece for here in answer.here for piece in self._pieces(here)]
+                pieces = [piece for here in answer.here for piece in self._list_pieces(here)]
                 self._events.put_nowait(core.PeerHas(peer, pieces))
         except grpc.aio.AioRpcError as error:
             reason = f"node {peer}: {error.details()}"
         self._events.put_nowait(core.PeerLost(peer, reason))
 
-    def _pieces(self, here: pb.PiecesHere) -> list[Piece]:
+    def _list_pieces(self, here: api.PiecesHere) -> list[Piece]:
         wanted = self._wanted.get(here.blob)
         if wanted is None:
             return []
         numbers = range(wanted.pieces) if here.whole else here.pieces
         return [Piece(here.blob, number) for number in numbers if number < wanted.pieces]
 
-    async def _ask(self, peer: str, piece: Piece) -> None:
+    async def _fetch_piece(self, peer: str, piece: Piece) -> None:
         try:
-            partial = await self._partial(peer, piece.blob)
+            partial = await self._get_partial(peer, piece.blob)
             async with self._pieces_at_once:
-                answer = await self._stub(peer).ReadPiece(
-                    pb.ReadPieceRequest(blob=piece.blob, piece=piece.number),
+                answer = await self._stub_for(peer).ReadPiece(
+                    api.ReadPieceRequest(blob=piece.blob, piece=piece.number),
                     timeout=PIECE_TIMEOUT_S,
-                    metadata=self._shown(),
+                    metadata=self._call_metadata(),
                 )
                 right = partial is not None and await _in_thread(
-                    _put_if_right, partial, piece.number, answer.data
+                    _write_if_valid, partial, piece.number, answer.data
                 )
         except grpc.aio.AioRpcError as error:
             reason = f"node {peer}: {error.details()}"
@@ -306,11 +310,11 @@ class _Taking:
             self._events.put_nowait(core.Wrong(peer, piece))
             return
         if len(partial.here) == self._wanted[piece.blob].pieces:
-            await self._complete(piece.blob)
-        await self._store.tell()
+            await self._finish_blob(piece.blob)
+        await self._store.notify_watchers()
         self._events.put_nowait(core.Arrived(peer, piece))
 
-    async def _complete(self, digest: str) -> None:
+    async def _finish_blob(self, digest: str) -> None:
         async with self._opening[digest]:
             if self._store.partial.pop(digest, None) is None:
                 return
@@ -320,7 +324,7 @@ class _Taking:
                 # Every piece was right: whoever made the image known was wrong about it.
                 raise RuntimeFailed(str(error)) from None
 
-    async def _partial(self, peer: str, digest: str) -> PartialBlob | None:
+    async def _get_partial(self, peer: str, digest: str) -> PartialBlob | None:
         """None: the peer's piece list is not the blob's."""
         async with self._opening[digest]:
             partial = self._store.partial.get(digest)
@@ -330,10 +334,10 @@ class _Taking:
             if blob.size_bytes <= PIECE_BYTES:
                 pieces = bytes.fromhex(digest.partition(":")[2])
             else:
-                answer = await self._stub(peer).PieceList(
-                    pb.PieceListRequest(blob=digest),
+                answer = await self._stub_for(peer).PieceList(
+                    api.PieceListRequest(blob=digest),
                     timeout=PIECE_TIMEOUT_S,
-                    metadata=self._shown(),
+                    metadata=self._call_metadata(),
                 )
                 pieces = answer.digests
                 if list_digest(pieces) != blob.pieces_digest:
@@ -347,22 +351,22 @@ async def _in_thread(work: Callable[P, T], /, *args: P.args, **named: P.kwargs) 
     return await uninterrupted(asyncio.to_thread(work, *args, **named))
 
 
-def _put_if_right(partial: PartialBlob, number: int, data: bytes) -> bool:
-    right = len(data) <= PIECE_BYTES and partial.is_right(number, data)
+def _write_if_valid(partial: PartialBlob, number: int, data: bytes) -> bool:
+    right = len(data) <= PIECE_BYTES and partial.is_valid(number, data)
     if right:
         partial.write(number, data)
     return right
 
 
-def _to_come(layout: Layout, blobs: Mapping[str, pb.ImageBlob], missing: Iterable[str]) -> int:
+def _bytes_left(layout: Layout, blobs: Mapping[str, api.ImageBlob], missing: Iterable[str]) -> int:
     """Bytes on the disk, without those that an earlier attempt left."""
     here = sum(layout.partial_bytes(digest) for digest in missing)
     return max(0, sum(blobs[digest].size_bytes for digest in missing) - here)
 
 
-def _short(image: pb.Image) -> str:
+def _display_name(image: api.Image) -> str:
     return image.names[0] if image.names else image.id
 
 
-def _wanted(blobs: Sequence[pb.ImageBlob]) -> list[WantedBlob]:
+def _wanted_blobs(blobs: Sequence[api.ImageBlob]) -> list[WantedBlob]:
     return [WantedBlob(blob.digest, blob.size_bytes) for blob in blobs]

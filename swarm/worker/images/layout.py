@@ -32,13 +32,13 @@ CONFIG_TYPE = "application/vnd.oci.image.config.v1+json"
 LAYER_TYPE = "application/vnd.oci.image.layer.v1.tar"
 NAME = "org.opencontainers.image.ref.name"
 # On images that managers know of; others are this node's own affair.
-OF_CLUSTER = "swarm.cluster"
+PINNED = "swarm.cluster"
 COPY_BYTES = 1024 * 1024
 JSON_BYTES_MAX = 16 * 1024 * 1024
 # Of a manifest or an index: what is larger is never looked into when blobs are counted.
 MANIFEST_BYTES_MAX = 1024 * 1024
 # What a look into JSON ends with that has another shape than it should.
-MISSHAPEN = (KeyError, TypeError, ValueError, AttributeError, OverflowError, RecursionError)
+MALFORMED = (KeyError, TypeError, ValueError, AttributeError, OverflowError, RecursionError)
 
 Descriptor = dict[str, Any]
 T = TypeVar("T")
@@ -74,13 +74,13 @@ class Layout:
         self._expected: Counter[str] = Counter()
         self._expecting = threading.Lock()
 
-    async def change(self, work: Callable[[], T]) -> T:
+    async def run_locked(self, work: Callable[[], T]) -> T:
         """Does it in a thread, alone and to its end."""
         async with self._changing:
             return await uninterrupted(asyncio.to_thread(work))
 
     @contextmanager
-    def expecting(self, digests: Iterable[str]) -> Generator[None]:
+    def protect_blobs(self, digests: Iterable[str]) -> Generator[None]:
         """None of these blobs goes meanwhile, though no image that is here needs it."""
         names = [self.blob_path(digest).name for digest in digests]
         with self._expecting:
@@ -113,7 +113,7 @@ class Layout:
     def partial_bytes(self, digest: str) -> int:
         """What is on the disk of a blob that grows."""
         try:
-            return _taken_bytes(self.partial_path(digest))
+            return _disk_bytes(self.partial_path(digest))
         except FileNotFoundError:
             return 0
 
@@ -198,19 +198,19 @@ class Layout:
             raise ImageDamaged(f"blob {digest} has another type than the image says")
         return content  # pyright: ignore[reportUnknownVariableType]
 
-    def index(self) -> list[Descriptor]:
+    def read_index(self) -> list[Descriptor]:
         try:
             return json.loads((self._directory / "index.json").read_bytes())["manifests"]
         except FileNotFoundError:
             return []
 
-    def name(self, descriptor: Descriptor, name: str) -> None:
+    def tag_image(self, descriptor: Descriptor, name: str) -> None:
         """Gives an image a name, "" for none; the name is taken from whichever had it."""
         kept = [
             other
-            for other in self.index()
+            for other in self.read_index()
             if (name and other.get("annotations", {}).get(NAME) != name)
-            or (not name and (other["digest"] != descriptor["digest"] or is_held(other)))
+            or (not name and (other["digest"] != descriptor["digest"] or is_pinned(other)))
         ]
         named = {key: value for key, value in descriptor.items() if key != "annotations"}
         if name:
@@ -233,27 +233,29 @@ class Layout:
         fresh.rename(self._directory / "index.json")
         _sync_folder(self._directory)
 
-    def hold(self, descriptor: Descriptor) -> None:
+    def pin_image(self, descriptor: Descriptor) -> None:
         """The image is the cluster's: it stays until `let_go`, whatever names it has here."""
-        if descriptor["digest"] in self.held():
+        if descriptor["digest"] in self.pinned_digests():
             return
         named = {key: value for key, value in descriptor.items() if key != "annotations"}
-        self.write_index([*self.index(), {**named, "annotations": {OF_CLUSTER: "true"}}])
+        self.write_index([*self.read_index(), {**named, "annotations": {PINNED: "true"}}])
 
-    def let_go(self, digests: set[str]) -> None:
-        self.write_index([d for d in self.index() if not (is_held(d) and d["digest"] in digests)])
+    def unpin_images(self, digests: set[str]) -> None:
+        self.write_index(
+            [d for d in self.read_index() if not (is_pinned(d) and d["digest"] in digests)]
+        )
 
-    def held(self) -> list[str]:
+    def pinned_digests(self) -> list[str]:
         """The digests of the cluster's images."""
-        return [descriptor["digest"] for descriptor in self.index() if is_held(descriptor)]
+        return [descriptor["digest"] for descriptor in self.read_index() if is_pinned(descriptor)]
 
-    def find(self, text: str) -> Descriptor | None:
+    def find_image(self, text: str) -> Descriptor | None:
         """By name, or by the digest in it, which then decides alone."""
         try:
             wanted = references.parse(text)
         except ValueError:
             return None
-        for descriptor in self.index():
+        for descriptor in self.read_index():
             if wanted.digest:
                 if descriptor["digest"] == wanted.digest:
                     return descriptor
@@ -261,16 +263,16 @@ class Layout:
                 return descriptor
         return None
 
-    def image(self, descriptor: Descriptor) -> StoredImage:
+    def read_image(self, descriptor: Descriptor) -> StoredImage:
         """Raises ImageDamaged where something is missing, or nothing is for this platform."""
-        manifest, digest = self._manifest(descriptor)
+        manifest, digest = self._read_manifest(descriptor)
         config = self.read_json(manifest["config"]["digest"])
         layers = tuple(layer["digest"] for layer in manifest["layers"])
         if len(layers) != len(config["rootfs"]["diff_ids"]):
             raise ImageDamaged(f"image {digest} has layers that don't match its configuration")
         return StoredImage(digest, manifest["config"]["digest"], config, layers)
 
-    def _manifest(self, descriptor: Descriptor) -> tuple[dict[str, Any], str]:
+    def _read_manifest(self, descriptor: Descriptor) -> tuple[dict[str, Any], str]:
         content = self.read_json(descriptor["digest"], MANIFEST_BYTES_MAX)
         if "manifests" not in content:
             return content, descriptor["digest"]
@@ -281,14 +283,14 @@ class Layout:
                 return self.read_json(inner["digest"], MANIFEST_BYTES_MAX), inner["digest"]
         raise ImageDamaged(f"image {descriptor['digest']} has no version for linux/{machine}")
 
-    def referenced(self, digest: str) -> list[Descriptor]:
+    def read_children(self, digest: str) -> list[Descriptor]:
         """The descriptors that a manifest or an index names; platforms that are not here fail."""
         content = self.read_json(digest, MANIFEST_BYTES_MAX)
         if "manifests" in content:
             return content["manifests"]
         return [content["config"], *content["layers"]]
 
-    def reachable(self, descriptors: list[Descriptor]) -> set[str]:
+    def reachable_blobs(self, descriptors: list[Descriptor]) -> set[str]:
         """The digests of all blobs that these images need and that are here."""
         found: set[str] = set()
         waiting = [descriptor["digest"] for descriptor in descriptors]
@@ -297,34 +299,34 @@ class Layout:
             if digest in found or not self.has_blob(digest):
                 continue
             found.add(digest)
-            with suppress(ImageDamaged, *MISSHAPEN):
+            with suppress(ImageDamaged, *MALFORMED):
                 if self.blob_path(digest).stat().st_size <= MANIFEST_BYTES_MAX:
-                    waiting += [inner["digest"] for inner in self.referenced(digest)]
+                    waiting += [inner["digest"] for inner in self.read_children(digest)]
         return found
 
-    def needed(self, descriptor: Descriptor) -> set[str]:
+    def needed_blobs(self, descriptor: Descriptor) -> set[str]:
         """The digests of the image's blobs that are here, and of those that should be to run it."""
-        found = self.reachable([descriptor])
-        with suppress(ImageDamaged, *MISSHAPEN):
-            manifest, _ = self._manifest(descriptor)
+        found = self.reachable_blobs([descriptor])
+        with suppress(ImageDamaged, *MALFORMED):
+            manifest, _ = self._read_manifest(descriptor)
             found |= {inner["digest"] for inner in (manifest["config"], *manifest["layers"])}
         return found
 
-    def damaged(self, digests: Iterable[str]) -> set[str]:
+    def damaged_blobs(self, digests: Iterable[str]) -> set[str]:
         """Those whose content is another one by now, or gone. Raises OSError."""
-        return {digest for digest in digests if self._content(digest) != digest}
+        return {digest for digest in digests if self._hash_blob(digest) != digest}
 
-    def _content(self, digest: str) -> str:
+    def _hash_blob(self, digest: str) -> str:
         try:
             with self.blob_path(digest).open("rb") as file:
                 return f"sha256:{hashlib.file_digest(file, 'sha256').hexdigest()}"
         except FileNotFoundError:
             return ""
 
-    def set_aside(self, damaged: set[str]) -> None:
+    def evict_damaged(self, damaged: set[str]) -> None:
         """The images that need one of these blobs are not here any more. What is right of the blobs
         need not be taken again."""
-        self.write_index([one for one in self.index() if not damaged & self.needed(one)])
+        self.write_index([one for one in self.read_index() if not damaged & self.needed_blobs(one)])
         for digest in damaged:
             partial = self.partial_path(digest)
             partial.parent.mkdir(parents=True, exist_ok=True)
@@ -334,31 +336,33 @@ class Layout:
     def remove_unreachable(self, before: float = math.inf) -> int:
         """What no image needs and has been there since then (unix seconds), but for blobs that are
         on their way into one; the bytes that it took."""
-        needed = {digest.partition(":")[2] for digest in self.reachable(self.index())}
-        garbage = [path for path in _files(self._blobs) if path.name not in needed]
-        return sum(self._remove(path, before) for path in garbage)
+        needed = {digest.partition(":")[2] for digest in self.reachable_blobs(self.read_index())}
+        garbage = [path for path in _list_files(self._blobs) if path.name not in needed]
+        return sum(self._remove_blob(path, before) for path in garbage)
 
     def remove_partial(self, before: float = math.inf) -> int:
         """Blobs of which nothing came since then (unix seconds), and that no image on its way
         needs; the bytes that they took."""
-        return sum(self._remove(path, before) for path in _files(self._directory / "partial"))
+        return sum(
+            self._remove_blob(path, before) for path in _list_files(self._directory / "partial")
+        )
 
-    def _remove(self, path: Path, before: float = math.inf) -> int:
+    def _remove_blob(self, path: Path, before: float = math.inf) -> int:
         with self._expecting:
             # One that has just become whole is in its place by now.
             if path.name in self._expected or not path.exists() or path.stat().st_mtime >= before:
                 return 0
-            taken = _taken_bytes(path)
+            taken = _disk_bytes(path)
             path.unlink()
             (self._directory / "pieces" / path.name).unlink(missing_ok=True)
             return taken
 
 
-def _taken_bytes(path: Path) -> int:
+def _disk_bytes(path: Path) -> int:
     return path.stat().st_blocks * BLOCK_BYTES
 
 
-def _files(folder: Path) -> list[Path]:
+def _list_files(folder: Path) -> list[Path]:
     return list(folder.iterdir()) if folder.is_dir() else []
 
 
@@ -370,6 +374,6 @@ def _sync_folder(folder: Path) -> None:
         os.close(descriptor)
 
 
-def is_held(descriptor: Descriptor) -> bool:
+def is_pinned(descriptor: Descriptor) -> bool:
     """It is an image of the cluster."""
-    return OF_CLUSTER in (descriptor.get("annotations") or {})
+    return PINNED in (descriptor.get("annotations") or {})

@@ -11,9 +11,8 @@ from functools import partial
 import grpc
 import grpc.aio
 
+from swarm import api
 from swarm.api.v1.dispatcher_pb2_grpc import DispatcherStub
-from swarm.api.v1.image_pb2 import FindImageRequest, FindImageResponse
-from swarm.api.v1.image_pb2 import NodeImages as ReportedImages
 from swarm.security.node_keys import NodeBundle
 from swarm.security.tls import manager_channel, node_channel
 from swarm.worker.images.fetcher import ImageFetcher, UnknownImage
@@ -31,13 +30,13 @@ FIND_TIMEOUT_S = 6.0
 # After one has answered.
 _OTHERS_ANSWER_S = 0.3
 # Doubled from failure to failure: a disk may be full for days.
-_KEEP_AGAIN_S = 5.0
-_KEEP_AGAIN_MAX_S = 300.0
+_RETRY_S = 5.0
+_RETRY_MAX_S = 300.0
 # Of an image that did not arrive: who wants it within that time goes on where it was.
 _PARTIAL_KEPT_S = 24 * 3600.0
-_LOOK_FOR_OLD_S = 3600.0
+_GC_INTERVAL_S = 3600.0
 # Images that no task here waits for leave room to those that one does.
-_KEPT_AT_ONCE = 4
+_REPLICA_FETCHES_MAX = 4
 
 
 class NodeImages:
@@ -61,7 +60,7 @@ class NodeImages:
         self._fetcher = ImageFetcher(
             self.store,
             node_id,
-            lambda digest: self._find(FindImageRequest(digest=digest)),
+            lambda digest: self._find_image(api.FindImageRequest(digest=digest)),
             lambda address, node: node_channel(address, node, bundle()),
         )
         self._server = ImageServer(
@@ -69,7 +68,7 @@ class NodeImages:
         )
         self._address = ""
         self._keeping: dict[str, asyncio.Task[None]] = {}
-        self._keeping_turns = asyncio.Semaphore(_KEPT_AT_ONCE)
+        self._keeping_turns = asyncio.Semaphore(_REPLICA_FETCHES_MAX)
         self._forgetting: asyncio.Task[None] | None = None
         self._ageing: asyncio.Task[None] | None = None
         self._into_engine = asyncio.Lock()
@@ -77,8 +76,8 @@ class NodeImages:
 
     async def start(self, listen_host: str, advertise_host: str) -> None:
         """Serves from now on. Raises RuntimeFailed."""
-        await asyncio.to_thread(self.store.clean)
-        self._ageing = asyncio.create_task(self._forget_old())
+        await asyncio.to_thread(self.store.clear_scratch)
+        self._ageing = asyncio.create_task(self._collect_garbage())
         port = await self._server.start(listen_host)
         shown = f"[{advertise_host}]" if ":" in advertise_host else advertise_host
         self._address = f"{shown}:{port}"
@@ -90,8 +89,8 @@ class NodeImages:
         await self._server.stop()
 
     @property
-    def reported(self) -> ReportedImages:
-        return ReportedImages(address=self._address, digests=self.store.held())
+    def reported(self) -> api.NodeImages:
+        return api.NodeImages(address=self._address, digests=self.store.pinned_digests())
 
     # What managers want of this node
 
@@ -101,31 +100,31 @@ class NodeImages:
             self._keeping.pop(digest).cancel()
         for digest in digests:
             if digest not in self._keeping:
-                task = self._keeping[digest] = asyncio.create_task(self._keep(digest))
-                task.add_done_callback(partial(self._kept, digest))
+                task = self._keeping[digest] = asyncio.create_task(self._fetch_replica(digest))
+                task.add_done_callback(partial(self._replica_done, digest))
         if forget:
-            self._forgetting = asyncio.create_task(self._forget(set(forget)))
+            self._forgetting = asyncio.create_task(self._remove_images(set(forget)))
 
-    def _kept(self, digest: str, task: asyncio.Task[None]) -> None:
+    def _replica_done(self, digest: str, task: asyncio.Task[None]) -> None:
         if self._keeping.get(digest) is task:
             del self._keeping[digest]
 
-    async def _keep(self, digest: str) -> None:
-        pause_s = _KEEP_AGAIN_S
+    async def _fetch_replica(self, digest: str) -> None:
+        pause_s = _RETRY_S
         while True:
             async with self._keeping_turns:
                 try:
-                    return await self._fetcher.ensure(digest)
+                    return await self._fetcher.ensure_image(digest)
                 except UnknownImage:
                     return None  # gone meanwhile
                 except RuntimeFailed as error:
                     log.warning("%s. Trying again.", str(error).rstrip("."))
             await asyncio.sleep(pause_s)
-            pause_s = min(2 * pause_s, _KEEP_AGAIN_MAX_S)
+            pause_s = min(2 * pause_s, _RETRY_MAX_S)
 
-    async def _forget(self, digests: set[str]) -> None:
+    async def _remove_images(self, digests: set[str]) -> None:
         try:
-            await self.store.forget(digests)
+            await self.store.remove_images(digests)
             await self._prune_layers()
         except OSError as error:
             log.warning(
@@ -133,14 +132,14 @@ class NodeImages:
                 error.strerror or error,
             )
 
-    async def _forget_old(self) -> None:
+    async def _collect_garbage(self) -> None:
         while True:
             try:
-                await self.store.forget_partial(_PARTIAL_KEPT_S)
+                await self.store.remove_stale(_PARTIAL_KEPT_S)
                 await self._prune_layers()
             except OSError as error:
                 log.warning("Unfinished images can't be deleted here: %s", error.strerror or error)
-            await asyncio.sleep(_LOOK_FOR_OLD_S)
+            await asyncio.sleep(_GC_INTERVAL_S)
 
     async def _prune_layers(self) -> None:
         """Those of tasks that ended since their image went."""
@@ -149,7 +148,7 @@ class NodeImages:
 
     # What tasks need
 
-    async def provide(self, run: TaskRun) -> TaskRun:
+    async def provide_image(self, run: TaskRun) -> TaskRun:
         """The image is where the runtime looks for it: taken from other nodes if it is one of the
         cluster's, from its registry if it is none. Raises RuntimeRefused, RuntimeFailed."""
         if self._runtime.name not in ("oci", "docker") or is_demo(run.image):
@@ -162,7 +161,7 @@ class NodeImages:
             digest = await self._digest_of(run.image)
         try:
             if digest:
-                await self._fetcher.ensure(digest)
+                await self._fetcher.ensure_image(digest)
         except UnknownImage:
             digest = ""
         if not digest:
@@ -171,15 +170,17 @@ class NodeImages:
             return replace(run, image=f"{name}@{digest}")
         return replace(run, image=await self.load_into(self._runtime.images, name, digest))
 
-    async def mend(self, reference: str) -> bool:
+    async def evict_if_damaged(self, reference: str) -> bool:
         """Whether the image was damaged here, and not wrong from the beginning. Who needs it next
         takes it anew."""
         layout = self.store.layout
-        descriptor = layout.find(reference)
+        descriptor = layout.find_image(reference)
         if descriptor is None:
             return False
         try:
-            return await self.store.examine(await asyncio.to_thread(layout.needed, descriptor))
+            return await self.store.evict_damaged(
+                await asyncio.to_thread(layout.needed_blobs, descriptor)
+            )
         except (OSError, ImageDamaged) as error:
             log.warning("Image %s can't be checked: %s", reference, error)
             return False
@@ -187,7 +188,7 @@ class NodeImages:
     async def _digest_of(self, reference: str) -> str:
         """What the cluster means by the name; empty for nothing. Raises RuntimeFailed."""
         try:
-            found = await self._find(FindImageRequest(reference=reference))
+            found = await self._find_image(api.FindImageRequest(reference=reference))
         except UnknownImage:
             return ""
         except ConnectionError as error:
@@ -199,9 +200,9 @@ class NodeImages:
         if self._runtime.name != "oci" or not can_pull():
             return run
         async with self._pulling.setdefault(run.image, asyncio.Lock()):
-            digest = self.store.pulled(run.image)
+            digest = self.store.pulled_digest(run.image)
             if not digest:
-                async with self.store.scratch() as folder:
+                async with self.store.scratch_dir() as folder:
                     archive = folder / "archive.tar"
                     try:
                         await pull(self._runtime, run.image, run.registry_auth, archive)
@@ -216,7 +217,7 @@ class NodeImages:
     async def load_into(self, engine: Images, name: str, digest: str) -> str:
         """Gives an engine with images of its own this one; what it calls it."""
         try:
-            config = self.store.layout.image(self.store.descriptor(digest)).config_digest
+            config = self.store.layout.read_image(self.store.get_descriptor(digest)).config_digest
         except ImageDamaged as error:
             raise RuntimeRefused(str(error), "image") from None
         if known_as := await _known_as(engine, config, digest):
@@ -224,7 +225,7 @@ class NodeImages:
         async with self._into_engine:
             if known_as := await _known_as(engine, config, digest):
                 return known_as
-            async with self.store.scratch() as folder:
+            async with self.store.scratch_dir() as folder:
                 archive = folder / "archive.tar"
                 await self.store.save([(digest, [name] if name else [])], archive)
                 await engine.load(archive)
@@ -232,10 +233,12 @@ class NodeImages:
                 return known_as
             raise RuntimeFailed(f"Docker has loaded image {digest}, but can't find it.")
 
-    async def _find(self, wanted: FindImageRequest) -> FindImageResponse:
+    async def _find_image(self, wanted: api.FindImageRequest) -> api.FindImageResponse:
         """Asks all managers: each knows by itself who takes the image just now. Whether there is
         one, any of them can say."""
-        asked = [asyncio.create_task(self._ask(address, wanted)) for address in self.managers()]
+        asked = [
+            asyncio.create_task(self._ask_manager(address, wanted)) for address in self.managers()
+        ]
         waiting, patience_s = set(asked), None
         try:
             while waiting:
@@ -250,7 +253,7 @@ class NodeImages:
             for task in waiting:
                 task.cancel()
             answers = await asyncio.gather(*asked, return_exceptions=True)
-        found = [answer for answer in answers if isinstance(answer, FindImageResponse)]
+        found = [answer for answer in answers if isinstance(answer, api.FindImageResponse)]
         if found:
             for other in found[1:]:
                 found[0].peers.extend(other.peers)
@@ -260,7 +263,9 @@ class NodeImages:
                 raise answer
         raise ConnectionError("no manager answers")
 
-    async def _ask(self, address: str, wanted: FindImageRequest) -> FindImageResponse:
+    async def _ask_manager(
+        self, address: str, wanted: api.FindImageRequest
+    ) -> api.FindImageResponse:
         async with manager_channel(address, self._bundle()) as channel:
             try:
                 return await DispatcherStub(channel).FindImage(wanted, timeout=FIND_TIMEOUT_S)

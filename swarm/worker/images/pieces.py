@@ -56,10 +56,10 @@ class PartialBlob:
         with self.path.open("rb+") as file:
             file.truncate(self._size)
         for number in range(len(self.pieces) // DIGEST_BYTES):
-            if self.is_right(number, read_piece(self.path, number)):
+            if self.is_valid(number, read_piece(self.path, number)):
                 self.here.add(number)
 
-    def is_right(self, number: int, data: bytes) -> bool:
+    def is_valid(self, number: int, data: bytes) -> bool:
         return is_piece(self.pieces, number, data)
 
     def write(self, number: int, data: bytes) -> None:

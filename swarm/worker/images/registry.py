@@ -14,17 +14,17 @@ from pathlib import Path
 from typing import Any
 
 from swarm.model.registry_reference import is_loopback, parse
-from swarm.worker.images.registry_auth import credentials
-from swarm.worker.images.room import WHAT_TO_DO, room_bytes
+from swarm.worker.images.registry_auth import decode_login
+from swarm.worker.images.room import DISK_FULL_HINT, room_bytes
 from swarm.worker.runtime.port import RuntimeFailed, RuntimeRefused
 
 _LOGIN_WORDS = ("unauthorized", "authentication required", "invalid username/password")
 _MISSING_WORDS = ("manifest unknown", "name unknown", "not found", "statuscode: 404")
 # Of an image that is there for others, or not at all: Docker Hub does not say which.
 _DENIED_WORDS = (": denied", "is denied", "statuscode: 403")
-_ENOUGH_WORDS = ("toomanyrequests", "too many requests")
+_RATE_LIMIT_WORDS = ("toomanyrequests", "too many requests")
 # While an image comes whose size nobody has said.
-_LOOK_AT_ROOM_S = 0.1
+_DISK_POLL_S = 0.1
 
 
 def can_pull() -> bool:
@@ -39,7 +39,7 @@ async def pull(runtime: Any, reference: str, registry_auth: str, archive: Path) 
         await runtime.images.pull(reference, registry_auth)
         await runtime.images.save(reference, archive)
     elif can_pull():
-        await _copy(reference, registry_auth, archive)
+        await _skopeo_copy(reference, registry_auth, archive)
     else:
         raise RuntimeFailed(
             "This node can't pull images. Install skopeo on it, or load the image with "
@@ -47,11 +47,11 @@ async def pull(runtime: Any, reference: str, registry_auth: str, archive: Path) 
         )
 
 
-async def _copy(reference: str, registry_auth: str, archive: Path) -> None:
+async def _skopeo_copy(reference: str, registry_auth: str, archive: Path) -> None:
     image = parse(reference)
     source = f"{image.name}@{image.digest}" if image.digest else f"{image.name}:{image.tag}"
     registry = image.name.partition("/")[0]
-    with _in_memory(json.dumps({"auths": _logins(reference, registry_auth)})) as logins:
+    with _in_memory(json.dumps({"auths": _skopeo_auths(reference, registry_auth)})) as logins:
         process = await asyncio.create_subprocess_exec(
             # What it lays aside goes with the archive's folder, also where it is killed.
             "skopeo", "--tmpdir", str(archive.parent),
@@ -62,7 +62,7 @@ async def _copy(reference: str, registry_auth: str, archive: Path) -> None:
         )  # fmt: skip
         talking = asyncio.create_task(process.communicate())
         try:
-            while not (await asyncio.wait({talking}, timeout=_LOOK_AT_ROOM_S))[0]:
+            while not (await asyncio.wait({talking}, timeout=_DISK_POLL_S))[0]:
                 if not room_bytes(archive.parent):
                     raise _no_room(reference)
             _, said = talking.result()
@@ -72,7 +72,7 @@ async def _copy(reference: str, registry_auth: str, archive: Path) -> None:
                 process.kill()
                 await process.wait()
     if process.returncode != 0:
-        raise verdict(reference, " ".join(said.decode(errors="replace").split()))
+        raise pull_error(reference, " ".join(said.decode(errors="replace").split()))
 
 
 @contextmanager
@@ -87,7 +87,7 @@ def _in_memory(text: str) -> Generator[int]:
         os.close(descriptor)
 
 
-def verdict(reference: str, said: str) -> RuntimeRefused | RuntimeFailed:
+def pull_error(reference: str, said: str) -> RuntimeRefused | RuntimeFailed:
     """Of skopeo's words."""
     lower = said.lower()
     if any(word in lower for word in _LOGIN_WORDS):
@@ -96,7 +96,7 @@ def verdict(reference: str, said: str) -> RuntimeRefused | RuntimeFailed:
             "then repeat your command with --with-registry-auth.",
             "image",
         )
-    if any(word in lower for word in _ENOUGH_WORDS):
+    if any(word in lower for word in _RATE_LIMIT_WORDS):
         return RuntimeFailed(
             f'Image "{reference}": the registry is limiting requests from this node. Wait, '
             "or log in with `swarmctl login`."
@@ -118,12 +118,12 @@ def verdict(reference: str, said: str) -> RuntimeRefused | RuntimeFailed:
 
 
 def _no_room(reference: str) -> RuntimeFailed:
-    return RuntimeFailed(f"Image \"{reference}\" doesn't fit on this node's disk. {WHAT_TO_DO}")
+    return RuntimeFailed(f"Image \"{reference}\" doesn't fit on this node's disk. {DISK_FULL_HINT}")
 
 
-def _logins(reference: str, registry_auth: str) -> dict[str, dict[str, str]]:
+def _skopeo_auths(reference: str, registry_auth: str) -> dict[str, dict[str, str]]:
     """As skopeo's file has them."""
-    login = credentials(reference, registry_auth)
+    login = decode_login(reference, registry_auth)
     if not login:
         return {}
     registry = parse(reference).name.partition("/")[0]

@@ -9,7 +9,7 @@ from swarm.model.registry_reference import parse, server_of
 from swarm.worker.runtime.port import RuntimeRefused
 
 
-def credentials(reference: str, registry_auth: str) -> dict[str, str]:
+def decode_login(reference: str, registry_auth: str) -> dict[str, str]:
     """`username` and `password`, or `identitytoken`; nothing for a login to another registry than
     the image's: that one is not to see it. Raises RuntimeRefused."""
     if not registry_auth:

@@ -14,7 +14,7 @@ from swarm.model.units import human_size
 RESERVE_BYTES_MAX = 512 << 20
 RESERVE_PART = 10
 BLOCK_BYTES = 512  # of st_blocks, stat(2)
-WHAT_TO_DO = "Free some space there, for example with `swarmctl image prune`."
+DISK_FULL_HINT = "Free some space there, for example with `swarmctl image prune`."
 
 
 def tree_bytes(folder: Path) -> int:
@@ -51,11 +51,11 @@ def check_room(folder: Path, needed_bytes: int, what: str) -> None:
     if needed_bytes > room:
         raise NoRoom(
             f"{what} needs {human_size(needed_bytes)}, but this node's disk has room for "
-            f"only {human_size(room)}. {WHAT_TO_DO}"
+            f"only {human_size(room)}. {DISK_FULL_HINT}"
         )
 
 
 def check_more(folder: Path, more_bytes: int, what: str) -> None:
     """Before each portion of `what`, whose end nobody knows. Raises NoRoom, OSError."""
     if more_bytes > room_bytes(folder):
-        raise NoRoom(f"This node's disk has no room for {what}. {WHAT_TO_DO}")
+        raise NoRoom(f"This node's disk has no room for {what}. {DISK_FULL_HINT}")

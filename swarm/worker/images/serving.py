@@ -15,7 +15,7 @@ from typing import Any, Final
 import grpc
 import grpc.aio
 
-from swarm.api.v1 import image_pb2 as pb
+from swarm import api
 from swarm.api.v1.image_pb2_grpc import (
     ImageNodeServicer,
     ImagePeerServicer,
@@ -45,11 +45,11 @@ from swarm.worker.volumes import VolumeNode
 
 log = logging.getLogger(__name__)
 
-PORTION_BYTES = 1 << 20
+CHUNK_BYTES = 1 << 20
 # Pieces that are read at the same time: who asks for more waits a little.
 _READS_MAX = 8
 # Pieces that came within it are told of together.
-_NEWS_S = 0.02
+_BATCH_DELAY_S = 0.02
 _NODES: Final = frozenset({Role.MANAGER, Role.WORKER})
 _ALLOWED: Final = {
     **{f"/swarm.api.v1.ImagePeer/{n}": _NODES for n in ("WatchPieces", "PieceList", "ReadPiece")},
@@ -164,18 +164,18 @@ class _Peer(ImagePeerServicer):
         self._reads = asyncio.Semaphore(_READS_MAX)
 
     async def WatchPieces(
-        self, request: pb.WatchPiecesRequest, context: Context
-    ) -> AsyncIterator[pb.WatchPiecesResponse]:
+        self, request: api.WatchPiecesRequest, context: Context
+    ) -> AsyncIterator[api.WatchPiecesResponse]:
         async with self._guard(context, "ImagePeer", "WatchPieces"):
             told: dict[str, set[int]] = {}
             whole: set[str] = set()
             answered = False
             while True:
                 told_before = self._store.told
-                here = [self._here(blob, told, whole) for blob in request.blobs]
+                here = [self._new_pieces(blob, told, whole) for blob in request.blobs]
                 news = [one for one in here if one is not None]
                 if news or not answered:
-                    yield pb.WatchPiecesResponse(here=news)
+                    yield api.WatchPiecesResponse(here=news)
                     answered = True
                 if len(whole) == len(set(request.blobs)):
                     # It is all there: what remains is to be asked, until the caller has enough.
@@ -184,42 +184,44 @@ class _Peer(ImagePeerServicer):
                     # Some may have come while the answer was on its way.
                     if self._store.told == told_before:
                         await self._store.news.wait()
-                await asyncio.sleep(_NEWS_S)
+                await asyncio.sleep(_BATCH_DELAY_S)
 
-    def _here(self, blob: str, told: dict[str, set[int]], whole: set[str]) -> pb.PiecesHere | None:
+    def _new_pieces(
+        self, blob: str, told: dict[str, set[int]], whole: set[str]
+    ) -> api.PiecesHere | None:
         if blob in whole:
             return None
         if self._store.layout.has_blob(blob):
             whole.add(blob)
-            return pb.PiecesHere(blob=blob, whole=True)
+            return api.PiecesHere(blob=blob, whole=True)
         partial = self._store.partial.get(blob)
         before = told.setdefault(blob, set())
         fresh = partial.here - before if partial is not None else set[int]()
         before |= fresh
-        return pb.PiecesHere(blob=blob, pieces=sorted(fresh)) if fresh else None
+        return api.PiecesHere(blob=blob, pieces=sorted(fresh)) if fresh else None
 
     async def PieceList(
-        self, request: pb.PieceListRequest, context: Context
-    ) -> pb.PieceListResponse:
+        self, request: api.PieceListRequest, context: Context
+    ) -> api.PieceListResponse:
         async with self._guard(context, "ImagePeer", "PieceList"):
             partial = self._store.partial.get(request.blob)
             if partial is not None:
-                return pb.PieceListResponse(digests=partial.pieces)
+                return api.PieceListResponse(digests=partial.pieces)
             pieces = await asyncio.to_thread(self._store.layout.piece_list, request.blob)
-            return pb.PieceListResponse(digests=pieces)
+            return api.PieceListResponse(digests=pieces)
         raise AssertionError("the guard ends the call")
 
     async def ReadPiece(
-        self, request: pb.ReadPieceRequest, context: Context
-    ) -> pb.ReadPieceResponse:
+        self, request: api.ReadPieceRequest, context: Context
+    ) -> api.ReadPieceResponse:
         async with self._guard(context, "ImagePeer", "ReadPiece"), self._reads:
             data = await asyncio.to_thread(piece_to_send, self._store, request.blob, request.piece)
             if data is None:
-                if not await self._store.examine([request.blob]):
+                if not await self._store.evict_damaged([request.blob]):
                     # Then it is the list of its pieces.
                     await asyncio.to_thread(self._store.layout.make_piece_list, request.blob)
                 raise ImageDamaged(f"its blob {request.blob} is damaged")
-            return pb.ReadPieceResponse(data=data)
+            return api.ReadPieceResponse(data=data)
         raise AssertionError("the guard ends the call")
 
 
@@ -235,13 +237,13 @@ class _Node(ImageNodeServicer):
         # Held while a build begins, and while what builds left is removed.
         self._builder_free = asyncio.Lock()
 
-    async def Prune(self, request: pb.PruneNodeRequest, context: Context) -> pb.PruneNodeResponse:
+    async def Prune(self, request: api.PruneNodeRequest, context: Context) -> api.PruneNodeResponse:
         async with self._guard(context, "ImageNode", "Prune"):
             freed = await self._store.prune()
             if isinstance(self._runtime, OciRuntime):
                 freed += await self._runtime.images.prune(every=request.all)
             freed += await self._prune_builder(every=request.all)
-            return pb.PruneNodeResponse(reclaimed_bytes=freed)
+            return api.PruneNodeResponse(reclaimed_bytes=freed)
         raise AssertionError("the guard ends the call")
 
     async def _prune_builder(self, *, every: bool) -> int:
@@ -255,7 +257,7 @@ class _Node(ImageNodeServicer):
         return self._store.layout.directory.parent / "builder"
 
     @asynccontextmanager
-    async def _building(self) -> AsyncGenerator[Builder]:
+    async def _use_builder(self) -> AsyncGenerator[Builder]:
         """Raises RuntimeFailed where there is nothing to build with."""
         async with self._builder_free:
             builder = builder_of(self._runtime, self._builder_folder())
@@ -266,85 +268,87 @@ class _Node(ImageNodeServicer):
             self._builds -= 1
 
     async def Load(
-        self, request_iterator: AsyncIterator[pb.LoadImageRequest], context: Context
-    ) -> pb.LoadImageResponse:
+        self, request_iterator: AsyncIterator[api.LoadImageRequest], context: Context
+    ) -> api.LoadImageResponse:
         async with (
             self._guard(context, "ImageNode", "Load"),
-            self._store.scratch() as folder,
+            self._store.scratch_dir() as folder,
         ):
             archive = folder / "archive.tar"
-            first = await anext(aiter(request_iterator), pb.LoadImageRequest())
-            portions = _from(first.data, (request.data async for request in request_iterator))
-            async with _heard(context, request_iterator):
-                await self._store.spool(portions, archive, first.size_bytes, "the image archive")
-            return pb.LoadImageResponse(images=await self._store.load(archive))
+            first = await anext(aiter(request_iterator), api.LoadImageRequest())
+            portions = _prepend(first.data, (request.data async for request in request_iterator))
+            async with _drain_on_error(context, request_iterator):
+                await self._store.spool_upload(
+                    portions, archive, first.size_bytes, "the image archive"
+                )
+            return api.LoadImageResponse(images=await self._store.load(archive))
         raise AssertionError("the guard ends the call")
 
     async def Save(
-        self, request: pb.SaveImageRequest, context: Context
-    ) -> AsyncIterator[pb.SaveImageResponse]:
+        self, request: api.SaveImageRequest, context: Context
+    ) -> AsyncIterator[api.SaveImageResponse]:
         async with self._guard(context, "ImageNode", "Save"):
             images: dict[str, list[str]] = {}
             for reference in request.references:
                 name, _, digest = reference.rpartition("=")
-                await self._fetcher.ensure(digest)
+                await self._fetcher.ensure_image(digest)
                 names = images.setdefault(digest, [])
                 names += [name] if name else []
-            async with self._store.scratch() as folder:
+            async with self._store.scratch_dir() as folder:
                 archive = folder / "archive.tar"
                 await self._store.save(list(images.items()), archive)
                 file = await asyncio.to_thread(archive.open, "rb")
                 try:
-                    while data := await asyncio.to_thread(file.read, PORTION_BYTES):
-                        yield pb.SaveImageResponse(data=data)
+                    while data := await asyncio.to_thread(file.read, CHUNK_BYTES):
+                        yield api.SaveImageResponse(data=data)
                 finally:
                     file.close()
 
     async def Pull(
-        self, request: pb.PullImageRequest, context: Context
-    ) -> AsyncIterator[pb.ImageProgress]:
+        self, request: api.PullImageRequest, context: Context
+    ) -> AsyncIterator[api.ImageProgress]:
         async with self._guard(context, "ImageNode", "Pull"):
-            yield pb.ImageProgress(text=f"Pulling {request.reference}\n")
-            async with self._store.scratch() as folder:
+            yield api.ImageProgress(text=f"Pulling {request.reference}\n")
+            async with self._store.scratch_dir() as folder:
                 archive = folder / "archive.tar"
                 await pull(self._runtime, request.reference, request.registry_auth, archive)
                 name = familiar(parse(request.reference))
                 images = await self._store.load(archive, [name] if ":" in name else [])
-            yield pb.ImageProgress(images=images)
+            yield api.ImageProgress(images=images)
 
     async def Build(
-        self, request_iterator: AsyncIterator[pb.BuildImageRequest], context: Context
-    ) -> AsyncIterator[pb.ImageProgress]:
-        async with self._guard(context, "ImageNode", "Build"), self._building() as builder:
-            first = await anext(aiter(request_iterator), pb.BuildImageRequest())
+        self, request_iterator: AsyncIterator[api.BuildImageRequest], context: Context
+    ) -> AsyncIterator[api.ImageProgress]:
+        async with self._guard(context, "ImageNode", "Build"), self._use_builder() as builder:
+            first = await anext(aiter(request_iterator), api.BuildImageRequest())
             settings = first.settings
-            async with self._store.scratch() as folder:
+            async with self._store.scratch_dir() as folder:
                 sent = folder / "context.tar"
                 portions = (request.data async for request in request_iterator)
-                async with _heard(context, request_iterator):
-                    await self._store.spool(
+                async with _drain_on_error(context, request_iterator):
+                    await self._store.spool_upload(
                         portions, sent, first.context_bytes, "the build context"
                     )
-                await take_bases(builder, settings, folder, self._store, self._fetcher)
+                await load_bases(builder, settings, folder, self._store, self._fetcher)
                 result = folder / "result.tar"
                 async for text in builder.build(settings, sent, result):
-                    yield pb.ImageProgress(text=text)
+                    yield api.ImageProgress(text=text)
                 images = await self._store.load(result, list(settings.names))
-            yield pb.ImageProgress(images=images)
+            yield api.ImageProgress(images=images)
 
     async def Config(
-        self, request: pb.ImageConfigRequest, context: Context
-    ) -> pb.ImageConfigResponse:
+        self, request: api.ImageConfigRequest, context: Context
+    ) -> api.ImageConfigResponse:
         async with self._guard(context, "ImageNode", "Config"):
-            await self._fetcher.ensure(request.digest)
-            config = await asyncio.to_thread(self._store.config, request.digest)
-            return pb.ImageConfigResponse(config=config)
+            await self._fetcher.ensure_image(request.digest)
+            config = await asyncio.to_thread(self._store.read_config, request.digest)
+            return api.ImageConfigResponse(config=config)
         raise AssertionError("the guard ends the call")
 
 
-async def take_bases(
+async def load_bases(
     builder: Builder,
-    settings: pb.BuildSettings,
+    settings: api.BuildSettings,
     folder: Path,
     store: ImageStore,
     fetcher: ImageFetcher,
@@ -354,17 +358,17 @@ async def take_bases(
         name, _, digest = base.rpartition("=")
         archive = folder / f"base{number}.tar"
         if digest:
-            await fetcher.ensure(digest)
+            await fetcher.ensure_image(digest)
             await store.save([(digest, [full_name(name)])], archive)
         elif is_demo(name):
             await write_demo_image(archive, full_name(name))
         else:
             continue
-        await builder.take_base(full_name(name), archive)
+        await builder.load_base(full_name(name), archive)
 
 
 @asynccontextmanager
-async def _heard(context: Context, requests: AsyncIterator[Any]) -> AsyncGenerator[None]:
+async def _drain_on_error(context: Context, requests: AsyncIterator[Any]) -> AsyncGenerator[None]:
     """A refusal in the middle of an upload: metadata tell the sender to end it, as a call that ends
     while it writes has no status for it but an internal error."""
     try:
@@ -376,7 +380,7 @@ async def _heard(context: Context, requests: AsyncIterator[Any]) -> AsyncGenerat
         raise
 
 
-async def _from(first: bytes, rest: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
+async def _prepend(first: bytes, rest: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
     yield first
     async for data in rest:
         yield data

@@ -12,10 +12,10 @@ from datetime import datetime
 from pathlib import Path
 from typing import IO, Any
 
-from swarm.api.v1.image_pb2 import Image, ImageBlob
+from swarm import api
 from swarm.model.registry_reference import familiar, parse
 from swarm.worker.images.archive import Loaded, load_archive, save_archives
-from swarm.worker.images.layout import MISSHAPEN, NAME, Descriptor, ImageDamaged, Layout
+from swarm.worker.images.layout import MALFORMED, NAME, Descriptor, ImageDamaged, Layout
 from swarm.worker.images.pieces import PartialBlob, list_digest
 from swarm.worker.images.room import check_more, check_room
 from swarm.worker.runtime.port import RuntimeFailed, RuntimeRefused
@@ -43,7 +43,7 @@ class ImageStore:
         self.told = 0
 
     @asynccontextmanager
-    async def scratch(self) -> AsyncGenerator[Path]:
+    async def scratch_dir(self) -> AsyncGenerator[Path]:
         """For archives on their way; on the same disk. What is unpacked of a build's context may be
         100,000 files: while they are removed, the agent has to say that the node lives."""
         incoming = self.layout.directory / "incoming"
@@ -54,16 +54,16 @@ class ImageStore:
         finally:
             await uninterrupted(asyncio.to_thread(folder.cleanup))
 
-    def held(self) -> list[str]:
+    def pinned_digests(self) -> list[str]:
         """The digests of the cluster's images that are here in full."""
-        return sorted(set(self.layout.held()))
+        return sorted(set(self.layout.pinned_digests()))
 
-    def clean(self) -> None:
+    def clear_scratch(self) -> None:
         """What an agent that was killed left on its way. Blobs of images that were not whole are
         kept: who wants them again goes on where it was."""
         shutil.rmtree(self.layout.directory / "incoming", ignore_errors=True)
 
-    async def spool(
+    async def spool_upload(
         self, portions: AsyncIterator[bytes], target: Path, size_bytes: int, what: str
     ) -> None:
         """Writes what a user sends; `size_bytes` in all, or 0. What it is made into takes as much
@@ -85,9 +85,9 @@ class ImageStore:
         def prune() -> int:
             return self.layout.remove_unreachable() + self.layout.remove_partial()
 
-        return await self.layout.change(prune)
+        return await self.layout.run_locked(prune)
 
-    async def forget_partial(self, age_s: float) -> None:
+    async def remove_stale(self, age_s: float) -> None:
         """Blobs that nobody has gone on with for so long, and whole ones of images that did not
         arrive. Raises OSError."""
         before = time.time() - age_s
@@ -96,15 +96,15 @@ class ImageStore:
             self.layout.remove_partial(before)
             self.layout.remove_unreachable(before)
 
-        await self.layout.change(forget)
+        await self.layout.run_locked(forget)
 
-    async def load(self, archive: Path, names: Sequence[str] | None = None) -> list[Image]:
+    async def load(self, archive: Path, names: Sequence[str] | None = None) -> list[api.Image]:
         """Takes in a `docker save` or OCI archive; `names` are those that it gets, if not its own.
 
         Raises RuntimeRefused when the file is no such archive or is damaged, RuntimeFailed.
         """
         try:
-            images = await self.layout.change(lambda: self._load(archive, names))
+            images = await self.layout.run_locked(lambda: self._load_archive(archive, names))
         except ImageDamaged as error:
             raise RuntimeRefused(f"cannot load the image: {error}") from None
         except OSError as error:
@@ -112,12 +112,12 @@ class ImageStore:
         self.changed()
         return images
 
-    def _load(self, archive: Path, names: Sequence[str] | None) -> list[Image]:
+    def _load_archive(self, archive: Path, names: Sequence[str] | None) -> list[api.Image]:
         """All that the archive holds, or nothing."""
         try:
             loaded = load_archive(self.layout, archive)
-            images = [self._described(one, names) for one in loaded]
-        except MISSHAPEN as error:
+            images = [self._describe_image(one, names) for one in loaded]
+        except MALFORMED as error:
             self.layout.remove_unreachable()
             raise ImageDamaged(
                 f"its configuration is not valid ({type(error).__name__}: {error})"
@@ -128,12 +128,12 @@ class ImageStore:
         if not images:
             raise ImageDamaged("it contains no image")
         for one in loaded:
-            self.layout.hold(one.descriptor)
+            self.layout.pin_image(one.descriptor)
         return images
 
-    def pulled(self, reference: str) -> str:
+    def pulled_digest(self, reference: str) -> str:
         """The digest that an image of a registry's has here; empty where it is not."""
-        for descriptor in self.layout.index():
+        for descriptor in self.layout.read_index():
             if descriptor.get("annotations", {}).get(NAME) == _pulled_name(reference):
                 return str(descriptor["digest"])
         return ""
@@ -148,31 +148,31 @@ class ImageStore:
             except (ImageDamaged, ValueError, OSError):
                 self.layout.remove_unreachable()
                 raise
-            self.layout.name(loaded.descriptor, _pulled_name(reference))
+            self.layout.tag_image(loaded.descriptor, _pulled_name(reference))
             return loaded.descriptor["digest"]
 
         try:
-            return await self.layout.change(keep)
+            return await self.layout.run_locked(keep)
         except (ImageDamaged, ValueError) as error:
             raise RuntimeRefused(f'image "{reference}" can\'t be used: {error}', "image") from None
         except OSError as error:
             raise RuntimeFailed(f'cannot store image "{reference}": {error.strerror}') from None
 
-    def _described(self, loaded: Loaded, names: Sequence[str] | None) -> Image:
-        stored = self.layout.image(loaded.descriptor)
+    def _describe_image(self, loaded: Loaded, names: Sequence[str] | None) -> api.Image:
+        stored = self.layout.read_image(loaded.descriptor)
         config = stored.config
-        image = Image(
+        image = api.Image(
             id=loaded.descriptor["digest"],
             names=loaded.names if names is None else names,
             config_digest=stored.config_digest,
             created_at_ns=_unix_ns(config.get("created")),
             architecture=str(config.get("architecture", "")),
             os=str(config.get("os", "")),
-            labels=_labels(config),
+            labels=_image_labels(config),
         )
-        for digest in sorted(self.layout.reachable([loaded.descriptor])):
+        for digest in sorted(self.layout.reachable_blobs([loaded.descriptor])):
             image.blobs.append(
-                ImageBlob(
+                api.ImageBlob(
                     digest=digest,
                     size_bytes=self.layout.blob_path(digest).stat().st_size,
                     pieces_digest=list_digest(self.layout.piece_list(digest)),
@@ -185,7 +185,9 @@ class ImageStore:
 
         def write() -> None:
             save_archives(
-                self.layout, [(self.descriptor(digest), names) for digest, names in images], archive
+                self.layout,
+                [(self.get_descriptor(digest), names) for digest, names in images],
+                archive,
             )
 
         try:
@@ -195,64 +197,64 @@ class ImageStore:
         except OSError as error:
             raise RuntimeFailed(f"cannot save the image: {error.strerror}") from None
 
-    def descriptor(self, digest: str) -> Descriptor:
+    def get_descriptor(self, digest: str) -> Descriptor:
         """Raises ImageDamaged where it is not here."""
-        found = self.layout.find(f"image@{digest}")
+        found = self.layout.find_image(f"image@{digest}")
         if found is None:
             raise ImageDamaged(f"image {digest} is not on this node")
         return found
 
-    def config(self, digest: str) -> bytes:
+    def read_config(self, digest: str) -> bytes:
         """The image's config, as it is. Raises ImageDamaged, or OSError."""
-        stored = self.layout.image(self.descriptor(digest))
+        stored = self.layout.read_image(self.get_descriptor(digest))
         return self.layout.blob_path(stored.config_digest).read_bytes()
 
-    async def adopt(self, image: Image) -> None:
+    async def adopt_image(self, image: api.Image) -> None:
         """All blobs of it are here. Raises RuntimeFailed where they do not make an image."""
-        descriptor: Descriptor = {"digest": image.id, **self._kind(image.id)}
+        descriptor: Descriptor = {"digest": image.id, **self._type_and_size(image.id)}
 
         def hold() -> None:
-            self.layout.image(descriptor)
-            self.layout.hold(descriptor)
+            self.layout.read_image(descriptor)
+            self.layout.pin_image(descriptor)
 
         try:
-            await self.layout.change(hold)
-        except (ImageDamaged, *MISSHAPEN) as error:
+            await self.layout.run_locked(hold)
+        except (ImageDamaged, *MALFORMED) as error:
             raise RuntimeFailed(f"image {image.id} can't be used: {error}") from None
         self.changed()
 
-    def _kind(self, digest: str) -> dict[str, Any]:
+    def _type_and_size(self, digest: str) -> dict[str, Any]:
         content = self.layout.read_json(digest)
         is_index = "manifests" in content
         plain = "application/vnd.oci.image.{}.v1+json".format("index" if is_index else "manifest")
         size = self.layout.blob_path(digest).stat().st_size
         return {"mediaType": content.get("mediaType", plain), "size": size}
 
-    async def forget(self, digests: set[str]) -> None:
+    async def remove_images(self, digests: set[str]) -> None:
         """The cluster has these no more."""
-        if not digests & set(self.layout.held()):
+        if not digests & set(self.layout.pinned_digests()):
             return
 
         def forget() -> None:
-            self.layout.let_go(digests)
+            self.layout.unpin_images(digests)
             self.layout.remove_unreachable()
 
-        await self.layout.change(forget)
+        await self.layout.run_locked(forget)
         self.changed()
 
-    async def examine(self, blobs: Iterable[str]) -> bool:
+    async def evict_damaged(self, blobs: Iterable[str]) -> bool:
         """Whether one of them was damaged. Images that need it are then not here any more, so that
         they can be taken anew. Raises OSError."""
         async with self._examining:
-            damaged = await asyncio.to_thread(self.layout.damaged, blobs)
+            damaged = await asyncio.to_thread(self.layout.damaged_blobs, blobs)
             if not damaged:
                 return False
-            await self.layout.change(lambda: self.layout.set_aside(damaged))
+            await self.layout.run_locked(lambda: self.layout.evict_damaged(damaged))
         self.changed()
         self._lost()
         return True
 
-    async def tell(self) -> None:
+    async def notify_watchers(self) -> None:
         """There is a new piece, or a whole blob."""
         async with self.news:
             self.told += 1
@@ -264,7 +266,7 @@ def _pulled_name(reference: str) -> str:
     return f"{familiar(parsed)}@{parsed.digest}" if parsed.digest else familiar(parsed)
 
 
-def _labels(config: dict[str, Any]) -> dict[str, str]:
+def _image_labels(config: dict[str, Any]) -> dict[str, str]:
     inner: dict[str, Any] = config.get("config") or {}
     labels: dict[str, Any] = inner.get("Labels") or {}
     return {str(key): str(value) for key, value in labels.items()}

@@ -39,7 +39,7 @@ _LENGTH = struct.Struct("!H")
 _TCP_BYTES_MAX = 65535
 
 
-def upstreams(resolv_conf: Path = Path("/etc/resolv.conf")) -> list[str]:
+def read_upstreams(resolv_conf: Path = Path("/etc/resolv.conf")) -> list[str]:
     """The node's own name servers."""
     try:
         lines = resolv_conf.read_text(errors="replace").splitlines()
@@ -57,7 +57,9 @@ class DnsServer(asyncio.DatagramProtocol):
     network, learns of its name servers later.
     """
 
-    def __init__(self, table: NameTable, servers: Callable[[], Sequence[str]] = upstreams) -> None:
+    def __init__(
+        self, table: NameTable, servers: Callable[[], Sequence[str]] = read_upstreams
+    ) -> None:
         self._table = table
         self._servers = servers
         self._transport: asyncio.DatagramTransport | None = None
@@ -110,7 +112,7 @@ class DnsServer(asyncio.DatagramProtocol):
         if answer is None or self._transport is None:
             return
         with suppress(OSError):
-            self._transport.sendto(_written(answer, answer.request_payload or 512), addr)
+            self._transport.sendto(_encode_answer(answer, answer.request_payload or 512), addr)
 
     async def _serve_tcp(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         # None where it has hung up already.
@@ -123,7 +125,7 @@ class DnsServer(asyncio.DatagramProtocol):
                     answer = await self.answer(await reader.readexactly(length), asker)
                     if answer is None:
                         return
-                    wire = _written(answer, _TCP_BYTES_MAX)
+                    wire = _encode_answer(answer, _TCP_BYTES_MAX)
                     writer.write(_LENGTH.pack(len(wire)) + wire)
                     await writer.drain()
         except (OSError, TimeoutError, asyncio.IncompleteReadError):
@@ -146,7 +148,7 @@ class DnsServer(asyncio.DatagramProtocol):
         name = question.name.to_text(omit_final_dot=True)
         addresses = self._table.resolve(name)
         if addresses is None and not self._table.is_ours(name):
-            return await self._of_others(query, self.servers_of.get(asker) or self._servers())
+            return await self._ask_upstreams(query, self.servers_of.get(asker) or self._servers())
         answer = dns.message.make_response(query, recursion_available=True)
         answer.flags |= dns.flags.AA
         if addresses is None:
@@ -155,7 +157,7 @@ class DnsServer(asyncio.DatagramProtocol):
             answer.answer.append(dns.rrset.from_text(question.name, TTL_S, "IN", "A", *addresses))
         return answer
 
-    async def _of_others(
+    async def _ask_upstreams(
         self, query: dns.message.Message, servers: Sequence[str]
     ) -> dns.message.Message:
         for server in servers:
@@ -173,7 +175,7 @@ class DnsServer(asyncio.DatagramProtocol):
         return failed
 
 
-def _written(answer: dns.message.Message, bytes_max: int) -> bytes:
+def _encode_answer(answer: dns.message.Message, bytes_max: int) -> bytes:
     """Cut short where it is too long, and said to be. Most ask again over TCP then; the resolver of
     older Alpine images makes do with what it got."""
     while True:

@@ -15,8 +15,8 @@ from swarm.daemon.sockets.relay import connect, reset
 from swarm.worker.network.task_ports import READY, TaskPorts
 
 CONNECT_TIMEOUT_S = 1.0
-PATIENCE_S = 2.0
-PATIENCE_STEP_S = 0.1
+WAIT_FOR_TASK_S = 2.0
+RETRY_S = 0.1
 # A node that is cut off reaches none of a thousand tasks: no client waits for each to fail.
 GIVE_UP_S = 10.0
 
@@ -46,7 +46,7 @@ async def forward(
 ) -> None:
     """To the connection's end; a client for whom there is no task is hung up on."""
     try:
-        found = await _first(table, candidates, connect_to)
+        found = await _connect_first(table, candidates, connect_to)
         if found is None:
             reset(client)
             return
@@ -59,7 +59,7 @@ async def forward(
         raise
 
 
-async def _first(
+async def _connect_first(
     table: Table,
     candidates: Callable[[float], Iterator[Some]],
     connect_to: Callable[[Some], Awaitable[socket.socket]],
@@ -78,9 +78,9 @@ async def _first(
                 continue
             table.worked(candidate)
             return candidate, sock
-        if loop.time() >= began + PATIENCE_S:
+        if loop.time() >= began + WAIT_FOR_TASK_S:
             return None
-        await asyncio.sleep(PATIENCE_STEP_S)
+        await asyncio.sleep(RETRY_S)
 
 
 async def connect_to_node(host: str, port: int, greeting: bytes = b"") -> socket.socket:

@@ -11,18 +11,17 @@ from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from swarm.api.v1.dispatcher_pb2 import IngressService
-from swarm.api.v1.types_pb2 import PROTOCOL_TCP, PROTOCOL_UDP, Protocol
+from swarm import api
 
 SUSPECT_S = 3.0
 
-PROTOCOL_NAMES: dict[int, str] = {PROTOCOL_TCP: "tcp", PROTOCOL_UDP: "udp"}
+PROTOCOL_NAMES: dict[int, str] = {api.PROTOCOL_TCP: "tcp", api.PROTOCOL_UDP: "udp"}
 
 
 class Published(NamedTuple):
     """A published port of the cluster."""
 
-    protocol: Protocol.ValueType
+    protocol: api.Protocol.ValueType
     port: int
 
     def __str__(self) -> str:
@@ -52,7 +51,7 @@ class IngressTable:
     _ports_of: dict[str, list[Published]] = field(default_factory=dict[str, list[Published]])
     _suspects: dict[Backend, float] = field(default_factory=dict[Backend, float])
 
-    def update(self, services: Sequence[IngressService]) -> set[Published]:
+    def update(self, services: Sequence[api.IngressService]) -> set[Published]:
         """Replaces what is known of these services; one that is gone has no ports. Returns those
         that it is about: each change comes to each node, and there are thousands of services."""
         before: dict[Published, _Route] = {}
@@ -70,7 +69,7 @@ class IngressTable:
                 self._routes[published] = _Route(
                     service.service_id,
                     service.service_name,
-                    tuple(_backends(service, port.target_port, port.protocol)),
+                    tuple(_iter_backends(service, port.target_port, port.protocol)),
                     last.turn if last is not None else 0,
                 )
                 self._ports_of.setdefault(service.service_id, []).append(published)
@@ -129,7 +128,7 @@ class IngressTable:
         return until is not None
 
 
-class IngressNews:
+class IngressDiff:
     """What differs in what managers say. With each session all of it comes again, and is the same
     as a rule: of 100,000 tasks it takes the tables a second, in which no connection goes on."""
 
@@ -137,10 +136,12 @@ class IngressNews:
         # Of what was said last of a service, by its id.
         self._hashes: dict[str, int] = {}
 
-    def of(self, *, complete: bool, services: Iterable[IngressService]) -> list[IngressService]:
+    def changed_services(
+        self, *, complete: bool, services: Iterable[api.IngressService]
+    ) -> list[api.IngressService]:
         """To be taken for changes; a service that is gone has neither ports nor names."""
         gone = dict.fromkeys(self._hashes) if complete else {}
-        news: list[IngressService] = []
+        news: list[api.IngressService] = []
         for service in services:
             gone.pop(service.service_id, None)
             said = hash(service.SerializeToString(deterministic=True))
@@ -151,12 +152,12 @@ class IngressNews:
                 del self._hashes[service.service_id]
         for service_id in gone:
             del self._hashes[service_id]
-            news.append(IngressService(service_id=service_id))
+            news.append(api.IngressService(service_id=service_id))
         return news
 
 
-def _backends(
-    service: IngressService, target_port: int, protocol: Protocol.ValueType
+def _iter_backends(
+    service: api.IngressService, target_port: int, protocol: api.Protocol.ValueType
 ) -> Iterator[Backend]:
     for backend in service.backends:
         for endpoint in backend.endpoints:

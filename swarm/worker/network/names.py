@@ -13,7 +13,7 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from typing import Any
 
-from swarm.api.v1.dispatcher_pb2 import IngressBackend, IngressService
+from swarm import api
 from swarm.model.stacks import NAMES_DOMAIN, NAMES_NETWORK
 from swarm.worker.network.ingress import SUSPECT_S
 
@@ -24,7 +24,7 @@ _TASKS = "tasks"
 
 
 @dataclass(frozen=True, slots=True)
-class Reach:
+class TaskRoute:
     """A task, and the way in to any of its ports."""
 
     task_id: str
@@ -37,7 +37,7 @@ class Reach:
 class _Service:
     id: str
     each: bool
-    reaches: tuple[Reach, ...]
+    reaches: tuple[TaskRoute, ...]
     turn: int = 0
 
 
@@ -61,18 +61,18 @@ class NameTable:
     # Numbers of addresses that were looked for among all services and tasks, and are nobody's.
     _nobodys: set[int] = field(default_factory=set[int])
 
-    def update(self, services: Iterable[IngressService]) -> None:
+    def update(self, services: Iterable[api.IngressService]) -> None:
         """Replaces what is known of these services; one that is gone has no names."""
         gone: set[str] = set()
         for service in services:
-            turn = self._services[service.service_id].turn if self._knows(service) else 0
-            gone |= self._forget(service.service_id)
+            turn = self._services[service.service_id].turn if self._has_service(service) else 0
+            gone |= self._remove_service(service.service_id)
             if service.names:
-                self._learn(service, turn)
+                self._add_service(service, turn)
         # Each by itself: to take sets from one another is to go through all tasks that there are.
         for key in gone:
             if key not in self._services and key not in self._service_of_task:
-                self._release(key)
+                self._release_address(key)
 
     def resolve(self, name: str) -> list[str] | None:
         """Addresses of a name, the last dot left away; None: there is no such name.
@@ -87,21 +87,21 @@ class NameTable:
             name, _, stack = name.removesuffix(f".{NAMES_DOMAIN}").rpartition(".")
         if name.startswith(f"{_TASKS}."):
             name, each = name.removeprefix(f"{_TASKS}."), True
-        found = self._find(stack, name)
+        found = self._find_service(stack, name)
         if found is None:
             return None
         if each or found.each:
-            return [self._address(reach.task_id) for reach in found.reaches]
-        return [self._address(found.id)]
+            return [self._assign_address(reach.task_id) for reach in found.reaches]
+        return [self._assign_address(found.id)]
 
     def is_ours(self, name: str) -> bool:
         """Whether nobody else is to be asked for it."""
         return name.lower().endswith(f".{NAMES_DOMAIN}") or name.lower() == NAMES_DOMAIN
 
-    def reaches(self, address: str, now: float) -> Iterator[Reach]:
+    def reaches(self, address: str, now: float) -> Iterator[TaskRoute]:
         """For one connection to an address: each task behind it once, the next in turn first,
         those that could not be reached a moment ago last."""
-        key = self._holder(address)
+        key = self._owner_of(address)
         service = self._services.get(self._service_of_task.get(key, key))
         if service is None or not service.reaches:
             return
@@ -113,18 +113,18 @@ class NameTable:
         ordered = [service.reaches[(service.turn + step) % count] for step in range(count)]
         yield from sorted(ordered, key=lambda reach: self._suspects.get(reach.task_id, 0) > now)
 
-    def failed(self, reach: Reach, now: float) -> None:
+    def failed(self, reach: TaskRoute, now: float) -> None:
         if reach.task_id in self._service_of_task:
             self._suspects[reach.task_id] = now + SUSPECT_S
 
-    def worked(self, reach: Reach) -> None:
+    def worked(self, reach: TaskRoute) -> None:
         self._suspects.pop(reach.task_id, None)
 
-    def _knows(self, service: IngressService) -> bool:
+    def _has_service(self, service: api.IngressService) -> bool:
         return service.service_id in self._services
 
-    def _learn(self, service: IngressService, turn: int) -> None:
-        reaches = tuple(_reaches(service.backends))
+    def _add_service(self, service: api.IngressService, turn: int) -> None:
+        reaches = tuple(_iter_routes(service.backends))
         stack = service.stack.lower()
         row = _Service(service.service_id, service.each_task, reaches, turn)
         self._services[row.id] = row
@@ -139,29 +139,31 @@ class NameTable:
         for reach in reaches:
             self._service_of_task[reach.task_id] = row.id
         if self._nobodys:
-            self._nobodys.difference_update(map(_wish, (row.id, *(r.task_id for r in reaches))))
+            self._nobodys.difference_update(
+                map(_home_slot, (row.id, *(r.task_id for r in reaches)))
+            )
 
-    def _forget(self, service_id: str) -> set[str]:
+    def _remove_service(self, service_id: str) -> set[str]:
         """The ids that may have no use for an address any more."""
         row = self._services.pop(service_id, None)
         if row is None:
             return set()
         for key in self._names_of.pop(service_id):
-            _drop(self._named, key, service_id)
+            _remove_id(self._named, key, service_id)
             if key[0]:
-                _drop(self._stacks_of, key[1], service_id)
+                _remove_id(self._stacks_of, key[1], service_id)
         for reach in row.reaches:
             self._service_of_task.pop(reach.task_id, None)
         return {service_id, *(reach.task_id for reach in row.reaches)}
 
-    def _release(self, key: str) -> None:
+    def _release_address(self, key: str) -> None:
         """Tasks come and go for years, and addresses are not without end."""
         self._suspects.pop(key, None)
         number = self._addresses.pop(key, None)
         if number is not None:
             del self._holders[number]
 
-    def _find(self, stack: str, name: str) -> _Service | None:
+    def _find_service(self, stack: str, name: str) -> _Service | None:
         for table in (
             self._named.get((stack, name), {}) if stack else {},
             self._named.get(("", name), {}),
@@ -173,43 +175,43 @@ class NameTable:
             return self._services[next(iter(alone))]
         return None
 
-    def _address(self, key: str) -> str:
+    def _assign_address(self, key: str) -> str:
         number = self._addresses.get(key)
         if number is None:
-            number = _wish(key)
+            number = _home_slot(key)
             while number in self._holders:
                 number = _FIRST + (number + 1 - _FIRST) % _COUNT
             self._addresses[key] = number
             self._holders[number] = key
         return str(_NETWORK[number])
 
-    def _holder(self, address: str) -> str:
+    def _owner_of(self, address: str) -> str:
         """Who has the address; after a restart, who would have it if it were asked for."""
         number = int(ipaddress.IPv4Address(address)) - int(_NETWORK.network_address)
         if number not in self._holders and number not in self._nobodys:
             for key in (*self._services, *self._service_of_task):
-                if key not in self._addresses and _wish(key) == number:
-                    self._address(key)
+                if key not in self._addresses and _home_slot(key) == number:
+                    self._assign_address(key)
                     break
             else:
                 self._nobodys.add(number)
         return self._holders.get(number, "")
 
 
-def _drop(table: dict[Any, dict[str, None]], key: object, service_id: str) -> None:
+def _remove_id(table: dict[Any, dict[str, None]], key: object, service_id: str) -> None:
     table[key].pop(service_id, None)
     if not table[key]:
         del table[key]
 
 
-def _wish(key: str) -> int:
+def _home_slot(key: str) -> int:
     digest = hashlib.sha256(key.encode()).digest()
     return _FIRST + int.from_bytes(digest[:8], "big") % _COUNT
 
 
-def _reaches(backends: Iterable[IngressBackend]) -> Iterator[Reach]:
+def _iter_routes(backends: Iterable[api.IngressBackend]) -> Iterator[TaskRoute]:
     for backend in backends:
         for endpoint in backend.endpoints:
             if not endpoint.target_port and endpoint.key:
-                yield Reach(backend.task_id, endpoint.host, endpoint.port, endpoint.key)
+                yield TaskRoute(backend.task_id, endpoint.host, endpoint.port, endpoint.key)
                 break

@@ -15,16 +15,16 @@ def holder_of(port: int, proc: Path = Path("/proc"), *, host: str = "", udp: boo
 
     With an IPv4 `host`, whoever listens on other addresses only is not meant.
     """
-    inodes = _listening_inodes(port, proc, _in_the_way(host), udp=udp)
+    inodes = _listening_inodes(port, proc, _conflicting_hosts(host), udp=udp)
     if inodes:
         wanted = {f"socket:[{inode}]" for inode in inodes}
         for process in proc.iterdir():
             if process.name.isdigit() and _has_socket(process, wanted):
-                return f"pid {process.name} ({_name(process)})"
+                return f"pid {process.name} ({_process_name(process)})"
     return "another program"
 
 
-def _in_the_way(host: str) -> frozenset[str]:
+def _conflicting_hosts(host: str) -> frozenset[str]:
     """The addresses, as /proc writes them, whose listeners are in this one's way; empty: all."""
     try:
         address = socket.inet_aton(host)
@@ -55,12 +55,12 @@ def _listening_inodes(port: int, proc: Path, addresses: frozenset[str], *, udp: 
 
 def _has_socket(process: Path, wanted: set[str]) -> bool:
     try:
-        return any(_target(descriptor) in wanted for descriptor in (process / "fd").iterdir())
+        return any(_link_target(descriptor) in wanted for descriptor in (process / "fd").iterdir())
     except OSError:
         return False
 
 
-def _target(descriptor: Path) -> str:
+def _link_target(descriptor: Path) -> str:
     """ "" where it was closed in the meantime: others of its process may still be wanted."""
     try:
         return str(descriptor.readlink())
@@ -68,7 +68,7 @@ def _target(descriptor: Path) -> str:
         return ""
 
 
-def _name(process: Path) -> str:
+def _process_name(process: Path) -> str:
     try:
         return (process / "comm").read_text().strip()
     except OSError:

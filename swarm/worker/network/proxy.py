@@ -17,8 +17,7 @@ import socket
 from collections.abc import Callable, Sequence
 from functools import partial
 
-from swarm.api.v1.dispatcher_pb2 import IngressService
-from swarm.api.v1.types_pb2 import PROTOCOL_SCTP, PROTOCOL_UDP
+from swarm import api
 from swarm.daemon.sockets.datagrams import DatagramRelay, bind_datagrams
 from swarm.daemon.sockets.listener import Listener, bind
 from swarm.worker.network.forwarding import CONNECT_TIMEOUT_S, connect_to_node, forward
@@ -45,19 +44,19 @@ class IngressProxy:
         self._binding: dict[Published, asyncio.Task[None]] = {}
         self._serving: set[asyncio.Task[None]] = set()
 
-    def update(self, services: Sequence[IngressService]) -> None:
+    def update(self, services: Sequence[api.IngressService]) -> None:
         touched = self._table.update(services)
         # Each by itself: to take sets from one another is to go through all ports that there are.
         for published in touched:
             listener = self._listeners.get(published)
             if isinstance(listener, DatagramRelay):
-                listener.keep_to(self._table.backends(published))
+                listener.set_targets(self._table.backends(published))
                 if self._services[published] != self._table.service_id(published):
-                    self._close(published)  # its clients would stay with the other one's tasks
+                    self._close_port(published)  # its clients would stay with the other one's tasks
             if published not in self._table.published:
-                self._close(published)
+                self._close_port(published)
             elif published not in self._listeners and published not in self._binding:
-                self._open(published)
+                self._open_port(published)
 
     async def close(self) -> None:
         for listener in self._listeners.values():
@@ -68,22 +67,22 @@ class IngressProxy:
             task.cancel()
         await asyncio.gather(*running, return_exceptions=True)
 
-    def _close(self, published: Published) -> None:
+    def _close_port(self, published: Published) -> None:
         if published in self._listeners:
             self._listeners.pop(published).close()
         if published in self._binding:
             self._binding.pop(published).cancel()
 
-    def _open(self, published: Published) -> None:
-        if published.protocol == PROTOCOL_SCTP:
+    def _open_port(self, published: Published) -> None:
+        if published.protocol == api.PROTOCOL_SCTP:
             return  # no manager takes one
         try:
-            self._listen(published)
+            self._start_listener(published)
         except OSError as error:
             self._binding[published] = asyncio.create_task(self._bind_later(published, error))
 
-    def _listen(self, published: Published) -> None:
-        if published.protocol == PROTOCOL_UDP:
+    def _start_listener(self, published: Published) -> None:
+        if published.protocol == api.PROTOCOL_UDP:
             self._services[published] = self._table.service_id(published)
             self._listeners[published] = DatagramRelay(
                 bind_datagrams(self._listen_host, published.port),
@@ -92,20 +91,20 @@ class IngressProxy:
             )
             return
 
-        def accepted(client: socket.socket) -> None:
+        def on_accept(client: socket.socket) -> None:
             candidates = partial(self._table.candidates, published)
             forwarding = forward(client, self._task_ports, self._table, candidates, self._connect)
             task = asyncio.create_task(forwarding)
             self._serving.add(task)
             task.add_done_callback(self._serving.discard)
 
-        self._listeners[published] = Listener(bind(self._listen_host, published.port), accepted)
+        self._listeners[published] = Listener(bind(self._listen_host, published.port), on_accept)
 
     async def _bind_later(self, published: Published, error: OSError) -> None:
         """Says once who is in the way, then tries until the port is free."""
         name = self._table.service_name(published)
         if error.errno == errno.EADDRINUSE:
-            is_udp = published.protocol == PROTOCOL_UDP
+            is_udp = published.protocol == api.PROTOCOL_UDP
             holder = await asyncio.to_thread(holder_of, published.port, udp=is_udp)
             reason = f"{holder} is using it"
         else:
@@ -117,7 +116,7 @@ class IngressProxy:
         while True:
             await asyncio.sleep(RETRY_BIND_S)
             try:
-                self._listen(published)
+                self._start_listener(published)
             except OSError:
                 continue
             del self._binding[published]

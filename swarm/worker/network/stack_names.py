@@ -13,12 +13,12 @@ import struct
 from collections.abc import Callable, Sequence
 from functools import partial
 
-from swarm.api.v1.dispatcher_pb2 import IngressService
+from swarm import api
 from swarm.daemon.sockets.listener import Listener, bind
 from swarm.daemon.sockets.relay import reset
 from swarm.model.stacks import NAMES_NETWORK
 from swarm.worker.network.forwarding import CONNECT_TIMEOUT_S, connect_to_node, forward
-from swarm.worker.network.names import NameTable, Reach
+from swarm.worker.network.names import NameTable, TaskRoute
 from swarm.worker.network.redirect import Redirect, RedirectError
 from swarm.worker.network.task_ports import TaskPorts, any_port_greeting
 from swarm.worker.uninterrupted import uninterrupted
@@ -67,7 +67,7 @@ class StackNames:
         """`ports` knows the tasks of this node, which are reached without a detour."""
         self._ports = ports
 
-    def update(self, services: Sequence[IngressService]) -> None:
+    def update(self, services: Sequence[api.IngressService]) -> None:
         self._table.update(services)
 
     async def task_started(
@@ -137,7 +137,7 @@ class StackNames:
         self._serving.add(task)
         task.add_done_callback(self._serving.discard)
 
-    async def _connect(self, ports: TaskPorts, port: int, reach: Reach) -> socket.socket:
+    async def _connect(self, ports: TaskPorts, port: int, reach: TaskRoute) -> socket.socket:
         if ports.is_here(reach.task_id):
             return await ports.connect_any(reach.task_id, port, CONNECT_TIMEOUT_S)
         return await connect_to_node(reach.host, reach.port, any_port_greeting(reach.key, port))

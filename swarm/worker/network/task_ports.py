@@ -18,7 +18,7 @@ import struct
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
-from swarm.api.v1.task_pb2 import PortEndpoint
+from swarm import api
 from swarm.daemon.sockets.datagrams import DatagramRelay, bind_datagrams
 from swarm.daemon.sockets.listener import Listener, bind
 from swarm.daemon.sockets.relay import Relay, connect, reset
@@ -75,25 +75,25 @@ class TaskPorts:
         self._tasks: dict[str, _Task] = {}
         self._running: set[asyncio.Task[None]] = set()
 
-    async def open(self, task_id: str, ports: Sequence[TaskPort]) -> list[PortEndpoint]:
+    async def open(self, task_id: str, ports: Sequence[TaskPort]) -> list[api.PortEndpoint]:
         """Listens on all of them, or on none: raises PortError."""
         task = self._tasks[task_id] = _Task()
-        reported: list[PortEndpoint] = []
+        reported: list[api.PortEndpoint] = []
         try:
             for port in ports:
                 if port.port.protocol == "udp":
-                    relay = await self._relay(port)
+                    relay = await self._listen_udp(port)
                     task.datagrams.append(relay)
                     if port.host_port is None:
-                        reported.append(self._reported(task, port, relay.port))
+                        reported.append(self._endpoint_of(task, port, relay.port))
                     continue
                 if port.port == ANY_PORT:
                     task.address, task.key = port.endpoint.host, secrets.token_bytes(KEY_BYTES)
-                listener = await self._listen(task, port)
+                listener = await self._listen_tcp(task, port)
                 task.listeners.append(listener)
                 task.endpoints[port.port.target] = port.endpoint
                 if port.host_port is None:
-                    reported.append(self._reported(task, port, listener.port))
+                    reported.append(self._endpoint_of(task, port, listener.port))
         except BaseException:
             self._close_listeners(task)
             task.close_datagrams()
@@ -169,19 +169,21 @@ class TaskPorts:
             running.cancel()
         await asyncio.gather(*self._running, return_exceptions=True)
 
-    async def _listen(self, task: _Task, port: TaskPort) -> Listener:
-        def accepted(client: socket.socket) -> None:
-            running = asyncio.create_task(self._serve(task, port, client))
+    async def _listen_tcp(self, task: _Task, port: TaskPort) -> Listener:
+        def on_accept(client: socket.socket) -> None:
+            running = asyncio.create_task(self._serve_client(task, port, client))
             self._running.add(running)
             running.add_done_callback(self._running.discard)
 
-        return Listener(await self._bind(port), accepted)
+        return Listener(await self._bind_port(port), on_accept)
 
-    async def _relay(self, port: TaskPort) -> DatagramRelay:
+    async def _listen_udp(self, port: TaskPort) -> DatagramRelay:
         """Clients of the published port are the proxies of nodes: each has a flow for each."""
-        return DatagramRelay(await self._bind(port), lambda _: port.endpoint, lambda _, __: None)
+        return DatagramRelay(
+            await self._bind_port(port), lambda _: port.endpoint, lambda _, __: None
+        )
 
-    async def _bind(self, port: TaskPort) -> socket.socket:
+    async def _bind_port(self, port: TaskPort) -> socket.socket:
         bind_port = bind_datagrams if port.port.protocol == "udp" else bind
         wanted = port.host_port if port.host_port is not None else port.preferred
         try:
@@ -190,9 +192,9 @@ class TaskPorts:
             if port.host_port is None and wanted:
                 return bind_port(self._listen_host, 0)
             shown = f"{wanted}/{port.port.protocol}"
-            raise PortError(await self._why(wanted, shown, error)) from None
+            raise PortError(await self._bind_error(wanted, shown, error)) from None
 
-    async def _why(self, port: int, shown: str, error: OSError) -> str:
+    async def _bind_error(self, port: int, shown: str, error: OSError) -> str:
         if error.errno != errno.EADDRINUSE:
             return f"cannot listen on port {shown} of this node: {error.strerror}"
         holder = await asyncio.to_thread(holder_of, port, udp=shown.endswith("udp"))
@@ -201,8 +203,8 @@ class TaskPorts:
             "another port."
         )
 
-    def _reported(self, task: _Task, port: TaskPort, listening_on: int) -> PortEndpoint:
-        return PortEndpoint(
+    def _endpoint_of(self, task: _Task, port: TaskPort, listening_on: int) -> api.PortEndpoint:
+        return api.PortEndpoint(
             target_port=port.port.target,
             protocol=protocol_number(port.port),
             host=self._advertise_host,
@@ -210,12 +212,12 @@ class TaskPorts:
             key=task.key if port.port == ANY_PORT else b"",
         )
 
-    async def _serve(self, task: _Task, port: TaskPort, client: socket.socket) -> None:
+    async def _serve_client(self, task: _Task, port: TaskPort, client: socket.socket) -> None:
         task.connecting += 1
         try:
             host, number = port.endpoint
             if port.port == ANY_PORT:
-                number = await self._asked_for(task, client)
+                number = await self._read_greeting(task, client)
             backend = await connect(host, number, CONNECT_TIMEOUT_S)
             if port.host_port is None:
                 client.send(READY)
@@ -230,7 +232,7 @@ class TaskPorts:
         finally:
             task.connecting -= 1
 
-    async def _asked_for(self, task: _Task, client: socket.socket) -> int:
+    async def _read_greeting(self, task: _Task, client: socket.socket) -> int:
         """The port that the caller names, who must know the key. OSError where it does not."""
         loop = asyncio.get_running_loop()
         said = b""
@@ -251,4 +253,4 @@ class TaskPorts:
             listener.close()
         task.listeners = []
         for relay in task.datagrams:
-            relay.leave()
+            relay.stop_accepting()

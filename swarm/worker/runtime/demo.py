@@ -61,13 +61,13 @@ async def write_demo_image(archive: Path, reference: str = DEMO_REFERENCE) -> No
 
     Raises RuntimeFailed where this machine has no static busybox.
     """
-    busybox = await asyncio.to_thread(_busybox)
+    busybox = await asyncio.to_thread(_require_busybox)
     listing = await asyncio.create_subprocess_exec(
         busybox, "--list", stdout=asyncio.subprocess.PIPE
     )
     applets, _ = await listing.communicate()
     program = await asyncio.to_thread(busybox.read_bytes)
-    entries = _entries(program, applets.decode().split())
+    entries = _image_entries(program, applets.decode().split())
     config: dict[str, object] = {
         "Env": ["PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"],
         "Cmd": ["/bin/demo"],
@@ -97,7 +97,7 @@ def has_static_busybox() -> bool:
     return _find_busybox() is not None
 
 
-def _busybox() -> Path:
+def _require_busybox() -> Path:
     found = _find_busybox()
     if found is None:
         raise RuntimeFailed(
@@ -131,7 +131,7 @@ def is_static(path: Path) -> bool:
     return ELF_INTERPRETER not in kinds
 
 
-def _entries(busybox: bytes, applets: list[str]) -> list[Entry]:
+def _image_entries(busybox: bytes, applets: list[str]) -> list[Entry]:
     directories = ("bin", "etc", "proc", "sys", "dev", "root", "run", "var", "www", "www/cgi-bin")
     return [
         *(Entry(path) for path in directories),

@@ -9,7 +9,7 @@ import threading
 from types import FrameType
 
 
-def page() -> bytes:
+def render_page() -> bytes:
     """Who answers, and its environment."""
     env = os.environ
     lines = [
@@ -25,7 +25,7 @@ def page() -> bytes:
     return "\n".join(lines).encode(errors="surrogateescape")
 
 
-def answer(connection: socket.socket) -> None:
+def handle_request(connection: socket.socket) -> None:
     with connection:
         connection.settimeout(10)
         try:
@@ -36,7 +36,7 @@ def answer(connection: socket.socket) -> None:
                     return
                 request += data
             path = request.split(b" ", 2)[1:2]
-            status, body = b"200 OK", page()
+            status, body = b"200 OK", render_page()
             if path == [b"/healthz"]:
                 body = b"ok\n"
             elif path != [b"/"]:
@@ -48,18 +48,18 @@ def answer(connection: socket.socket) -> None:
             return
 
 
-def end(_number: int, _frame: FrameType | None) -> None:
+def exit_on_signal(_number: int, _frame: FrameType | None) -> None:
     os._exit(0)
 
 
 def main() -> None:
-    signal.signal(signal.SIGTERM, end)
+    signal.signal(signal.SIGTERM, exit_on_signal)
     port = int(os.environ.get("PORT", "8000"))
     with socket.create_server(("", port), backlog=128) as server:
         print(f"demo listens on port {port}", flush=True)  # noqa: T201
         while True:
             connection, _ = server.accept()
-            threading.Thread(target=answer, args=(connection,), daemon=True).start()
+            threading.Thread(target=handle_request, args=(connection,), daemon=True).start()
 
 
 if __name__ == "__main__":

@@ -62,13 +62,13 @@ class FakeRuntime:
 
     def finish(self, task_id: str, exit_code: int | None = 0, message: str = "") -> None:
         """Ends a task that runs."""
-        task = self._task(task_id)
+        task = self._get_task(task_id)
         if task.exit is None:
             task.exit = Exit(exit_code, self.now_ns, False, message)
             task.ended.set()
 
     def set_health(self, task_id: str, status: HealthStatus) -> None:
-        self._task(task_id).health.put_nowait(Health(status))
+        self._get_task(task_id).health.put_nowait(Health(status))
 
     async def probe(self) -> Probe:
         return Probe(True)
@@ -86,7 +86,7 @@ class FakeRuntime:
 
     async def start(self, task_id: str) -> Started:
         self.calls.append(("start", task_id))
-        task = self._task(task_id)
+        task = self._get_task(task_id)
         if task_id in self.start_failures:
             self.finish(task_id, None, str(self.start_failures[task_id]))
             raise self.start_failures[task_id]
@@ -100,7 +100,7 @@ class FakeRuntime:
         return task.started
 
     async def wait(self, task_id: str) -> Exit:
-        task = self._task(task_id)
+        task = self._get_task(task_id)
         await task.ended.wait()
         assert task.exit is not None
         return task.exit
@@ -139,7 +139,7 @@ class FakeRuntime:
         until_ns: int = 0,
         streams: Sequence[str] = ("stdout", "stderr"),
     ) -> AsyncIterator[LogLine]:
-        task = self._task(task_id)
+        task = self._get_task(task_id)
         if follow:
             await task.ended.wait()
         lines = [
@@ -157,12 +157,12 @@ class FakeRuntime:
 
     async def list(self) -> list[Found]:
         return [
-            Found(task_id, task.run.name, _state(task), task.run.labels, task.exit)
+            Found(task_id, task.run.name, _task_state(task), task.run.labels, task.exit)
             for task_id, task in self.tasks.items()
         ]
 
     async def health(self, task_id: str) -> AsyncIterator[Health]:
-        task = self._task(task_id)
+        task = self._get_task(task_id)
         if task.run.healthcheck is None:
             yield Health(HealthStatus.NONE)
             return
@@ -180,7 +180,7 @@ class FakeRuntime:
             ended.cancel()
 
     async def stats(self, task_id: str) -> Stats:
-        self._task(task_id)
+        self._get_task(task_id)
         return Stats(1_000_000, 1024, pids=1)
 
     async def exec(self, task_id: str, options: ExecOptions) -> ExecProcess:
@@ -192,13 +192,13 @@ class FakeRuntime:
     async def close(self) -> None:
         self.calls.append(("close", ""))
 
-    def _task(self, task_id: str) -> FakeTask:
+    def _get_task(self, task_id: str) -> FakeTask:
         if task_id not in self.tasks:
             raise RuntimeFailed(f"task {task_id} is not on this node")
         return self.tasks[task_id]
 
 
-def _state(task: FakeTask) -> ContainerState:
+def _task_state(task: FakeTask) -> ContainerState:
     if task.exit is not None:
         return ContainerState.EXITED
     return ContainerState.RUNNING if task.started is not None else ContainerState.CREATED

@@ -19,7 +19,7 @@ SHELL = ("/bin/sh", "-c")
 Check = Callable[[tuple[str, ...]], Awaitable[tuple[int, bytes]]]
 
 
-def merged(spec: Healthcheck | None, image: Healthcheck | None) -> Healthcheck | None:
+def merge_checks(spec: Healthcheck | None, image: Healthcheck | None) -> Healthcheck | None:
     """The check to run: the spec's values before the image's; None where there is none to run."""
     if spec is None:
         chosen = image
@@ -39,7 +39,7 @@ def merged(spec: Healthcheck | None, image: Healthcheck | None) -> Healthcheck |
     return chosen
 
 
-def command(check: Healthcheck, shell: tuple[str, ...] = SHELL) -> tuple[str, ...]:
+def check_command(check: Healthcheck, shell: tuple[str, ...] = SHELL) -> tuple[str, ...]:
     """The command of a check that has one."""
     kind, rest = check.test[0], check.test[1:]
     return (*shell, *rest) if kind == "CMD-SHELL" else rest
@@ -56,28 +56,28 @@ class HealthState:
 
     def pause_ns(self, now_ns: int) -> int:
         """How long to wait until the next check."""
-        if self._starts_up(now_ns):
+        if self._in_start_period(now_ns):
             return self.check.start_interval_ns or DEFAULT_START_INTERVAL_NS
         return self.check.interval_ns or DEFAULT_INTERVAL_NS
 
-    def note(self, exit_code: int, began_ns: int) -> None:
+    def record_result(self, exit_code: int, began_ns: int) -> None:
         """Takes in the result of a check that began then."""
         if exit_code == 0:
             self.status, self.failing_streak = HealthStatus.HEALTHY, 0
             return
-        if self._starts_up(began_ns):
+        if self._in_start_period(began_ns):
             return
         self.failing_streak += 1
         if self.failing_streak >= (self.check.retries or DEFAULT_RETRIES):
             self.status = HealthStatus.UNHEALTHY
 
-    def _starts_up(self, now_ns: int) -> bool:
+    def _in_start_period(self, now_ns: int) -> bool:
         """In the start period failures do not count; the first success ends it."""
         within = now_ns - self.started_at_ns < self.check.start_period_ns
         return within and self.status is HealthStatus.STARTING
 
 
-async def watch(
+async def watch_health(
     check: Healthcheck | None,
     started_at_ns: int,
     run: Check,
@@ -94,7 +94,7 @@ async def watch(
     state = HealthState(check, started_at_ns)
     yield Health(state.status)
     timeout_s = (check.timeout_ns or DEFAULT_TIMEOUT_NS) / 1e9
-    argv = command(check, shell)
+    argv = check_command(check, shell)
     now_ns = time.time_ns()
     pause_ns = state.pause_ns(now_ns)
     pause_ns = min(pause_ns, max(0, started_at_ns + pause_ns - now_ns))
@@ -108,7 +108,7 @@ async def watch(
             exit_code, output = await _run_once(run, argv, timeout_s)
             if end.done():
                 return
-            state.note(exit_code, began_ns)
+            state.record_result(exit_code, began_ns)
             if state.status is not before:
                 text = output[:OUTPUT_BYTES_MAX].decode(errors="replace").strip()
                 yield Health(state.status, state.failing_streak, text)

@@ -29,7 +29,7 @@ def write_archive(
     archive: Path, reference: str, entries: Sequence[Entry], config: dict[str, Any]
 ) -> None:
     """One image of one layer, named `reference`."""
-    layer = _layer(entries)
+    layer = _build_layer(entries)
     layer_digest = hashlib.sha256(layer).hexdigest()
     content = json.dumps(
         {
@@ -45,21 +45,21 @@ def write_archive(
     name = f"{hashlib.sha256(content).hexdigest()}.json"
     manifest = [{"Config": name, "RepoTags": [reference], "Layers": [f"{layer_digest}/layer.tar"]}]
     with tarfile.open(archive, "w") as tar:
-        _add(tar, Entry(name, content, mode=0o644))
-        _add(tar, Entry(layer_digest, mode=0o755))
-        _add(tar, Entry(f"{layer_digest}/layer.tar", layer, mode=0o644))
-        _add(tar, Entry("manifest.json", json.dumps(manifest).encode(), mode=0o644))
+        add_entry(tar, Entry(name, content, mode=0o644))
+        add_entry(tar, Entry(layer_digest, mode=0o755))
+        add_entry(tar, Entry(f"{layer_digest}/layer.tar", layer, mode=0o644))
+        add_entry(tar, Entry("manifest.json", json.dumps(manifest).encode(), mode=0o644))
 
 
-def _layer(entries: Sequence[Entry]) -> bytes:
+def _build_layer(entries: Sequence[Entry]) -> bytes:
     buffer = io.BytesIO()
     with tarfile.open(fileobj=buffer, mode="w", format=tarfile.USTAR_FORMAT) as tar:
         for entry in entries:
-            _add(tar, entry)
+            add_entry(tar, entry)
     return buffer.getvalue()
 
 
-def _add(tar: tarfile.TarFile, entry: Entry) -> None:
+def add_entry(tar: tarfile.TarFile, entry: Entry) -> None:
     info = tarfile.TarInfo(entry.path)
     info.mode = entry.mode
     if entry.link:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from swarm.worker.runtime.monitor.log import LINE_BYTES_MAX, whole_letters
+from swarm.worker.runtime.monitor.log import LINE_BYTES_MAX, complete_utf8_length
 from swarm.worker.runtime.port import LogLine
 
 
@@ -15,7 +15,7 @@ class LineJoiner:
         self._unfinished_by_stream: dict[str, LogLine] = {}
 
     @property
-    def waits(self) -> bool:
+    def has_partial(self) -> bool:
         """Return True if the end of a line is still to come."""
         return bool(self._unfinished_by_stream)
 
@@ -24,7 +24,7 @@ class LineJoiner:
         lines: list[LogLine] = []
         begun = self._unfinished_by_stream.get(piece.stream)
         if begun is not None and len(begun.data) + len(piece.data) > LINE_BYTES_MAX:
-            lines.append(self._take(begun))
+            lines.append(self._pop_partial(begun))
             begun = self._unfinished_by_stream.get(piece.stream)
         if begun is not None:
             piece = replace(piece, data=begun.data + piece.data)
@@ -35,12 +35,12 @@ class LineJoiner:
             self._unfinished_by_stream[piece.stream] = piece
         return lines
 
-    def overdue(self) -> list[LogLine]:
+    def flush_overdue(self) -> list[LogLine]:
         """Return what there is of lines whose end does not come."""
-        lines = [self._take(line) for line in self._in_order()]
+        lines = [self._pop_partial(line) for line in self._in_order()]
         return [line for line in lines if line.data]
 
-    def rest(self) -> list[LogLine]:
+    def flush(self) -> list[LogLine]:
         """Return the last lines of a log, which may have no end."""
         lines = self._in_order()
         self._unfinished_by_stream.clear()
@@ -49,9 +49,9 @@ class LineJoiner:
     def _in_order(self) -> list[LogLine]:
         return sorted(self._unfinished_by_stream.values(), key=lambda line: line.timestamp_ns)
 
-    def _take(self, line: LogLine) -> LogLine:
+    def _pop_partial(self, line: LogLine) -> LogLine:
         """Keep a letter that is not complete yet."""
-        end = whole_letters(line.data)
+        end = complete_utf8_length(line.data)
         del self._unfinished_by_stream[line.stream]
         if end < len(line.data):
             self._unfinished_by_stream[line.stream] = replace(line, data=line.data[end:])

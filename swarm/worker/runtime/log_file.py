@@ -16,7 +16,7 @@ POLL_S = 0.1
 GENERATIONS_MAX = 1000
 
 
-def parse(record: bytes) -> LogLine | None:
+def parse_record(record: bytes) -> LogLine | None:
     """One record of the log, None for a torn one."""
     parts = record.split(b" ", 3)
     if len(parts) != 4 or not parts[0].isdigit():
@@ -76,20 +76,20 @@ class LogReader:
 
     def seek(self, tail: int | None) -> None:
         """Stands at the last `tail` lines, or at the beginning."""
-        self._stand(tail)
+        self._open_at_tail(tail)
         if not self._follow:
             with suppress(FileNotFoundError):
                 newest = self._path.stat()
                 self._end = newest.st_ino, newest.st_size
 
-    def _stand(self, tail: int | None) -> None:
-        files = self._generations()
+    def _open_at_tail(self, tail: int | None) -> None:
+        files = self._list_files()
         if tail is None:
             self._file = files[0].open("rb") if files else None
             return
         wanted = tail
         for file in reversed(files):
-            opened = _open(file)
+            opened = _try_open(file)
             if opened is None:
                 break
             if self._file is not None:
@@ -105,13 +105,13 @@ class LogReader:
         """The next lines; none at the end as it is now."""
         while True:
             if self._file is None:
-                self._file = _open(self._path)
+                self._file = _try_open(self._path)
                 if self._file is None:
                     return []
             lines = self._read_chunk(self._file)
             if lines:
                 return lines
-            newer = self._newer(self._file)
+            newer = self._open_next(self._file)
             if newer is None:
                 return []
             # What was written between our last read and the rotation.
@@ -135,7 +135,7 @@ class LogReader:
                 break
             records = (self._rest + data).split(b"\n")
             self._rest = records.pop()
-            lines = [line for line in map(parse, records) if line is not None]
+            lines = [line for line in map(parse_record, records) if line is not None]
         return lines
 
     def _wanted_bytes(self, file: BinaryIO) -> int:
@@ -143,19 +143,19 @@ class LogReader:
             return CHUNK_BYTES
         return min(CHUNK_BYTES, max(0, self._end[1] - file.tell()))
 
-    def _newer(self, file: BinaryIO) -> BinaryIO | None:
+    def _open_next(self, file: BinaryIO) -> BinaryIO | None:
         """The generation after `file`, None where that is the newest or the last wanted."""
         inode = _inode_of(file)
-        generations = self._generations()
-        inodes = [_inode(generation) for generation in generations]
+        generations = self._list_files()
+        inodes = [_inode_at(generation) for generation in generations]
         if not inodes or inodes[-1] == inode:
             return None
         if self._end is not None and (inode == self._end[0] or self._end[0] not in inodes):
             return None
         position = inodes.index(inode) + 1 if inode in inodes else 0
-        return _open(generations[position])
+        return _try_open(generations[position])
 
-    def _generations(self) -> list[Path]:
+    def _list_files(self) -> list[Path]:
         """The files that there are, oldest first."""
         files = [self._path] if self._path.exists() else []
         for number in range(1, GENERATIONS_MAX):
@@ -166,7 +166,7 @@ class LogReader:
         return files[::-1]
 
 
-def _open(path: Path) -> BinaryIO | None:
+def _try_open(path: Path) -> BinaryIO | None:
     try:
         return path.open("rb")
     except FileNotFoundError:
@@ -177,7 +177,7 @@ def _inode_of(file: BinaryIO) -> int:
     return os.fstat(file.fileno()).st_ino
 
 
-def _inode(path: Path) -> int:
+def _inode_at(path: Path) -> int:
     try:
         return path.stat().st_ino
     except FileNotFoundError:

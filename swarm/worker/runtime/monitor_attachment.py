@@ -12,7 +12,7 @@ from swarm.worker.runtime.monitor import frames
 from swarm.worker.runtime.port import LogLine, RuntimeFailed
 
 # For what was typed last to be taken; a task may never read it.
-_LAST_WORDS_S = 1.0
+_FLUSH_TIMEOUT_S = 1.0
 
 
 class MonitorAttachment:
@@ -35,39 +35,39 @@ class MonitorAttachment:
     async def open(cls, directory: Path, *, tty: bool, stdin: bool) -> MonitorAttachment | None:
         """None: the monitor has come to its end, or is about to."""
         try:
-            reader, writer = await _connect(directory)
+            reader, writer = await _open_socket(directory)
         except OSError:
             return None
         attachment = cls(reader, writer, tty=tty, stdin=stdin)
-        if (await attachment._frame())[0] != frames.WELCOME:
+        if (await attachment._read_frame())[0] != frames.WELCOME:
             await attachment.close()
             return None
         return attachment
 
     async def output(self) -> AsyncIterator[LogLine]:
-        while (frame := await self._frame())[0]:
+        while (frame := await self._read_frame())[0]:
             kind, data = frame
             yield LogLine("stderr" if kind == frames.STDERR else "stdout", time.time_ns(), data)
 
     async def write(self, data: bytes) -> None:
         for start in range(0, len(data), frames.READ_BYTES):
-            await self._send(frames.STDIN, data[start : start + frames.READ_BYTES])
+            await self._send_frame(frames.STDIN, data[start : start + frames.READ_BYTES])
 
     async def close_stdin(self) -> None:
-        await self._send(frames.STDIN_END)
+        await self._send_frame(frames.STDIN_END)
 
     async def resize(self, rows: int, columns: int) -> None:
-        await self._send(frames.SIZE, frames.SIZES.pack(rows & 0xFFFF, columns & 0xFFFF))
+        await self._send_frame(frames.SIZE, frames.SIZES.pack(rows & 0xFFFF, columns & 0xFFFF))
 
     async def close(self) -> None:
         self._writer.close()
         try:
-            async with asyncio.timeout(_LAST_WORDS_S):
+            async with asyncio.timeout(_FLUSH_TIMEOUT_S):
                 await self._writer.wait_closed()
         except OSError:  # a TimeoutError is one
             self._writer.transport.abort()
 
-    async def _frame(self) -> tuple[bytes, bytes]:
+    async def _read_frame(self) -> tuple[bytes, bytes]:
         """Two empty ones at the end."""
         try:
             kind, size = frames.HEAD.unpack(await self._reader.readexactly(frames.HEAD.size))
@@ -75,15 +75,15 @@ class MonitorAttachment:
         except (asyncio.IncompleteReadError, OSError):
             return b"", b""
 
-    async def _send(self, kind: bytes, data: bytes = b"") -> None:
+    async def _send_frame(self, kind: bytes, data: bytes = b"") -> None:
         try:
-            self._writer.write(frames.frame(kind, data))
+            self._writer.write(frames.encode_frame(kind, data))
             await self._writer.drain()
         except OSError:
             raise RuntimeFailed("the task has ended") from None
 
 
-async def _connect(directory: Path) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+async def _open_socket(directory: Path) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
     """By the directory's descriptor: a socket's path may have 108 bytes at most."""
     folder = os.open(directory, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
     try:

@@ -38,12 +38,12 @@ class MonitoredTasks:
         self._starting = asyncio.Semaphore(max(2, os.cpu_count() or 2))
         self._locks: dict[str, asyncio.Lock] = {}
 
-    def task(self, task_id: str) -> TaskDir:
+    def task_dir(self, task_id: str) -> TaskDir:
         if not task_id or "/" in task_id or task_id.startswith("."):
             raise RuntimeRefused(f"{task_id!r} cannot be a task's id", "task_id")
         return TaskDir(self._directory / task_id)
 
-    def tasks(self) -> list[TaskDir]:
+    def task_dirs(self) -> list[TaskDir]:
         if not self._directory.is_dir():
             return []
         return [TaskDir(path) for path in sorted(self._directory.iterdir()) if path.is_dir()]
@@ -52,7 +52,7 @@ class MonitoredTasks:
         self, task_id: str, launch: Callable[[], Awaitable[dict[str, Any]]]
     ) -> TaskProcess:
         """Starts a prepared task by what `launch` returns; one that was started is adopted."""
-        task = self.task(task_id)
+        task = self.task_dir(task_id)
         if task.read_run() is None:
             raise RuntimeFailed(f"task {task_id} is not prepared on this node")
         async with self._locks.setdefault(task_id, asyncio.Lock()):
@@ -64,16 +64,16 @@ class MonitoredTasks:
                     except OSError as error:
                         raise RuntimeFailed(f"cannot start the task: {error.strerror}") from None
                     await self._spawner.launch(task.path)
-        return await self._settled(task)
+        return await self._wait_started(task)
 
-    async def _settled(self, task: TaskDir) -> TaskProcess:
+    async def _wait_started(self, task: TaskDir) -> TaskProcess:
         """What was started; a monitor that an earlier agent launched may still be at it."""
         while True:
             running = task.state() is ContainerState.RUNNING
-            started = task.started()
+            started = task.read_started()
             if started is not None:
                 return started
-            ended = task.exit()
+            ended = task.read_exit()
             if ended is not None:
                 raise RuntimeFailed(ended.message)
             if not running:
@@ -85,15 +85,15 @@ class MonitoredTasks:
             await asyncio.sleep(ADOPT_POLL_S)
 
     async def wait(self, task_id: str) -> Exit:
-        task = self.task(task_id)
-        ended = task.exit()
+        task = self.task_dir(task_id)
+        ended = task.read_exit()
         if ended is not None:
             return ended
-        monitor = task.monitor()
+        monitor = task.read_monitor()
         if monitor is None:
             raise RuntimeFailed(f"task {task_id} was not started on this node")
         await wait_gone(monitor)
-        ended = task.exit()
+        ended = task.read_exit()
         if ended is not None:
             return ended
         await self._end_leftovers(task)
@@ -101,25 +101,25 @@ class MonitoredTasks:
 
     async def stop(self, task_id: str, number: int, grace_s: float) -> None:
         """Signals the task's first process, kills it after the grace, returns when it ended."""
-        task = self.task(task_id)
+        task = self.task_dir(task_id)
         if not task.exists():
             return
         async with self._locks.setdefault(task_id, asyncio.Lock()):
             if task.state() is ContainerState.CREATED:
                 return
         try:
-            started = await self._settled(task)
+            started = await self._wait_started(task)
         except RuntimeFailed:
             return
         if grace_s > 0 and number != signal.SIGKILL:
-            _signal(task, started, number)
+            _signal_task(task, started, number)
             try:
                 await asyncio.wait_for(self.wait(task_id), grace_s)
             except TimeoutError:
                 pass
             else:
                 return
-        _signal(task, started, signal.SIGKILL)
+        _signal_task(task, started, signal.SIGKILL)
         try:
             await asyncio.wait_for(self.wait(task_id), KILL_WAIT_S)
         except TimeoutError:
@@ -127,39 +127,39 @@ class MonitoredTasks:
 
     def signal(self, task_id: str, number: int) -> None:
         """Raises RuntimeFailed where the task does not run."""
-        _signal(self.task(task_id), self.running_process(task_id), number)
+        _signal_task(self.task_dir(task_id), self.running_process(task_id), number)
 
-    async def end(self, task_id: str) -> None:
+    async def cancel_or_kill(self, task_id: str) -> None:
         """For good. An agent that was killed may have launched a monitor that comes only now."""
-        task = self.task(task_id)
+        task = self.task_dir(task_id)
         while task.exists() and task.state() is ContainerState.CREATED:
             if task.forbid_start():
                 return
             await asyncio.sleep(ADOPT_POLL_S)
         await self.stop(task_id, signal.SIGKILL, 0)
 
-    async def forget(self, task_id: str) -> None:
+    async def remove_dir(self, task_id: str) -> None:
         """Removes the directory of a task that has ended."""
-        task = self.task(task_id)
-        monitor = task.monitor()
+        task = self.task_dir(task_id)
+        monitor = task.read_monitor()
         if monitor is not None:
             await wait_gone(monitor)
         await asyncio.to_thread(shutil.rmtree, task.path, ignore_errors=True)
         self._locks.pop(task_id, None)
 
     def is_running(self, task_id: str) -> bool:
-        return self.task(task_id).state() is ContainerState.RUNNING
+        return self.task_dir(task_id).state() is ContainerState.RUNNING
 
     def running_process(self, task_id: str) -> TaskProcess:
         """Raises RuntimeFailed where the task does not run."""
-        started = self.task(task_id).started()
+        started = self.task_dir(task_id).read_started()
         if started is None or not is_alive(started.process):
             raise RuntimeFailed(f"Task {task_id} is not running on this node.")
         return started
 
     async def list(self) -> list[Found]:
         found: list[Found] = []
-        for task in self.tasks():
+        for task in self.task_dirs():
             state = task.state()
             ended = await self.wait(task.task_id) if state is ContainerState.EXITED else None
             run = task.read_run() or {}
@@ -172,7 +172,7 @@ class MonitoredTasks:
         await self._spawner.close()
 
 
-def _signal(task: TaskDir, started: TaskProcess, number: int) -> None:
+def _signal_task(task: TaskDir, started: TaskProcess, number: int) -> None:
     try:
         send_signal(started.process, number)
     except PermissionError:

@@ -13,7 +13,7 @@ LOG_BYTES_MAX = 10 * 1024 * 1024
 LOG_FILES_MAX = 3
 
 # Of `run.json`, what the monitor is told.
-_OF_STDIO = ("tty", "open_stdin", "attach_first", "log_bytes_max", "log_files_max")
+_STDIO_KEYS = ("tty", "open_stdin", "attach_first", "log_bytes_max", "log_files_max")
 
 
 def run_options(
@@ -24,7 +24,7 @@ def run_options(
     stop_signal = run.stop_signal or image_signal
     if stop_signal:
         stop_signal_number(stop_signal)
-    check = healthcheck.merged(run.healthcheck, image_check)
+    check = healthcheck.merge_checks(run.healthcheck, image_check)
     return {
         "name": run.name,
         "labels": dict(run.labels),
@@ -40,7 +40,7 @@ def run_options(
 
 def launch_options(run: dict[str, Any]) -> dict[str, Any]:
     """As `launch.json` keeps them, out of `run.json`."""
-    return {name: run[name] for name in _OF_STDIO}
+    return {name: run[name] for name in _STDIO_KEYS}
 
 
 def log_limits(driver: str, options: dict[str, str]) -> tuple[int, int]:
@@ -62,7 +62,7 @@ def log_limits(driver: str, options: dict[str, str]) -> tuple[int, int]:
     size, files = options.get("max-size", ""), options.get("max-file", "")
     return (
         _size_bytes(size) if size else LOG_BYTES_MAX,
-        _count(files) if files else LOG_FILES_MAX,
+        _file_count(files) if files else LOG_FILES_MAX,
     )
 
 
@@ -78,7 +78,7 @@ def _size_bytes(text: str) -> int:
     return int(digits) * factor
 
 
-def _count(text: str) -> int:
+def _file_count(text: str) -> int:
     if not text.isdigit() or not 1 <= int(text) <= 999:
         raise RuntimeRefused(
             f'log option max-file: "{text}" is not a number from 1 to 999', "log_options"

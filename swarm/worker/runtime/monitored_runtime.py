@@ -35,7 +35,7 @@ class MonitoredRuntime(ABC):
         return await self._tasks.wait(task_id)
 
     async def stop(self, task_id: str, signal: str = "", grace_s: float = 10.0) -> None:
-        run = self._tasks.task(task_id).read_run()
+        run = self._tasks.task_dir(task_id).read_run()
         if run is not None:
             await self._tasks.stop(task_id, _signal_number(run, signal), grace_s)
 
@@ -43,7 +43,7 @@ class MonitoredRuntime(ABC):
         await self.stop(task_id, "SIGKILL", 0)
 
     async def signal(self, task_id: str, signal: str = "") -> None:
-        run = self._tasks.task(task_id).read_run() or {}
+        run = self._tasks.task_dir(task_id).read_run() or {}
         self._tasks.signal(task_id, _signal_number(run, signal))
 
     def logs(
@@ -56,7 +56,7 @@ class MonitoredRuntime(ABC):
         until_ns: int = 0,
         streams: Sequence[str] = ("stdout", "stderr"),
     ) -> AsyncIterator[LogLine]:
-        task = self._tasks.task(task_id)
+        task = self._tasks.task_dir(task_id)
         if not task.exists():
             raise RuntimeFailed(f"Task {task_id} is not on this node.")
         return read_log(
@@ -70,7 +70,7 @@ class MonitoredRuntime(ABC):
         )
 
     async def attach(self, task_id: str) -> Attachment | None:
-        task = self._tasks.task(task_id)
+        task = self._tasks.task_dir(task_id)
         launch = task.read_launch()
         if launch is None:
             raise RuntimeFailed(f"Task {task_id} was not started on this node.")
@@ -82,23 +82,23 @@ class MonitoredRuntime(ABC):
         return await self._tasks.list()
 
     async def health(self, task_id: str) -> AsyncIterator[Health]:
-        started = self._tasks.task(task_id).started()
-        run = self._tasks.task(task_id).read_run()
+        started = self._tasks.task_dir(task_id).read_started()
+        run = self._tasks.task_dir(task_id).read_run()
         if started is None or run is None:
             raise RuntimeFailed(f"Task {task_id} was not started on this node.")
         check = Healthcheck(**run["healthcheck"]) if run["healthcheck"] else None
         shell = tuple(run.get("shell", healthcheck.SHELL))
 
         async def once(command: tuple[str, ...]) -> tuple[int, bytes]:
-            return await run_check(await self._check(task_id, command))
+            return await run_check(await self._start_check(task_id, command))
 
-        async for health in healthcheck.watch(
+        async for health in healthcheck.watch_health(
             check, started.started_at_ns, once, lambda: self.wait(task_id), shell
         ):
             yield health
 
     @abstractmethod
-    async def _check(self, task_id: str, command: tuple[str, ...]) -> ExecProcess:
+    async def _start_check(self, task_id: str, command: tuple[str, ...]) -> ExecProcess:
         """A health check's command, begun."""
 
     async def close(self) -> None:

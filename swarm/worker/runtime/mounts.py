@@ -23,23 +23,23 @@ def container_mounts(run: TaskRun, image: Mapping[str, Any], node: str = "") -> 
     `image` is the "config" object of the image's configuration. `node` tells nodes apart that share
     one store of volumes: the tasks of a global service have no other number.
     """
-    taken = {_clean(place.target) for place in (*run.mounts, *run.files)}
-    declared = dict.fromkeys(map(_clean, image.get("Volumes") or ()))
+    taken = {_clean_path(place.target) for place in (*run.mounts, *run.files)}
+    declared = dict.fromkeys(map(_clean_path, image.get("Volumes") or ()))
     own = [Mount("volume", target) for target in declared if target not in taken]
-    return tuple(_of_slot(mount, run, node) for mount in (*run.mounts, *own))
+    return tuple(_name_anonymous(mount, run, node) for mount in (*run.mounts, *own))
 
 
-def _clean(target: str) -> str:
+def _clean_path(target: str) -> str:
     return posixpath.normpath("/" + target.lstrip("/"))
 
 
-def _of_slot(mount: Mount, run: TaskRun, node: str) -> Mount:
+def _name_anonymous(mount: Mount, run: TaskRun, node: str) -> Mount:
     """Name an anonymous volume. One with options is left as it is: its data is elsewhere."""
     has_name = mount.kind != "volume" or mount.source
     if has_name or run.slot is None or mount.volume_driver or mount.volume_options:
         return mount
     service_id = run.labels.get(SERVICE_LABEL, "")
-    place = (service_id, str(run.slot or node), _clean(mount.target))
+    place = (service_id, str(run.slot or node), _clean_path(mount.target))
     return replace(
         mount,
         source=hashlib.sha256("\0".join(place).encode()).hexdigest(),

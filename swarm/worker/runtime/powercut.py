@@ -9,7 +9,7 @@ import time
 from contextlib import suppress
 from pathlib import Path
 
-from swarm.worker.runtime.processes import ProcessId, descendants, is_alive, open_pidfd
+from swarm.worker.runtime.processes import ProcessId, is_alive, open_pidfd, process_tree
 from swarm.worker.runtime.task_dir import TaskDir
 
 GONE_TIMEOUT_S = 10.0
@@ -32,15 +32,15 @@ def kill_node(state_dir: Path) -> int:
     roots: list[ProcessId] = []
     running = 0
     for task in tasks:
-        started = task.started()
-        recorded = [task.monitor(), started.process if started else None]
+        started = task.read_started()
+        recorded = [task.read_monitor(), started.process if started else None]
         alive = [process for process in recorded if process is not None and is_alive(process)]
         roots += alive
         running += bool(alive)
     pids = {process.pid for process in roots}
     # Frozen first, so that no monitor sees its task die and no task gets another child.
-    _signal_all(descendants(pids, pids), signal.SIGSTOP)
-    doomed = descendants(pids, pids)
+    _signal_all(process_tree(pids, pids), signal.SIGSTOP)
+    doomed = process_tree(pids, pids)
     descriptors = [found for found in map(open_pidfd, doomed) if found is not None]
     _signal_all(doomed, signal.SIGKILL)
     _wait_gone(descriptors)

@@ -46,13 +46,13 @@ async def _ensure_image(images: Images, scratch: Path) -> tuple[str, tuple[str, 
         if program is None:
             await write_demo_image(archive, PROBE_REFERENCE)
         else:
-            entry = Entry("true", elf(*program))
+            entry = Entry("true", build_elf(*program))
             write_archive(archive, PROBE_REFERENCE, [entry], {"Cmd": ["/true"]})
         await images.load(archive)
     return PROBE_REFERENCE, ("/true",) if program else ("/bin/true",)
 
 
-def elf(machine: int, code: bytes) -> bytes:
+def build_elf(machine: int, code: bytes) -> bytes:
     """A static 64-bit program of one segment (elf(5))."""
     size = HEADERS_BYTES + len(code)
     entry = LOAD_ADDRESS + HEADERS_BYTES

@@ -42,8 +42,8 @@ from swarm.worker.runtime.port import (
     TaskFile,
     TaskRun,
 )
-from swarm.worker.runtime.processes import ProcessId, descendants
-from swarm.worker.runtime.subprocess_exec import SubprocessExec, start_detached, variables
+from swarm.worker.runtime.processes import ProcessId, process_tree
+from swarm.worker.runtime.subprocess_exec import SubprocessExec, merge_env, start_detached
 from swarm.worker.runtime.task_dir import TaskDir
 from swarm.worker.runtime.task_files import TaskFiles
 from swarm.worker.runtime.volumes import NoVolumes
@@ -60,7 +60,7 @@ class User(NamedTuple):
     groups: tuple[int, ...]
 
 
-class _Place(TypedDict):
+class _ExecContext(TypedDict):
     """Where a command runs, and as who."""
 
     env: dict[str, str]
@@ -109,7 +109,7 @@ class ProcessRuntime(MonitoredRuntime):
         return ""
 
     async def prepare(self, run: TaskRun) -> Sequence[str]:
-        task = self._tasks.task(run.task_id)
+        task = self._tasks.task_dir(run.task_id)
         if task.read_run() is not None:
             return ()
         content = _run_record(run)
@@ -118,28 +118,28 @@ class ProcessRuntime(MonitoredRuntime):
             user = content["user"]
             if user:
                 os.chown(task.path / "work", user[0], user[1])
-            content["env"] += self._lay_files(run, user)
+            content["env"] += self._write_files(run, user)
             task.write_run(content)
         except OSError as error:
             raise RuntimeFailed(f"cannot write {error.filename}: {error.strerror}") from None
         return ()
 
-    def _lay_files(self, run: TaskRun, user: User | None) -> list[str]:
+    def _write_files(self, run: TaskRun, user: User | None) -> list[str]:
         """The variables that say where they are."""
         if not run.files:
             return []
         files = {_file_name(file): file for file in run.files}
         owner = (user.uid, user.gid) if user else None
-        directory = self._files.lay_named(run.task_id, files, owner)
+        directory = self._files.write_named(run.task_id, files, owner)
         folders = dict.fromkeys(name.partition("/")[0] for name in files)
         return [f"{FILE_VARIABLES[folder]}={directory / folder}" for folder in folders]
 
     async def start(self, task_id: str) -> Started:
         async def launch() -> dict[str, Any]:
-            return self._launch(self._tasks.task(task_id))
+            return self._launch_record(self._tasks.task_dir(task_id))
 
         started = await self._tasks.start(task_id, launch)
-        ports: dict[str, int] = (self._tasks.task(task_id).read_launch() or {})["ports"]
+        ports: dict[str, int] = (self._tasks.task_dir(task_id).read_launch() or {})["ports"]
         return Started(
             container_id=task_id,
             pid=started.process.pid if self._tasks.is_running(task_id) else 0,
@@ -147,7 +147,7 @@ class ProcessRuntime(MonitoredRuntime):
             endpoints={_port(key): Endpoint(HOST, number) for key, number in ports.items()},
         )
 
-    def _launch(self, task: TaskDir) -> dict[str, Any]:
+    def _launch_record(self, task: TaskDir) -> dict[str, Any]:
         run = task.read_run() or {}
         targets = {key: key.partition("/")[0] for key in run["ports"]}
         numbers = _free_ports(targets.values() or [""])
@@ -168,39 +168,39 @@ class ProcessRuntime(MonitoredRuntime):
         }
 
     async def remove(self, task_id: str) -> None:
-        await self._tasks.end(task_id)
+        await self._tasks.cancel_or_kill(task_id)
         await asyncio.to_thread(self._files.remove, task_id)
-        await self._tasks.forget(task_id)
+        await self._tasks.remove_dir(task_id)
 
     async def stats(self, task_id: str) -> Stats:
         process = self._tasks.running_process(task_id).process
-        return await asyncio.to_thread(_stats, process.pid)
+        return await asyncio.to_thread(_read_stats, process.pid)
 
     async def exec(self, task_id: str, options: ExecOptions) -> ExecProcess:
         return await SubprocessExec.start(
             options.command,
-            **self._place(task_id, options),
+            **self._exec_context(task_id, options),
             tty=options.tty,
             open_stdin=options.open_stdin,
             size=options.size,
             control=True,
         )
 
-    async def _check(self, task_id: str, command: tuple[str, ...]) -> ExecProcess:
+    async def _start_check(self, task_id: str, command: tuple[str, ...]) -> ExecProcess:
         return await self.exec(task_id, ExecOptions(command))
 
     async def exec_detached(self, task_id: str, options: ExecOptions) -> None:
-        start_detached(options.command, **self._place(task_id, options))
+        start_detached(options.command, **self._exec_context(task_id, options))
 
-    def _place(self, task_id: str, options: ExecOptions) -> _Place:
+    def _exec_context(self, task_id: str, options: ExecOptions) -> _ExecContext:
         """That of the task's own process, but for what `options` say."""
         self._tasks.running_process(task_id)
-        launch = self._tasks.task(task_id).read_launch() or {}
+        launch = self._tasks.task_dir(task_id).read_launch() or {}
         user = User(*launch["user"]) if launch["user"] else None
         if options.user:
-            user = _user(options.user, "user")
-        env = variables(launch["env"], options.env)
-        return _Place(env=env, cwd=options.working_dir or launch["working_dir"], user=user)
+            user = _resolve_user(options.user, "user")
+        env = merge_env(launch["env"], options.env)
+        return _ExecContext(env=env, cwd=options.working_dir or launch["working_dir"], user=user)
 
 
 class ProcessImages:
@@ -221,15 +221,15 @@ def _run_record(run: TaskRun) -> dict[str, Any]:
     for file in run.files:
         _file_name(file)
     record = run_options(run)
-    user = _user(run.user, "user") if run.user else None
-    env = _env(run, user)
+    user = _resolve_user(run.user, "user") if run.user else None
+    env = _task_env(run, user)
     return {
         **record,
-        "argv": _argv(run, env),
+        "argv": _command_line(run, env),
         "env": env,
         "working_dir": run.working_dir,
         "user": user,
-        "rlimits": [_rlimit(limit.name, limit.soft, limit.hard) for limit in run.ulimits],
+        "rlimits": [_parse_rlimit(limit.name, limit.soft, limit.hard) for limit in run.ulimits],
         "oom_score_adj": run.oom_score_adj,
         "ports": [f"{port.target}/{port.protocol}" for port in run.ports],
     }
@@ -276,7 +276,7 @@ def _file_name(file: TaskFile) -> str:
     )
 
 
-def _argv(run: TaskRun, env: list[str]) -> list[str]:
+def _command_line(run: TaskRun, env: list[str]) -> list[str]:
     argv = [*run.command, *run.args]
     if not argv and is_demo(run.image):
         return [sys.executable, "-I", "-S", demo_server.__file__]
@@ -292,10 +292,10 @@ def _argv(run: TaskRun, env: list[str]) -> list[str]:
     return argv
 
 
-def _env(run: TaskRun, user: User | None) -> list[str]:
+def _task_env(run: TaskRun, user: User | None) -> list[str]:
     merged = {name: os.environ[name] for name in INHERITED_ENV if name in os.environ}
     if user is not None:
-        merged["HOME"], merged["USER"] = _home(user.uid)
+        merged["HOME"], merged["USER"] = _home_and_name(user.uid)
     for item in run.env:
         name, equals, value = item.partition("=")
         if equals:
@@ -305,14 +305,14 @@ def _env(run: TaskRun, user: User | None) -> list[str]:
     return [f"{name}={value}" for name, value in merged.items()]
 
 
-def _rlimit(name: str, soft: int, hard: int) -> tuple[int, int, int]:
+def _parse_rlimit(name: str, soft: int, hard: int) -> tuple[int, int, int]:
     number = getattr(resource, f"RLIMIT_{name.upper()}", None)
     if number is None:
         raise RuntimeRefused(f'Unknown ulimit "{name}".', "ulimits")
     return number, soft, hard
 
 
-def _user(text: str, field: str) -> User | None:
+def _resolve_user(text: str, field: str) -> User | None:
     """`name|uid[:group|gid]` of this machine, None where that is swarmd's own user already.
 
     Raises RuntimeRefused where there is none, or it is not ours to become.
@@ -341,7 +341,7 @@ def _user(text: str, field: str) -> User | None:
     return None
 
 
-def _home(uid: int) -> tuple[str, str]:
+def _home_and_name(uid: int) -> tuple[str, str]:
     """And the name of a user, who may have neither."""
     try:
         entry = pwd.getpwuid(uid)
@@ -360,7 +360,7 @@ def _free_ports(targets: Iterable[str]) -> dict[str, int]:
     and has one variable. All are held until the last is found."""
     with contextlib.ExitStack() as held:
 
-        def free() -> int:
+        def bind_free() -> int:
             while True:
                 tcp = held.enter_context(socket.socket(socket.AF_INET, socket.SOCK_STREAM))
                 udp = held.enter_context(socket.socket(socket.AF_INET, socket.SOCK_DGRAM))
@@ -369,31 +369,31 @@ def _free_ports(targets: Iterable[str]) -> dict[str, int]:
                     udp.bind(tcp.getsockname())
                     return int(tcp.getsockname()[1])
 
-        return {target: free() for target in dict.fromkeys(targets)}
+        return {target: bind_free() for target in dict.fromkeys(targets)}
 
 
 async def _end_leftovers(task: TaskDir) -> None:
     """The first process died with the monitor; what it left is still in its session."""
-    child = task.child()
+    child = task.read_child()
     if child is None:
         return
-    for process in await asyncio.to_thread(_members, child):
+    for process in await asyncio.to_thread(_session_pids, child):
         with contextlib.suppress(ProcessLookupError):
             os.kill(process, signal.SIGKILL)
 
 
-def _members(child: ProcessId) -> list[int]:
-    found = descendants(set(), {child.pid})
+def _session_pids(child: ProcessId) -> list[int]:
+    found = process_tree(set(), {child.pid})
     if any(other.pid == child.pid and other != child for other in found):
         return []  # the pid has been given to somebody else: nothing of the task is left
     return [process.pid for process in found]
 
 
-def _stats(pid: int) -> Stats:
+def _read_stats(pid: int) -> Stats:
     """The sum over the task's processes."""
     ticks, pages = os.sysconf("SC_CLK_TCK"), os.sysconf("SC_PAGE_SIZE")
     cpu_ticks = memory = count = 0
-    for process in descendants({pid}, {pid}):
+    for process in process_tree({pid}, {pid}):
         with contextlib.suppress(OSError):
             fields = Path(f"/proc/{process.pid}/stat").read_text().rpartition(")")[2].split()
             cpu_ticks += int(fields[11]) + int(fields[12])

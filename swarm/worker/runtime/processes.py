@@ -15,7 +15,7 @@ class ProcessId(NamedTuple):
     start_time: int  # clock ticks since boot, field 22 of /proc/PID/stat
 
 
-def _stat(pid: int) -> list[str] | None:
+def _read_stat(pid: int) -> list[str] | None:
     """The fields of /proc/PID/stat from the state (field 3) on; None where there is none."""
     try:
         text = Path(f"/proc/{pid}/stat").read_text(errors="replace")
@@ -26,7 +26,7 @@ def _stat(pid: int) -> list[str] | None:
 
 def is_alive(process: ProcessId) -> bool:
     """Whether that very process is there and no zombie."""
-    fields = _stat(process.pid)
+    fields = _read_stat(process.pid)
     return fields is not None and fields[0] not in "ZX" and int(fields[19]) == process.start_time
 
 
@@ -72,7 +72,7 @@ async def wait_gone(process: ProcessId) -> None:
         os.close(descriptor)
 
 
-def descendants(roots: set[int], sessions: set[int]) -> set[ProcessId]:
+def process_tree(roots: set[int], sessions: set[int]) -> set[ProcessId]:
     """The roots that live, all below them, and all in `sessions`; one pass over /proc."""
     parents: dict[int, int] = {}
     found: dict[int, ProcessId] = {}
@@ -81,7 +81,7 @@ def descendants(roots: set[int], sessions: set[int]) -> set[ProcessId]:
         if not entry.name.isdigit():
             continue
         pid = int(entry.name)
-        fields = _stat(pid)
+        fields = _read_stat(pid)
         if fields is None or fields[0] in "ZX":
             continue
         parents[pid] = int(fields[1])

@@ -43,7 +43,7 @@ class Choice:
     stays: bool = False
 
 
-def explanation(choice: Choice) -> str:
+def explain_choice(choice: Choice) -> str:
     """Return why better runtimes were passed over, and what runs the containers instead.
 
     For example "Docker isn't running, so runc runs the containers", or "".
@@ -57,7 +57,7 @@ def explanation(choice: Choice) -> str:
     return f"{why}, so {program} runs the containers"
 
 
-async def choose(name: str, config: RuntimeConfig, with_tasks: str = "") -> Choice:
+async def choose_runtime(name: str, config: RuntimeConfig, with_tasks: str = "") -> Choice:
     """The runtime `name`, or for "auto" the first of docker, oci, process that works.
 
     Where this node has tasks, on `with_tasks`, "auto" is that and no other, which would take them

@@ -45,7 +45,7 @@ class Spawner:
         forked = self._forked.setdefault(key, loop.create_future())
         settled = self._settled.setdefault(key, loop.create_future())
         try:
-            pid = await self._fork(key, forked)
+            pid = await self._fork_monitor(key, forked)
             gone = asyncio.ensure_future(_wait_pid_gone(pid))
             await asyncio.wait({gone, settled}, return_when=asyncio.FIRST_COMPLETED)
             gone.cancel()
@@ -59,11 +59,11 @@ class Spawner:
             self._settled.pop(key, None)
             settled.cancel()
 
-    async def _fork(self, key: str, forked: asyncio.Future[int]) -> int:
+    async def _fork_monitor(self, key: str, forked: asyncio.Future[int]) -> int:
         """The monitor's pid. A spawner that is killed meanwhile may have forked it: of two monitors
         the second ends at once."""
         for _ in range(ATTEMPTS):
-            process, reader = await self._ensure()
+            process, reader = await self._ensure_running()
             assert process.stdin is not None
             process.stdin.write(os.fsencode(key) + b"\n")
             await asyncio.wait({forked, reader}, return_when=asyncio.FIRST_COMPLETED)
@@ -87,7 +87,7 @@ class Spawner:
         await process.wait()
         transport.close()  # pyright: ignore
 
-    async def _ensure(self) -> tuple[Process, asyncio.Task[None]]:
+    async def _ensure_running(self) -> tuple[Process, asyncio.Task[None]]:
         """One that lives, and whoever reads what it says: to its end."""
         async with self._starting:
             if (
@@ -110,10 +110,10 @@ class Spawner:
                     env={"PATH": os.environ.get("PATH", os.defpath)},
                     start_new_session=True,
                 )
-                self._reader = asyncio.create_task(self._read(self._process))
+                self._reader = asyncio.create_task(self._read_replies(self._process))
             return self._process, self._reader
 
-    async def _read(self, process: Process) -> None:
+    async def _read_replies(self, process: Process) -> None:
         assert process.stdout is not None
         async for line in process.stdout:
             word, _, rest = line.rstrip(b"\n").partition(b" ")

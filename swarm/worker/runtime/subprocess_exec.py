@@ -22,14 +22,14 @@ from tty import setraw
 from typing import Literal
 
 from swarm.worker.runtime.port import ExecProcess, LogLine, RuntimeFailed
-from swarm.worker.runtime.processes import descendants
+from swarm.worker.runtime.processes import process_tree
 
 READ_BYTES = 64 * 1024
 CHECK_OUTPUT_BYTES_MAX = 64 * 1024
 # What a command has left behind may hold its output open: it is read for so long after its end.
-_LAST_WORDS_S = 1.0
+_DRAIN_TIMEOUT_S = 1.0
 _KILL_WAIT_S = 5.0
-_LOOK_AGAIN_S = 0.01
+_POLL_S = 0.01
 
 TAKE_TERMINAL = """
 import fcntl, json, os, signal, sys, termios, warnings  # warnings: execvp imports it
@@ -78,7 +78,7 @@ class SubprocessExec:
         """
         terminal, theirs = pty.openpty() if tty else (None, None)
         if terminal is not None:
-            _resize(terminal, *size)
+            _set_winsize(terminal, *size)
         if theirs is not None and not control:
             setraw(theirs)
         if control and theirs is not None:
@@ -123,14 +123,14 @@ class SubprocessExec:
             return
         queue: asyncio.Queue[LogLine | None] = asyncio.Queue(16)
         pumps = [
-            asyncio.create_task(self._pump(self._process.stdout, "stdout", queue)),
-            asyncio.create_task(self._pump(self._process.stderr, "stderr", queue)),
+            asyncio.create_task(self._pump_stream(self._process.stdout, "stdout", queue)),
+            asyncio.create_task(self._pump_stream(self._process.stderr, "stderr", queue)),
         ]
         try:
             open_streams = len(pumps)
             while open_streams:
                 try:
-                    async with asyncio.timeout(_LAST_WORDS_S):
+                    async with asyncio.timeout(_DRAIN_TIMEOUT_S):
                         line = await queue.get()
                 except TimeoutError:
                     if self._process.returncode is not None:
@@ -145,7 +145,7 @@ class SubprocessExec:
                 pump.cancel()
             await asyncio.gather(*pumps, return_exceptions=True)
 
-    async def _pump(
+    async def _pump_stream(
         self,
         stream: asyncio.StreamReader | None,
         name: Literal["stdout", "stderr"],
@@ -182,10 +182,10 @@ class SubprocessExec:
             with suppress(OSError):
                 # On no thread, which would go on after a cancel, with what is another's file then.
                 while True:
-                    data = data[_write(self._terminal, data) :]
+                    data = data[_try_write(self._terminal, data) :]
                     if not data:
                         return
-                    await asyncio.sleep(_LOOK_AGAIN_S)
+                    await asyncio.sleep(_POLL_S)
             return
         if self._process.stdin is not None:
             with suppress(ConnectionError):
@@ -200,12 +200,12 @@ class SubprocessExec:
 
     async def resize(self, rows: int, columns: int) -> None:
         if self._terminal is not None:
-            _resize(self._terminal, rows, columns)
+            _set_winsize(self._terminal, rows, columns)
             with suppress(ProcessLookupError, PermissionError):  # by sudo it is another user's
                 os.killpg(self._process.pid, signal.SIGWINCH)
 
     async def wait(self) -> int:
-        code = await _ended(self._process)
+        code = await _wait_exit(self._process)
         return code if code >= 0 else 128 - code
 
     async def close(self) -> None:
@@ -214,11 +214,11 @@ class SubprocessExec:
             os.close(self._terminal)  # which ends what is another user's, too
             self._terminal = None
         if self._process.returncode is None:
-            await end_with_all_below(self._process, but=self._process.pid if self._reaper else 0)
+            await kill_process_tree(self._process, but=self._process.pid if self._reaper else 0)
         _close_pipes(self._process)
 
 
-def variables(own: Iterable[str], given: Iterable[str]) -> dict[str, str]:
+def merge_env(own: Iterable[str], given: Iterable[str]) -> dict[str, str]:
     """A command's, by those of its task. A name alone takes one away, as in Docker."""
     found: dict[str, str] = {}
     for item in (*own, *given):
@@ -257,16 +257,16 @@ def start_detached(
     threading.Thread(target=process.wait, name="reaper", daemon=True).start()
 
 
-async def end_with_all_below(process: Process, but: int = 0) -> None:
+async def kill_process_tree(process: Process, but: int = 0) -> None:
     """Also what has a session of its own, as what `runc exec` runs in a container. `but`: the one
     that ends by itself then."""
-    for found in await asyncio.to_thread(descendants, {process.pid}, {process.pid}):
+    for found in await asyncio.to_thread(process_tree, {process.pid}, {process.pid}):
         if found.pid != but:
             with suppress(ProcessLookupError, PermissionError):
                 os.kill(found.pid, signal.SIGKILL)
     with suppress(TimeoutError):  # there is what can't be killed
         async with asyncio.timeout(_KILL_WAIT_S):
-            await _ended(process)
+            await _wait_exit(process)
     _close_pipes(process)
 
 
@@ -277,12 +277,12 @@ def _close_pipes(process: Process) -> None:
     process._transport.close()  # pyright: ignore  # noqa: SLF001 - no other way
 
 
-async def _ended(process: Process) -> int:
+async def _wait_exit(process: Process) -> int:
     """Its exit code. asyncio's own `wait` is for its pipes too, which others may hold open."""
     while True:
         if process.returncode is not None:
             return process.returncode
-        await asyncio.sleep(_LOOK_AGAIN_S)
+        await asyncio.sleep(_POLL_S)
 
 
 async def run_check(process: ExecProcess) -> tuple[int, bytes]:
@@ -297,13 +297,13 @@ async def run_check(process: ExecProcess) -> tuple[int, bytes]:
         await process.close()
 
 
-def _resize(terminal: int, rows: int, columns: int) -> None:
+def _set_winsize(terminal: int, rows: int, columns: int) -> None:
     """As the kernel takes it, which wants its size in pixels too."""
     size = struct.pack("4H", rows & 0xFFFF, columns & 0xFFFF, 0, 0)
     fcntl.ioctl(terminal, termios.TIOCSWINSZ, size)
 
 
-def _write(descriptor: int, data: bytes) -> int:
+def _try_write(descriptor: int, data: bytes) -> int:
     """How much of it was taken."""
     try:
         return os.write(descriptor, data)

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, cast
 
-from swarm.worker.runtime.monitor.identity import boot
+from swarm.worker.runtime.monitor.identity import boot_id
 from swarm.worker.runtime.port import ContainerState, Exit
 from swarm.worker.runtime.processes import ProcessId, is_alive
 
@@ -47,42 +47,42 @@ class TaskDir:
 
     def read_run(self) -> dict[str, Any] | None:
         """What `prepare` noted; None where it did not come to its end."""
-        return self._read("run.json")
+        return self._read_json("run.json")
 
     def write_run(self, content: dict[str, Any]) -> None:
-        self._write("run.json", content)
+        self._write_json("run.json", content)
 
     def read_launch(self) -> dict[str, Any] | None:
-        return self._read("launch.json")
+        return self._read_json("launch.json")
 
     def write_launch(self, content: dict[str, Any]) -> None:
-        self._write("launch.json", content)
+        self._write_json("launch.json", content)
 
-    def monitor(self) -> ProcessId | None:
-        content = self._read("monitor.json")
+    def read_monitor(self) -> ProcessId | None:
+        content = self._read_json("monitor.json")
         if content is None:
             return None
-        return ProcessId(content["pid"], content["start_time"] if _is_now(content) else NEVER)
+        return ProcessId(content["pid"], content["start_time"] if _is_this_boot(content) else NEVER)
 
-    def started(self) -> TaskProcess | None:
+    def read_started(self) -> TaskProcess | None:
         """None also after a start of the machine: whoever has its number now is somebody else."""
-        content = self._read("started.json")
-        if content is None or not _is_now(content):
+        content = self._read_json("started.json")
+        if content is None or not _is_this_boot(content):
             return None
         process = ProcessId(content["pid"], content["start_time"])
         return TaskProcess(process, content["started_at_ns"])
 
-    def child(self) -> ProcessId | None:
+    def read_child(self) -> ProcessId | None:
         """What was to become the task's first process, also where the monitor was killed before it
         could say that it has."""
         # A monitor of an earlier version has not written the first.
-        content = self._read("child.json") or self._read("started.json")
-        if content is None or not _is_now(content):
+        content = self._read_json("child.json") or self._read_json("started.json")
+        if content is None or not _is_this_boot(content):
             return None
         return ProcessId(content["pid"], content["start_time"])
 
-    def exit(self) -> Exit | None:
-        content = self._read("exit.json")
+    def read_exit(self) -> Exit | None:
+        content = self._read_json("exit.json")
         return Exit(**content) if content else None
 
     def write_lost(self) -> Exit:
@@ -100,14 +100,14 @@ class TaskDir:
             "message": lost.message,
         }
         with suppress(OSError):  # on a full disk it is found out again
-            self._write("exit.json", content)
+            self._write_json("exit.json", content)
         return lost
 
     def state(self) -> ContainerState:
         """EXITED without `exit()` means that the monitor was killed."""
-        if self.exit() is not None:
+        if self.read_exit() is not None:
             return ContainerState.EXITED
-        monitor = self.monitor()
+        monitor = self.read_monitor()
         if monitor is None:
             return ContainerState.CREATED
         if is_alive(monitor):
@@ -122,23 +122,25 @@ class TaskDir:
             return True  # on a full disk a monitor gets no further, either
         try:
             fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-            if self.monitor() is None:
+            if self.read_monitor() is None:
                 with suppress(OSError):
-                    self._write("monitor.json", {"pid": 0, "start_time": NEVER, "boot": boot()})
+                    self._write_json(
+                        "monitor.json", {"pid": 0, "start_time": NEVER, "boot": boot_id()}
+                    )
         except BlockingIOError:
             return False
         finally:
             os.close(lock)
         return True
 
-    def _read(self, name: str) -> dict[str, Any] | None:
+    def _read_json(self, name: str) -> dict[str, Any] | None:
         """None also where a power cut has left the name and not its content."""
         try:
             return cast("dict[str, Any]", json.loads((self.path / name).read_bytes()))
         except (FileNotFoundError, NotADirectoryError, ValueError):
             return None
 
-    def _write(self, name: str, content: dict[str, Any]) -> None:
+    def _write_json(self, name: str, content: dict[str, Any]) -> None:
         fresh = self.path / f"{name}.new"
         descriptor = os.open(fresh, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
         with os.fdopen(descriptor, "w") as file:
@@ -146,6 +148,6 @@ class TaskDir:
         fresh.rename(self.path / name)
 
 
-def _is_now(content: dict[str, Any]) -> bool:
+def _is_this_boot(content: dict[str, Any]) -> bool:
     """Whether the machine has run on since this was written."""
-    return content["boot"] == boot()
+    return content["boot"] == boot_id()

@@ -16,7 +16,7 @@ from swarm.worker.runtime.port import RuntimeFailed, RuntimeRefused, TaskFile
 MEMORY_FILE_SYSTEMS = ("tmpfs", "ramfs")
 
 
-class LaidFile(NamedTuple):
+class MountedFile(NamedTuple):
     path: Path  # on this machine
     target: str  # in the container
 
@@ -29,17 +29,18 @@ class TaskFiles:
         name = "\0".join(owner)
         self._name = f"swarm-{hashlib.sha256(name.encode()).hexdigest()[:16]}"
 
-    def lay(self, task_id: str, files: tuple[TaskFile, ...]) -> list[LaidFile]:
+    def write(self, task_id: str, files: tuple[TaskFile, ...]) -> list[MountedFile]:
         """Raises RuntimeRefused where this machine has no tmpfs to write to."""
         if not files:
             return []
         names = [str(number) for number in range(len(files))]
-        directory = self.lay_named(task_id, dict(zip(names, files, strict=True)))
+        directory = self.write_named(task_id, dict(zip(names, files, strict=True)))
         return [
-            LaidFile(directory / name, file.target) for name, file in zip(names, files, strict=True)
+            MountedFile(directory / name, file.target)
+            for name, file in zip(names, files, strict=True)
         ]
 
-    def lay_named(
+    def write_named(
         self, task_id: str, files: Mapping[str, TaskFile], user: tuple[int, int] | None = None
     ) -> Path:
         """The directory with the files by their names in it, which is `user`'s (uid, gid).
@@ -47,16 +48,16 @@ class TaskFiles:
         Raises RuntimeRefused where this machine has no tmpfs to write to.
         """
         _refuse_foreign_owners(files.values())
-        directory = self._memory() / self._name / task_id
+        directory = self._find_tmpfs() / self._name / task_id
         try:
-            _make(directory)
+            _make_task_dir(directory)
             if user is not None:
                 os.chown(directory, *user)
             for name, file in files.items():
                 for folder in reversed(Path(name).parents[:-1]):
                     (directory / folder).mkdir(exist_ok=True)
                     (directory / folder).chmod(0o755)  # whatever our umask is
-                _write(directory / name, file)
+                _write_file(directory / name, file)
         except OSError as error:
             raise RuntimeFailed(f"cannot write secrets to memory: {error.strerror}") from None
         return directory
@@ -70,7 +71,7 @@ class TaskFiles:
                 with suppress(OSError):
                     directory.parent.rmdir()
 
-    def _memory(self) -> Path:
+    def _find_tmpfs(self) -> Path:
         mounts = _mounts()
         for root in memory_folders():
             if os.access(root, os.W_OK) and _file_system(root, mounts) in MEMORY_FILE_SYSTEMS:
@@ -80,7 +81,7 @@ class TaskFiles:
         )
 
 
-def _make(directory: Path) -> None:
+def _make_task_dir(directory: Path) -> None:
     """The directory of a task, in that of its node. Raises RuntimeRefused, OSError."""
     parent = directory.parent
     while True:
@@ -109,7 +110,7 @@ def _refuse_foreign_owners(files: Iterable[TaskFile]) -> None:
             )
 
 
-def _write(path: Path, file: TaskFile) -> None:
+def _write_file(path: Path, file: TaskFile) -> None:
     with suppress(FileNotFoundError):
         path.unlink()
     flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | os.O_CLOEXEC

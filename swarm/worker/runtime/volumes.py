@@ -6,7 +6,7 @@ from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 from typing import Protocol
 
-from swarm.api.v1.node_pb2 import NodeVolume
+from swarm import api
 
 SERVICE_LABEL = "com.docker.swarm.service.id"
 SLOT_LABEL = "swarm.slot"
@@ -34,7 +34,7 @@ class Volumes(Protocol):
         """Return the volumes that tasks of this cluster made, and no others."""
         ...
 
-    async def on_disk(self, names: Collection[str] | None = None) -> list[NodeVolume]:
+    async def on_disk(self, names: Collection[str] | None = None) -> list[api.NodeVolume]:
         """Return the volumes whose data is on this node's own disk, also those made by hand.
 
         Volumes of other clusters and other people's anonymous ones are left out. With `names`,
@@ -60,19 +60,19 @@ class NoVolumes:
     async def on_disk(
         self,
         names: Collection[str] | None = None,  # noqa: ARG002 - the port's signature
-    ) -> list[NodeVolume]:
+    ) -> list[api.NodeVolume]:
         return []
 
     async def remove(self, name: str) -> int | None:  # noqa: ARG002 - the port's signature
         return 0
 
 
-def node_volume(name: str, labels: Mapping[str, str]) -> NodeVolume:
+def node_volume(name: str, labels: Mapping[str, str]) -> api.NodeVolume:
     """Return what managers are told of a volume with these labels."""
     if ANONYMOUS_LABEL not in labels:
-        return NodeVolume(name=name)
+        return api.NodeVolume(name=name)
     slot = labels.get(SLOT_LABEL, "")
-    return NodeVolume(
+    return api.NodeVolume(
         name=name,
         service_id=labels.get(SERVICE_LABEL, ""),
         slot=int(slot) if slot.isdecimal() else 0,

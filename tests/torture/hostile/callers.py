@@ -14,16 +14,14 @@ import grpc
 import grpc.aio
 from google.protobuf.message_factory import GetMessageClass
 
+from swarm import api
 from swarm.api.v1 import control_pb2 as control
 from swarm.api.v1 import dispatcher_pb2 as dispatcher
 from swarm.api.v1 import join_pb2 as join
-from swarm.api.v1.attach_pb2 import AttachOutput
-from swarm.api.v1.image_pb2 import FindImageRequest
-from swarm.api.v1.task_pb2 import TaskState
 from swarm.security.certificates import KeyPair, create_request
 from swarm.security.node_keys import NodeBundle
 from swarm.security.tls import admin_channel, join_channel, manager_channel
-from swarm.simulation.extremes import distort, plausible
+from swarm.simulation.extremes import distort, fill_plausibly
 
 _CALL_S = 5.0
 # Of an answer that has no end.
@@ -103,7 +101,7 @@ class User:
 
     def _request(self, method: Any) -> Any:
         request = GetMessageClass(method.input_type)()
-        plausible(request, self._rng, self._sent.known)
+        fill_plausibly(request, self._rng, self._sent.known)
         for spec in _service_specs(request):
             spec.annotations.name = f"s{self._rng.randrange(500)}"
             spec.task.container.Clear()
@@ -174,8 +172,8 @@ class Worker:
                     await self._channel.close()
                     self._channel = manager_channel(self._address, await self._join(), _OPTIONS)
                 await asyncio.sleep(0.2)
-            await self._call("FindImage", FindImageRequest, one_answer=True)
-            await self._call("Attach", AttachOutput, one_answer=False)
+            await self._call("FindImage", api.FindImageRequest, one_answer=True)
+            await self._call("Attach", api.AttachOutput, one_answer=False)
 
     async def _session(self) -> None:
         call = self._channel.stream_stream(
@@ -198,17 +196,17 @@ class Worker:
         message = dispatcher.AgentMessage()
         part = getattr(message, kind)
         part.SetInParent()
-        plausible(part, self._rng, self._sent.known)
+        fill_plausibly(part, self._rng, self._sent.known)
         if kind == "statuses":
             update = part.updates.add(task_id=self._rng.choice(self._sent.known["task_id"]))
-            update.status.state = self._rng.choice(TaskState.values())
+            update.status.state = self._rng.choice(api.TaskState.values())
             update.status.timestamp_ns = self._rng.randrange(2**62)
         distort(part, self._rng)
         return message
 
     async def _call(self, name: str, kind: Any, *, one_answer: bool) -> None:
         request = kind()
-        plausible(request, self._rng, self._sent.known)
+        fill_plausibly(request, self._rng, self._sent.known)
         distort(request, self._rng)
         path, write = f"/{self._stub}/{name}", kind.SerializeToString
         if one_answer:
@@ -237,7 +235,7 @@ class Joiner:
         )
         while not self._sent.is_enough:
             request = join.JoinClusterRequest()
-            plausible(request, self._rng, self._sent.known)
+            fill_plausibly(request, self._rng, self._sent.known)
             request.csr_pem = create_request().csr_pem
             distort(request, self._rng, large=0)
             await self._sent.follow("JoinCluster", call(request, timeout=_CALL_S))

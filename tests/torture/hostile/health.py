@@ -13,7 +13,7 @@ from typing import Any
 
 import grpc
 
-from swarm.api.v1 import control_pb2 as control
+from swarm import api
 from swarm.model.limits import LOG_BYTES_PER_SNAPSHOT
 from tests.daemons import Daemon
 
@@ -50,7 +50,7 @@ class Health:
 
     def _write(self) -> None:
         """One config, by whichever manager answers."""
-        request = control.CreateConfigRequest(request_id=secrets.token_hex(8))
+        request = api.CreateConfigRequest(request_id=secrets.token_hex(8))
         request.spec.annotations.name = f"probe-{secrets.token_hex(4)}"
         request.spec.data = b"x"
         began = time.monotonic()
@@ -60,7 +60,7 @@ class Health:
         self.longest_write_s = max(self.longest_write_s, took_s)
         if problem or took_s > WRITE_WITHIN_S:
             self._wrong(f"a write took {took_s:.1f} s {problem}".rstrip())
-        removal = control.RemoveConfigRequest(
+        removal = api.RemoveConfigRequest(
             request_id=secrets.token_hex(8), reference=request.spec.annotations.name
         )
         self._ask_any(lambda one: one.control.RemoveConfig(removal, timeout=2))
@@ -106,7 +106,7 @@ class Health:
         """Ids for the callers: messages about what is not there are soon refused."""
         try:
             stub = self.managers[0].control
-            services = stub.ListServices(control.ListServicesRequest(), timeout=5).services
+            services = stub.ListServices(api.ListServicesRequest(), timeout=5).services
         except grpc.RpcError:
             return
         ids = [view.service.id for view in services][-200:]
@@ -121,32 +121,32 @@ class Health:
             "services": self._remove(
                 lambda stub: [
                     view.service.id
-                    for view in stub.ListServices(control.ListServicesRequest()).services
+                    for view in stub.ListServices(api.ListServicesRequest()).services
                 ],
                 lambda stub, key: stub.RemoveService(
-                    control.RemoveServiceRequest(reference=key), timeout=10
+                    api.RemoveServiceRequest(reference=key), timeout=10
                 ),
             ),
             "secrets": self._remove(
-                lambda stub: [s.id for s in stub.ListSecrets(control.ListSecretsRequest()).secrets],
+                lambda stub: [s.id for s in stub.ListSecrets(api.ListSecretsRequest()).secrets],
                 lambda stub, key: stub.RemoveSecret(
-                    control.RemoveSecretRequest(reference=key), timeout=10
+                    api.RemoveSecretRequest(reference=key), timeout=10
                 ),
             ),
             "configs": self._remove(
-                lambda stub: [c.id for c in stub.ListConfigs(control.ListConfigsRequest()).configs],
+                lambda stub: [c.id for c in stub.ListConfigs(api.ListConfigsRequest()).configs],
                 lambda stub, key: stub.RemoveConfig(
-                    control.RemoveConfigRequest(reference=key), timeout=10
+                    api.RemoveConfigRequest(reference=key), timeout=10
                 ),
             ),
             "nodes": self._remove(
                 lambda stub: [
                     view.node.id
-                    for view in stub.ListNodes(control.ListNodesRequest()).nodes
+                    for view in stub.ListNodes(api.ListNodesRequest()).nodes
                     if not view.HasField("manager")
                 ],
                 lambda stub, key: stub.RemoveNode(
-                    control.RemoveNodeRequest(reference=key, force=True), timeout=10
+                    api.RemoveNodeRequest(reference=key, force=True), timeout=10
                 ),
             ),
         }
@@ -161,7 +161,7 @@ class Health:
     def _tasks(self) -> str:
         """Return how many there are, or why nobody knows."""
         try:
-            answer = self.managers[0].control.ListTasks(control.ListTasksRequest(), timeout=10)
+            answer = self.managers[0].control.ListTasks(api.ListTasksRequest(), timeout=10)
         except grpc.RpcError as error:
             return f"{error.code().name}: {error.details()}"  # pyright: ignore
         return f"{len(answer.tasks)} tasks"

@@ -7,9 +7,7 @@ import time
 from dataclasses import dataclass
 from typing import Any
 
-from swarm.api.v1 import control_pb2 as control
-from swarm.api.v1.join_pb2 import JoinClusterRequest
-from swarm.api.v1.node_pb2 import NODE_AVAILABILITY_DRAIN
+from swarm import api
 from swarm.node.addresses import JOIN_PORT
 from swarm.node.joining import JoinError, join_cluster
 from swarm.security.certificates import KeyPair, create_request
@@ -43,9 +41,9 @@ async def attack(settings: Settings) -> tuple[dict[str, Any], list[str]]:
 def _drain(managers: list[Daemon]) -> None:
     """Tasks go to the hostile worker, who runs none of them."""
     for view in managers[0].nodes().values():
-        request = control.UpdateNodeRequest(node_id=view.node.id)
+        request = api.UpdateNodeRequest(node_id=view.node.id)
         request.spec.CopyFrom(view.node.spec)
-        request.spec.availability = NODE_AVAILABILITY_DRAIN
+        request.spec.availability = api.NODE_AVAILABILITY_DRAIN
         managers[0].control.UpdateNode(request, timeout=20)
 
 
@@ -73,7 +71,7 @@ async def _attack(settings: Settings, managers: list[Daemon]) -> tuple[dict[str,
         keys = create_request()
         while True:
             token = (await asyncio.to_thread(managers[0].tokens)).worker
-            request = JoinClusterRequest(token=token, csr_pem=keys.csr_pem, address="127.0.0.1")
+            request = api.JoinClusterRequest(token=token, csr_pem=keys.csr_pem, address="127.0.0.1")
             try:
                 bundle, joined = await join_cluster(tokens.join_addresses, request, keys)
                 break
@@ -138,6 +136,6 @@ async def _attack(settings: Settings, managers: list[Daemon]) -> tuple[dict[str,
 
 def _administrator(manager: Daemon) -> KeyPair:
     keys = create_request()
-    request = control.CreateAdminCertificateRequest(csr_pem=keys.csr_pem, name="hostile")
+    request = api.CreateAdminCertificateRequest(csr_pem=keys.csr_pem, name="hostile")
     answer = manager.control.CreateAdminCertificate(request, timeout=20)
     return KeyPair(answer.certificate_pem, keys.key_pem)

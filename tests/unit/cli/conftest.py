@@ -17,11 +17,9 @@ from typing import Any
 import grpc
 import pytest
 
-from swarm.api.v1 import cluster_pb2, control_pb2, daemon_pb2, node_pb2, service_pb2, task_pb2
+from swarm import api
 from swarm.api.v1.control_pb2_grpc import ControlServicer, add_ControlServicer_to_server
 from swarm.api.v1.daemon_pb2_grpc import DaemonServicer, add_DaemonServicer_to_server
-from swarm.api.v1.store_pb2 import Object
-from swarm.api.v1.types_pb2 import Meta, Platform, PortConfig, Resources
 
 NS = 1_000_000_000
 CODES = grpc.StatusCode
@@ -31,26 +29,26 @@ CODES = grpc.StatusCode
 class Cluster:
     """What the managers agreed on. `place` is the reconciler: what becomes of a service's tasks."""
 
-    nodes: dict[str, control_pb2.NodeView] = field(default_factory=dict)
-    previous: dict[str, service_pb2.ServiceSpec] = field(default_factory=dict)
-    services: dict[str, service_pb2.Service] = field(default_factory=dict)
-    specs: dict[str, service_pb2.ServiceSpec] = field(default_factory=dict)
-    history: dict[str, list[service_pb2.ServiceRevision]] = field(default_factory=dict)
-    plan: control_pb2.PlanResponse = field(default_factory=control_pb2.PlanResponse)
-    explanation: control_pb2.ExplainResponse = field(default_factory=control_pb2.ExplainResponse)
-    event_answers: list[control_pb2.EventsResponse] = field(default_factory=list)
-    usage_answers: list[control_pb2.StatsResponse] = field(default_factory=list)
-    tasks: dict[str, task_pb2.Task] = field(default_factory=dict)
-    cluster: cluster_pb2.Cluster = field(default_factory=cluster_pb2.Cluster)
+    nodes: dict[str, api.NodeView] = field(default_factory=dict)
+    previous: dict[str, api.ServiceSpec] = field(default_factory=dict)
+    services: dict[str, api.Service] = field(default_factory=dict)
+    specs: dict[str, api.ServiceSpec] = field(default_factory=dict)
+    history: dict[str, list[api.ServiceRevision]] = field(default_factory=dict)
+    plan: api.PlanResponse = field(default_factory=api.PlanResponse)
+    explanation: api.ExplainResponse = field(default_factory=api.ExplainResponse)
+    event_answers: list[api.EventsResponse] = field(default_factory=list)
+    usage_answers: list[api.StatsResponse] = field(default_factory=list)
+    tasks: dict[str, api.Task] = field(default_factory=dict)
+    cluster: api.Cluster = field(default_factory=api.Cluster)
     answers: dict[str, Any] = field(default_factory=dict)
     request_ids: list[str] = field(default_factory=list)
-    log_requests: list[control_pb2.ServiceLogsRequest] = field(default_factory=list)
-    log_answers: list[control_pb2.ServiceLogsResponse] = field(default_factory=list)
+    log_requests: list[api.ServiceLogsRequest] = field(default_factory=list)
+    log_answers: list[api.ServiceLogsResponse] = field(default_factory=list)
     revision: int = 10
     place: Callable[["Cluster", str], None] | None = None
     changed: threading.Condition = field(default_factory=threading.Condition)
 
-    def bump(self, meta: Meta) -> None:
+    def bump(self, meta: api.Meta) -> None:
         with self.changed:
             self.revision += 1
             meta.version = self.revision
@@ -60,37 +58,37 @@ class Cluster:
 
     def add_node(self, node_id: str, hostname: str, leader: bool | None = None) -> None:
         """`leader` None: a worker."""
-        role = node_pb2.NODE_ROLE_WORKER if leader is None else node_pb2.NODE_ROLE_MANAGER
-        node = node_pb2.Node(
+        role = api.NODE_ROLE_WORKER if leader is None else api.NODE_ROLE_MANAGER
+        node = api.Node(
             id=node_id,
-            spec=node_pb2.NodeSpec(role=role),
+            spec=api.NodeSpec(role=role),
             role=role,
-            status=node_pb2.NodeStatus(state=node_pb2.NODE_STATE_READY, address="127.0.0.1"),
-            description=node_pb2.NodeDescription(
+            status=api.NodeStatus(state=api.NODE_STATE_READY, address="127.0.0.1"),
+            description=api.NodeDescription(
                 hostname=hostname,
-                platform=Platform(architecture="x86_64", os="linux"),
-                resources=Resources(nano_cpus=2 * NS, memory_bytes=1 << 30),
-                engine=node_pb2.EngineDescription(engine_version="1.0", runtime="process"),
+                platform=api.Platform(architecture="x86_64", os="linux"),
+                resources=api.Resources(nano_cpus=2 * NS, memory_bytes=1 << 30),
+                engine=api.EngineDescription(engine_version="1.0", runtime="process"),
             ),
         )
         self.bump(node.meta)
-        view = control_pb2.NodeView(node=node)
+        view = api.NodeView(node=node)
         if leader is not None:
             view.manager.leader = leader
-            view.manager.reachability = control_pb2.REACHABILITY_REACHABLE
+            view.manager.reachability = api.REACHABILITY_REACHABLE
             view.manager.address = f"{hostname}:2377"
         self.nodes[node_id] = view
 
     def add_task(
         self,
-        service: service_pb2.Service,
+        service: api.Service,
         slot: int,
         node_id: str = "",
-        state: int = task_pb2.TASK_STATE_RUNNING,
-        desired: int = task_pb2.TASK_STATE_RUNNING,
+        state: int = api.TASK_STATE_RUNNING,
+        desired: int = api.TASK_STATE_RUNNING,
         **status: str,
-    ) -> task_pb2.Task:
-        task = task_pb2.Task(
+    ) -> api.Task:
+        task = api.Task(
             id=f"task{len(self.tasks):021d}",
             service_id=service.id,
             service_name=service.name,
@@ -98,7 +96,7 @@ class Cluster:
             node_id=node_id,
             revision=service.task_revision,
             desired_state=desired,  # type: ignore[arg-type]
-            status=task_pb2.TaskStatus(
+            status=api.TaskStatus(
                 state=state,  # type: ignore[arg-type]
                 timestamp_ns=time.time_ns() - 5 * NS,
                 **status,
@@ -117,26 +115,26 @@ class Cluster:
         if spec.HasField("global"):
             wanted = {(0, node_id) for node_id in self.nodes}
         for task in self.tasks.values():
-            if task.service_id != service_id or task.desired_state > task_pb2.TASK_STATE_RUNNING:
+            if task.service_id != service_id or task.desired_state > api.TASK_STATE_RUNNING:
                 continue
             key = (task.slot, task.node_id)
             if task.revision == service.task_revision and key in wanted:
                 wanted.remove(key)
             else:
-                task.desired_state = task_pb2.TASK_STATE_SHUTDOWN
+                task.desired_state = api.TASK_STATE_SHUTDOWN
         for slot, node_id in sorted(wanted):
             self.add_task(service, slot, node_id)
 
     def settle(self, service_id: str) -> None:
         (self.place or Cluster.run_all)(self, service_id)
 
-    def create(self, spec: service_pb2.ServiceSpec) -> service_pb2.Service:
+    def create(self, spec: api.ServiceSpec) -> api.Service:
         service_id = f"svc{len(self.services):022d}"
         name = spec.annotations.name
-        service = service_pb2.Service(id=service_id, name=name, revision=1, task_revision=1)
+        service = api.Service(id=service_id, name=name, revision=1, task_revision=1)
         ports = itertools.count(30000)
         for port in spec.endpoint.ports:
-            full = PortConfig()
+            full = api.PortConfig()
             full.CopyFrom(port)
             full.published_port = port.published_port or next(ports)
             service.ports.append(full)
@@ -160,10 +158,10 @@ class Manager(ControlServicer, DaemonServicer):
         self.lose_answers = 0
         self.calls: list[str] = []
         self.requests: list[Any] = []
-        self.info = daemon_pb2.InfoResponse(
-            state=daemon_pb2.LOCAL_NODE_STATE_ACTIVE,
+        self.info = api.InfoResponse(
+            state=api.LOCAL_NODE_STATE_ACTIVE,
             node_id=node_id,
-            role=node_pb2.NODE_ROLE_MANAGER,
+            role=api.NODE_ROLE_MANAGER,
             hostname="m1",
             version="0.1.0",
             runtime="process",
@@ -215,28 +213,28 @@ class Manager(ControlServicer, DaemonServicer):
             "service", self.cluster.services, reference, context, lambda service: service.name
         )
 
-    def _service_view(self, service_id: str) -> control_pb2.ServiceView:
+    def _service_view(self, service_id: str) -> api.ServiceView:
         spec = self.cluster.specs[service_id]
         tasks = [t for t in self.cluster.tasks.values() if t.service_id == service_id]
-        wanted = [t for t in tasks if t.desired_state <= task_pb2.TASK_STATE_RUNNING]
+        wanted = [t for t in tasks if t.desired_state <= api.TASK_STATE_RUNNING]
         is_replicated = spec.HasField("replicated")
-        done = {t.slot for t in tasks if t.status.state == task_pb2.TASK_STATE_COMPLETE}
+        done = {t.slot for t in tasks if t.status.state == api.TASK_STATE_COMPLETE}
         if spec.HasField("replicated_job"):
             desired = spec.replicated_job.max_concurrent
         else:
             desired = spec.replicated.replicas if is_replicated else len(wanted)
-        return control_pb2.ServiceView(
+        return api.ServiceView(
             service=self.cluster.services[service_id],
             spec=spec,
-            running_tasks=sum(t.status.state == task_pb2.TASK_STATE_RUNNING for t in wanted),
+            running_tasks=sum(t.status.state == api.TASK_STATE_RUNNING for t in wanted),
             desired_tasks=desired,
             completed_tasks=len(done),
         )
 
     def GetCluster(self, request: Any, context: Any) -> Any:
         self._enter("GetCluster", request, context)
-        view = control_pb2.ClusterView(cluster=self.cluster.cluster, managers=1, nodes=2)
-        return control_pb2.GetClusterResponse(cluster=view)
+        view = api.ClusterView(cluster=self.cluster.cluster, managers=1, nodes=2)
+        return api.GetClusterResponse(cluster=view)
 
     def UpdateCluster(self, request: Any, context: Any) -> Any:
         self._enter("UpdateCluster", request, context)
@@ -244,12 +242,12 @@ class Manager(ControlServicer, DaemonServicer):
             context.abort(CODES.ABORTED, "update out of sequence")
         self.cluster.cluster.spec.CopyFrom(request.spec)
         self.cluster.bump(self.cluster.cluster.meta)
-        return control_pb2.UpdateClusterResponse()
+        return api.UpdateClusterResponse()
 
     def JoinTokens(self, request: Any, context: Any) -> Any:
         self._enter("JoinTokens", request, context)
         worker = "SWMTKN-1-d-new" if request.rotate_worker else "SWMTKN-1-d-w"
-        return control_pb2.JoinTokensResponse(
+        return api.JoinTokensResponse(
             worker=worker, manager="SWMTKN-1-d-m", join_addresses=["10.0.0.1:2377"]
         )
 
@@ -263,11 +261,11 @@ class Manager(ControlServicer, DaemonServicer):
             context,
             lambda view: view.node.description.hostname,
         )
-        return control_pb2.GetNodeResponse(node=self.cluster.nodes[key])
+        return api.GetNodeResponse(node=self.cluster.nodes[key])
 
     def ListNodes(self, request: Any, context: Any) -> Any:
         self._enter("ListNodes", request, context)
-        return control_pb2.ListNodesResponse(nodes=self.cluster.nodes.values())
+        return api.ListNodesResponse(nodes=self.cluster.nodes.values())
 
     def UpdateNode(self, request: Any, context: Any) -> Any:
         self._enter("UpdateNode", request, context)
@@ -276,7 +274,7 @@ class Manager(ControlServicer, DaemonServicer):
             context.abort(CODES.ABORTED, "update out of sequence")
         view.node.spec.CopyFrom(request.spec)
         self.cluster.bump(view.node.meta)
-        return control_pb2.UpdateNodeResponse(node=view)
+        return api.UpdateNodeResponse(node=view)
 
     def RemoveNode(self, request: Any, context: Any) -> Any:
         self._enter("RemoveNode", request, context)
@@ -290,7 +288,7 @@ class Manager(ControlServicer, DaemonServicer):
         if not request.force:
             context.abort(CODES.FAILED_PRECONDITION, f"node {key} is not down: use --force")
         del self.cluster.nodes[key]
-        return control_pb2.RemoveNodeResponse(node_id=key)
+        return api.RemoveNodeResponse(node_id=key)
 
     def CreateService(self, request: Any, context: Any) -> Any:
         self._enter("CreateService", request, context)
@@ -299,21 +297,21 @@ class Manager(ControlServicer, DaemonServicer):
         if not known and name in (service.name for service in self.cluster.services.values()):
             context.abort(CODES.ALREADY_EXISTS, f"service {name} already exists")
 
-        def act() -> control_pb2.CreateServiceResponse:
+        def act() -> api.CreateServiceResponse:
             service = self.cluster.create(request.spec)
-            return control_pb2.CreateServiceResponse(service=self._service_view(service.id))
+            return api.CreateServiceResponse(service=self._service_view(service.id))
 
         return self._once(request, context, act)
 
     def GetService(self, request: Any, context: Any) -> Any:
         self._enter("GetService", request, context)
         found = self._service(request.reference, context)
-        return control_pb2.GetServiceResponse(service=self._service_view(found))
+        return api.GetServiceResponse(service=self._service_view(found))
 
     def ListServices(self, request: Any, context: Any) -> Any:
         self._enter("ListServices", request, context)
         views = [self._service_view(key) for key in self.cluster.services]
-        return control_pb2.ListServicesResponse(services=views)
+        return api.ListServicesResponse(services=views)
 
     def UpdateService(self, request: Any, context: Any) -> Any:
         self._enter("UpdateService", request, context)
@@ -322,7 +320,7 @@ class Manager(ControlServicer, DaemonServicer):
         if not known and request.version != service.meta.version:
             context.abort(CODES.ABORTED, "update out of sequence")
 
-        def act() -> control_pb2.UpdateServiceResponse:
+        def act() -> api.UpdateServiceResponse:
             if request.rollback:
                 request.spec.CopyFrom(self.cluster.previous[service.id])
             self.cluster.previous[service.id] = self.cluster.specs[service.id]
@@ -332,7 +330,7 @@ class Manager(ControlServicer, DaemonServicer):
             self.cluster.specs[service.id] = request.spec
             self.cluster.bump(service.meta)
             self.cluster.settle(service.id)
-            return control_pb2.UpdateServiceResponse(service=self._service_view(service.id))
+            return api.UpdateServiceResponse(service=self._service_view(service.id))
 
         return self._once(request, context, act)
 
@@ -355,33 +353,33 @@ class Manager(ControlServicer, DaemonServicer):
     def ServiceHistory(self, request: Any, context: Any) -> Any:
         self._enter("ServiceHistory", request, context)
         found = self.cluster.services[self._service(request.reference, context)]
-        return control_pb2.ServiceHistoryResponse(
+        return api.ServiceHistoryResponse(
             service=found, revisions=self.cluster.history.get(found.id, [])
         )
 
     def RemoveService(self, request: Any, context: Any) -> Any:
         self._enter("RemoveService", request, context)
         if request.request_id in self.cluster.answers:
-            return self._once(request, context, control_pb2.RemoveServiceResponse)
+            return self._once(request, context, api.RemoveServiceResponse)
         found = self._service(request.reference, context)
 
-        def act() -> control_pb2.RemoveServiceResponse:
+        def act() -> api.RemoveServiceResponse:
             del self.cluster.services[found]
-            return control_pb2.RemoveServiceResponse(service_id=found)
+            return api.RemoveServiceResponse(service_id=found)
 
         return self._once(request, context, act)
 
-    def _task_view(self, task: task_pb2.Task) -> control_pb2.TaskView:
-        view = control_pb2.TaskView(task=task, spec=self.cluster.specs[task.service_id])
+    def _task_view(self, task: api.Task) -> api.TaskView:
+        view = api.TaskView(task=task, spec=self.cluster.specs[task.service_id])
         if task.node_id in self.cluster.nodes:
             status = self.cluster.nodes[task.node_id].node.status
-            view.node_down = status.state == node_pb2.NODE_STATE_DOWN
+            view.node_down = status.state == api.NODE_STATE_DOWN
         return view
 
     def GetTask(self, request: Any, context: Any) -> Any:
         self._enter("GetTask", request, context)
         key = self._find("task", self.cluster.tasks, request.reference, context, lambda task: "")
-        return control_pb2.GetTaskResponse(task=self._task_view(self.cluster.tasks[key]))
+        return api.GetTaskResponse(task=self._task_view(self.cluster.tasks[key]))
 
     def ListTasks(self, request: Any, context: Any) -> Any:
         self._enter("ListTasks", request, context)
@@ -391,7 +389,7 @@ class Manager(ControlServicer, DaemonServicer):
             if (not request.service_ids or task.service_id in request.service_ids)
             and (not request.node_ids or task.node_id in request.node_ids)
         ]
-        return control_pb2.ListTasksResponse(tasks=chosen)
+        return api.ListTasksResponse(tasks=chosen)
 
     def ServiceLogs(self, request: Any, context: Any) -> Iterator[Any]:
         self._enter("ServiceLogs", request, context)
@@ -405,12 +403,12 @@ class Manager(ControlServicer, DaemonServicer):
     def Watch(self, request: Any, context: Any) -> Iterator[Any]:
         self._enter("Watch", request, context)
         revision = self.cluster.revision
-        yield control_pb2.WatchResponse(revision=revision, current=True)
+        yield api.WatchResponse(revision=revision, current=True)
         context.add_callback(self._wake)
         while self._news(context, revision):
             revision = self.cluster.revision
-            event = control_pb2.WatchEvent(object=Object())
-            yield control_pb2.WatchResponse(revision=revision, events=[event])
+            event = api.WatchEvent(object=api.Object())
+            yield api.WatchResponse(revision=revision, events=[event])
         if self.stopped.is_set():
             context.abort(CODES.UNAVAILABLE, "shutting down")
 
@@ -439,21 +437,21 @@ class Manager(ControlServicer, DaemonServicer):
         self.requests.append(request)
         if self.refuse:
             context.abort(CODES.FAILED_PRECONDITION, self.refuse)
-        return daemon_pb2.InitResponse(
+        return api.InitResponse(
             node_id="m1", worker_token="SWMTKN-1-d-w", join_address="10.0.0.1:2377"
         )
 
     def Join(self, request: Any, context: Any) -> Any:
         self.calls.append("Join")
         self.requests.append(request)
-        role = node_pb2.NODE_ROLE_MANAGER if "m" in request.token else node_pb2.NODE_ROLE_WORKER
-        return daemon_pb2.JoinResponse(node_id="w1", role=role)
+        role = api.NODE_ROLE_MANAGER if "m" in request.token else api.NODE_ROLE_WORKER
+        return api.JoinResponse(node_id="w1", role=role)
 
     def Leave(self, request: Any, context: Any) -> Any:
         self.calls.append("Leave")
         if not request.force:
             context.abort(CODES.FAILED_PRECONDITION, "this is the last manager: use --force")
-        return daemon_pb2.LeaveResponse()
+        return api.LeaveResponse()
 
 
 @pytest.fixture

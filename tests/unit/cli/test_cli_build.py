@@ -5,7 +5,7 @@ import tarfile
 
 import pytest
 
-from swarm.api.v1.image_pb2 import Image
+from swarm import api
 
 
 def test_a_dockerfile_from_stdin(tmp_path, manager, swarmctl, monkeypatch):
@@ -18,7 +18,7 @@ def test_a_dockerfile_from_stdin(tmp_path, manager, swarmctl, monkeypatch):
             dockerfile = tar.extractfile(settings.dockerfile)
             assert dockerfile is not None
             sent.update(dict.fromkeys(names, b""), dockerfile=dockerfile.read())
-        return Image(config_digest="sha256:1")
+        return api.Image(config_digest="sha256:1")
 
     monkeypatch.setattr("swarm.cli.image.build._converse", converse)
     monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(b"FROM scratch\nCOPY a /\n")))
@@ -41,7 +41,7 @@ def sent(monkeypatch) -> dict[str, bytes]:
                 file = tar.extractfile(name)
                 key = "dockerfile" if name == settings.dockerfile else name
                 files[key] = file.read() if file is not None else b""
-        return Image(config_digest="sha256:1")
+        return api.Image(config_digest="sha256:1")
 
     monkeypatch.setattr("swarm.cli.image.build._converse", converse)
     return files

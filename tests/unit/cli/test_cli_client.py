@@ -10,15 +10,12 @@ from pathlib import Path
 import grpc
 import pytest
 
-from swarm.api.v1 import control_pb2 as pb
-from swarm.api.v1.logs_pb2 import LogLine
-from swarm.api.v1.service_pb2 import ServiceSpec
-from swarm.api.v1.types_pb2 import Annotations
+from swarm import api
 from swarm.cli.client.client import Client, new_request_id
 from swarm.cli.client.endpoints import (
     Certificates,
-    certificates,
     default_endpoint,
+    find_certificates,
     parse_endpoints,
 )
 from swarm.cli.framework.errors import CliError
@@ -34,8 +31,8 @@ from swarm.security.certificates import (
 from swarm.security.roles import Role
 
 
-def spec(name: str = "web", replicas: int = 1) -> ServiceSpec:
-    made = ServiceSpec(annotations=Annotations(name=name))
+def spec(name: str = "web", replicas: int = 1) -> api.ServiceSpec:
+    made = api.ServiceSpec(annotations=api.Annotations(name=name))
     made.replicated.replicas = replicas
     return made
 
@@ -47,7 +44,7 @@ def client_of(*hosts: str, **settings: float) -> Iterator[Client]:
 
 
 def list_services(client: Client) -> list[str]:
-    answer = client.ask(lambda stubs: stubs.control.ListServices, pb.ListServicesRequest())
+    answer = client.ask(lambda stubs: stubs.control.ListServices, api.ListServicesRequest())
     return [view.service.name for view in answer.services]
 
 
@@ -147,7 +144,7 @@ def admin_folder(
 def test_an_administrators_certificate(node_listener, tmp_path: Path, cluster) -> None:
     host, root = node_listener
     cluster.create(spec())
-    found = certificates({"SWARM_CERT_PATH": str(admin_folder(tmp_path, root, root))})
+    found = find_certificates({"SWARM_CERT_PATH": str(admin_folder(tmp_path, root, root))})
     with Client(parse_endpoints([host]), found) as client:
         assert list_services(client) == ["web"]
 
@@ -155,7 +152,7 @@ def test_an_administrators_certificate(node_listener, tmp_path: Path, cluster) -
 def test_a_cluster_of_somebody_else(node_listener, tmp_path: Path) -> None:
     host, _ = node_listener
     other = create_root("cluster2", now=datetime.now(UTC))
-    found = certificates({"SWARM_CERT_PATH": str(admin_folder(tmp_path, other, other))})
+    found = find_certificates({"SWARM_CERT_PATH": str(admin_folder(tmp_path, other, other))})
     with Client(parse_endpoints([host]), found) as client, pytest.raises(CliError) as error:
         list_services(client)
     assert error.value.message == (
@@ -167,7 +164,7 @@ def test_a_cluster_of_somebody_else(node_listener, tmp_path: Path) -> None:
 def test_a_certificate_of_somebody_else(node_listener, tmp_path: Path) -> None:
     host, root = node_listener
     other = create_root("cluster2", now=datetime.now(UTC))
-    found = certificates({"SWARM_CERT_PATH": str(admin_folder(tmp_path, other, root))})
+    found = find_certificates({"SWARM_CERT_PATH": str(admin_folder(tmp_path, other, root))})
     with Client(parse_endpoints([host]), found) as client, pytest.raises(CliError) as error:
         list_services(client)
     assert error.value.message.endswith(
@@ -185,7 +182,7 @@ def test_a_clock_and_a_certificate_that_do_not_agree(
     day = timedelta(days=1)
     moment = datetime.now(UTC) + days * day
     folder = admin_folder(tmp_path, root, root, now=moment, lifetime=day)
-    found = certificates({"SWARM_CERT_PATH": str(folder)})
+    found = find_certificates({"SWARM_CERT_PATH": str(folder)})
     with Client(parse_endpoints([host]), found) as client, pytest.raises(CliError) as error:
         list_services(client)
     assert f"{tmp_path}/cert.pem" in error.value.message
@@ -199,7 +196,7 @@ def test_error_names_clock_that_differs_from_the_managers(
     host, root = node_listener
     theirs = datetime.now(UTC) + timedelta(hours=3)
     monkeypatch.setattr("swarm.security.clocks._server_time", lambda *_: theirs)
-    found = certificates({"SWARM_CERT_PATH": str(admin_folder(tmp_path, root, root))})
+    found = find_certificates({"SWARM_CERT_PATH": str(admin_folder(tmp_path, root, root))})
     with Client(parse_endpoints([host]), found) as client, pytest.raises(CliError) as error:
         list_services(client)
     assert error.value.message == (
@@ -209,7 +206,7 @@ def test_error_names_clock_that_differs_from_the_managers(
 
 
 def test_a_certificate_that_is_not_there(tmp_path: Path) -> None:
-    found = certificates({"SWARM_CERT_PATH": str(tmp_path)})
+    found = find_certificates({"SWARM_CERT_PATH": str(tmp_path)})
     assert found == Certificates(tmp_path / "ca.pem", tmp_path / "cert.pem", tmp_path / "key.pem")
     with pytest.raises(CliError, match=r"cannot read .*ca\.pem: No such file"):
         found.read()
@@ -218,7 +215,7 @@ def test_a_certificate_that_is_not_there(tmp_path: Path) -> None:
 def test_a_list_of_100_000_tasks_is_no_message_too_large(start, cluster) -> None:
     cluster.nodes["m1"].node.status.message = "x" * (65 << 20)
     with client_of(start().host) as client:
-        answer = client.ask(lambda stubs: stubs.control.ListNodes, pb.ListNodesRequest())
+        answer = client.ask(lambda stubs: stubs.control.ListNodes, api.ListNodesRequest())
     assert answer.ByteSize() > 65 << 20
 
 
@@ -237,7 +234,7 @@ def test_an_address_without_a_certificate_is_passed_over(start, cluster) -> None
 
 
 def test_a_request_that_no_manager_reads(start) -> None:
-    request = pb.CreateServiceRequest(request_id="r", spec=spec("a" * (5 << 20)))
+    request = api.CreateServiceRequest(request_id="r", spec=spec("a" * (5 << 20)))
     with (
         client_of(start().host) as client,
         pytest.raises(CliError, match="Make it smaller or split it"),
@@ -275,7 +272,7 @@ def test_a_change_whose_answer_was_lost_is_made_once(start, cluster) -> None:
     first, second = start(), start()
     first.lose_answers = 1
     with client_of(first.host, second.host) as client:
-        request = pb.CreateServiceRequest(request_id=new_request_id(), spec=spec())
+        request = api.CreateServiceRequest(request_id=new_request_id(), spec=spec())
         answer = client.ask(lambda stubs: stubs.control.CreateService, request)
     assert list(cluster.services) == [answer.service.service.id]
     assert len(cluster.request_ids) == 2
@@ -301,7 +298,7 @@ def test_without_a_leader_it_is_asked_again_until_there_is_one(start, cluster) -
 def test_no_leader_for_good(start) -> None:
     only = start()
     only.refuse = "The swarm does not have a leader."
-    removal = pb.RemoveServiceRequest(request_id="r", reference="web")
+    removal = api.RemoveServiceRequest(request_id="r", reference="web")
     with client_of(only.host, deadline_s=0.4) as client:
         with pytest.raises(CliError) as error:
             list_services(client)
@@ -314,7 +311,7 @@ def test_no_leader_for_good(start) -> None:
     )
 
 
-def test_what_a_manager_said_counts_more_than_that_another_is_gone(start, sockets: Path) -> None:
+def test_manager_error_is_preferred_to_connection_error(start, sockets: Path) -> None:
     only = start()
     only.refuse = "The swarm does not have a leader."
     gone = [f"unix://{sockets}/gone-{number}" for number in (1, 2)]
@@ -351,7 +348,9 @@ def test_a_silent_manager_is_passed_over(start, sockets: Path) -> None:
 def test_refusals_are_not_asked_again(start, cluster) -> None:
     first, second = start(), start()
     with client_of(first.host, second.host) as client, pytest.raises(CliError) as error:
-        client.ask(lambda stubs: stubs.control.GetService, pb.GetServiceRequest(reference="nosuch"))
+        client.ask(
+            lambda stubs: stubs.control.GetService, api.GetServiceRequest(reference="nosuch")
+        )
     assert error.value.message == "Error: no such service: nosuch"
     assert not second.calls
 
@@ -359,7 +358,7 @@ def test_refusals_are_not_asked_again(start, cluster) -> None:
 def test_a_watch_goes_on_at_the_next_manager(start, cluster) -> None:
     first, second = start(), start()
     with client_of(first.host, second.host) as client:
-        stream = client.follow(lambda stubs: stubs.control.Watch, lambda: pb.WatchRequest())
+        stream = client.follow(lambda stubs: stubs.control.Watch, lambda: api.WatchRequest())
         assert next(stream).current
         first.stop()
         assert next(stream).current
@@ -395,8 +394,8 @@ def test_logs_go_on_where_they_were(start, cluster, swarmctl) -> None:
     service = cluster.create(spec())
     (task_id,) = cluster.tasks
     cluster.log_answers = [
-        pb.ServiceLogsResponse(
-            lines=[LogLine(task_id=task_id, node_id="m1", timestamp_ns=moment, data=data)],
+        api.ServiceLogsResponse(
+            lines=[api.LogLine(task_id=task_id, node_id="m1", timestamp_ns=moment, data=data)],
             warnings=["node w1 can't be reached"] if data == b"one" else ["node w2 is gone"],
         )
         for moment, data in ((5, b"one"), (6, b"two"))

@@ -12,7 +12,7 @@ import click
 import pytest
 
 from swarm.cli.framework import flags
-from swarm.cli.framework.command import DockerGroup, LazyCommand, changed
+from swarm.cli.framework.command import DockerGroup, LazyCommand, was_given
 from swarm.cli.framework.errors import CliError
 from swarm.cli.framework.run import Translate, run
 
@@ -66,7 +66,7 @@ def ls(**options: Any) -> None:
 @click.argument("command", nargs=-1)
 @click.pass_context
 def create(ctx: click.Context, **options: Any) -> None:
-    SEEN.append(options | {"changed": [name for name in options if changed(ctx, name)]})
+    SEEN.append(options | {"changed": [name for name in options if was_given(ctx, name)]})
 
 
 @service.command("scale", help="Scale a service")

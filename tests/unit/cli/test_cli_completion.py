@@ -10,10 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from swarm.api.v1.control_pb2 import ListVolumesResponse
-from swarm.api.v1.service_pb2 import ServiceSpec
-from swarm.api.v1.types_pb2 import Annotations
-from swarm.api.v1.volume_pb2 import Volume
+from swarm import api
 from swarm.cli.container.list import RUN_LABEL
 
 BASH = """
@@ -69,13 +66,17 @@ def test_bash_completes_nodes(manager, cluster, swarmctl) -> None:
 
 def test_bash_completes_containers(manager, cluster, swarmctl) -> None:
     create(swarmctl, "web")
-    cluster.create(ServiceSpec(annotations=Annotations(name="job", labels={RUN_LABEL: "true"})))
+    cluster.create(
+        api.ServiceSpec(annotations=api.Annotations(name="job", labels={RUN_LABEL: "true"}))
+    )
     assert bash("stop", "") == bash("container", "rm", "") == ["job"]
 
 
 def test_bash_completes_volumes(manager_class, request, monkeypatch) -> None:
-    found = [Volume(name=name, hostname=node) for name in ("data", "rows") for node in ("a", "b")]
-    answer = ListVolumesResponse(volumes=found)
+    found = [
+        api.Volume(name=name, hostname=node) for name in ("data", "rows") for node in ("a", "b")
+    ]
+    answer = api.ListVolumesResponse(volumes=found)
     monkeypatch.setattr(manager_class, "ListVolumes", lambda *_: answer, raising=False)
     request.getfixturevalue("manager")
     assert bash("volume", "rm", "") == ["data", "rows"]

@@ -8,23 +8,11 @@ from pathlib import Path
 import grpc
 import pytest
 
-from swarm.api.v1 import control_pb2 as pb
-from swarm.api.v1.logs_pb2 import LogLine
-from swarm.api.v1.node_pb2 import NODE_STATE_DOWN
-from swarm.api.v1.service_pb2 import (
-    RESTART_CONDITION_NONE,
-    ContainerSpec,
-    Service,
-    ServiceSpec,
-    TaskSpec,
-)
-from swarm.api.v1.task_pb2 import TASK_STATE_COMPLETE, TASK_STATE_SHUTDOWN
-from swarm.api.v1.types_pb2 import Annotations
-from swarm.api.v1.volume_pb2 import Volume, VolumeRemoval
+from swarm import api
 from swarm.cli.compose import down as compose_down
-from swarm.cli.compose.deploy import keep_images, placed
+from swarm.cli.compose.deploy import keep_images, locate_errors
 from swarm.cli.compose.files import read_project, read_stack
-from swarm.cli.compose.group import _force
+from swarm.cli.compose.group import _force_update
 from swarm.cli.framework.errors import CliError
 from swarm.model.stacks import IMAGE_LABEL, STACK_LABEL
 
@@ -54,7 +42,7 @@ def shop(cluster, manager, folder):
     """Its web and db run, and so does a service of nobody's."""
     for name, stack in (("shop_web", "shop"), ("shop_db", "shop"), ("alone", "")):
         labels = {STACK_LABEL: stack} if stack else {}
-        spec = ServiceSpec(annotations=Annotations(name=name, labels=labels))
+        spec = api.ServiceSpec(annotations=api.Annotations(name=name, labels=labels))
         spec.task.container.image = "x"
         spec.replicated.replicas = 1
         cluster.create(spec)
@@ -127,10 +115,12 @@ def test_ps_lists_the_projects_tasks(shop, swarmctl):
 
 
 def test_ps_lists_a_job_while_it_runs(shop, swarmctl):
-    spec = ServiceSpec(annotations=Annotations(name="shop_job", labels={STACK_LABEL: "shop"}))
+    spec = api.ServiceSpec(
+        annotations=api.Annotations(name="shop_job", labels={STACK_LABEL: "shop"})
+    )
     spec.replicated_job.total_completions = 2
     job = shop.create(spec)
-    shop.add_task(job, 1, "m1", TASK_STATE_COMPLETE)
+    shop.add_task(job, 1, "m1", api.TASK_STATE_COMPLETE)
     shop.add_task(job, 2, "m1")
     assert swarmctl("compose", "ps", "--format", "{{.Name}}", "job").out == "shop_job.2\n"
     assert len(swarmctl("compose", "ps", "--all", "-q", "job").out.splitlines()) == 2
@@ -138,7 +128,7 @@ def test_ps_lists_a_job_while_it_runs(shop, swarmctl):
 
 def test_ps_leaves_out_tasks_on_a_node_that_is_down(shop, swarmctl):
     shop.add_node("w9", "lost")
-    shop.nodes["w9"].node.status.state = NODE_STATE_DOWN
+    shop.nodes["w9"].node.status.state = api.NODE_STATE_DOWN
     shop.add_task(next(iter(shop.services.values())), 7, "w9")
     assert "lost" not in swarmctl("compose", "ps").out
     assert '"its node is down"' in swarmctl("compose", "ps", "--all", "--no-trunc").out
@@ -211,19 +201,19 @@ def test_a_global_service_can_not_be_stopped(shop, swarmctl):
     assert done.err == "shop_web is global and runs on every node until you remove it.\n"
 
 
-def test_down_removes_the_projects_volumes_once_its_tasks_are_gone(
+def test_down_removes_volumes_after_tasks_are_gone(
     folder, cluster, manager_class, monkeypatch, request, swarmctl
 ):
     """And tells of what others use."""
     volumes = [
-        Volume(name=name, node_id="m1", hostname="alpha", labels={STACK_LABEL: stack})
+        api.Volume(name=name, node_id="m1", hostname="alpha", labels={STACK_LABEL: stack})
         for name, stack in (("shop_rows", "shop"), ("shop_shared", "shop"), ("rows", "other"))
     ]
-    tasks, done = [pb.TaskView(), pb.TaskView()], []
+    tasks, done = [api.TaskView(), api.TaskView()], []
 
     def list_tasks(*_):
         done.append("looked for tasks")
-        return pb.ListTasksResponse(tasks=[tasks.pop()] if tasks else [])
+        return api.ListTasksResponse(tasks=[tasks.pop()] if tasks else [])
 
     def remove(_self, request, context):
         name = request.volumes[0].name
@@ -231,12 +221,12 @@ def test_down_removes_the_projects_volumes_once_its_tasks_are_gone(
         if name == "shop_shared" or done.count(name) == 1:  # its container is being removed
             in_use = f"remove {name}: volume is in use - [t9]"
             context.abort(grpc.StatusCode.FAILED_PRECONDITION, in_use)
-        return pb.RemoveVolumesResponse(removals=[VolumeRemoval(name=name, node_id="m1")])
+        return api.RemoveVolumesResponse(removals=[api.VolumeRemoval(name=name, node_id="m1")])
 
     answers = {
-        "RemoveStack": lambda *_: pb.RemoveStackResponse(),
+        "RemoveStack": lambda *_: api.RemoveStackResponse(),
         "ListTasks": list_tasks,
-        "ListVolumes": lambda *_: pb.ListVolumesResponse(volumes=volumes),
+        "ListVolumes": lambda *_: api.ListVolumesResponse(volumes=volumes),
         "RemoveVolumes": remove,
     }
     for method, answer in answers.items():
@@ -254,32 +244,32 @@ def test_down_removes_the_projects_volumes_once_its_tasks_are_gone(
 
 def test_what_a_named_service_depends_on_is_not_made_anew(folder):
     def running(name):
-        from swarm.api.v1.control_pb2 import ServiceView
+        from swarm import api
 
-        view = ServiceView()
+        view = api.ServiceView()
         view.service.name = view.spec.annotations.name = name
         view.spec.task.force_update = 2
         return view
 
     stack = read_stack(read_project(["compose.yaml"], {}, services=["web"]), "shop")
-    _force(stack, [running("shop_web"), running("shop_db")], {"shop_web"})
+    _force_update(stack, [running("shop_web"), running("shop_db")], {"shop_web"})
     assert {s.annotations.name: s.task.force_update for s in stack.services} == {
         "shop_db": 0,
         "shop_web": 3,
     }
 
 
-def test_images_are_looked_up_anew_only_where_the_file_names_others(folder):
+def test_only_changed_images_are_resolved_again(folder):
     (folder / "compose.yaml").write_text(
         "services: {web: {image: 'web:1'}, db: {image: 'db:2'}, new: {image: x}, own: {build: .}}\n"
     )
     stack = read_stack(read_project(["compose.yaml"], {}), "shop")
     running = [
-        pb.ServiceView(
-            service=Service(name=f"shop_{name}"),
-            spec=ServiceSpec(
-                annotations=Annotations(labels={IMAGE_LABEL: image}),
-                task=TaskSpec(container=ContainerSpec(image=f"{image}@sha256:1")),
+        api.ServiceView(
+            service=api.Service(name=f"shop_{name}"),
+            spec=api.ServiceSpec(
+                annotations=api.Annotations(labels={IMAGE_LABEL: image}),
+                task=api.TaskSpec(container=api.ContainerSpec(image=f"{image}@sha256:1")),
             ),
         )
         for name, image in (("web", "web:1"), ("db", "db:1"), ("own", "shop-own"))
@@ -303,15 +293,15 @@ def test_what_a_manager_says_of_a_part_has_its_place(folder):
     text = "services: {web: {image: x}}\nsecrets:\n  key: {external: true}\n"
     (folder / "parts.yaml").write_text(text)
     parts = read_stack(read_project(["parts.yaml"], {}), "shop")
-    with pytest.raises(CliError) as refused, placed(parts):
+    with pytest.raises(CliError) as refused, locate_errors(parts):
         raise CliError("Error: secret key: it is too large")
     assert refused.value.message == "parts.yaml:3: secret key: it is too large"
     stack = read_stack(read_project(["compose.yaml"], {}, services=["web"]), "shop")
     said = "Error response from daemon: service shop_web: invalid cpu limit"
-    with pytest.raises(CliError) as refused, placed(stack):
+    with pytest.raises(CliError) as refused, locate_errors(stack):
         raise CliError(said)
     assert refused.value.message == "compose.yaml:3: service shop_web: invalid cpu limit"
-    with pytest.raises(CliError) as refused, placed(stack):
+    with pytest.raises(CliError) as refused, locate_errors(stack):
         raise CliError("Error response from daemon: service other: no")
     assert refused.value.message == "Error response from daemon: service other: no"
 
@@ -335,7 +325,7 @@ def test_up_that_waits_does_not_stay(folder, manager, swarmctl, monkeypatch):
 
 
 def test_up_shows_output_until_all_has_run_or_is_stopped(shop, swarmctl, monkeypatch):
-    shop.log_answers = [pb.ServiceLogsResponse(lines=[LogLine(task_id="a", data=b"hello")])]
+    shop.log_answers = [api.ServiceLogsResponse(lines=[api.LogLine(task_id="a", data=b"hello")])]
     monkeypatch.setattr("swarm.cli.compose.group.deploy", lambda *_, **__: ["shop_web"])
     done = swarmctl("compose", "up", "--quiet", "--no-log-prefix", "web")
     assert (done.code, done.out, done.err) == (0, "hello\n", "")
@@ -348,7 +338,9 @@ def test_up_shows_what_was_written_by_what_does_not_run(shop, swarmctl, monkeypa
     def wait(*_, **__):
         raise CliError("service shop_web: a task ended")
 
-    shop.log_answers = [pb.ServiceLogsResponse(lines=[LogLine(task_id="a", data=b"no database")])]
+    shop.log_answers = [
+        api.ServiceLogsResponse(lines=[api.LogLine(task_id="a", data=b"no database")])
+    ]
     monkeypatch.setattr("swarm.cli.compose.group.deploy", lambda *_, **__: ["shop_web"])
     monkeypatch.setattr("swarm.cli.compose.group.wait_for_services", wait)
     done = swarmctl("compose", "up", "--no-log-prefix", *flags, "web")
@@ -361,7 +353,7 @@ def test_up_runs_again_what_has_run(folder, manager_class, request, cluster, swa
 
     def answer(_self, deployment, _context):
         asked.append({s.annotations.name: s.task.force_update for s in deployment.services})
-        return pb.DeployStackResponse()
+        return api.DeployStackResponse()
 
     monkeypatch.setattr(manager_class, "DeployStack", answer)
     request.getfixturevalue("manager")
@@ -369,13 +361,13 @@ def test_up_runs_again_what_has_run(folder, manager_class, request, cluster, swa
         "name: shop\nservices: {job: {image: x, restart: 'no'}, web: {image: x}}\n"
     )
     for name in "shop_job", "shop_web":
-        spec = ServiceSpec(annotations=Annotations(name=name, labels={STACK_LABEL: "shop"}))
+        spec = api.ServiceSpec(annotations=api.Annotations(name=name, labels={STACK_LABEL: "shop"}))
         spec.replicated.replicas = 1
-        spec.task.restart.condition = RESTART_CONDITION_NONE
+        spec.task.restart.condition = api.RESTART_CONDITION_NONE
         cluster.create(spec)
     assert swarmctl("compose", "up", "-d").code == 0
     (job, _) = cluster.tasks.values()
-    job.status.state, job.desired_state = TASK_STATE_COMPLETE, TASK_STATE_SHUTDOWN
+    job.status.state, job.desired_state = api.TASK_STATE_COMPLETE, api.TASK_STATE_SHUTDOWN
     assert swarmctl("compose", "up", "-d").code == 0
     assert asked == [{"shop_job": 0, "shop_web": 0}, {"shop_job": 1, "shop_web": 0}]
 
@@ -387,7 +379,7 @@ def test_up_sends_a_login_where_it_is_asked_to(
 
     def answer(_self, deployment, _context):
         asked.append(sorted(deployment.registry_auths))
-        return pb.DeployStackResponse()
+        return api.DeployStackResponse()
 
     monkeypatch.setattr(manager_class, "DeployStack", answer)
     request.getfixturevalue("manager")
@@ -466,12 +458,12 @@ def test_build_takes_what_docker_compose_takes(folder, manager, swarmctl, monkey
         (("config", "-o", "x"), "-o"),
     ],
 )
-def test_flags_that_only_docker_compose_has_are_not_supported_yet(folder, swarmctl, words, flag):
+def test_unsupported_compose_flags_are_reported(folder, swarmctl, words, flag):
     done = swarmctl("compose", *words)
     assert (done.code, done.err) == (125, f"{flag} is not supported yet\n")
 
 
 def test_logs_without_colours_and_prefixes(shop, swarmctl):
-    shop.log_answers = [pb.ServiceLogsResponse(lines=[LogLine(task_id="a", data=b"hello")])]
+    shop.log_answers = [api.ServiceLogsResponse(lines=[api.LogLine(task_id="a", data=b"hello")])]
     done = swarmctl("compose", "logs", "--no-color", "--no-log-prefix", "web")
     assert (done.out, done.err) == ("hello\n", "")

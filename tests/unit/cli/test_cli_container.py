@@ -7,30 +7,14 @@ from pathlib import Path
 
 import pytest
 
-from swarm.api.v1.control_pb2 import ServiceLogsResponse, TaskView, WatchEvent, WatchResponse
-from swarm.api.v1.logs_pb2 import LogLine
-from swarm.api.v1.service_pb2 import (
-    MOUNT_TYPE_BIND,
-    MOUNT_TYPE_VOLUME,
-    RESTART_CONDITION_NONE,
-    RESTART_CONDITION_ON_FAILURE,
-    ServiceSpec,
-)
-from swarm.api.v1.task_pb2 import (
-    TASK_STATE_FAILED,
-    TASK_STATE_PENDING,
-    TASK_STATE_READY,
-    TASK_STATE_RUNNING,
-    TASK_STATE_STARTING,
-)
-from swarm.api.v1.types_pb2 import Annotations
+from swarm import api
 from swarm.cli.client.client import Client
 from swarm.cli.client.endpoints import parse_endpoints
-from swarm.cli.container.list import RUN_LABEL, _say_what_it_waits_for, _status
+from swarm.cli.container.list import RUN_LABEL, _print_pending_reason, _status_text
 from swarm.cli.container.run import _mount, _spec
-from swarm.cli.container.stop import _Running
+from swarm.cli.container.stop import _RunningTasks
 from swarm.cli.framework.errors import CliError
-from swarm.cli.output.names import natural
+from swarm.cli.output.names import natural_key
 from swarm.cli.service.mount_flag import parse_mount, parse_tmpfs
 from swarm.cli.service.port_flag import parse_publish
 from swarm.cli.service.values import parse_host, parse_ulimit
@@ -57,7 +41,7 @@ def test_one_task_that_is_not_restarted() -> None:
     assert spec.annotations.name == "one"
     assert RUN_LABEL in spec.annotations.labels
     assert spec.replicated.replicas == 1
-    assert spec.task.restart.condition == RESTART_CONDITION_NONE
+    assert spec.task.restart.condition == api.RESTART_CONDITION_NONE
     assert (list(container.command), list(container.args)) == (["sh"], ["-c", "true"])
     assert list(container.env) == ["A=2"]
     assert spec.endpoint.ports[0].published_port == 8080
@@ -84,10 +68,10 @@ def test_one_task_that_is_not_restarted() -> None:
 def test_volumes_as_docker_run_takes_them() -> None:
     bind = _mount("/etc:/host:ro")
     assert (bind.type, bind.source, bind.target, bind.read_only) == (
-        MOUNT_TYPE_BIND, "/etc", "/host", True,
+        api.MOUNT_TYPE_BIND, "/etc", "/host", True,
     )  # fmt: skip
     assert _mount("./a/../b:/b").source == str(Path.cwd() / "b")
-    assert (_mount("data:/data").type, _mount("/data").source) == (MOUNT_TYPE_VOLUME, "")
+    assert (_mount("data:/data").type, _mount("/data").source) == (api.MOUNT_TYPE_VOLUME, "")
     cached = _mount("/a:/b:cached,ro,rslave")
     assert (cached.read_only, cached.bind_propagation) == (True, "rslave")
     assert _mount("data:/data:nocopy").volume_no_copy
@@ -97,34 +81,36 @@ def test_volumes_as_docker_run_takes_them() -> None:
 
 
 def test_stop_waits_for_the_last_task_that_runs() -> None:
-    def event(task_id: str, state: int, *, deleted: bool = False) -> WatchEvent:
-        made = WatchEvent(deleted=deleted)
+    def event(task_id: str, state: int, *, deleted: bool = False) -> api.WatchEvent:
+        made = api.WatchEvent(deleted=deleted)
         made.object.task.id, made.object.task.status.state = task_id, state
         return made
 
-    seen = _Running()
-    a, b = event("a", TASK_STATE_RUNNING), event("b", TASK_STATE_RUNNING)
-    assert not seen.is_none(WatchResponse(events=[event("b", TASK_STATE_FAILED)]))
-    assert not seen.is_none(WatchResponse(events=[a, b], current=True))
-    assert not seen.is_none(WatchResponse(events=[event("a", TASK_STATE_FAILED)]))
-    assert seen.is_none(WatchResponse(events=[event("b", TASK_STATE_RUNNING, deleted=True)]))
-    seen.begin_anew()
-    assert not seen.is_none(WatchResponse())
-    assert seen.is_none(WatchResponse(current=True))
+    seen = _RunningTasks()
+    a, b = event("a", api.TASK_STATE_RUNNING), event("b", api.TASK_STATE_RUNNING)
+    assert not seen.all_ended(api.WatchResponse(events=[event("b", api.TASK_STATE_FAILED)]))
+    assert not seen.all_ended(api.WatchResponse(events=[a, b], current=True))
+    assert not seen.all_ended(api.WatchResponse(events=[event("a", api.TASK_STATE_FAILED)]))
+    assert seen.all_ended(
+        api.WatchResponse(events=[event("b", api.TASK_STATE_RUNNING, deleted=True)])
+    )
+    seen.reset()
+    assert not seen.all_ended(api.WatchResponse())
+    assert seen.all_ended(api.WatchResponse(current=True))
 
 
 def test_status_is_dockers() -> None:
-    view = TaskView()
-    view.task.status.state = TASK_STATE_RUNNING
-    assert _status(view, "running").startswith("Up ")
-    view.task.status.state = TASK_STATE_FAILED
+    view = api.TaskView()
+    view.task.status.state = api.TASK_STATE_RUNNING
+    assert _status_text(view, "running").startswith("Up ")
+    view.task.status.state = api.TASK_STATE_FAILED
     view.task.status.container.exit_code = 3
-    assert _status(view, "exited").startswith("Exited (3) ")
+    assert _status_text(view, "exited").startswith("Exited (3) ")
 
 
 def test_run_ends_when_nobody_reads_its_output(manager, cluster) -> None:
-    line = LogLine(task_id="a", timestamp_ns=1, data=b"hello")
-    cluster.log_answers = [ServiceLogsResponse(lines=[line])]
+    line = api.LogLine(task_id="a", timestamp_ns=1, data=b"hello")
+    cluster.log_answers = [api.ServiceLogsResponse(lines=[line])]
     with subprocess.Popen(
         [sys.executable, "-m", "swarm.cli", "run", "busybox"],
         stdout=subprocess.PIPE,
@@ -142,14 +128,14 @@ def test_run_ends_when_nobody_reads_its_output(manager, cluster) -> None:
     assert spec.replicated.replicas == 1, "the container goes on"
 
 
-def test_names_are_sorted_by_their_numbers_whatever_else_they_have() -> None:
-    assert sorted(["web²", "web10", "web2²", "web2"], key=natural) == [
+def test_names_with_numbers_sort_naturally() -> None:
+    assert sorted(["web²", "web10", "web2²", "web2"], key=natural_key) == [
         "web2", "web2²", "web10", "web²",
     ]  # fmt: skip
 
 
 def test_ps_shows_a_command_of_many_lines_in_one(manager, cluster, swarmctl) -> None:
-    spec = ServiceSpec(annotations=Annotations(name="one", labels={RUN_LABEL: "true"}))
+    spec = api.ServiceSpec(annotations=api.Annotations(name="one", labels={RUN_LABEL: "true"}))
     spec.task.container.args.extend(["sh", "-c", "date\nsleep 1000"])
     spec.replicated.replicas = 1
     cluster.create(spec)
@@ -178,12 +164,12 @@ def test_ps_shows_a_command_of_many_lines_in_one(manager, cluster, swarmctl) -> 
 )
 def test_ps_shows_what_its_filters_say(manager, cluster, swarmctl, words, names) -> None:
     for name, image, tier in (("job", "busybox", "back"), ("web", "nginx", "front")):
-        spec = ServiceSpec(annotations=Annotations(name=name, labels={RUN_LABEL: "true"}))
+        spec = api.ServiceSpec(annotations=api.Annotations(name=name, labels={RUN_LABEL: "true"}))
         spec.task.container.image = image
         spec.task.container.labels["tier"] = tier
         spec.replicated.replicas = 1
         cluster.settle(cluster.create(spec).id)
-    next(iter(cluster.tasks.values())).status.state = TASK_STATE_FAILED
+    next(iter(cluster.tasks.values())).status.state = api.TASK_STATE_FAILED
     shown = swarmctl("ps", "--format", "{{.Names}}", *words)
     assert (shown.out.split(), shown.err) == (names, "")
 
@@ -192,14 +178,14 @@ def test_prune_removes_what_is_stopped(manager, cluster, swarmctl) -> None:
     made = {}
     for name in ("failed", "keeper", "up", "new", "service"):
         labels = {RUN_LABEL: "true"} if name != "service" else {}
-        spec = ServiceSpec(annotations=Annotations(name=name, labels=labels))
+        spec = api.ServiceSpec(annotations=api.Annotations(name=name, labels=labels))
         spec.task.container.labels["is"] = name
         spec.replicated.replicas = 1
         made[name] = cluster.create(spec).id
         cluster.settle(made[name])
     for task in [*cluster.tasks.values()]:
         if task.service_id in (made["failed"], made["keeper"], made["service"]):
-            task.status.state = TASK_STATE_FAILED
+            task.status.state = api.TASK_STATE_FAILED
         elif task.service_id == made["new"]:
             del cluster.tasks[task.id]
     assert swarmctl("container", "prune", "-f", "--filter", "until=1h").out == ""
@@ -211,7 +197,7 @@ def test_prune_removes_what_is_stopped(manager, cluster, swarmctl) -> None:
 def test_ps_has_dockers_fields(manager, cluster, swarmctl) -> None:
     cluster.place = lambda *_: None
     for name, replicas in (("made", 1), ("over", 0)):
-        spec = ServiceSpec(annotations=Annotations(name=name, labels={RUN_LABEL: "true"}))
+        spec = api.ServiceSpec(annotations=api.Annotations(name=name, labels={RUN_LABEL: "true"}))
         spec.task.container.labels.update({"b": "2", "a": "1"})
         spec.replicated.replicas = replicas
         cluster.create(spec)
@@ -229,10 +215,10 @@ def test_ps_with_a_filter_that_is_wrong(manager, swarmctl) -> None:
     assert "invalid filter 'volume'" in swarmctl("ps", "-f", "volume=x").err
 
 
-def test_stop_goes_on_after_one_that_is_not_there_and_when_others_change_it(
+def test_stop_survives_missing_container_and_conflict(
     manager, cluster, swarmctl, monkeypatch
 ) -> None:
-    spec = ServiceSpec(annotations=Annotations(name="one", labels={RUN_LABEL: "true"}))
+    spec = api.ServiceSpec(annotations=api.Annotations(name="one", labels={RUN_LABEL: "true"}))
     spec.replicated.replicas = 1
     service = cluster.create(spec)
     answer, asked = type(manager).GetService, []
@@ -288,7 +274,7 @@ def test_rm_takes_the_flag_for_volumes(manager, cluster, swarmctl) -> None:
 
 def test_rm_by_force_takes_it_well_that_there_is_none(manager, cluster, swarmctl) -> None:
     assert swarmctl("run", "-d", "--name", "one", "demo:1").code == 0
-    cluster.create(ServiceSpec(annotations=Annotations(name="web")))
+    cluster.create(api.ServiceSpec(annotations=api.Annotations(name="web")))
     done = swarmctl("rm", "-f", "nosuch", "one")
     assert (done.code, done.out, done.err) == (0, "one\n", "Error: no such container: nosuch\n")
     assert swarmctl("rm", "nosuch").code == 1
@@ -299,10 +285,10 @@ def test_a_container_that_is_restarted(manager, cluster, swarmctl) -> None:
     assert swarmctl("run", "-d", "--restart", "on-failure:3", "--name", "one", "demo:1").code == 0
     (spec,) = cluster.specs.values()
     assert (spec.task.restart.condition, spec.task.restart.max_attempts) == (
-        RESTART_CONDITION_ON_FAILURE, 3,
+        api.RESTART_CONDITION_ON_FAILURE, 3,
     )  # fmt: skip
     (task,) = cluster.tasks.values()
-    task.desired_state = task.status.state = TASK_STATE_READY
+    task.desired_state = task.status.state = api.TASK_STATE_READY
     assert swarmctl("ps", "--format", "{{.State}} {{.Status}}").out.startswith(
         "restarting Restarting "
     )
@@ -318,7 +304,7 @@ def test_a_container_whose_health_is_not_known_yet_is_up(manager, cluster, swarm
     (task,) = cluster.tasks.values()
     health = ("inspect", "--type", "container", "-f", "{{.State.Status}} {{.State.Health.Status}}")
     assert swarmctl(*health, "one").out == "running healthy\n"
-    task.status.state = TASK_STATE_STARTING
+    task.status.state = api.TASK_STATE_STARTING
     shown = swarmctl("ps", "--format", "{{.State}} {{.Status}}").out
     assert (shown.startswith("running Up "), shown.endswith(" (health: starting)\n")) == (
         True,
@@ -337,21 +323,21 @@ def test_a_container_has_one_id_all_its_life(manager, swarmctl) -> None:
 @pytest.fixture
 def writes_and_ends(manager_class, cluster, monkeypatch) -> None:
     """Every container does: its second line comes late."""
-    lines = [LogLine(task_id="t", timestamp_ns=at, data=b"%d" % at) for at in (1, 2)]
+    lines = [api.LogLine(task_id="t", timestamp_ns=at, data=b"%d" % at) for at in (1, 2)]
 
     def service_logs(_self, request, _context):
-        yield ServiceLogsResponse(lines=lines[:1])
+        yield api.ServiceLogsResponse(lines=lines[:1])
         if request.options.follow:
             threading.Event().wait(1)  # a manager never ends it
         else:
-            yield ServiceLogsResponse(lines=lines[1:])
+            yield api.ServiceLogsResponse(lines=lines[1:])
 
     def watch(_self, _request, _context):
-        for state in (TASK_STATE_RUNNING, TASK_STATE_FAILED):
-            event = WatchEvent()
+        for state in (api.TASK_STATE_RUNNING, api.TASK_STATE_FAILED):
+            event = api.WatchEvent()
             event.object.task.id = next(iter(cluster.tasks))
             event.object.task.status.state = state
-            yield WatchResponse(events=[event], current=True)
+            yield api.WatchResponse(events=[event], current=True)
 
     monkeypatch.setattr(manager_class, "ServiceLogs", service_logs)
     monkeypatch.setattr(manager_class, "Watch", watch)
@@ -360,8 +346,8 @@ def writes_and_ends(manager_class, cluster, monkeypatch) -> None:
 def test_run_says_what_it_waits_for(manager, cluster, capfd, swarmctl) -> None:
     assert swarmctl("run", "-d", "--name", "one", "demo:1").code == 0
     (task,) = cluster.tasks.values()
-    task.status.state, task.status.err = TASK_STATE_PENDING, "no suitable node"
-    _say_what_it_waits_for(Client(parse_endpoints([manager.host])), task.service_id)
+    task.status.state, task.status.err = api.TASK_STATE_PENDING, "no suitable node"
+    _print_pending_reason(Client(parse_endpoints([manager.host])), task.service_id)
     assert capfd.readouterr().err == "swarmctl: waiting for a node: no suitable node\n"
 
 
@@ -371,8 +357,8 @@ def test_run_shows_what_is_written_last(writes_and_ends, manager, swarmctl) -> N
 
 def test_logs_follow_a_container_until_it_is_stopped(manager, cluster, swarmctl) -> None:
     assert swarmctl("run", "-d", "--name", "one", "demo:1").code == 0
-    lines = [LogLine(task_id="t", timestamp_ns=at, data=b"%d" % at) for at in (1, 2)]
-    cluster.log_answers = [ServiceLogsResponse(lines=lines)]
+    lines = [api.LogLine(task_id="t", timestamp_ns=at, data=b"%d" % at) for at in (1, 2)]
+    cluster.log_answers = [api.ServiceLogsResponse(lines=lines)]
     assert swarmctl("logs", "-ft", "one").out == (
         "1970-01-01T00:00:00.000000001Z 1\n1970-01-01T00:00:00.000000002Z 2\n"
     )

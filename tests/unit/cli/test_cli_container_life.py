@@ -4,8 +4,7 @@ import time
 
 import pytest
 
-from swarm.api.v1.control_pb2 import WatchEvent, WatchResponse
-from swarm.api.v1.task_pb2 import TASK_STATE_COMPLETE, TASK_STATE_FAILED, TASK_STATE_RUNNING, Task
+from swarm import api
 
 
 @pytest.fixture
@@ -13,12 +12,12 @@ def watched(manager_class, cluster, monkeypatch) -> None:
     """A watch shows the tasks, and one that has just begun to run."""
 
     def watch(_self, _request, _context):
-        started = Task(id="new", meta={"created_at_ns": time.time_ns()})
-        started.status.state = TASK_STATE_RUNNING
+        started = api.Task(id="new", meta={"created_at_ns": time.time_ns()})
+        started.status.state = api.TASK_STATE_RUNNING
         for task in (*cluster.tasks.values(), started):
-            event = WatchEvent()
+            event = api.WatchEvent()
             event.object.task.CopyFrom(task)
-            yield WatchResponse(events=[event], current=True)
+            yield api.WatchResponse(events=[event], current=True)
 
     monkeypatch.setattr(manager_class, "Watch", watch)
 
@@ -43,10 +42,10 @@ def test_start_and_restart(one, cluster, swarmctl) -> None:
 
 def test_wait_prints_the_exit_code(one, cluster, swarmctl) -> None:
     (task,) = cluster.tasks.values()
-    task.status.state, task.status.container.exit_code = TASK_STATE_FAILED, 4
+    task.status.state, task.status.container.exit_code = api.TASK_STATE_FAILED, 4
     done = swarmctl("wait", "nosuch", "one")
     assert (done.code, done.out, done.err) == (1, "4\n", "Error: no such container: nosuch\n")
-    task.status.state, task.status.container.exit_code = TASK_STATE_COMPLETE, 0
+    task.status.state, task.status.container.exit_code = api.TASK_STATE_COMPLETE, 0
     assert swarmctl("wait", "one").out == "0\n"
     cluster.tasks.clear()
     next(iter(cluster.specs.values())).replicated.replicas = 0

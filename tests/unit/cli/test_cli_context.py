@@ -5,8 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from swarm.api.v1.service_pb2 import ServiceSpec
-from swarm.api.v1.types_pb2 import Annotations
+from swarm import api
 from swarm.cli.framework.session import Session
 
 
@@ -16,7 +15,7 @@ def home(tmp_path: Path, manager, cluster, monkeypatch: pytest.MonkeyPatch) -> P
     monkeypatch.setenv("HOME", str(tmp_path))
     monkeypatch.delenv("SWARM_HOST")
     monkeypatch.delenv("SWARM_CERT_PATH", raising=False)
-    cluster.create(ServiceSpec(annotations=Annotations(name="web")))
+    cluster.create(api.ServiceSpec(annotations=api.Annotations(name="web")))
     return tmp_path
 
 
@@ -75,7 +74,7 @@ def test_a_context_keeps_its_certificate(home, swarmctl) -> None:
         (home / name).write_text(name)
     files = ",".join(f"{name}={home / name}" for name in names)
     assert swarmctl("context", "create", "eu", "--docker", f"host=a,{files}").code == 0
-    hosts, found = Session(context="eu")._managers()
+    hosts, found = Session(context="eu")._resolve_hosts()
     assert hosts == ("a",)
     assert [Path(found[f"{name}.pem"]).read_text() for name in names] == [*names]
     assert Path(found["key.pem"]).stat().st_mode & 0o777 == 0o600

@@ -4,19 +4,19 @@ import json
 
 import pytest
 
-from swarm.api.v1 import control_pb2 as pb
+from swarm import api
 
 
-def event(kind: str, action: str, key: str, **attributes: str) -> pb.ClusterEvent:
+def event(kind: str, action: str, key: str, **attributes: str) -> api.ClusterEvent:
     at_ns = 1_700_000_000_000_000_005
-    return pb.ClusterEvent(kind=kind, action=action, id=key, at_ns=at_ns, attributes=attributes)
+    return api.ClusterEvent(kind=kind, action=action, id=key, at_ns=at_ns, attributes=attributes)
 
 
 @pytest.fixture
 def told(cluster):
     cluster.event_answers = [
-        pb.EventsResponse(missed=True),
-        pb.EventsResponse(
+        api.EventsResponse(missed=True),
+        api.EventsResponse(
             events=[
                 event(
                     "service",
@@ -29,7 +29,7 @@ def told(cluster):
                 event("node", "update", "w1", name="beta", **{"state.new": "down"}),
             ]
         ),
-        pb.EventsResponse(revision=9),
+        api.EventsResponse(revision=9),
     ]
 
 

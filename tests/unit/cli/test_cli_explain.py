@@ -2,56 +2,49 @@
 
 import time
 
-from swarm.api.v1 import control_pb2 as pb
-from swarm.api.v1.logs_pb2 import LogLine
-from swarm.api.v1.node_pb2 import NODE_STATE_READY, Node, NodeStatus
-from swarm.api.v1.task_pb2 import (
-    TASK_STATE_FAILED,
-    TASK_STATE_RUNNING,
-    ContainerStatus,
-    Task,
-    TaskStatus,
-)
+from swarm import api
 
 NS = 1_000_000_000
 
 
 def test_service(manager, cluster, swarmctl) -> None:
     now_ns = time.time_ns()
-    failed = TaskStatus(
-        state=TASK_STATE_FAILED,
+    failed = api.TaskStatus(
+        state=api.TASK_STATE_FAILED,
         timestamp_ns=now_ns - 5 * NS,
         err="task: non-zero exit (3)",
-        container=ContainerStatus(exit_code=3),
+        container=api.ContainerStatus(exit_code=3),
     )
-    running = Task(service_name="web", slot=1, status=TaskStatus(state=TASK_STATE_RUNNING))
-    cluster.explanation = pb.ExplainResponse(
+    running = api.Task(
+        service_name="web", slot=1, status=api.TaskStatus(state=api.TASK_STATE_RUNNING)
+    )
+    cluster.explanation = api.ExplainResponse(
         index=9,
         name="web",
         running=1,
         wanted=3,
         waiting=[
-            pb.WaitingTasks(
+            api.WaitingTasks(
                 service_name="web",
                 tasks=1,
                 slots=[3],
-                refusals=[pb.NodeRefusal(hostname="beta", reason="needs 2 CPUs, 0.5 free")],
+                refusals=[api.NodeRefusal(hostname="beta", reason="needs 2 CPUs, 0.5 free")],
                 advice="update with --update-order stop-first",
             )
         ],
         failing=[
-            pb.FailingSlot(
+            api.FailingSlot(
                 service_name="web",
                 slot=2,
-                attempts=[pb.TaskAttempt(task_id="t1", hostname="beta", status=failed)],
+                attempts=[api.TaskAttempt(task_id="t1", hostname="beta", status=failed)],
                 next_attempt_at_ns=now_ns + 3600 * NS,
             )
         ],
         placed=[
-            pb.PlacedTask(task=running, hostname="alpha", reason="No other node could run it.")
+            api.PlacedTask(task=running, hostname="alpha", reason="No other node could run it.")
         ],
     )
-    cluster.log_answers = [pb.ServiceLogsResponse(lines=[LogLine(data=b"no database")])]
+    cluster.log_answers = [api.ServiceLogsResponse(lines=[api.LogLine(data=b"no database")])]
     shown = swarmctl("explain", "service", "web")
     assert (shown.code, shown.err) == (0, "")
     assert shown.out == (
@@ -77,7 +70,7 @@ def test_service(manager, cluster, swarmctl) -> None:
 
 def test_a_service_that_is_held(manager, cluster, swarmctl) -> None:
     waits_for = ["db to be healthy", "migrate to complete"]
-    cluster.explanation = pb.ExplainResponse(index=9, name="web", waits_for=waits_for)
+    cluster.explanation = api.ExplainResponse(index=9, name="web", waits_for=waits_for)
     assert swarmctl("explain", "service", "web").out == (
         "service web: 0 of 0 tasks run\n"
         "\n"
@@ -87,26 +80,26 @@ def test_a_service_that_is_held(manager, cluster, swarmctl) -> None:
 
 
 def test_node(manager, cluster, swarmctl) -> None:
-    cluster.explanation = pb.ExplainResponse(
+    cluster.explanation = api.ExplainResponse(
         name="beta",
         running=1,
         wanted=2,
-        node=pb.NodeUse(
-            node=Node(status=NodeStatus(state=NODE_STATE_READY)),
+        node=api.NodeUse(
+            node=api.Node(status=api.NodeStatus(state=api.NODE_STATE_READY)),
             resources=[
-                pb.ResourceUse(kind="CPUs", total=4 * NS, reserved=NS // 2),
-                pb.ResourceUse(kind="memory", total=8 << 30, reserved=2 << 30),
-                pb.ResourceUse(kind="gpu", total=2, reserved=2),
+                api.ResourceUse(kind="CPUs", total=4 * NS, reserved=NS // 2),
+                api.ResourceUse(kind="memory", total=8 << 30, reserved=2 << 30),
+                api.ResourceUse(kind="gpu", total=2, reserved=2),
             ],
             refusal="is paused",
         ),
         placed=[
-            pb.PlacedTask(task=Task(service_name="web", slot=1), reason="reserves 0.5 CPUs"),
-            pb.PlacedTask(task=Task(service_name="agent"), reason="reserves nothing"),
+            api.PlacedTask(task=api.Task(service_name="web", slot=1), reason="reserves 0.5 CPUs"),
+            api.PlacedTask(task=api.Task(service_name="agent"), reason="reserves nothing"),
         ],
         waiting=[
-            pb.WaitingTasks(
-                service_name="db", tasks=2, refusals=[pb.NodeRefusal(reason="is paused")]
+            api.WaitingTasks(
+                service_name="db", tasks=2, refusals=[api.NodeRefusal(reason="is paused")]
             )
         ],
     )

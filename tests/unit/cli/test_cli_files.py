@@ -2,9 +2,7 @@
 
 import pytest
 
-from swarm.api.v1.config_pb2 import Config
-from swarm.api.v1.secret_pb2 import Secret
-from swarm.api.v1.types_pb2 import Meta
+from swarm import api
 from swarm.cli.output.pretty import config_text, secret_text
 from swarm.cli.service.file_flag import parse_config, parse_secret
 from swarm.gotemplate import Template
@@ -16,7 +14,7 @@ from swarm.model.docker.file import (
     secret_reference_to_json,
     secret_to_json,
 )
-from swarm.model.docker.typed import typed
+from swarm.model.docker.typed import with_go_types
 
 
 def test_short_form() -> None:
@@ -66,8 +64,8 @@ def test_references_as_docker_writes_them() -> None:
 
 
 def test_objects_as_docker_shows_them() -> None:
-    meta = Meta(version=7, created_at_ns=10**18, updated_at_ns=10**18)
-    secret = Secret(id="id1", meta=meta)
+    meta = api.Meta(version=7, created_at_ns=10**18, updated_at_ns=10**18)
+    secret = api.Secret(id="id1", meta=meta)
     secret.spec.annotations.name = "key"
     secret.spec.annotations.labels["a"] = "b"
     secret.spec.data, secret.spec.template_driver = b"hidden", "golang"
@@ -88,7 +86,7 @@ def test_objects_as_docker_shows_them() -> None:
         "Created at:        2001-09-09 01:46:40 +0000 utc",
         "Updated at:        2001-09-09 01:46:40 +0000 utc",
     ]
-    config = Config(id="id2", meta=meta)
+    config = api.Config(id="id2", meta=meta)
     config.spec.annotations.name, config.spec.data = "conf", b"text"
     shown = config_to_json(config)
     assert shown["Spec"] == {"Name": "conf", "Labels": {}, "Data": "dGV4dA=="}
@@ -106,5 +104,5 @@ def test_objects_as_docker_shows_them() -> None:
     ],
 )
 def test_a_configs_content_in_a_template(form: str, shown: str) -> None:
-    config = Config(spec={"data": "hé\n".encode()})
-    assert Template.parse(form).render(typed(config_to_json(config))) == shown
+    config = api.Config(spec={"data": "hé\n".encode()})
+    assert Template.parse(form).render(with_go_types(config_to_json(config))) == shown

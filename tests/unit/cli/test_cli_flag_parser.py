@@ -62,7 +62,7 @@ def test_flags_among_arguments() -> None:
     assert parse("a - b").arguments == ["a", "-", "b"]
 
 
-def test_not_interspersed_leaves_everything_from_the_first_argument() -> None:
+def test_not_interspersed_stops_at_first_argument() -> None:
     parsed = parse("--name web image sh -c --name x -- y", interspersed=False)
     assert parsed.arguments == ["image", "sh", "-c", "--name", "x", "--", "y"]
     assert len(parsed.flags) == 1

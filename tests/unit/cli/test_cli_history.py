@@ -5,16 +5,15 @@ import time
 
 import pytest
 
-from swarm.api.v1.service_pb2 import ServiceRevision, ServiceSpec
-from swarm.api.v1.types_pb2 import Annotations, Meta
-from swarm.cli.output.specdiff import differences
+from swarm import api
+from swarm.cli.output.specdiff import diff_specs
 from swarm.model.docker.service import service_spec_to_json
 
 NS = 1_000_000_000
 
 
-def spec(image: str = "nginx:1", replicas: int = 1, *env: str) -> ServiceSpec:
-    made = ServiceSpec(annotations=Annotations(name="web"))
+def spec(image: str = "nginx:1", replicas: int = 1, *env: str) -> api.ServiceSpec:
+    made = api.ServiceSpec(annotations=api.Annotations(name="web"))
     made.task.container.image = image
     made.task.container.env.extend(env)
     made.replicated.replicas = replicas
@@ -27,11 +26,11 @@ def web(cluster):
     service.revision = 3
     specs = [("uid 0", spec()), ("ann", spec("nginx:2", 3, "A=1")), ("reconciler", spec())]
     cluster.history[service.id] = [
-        ServiceRevision(
+        api.ServiceRevision(
             revision=number,
             spec=one,
             who=who,
-            meta=Meta(created_at_ns=time.time_ns() - (5 - number) * 60 * NS),
+            meta=api.Meta(created_at_ns=time.time_ns() - (5 - number) * 60 * NS),
         )
         for number, (who, one) in enumerate(specs, start=1)
     ]
@@ -78,9 +77,9 @@ def test_what_differs_is_in_the_apis_words() -> None:
     new.task.resources.reservations.nano_cpus = 2 * NS
     new.update.monitor_ns = 5 * NS
     new.update.parallelism = 1
-    texts = [str(d) for d in differences(service_spec_to_json(old), service_spec_to_json(new))]
+    texts = [str(d) for d in diff_specs(service_spec_to_json(old), service_spec_to_json(new))]
     assert "- ContainerSpec.Env: A=1" in texts
     assert "+ ContainerSpec.Env: C=3" in texts
     assert "~ Resources.Reservations.NanoCPUs: 0.5 -> 2" in texts
     assert "+ UpdateConfig.Monitor: 5s" in texts
-    assert differences(service_spec_to_json(old), service_spec_to_json(old)) == []
+    assert diff_specs(service_spec_to_json(old), service_spec_to_json(old)) == []

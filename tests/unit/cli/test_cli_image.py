@@ -5,8 +5,7 @@ import time
 import grpc
 import pytest
 
-from swarm.api.v1 import control_pb2 as pb
-from swarm.api.v1.image_pb2 import Image
+from swarm import api
 
 HOUR_NS = 3_600_000_000_000
 
@@ -15,15 +14,17 @@ HOUR_NS = 3_600_000_000_000
 def images(manager_class, monkeypatch):
     """Before the manager starts, which only then is asked what it can answer."""
     found = [
-        Image(config_digest="sha256:a1", names=["shop/web:1", "shop/web:latest"], created_at_ns=1),
-        Image(config_digest="sha256:b2", names=["shop/worker:1"], created_at_ns=2),
-        Image(config_digest="sha256:d4", names=["[::1]:5000/a:1"], created_at_ns=0),
-        Image(config_digest="sha256:c3", names=["nginx:latest"], created_at_ns=3),
+        api.Image(
+            config_digest="sha256:a1", names=["shop/web:1", "shop/web:latest"], created_at_ns=1
+        ),
+        api.Image(config_digest="sha256:b2", names=["shop/worker:1"], created_at_ns=2),
+        api.Image(config_digest="sha256:d4", names=["[::1]:5000/a:1"], created_at_ns=0),
+        api.Image(config_digest="sha256:c3", names=["nginx:latest"], created_at_ns=3),
     ]
     monkeypatch.setattr(
         manager_class,
         "ListImages",
-        lambda _self, _request, _context: pb.ListImagesResponse(images=found),
+        lambda _self, _request, _context: api.ListImagesResponse(images=found),
     )
 
 
@@ -63,17 +64,21 @@ def pruned(manager_class, monkeypatch):
     """The images among which managers are asked to prune, a request each."""
     now_ns = time.time_ns()
     found = [
-        Image(id="old", created_at_ns=now_ns - 48 * HOUR_NS, labels={"keep": "1", "env": "test"}),
-        Image(id="new", created_at_ns=now_ns - HOUR_NS, labels={"env": "prod"}),
-        Image(id="plain", created_at_ns=now_ns - HOUR_NS),
+        api.Image(
+            id="old", created_at_ns=now_ns - 48 * HOUR_NS, labels={"keep": "1", "env": "test"}
+        ),
+        api.Image(id="new", created_at_ns=now_ns - HOUR_NS, labels={"env": "prod"}),
+        api.Image(id="plain", created_at_ns=now_ns - HOUR_NS),
     ]
     asked = []
 
     def prune(_self, request, _context):
         asked.append((request.all, list(request.image_ids)))
-        return pb.PruneImagesResponse(deleted=request.image_ids, reclaimed_bytes=1000)
+        return api.PruneImagesResponse(deleted=request.image_ids, reclaimed_bytes=1000)
 
-    monkeypatch.setattr(manager_class, "ListImages", lambda *_: pb.ListImagesResponse(images=found))
+    monkeypatch.setattr(
+        manager_class, "ListImages", lambda *_: api.ListImagesResponse(images=found)
+    )
     monkeypatch.setattr(manager_class, "PruneImages", prune)
     return asked
 
@@ -127,9 +132,7 @@ def no_images(manager_class, monkeypatch):
     monkeypatch.setattr(manager_class, "RemoveImage", refuse)
 
 
-def test_the_forced_removal_of_what_is_not_there_is_said_and_no_failure(
-    no_images, manager, swarmctl
-):
+def test_forced_removal_of_missing_image_only_warns(no_images, manager, swarmctl):
     shown = swarmctl("rmi", "-f", "nosuch")
     assert (shown.code, shown.out, shown.err) == (0, "", "Error: no such image: nosuch\n")
 

@@ -5,11 +5,7 @@ import json
 import grpc
 import pytest
 
-from swarm.api.v1 import control_pb2
-from swarm.api.v1.image_pb2 import Image
-from swarm.api.v1.service_pb2 import ServiceSpec
-from swarm.api.v1.task_pb2 import TASK_STATE_FAILED
-from swarm.api.v1.types_pb2 import Annotations
+from swarm import api
 from swarm.cli.container.list import RUN_LABEL
 
 
@@ -25,10 +21,12 @@ def nothing_else(manager_class, monkeypatch):
 
 
 def test_what_docker_inspect_finds(nothing_else, manager, cluster, swarmctl) -> None:
-    cluster.create(ServiceSpec(annotations=Annotations(name="web"), replicated={"replicas": 1}))
+    cluster.create(
+        api.ServiceSpec(annotations=api.Annotations(name="web"), replicated={"replicas": 1})
+    )
     labels = {RUN_LABEL: ""}
-    one = ServiceSpec(
-        annotations=Annotations(name="one", labels=labels), replicated={"replicas": 1}
+    one = api.ServiceSpec(
+        annotations=api.Annotations(name="one", labels=labels), replicated={"replicas": 1}
     )
     cluster.create(one)
     task, container = cluster.tasks
@@ -40,7 +38,7 @@ def test_what_docker_inspect_finds(nothing_else, manager, cluster, swarmctl) -> 
 
 
 def test_only_of_one_kind(nothing_else, manager, cluster, swarmctl) -> None:
-    cluster.create(ServiceSpec(annotations=Annotations(name="alpha")))
+    cluster.create(api.ServiceSpec(annotations=api.Annotations(name="alpha")))
     assert json.loads(swarmctl("inspect", "--type=node", "alpha").out)[0]["ID"] == "m1"
     missing = swarmctl("inspect", "--type", "container", "alpha")
     assert (missing.code, missing.err) == (1, "Error: no such container: alpha\n")
@@ -53,8 +51,8 @@ def test_the_verbs_of_containers_are_under_their_noun_too(
     nothing_else, manager, cluster, swarmctl
 ) -> None:
     for name, labels in (("one", {RUN_LABEL: ""}), ("web", {})):
-        annotations = Annotations(name=name, labels=labels)
-        cluster.create(ServiceSpec(annotations=annotations, replicated={"replicas": 1}))
+        annotations = api.Annotations(name=name, labels=labels)
+        cluster.create(api.ServiceSpec(annotations=annotations, replicated={"replicas": 1}))
     for verb in ("ls", "ps", "list"):
         assert swarmctl("container", verb, "-a", "--format", "{{.Names}}").out == "one\n"
     shown = swarmctl("container", "inspect", "one", "web")
@@ -68,12 +66,12 @@ def test_the_verbs_of_containers_are_under_their_noun_too(
 def test_a_containers_state_is_where_docker_has_it(
     nothing_else, manager, cluster, swarmctl
 ) -> None:
-    annotations = Annotations(name="one", labels={RUN_LABEL: ""})
-    cluster.create(ServiceSpec(annotations=annotations, replicated={"replicas": 1}))
+    annotations = api.Annotations(name="one", labels={RUN_LABEL: ""})
+    cluster.create(api.ServiceSpec(annotations=annotations, replicated={"replicas": 1}))
     form = "{{.Name}} {{.State.Status}} {{.State.Running}} {{.State.ExitCode}}"
     assert swarmctl("inspect", "-f", form, "one").out == "/one running true 0\n"
     (task,) = cluster.tasks.values()
-    task.status.state, task.status.container.exit_code = TASK_STATE_FAILED, 3
+    task.status.state, task.status.container.exit_code = api.TASK_STATE_FAILED, 3
     assert swarmctl("inspect", "-f", form, "one").out == "/one exited false 3\n"
     cluster.tasks.clear()
     (spec,) = cluster.specs.values()
@@ -110,10 +108,10 @@ def tasks_begin_with_al(manager_class, monkeypatch):
     monkeypatch.setattr(manager_class, "GetTask", several)
 
 
-def test_a_node_is_found_though_ids_of_several_tasks_begin_with_its_name(
+def test_node_name_wins_over_ambiguous_task_prefix(
     nothing_else, tasks_begin_with_al, manager, cluster, swarmctl
 ) -> None:
-    cluster.create(ServiceSpec(annotations=Annotations(name="web")))
+    cluster.create(api.ServiceSpec(annotations=api.Annotations(name="web")))
     result = swarmctl("inspect", "alpha", "al", "web")
     assert [item["ID"] for item in json.loads(result.out)] == ["m1", next(iter(cluster.services))]
     assert (result.code, result.err.count("is ambiguous")) == (1, 1)
@@ -127,7 +125,7 @@ def one_image(nothing_else, manager_class, monkeypatch):
     def get(_self, request, context):
         if request.reference != f"sha256:{IMAGE}":
             context.abort(grpc.StatusCode.NOT_FOUND, f"image {request.reference} not found")
-        return control_pb2.GetImageResponse(image=Image(id=request.reference))
+        return api.GetImageResponse(image=api.Image(id=request.reference))
 
     monkeypatch.setattr(manager_class, "GetImage", get)
 

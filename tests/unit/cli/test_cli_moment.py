@@ -3,7 +3,7 @@
 import pytest
 
 from swarm.cli.framework.errors import CliError
-from swarm.cli.output.moment import parse_moment
+from swarm.cli.output.moment import parse_time
 
 NOW_NS = 1_700_000_000_000_000_000
 
@@ -24,9 +24,9 @@ NOW_NS = 1_700_000_000_000_000_000
     ],
 )
 def test_moments(text, at_ns):
-    assert parse_moment("since", text, NOW_NS) == at_ns
+    assert parse_time("since", text, NOW_NS) == at_ns
 
 
 def test_what_is_no_moment():
     with pytest.raises(CliError, match='invalid value for "since"'):
-        parse_moment("since", "yesterday", NOW_NS)
+        parse_time("since", "yesterday", NOW_NS)

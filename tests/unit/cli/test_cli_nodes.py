@@ -4,9 +4,7 @@ import json
 
 import pytest
 
-from swarm.api.v1 import daemon_pb2, node_pb2
-from swarm.api.v1.service_pb2 import ServiceSpec
-from swarm.api.v1.types_pb2 import Annotations
+from swarm import api
 
 _ZERO = (
     'invalid argument "0" for "--max-unavailable" flag: at least one task must be allowed to move\n'
@@ -39,7 +37,7 @@ def test_node_update(manager, cluster, swarmctl) -> None:
     result = swarmctl("node", "update", "--availability", "Drain", "--label-add", "zone=a", "beta")
     assert (result.code, result.out) == (0, "beta\n"), result
     spec = cluster.nodes["w1"].node.spec
-    assert spec.availability == node_pb2.NODE_AVAILABILITY_DRAIN
+    assert spec.availability == api.NODE_AVAILABILITY_DRAIN
     assert dict(spec.annotations.labels) == {"zone": "a"}
     gone = swarmctl("node", "update", "--label-rm", "zz", "beta")
     assert (gone.code, gone.err) == (1, "key zz doesn't exist in node's labels\n")
@@ -53,7 +51,7 @@ def test_promote_and_demote(manager, cluster, swarmctl) -> None:
         "Node alpha is already a manager.\nNode beta promoted to a manager in the swarm.\n"
     )
     assert (result.code, result.err) == (1, "Error: no such node: nosuch\n")
-    assert cluster.nodes["w1"].node.spec.role == node_pb2.NODE_ROLE_MANAGER
+    assert cluster.nodes["w1"].node.spec.role == api.NODE_ROLE_MANAGER
     assert swarmctl("node", "demote", "beta").out == "Manager beta demoted in the swarm.\n"
 
 
@@ -81,7 +79,7 @@ def test_node_inspect(manager, cluster, swarmctl) -> None:
 
 
 def test_node_ps_and_task_ls(manager, cluster, swarmctl) -> None:
-    spec = ServiceSpec(annotations=Annotations(name="web", labels={"team": "a"}))
+    spec = api.ServiceSpec(annotations=api.Annotations(name="web", labels={"team": "a"}))
     spec.replicated.replicas = 2
     cluster.create(spec)
     assert swarmctl("node", "ps", "--format", "{{.Name}}").out == "web.1\nweb.2\n"
@@ -230,12 +228,12 @@ def test_info_is_of_the_managers_machine(manager, cluster, swarmctl) -> None:
 
 
 def test_info_without_a_cluster(manager, swarmctl) -> None:
-    manager.info = daemon_pb2.InfoResponse(hostname="h", version="0.1.0", runtime="oci")
+    manager.info = api.InfoResponse(hostname="h", version="0.1.0", runtime="oci")
     assert " Swarm: inactive\n Default Runtime: oci\n" in swarmctl("info").out
 
 
 def test_info_of_a_worker_by_a_template(manager, swarmctl) -> None:
-    manager.info.role = node_pb2.NODE_ROLE_WORKER
+    manager.info.role = api.NODE_ROLE_WORKER
     template = (
         "{{.Swarm.ControlAvailable}} {{.Swarm.Managers}} {{with .Swarm.Cluster}}{{.ID}}{{end}}"
     )
@@ -265,7 +263,7 @@ def test_version_without_a_daemon(sockets, swarmctl) -> None:
 
 
 def test_a_drain_in_turn_waits_until_the_node_is_empty(manager, cluster, swarmctl) -> None:
-    spec = ServiceSpec(annotations=Annotations(name="web"))
+    spec = api.ServiceSpec(annotations=api.Annotations(name="web"))
     spec.replicated.replicas = 2
     cluster.create(spec)
     words = ("node", "update", "--availability", "drain", "--max-unavailable", "2")

@@ -7,7 +7,7 @@ from contextlib import redirect_stdout
 
 import pytest
 
-from swarm.api.v1.image_pb2 import Image
+from swarm import api
 from swarm.cli.framework.errors import CliError
 from swarm.cli.output.inspect import print_inspect
 from swarm.model.docker.image import image_to_json
@@ -145,7 +145,7 @@ def test_a_time_has_no_fields() -> None:
         inspect({"CreatedAt": "2026-03-07T21:05:09Z"}, template="{{.CreatedAt.Foo}}")
 
 
-def test_what_docker_leaves_out_where_it_is_empty_is_there_for_a_template() -> None:
+def test_template_sees_omitted_empty_fields() -> None:
     node = {"ID": "1", "Spec": {"Role": "worker"}}
     assert inspect(node, template="{{if .ManagerStatus}}m{{else}}w{{end}}") == "w\n"
     assert inspect(node, template="{{.Slot}}{{range .Ports}}p{{end}}{{.Spec.Name}}.") == "0.\n"
@@ -160,6 +160,6 @@ def test_what_docker_leaves_out_where_it_is_empty_is_there_for_a_template() -> N
 
 def test_an_images_settings_that_are_not_there_are_empty() -> None:
     config = b'{"config": {"Cmd": ["sh"], "Entrypoint": null, "Labels": null}}'
-    shown = image_to_json(Image(), config)
+    shown = image_to_json(api.Image(), config)
     template = "{{.Config.Cmd}}{{.Config.Entrypoint}}{{.Config.Labels}}{{.Config.ExposedPorts}}"
     assert inspect(shown, template=template + "{{.Config.WorkingDir}}") == "[sh][]map[]map[]\n"

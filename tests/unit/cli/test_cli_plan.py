@@ -4,15 +4,12 @@ import json
 
 import pytest
 
-from swarm.api.v1 import control_pb2 as pb
-from swarm.api.v1.node_pb2 import NODE_AVAILABILITY_DRAIN, NodeSpec
-from swarm.api.v1.service_pb2 import ServiceSpec
-from swarm.api.v1.types_pb2 import Annotations
+from swarm import api
 from swarm.manager.core.validate.service_spec import with_defaults
 
 
-def spec(replicas: int = 1) -> ServiceSpec:
-    made = ServiceSpec(annotations=Annotations(name="web"))
+def spec(replicas: int = 1) -> api.ServiceSpec:
+    made = api.ServiceSpec(annotations=api.Annotations(name="web"))
     made.task.container.image = "nginx:1"
     made.replicated.replicas = replicas
     return made
@@ -21,24 +18,24 @@ def spec(replicas: int = 1) -> ServiceSpec:
 @pytest.fixture
 def web(cluster):
     """Scaled from 1 to 4: two start, one stops, one finds no node."""
-    cluster.plan = pb.PlanResponse(
+    cluster.plan = api.PlanResponse(
         index=42,
-        objects=[pb.PlannedObject(id="x", name="web", old_service=spec(1), new_service=spec(4))],
+        objects=[api.PlannedObject(id="x", name="web", old_service=spec(1), new_service=spec(4))],
         started=[
-            pb.PlannedTask(service_name="web", slot=2, node_id="m1", hostname="alpha"),
-            pb.PlannedTask(service_name="agent", slot=0, node_id="w1", hostname="beta"),
+            api.PlannedTask(service_name="web", slot=2, node_id="m1", hostname="alpha"),
+            api.PlannedTask(service_name="agent", slot=0, node_id="w1", hostname="beta"),
         ],
-        stopped=[pb.PlannedTask(service_name="web", slot=1, node_id="w1", hostname="beta")],
+        stopped=[api.PlannedTask(service_name="web", slot=1, node_id="w1", hostname="beta")],
         tasks_started=7_001,
         tasks_stopped=1,
         waiting=[
-            pb.WaitingTasks(
+            api.WaitingTasks(
                 service_name="web",
                 tasks=9,
                 slots=[4, 5, 6, 7, 8, 9],
                 refusals=[
-                    pb.NodeRefusal(hostname="alpha", reason="needs 2 CPUs, 0.5 free"),
-                    pb.NodeRefusal(hostname="beta", reason="is drained"),
+                    api.NodeRefusal(hostname="alpha", reason="needs 2 CPUs, 0.5 free"),
+                    api.NodeRefusal(hostname="beta", reason="is drained"),
                 ],
             )
         ],
@@ -74,8 +71,8 @@ def test_a_plan_for_scripts(manager, web, swarmctl) -> None:
 
 
 def test_nothing_to_do(manager, cluster, web, swarmctl) -> None:
-    cluster.plan = pb.PlanResponse(
-        index=42, objects=[pb.PlannedObject(name="web", old_service=spec(), new_service=spec())]
+    cluster.plan = api.PlanResponse(
+        index=42, objects=[api.PlannedObject(name="web", old_service=spec(), new_service=spec())]
     )
     shown = swarmctl("service", "rollback", "--to", "1", "--plan", "web")
     assert (shown.code, shown.out) == (
@@ -88,8 +85,8 @@ def test_nothing_to_do(manager, cluster, web, swarmctl) -> None:
 def test_a_new_service_and_a_node(manager, cluster, swarmctl) -> None:
     asked_for = spec(3)
     asked_for.task.container.init = False
-    cluster.plan = pb.PlanResponse(
-        objects=[pb.PlannedObject(name="web", new_service=with_defaults(asked_for))],
+    cluster.plan = api.PlanResponse(
+        objects=[api.PlannedObject(name="web", new_service=with_defaults(asked_for))],
         tasks_started=1,
     )
     shown = swarmctl("service", "create", "--plan", "--name", "web", "nginx:1")
@@ -102,9 +99,9 @@ def test_a_new_service_and_a_node(manager, cluster, swarmctl) -> None:
         "\n"
     ), "what every service has by default is no news"
     assert not cluster.services
-    drained = NodeSpec(availability=NODE_AVAILABILITY_DRAIN)
-    cluster.plan = pb.PlanResponse(
-        objects=[pb.PlannedObject(name="beta", old_node=NodeSpec(), new_node=drained)]
+    drained = api.NodeSpec(availability=api.NODE_AVAILABILITY_DRAIN)
+    cluster.plan = api.PlanResponse(
+        objects=[api.PlannedObject(name="beta", old_node=api.NodeSpec(), new_node=drained)]
     )
     shown = swarmctl("node", "update", "--availability", "drain", "--plan", "beta")
     assert shown.code == 2

@@ -6,9 +6,9 @@ from pathlib import Path
 import pytest
 
 from swarm.cli import regular_file
-from swarm.cli.cluster.backup import _written_beside
+from swarm.cli.cluster.backup import _open_atomic
 from swarm.cli.framework.errors import CliError
-from swarm.cli.image.group import _written
+from swarm.cli.image.group import _open_output
 
 
 def test_a_file_and_a_pipe_of_the_shell(tmp_path):
@@ -40,7 +40,7 @@ def test_what_has_no_end_is_refused_at_once(tmp_path):
         regular_file.read(tmp_path)
 
 
-@pytest.mark.parametrize("written", [_written, lambda path: _written_beside(Path(path))])
+@pytest.mark.parametrize("written", [_open_output, lambda path: _open_atomic(Path(path))])
 def test_what_is_written_replaces_a_file_and_nothing_else(tmp_path, written):
     os.mkfifo(tmp_path / "pipe")
     (tmp_path / "link").symlink_to("file")

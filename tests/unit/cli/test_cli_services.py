@@ -5,11 +5,7 @@ import json
 
 import pytest
 
-from swarm.api.v1 import task_pb2
-from swarm.api.v1.control_pb2 import ServiceLogsResponse
-from swarm.api.v1.logs_pb2 import LOG_STREAM_STDERR, LogLine
-from swarm.api.v1.service_pb2 import ServiceSpec
-from swarm.api.v1.types_pb2 import Annotations
+from swarm import api
 from swarm.cli.main import main
 
 BAD_SCORE = (
@@ -27,8 +23,8 @@ BAD_MOUNT = (
 )
 
 
-def spec(name: str = "web", replicas: int = 3) -> ServiceSpec:
-    made = ServiceSpec(annotations=Annotations(name=name))
+def spec(name: str = "web", replicas: int = 3) -> api.ServiceSpec:
+    made = api.ServiceSpec(annotations=api.Annotations(name=name))
     made.task.container.image = "nginx:1@sha256:abc"
     made.replicated.replicas = replicas
     return made
@@ -209,8 +205,8 @@ def test_ps_shows_a_slots_history(manager, cluster, swarmctl) -> None:
         service,
         1,
         "w1",
-        task_pb2.TASK_STATE_FAILED,
-        task_pb2.TASK_STATE_SHUTDOWN,
+        api.TASK_STATE_FAILED,
+        api.TASK_STATE_SHUTDOWN,
         err="task: non-zero exit (3) because of something long",
     )
     cluster.add_task(service, 1, "m1")
@@ -231,7 +227,7 @@ def test_ps_filters(manager, cluster, swarmctl) -> None:
     cluster.place = lambda *_: None
     service = cluster.create(spec())
     cluster.add_task(service, 1, "m1")
-    cluster.add_task(service, 2, "w1", task_pb2.TASK_STATE_SHUTDOWN, task_pb2.TASK_STATE_SHUTDOWN)
+    cluster.add_task(service, 2, "w1", api.TASK_STATE_SHUTDOWN, api.TASK_STATE_SHUTDOWN)
 
     def names(*filters: str) -> list[str]:
         words = [word for text in filters for word in ("-f", text)]
@@ -351,7 +347,7 @@ def test_update_waits_for_tasks_of_the_new_spec(manager, cluster, swarmctl) -> N
     running = [
         task.revision
         for task in cluster.tasks.values()
-        if task.desired_state == task_pb2.TASK_STATE_RUNNING
+        if task.desired_state == api.TASK_STATE_RUNNING
     ]
     assert running == [2, 2, 2]
 
@@ -384,15 +380,15 @@ def test_rm(manager, cluster, swarmctl) -> None:
     assert not cluster.services
 
 
-def lines_of(cluster, *texts: str) -> list[LogLine]:
+def lines_of(cluster, *texts: str) -> list[api.LogLine]:
     task = next(iter(cluster.tasks.values()))
     return [
-        LogLine(
+        api.LogLine(
             task_id=task.id,
             node_id=task.node_id,
             timestamp_ns=1795472472000000000 + number,
             data=text.encode(),
-            stream=LOG_STREAM_STDERR if text.startswith("err") else 0,
+            stream=api.LOG_STREAM_STDERR if text.startswith("err") else 0,
         )
         for number, text in enumerate(texts)
     ]
@@ -401,7 +397,7 @@ def lines_of(cluster, *texts: str) -> list[LogLine]:
 def test_logs(manager, cluster, swarmctl) -> None:
     cluster.create(spec(replicas=12))
     lines = lines_of(cluster, "hello", "err one")
-    cluster.log_answers = [ServiceLogsResponse(lines=lines, warnings=["beta is silent"])]
+    cluster.log_answers = [api.ServiceLogsResponse(lines=lines, warnings=["beta is silent"])]
     result = swarmctl("service", "logs", "web")
     assert result.out == "web.1.task00000000@alpha     | hello\n"
     assert result.err == ("web.1.task00000000@alpha     | err one\nwarning: beta is silent\n")
@@ -419,7 +415,7 @@ def test_logs_of_both_streams_in_one_place_keep_their_order(
 ) -> None:
     cluster.create(spec())
     lines = lines_of(cluster, "one", "err two", "three", "err four")
-    cluster.log_answers = [ServiceLogsResponse(lines=lines)]
+    cluster.log_answers = [api.ServiceLogsResponse(lines=lines)]
     with (tmp_path / "both").open("a") as out, (tmp_path / "both").open("a") as err:
         monkeypatch.setattr("sys.stdout", out)
         monkeypatch.setattr("sys.stderr", err)
@@ -431,7 +427,7 @@ def test_pieces_of_a_long_line_are_one_line(manager, cluster, swarmctl) -> None:
     cluster.create(spec())
     lines = lines_of(cluster, "long ", "line", "next ", "err other", "end ")
     lines[0].partial = lines[2].partial = lines[4].partial = True
-    cluster.log_answers = [ServiceLogsResponse(lines=[line]) for line in lines]
+    cluster.log_answers = [api.ServiceLogsResponse(lines=[line]) for line in lines]
     assert swarmctl("service", "logs", "--raw", "web").out == "long line\nnext end "
     shown = swarmctl("service", "logs", "web").out.splitlines()
     assert [line.partition("| ")[2] for line in shown] == ["long line", "next ", "end "]
@@ -516,7 +512,7 @@ def test_inspect_shows_how_far_an_update_is(manager, cluster, swarmctl) -> None:
 def complete(cluster, service_id: str) -> None:
     """A reconciler that runs jobs: the first of three slots is complete, the second at work."""
     service = cluster.services[service_id]
-    for slot, state in ((1, task_pb2.TASK_STATE_COMPLETE), (2, task_pb2.TASK_STATE_RUNNING)):
+    for slot, state in ((1, api.TASK_STATE_COMPLETE), (2, api.TASK_STATE_RUNNING)):
         cluster.add_task(service, slot, "m1").status.state = state
 
 
@@ -554,9 +550,7 @@ def test_max_concurrent_is_for_jobs(manager, swarmctl) -> None:
     )
 
 
-def test_with_registry_auth_sends_the_login_to_the_images_registry(
-    manager, swarmctl, tmp_path, monkeypatch
-) -> None:
+def test_with_registry_auth_sends_matching_login(manager, swarmctl, tmp_path, monkeypatch) -> None:
     monkeypatch.setenv("DOCKER_CONFIG", str(tmp_path))
     pair = base64.b64encode(b"me:secret").decode()
     auths = {"registry.example:5000": {"auth": pair}, "other.example": {"auth": "!"}}

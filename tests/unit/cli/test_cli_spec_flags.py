@@ -7,7 +7,7 @@ from typing import Any
 import click
 import pytest
 
-from swarm.api.v1 import service_pb2 as pb
+from swarm import api
 from swarm.cli.output.ports import display_ports
 from swarm.cli.service.create import create
 from swarm.cli.service.mount_flag import parse_mount, parse_tmpfs
@@ -37,11 +37,11 @@ def created(*words: str) -> dict[str, Any]:
     return service_spec_to_json(create_spec(flags, flags.pop("image"), flags.pop("command")))
 
 
-def updated(spec: pb.ServiceSpec, *words: str) -> pb.ServiceSpec:
+def updated(spec: api.ServiceSpec, *words: str) -> api.ServiceSpec:
     return update_spec(spec, flags_of(update, *words, "web"))
 
 
-def changed(words: str, *more: str) -> pb.ServiceSpec:
+def changed(words: str, *more: str) -> api.ServiceSpec:
     """A spec made by `words`, then updated by `more`."""
     flags = flags_of(create, *words.split(), "demo:1")
     return updated(create_spec(flags, "demo:1", ()), *more)
@@ -106,8 +106,8 @@ def test_publish_that_is_wrong(text: str, message: str) -> None:
 
 def test_mounts() -> None:
     mount = parse_mount("type=bind,src=/a,dst=/b,readonly,bind-propagation=rslave")
-    assert mount == pb.Mount(
-        type=pb.MOUNT_TYPE_BIND,
+    assert mount == api.Mount(
+        type=api.MOUNT_TYPE_BIND,
         source="/a",
         target="/b",
         read_only=True,
@@ -118,7 +118,7 @@ def test_mounts() -> None:
     mount = parse_mount('src=v,dst=/v,"volume-label=l=1,2",volume-opt=o=1,volume-nocopy=false')
     assert dict(mount.volume_labels) == {"l": "1,2"}
     assert dict(mount.volume_options) == {"o": "1"}
-    assert mount.type == pb.MOUNT_TYPE_VOLUME
+    assert mount.type == api.MOUNT_TYPE_VOLUME
 
 
 @pytest.mark.parametrize(
@@ -148,8 +148,8 @@ def test_small_values() -> None:
     assert parse_host("x:1.2.3.4") == "1.2.3.4 x"
     assert parse_host("x:::1") == "::1 x"
     assert parse_spread("spread=node.labels.z") == "node.labels.z"
-    assert parse_ulimit("nofile=10:20") == pb.Ulimit(name="nofile", soft=10, hard=20)
-    assert parse_ulimit("core=-1") == pb.Ulimit(name="core", soft=-1, hard=-1)
+    assert parse_ulimit("nofile=10:20") == api.Ulimit(name="nofile", soft=10, hard=20)
+    assert parse_ulimit("core=-1") == api.Ulimit(name="core", soft=-1, hard=-1)
     assert merge_env(["A=1", "B=2", "A=3"]) == ["B=2", "A=3"]
 
 
@@ -315,9 +315,9 @@ def test_an_images_own_check_can_be_had_back() -> None:
     assert not changed("--no-healthcheck=false").task.container.HasField("health_check")
 
 
-def spec_with_files() -> pb.ServiceSpec:
+def spec_with_files() -> api.ServiceSpec:
     """Two secrets, `key` and `pass`, and a config `site`."""
-    spec = pb.ServiceSpec()
+    spec = api.ServiceSpec()
     container = spec.task.container
     container.secrets.add(secret_id="k1", secret_name="key").file.name = "pass"
     container.secrets.add(secret_id="k2", secret_name="pass").file.name = "pw.txt"

@@ -2,18 +2,16 @@
 
 from typing import Any
 
-from swarm.api.v1 import control_pb2 as pb
-from swarm.api.v1.service_pb2 import Service, ServiceSpec
-from swarm.api.v1.usage_pb2 import TaskUsage
+from swarm import api
 
 
 def test_the_format_that_docker_shows_first_in_its_manual(
     manager: Any, cluster: Any, swarmctl: Any
 ) -> None:
     cluster.usage_answers = [
-        pb.StatsResponse(
+        api.StatsResponse(
             tasks=[
-                TaskUsage(
+                api.TaskUsage(
                     task_id="abcdefghijklmnopqrstuvwxy",
                     node_id="m1",
                     measured_at_ns=second * 10**9,
@@ -33,10 +31,12 @@ def test_names_of_many_tasks_are_asked_for_at_once(
     manager: Any, cluster: Any, swarmctl: Any
 ) -> None:
     """One by one they take long with a manager that is far away."""
-    service = Service(id="s1", name="web")
-    cluster.specs["s1"] = ServiceSpec()
+    service = api.Service(id="s1", name="web")
+    cluster.specs["s1"] = api.ServiceSpec()
     tasks = [cluster.add_task(service, slot, "m1") for slot in range(1, 51)]
-    answer = pb.StatsResponse(tasks=[TaskUsage(task_id=task.id, node_id="m1") for task in tasks])
+    answer = api.StatsResponse(
+        tasks=[api.TaskUsage(task_id=task.id, node_id="m1") for task in tasks]
+    )
     cluster.usage_answers = [answer, answer]
     shown = swarmctl("stats", "--no-stream", "--format", "{{.Name}}").out
     assert shown.splitlines() == [f"web.{slot}" for slot in range(1, 51)]

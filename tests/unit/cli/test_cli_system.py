@@ -1,8 +1,6 @@
 """`swarmctl system`: the noun over `info`, `events`, and `prune` of all."""
 
-from swarm.api.v1 import control_pb2 as pb
-from swarm.api.v1.task_pb2 import TASK_STATE_FAILED
-from swarm.api.v1.volume_pb2 import Volume, VolumeRemoval
+from swarm import api
 
 
 def test_prune_takes_containers_and_images(
@@ -12,12 +10,12 @@ def test_prune_takes_containers_and_images(
 
     def prune(_self, request, _context):
         asked.append(request.all)
-        return pb.PruneImagesResponse(reclaimed_bytes=1000)
+        return api.PruneImagesResponse(reclaimed_bytes=1000)
 
     monkeypatch.setattr(manager_class, "PruneImages", prune)
     request.getfixturevalue("manager")
     made = swarmctl("run", "-d", "demo:1").out
-    next(iter(cluster.tasks.values())).status.state = TASK_STATE_FAILED
+    next(iter(cluster.tasks.values())).status.state = api.TASK_STATE_FAILED
     assert swarmctl("system", "prune", "-f", "--filter", "until=x").code == 1
     assert not asked
     assert cluster.services
@@ -30,17 +28,17 @@ def test_prune_takes_anonymous_volumes_if_it_is_told_to(
     manager_class, monkeypatch, request, cluster, swarmctl
 ) -> None:
     labels = {"com.docker.volume.anonymous": ""}
-    found = [Volume(name=name, dangling=True, labels=labels) for name in ("cafe", "beef")]
+    found = [api.Volume(name=name, dangling=True, labels=labels) for name in ("cafe", "beef")]
     del found[1].labels["com.docker.volume.anonymous"]
     monkeypatch.setattr(
         manager_class,
         "ListVolumes",
-        lambda *_: pb.ListVolumesResponse(volumes=found),
+        lambda *_: api.ListVolumesResponse(volumes=found),
         raising=False,
     )
-    gone = pb.RemoveVolumesResponse(removals=[VolumeRemoval(name="cafe")])
+    gone = api.RemoveVolumesResponse(removals=[api.VolumeRemoval(name="cafe")])
     monkeypatch.setattr(manager_class, "RemoveVolumes", lambda *_: gone, raising=False)
-    monkeypatch.setattr(manager_class, "PruneImages", lambda *_: pb.PruneImagesResponse())
+    monkeypatch.setattr(manager_class, "PruneImages", lambda *_: api.PruneImagesResponse())
     request.getfixturevalue("manager")
     assert "Deleted Volumes:\ncafe on" in swarmctl("system", "prune", "-f", "--volumes").out
     refused = swarmctl("system", "prune", "-f", "--volumes", "--filter", "until=1h")

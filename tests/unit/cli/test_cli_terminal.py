@@ -14,7 +14,7 @@ from swarm.cli.output import terminal
 from swarm.cli.output.terminal import DetachKeys
 
 
-def test_the_keys_are_kept_from_the_container_and_nothing_else_is() -> None:
+def test_only_detach_keys_are_filtered_from_input() -> None:
     keys = DetachKeys(terminal.DETACH_KEYS)
     assert keys.feed(b"ab\x11") == (b"ab\x11", False)
     assert keys.feed(b"\x10") == (b"", False)

@@ -3,8 +3,7 @@
 import grpc
 import pytest
 
-from swarm.api.v1 import control_pb2 as pb
-from swarm.api.v1.volume_pb2 import Volume, VolumeRemoval
+from swarm import api
 
 ANONYMOUS = {"com.docker.volume.anonymous": ""}
 
@@ -13,11 +12,11 @@ ANONYMOUS = {"com.docker.volume.anonymous": ""}
 def removed(manager_class, monkeypatch):
     """What managers are asked to remove, a request each."""
     found = [
-        Volume(name="data", hostname="beta", in_use=True, labels={"of": "web"}),
-        Volume(name="data", hostname="alpha", labels={"of": "web"}),
-        Volume(name="data10", hostname="alpha", dangling=True, labels={"of": "db", "keep": ""}),
-        Volume(name="data2", hostname="alpha", dangling=True),
-        Volume(name="cafe", hostname="alpha", dangling=True, labels=ANONYMOUS),
+        api.Volume(name="data", hostname="beta", in_use=True, labels={"of": "web"}),
+        api.Volume(name="data", hostname="alpha", labels={"of": "web"}),
+        api.Volume(name="data10", hostname="alpha", dangling=True, labels={"of": "db", "keep": ""}),
+        api.Volume(name="data2", hostname="alpha", dangling=True),
+        api.Volume(name="cafe", hostname="alpha", dangling=True, labels=ANONYMOUS),
     ]
     for volume in found:
         volume.driver, volume.node_id = "local", f"id-of-{volume.hostname}"
@@ -31,13 +30,13 @@ def removed(manager_class, monkeypatch):
             context.abort(grpc.StatusCode.FAILED_PRECONDITION, said)
         # A node that has much to delete says nothing of the last one yet.
         gone = [
-            VolumeRemoval(name=place.name, node_id=place.node_id, reclaimed_bytes=1000)
+            api.VolumeRemoval(name=place.name, node_id=place.node_id, reclaimed_bytes=1000)
             for place in request.volumes
             if place.name != "data10" or request.dangling
         ]
-        return pb.RemoveVolumesResponse(removals=gone)
+        return api.RemoveVolumesResponse(removals=gone)
 
-    answer = pb.ListVolumesResponse(volumes=found, missing_nodes=["gamma"])
+    answer = api.ListVolumesResponse(volumes=found, missing_nodes=["gamma"])
     monkeypatch.setattr(manager_class, "ListVolumes", lambda *_: answer, raising=False)
     monkeypatch.setattr(manager_class, "RemoveVolumes", remove, raising=False)
     return asked
@@ -121,9 +120,7 @@ def test_rm_that_a_node_is_not_done_with_is_no_success(removed, manager, swarmct
         (["-a"], []),  # nobody agrees
     ],
 )
-def test_prune_takes_anonymous_volumes_and_named_ones_if_it_is_told_to(
-    removed, manager, swarmctl, words, names
-):
+def test_prune_removes_named_volumes_only_with_all(removed, manager, swarmctl, words, names):
     shown = swarmctl("volume", "prune", *words)
     assert removed == ([(True, [(name, "alpha") for name in names])] if names else [])
     for name in names:

@@ -2,19 +2,18 @@
 
 import pytest
 
-from swarm.api.v1 import control_pb2 as pb
-from swarm.api.v1 import service_pb2, task_pb2
-from swarm.cli.service.wait import outlook
+from swarm import api
+from swarm.cli.service.wait import check_convergence
 
-RUNNING = task_pb2.TASK_STATE_RUNNING
-SHUTDOWN = task_pb2.TASK_STATE_SHUTDOWN
+RUNNING = api.TASK_STATE_RUNNING
+SHUTDOWN = api.TASK_STATE_SHUTDOWN
 
 
-def view(replicas: int | None = 2, revision: int = 1, pending: str = "") -> pb.ServiceView:
+def view(replicas: int | None = 2, revision: int = 1, pending: str = "") -> api.ServiceView:
     """`replicas` None: a global service."""
-    made = pb.ServiceView(
-        service=service_pb2.Service(
-            id="s", task_revision=revision, pending=service_pb2.PendingReason(message=pending)
+    made = api.ServiceView(
+        service=api.Service(
+            id="s", task_revision=revision, pending=api.PendingReason(message=pending)
         )
     )
     if replicas is None:
@@ -26,8 +25,8 @@ def view(replicas: int | None = 2, revision: int = 1, pending: str = "") -> pb.S
 
 def task(
     slot: int, state: int = RUNNING, desired: int = RUNNING, revision: int = 1, node: str = "n"
-) -> task_pb2.Task:
-    made = task_pb2.Task(
+) -> api.Task:
+    made = api.Task(
         id=f"t{slot}{state}{revision}{node}",
         slot=slot,
         node_id=node,
@@ -45,26 +44,26 @@ def task(
         (2, [task(1), task(2)], True),
         (0, [], True),
         (2, [task(1)], False),
-        (2, [task(1), task(2, task_pb2.TASK_STATE_STARTING)], False),
+        (2, [task(1), task(2, api.TASK_STATE_STARTING)], False),
         (1, [task(1), task(2)], False),
-        (1, [task(1), task(2, RUNNING, task_pb2.TASK_STATE_REMOVE)], True),
-        (1, [task(1), task(1, task_pb2.TASK_STATE_FAILED, SHUTDOWN)], True),
+        (1, [task(1), task(2, RUNNING, api.TASK_STATE_REMOVE)], True),
+        (1, [task(1), task(1, api.TASK_STATE_FAILED, SHUTDOWN)], True),
         (None, [], False),
         (None, [task(0, node="a"), task(0, node="b")], True),
-        (None, [task(0, node="a"), task(0, task_pb2.TASK_STATE_PREPARING, node="b")], False),
+        (None, [task(0, node="a"), task(0, api.TASK_STATE_PREPARING, node="b")], False),
     ],
 )
 def test_converged(replicas, tasks, converged) -> None:
-    assert outlook(view(replicas), tasks).converged is converged
+    assert check_convergence(view(replicas), tasks).converged is converged
 
 
 def test_tasks_of_the_old_spec_do_not_count() -> None:
-    seen = outlook(view(2, revision=2), [task(1), task(2, revision=2)])
+    seen = check_convergence(view(2, revision=2), [task(1), task(2, revision=2)])
     assert (seen.view.running, seen.view.total, seen.converged) == (1, 2, False)
 
 
 def test_slots_are_counted_from_one_whatever_their_numbers() -> None:
-    seen = outlook(view(3), [task(7), task(4, task_pb2.TASK_STATE_PREPARING)])
+    seen = check_convergence(view(3), [task(7), task(4, api.TASK_STATE_PREPARING)])
     assert [(slot.name, slot.state) for slot in seen.view.slots] == [
         ("1/3", "preparing"),
         ("2/3", "running"),
@@ -93,7 +92,7 @@ def test_why_it_waits_is_said_and_the_service_is_left(manager, cluster, swarmctl
 def test_a_tasks_error_is_shown(manager, cluster, swarmctl) -> None:
     def place(state, service_id) -> None:
         service = state.services[service_id]
-        state.add_task(service, 1, "m1", task_pb2.TASK_STATE_PENDING, err="no such image: x")
+        state.add_task(service, 1, "m1", api.TASK_STATE_PENDING, err="no such image: x")
 
     cluster.place = place
     result = swarmctl("service", "create", "--wait-timeout", "200ms", "x")
@@ -101,34 +100,32 @@ def test_a_tasks_error_is_shown(manager, cluster, swarmctl) -> None:
     assert "tasks are running: no such image: x." in result.err
 
 
-def test_how_the_last_attempt_failed_is_known_while_the_next_one_waits() -> None:
-    failed = [task(slot, task_pb2.TASK_STATE_REJECTED, SHUTDOWN) for slot in (1, 2)]
+def test_last_failure_is_shown_during_restart_delay() -> None:
+    failed = [task(slot, api.TASK_STATE_REJECTED, SHUTDOWN) for slot in (1, 2)]
     for at, old in enumerate(failed):
         old.status.err, old.status.timestamp_ns = f"no such image: x{old.slot}", at
-    waiting = task(1, task_pb2.TASK_STATE_ASSIGNED, task_pb2.TASK_STATE_READY)
+    waiting = task(1, api.TASK_STATE_ASSIGNED, api.TASK_STATE_READY)
     waiting.id = "t1new"
-    assert outlook(view(2), [*failed, waiting, task(2)]).failure == "no such image: x1"
-    assert outlook(view(2, revision=2), failed).failure == "", "of an older spec"
+    assert check_convergence(view(2), [*failed, waiting, task(2)]).failure == "no such image: x1"
+    assert check_convergence(view(2, revision=2), failed).failure == "", "of an older spec"
 
 
 def test_a_command_that_ends_at_once_is_said_to() -> None:
-    ended = task(1, task_pb2.TASK_STATE_COMPLETE, SHUTDOWN)
-    waiting = task(1, task_pb2.TASK_STATE_ASSIGNED, task_pb2.TASK_STATE_READY)
+    ended = task(1, api.TASK_STATE_COMPLETE, SHUTDOWN)
+    waiting = task(1, api.TASK_STATE_ASSIGNED, api.TASK_STATE_READY)
     waiting.meta.created_at_ns = 2
-    seen = outlook(view(1), [ended, waiting])
+    seen = check_convergence(view(1), [ended, waiting])
     reason = "its command ended with exit code 0, so it is restarted"
     assert (seen.failure, [slot.error for slot in seen.view.slots]) == (reason, [reason])
-    assert not outlook(view(1), [ended, task(1)]).failure
+    assert not check_convergence(view(1), [ended, task(1)]).failure
 
 
-def test_a_service_that_keeps_failing_is_given_up_with_the_reason(
-    manager, cluster, swarmctl
-) -> None:
+def test_failing_service_times_out_with_reason(manager, cluster, swarmctl) -> None:
     def place(state, service_id) -> None:
         service = state.services[service_id]
-        failed = task_pb2.TASK_STATE_FAILED
+        failed = api.TASK_STATE_FAILED
         state.add_task(service, 1, "m1", failed, SHUTDOWN, err="task: non-zero exit (1)")
-        state.add_task(service, 1, "m1", task_pb2.TASK_STATE_ASSIGNED)
+        state.add_task(service, 1, "m1", api.TASK_STATE_ASSIGNED)
 
     cluster.place = place
     result = swarmctl("service", "create", "--wait-timeout", "200ms", "x")
@@ -175,35 +172,35 @@ def test_ctrl_c_ends_the_waiting_and_says_that_the_work_goes_on(
 
 def test_what_was_to_run_once_and_did_is_waited_for_no_more() -> None:
     once = view(2)
-    once.spec.task.restart.condition = service_pb2.RESTART_CONDITION_NONE
-    done = task(1, task_pb2.TASK_STATE_COMPLETE, SHUTDOWN)
-    assert not outlook(once, [done]).converged
-    assert not outlook(once, [done, task(2, task_pb2.TASK_STATE_STARTING)]).converged
-    seen = outlook(once, [done, task(2)])
+    once.spec.task.restart.condition = api.RESTART_CONDITION_NONE
+    done = task(1, api.TASK_STATE_COMPLETE, SHUTDOWN)
+    assert not check_convergence(once, [done]).converged
+    assert not check_convergence(once, [done, task(2, api.TASK_STATE_STARTING)]).converged
+    seen = check_convergence(once, [done, task(2)])
     assert (seen.converged, seen.view.running, seen.ended) == (True, 2, "")
-    again = task(1, task_pb2.TASK_STATE_STARTING)
+    again = task(1, api.TASK_STATE_STARTING)
     again.meta.created_at_ns = 2
-    assert not outlook(once, [done, task(2), again]).converged
-    assert not outlook(view(2), [done, task(2)]).converged, "it is to run on"
+    assert not check_convergence(once, [done, task(2), again]).converged
+    assert not check_convergence(view(2), [done, task(2)]).converged, "it is to run on"
 
 
 def test_waiting_ends_where_a_task_failed_for_good() -> None:
     once = view(2)
     once.service.name = "migrate"
-    once.spec.task.restart.condition = service_pb2.RESTART_CONDITION_ON_FAILURE
+    once.spec.task.restart.condition = api.RESTART_CONDITION_ON_FAILURE
     once.spec.task.restart.max_attempts = 1
-    failed = task(1, task_pb2.TASK_STATE_FAILED, SHUTDOWN)
+    failed = task(1, api.TASK_STATE_FAILED, SHUTDOWN)
     failed.status.err = "task: non-zero exit (1)"
-    assert outlook(once, [failed, task(2)]).ended == "", "there is another attempt"
+    assert check_convergence(once, [failed, task(2)]).ended == "", "there is another attempt"
     failed.restarts_at_ns.append(1)
-    starting = task(2, task_pb2.TASK_STATE_STARTING)
-    assert outlook(once, [failed, starting]).ended == "", "the others are waited for"
-    seen = outlook(once, [failed, task(2)])
+    starting = task(2, api.TASK_STATE_STARTING)
+    assert check_convergence(once, [failed, starting]).ended == "", "the others are waited for"
+    seen = check_convergence(once, [failed, task(2)])
     assert not seen.converged
     assert "a task ended and won't be restarted" in seen.ended
 
 
-def updating(state: int, message: str = "why", **config: int) -> pb.ServiceView:
+def updating(state: int, message: str = "why", **config: int) -> api.ServiceView:
     made = view(1, revision=2)
     made.service.update.state = state  # type: ignore[assignment]
     made.service.name = "web"
@@ -214,57 +211,59 @@ def updating(state: int, message: str = "why", **config: int) -> pb.ServiceView:
 
 
 def test_an_update_that_is_watched_has_not_converged() -> None:
-    seen = outlook(updating(service_pb2.UPDATE_STATE_UPDATING), [task(1, revision=2)])
+    seen = check_convergence(updating(api.UPDATE_STATE_UPDATING), [task(1, revision=2)])
     assert (seen.converged, seen.view.verify_seconds, seen.ended) == (False, 5, "")
-    seen = outlook(updating(service_pb2.UPDATE_STATE_COMPLETED), [task(1, revision=2)])
+    seen = check_convergence(updating(api.UPDATE_STATE_COMPLETED), [task(1, revision=2)])
     assert (seen.converged, seen.view.verify_seconds, seen.ended) == (True, None, "")
 
 
 @pytest.mark.parametrize(
     ("state", "rollback_requested", "ended"),
     [
-        (service_pb2.UPDATE_STATE_PAUSED, False, "service update paused: why."),
+        (api.UPDATE_STATE_PAUSED, False, "service update paused: why."),
         (
-            service_pb2.UPDATE_STATE_ROLLBACK_PAUSED,
+            api.UPDATE_STATE_ROLLBACK_PAUSED,
             True,
             "service rollback paused: why. See `swarmctl service ps web`.",
         ),
-        (service_pb2.UPDATE_STATE_ROLLBACK_COMPLETED, False, "service update rolled back: why."),
-        (service_pb2.UPDATE_STATE_ROLLBACK_COMPLETED, True, ""),
-        (service_pb2.UPDATE_STATE_ROLLBACK_STARTED, False, ""),
+        (api.UPDATE_STATE_ROLLBACK_COMPLETED, False, "service update rolled back: why."),
+        (api.UPDATE_STATE_ROLLBACK_COMPLETED, True, ""),
+        (api.UPDATE_STATE_ROLLBACK_STARTED, False, ""),
     ],
 )
 def test_waiting_ends_where_an_update_does_not_come_through(
     state, rollback_requested, ended
 ) -> None:
     assert (
-        outlook(updating(state), [task(1, revision=2)], rollback_requested=rollback_requested).ended
+        check_convergence(
+            updating(state), [task(1, revision=2)], rollback_requested=rollback_requested
+        ).ended
         == ended
     )
 
 
 def test_paused_update_names_error_old_tasks_and_way_back() -> None:
-    failed = task(1, task_pb2.TASK_STATE_REJECTED, SHUTDOWN, revision=2)
+    failed = task(1, api.TASK_STATE_REJECTED, SHUTDOWN, revision=2)
     failed.status.err = "No such image: nosuch:1"
     because = f"update paused due to failure or early termination of task {failed.id}"
-    service = updating(service_pb2.UPDATE_STATE_PAUSED, because)
+    service = updating(api.UPDATE_STATE_PAUSED, because)
     service.service.previous_revision = 1
-    assert outlook(service, [failed, task(2), task(3)]).ended == (
+    assert check_convergence(service, [failed, task(2), task(3)]).ended == (
         "service update paused: No such image: nosuch:1. 2 tasks still run the old version. "
         "Undo the update with `swarmctl service rollback web`."
     )
 
 
 def test_a_rollback_says_why() -> None:
-    seen = outlook(updating(service_pb2.UPDATE_STATE_ROLLBACK_STARTED), [task(1, revision=3)])
+    seen = check_convergence(updating(api.UPDATE_STATE_ROLLBACK_STARTED), [task(1, revision=3)])
     assert seen.view.rollback
     assert seen.view.rollback_message == "why"
     assert seen.view.running == 0, "tasks of the spec that failed do not count"
 
 
-def job_view(total: int | None = 3, concurrent: int = 2) -> pb.ServiceView:
+def job_view(total: int | None = 3, concurrent: int = 2) -> api.ServiceView:
     """`total` None: a global job."""
-    made = pb.ServiceView(service=service_pb2.Service(id="s", revision=2, task_revision=2))
+    made = api.ServiceView(service=api.Service(id="s", revision=2, task_revision=2))
     if total is None:
         made.spec.global_job.SetInParent()
     else:
@@ -273,73 +272,78 @@ def job_view(total: int | None = 3, concurrent: int = 2) -> pb.ServiceView:
     return made
 
 
-DONE = task_pb2.TASK_STATE_COMPLETE
+DONE = api.TASK_STATE_COMPLETE
 
 
 def test_a_job_has_converged_when_every_slot_is_complete() -> None:
     tasks = [task(1, DONE, SHUTDOWN, 2), task(2, RUNNING, RUNNING, 2), task(3, DONE, SHUTDOWN, 1)]
-    seen = outlook(job_view(), tasks)
+    seen = check_convergence(job_view(), tasks)
     assert seen.view.job
     assert (seen.view.running, seen.view.total, seen.converged) == (1, 3, False)
     assert (seen.view.active, seen.view.active_max) == (1, 2)
     tasks += [task(2, DONE, SHUTDOWN, 2), task(3, DONE, SHUTDOWN, 2)]
-    assert outlook(job_view(), tasks).converged
+    assert check_convergence(job_view(), tasks).converged
 
 
 def test_a_slot_that_was_complete_twice_counts_once() -> None:
     tasks = [task(1, DONE, SHUTDOWN, 2, node) for node in "ab"]
-    assert outlook(job_view(2), tasks).view.running == 1
+    assert check_convergence(job_view(2), tasks).view.running == 1
 
 
 def test_a_global_job_counts_nodes() -> None:
     tasks = [task(0, DONE, SHUTDOWN, 2, "a"), task(0, RUNNING, RUNNING, 2, "b")]
-    assert (outlook(job_view(None), tasks).view.running, outlook(job_view(None), []).converged) == (
+    assert (
+        check_convergence(job_view(None), tasks).view.running,
+        check_convergence(job_view(None), []).converged,
+    ) == (
         1,
         False,
     )
-    assert outlook(job_view(None), tasks[:1]).converged
+    assert check_convergence(job_view(None), tasks[:1]).converged
 
 
 def test_global_service_that_fits_no_node_has_converged() -> None:
     nowhere = view(None)
-    assert not outlook(nowhere, []).converged, "its tasks are about to be made"
+    assert not check_convergence(nowhere, []).converged, "its tasks are about to be made"
     nowhere.no_node = "no suitable node"
-    seen = outlook(nowhere, [])
+    seen = check_convergence(nowhere, [])
     assert (seen.converged, seen.view.total, seen.view.message) == (True, 0, "no suitable node")
 
 
 def test_global_job_that_fits_no_node_has_converged() -> None:
     job = job_view(None)
     job.no_node = "no suitable node"
-    assert outlook(job, []).converged
+    assert check_convergence(job, []).converged
 
 
 def test_update_does_not_wait_for_tasks_that_it_left_as_they_are() -> None:
     paused, updated = task(0, node="a"), task(0, revision=2, node="b")
     service = view(None, revision=2)
-    assert not outlook(service, [paused, updated]).converged, "its turn has not come"
-    seen = outlook(service, [paused, updated], left_as_is=[paused.id])
+    assert not check_convergence(service, [paused, updated]).converged, "its turn has not come"
+    seen = check_convergence(service, [paused, updated], left_as_is=[paused.id])
     assert (seen.converged, seen.view.running, seen.view.total) == (True, 2, 2)
 
 
 def test_progress_of_a_global_update_counts_all_its_nodes() -> None:
     tasks = [task(0, node="a"), task(0, node="b"), task(0, revision=2, node="c")]
-    seen = outlook(view(None, revision=2), tasks)
+    seen = check_convergence(view(None, revision=2), tasks)
     assert (seen.converged, seen.view.running, seen.view.total) == (False, 1, 3)
 
 
 def test_complete_update_is_not_held_up_by_a_task_without_a_node() -> None:
-    tasks = [task(1, revision=2), task(2, task_pb2.TASK_STATE_PENDING, revision=2, node="")]
+    tasks = [task(1, revision=2), task(2, api.TASK_STATE_PENDING, revision=2, node="")]
     service = view(2, revision=2, pending="no suitable node")
-    assert not outlook(service, tasks).converged, "no update was needed: both are waited for"
-    service.service.update.state = service_pb2.UPDATE_STATE_COMPLETED
-    seen = outlook(service, tasks)
+    assert not check_convergence(service, tasks).converged, (
+        "no update was needed: both are waited for"
+    )
+    service.service.update.state = api.UPDATE_STATE_COMPLETED
+    seen = check_convergence(service, tasks)
     assert (seen.converged, seen.view.running, seen.view.total) == (True, 1, 2)
     assert seen.view.message == "no suitable node"
 
 
-def test_task_that_is_held_back_says_that_the_one_before_it_stops() -> None:
+def test_held_task_shows_previous_task_stopping() -> None:
     old = task(1, RUNNING, SHUTDOWN)
-    held = task(1, task_pb2.TASK_STATE_READY, task_pb2.TASK_STATE_READY, revision=2)
-    (slot,) = outlook(view(1, revision=2), [old, held]).view.slots
+    held = task(1, api.TASK_STATE_READY, api.TASK_STATE_READY, revision=2)
+    (slot,) = check_convergence(view(1, revision=2), [old, held]).view.slots
     assert slot.error == "waiting for the previous task to stop"

@@ -5,17 +5,13 @@ from collections.abc import Mapping
 
 import pytest
 
-from swarm.api.v1.control_pb2 import TaskView
-from swarm.api.v1.node_pb2 import NODE_STATE_DOWN
-from swarm.api.v1.service_pb2 import ServiceSpec
-from swarm.api.v1.task_pb2 import ContainerStatus, Task, TaskStatus
-from swarm.api.v1.types_pb2 import Annotations
+from swarm import api
 from swarm.cli.client.client import Client
 from swarm.cli.client.endpoints import parse_endpoints
 from swarm.cli.container.exec import running_tasks
-from swarm.engine_api.asked import Asked
+from swarm.engine_api.asked import Request
 from swarm.engine_api.containers import ROUTES
-from swarm.engine_api.services import changed
+from swarm.engine_api.services import updated_spec
 from swarm.engine_api.tasks import task_for_clients
 from swarm.model.docker.json_values import ApiError
 from swarm.model.stacks import STACK_LABEL
@@ -32,38 +28,38 @@ from swarm.model.stacks import STACK_LABEL
 def test_aliases_are_changed_by_who_names_networks(
     networks: list[object], aliases: list[str]
 ) -> None:
-    current = ServiceSpec(annotations=Annotations(name="shop_api"), aliases=["database"])
+    current = api.ServiceSpec(annotations=api.Annotations(name="shop_api"), aliases=["database"])
     body = {
         "Name": "shop_api",
         "Labels": {STACK_LABEL: "shop"},
         "TaskTemplate": {"Networks": networks},
     }
-    assert changed(body, current).aliases == aliases
+    assert updated_spec(body, current).aliases == aliases
 
 
 def test_a_task_names_the_container_that_clients_find() -> None:
-    container = ContainerStatus(container_id="the engine's")
-    task = Task(id="task1", status=TaskStatus(container=container))
-    shown = task_for_clients(TaskView(task=task))
+    container = api.ContainerStatus(container_id="the engine's")
+    task = api.Task(id="task1", status=api.TaskStatus(container=container))
+    shown = task_for_clients(api.TaskView(task=task))
     assert shown["Status"]["ContainerStatus"]["ContainerID"] == "task1"
 
 
 def test_containers_on_a_node_that_is_down_are_dead(manager, cluster) -> None:
     cluster.place = lambda *_: None
-    spec = ServiceSpec(annotations=Annotations(name="web"))
+    spec = api.ServiceSpec(annotations=api.Annotations(name="web"))
     spec.replicated.replicas = 2
     service = cluster.create(spec)
     lost, running = cluster.add_task(service, 1, "w1"), cluster.add_task(service, 2, "m1")
-    cluster.nodes["w1"].node.status.state = NODE_STATE_DOWN
+    cluster.nodes["w1"].node.status.state = api.NODE_STATE_DOWN
     client = Client(parse_endpoints([manager.host]))
     assert [task.id for task in running_tasks(client, service.id)] == [running.id]
     (listing,) = [route.answer for route in ROUTES if route.path == "/containers/json"]
-    asked = Asked(client, path={}, query={"all": "1"}, headers={}, body={})
+    asked = Request(client, path={}, query={"all": "1"}, headers={}, body={})
     assert {c["Id"]: c["State"] for c in listing(asked)} == {lost.id: "dead", running.id: "running"}
 
 
-def _asked(query: Mapping[str, str]) -> Asked:
-    return Asked(Client([]), path={}, query=query, headers={}, body={})
+def _asked(query: Mapping[str, str]) -> Request:
+    return Request(Client([]), path={}, query=query, headers={}, body={})
 
 
 @pytest.mark.parametrize(
@@ -77,16 +73,16 @@ def _asked(query: Mapping[str, str]) -> Asked:
 def test_filters_are_read_as_older_and_newer_clients_write_them(
     given: object, read: Mapping[str, list[str]]
 ) -> None:
-    assert _asked({"filters": json.dumps(given)}).filters(("name",)) == read
+    assert _asked({"filters": json.dumps(given)}).get_filters(("name",)) == read
 
 
 def test_a_filter_that_is_not_known_is_an_error() -> None:
     with pytest.raises(ApiError, match="invalid filter 'mood': choose from id, name"):
-        _asked({"filters": '{"mood": ["good"]}'}).filters(("name", "id"))
+        _asked({"filters": '{"mood": ["good"]}'}).get_filters(("name", "id"))
 
 
 @pytest.mark.parametrize(
     ("text", "read"), [(None, None), ("", None), ("0", None), ("-1", None), ("3", 3)]
 )
 def test_no_limit_has_many_spellings(text: str | None, read: int | None) -> None:
-    assert _asked({} if text is None else {"limit": text}).most("limit") == read
+    assert _asked({} if text is None else {"limit": text}).get_limit("limit") == read

@@ -53,6 +53,6 @@ def files() -> Files:
 
 
 def service(project: Project, name: str) -> Mapping[str, object]:
-    from swarm.compose.tree import plain
+    from swarm.compose.tree import to_plain
 
-    return plain(project.services[name])
+    return to_plain(project.services[name])

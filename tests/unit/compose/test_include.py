@@ -1,6 +1,6 @@
 """Files that include others."""
 
-from swarm.compose.tree import plain
+from swarm.compose.tree import to_plain
 
 
 def test_what_two_files_include_is_there_once(files):
@@ -41,7 +41,7 @@ def test_an_included_file_has_variables_of_its_own(files):
     assert (db.image, web.image) == ("d:1", "x")
     assert list(db.env) == ["TAG=1"]
     assert stack.secrets[0].data == b"hush"
-    assert "hush" not in str(plain(files.load().tree))
+    assert "hush" not in str(to_plain(files.load().tree))
 
 
 def test_an_error_is_of_the_line_that_includes(files):

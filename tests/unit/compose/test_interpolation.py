@@ -61,7 +61,7 @@ def test_any_text_is_filled_in_or_refused(text):
         pass
 
 
-def test_the_callers_variables_win_over_env_and_files_over_nothing(files):
+def test_callers_variables_override_env_files(files):
     files.write(".env", "A=file\nB='$A'\nexport C=\"$A-x\" # no comment\nD=${A}y # comment\n")
     files.environment = {"A": "mine"}
     stack = files.stack("services: {web: {image: 'x', environment: ['V=$A $B $C $D']}}\n")

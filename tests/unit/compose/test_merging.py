@@ -3,7 +3,7 @@
 
 import pytest
 
-from swarm.compose.tree import plain
+from swarm.compose.tree import to_plain
 
 
 def merged(files, *texts, **options):
@@ -11,7 +11,7 @@ def merged(files, *texts, **options):
     for number, text in enumerate(texts):
         names.append(f"{number}.yml")
         files.write(names[-1], text)
-    return plain(files.load(*names, **options).services["web"])
+    return to_plain(files.load(*names, **options).services["web"])
 
 
 @pytest.mark.parametrize(
@@ -106,8 +106,8 @@ def test_include_has_variables_and_paths_of_its_own(files):
     files.write(".env", "TAG=1\n")
     files.write("0.yml", "include: [db/compose.yml]\nservices: {web: {image: 'web:$TAG'}}\n")
     project = files.load("0.yml")
-    assert plain(project.services["web"])["image"] == "web:1"
-    db = plain(project.services["db"])
+    assert to_plain(project.services["web"])["image"] == "web:1"
+    db = to_plain(project.services["db"])
     assert (db["image"], db["volumes"][0]["source"]) == ("db:1", "/app/db/d")
 
 
@@ -122,7 +122,7 @@ def test_values_as_go_reads_them(files):
         secrets: {s: {external: true}}
     """
     files.write("compose.yml", text)
-    web = plain(files.load().services["web"])
+    web = to_plain(files.load().services["web"])
     assert web["environment"] == {
         "A": "yes",
         "B": True,

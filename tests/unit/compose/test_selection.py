@@ -2,10 +2,7 @@
 
 import pytest
 
-from swarm.api.v1.service_pb2 import (
-    DEPENDENCY_CONDITION_HEALTHY,
-    DEPENDENCY_CONDITION_STARTED,
-)
+from swarm import api
 from swarm.compose.errors import ComposeError, NoSuchServiceError
 from swarm.compose.stack import stack_of
 
@@ -44,7 +41,7 @@ def names(project):
     return sorted(project.services)
 
 
-def test_a_named_service_comes_with_what_it_needs_and_nothing_else_is_read(files):
+def test_named_service_loads_only_its_dependencies(files):
     files.environment = {"TOKEN": "t"}
     files.write("compose.yml", SHOP)
     project = files.load(services=["web"])
@@ -92,7 +89,7 @@ def test_a_secret_that_nobody_uses_may_lack_its_content(files):
     )
 
 
-def test_what_a_provider_makes_is_left_out_and_nobody_waits_for_it(files):
+def test_provider_service_is_dropped_and_not_awaited(files):
     stack = files.stack(
         """\
         services:
@@ -135,10 +132,10 @@ def test_the_name_alone_is_found_in_files_that_lack_variables(files):
 
     files.write("compose.yml", "name: shop\nservices: {web: {image: '${TAG:?}', env_file: no}}\n")
     loader = Loader(files.read, {}, "/app", "/home/me")
-    assert loader.name(["compose.yml"]) == "shop"
+    assert loader.project_name(["compose.yml"]) == "shop"
 
 
-def test_a_service_comes_after_those_that_it_shares_something_with(files):
+def test_sharing_with_a_service_implies_depends_on(files):
     stack = files.stack(
         """\
         services:
@@ -156,9 +153,9 @@ def test_a_service_comes_after_those_that_it_shares_something_with(files):
     assert [s.annotations.name for s in stack.services] == ["s_b", "s_d", "s_c", "s_a"]
     conditions = {d.service_name: d.condition for d in stack.services[-1].depends_on}
     assert conditions == {
-        "s_b": DEPENDENCY_CONDITION_HEALTHY,
-        "s_c": DEPENDENCY_CONDITION_STARTED,
-        "s_d": DEPENDENCY_CONDITION_STARTED,
+        "s_b": api.DEPENDENCY_CONDITION_HEALTHY,
+        "s_c": api.DEPENDENCY_CONDITION_STARTED,
+        "s_d": api.DEPENDENCY_CONDITION_STARTED,
     }
     assert files.refused("services:\n  a:\n    image: x\n    links:\n      - b\n") == (
         "compose.yml:5: service a depends on b, which doesn't exist"

@@ -3,7 +3,7 @@
 
 import pytest
 
-from swarm.api.v1.service_pb2 import RESTART_CONDITION_ANY, RESTART_CONDITION_ON_FAILURE
+from swarm import api
 
 # A pipeline: common parts by anchors, a setup that must complete, dollars for the shell.
 PIPELINE = """\
@@ -168,8 +168,8 @@ def test_a_pipeline(files):
     stack = files.stack(PIPELINE)
     services = by_name(stack)
     assert list(services) == ["cache", "setup", "scheduler"]
-    assert services["setup"].task.restart.condition == RESTART_CONDITION_ON_FAILURE
-    assert services["scheduler"].task.restart.condition == RESTART_CONDITION_ANY
+    assert services["setup"].task.restart.condition == api.RESTART_CONDITION_ON_FAILURE
+    assert services["scheduler"].task.restart.condition == api.RESTART_CONDITION_ANY
     script = services["setup"].task.container.args[1]
     assert "cpus=$(grep -cE 'cpu[0-9]+' /proc/stat)" in script
     assert '"$((cpus * 2)) {a,b}"' in script

@@ -3,20 +3,7 @@
 
 import pytest
 
-from swarm.api.v1.service_pb2 import (
-    DEPENDENCY_CONDITION_COMPLETED,
-    DEPENDENCY_CONDITION_HEALTHY,
-    DEPENDENCY_CONDITION_STARTED,
-    ENDPOINT_MODE_DNSRR,
-    MOUNT_TYPE_BIND,
-    MOUNT_TYPE_TMPFS,
-    MOUNT_TYPE_VOLUME,
-    RESTART_CONDITION_NONE,
-    RESTART_CONDITION_ON_FAILURE,
-    UPDATE_FAILURE_ACTION_ROLLBACK,
-    UPDATE_ORDER_START_FIRST,
-)
-from swarm.api.v1.types_pb2 import PROTOCOL_SCTP, PROTOCOL_TCP, PROTOCOL_UDP, PUBLISH_MODE_HOST
+from swarm import api
 from swarm.manager.core.validate import endpoint_spec
 from swarm.manager.core.validate.errors import InvalidRequest
 
@@ -40,12 +27,12 @@ TEXTBOOK = """\
 def test_the_textbook_example(files):
     stack = files.stack(TEXTBOOK, name="shop")
     assert [s.annotations.name for s in stack.services] == ["shop_api", "shop_web"]
-    api, web = stack.services
-    assert api.task.container.image == "shop-api"
-    assert list(api.task.container.env) == ["MODE=production"]
+    web_api, web = stack.services
+    assert web_api.task.container.image == "shop-api"
+    assert list(web_api.task.container.env) == ["MODE=production"]
     assert [(p.target_port, p.published_port) for p in web.endpoint.ports] == [(80, 8080)]
     assert [(d.service_name, d.condition) for d in web.depends_on] == [
-        ("shop_api", DEPENDENCY_CONDITION_STARTED)
+        ("shop_api", api.DEPENDENCY_CONDITION_STARTED)
     ]
     assert web.annotations.labels["com.docker.stack.namespace"] == "shop"
     assert web.task.container.labels["com.docker.stack.namespace"] == "shop"
@@ -102,19 +89,19 @@ def test_all_of_deploy(files):
         """
     )  # fmt: skip
     assert spec.replicated.replicas == 6
-    assert spec.endpoint.mode == ENDPOINT_MODE_DNSRR
+    assert spec.endpoint.mode == api.ENDPOINT_MODE_DNSRR
     assert spec.annotations.labels["tier"] == "front"
     assert spec.update.parallelism == 2
     assert spec.update.delay_ns == 10 * SECOND
-    assert spec.update.order == UPDATE_ORDER_START_FIRST
-    assert spec.update.failure_action == UPDATE_FAILURE_ACTION_ROLLBACK
+    assert spec.update.order == api.UPDATE_ORDER_START_FIRST
+    assert spec.update.failure_action == api.UPDATE_FAILURE_ACTION_ROLLBACK
     assert spec.update.monitor_ns == 3 * SECOND
     assert round(spec.update.max_failure_ratio, 3) == 0.2
     assert spec.HasField("rollback")
     assert spec.rollback.parallelism == 0
     restart = spec.task.restart
     assert (restart.condition, restart.delay_ns, restart.max_attempts, restart.window_ns) == (
-        RESTART_CONDITION_ON_FAILURE,
+        api.RESTART_CONDITION_ON_FAILURE,
         SECOND,
         3,
         120 * SECOND,
@@ -202,7 +189,7 @@ def test_ports_in_their_forms(files):
     )
     ports = [(p.target_port, p.published_port) for p in spec.endpoint.ports]
     assert ports == [(3000, 0), (9000, 8000), (9001, 8001), (80, 8080), (81, 81)]
-    assert spec.endpoint.ports[3].publish_mode == PUBLISH_MODE_HOST
+    assert spec.endpoint.ports[3].publish_mode == api.PUBLISH_MODE_HOST
 
 
 def test_ports_are_published_where_managers_take_their_protocol(files):
@@ -211,8 +198,8 @@ def test_ports_are_published_where_managers_take_their_protocol(files):
     )
     (web,) = stack.services
     assert [(p.target_port, p.protocol) for p in web.endpoint.ports] == [
-        (53, PROTOCOL_TCP),
-        (53, PROTOCOL_UDP),
+        (53, api.PROTOCOL_TCP),
+        (53, api.PROTOCOL_UDP),
     ]
     assert [str(note) for note in stack.notes] == [
         (
@@ -221,7 +208,7 @@ def test_ports_are_published_where_managers_take_their_protocol(files):
         )
     ]
     endpoint_spec.check(web.endpoint)
-    web.endpoint.ports[0].protocol = PROTOCOL_SCTP
+    web.endpoint.ports[0].protocol = api.PROTOCOL_SCTP
     with pytest.raises(InvalidRequest, match="not supported yet"):
         endpoint_spec.check(web.endpoint)
 
@@ -247,13 +234,13 @@ def test_volumes_in_their_forms(files):
         """
     ).task.container.mounts
     assert [(m.type, m.source, m.target) for m in mounts] == [
-        (MOUNT_TYPE_VOLUME, "", "/anon"),
-        (MOUNT_TYPE_VOLUME, "s_data", "/data"),
-        (MOUNT_TYPE_VOLUME, "s_d", "/d"),
-        (MOUNT_TYPE_BIND, "/home/me/d", "/home"),
-        (MOUNT_TYPE_TMPFS, "", "/t"),
-        (MOUNT_TYPE_VOLUME, "real", "/theirs"),
-        (MOUNT_TYPE_TMPFS, "", "/run"),
+        (api.MOUNT_TYPE_VOLUME, "", "/anon"),
+        (api.MOUNT_TYPE_VOLUME, "s_data", "/data"),
+        (api.MOUNT_TYPE_VOLUME, "s_d", "/d"),
+        (api.MOUNT_TYPE_BIND, "/home/me/d", "/home"),
+        (api.MOUNT_TYPE_TMPFS, "", "/t"),
+        (api.MOUNT_TYPE_VOLUME, "real", "/theirs"),
+        (api.MOUNT_TYPE_TMPFS, "", "/run"),
     ]
     assert mounts[1].read_only
     assert (mounts[1].volume_driver, mounts[1].volume_options["o"]) == ("nfs", "addr")
@@ -319,10 +306,10 @@ def test_dependencies_come_first_with_their_conditions(files):
     )
     assert [s.annotations.name for s in stack.services] == ["s_db", "s_init", "s_web"]
     assert [(d.service_name, d.condition) for d in stack.services[2].depends_on] == [
-        ("s_db", DEPENDENCY_CONDITION_HEALTHY),
-        ("s_init", DEPENDENCY_CONDITION_COMPLETED),
+        ("s_db", api.DEPENDENCY_CONDITION_HEALTHY),
+        ("s_init", api.DEPENDENCY_CONDITION_COMPLETED),
     ]
-    assert stack.services[1].task.restart.condition == RESTART_CONDITION_NONE
+    assert stack.services[1].task.restart.condition == api.RESTART_CONDITION_NONE
 
 
 def test_what_is_not_used_is_named_with_its_line(files):

@@ -4,15 +4,7 @@ from datetime import UTC, datetime
 
 import pytest
 
-from swarm.api.v1 import cluster_pb2, control_pb2, daemon_pb2, node_pb2, service_pb2, task_pb2
-from swarm.api.v1.types_pb2 import (
-    PUBLISH_MODE_HOST,
-    Annotations,
-    Meta,
-    Platform,
-    PortConfig,
-    Resources,
-)
+from swarm import api
 from swarm.model.docker.cluster import cluster_spec_from_json, cluster_to_json, info_to_json
 from swarm.model.docker.json_values import ApiError
 from swarm.model.docker.node import node_spec_from_json, node_spec_to_json, node_to_json
@@ -22,25 +14,25 @@ from swarm.security.certificates import create_root
 
 AT_NS = 1795472471593916809
 AT = "2026-11-23T22:21:11.593916809Z"
-META = Meta(version=9, created_at_ns=AT_NS, updated_at_ns=AT_NS)
+META = api.Meta(version=9, created_at_ns=AT_NS, updated_at_ns=AT_NS)
 
 
 def test_a_manager_node() -> None:
-    view = control_pb2.NodeView(
-        node=node_pb2.Node(
+    view = api.NodeView(
+        node=api.Node(
             id="cdxq08",
             meta=META,
-            spec=node_pb2.NodeSpec(role=node_pb2.NODE_ROLE_MANAGER),
-            description=node_pb2.NodeDescription(
+            spec=api.NodeSpec(role=api.NODE_ROLE_MANAGER),
+            description=api.NodeDescription(
                 hostname="vm",
-                platform=Platform(architecture="x86_64", os="linux"),
-                resources=Resources(nano_cpus=2000000000, memory_bytes=25276063744),
-                engine=node_pb2.EngineDescription(engine_version="1.0", runtime="process"),
+                platform=api.Platform(architecture="x86_64", os="linux"),
+                resources=api.Resources(nano_cpus=2000000000, memory_bytes=25276063744),
+                engine=api.EngineDescription(engine_version="1.0", runtime="process"),
             ),
-            status=node_pb2.NodeStatus(state=node_pb2.NODE_STATE_READY, address="127.0.0.1"),
+            status=api.NodeStatus(state=api.NODE_STATE_READY, address="127.0.0.1"),
         ),
-        manager=control_pb2.ManagerView(
-            leader=True, reachability=control_pb2.REACHABILITY_REACHABLE, address="127.0.0.1:2377"
+        manager=api.ManagerView(
+            leader=True, reachability=api.REACHABILITY_REACHABLE, address="127.0.0.1:2377"
         ),
     )
     assert node_to_json(view, {"TrustRoot": "pem"}) == {
@@ -69,18 +61,18 @@ def test_a_manager_node() -> None:
 
 
 def test_a_worker_has_no_manager_status() -> None:
-    shown = node_to_json(control_pb2.NodeView(node=node_pb2.Node(id="w")))
+    shown = node_to_json(api.NodeView(node=api.Node(id="w")))
     assert "ManagerStatus" not in shown
     assert shown["Status"] == {"State": "unknown"}
 
 
-@pytest.mark.parametrize("role", node_pb2.NodeRole.values())
-@pytest.mark.parametrize("availability", node_pb2.NodeAvailability.values())
+@pytest.mark.parametrize("role", api.NodeRole.values())
+@pytest.mark.parametrize("availability", api.NodeAvailability.values())
 def test_a_nodes_spec_survives_json(
-    role: node_pb2.NodeRole.ValueType, availability: node_pb2.NodeAvailability.ValueType
+    role: api.NodeRole.ValueType, availability: api.NodeAvailability.ValueType
 ) -> None:
-    spec = node_pb2.NodeSpec(
-        annotations=Annotations(name="n", labels={"zone": "a", "ssd": ""}),
+    spec = api.NodeSpec(
+        annotations=api.Annotations(name="n", labels={"zone": "a", "ssd": ""}),
         role=role,
         availability=availability,
     )
@@ -93,25 +85,23 @@ def test_a_role_that_is_none() -> None:
 
 
 def test_a_failed_task() -> None:
-    view = control_pb2.TaskView(
-        task=task_pb2.Task(
+    view = api.TaskView(
+        task=api.Task(
             id="qiup",
             meta=META,
             service_id="9u19",
             slot=1,
             node_id="cdxq08",
-            desired_state=task_pb2.TASK_STATE_SHUTDOWN,
-            status=task_pb2.TaskStatus(
-                state=task_pb2.TASK_STATE_FAILED,
+            desired_state=api.TASK_STATE_SHUTDOWN,
+            status=api.TaskStatus(
+                state=api.TASK_STATE_FAILED,
                 timestamp_ns=AT_NS,
                 message="started",
                 err="task: non-zero exit (3)",
-                container=task_pb2.ContainerStatus(container_id="26d4", exit_code=3),
+                container=api.ContainerStatus(container_id="26d4", exit_code=3),
             ),
         ),
-        spec=service_pb2.ServiceSpec(
-            task=service_pb2.TaskSpec(container=service_pb2.ContainerSpec(image="demo:1"))
-        ),
+        spec=api.ServiceSpec(task=api.TaskSpec(container=api.ContainerSpec(image="demo:1"))),
     )
     assert task_to_json(view) == {
         "ID": "qiup",
@@ -136,25 +126,25 @@ def test_a_failed_task() -> None:
 
 
 @pytest.mark.parametrize(
-    ("state", "ports"), [(task_pb2.TASK_STATE_RUNNING, 1), (task_pb2.TASK_STATE_FAILED, 0)]
+    ("state", "ports"), [(api.TASK_STATE_RUNNING, 1), (api.TASK_STATE_FAILED, 0)]
 )
-def test_host_ports_are_a_running_tasks(state: task_pb2.TaskState.ValueType, ports: int) -> None:
-    port = PortConfig(target_port=90, published_port=9000, publish_mode=PUBLISH_MODE_HOST)
-    view = control_pb2.TaskView(
-        task=task_pb2.Task(status=task_pb2.TaskStatus(state=state)),
-        spec=service_pb2.ServiceSpec(
-            endpoint=service_pb2.EndpointSpec(ports=[port, PortConfig(target_port=80)])
+def test_host_ports_are_a_running_tasks(state: api.TaskState.ValueType, ports: int) -> None:
+    port = api.PortConfig(target_port=90, published_port=9000, publish_mode=api.PUBLISH_MODE_HOST)
+    view = api.TaskView(
+        task=api.Task(status=api.TaskStatus(state=state)),
+        spec=api.ServiceSpec(
+            endpoint=api.EndpointSpec(ports=[port, api.PortConfig(target_port=80)])
         ),
     )
     assert len(task_to_json(view)["Status"]["PortStatus"].get("Ports", [])) == ports
 
 
-def cluster() -> cluster_pb2.Cluster:
-    return cluster_pb2.Cluster(
+def cluster() -> api.Cluster:
+    return api.Cluster(
         id="x5es",
         meta=META,
-        spec=cluster_pb2.ClusterSpec(
-            annotations=Annotations(name="default"),
+        spec=api.ClusterSpec(
+            annotations=api.Annotations(name="default"),
             task_history_limit=5,
             heartbeat_period_ns=1000000000,
             certificate_expiry_ns=7776000000000000,
@@ -162,7 +152,7 @@ def cluster() -> cluster_pb2.Cluster:
             max_snapshots=3,
             auto_lock=True,
         ),
-        secrets=cluster_pb2.ClusterSecrets(worker_token="SWMTKN-secret", root_key_pem=b"key"),
+        secrets=api.ClusterSecrets(worker_token="SWMTKN-secret", root_key_pem=b"key"),
     )
 
 
@@ -176,7 +166,7 @@ def test_the_cluster_without_its_secrets() -> None:
 
 
 def test_info_of_a_node_outside_of_any_cluster() -> None:
-    assert info_to_json(daemon_pb2.InfoResponse()) == {
+    assert info_to_json(api.InfoResponse()) == {
         "NodeID": "",
         "NodeAddr": "",
         "LocalNodeState": "inactive",
@@ -187,12 +177,12 @@ def test_info_of_a_node_outside_of_any_cluster() -> None:
 
 
 def test_info_of_a_manager() -> None:
-    info = daemon_pb2.InfoResponse(
-        state=daemon_pb2.LOCAL_NODE_STATE_ACTIVE,
+    info = api.InfoResponse(
+        state=api.LOCAL_NODE_STATE_ACTIVE,
         node_id="cdxq08",
-        role=node_pb2.NODE_ROLE_MANAGER,
+        role=api.NODE_ROLE_MANAGER,
     )
-    view = control_pb2.ClusterView(cluster=cluster(), managers=1, nodes=2)
+    view = api.ClusterView(cluster=cluster(), managers=1, nodes=2)
     shown = info_to_json(info, view, {"cdxq08": "127.0.0.1:2377"})
     assert shown["ControlAvailable"] is True
     assert (shown["Nodes"], shown["Managers"]) == (2, 1)
@@ -210,5 +200,5 @@ def test_tls_info_is_of_the_root() -> None:
 
 def test_maps_are_written_by_key() -> None:
     labels = {f"com.example.{number:03}": "" for number in range(50)}
-    spec = node_pb2.NodeSpec(annotations=Annotations(labels=labels))
+    spec = api.NodeSpec(annotations=api.Annotations(labels=labels))
     assert list(node_spec_to_json(spec)["Labels"]) == sorted(labels)

@@ -7,16 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from swarm.api.v1 import service_pb2 as pb
-from swarm.api.v1.control_pb2 import ServiceView
-from swarm.api.v1.types_pb2 import (
-    Annotations,
-    GenericResource,
-    Meta,
-    Platform,
-    PortConfig,
-    Resources,
-)
+from swarm import api
 from swarm.model.docker.json_values import ApiError, float32, rfc3339_nano
 from swarm.model.docker.service import (
     service_spec_from_json,
@@ -35,29 +26,33 @@ def test_a_spec_of_dockers_comes_back_as_it_was() -> None:
 def test_a_service_looks_as_docker_shows_it() -> None:
     captured = json.loads((ENGINE / "service_full.json").read_text())
     spec = service_spec_from_json(captured["Spec"])
-    service = pb.Service(
+    service = api.Service(
         id=captured["ID"],
         name="full",
-        meta=Meta(version=16, created_at_ns=1795472472449532122, updated_at_ns=1795472472450139013),
+        meta=api.Meta(
+            version=16, created_at_ns=1795472472449532122, updated_at_ns=1795472472450139013
+        ),
         ports=spec.endpoint.ports,
     )
-    shown = service_to_json(ServiceView(service=service, spec=spec))
+    shown = service_to_json(api.ServiceView(service=service, spec=spec))
     del captured["Endpoint"]["VirtualIPs"]
     assert json.dumps(shown) == json.dumps(captured)
 
 
 def test_what_is_left_out_of_a_plain_service() -> None:
-    spec = pb.ServiceSpec(
-        annotations=Annotations(name="plain"),
-        task=pb.TaskSpec(
-            container=pb.ContainerSpec(image="demo:1", dns=pb.DnsConfig()),
-            resources=pb.ResourceRequirements(limits=Resources(), reservations=Resources()),
-            restart=pb.RestartPolicy(delay_ns=5_000_000_000),
-            placement=pb.Placement(),
+    spec = api.ServiceSpec(
+        annotations=api.Annotations(name="plain"),
+        task=api.TaskSpec(
+            container=api.ContainerSpec(image="demo:1", dns=api.DnsConfig()),
+            resources=api.ResourceRequirements(
+                limits=api.Resources(), reservations=api.Resources()
+            ),
+            restart=api.RestartPolicy(delay_ns=5_000_000_000),
+            placement=api.Placement(),
         ),
-        replicated=pb.ReplicatedService(replicas=1),
-        update=pb.UpdateConfig(parallelism=1, monitor_ns=5_000_000_000),
-        endpoint=pb.EndpointSpec(),
+        replicated=api.ReplicatedService(replicas=1),
+        update=api.UpdateConfig(parallelism=1, monitor_ns=5_000_000_000),
+        endpoint=api.EndpointSpec(),
     )
     assert service_spec_to_json(spec) == {
         "Name": "plain",
@@ -83,7 +78,7 @@ def test_what_is_left_out_of_a_plain_service() -> None:
 
 
 def test_status_comes_only_with_a_list_that_asks() -> None:
-    view = ServiceView(spec=pb.ServiceSpec(), running_tasks=2, desired_tasks=3)
+    view = api.ServiceView(spec=api.ServiceSpec(), running_tasks=2, desired_tasks=3)
     assert "ServiceStatus" not in service_to_json(view)
     assert service_to_json(view, with_status=True)["ServiceStatus"] == {
         "RunningTasks": 2,
@@ -138,7 +133,7 @@ def test_times_have_no_trailing_zeros(unix_ns: int, text: str) -> None:
 
 @given(st.floats(min_value=0, max_value=1, width=32))
 def test_a_ratio_is_the_same_float_of_32_bits(value: float) -> None:
-    config = pb.UpdateConfig(max_failure_ratio=float32(value))
+    config = api.UpdateConfig(max_failure_ratio=float32(value))
     assert config.max_failure_ratio == value
 
 
@@ -150,19 +145,19 @@ PORT = st.integers(min_value=0, max_value=65535)
 MAYBE = st.none() | COUNT
 
 RESOURCES = st.builds(
-    Resources,
+    api.Resources,
     nano_cpus=COUNT,
     memory_bytes=COUNT,
-    generic=st.lists(st.builds(GenericResource, kind=TEXT, count=COUNT), max_size=2)
+    generic=st.lists(st.builds(api.GenericResource, kind=TEXT, count=COUNT), max_size=2)
     | st.builds(
-        lambda kind, names: [GenericResource(kind=kind, names=names)],
+        lambda kind, names: [api.GenericResource(kind=kind, names=names)],
         TEXT,
         st.lists(TEXT, min_size=1, max_size=2),
     ),
 )
 MOUNT = st.builds(
-    pb.Mount,
-    type=st.sampled_from(pb.MountType.values()),
+    api.Mount,
+    type=st.sampled_from(api.MountType.values()),
     source=TEXT,
     target=TEXT,
     read_only=st.booleans(),
@@ -175,7 +170,7 @@ MOUNT = st.builds(
     tmpfs_mode=PORT,
 )
 CONTAINER = st.builds(
-    pb.ContainerSpec,
+    api.ContainerSpec,
     image=TEXT,
     labels=MAP,
     command=TEXTS,
@@ -193,7 +188,7 @@ CONTAINER = st.builds(
     stop_grace_period_ns=MAYBE,
     health_check=st.none()
     | st.builds(
-        pb.HealthCheck,
+        api.HealthCheck,
         test=TEXTS,
         interval_ns=COUNT,
         timeout_ns=COUNT,
@@ -203,22 +198,22 @@ CONTAINER = st.builds(
     ),
     mounts=st.lists(MOUNT, max_size=2),
     hosts=TEXTS,
-    dns=st.none() | st.builds(pb.DnsConfig, nameservers=TEXTS, search=TEXTS, options=TEXTS),
+    dns=st.none() | st.builds(api.DnsConfig, nameservers=TEXTS, search=TEXTS, options=TEXTS),
     capability_add=TEXTS,
     capability_drop=TEXTS,
     sysctls=MAP,
     ulimits=st.lists(
-        st.builds(pb.Ulimit, name=TEXT, soft=st.integers(-1, 9), hard=st.integers(-1, 9)),
+        st.builds(api.Ulimit, name=TEXT, soft=st.integers(-1, 9), hard=st.integers(-1, 9)),
         max_size=2,
     ),
     oom_score_adj=st.none() | st.integers(-1000, 1000),
 )
 TASK = st.builds(
-    pb.TaskSpec,
+    api.TaskSpec,
     container=CONTAINER,
     resources=st.none()
     | st.builds(
-        pb.ResourceRequirements,
+        api.ResourceRequirements,
         limits=RESOURCES,
         reservations=RESOURCES,
         pids_limit=COUNT,
@@ -227,38 +222,40 @@ TASK = st.builds(
     ),
     restart=st.none()
     | st.builds(
-        pb.RestartPolicy,
-        condition=st.sampled_from(pb.RestartCondition.values()),
+        api.RestartPolicy,
+        condition=st.sampled_from(api.RestartCondition.values()),
         delay_ns=MAYBE,
         max_attempts=COUNT,
         window_ns=COUNT,
     ),
     placement=st.none()
     | st.builds(
-        pb.Placement,
+        api.Placement,
         constraints=TEXTS,
-        preferences=st.lists(st.builds(pb.PlacementPreference, spread_descriptor=TEXT), max_size=2),
+        preferences=st.lists(
+            st.builds(api.PlacementPreference, spread_descriptor=TEXT), max_size=2
+        ),
         max_replicas_per_node=COUNT,
-        platforms=st.lists(st.builds(Platform, architecture=TEXT, os=TEXT), max_size=1),
+        platforms=st.lists(st.builds(api.Platform, architecture=TEXT, os=TEXT), max_size=1),
     ),
-    log_driver=st.none() | st.builds(pb.LogDriver, name=TEXT, options=MAP),
+    log_driver=st.none() | st.builds(api.LogDriver, name=TEXT, options=MAP),
     force_update=COUNT,
 )
 UPDATE = st.none() | st.builds(
-    pb.UpdateConfig,
+    api.UpdateConfig,
     parallelism=COUNT,
     delay_ns=COUNT,
-    failure_action=st.sampled_from(pb.UpdateFailureAction.values()),
+    failure_action=st.sampled_from(api.UpdateFailureAction.values()),
     monitor_ns=MAYBE,
     max_failure_ratio=st.floats(min_value=0, max_value=1, width=32),
-    order=st.sampled_from(pb.UpdateOrder.values()),
+    order=st.sampled_from(api.UpdateOrder.values()),
 )
 ENDPOINT = st.none() | st.builds(
-    pb.EndpointSpec,
-    mode=st.sampled_from(pb.EndpointMode.values()),
+    api.EndpointSpec,
+    mode=st.sampled_from(api.EndpointMode.values()),
     ports=st.lists(
         st.builds(
-            PortConfig,
+            api.PortConfig,
             name=TEXT,
             protocol=st.integers(0, 2),
             target_port=PORT,
@@ -270,16 +267,16 @@ ENDPOINT = st.none() | st.builds(
 )
 MODE = st.sampled_from(
     [
-        {"replicated": pb.ReplicatedService(replicas=0)},
-        {"replicated": pb.ReplicatedService(replicas=7)},
-        {"global": pb.GlobalService()},
-        {"replicated_job": pb.ReplicatedJob(max_concurrent=2, total_completions=5)},
-        {"global_job": pb.GlobalJob()},
+        {"replicated": api.ReplicatedService(replicas=0)},
+        {"replicated": api.ReplicatedService(replicas=7)},
+        {"global": api.GlobalService()},
+        {"replicated_job": api.ReplicatedJob(max_concurrent=2, total_completions=5)},
+        {"global_job": api.GlobalJob()},
     ]
 )
 SPEC = st.builds(
-    lambda name, labels, task, mode, update, rollback, endpoint: pb.ServiceSpec(
-        annotations=Annotations(name=name, labels=labels),
+    lambda name, labels, task, mode, update, rollback, endpoint: api.ServiceSpec(
+        annotations=api.Annotations(name=name, labels=labels),
         task=task,
         update=update,
         rollback=rollback,
@@ -297,7 +294,7 @@ SPEC = st.builds(
 
 
 @given(SPEC)
-def test_every_spec_survives_json(spec: pb.ServiceSpec) -> None:
+def test_every_spec_survives_json(spec: api.ServiceSpec) -> None:
     source = json.loads(json.dumps(service_spec_to_json(spec)))
     assert service_spec_from_json(source) == spec
 

@@ -4,14 +4,16 @@ import pytest
 from google.protobuf.descriptor import FieldDescriptor
 from google.protobuf.message import Message
 
-from swarm.api.v1 import node_pb2 as node
-from swarm.api.v1.cluster_pb2 import ClusterSpec
-from swarm.api.v1.service_pb2 import ReplicatedService, ServiceSpec
+from swarm import api
 from swarm.model.docker.cluster import cluster_spec_from_json
 from swarm.model.docker.json_values import Json
 from swarm.model.docker.node import node_spec_from_json, node_spec_to_json
 from swarm.model.docker.service import service_spec_from_json, service_spec_to_json
-from swarm.model.docker.unsaid import keep_of_cluster, keep_of_node, keep_of_service
+from swarm.model.docker.unsaid import (
+    preserve_cluster_fields,
+    preserve_node_fields,
+    preserve_service_fields,
+)
 
 _VALUES = {
     FieldDescriptor.TYPE_STRING: "text",
@@ -39,22 +41,22 @@ def _fill(message: Message) -> None:
             _fill(value.add() if hasattr(value, "add") else value)
 
 
-def _full() -> ServiceSpec:
-    spec = ServiceSpec()
+def _full() -> api.ServiceSpec:
+    spec = api.ServiceSpec()
     _fill(spec)
     for resources in (spec.task.resources.limits, spec.task.resources.reservations):
         resources.generic[0].count = 0  # they have names
     return spec
 
 
-def _written(spec: ServiceSpec, **changes: object) -> Json:
+def _written(spec: api.ServiceSpec, **changes: object) -> Json:
     return service_spec_to_json(spec) | changes
 
 
 def test_every_field_of_a_service_outlives_an_update() -> None:
     current = _full()
     spec = service_spec_from_json(_written(current))
-    keep_of_service(spec, current)
+    preserve_service_fields(spec, current)
     spec.aliases.extend(current.aliases)
     assert spec == current
 
@@ -64,8 +66,8 @@ def test_what_is_said_is_changed() -> None:
     body = _written(current, Mode={"Replicated": {"Replicas": 7}})
     body["TaskTemplate"]["ContainerSpec"]["OomScoreAdj"] = 5
     spec = service_spec_from_json(body)
-    keep_of_service(spec, current)
-    assert spec.replicated == ReplicatedService(replicas=7)
+    preserve_service_fields(spec, current)
+    assert spec.replicated == api.ReplicatedService(replicas=7)
     assert spec.task.container.oom_score_adj == 5
 
 
@@ -80,27 +82,27 @@ def test_what_is_said_is_changed() -> None:
 def test_a_tag_written_out_is_no_other_image(before: str, written: str, after: str) -> None:
     current, spec = _full(), _full()
     current.task.container.image, spec.task.container.image = before, written
-    keep_of_service(spec, current)
+    preserve_service_fields(spec, current)
     assert spec.task.container.image == after
 
 
-def test_a_drain_in_turn_stays_one_until_the_node_is_no_longer_drained() -> None:
-    current = node.NodeSpec(
-        availability=node.NODE_AVAILABILITY_DRAIN, drain=node.DrainInTurn(max_unavailable=2)
+def test_rolling_drain_is_preserved_while_node_is_drained() -> None:
+    current = api.NodeSpec(
+        availability=api.NODE_AVAILABILITY_DRAIN, drain=api.DrainInTurn(max_unavailable=2)
     )
     spec = node_spec_from_json(node_spec_to_json(current))
-    keep_of_node(spec, current)
+    preserve_node_fields(spec, current)
     assert spec.drain == current.drain
     spec = node_spec_from_json(node_spec_to_json(current) | {"Availability": "active"})
-    keep_of_node(spec, current)
+    preserve_node_fields(spec, current)
     assert not spec.HasField("drain")
 
 
 def test_what_is_not_said_of_a_cluster_stays() -> None:
-    current = ClusterSpec()
+    current = api.ClusterSpec()
     _fill(current)
     said = {"Name": "text", "Labels": {}, "Orchestration": {"TaskHistoryRetentionLimit": 7}}
-    spec = cluster_spec_from_json(keep_of_cluster(said | {"Raft": None}, current))
+    spec = cluster_spec_from_json(preserve_cluster_fields(said | {"Raft": None}, current))
     current.task_history_limit = 7
     current.annotations.labels.clear()
     assert spec == current

@@ -6,8 +6,7 @@ import asyncio
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, cast
 
-from swarm.api.v1.attach_pb2 import AttachInput, AttachOutput, AttachStart
-from swarm.api.v1.task_pb2 import TASK_STATE_REJECTED, Task, TaskStatus
+from swarm import api
 from swarm.manager.api import attach
 from swarm.manager.api.attach import AttachMethods
 
@@ -22,10 +21,10 @@ class Broker:
 
     given_up = False
 
-    async def anywhere(self, *_: object) -> AsyncGenerator[AttachOutput, None]:
+    async def anywhere(self, *_: object) -> AsyncGenerator[api.AttachOutput, None]:
         try:
             await asyncio.sleep(60)
-            yield AttachOutput()
+            yield api.AttachOutput()
         finally:
             await asyncio.sleep(0.01)
             self.given_up = True
@@ -34,8 +33,10 @@ class Broker:
 async def test_a_task_that_was_rejected_ends_the_call_with_its_reason(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(attach, "_LAST_WORDS_S", 0.01)
-    task = Task(id="t1", status=TaskStatus(state=TASK_STATE_REJECTED, err="no such image"))
+    monkeypatch.setattr(attach, "", 0.01)
+    task = api.Task(
+        id="t1", status=api.TaskStatus(state=api.TASK_STATE_REJECTED, err="no such image")
+    )
     watches = SimpleNamespace(open=lambda: None, close=lambda _: None)
     manager = SimpleNamespace(store=SimpleNamespace(task=lambda _: task), watches=watches)
     broker = Broker()
@@ -43,8 +44,8 @@ async def test_a_task_that_was_rejected_ends_the_call_with_its_reason(
     monkeypatch.setattr(methods, "read", lambda _: asyncio.sleep(0))
     monkeypatch.setattr(methods, "_placed", lambda _: task)
 
-    async def inputs() -> AsyncIterator[AttachInput]:
-        yield AttachInput(start=AttachStart(reference="t1"))
+    async def inputs() -> AsyncIterator[api.AttachInput]:
+        yield api.AttachInput(start=api.AttachStart(reference="t1"))
 
     async with asyncio.timeout(5):
         (output,) = [o async for o in methods.Attach(inputs(), cast("Any", None))]

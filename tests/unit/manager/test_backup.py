@@ -5,10 +5,7 @@ import re
 
 import pytest
 
-from swarm.api.v1.cluster_pb2 import Cluster, ClusterSecrets
-from swarm.api.v1.node_pb2 import Node
-from swarm.api.v1.raft_pb2 import ConfState
-from swarm.api.v1.store_pb2 import Change, LogPayload, SnapshotHeader, SnapshotPiece, Transaction
+from swarm import api
 from swarm.manager import backup
 from swarm.manager.backup import BackupError, BackupReader, check_passphrase, write_backup
 from swarm.manager.core.store import Store, wrap
@@ -25,16 +22,18 @@ def quick(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.fixture
 def store() -> Store:
-    secrets = ClusterSecrets(root_key_pem=b"-----BEGIN PRIVATE KEY", worker_token="SWMTKN-1-x")
+    secrets = api.ClusterSecrets(root_key_pem=b"-----BEGIN PRIVATE KEY", worker_token="SWMTKN-1-x")
     store = Store()
-    rows = [Cluster(id="c", secrets=secrets), *(Node(id=f"n{i:06}") for i in range(20_000))]
-    changes = [Change(create=wrap(row)) for row in rows]
-    store.apply(7, 2, LogPayload(transactions=[Transaction(request_id="r", changes=changes)]))
+    rows = [api.Cluster(id="c", secrets=secrets), *(api.Node(id=f"n{i:06}") for i in range(20_000))]
+    changes = [api.Change(create=wrap(row)) for row in rows]
+    store.apply(
+        7, 2, api.LogPayload(transactions=[api.Transaction(request_id="r", changes=changes)])
+    )
     return store
 
 
 def written(store: Store) -> bytes:
-    image = store.snapshot(7, 2, ConfState(voters=[1]))
+    image = store.snapshot(7, 2, api.ConfState(voters=[1]))
     return b"".join(write_backup(image.serialised(), PASSPHRASE))
 
 
@@ -50,9 +49,9 @@ def test_what_was_written_is_read_in_whatever_portions(store: Store) -> None:
     for portion in (len(data), 65_536, 1_000):
         found = read(data, portion=portion)
         assert [found.store.digest(t) for t in TABLES] == [store.digest(t) for t in TABLES]
-        assert found.store.verdict("r") == store.verdict("r")
+        assert found.store.request_result("r") == store.request_result("r")
         assert (found.header.index, found.header.term) == (7, 2)
-        assert found.header.revision == store.revision
+        assert found.header.revision == store.store_version
 
 
 def test_nothing_of_it_can_be_read_without_the_passphrase(store: Store) -> None:
@@ -93,7 +92,7 @@ def test_each_cut_is_found(store: Store) -> None:
 
 
 def test_frames_can_be_neither_left_out_nor_exchanged(store: Store) -> None:
-    image = store.snapshot(7, 2, ConfState())
+    image = store.snapshot(7, 2, api.ConfState())
     header, *frames = write_backup(image.serialised(), PASSPHRASE)
     assert len(frames) > 3
     for wrong in (
@@ -110,7 +109,7 @@ def test_newer_formats_say_what_to_do(store: Store) -> None:
     data[8] = 2
     with pytest.raises(BackupError, match="newer swarmd"):
         read(bytes(data))
-    later = [SnapshotPiece(header=SnapshotHeader(format=9)).SerializeToString()]
+    later = [api.SnapshotPiece(header=api.SnapshotHeader(format=9)).SerializeToString()]
     with pytest.raises(BackupError, match="A newer swarmd has written this snapshot"):
         read(b"".join(write_backup(later, PASSPHRASE)))
 

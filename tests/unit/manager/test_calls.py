@@ -11,8 +11,7 @@ import grpc
 import grpc.aio
 import pytest
 
-from swarm.api.v1 import control_pb2 as control
-from swarm.api.v1.calls_pb2 import CallAnswer, CallAnswerBatch, CallBatch
+from swarm import api
 from swarm.api.v1.control_pb2_grpc import (
     ControlServicer,
     ControlStub,
@@ -34,17 +33,17 @@ class Leader(ControlServicer):
         self.begun: Counter[int] = Counter()
         self.given_up = asyncio.Event()
 
-    async def GetService(self, request: control.GetServiceRequest, context: Any) -> Any:  # type: ignore[override]
+    async def GetService(self, request: api.GetServiceRequest, context: Any) -> Any:  # type: ignore[override]
         self.begun[self.turn] += 1
         if request.reference == "never":
             try:
                 await asyncio.Event().wait()
             finally:
                 self.given_up.set()
-        return control.GetServiceResponse()
+        return api.GetServiceResponse()
 
-    async def GetImage(self, request: control.GetImageRequest, context: Any) -> Any:  # type: ignore[override]
-        return control.GetImageResponse(config=bytes(31 << 20))
+    async def GetImage(self, request: api.GetImageRequest, context: Any) -> Any:  # type: ignore[override]
+        return api.GetImageResponse(config=bytes(31 << 20))
 
 
 class Ended(ControlServicer):
@@ -54,11 +53,11 @@ class Ended(ControlServicer):
         self._code = code
 
     async def Calls(  # type: ignore[override]
-        self, request_iterator: AsyncIterator[CallBatch], context: Any
-    ) -> AsyncIterator[CallAnswerBatch]:
+        self, request_iterator: AsyncIterator[api.CallBatch], context: Any
+    ) -> AsyncIterator[api.CallAnswerBatch]:
         await anext(aiter(request_iterator))
         await context.abort(self._code, "that is why")
-        yield CallAnswerBatch()
+        yield api.CallAnswerBatch()
 
 
 Serve = Callable[[object], Awaitable[str]]
@@ -69,10 +68,10 @@ async def serve(tmp_path: Path) -> AsyncIterator[Serve]:
     """Gives the address of a manager with this control API."""
     servers: list[grpc.aio.Server] = []
 
-    async def start(api: object) -> str:
+    async def start(servicer: object) -> str:
         address = f"unix:{tmp_path}/{len(servers)}"
         server = grpc.aio.server(interceptors=[Interceptor(check_nothing)])
-        add_ControlServicer_to_server(cast("ControlServicer", api), server)
+        add_ControlServicer_to_server(cast("ControlServicer", servicer), server)
         server.add_insecure_port(address)
         await server.start()
         servers.append(server)
@@ -83,8 +82,8 @@ async def serve(tmp_path: Path) -> AsyncIterator[Serve]:
         await server.stop(0)
 
 
-def get(reference: str = "web") -> control.GetServiceRequest:
-    return control.GetServiceRequest(reference=reference)
+def get(reference: str = "web") -> api.GetServiceRequest:
+    return api.GetServiceRequest(reference=reference)
 
 
 async def codes_of(calls: list[Awaitable[object]]) -> list[grpc.StatusCode]:
@@ -103,7 +102,7 @@ async def test_what_is_too_large_is_refused_without_its_neighbours(serve: Serve)
         asked: list[Awaitable[object]] = [leader.GetService(get()) for _ in range(20)]
         # More than a manager takes, and more than it may answer.
         asked.append(leader.GetService(get("x" * (5 << 20))))
-        asked.append(leader.GetImage(control.GetImageRequest()))
+        asked.append(leader.GetImage(api.GetImageRequest()))
         asked += [leader.GetService(get()) for _ in range(20)]
         codes = await codes_of(asked)
         await calls.close()
@@ -119,11 +118,11 @@ class AtOnce(ControlServicer):
         self._count = count
 
     async def Calls(  # type: ignore[override]
-        self, request_iterator: AsyncIterator[CallBatch], context: Any
-    ) -> AsyncIterator[CallAnswerBatch]:
-        answers = CallAnswerBatch()
+        self, request_iterator: AsyncIterator[api.CallBatch], context: Any
+    ) -> AsyncIterator[api.CallAnswerBatch]:
+        answers = api.CallAnswerBatch()
         async for batch in request_iterator:
-            answers.answers.extend(CallAnswer(number=call.number) for call in batch.calls)
+            answers.answers.extend(api.CallAnswer(number=call.number) for call in batch.calls)
             if len(answers.answers) == self._count:
                 yield answers
 
@@ -142,8 +141,8 @@ async def test_thousands_at_once_do_not_hold_up_the_loop_at_either_end(serve: Se
         answered[leader.turn] += 1
 
     counting = asyncio.create_task(count_turns())
-    for api in (ControlWithCalls(leader, check_nothing), AtOnce(500)):
-        async with grpc.aio.insecure_channel(await serve(api)) as channel:
+    for servicer in (ControlWithCalls(leader, check_nothing), AtOnce(500)):
+        async with grpc.aio.insecure_channel(await serve(servicer)) as channel:
             calls = CallStream(channel)
             await codes_of([ask(ControlStub(calls)) for _ in range(500)])  # type: ignore[arg-type]
             await calls.close()
@@ -179,7 +178,7 @@ async def test_a_message_that_can_not_be_read_ends_the_stream(serve: Serve) -> N
         (grpc.StatusCode.PERMISSION_DENIED, grpc.StatusCode.PERMISSION_DENIED),
     ],
 )
-async def test_only_a_stream_that_was_not_let_in_says_what_becomes_of_its_calls(
+async def test_only_rejected_stream_passes_its_status_to_calls(
     serve: Serve, ended: grpc.StatusCode, said: grpc.StatusCode
 ) -> None:
     """Of others it is not known whether they were done: they may be asked again."""
@@ -199,21 +198,21 @@ class Hung:
     def __getattr__(self, name: str) -> Any:
         return lambda *_, **__: lambda: self
 
-    async def write(self, batch: CallBatch) -> None:
+    async def write(self, batch: api.CallBatch) -> None:
         self.is_asked.set()
         await self.awake.wait()
         for call in batch.calls:
             self.taken.put_nowait(call.number)
 
-    async def __aiter__(self) -> AsyncIterator[CallAnswerBatch]:
+    async def __aiter__(self) -> AsyncIterator[api.CallAnswerBatch]:
         await asyncio.Event().wait()
-        yield CallAnswerBatch()
+        yield api.CallAnswerBatch()
 
     def cancel(self) -> None:
         """There is nothing to end."""
 
 
-async def test_what_nobody_waits_for_any_more_is_not_asked_of_a_manager_that_wakes_up() -> None:
+async def test_abandoned_calls_are_not_sent_to_resumed_manager() -> None:
     channel = Hung()
     calls = CallStream(cast("grpc.aio.Channel", channel))
     leader = ControlStub(calls)  # type: ignore[arg-type]
@@ -273,7 +272,7 @@ class Follower:
         )
 
 
-async def test_a_leader_that_hangs_is_given_up_though_its_successor_came_at_that_moment(
+async def test_hung_leader_is_dropped_on_simultaneous_election(
     serve: Serve,
 ) -> None:
     follower = Follower(await serve(ControlWithCalls(Leader(), check_nothing)))

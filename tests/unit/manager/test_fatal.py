@@ -11,7 +11,7 @@ from swarm.manager.core.store import UnknownOperation
 from swarm.manager.manager import Manager
 
 
-async def test_a_log_of_a_newer_swarmd_is_said_to_be_that_and_no_internal_error() -> None:
+async def test_log_of_newer_swarmd_is_not_an_internal_error() -> None:
     """As where an update was taken back before a snapshot was saved."""
 
     def handle_all(*_: object) -> None:

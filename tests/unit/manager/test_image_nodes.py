@@ -9,17 +9,15 @@ from typing import TYPE_CHECKING, Any, cast
 
 import grpc.aio
 
-from swarm.api.v1.control_pb2 import GetImageRequest
-from swarm.api.v1.image_pb2 import Image, ImageConfigResponse, PruneNodeResponse
+from swarm import api
 from swarm.api.v1.image_pb2_grpc import (
     ImageNodeServicer,
     ImageNodeStub,
     add_ImageNodeServicer_to_server,
 )
-from swarm.api.v1.node_pb2 import NODE_STATE_READY, Node
 from swarm.manager import image_nodes
 from swarm.manager.agents import Agents
-from swarm.manager.api import images as api
+from swarm.manager.api import images as servicer
 from swarm.manager.image_nodes import ImageNodes
 
 if TYPE_CHECKING:
@@ -29,42 +27,42 @@ if TYPE_CHECKING:
     import pytest
 
 
-async def test_more_nodes_than_a_user_waits_for_are_pruned_all_the_same(
+async def test_prune_reaches_all_nodes_after_user_stops_waiting(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(image_nodes, "_PRUNE_S", 0.1)
     pruned = 0
 
-    async def prune(*_: object, **__: object) -> PruneNodeResponse:
+    async def prune(*_: object, **__: object) -> api.PruneNodeResponse:
         nonlocal pruned
         await asyncio.sleep(0.05)
         pruned += 1
-        return PruneNodeResponse(reclaimed_bytes=1)
+        return api.PruneNodeResponse(reclaimed_bytes=1)
 
     monkeypatch.setattr(image_nodes, "ImageNodeStub", lambda _: SimpleNamespace(Prune=prune))
-    nodes = [Node(id=f"n{number}") for number in range(200)]
+    nodes = [api.Node(id=f"n{number}") for number in range(200)]
     for node in nodes:
-        node.status.state = NODE_STATE_READY
+        node.status.state = api.NODE_STATE_READY
         node.description.images.address = "127.0.0.1:1"
     manager = cast("Any", SimpleNamespace(store=SimpleNamespace(nodes=lambda: nodes)))
     agents = Agents(manager, lambda *_: grpc.aio.insecure_channel("127.0.0.1:1"))
     images = ImageNodes(manager, agents, cast("Any", None))
-    reclaimed = await images.prune(every=False)
+    reclaimed = await images.prune_images(every=False)
     assert reclaimed == pruned < len(nodes)
     async with asyncio.timeout(5):
         while pruned < len(nodes):  # noqa: ASYNC110 - the nodes say nothing of it
             await asyncio.sleep(0.01)
 
 
-async def test_an_image_is_shown_though_the_agent_beside_the_manager_is_stuck(
+async def test_image_is_shown_while_local_agent_is_stuck(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     class Stuck(ImageNodeServicer):
-        async def Config(self, *_: Any) -> ImageConfigResponse:  # type: ignore[override]
+        async def Config(self, *_: Any) -> api.ImageConfigResponse:  # type: ignore[override]
             await asyncio.Event().wait()
             raise AssertionError
 
-    monkeypatch.setattr(api, "_CONFIG_S", 0.1)
+    monkeypatch.setattr(servicer, "_CONFIG_S", 0.1)
     server = grpc.aio.server()
     add_ImageNodeServicer_to_server(Stuck(), server)
     server.add_insecure_port(f"unix:{tmp_path}/agent")
@@ -75,15 +73,15 @@ async def test_an_image_is_shown_though_the_agent_beside_the_manager_is_stuck(
         async with grpc.aio.insecure_channel(f"unix:{tmp_path}/agent") as channel:
             yield ImageNodeStub(channel)
 
-    monkeypatch.setattr(api.images, "resolve", lambda *_: Image(id="sha256:1"))
-    methods = api.ImageMethods(
+    monkeypatch.setattr(servicer.images, "resolve", lambda *_: api.Image(id="sha256:1"))
+    methods = servicer.ImageMethods(
         cast("Any", SimpleNamespace(store=None)), cast("Any", None), cast("Any", None)
     )
     monkeypatch.setattr(methods, "read", lambda _: asyncio.sleep(0))
     monkeypatch.setattr(methods, "_nodes", SimpleNamespace(own=own))
     try:
         async with asyncio.timeout(5):
-            answer = await methods.GetImage(GetImageRequest(reference="web"), cast("Any", None))
+            answer = await methods.GetImage(api.GetImageRequest(reference="web"), cast("Any", None))
     finally:
         await server.stop(0)
     assert answer.image.id == "sha256:1"

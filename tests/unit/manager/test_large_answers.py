@@ -8,11 +8,7 @@ from typing import Any, cast
 
 import pytest
 
-from swarm.api.v1 import control_pb2 as pb
-from swarm.api.v1.node_pb2 import Node
-from swarm.api.v1.service_pb2 import Service
-from swarm.api.v1.store_pb2 import TABLE_TASK
-from swarm.api.v1.task_pb2 import Task
+from swarm import api
 from swarm.manager.api import watch
 from swarm.manager.api.nodes import NodeMethods
 from swarm.manager.api.services import ServiceMethods
@@ -21,7 +17,7 @@ from swarm.manager.api.watch import WatchMethods
 from swarm.manager.core.store.task_counts import TaskCount
 from swarm.manager.watches import Watches
 
-TASKS = [Task(id=f"t{number}") for number in range(2000)]
+TASKS = [api.Task(id=f"t{number}") for number in range(2000)]
 
 
 @pytest.fixture
@@ -53,31 +49,31 @@ async def test_a_list_of_tasks_is_made_in_turns(
 ) -> None:
     methods = TaskMethods(manager, *[cast("Any", None)] * 3)
     monkeypatch.setattr(methods, "read", no_read)
-    asked = asyncio.create_task(methods.ListTasks(pb.ListTasksRequest(), cast("Any", None)))
+    asked = asyncio.create_task(methods.ListTasks(api.ListTasksRequest(), cast("Any", None)))
     assert await turns_of(asked) > 3
     assert [view.task.id for view in asked.result().tasks] == [task.id for task in TASKS]
 
 
-async def test_a_list_of_services_is_made_in_turns_without_those_that_go_meanwhile(
+async def test_service_list_yields_and_skips_removed_services(
     manager: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    services = {f"s{number}": Service(id=f"s{number}") for number in range(500)}
+    services = {f"s{number}": api.Service(id=f"s{number}") for number in range(500)}
     manager.store.services = services.values
     manager.store.service = services.get
     manager.store.task_count = lambda _: TaskCount()
     manager.store.revision_row = lambda *_: None
     methods = ServiceMethods(manager, cast("Any", None))
     monkeypatch.setattr(methods, "read", no_read)
-    asked = asyncio.create_task(methods.ListServices(pb.ListServicesRequest(), cast("Any", None)))
+    asked = asyncio.create_task(methods.ListServices(api.ListServicesRequest(), cast("Any", None)))
     await asyncio.sleep(0)
     del services["s499"]
     assert await turns_of(asked) > 3
     assert [view.service.id for view in asked.result().services] == list(services)
 
 
-async def test_a_list_of_nodes_is_made_in_turns_and_leaves_out_their_images(manager: Any) -> None:
+async def test_node_list_yields_and_omits_images(manager: Any) -> None:
     """Of 10,000 nodes with 50 images each they would be more than a message takes."""
-    nodes = [Node(id=f"n{number}") for number in range(2000)]
+    nodes = [api.Node(id=f"n{number}") for number in range(2000)]
     for node in nodes:
         node.description.hostname = node.id
         node.description.images.digests.append("sha256:" + "0" * 64)
@@ -86,7 +82,7 @@ async def test_a_list_of_nodes_is_made_in_turns_and_leaves_out_their_images(mana
     manager.core = SimpleNamespace(store=manager.store)
     manager.read = no_read
     methods = NodeMethods(manager, cast("Any", None))
-    asked = asyncio.create_task(methods._list(pb.ListNodesRequest(), "ann"))
+    asked = asyncio.create_task(methods._list(api.ListNodesRequest(), "ann"))
     assert await turns_of(asked) > 3
     found = [view.node for view in asked.result().nodes]
     assert [node.description.hostname for node in found] == [node.id for node in nodes]
@@ -102,7 +98,7 @@ async def test_a_watch_makes_its_beginning_page_by_page(
     monkeypatch.setattr(watch, "to_object", lambda row: made.append(row) or to_object(row))
     methods = WatchMethods(manager, cast("Any", None))
     monkeypatch.setattr(methods, "read", no_read)
-    pages = methods.Watch(pb.WatchRequest(tables=[TABLE_TASK]), cast("Any", None))
+    pages = methods.Watch(api.WatchRequest(tables=[api.TABLE_TASK]), cast("Any", None))
     page = await anext(pages)
     assert len(made) == len(page.events) < len(TASKS)
     ids = [event.object.task.id for event in page.events]
@@ -112,5 +108,5 @@ async def test_a_watch_makes_its_beginning_page_by_page(
         assert page.revision == 7
     assert ids == [task.id for task in TASKS]
     manager.store.tasks = lambda: iter(())
-    empty = methods.Watch(pb.WatchRequest(tables=[TABLE_TASK]), cast("Any", None))
+    empty = methods.Watch(api.WatchRequest(tables=[api.TABLE_TASK]), cast("Any", None))
     assert (await anext(empty)).current

@@ -10,16 +10,7 @@ from typing import TYPE_CHECKING, Any, cast
 
 import grpc.aio
 
-from swarm.api.v1.logs_pb2 import LogBatch, LogLine, LogOptions, LogSubscription
-from swarm.api.v1.node_pb2 import Member
-from swarm.api.v1.task_pb2 import (
-    TASK_STATE_ACCEPTED,
-    TASK_STATE_ASSIGNED,
-    TASK_STATE_COMPLETE,
-    TASK_STATE_RUNNING,
-    Task,
-    TaskStatus,
-)
+from swarm import api
 from swarm.manager import logs
 from swarm.manager.api.managers import ManagersApi
 from swarm.manager.core.store import is_terminal
@@ -33,21 +24,21 @@ if TYPE_CHECKING:
 
 
 def broker_with(session: AgentSession) -> LogBroker:
-    store = SimpleNamespace(task=lambda task_id: Task(id=task_id, node_id=session.node_id))
+    store = SimpleNamespace(task=lambda task_id: api.Task(id=task_id, node_id=session.node_id))
     manager = SimpleNamespace(store=store, session_of=lambda _: session)
     return LogBroker(cast("Manager", manager), grpc.aio.insecure_channel)
 
 
-def lines_of(log: dict[str, int], asked: LogSubscription) -> list[LogLine]:
+def lines_of(log: dict[str, int], asked: api.LogSubscription) -> list[api.LogLine]:
     """As an agent reads them: `log` has so many lines of each task."""
     return [
-        LogLine(task_id=task_id, timestamp_ns=number, data=bytes(1000))
+        api.LogLine(task_id=task_id, timestamp_ns=number, data=bytes(1000))
         for task_id in asked.task_ids
         for number in range(max(1, asked.options.since_ns), log[task_id] + 1)
     ]
 
 
-async def test_a_reader_who_is_slow_gets_everything_and_little_of_it_waits(
+async def test_slow_reader_gets_all_lines_with_bounded_buffer(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(logs, "_WAITING_BYTES_MAX", 50_000)
@@ -63,14 +54,16 @@ async def test_a_reader_who_is_slow_gets_everything_and_little_of_it_waits(
             if message.HasField("log_subscription"):
                 asked = message.log_subscription
                 for line in lines_of(log, asked):
-                    broker.received(session, LogBatch(subscription_id=asked.id, lines=[line]))
-                broker.received(session, LogBatch(subscription_id=asked.id, done=True))
+                    broker.ingest_batch(
+                        session, api.LogBatch(subscription_id=asked.id, lines=[line])
+                    )
+                broker.ingest_batch(session, api.LogBatch(subscription_id=asked.id, done=True))
                 most = max(most, *(reader.waiting_bytes for reader in broker._readers.values()))
 
     answering = asyncio.create_task(agent())
-    got: list[LogBatch] = []
+    got: list[api.LogBatch] = []
     async with asyncio.timeout(5):
-        async for batch in broker.local(["t1", "t2"], LogOptions(tail=-1)):
+        async for batch in broker.read_local(["t1", "t2"], api.LogOptions(tail=-1)):
             got.append(batch)
             await asyncio.sleep(0)
     answering.cancel()
@@ -81,18 +74,18 @@ async def test_a_reader_who_is_slow_gets_everything_and_little_of_it_waits(
     assert 50_000 <= most < 60_000
 
 
-async def test_who_is_no_more_behind_thousands_of_tasks_leaves_the_manager_its_turns(
+async def test_resuming_thousands_of_tasks_yields_to_the_loop(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(logs, "_WAITING_BYTES_MAX", 5_000)
     nodes = [AgentSession(f"s{number}", f"n{number}", asyncio.Queue()) for number in range(50)]
     on = {f"t{number}": nodes[number % 50] for number in range(5_000)}
     manager = SimpleNamespace(
-        store=SimpleNamespace(task=lambda task_id: Task(id=task_id, node_id=task_id)),
+        store=SimpleNamespace(task=lambda task_id: api.Task(id=task_id, node_id=task_id)),
         session_of=on.get,
     )
     broker = LogBroker(cast("Manager", manager), grpc.aio.insecure_channel)
-    batches = cast("Any", broker.local(list(on), LogOptions(follow=True)))
+    batches = cast("Any", broker.read_local(list(on), api.LogOptions(follow=True)))
     reading = asyncio.ensure_future(anext(batches))
     await asyncio.sleep(0)
     (reader,) = broker._readers.values()
@@ -101,8 +94,8 @@ async def test_who_is_no_more_behind_thousands_of_tasks_leaves_the_manager_its_t
             for key, part in list(reader.asked.items()):
                 if part.session is not node:
                     continue
-                line = LogLine(task_id=next(iter(part.positions)), data=bytes(1000))
-                broker.received(node, LogBatch(subscription_id=key, lines=[line]))
+                line = api.LogLine(task_id=next(iter(part.positions)), data=bytes(1000))
+                broker.ingest_batch(node, api.LogBatch(subscription_id=key, lines=[line]))
     await reading
     turns = [len(reader.asked)]
     reading = asyncio.ensure_future(_all_of(batches))
@@ -114,12 +107,12 @@ async def test_who_is_no_more_behind_thousands_of_tasks_leaves_the_manager_its_t
     assert max(after - before for before, after in pairwise(turns)) < 1_000
 
 
-async def _all_of(batches: AsyncIterator[LogBatch]) -> None:
+async def _all_of(batches: AsyncIterator[api.LogBatch]) -> None:
     async for _ in batches:
         pass
 
 
-async def test_of_a_task_that_was_quiet_until_its_reader_was_behind_no_line_is_missing(
+async def test_quiet_task_loses_no_lines_while_reader_lags(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Nothing of before was asked for; what came since is wanted, though none of it was sent."""
@@ -127,17 +120,17 @@ async def test_of_a_task_that_was_quiet_until_its_reader_was_behind_no_line_is_m
     session = AgentSession("s1", "n1", asyncio.Queue())
     broker = broker_with(session)
     began_ns = time.time_ns()
-    batches = cast("Any", broker.local(["busy", "quiet"], LogOptions(follow=True, tail=0)))
+    batches = cast("Any", broker.read_local(["busy", "quiet"], api.LogOptions(follow=True, tail=0)))
     reading = asyncio.ensure_future(anext(batches))
     async with asyncio.timeout(5):
         first = await session.outgoing.get()
         assert first is not None
-        line = LogLine(task_id="busy", timestamp_ns=time.time_ns(), data=bytes(1000))
+        line = api.LogLine(task_id="busy", timestamp_ns=time.time_ns(), data=bytes(1000))
         for _ in range(20):
-            batch = LogBatch(subscription_id=first.log_subscription.id, lines=[line])
-            broker.received(session, batch)
+            batch = api.LogBatch(subscription_id=first.log_subscription.id, lines=[line])
+            broker.ingest_batch(session, batch)
         await reading
-        again: dict[str, LogOptions] = {}
+        again: dict[str, api.LogOptions] = {}
         while len(again) < 2:
             if session.outgoing.empty():
                 await anext(batches)
@@ -149,30 +142,32 @@ async def test_of_a_task_that_was_quiet_until_its_reader_was_behind_no_line_is_m
     await batches.aclose()
 
 
-async def test_a_node_that_goes_away_while_its_reader_is_behind_is_told_of(
+async def test_node_lost_while_reader_lags_is_reported(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(logs, "_WAITING_BYTES_MAX", 5_000)
     session = AgentSession("s1", "n1", asyncio.Queue())
     broker = broker_with(session)
-    batches = cast("Any", broker.local(["t1"], LogOptions()))
+    batches = cast("Any", broker.read_local(["t1"], api.LogOptions()))
     reading = asyncio.ensure_future(anext(batches))
     asked = await session.outgoing.get()
     assert asked is not None
     for line in lines_of({"t1": 20}, asked.log_subscription):
-        broker.received(session, LogBatch(subscription_id=asked.log_subscription.id, lines=[line]))
+        broker.ingest_batch(
+            session, api.LogBatch(subscription_id=asked.log_subscription.id, lines=[line])
+        )
     broker.session_closed(session)
     async with asyncio.timeout(5):
         got = [await reading] + [batch async for batch in batches]
     assert got[-1].error == "the connection to node n1 was lost"
 
 
-async def test_a_manager_that_is_behind_catches_up_before_it_says_that_a_task_is_not_its() -> None:
+async def test_lagging_manager_catches_up_before_task_lookup() -> None:
     session = AgentSession("s1", "n1", asyncio.Queue())
-    tasks: dict[str, Task] = {}
+    tasks: dict[str, api.Task] = {}
 
     async def read(_: float) -> None:
-        tasks["t1"] = Task(id="t1", node_id="n1")
+        tasks["t1"] = api.Task(id="t1", node_id="n1")
 
     manager = SimpleNamespace(
         store=SimpleNamespace(task=tasks.get),
@@ -180,8 +175,8 @@ async def test_a_manager_that_is_behind_catches_up_before_it_says_that_a_task_is
         read=read,
     )
     broker = LogBroker(cast("Manager", manager), grpc.aio.insecure_channel)
-    api = ManagersApi(cast("Manager", manager), broker, cast("Any", None))
-    batches = cast("Any", api.Logs(LogSubscription(task_ids=["t1"]), cast("Any", None)))
+    servicer = ManagersApi(cast("Manager", manager), broker, cast("Any", None))
+    batches = cast("Any", servicer.Logs(api.LogSubscription(task_ids=["t1"]), cast("Any", None)))
     reading = asyncio.ensure_future(anext(batches, None))
     async with asyncio.timeout(5):
         asked = await session.outgoing.get()
@@ -195,28 +190,30 @@ async def test_a_reader_who_goes_away_is_waited_for_by_nobody(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """More managers have lines for them than wait for their turn."""
-    monkeypatch.setattr(logs, "_ON_THE_WAY_MAX", 2)
+    monkeypatch.setattr(logs, "_QUEUE_MAX", 2)
     manager = SimpleNamespace(
         core=SimpleNamespace(raft_id=0),
         store=SimpleNamespace(
-            members=lambda: [Member(raft_id=number, address=f"m{number}") for number in (1, 2, 3)]
+            members=lambda: [
+                api.Member(raft_id=number, address=f"m{number}") for number in (1, 2, 3)
+            ]
         ),
     )
     broker = LogBroker(cast("Manager", manager), grpc.aio.insecure_channel)
     ended: list[str] = []
 
-    async def endless(address: str, asked: list[str], _: object) -> AsyncIterator[LogBatch]:
+    async def endless(address: str, asked: list[str], _: object) -> AsyncIterator[api.LogBatch]:
         assert asked == ["t1"], "of t2 its agent may not have heard"
         try:
             while True:
-                yield LogBatch(lines=[LogLine(task_id="t1", timestamp_ns=time.time_ns())])
+                yield api.LogBatch(lines=[api.LogLine(task_id="t1", timestamp_ns=time.time_ns())])
         finally:
             ended.append(address)
 
     monkeypatch.setattr(broker, "_remote", endless)
-    begun = Task(id="t1", status=TaskStatus(state=TASK_STATE_ACCEPTED))
-    placed = Task(id="t2", status=TaskStatus(state=TASK_STATE_ASSIGNED))
-    batches = broker.everywhere([begun, placed], LogOptions())
+    begun = api.Task(id="t1", status=api.TaskStatus(state=api.TASK_STATE_ACCEPTED))
+    placed = api.Task(id="t2", status=api.TaskStatus(state=api.TASK_STATE_ASSIGNED))
+    batches = broker.read_logs([begun, placed], api.LogOptions())
     await anext(batches)
     await asyncio.sleep(0.01)
     async with asyncio.timeout(5):
@@ -224,40 +221,42 @@ async def test_a_reader_who_goes_away_is_waited_for_by_nobody(
     assert sorted(ended) == ["m1", "m2", "m3"]
 
 
-async def test_who_follows_is_shown_new_tasks_which_are_not_looked_for_at_each_line(
+async def test_follow_finds_new_tasks_without_lookup_per_line(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    store = SimpleNamespace(revision=7, members=lambda: [Member(raft_id=1, address="m1")])
+    store = SimpleNamespace(revision=7, members=lambda: [api.Member(raft_id=1, address="m1")])
     manager = SimpleNamespace(core=SimpleNamespace(raft_id=0), store=store)
     broker = LogBroker(cast("Manager", manager), grpc.aio.insecure_channel)
-    tasks = [Task(id="t1", status=TaskStatus(state=TASK_STATE_ACCEPTED))]
+    tasks = [api.Task(id="t1", status=api.TaskStatus(state=api.TASK_STATE_ACCEPTED))]
     looked = 0
     asked: list[str] = []
 
-    def tasks_now() -> list[Task]:
+    def tasks_now() -> list[api.Task]:
         nonlocal looked
         looked += 1
         return list(tasks)
 
-    async def endless(_: str, task_ids: list[str], *__: object) -> AsyncIterator[LogBatch]:
+    async def endless(_: str, task_ids: list[str], *__: object) -> AsyncIterator[api.LogBatch]:
         asked.extend(task_ids)
         while True:
             await asyncio.sleep(0)
             for task_id in task_ids:
-                yield LogBatch(lines=[LogLine(task_id=task_id, timestamp_ns=time.time_ns())])
+                yield api.LogBatch(
+                    lines=[api.LogLine(task_id=task_id, timestamp_ns=time.time_ns())]
+                )
 
     monkeypatch.setattr(broker, "_remote", endless)
-    batches = broker.follow(tasks_now, LogOptions(), lambda: False)
+    batches = broker.follow_logs(tasks_now, api.LogOptions(), lambda: False)
     async with asyncio.timeout(5):
         for _ in range(100):
             await anext(batches)
         assert looked == 1
-        tasks.append(Task(id="t2", status=TaskStatus(state=TASK_STATE_ASSIGNED)))
+        tasks.append(api.Task(id="t2", status=api.TaskStatus(state=api.TASK_STATE_ASSIGNED)))
         store.revision += 1
         for _ in range(10):
             await anext(batches)
         assert asked == ["t1"], "its agent may not have heard of the new one"
-        tasks[1].status.state = TASK_STATE_ACCEPTED
+        tasks[1].status.state = api.TASK_STATE_ACCEPTED
         store.revision += 1
         while (await anext(batches)).lines[0].task_id != "t2":
             pass
@@ -266,40 +265,42 @@ async def test_who_follows_is_shown_new_tasks_which_are_not_looked_for_at_each_l
 
 
 async def test_who_follows_reads_all_before_the_end(monkeypatch: pytest.MonkeyPatch) -> None:
-    store = SimpleNamespace(revision=7, members=lambda: [Member(raft_id=1, address="m1")])
+    store = SimpleNamespace(revision=7, members=lambda: [api.Member(raft_id=1, address="m1")])
     manager = SimpleNamespace(core=SimpleNamespace(raft_id=0), store=store)
     broker = LogBroker(cast("Manager", manager), grpc.aio.insecure_channel)
-    task = Task(id="t1", status=TaskStatus(state=TASK_STATE_RUNNING))
+    task = api.Task(id="t1", status=api.TaskStatus(state=api.TASK_STATE_RUNNING))
 
-    async def last_lines(*_: object) -> AsyncIterator[LogBatch]:
+    async def last_lines(*_: object) -> AsyncIterator[api.LogBatch]:
         for number in (1, 2):
-            yield LogBatch(lines=[LogLine(task_id="t1", timestamp_ns=number)])
-            task.status.state = TASK_STATE_COMPLETE
+            yield api.LogBatch(lines=[api.LogLine(task_id="t1", timestamp_ns=number)])
+            task.status.state = api.TASK_STATE_COMPLETE
 
     monkeypatch.setattr(broker, "_remote", last_lines)
-    options = LogOptions(follow=True, tail=-1)
+    options = api.LogOptions(follow=True, tail=-1)
     async with asyncio.timeout(5):
-        batches = broker.follow(lambda: [task], options, lambda: is_terminal(task))
+        batches = broker.follow_logs(lambda: [task], options, lambda: is_terminal(task))
         assert [line.timestamp_ns async for batch in batches for line in batch.lines] == [1, 2]
 
 
-async def test_who_follows_from_now_on_sees_nothing_old_after_a_manager_went_away(
+async def test_follow_from_now_shows_no_old_lines_after_failover(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(logs, "_ROUND_S", 0.01)
-    store = SimpleNamespace(revision=7, members=lambda: [Member(raft_id=1, address="m1")])
+    store = SimpleNamespace(revision=7, members=lambda: [api.Member(raft_id=1, address="m1")])
     manager = SimpleNamespace(core=SimpleNamespace(raft_id=0), store=store)
     broker = LogBroker(cast("Manager", manager), grpc.aio.insecure_channel)
-    asked: asyncio.Queue[LogOptions] = asyncio.Queue()
+    asked: asyncio.Queue[api.LogOptions] = asyncio.Queue()
 
-    async def lost(_: str, __: object, options: LogOptions) -> AsyncIterator[LogBatch]:
+    async def lost(_: str, __: object, options: api.LogOptions) -> AsyncIterator[api.LogBatch]:
         asked.put_nowait(options)
-        yield LogBatch(error="the connection to node n1 was lost")
+        yield api.LogBatch(error="the connection to node n1 was lost")
 
     monkeypatch.setattr(broker, "_remote", lost)
     began_ns = time.time_ns()
-    quiet = Task(id="quiet", status=TaskStatus(state=TASK_STATE_ACCEPTED))
-    batches = broker.follow(lambda: [quiet], LogOptions(follow=True, tail=0), lambda: False)
+    quiet = api.Task(id="quiet", status=api.TaskStatus(state=api.TASK_STATE_ACCEPTED))
+    batches = broker.follow_logs(
+        lambda: [quiet], api.LogOptions(follow=True, tail=0), lambda: False
+    )
     await anext(batches)
     following = asyncio.ensure_future(anext(batches))
     async with asyncio.timeout(5):
@@ -309,26 +310,26 @@ async def test_who_follows_from_now_on_sees_nothing_old_after_a_manager_went_awa
     await asyncio.gather(following, return_exceptions=True)
 
 
-async def test_who_wrote_much_does_not_send_it_again_for_one_that_was_silent(
+async def test_silent_task_does_not_make_busy_task_resend(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(logs, "_ROUND_S", 0.01)
-    store = SimpleNamespace(revision=7, members=lambda: [Member(raft_id=1, address="m1")])
+    store = SimpleNamespace(revision=7, members=lambda: [api.Member(raft_id=1, address="m1")])
     manager = SimpleNamespace(core=SimpleNamespace(raft_id=0), store=store)
     broker = LogBroker(cast("Manager", manager), grpc.aio.insecure_channel)
     now_ns = time.time_ns()
     wrote = {"busy": now_ns, "silent": now_ns - 3600 * 10**9}
     asked: asyncio.Queue[tuple[list[str], int]] = asyncio.Queue()
 
-    async def lost(_: str, ids: list[str], options: LogOptions) -> AsyncIterator[LogBatch]:
+    async def lost(_: str, ids: list[str], options: api.LogOptions) -> AsyncIterator[api.LogBatch]:
         asked.put_nowait((ids, options.since_ns))
-        yield LogBatch(lines=[LogLine(task_id=i, timestamp_ns=wrote[i]) for i in ids])
-        yield LogBatch(error="the connection to node n1 was lost")
+        yield api.LogBatch(lines=[api.LogLine(task_id=i, timestamp_ns=wrote[i]) for i in ids])
+        yield api.LogBatch(error="the connection to node n1 was lost")
 
     monkeypatch.setattr(broker, "_remote", lost)
-    accepted = TaskStatus(state=TASK_STATE_ACCEPTED)
-    tasks = [Task(id=task_id, status=accepted) for task_id in wrote]
-    batches = broker.follow(lambda: tasks, LogOptions(follow=True, tail=-1), lambda: False)
+    accepted = api.TaskStatus(state=api.TASK_STATE_ACCEPTED)
+    tasks = [api.Task(id=task_id, status=accepted) for task_id in wrote]
+    batches = broker.follow_logs(lambda: tasks, api.LogOptions(follow=True, tail=-1), lambda: False)
     following = asyncio.ensure_future(_all_of(batches))
     async with asyncio.timeout(5):
         assert set((await asked.get())[0]) == set(wrote)
@@ -341,11 +342,13 @@ async def test_who_wrote_much_does_not_send_it_again_for_one_that_was_silent(
 async def test_a_node_speaks_for_no_task_of_another() -> None:
     session = AgentSession("s1", "n1", asyncio.Queue())
     broker = broker_with(session)
-    batches = cast("Any", broker.local(["t1"], LogOptions(follow=True)))
+    batches = cast("Any", broker.read_local(["t1"], api.LogOptions(follow=True)))
     reading = asyncio.ensure_future(anext(batches))
     asked = await session.outgoing.get()
     assert asked is not None
-    lines = [LogLine(task_id=task_id, data=b"x") for task_id in ("t2", "t1", "t3")]
-    broker.received(session, LogBatch(subscription_id=asked.log_subscription.id, lines=lines))
+    lines = [api.LogLine(task_id=task_id, data=b"x") for task_id in ("t2", "t1", "t3")]
+    broker.ingest_batch(
+        session, api.LogBatch(subscription_id=asked.log_subscription.id, lines=lines)
+    )
     assert [line.task_id for line in (await reading).lines] == ["t1"]
     await batches.aclose()

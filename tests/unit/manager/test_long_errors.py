@@ -6,18 +6,18 @@ import grpc
 import grpc.aio
 import pytest
 
+from swarm import api
 from swarm.api.v1.dispatcher_pb2_grpc import (
     DispatcherServicer,
     DispatcherStub,
     add_DispatcherServicer_to_server,
 )
-from swarm.api.v1.image_pb2 import FindImageRequest
 from swarm.manager.api.interceptor import Interceptor
 from swarm.manager.core.validate import InvalidRequest
 
 
 class Dispatcher(DispatcherServicer):
-    async def FindImage(self, request: FindImageRequest, context: Any) -> Any:  # type: ignore[override]
+    async def FindImage(self, request: api.FindImageRequest, context: Any) -> Any:  # type: ignore[override]
         raise InvalidRequest(f"no image {request.reference * int(request.digest)}")
 
 
@@ -35,7 +35,7 @@ async def test_the_beginning_of_a_long_error_is_said(letter: str) -> None:
             for count in (20_000, 20_001):
                 with pytest.raises(grpc.aio.AioRpcError) as raised:
                     await DispatcherStub(channel).FindImage(
-                        FindImageRequest(reference=letter, digest=str(count))
+                        api.FindImageRequest(reference=letter, digest=str(count))
                     )
                 assert raised.value.code() is grpc.StatusCode.INVALID_ARGUMENT
                 said = str(raised.value.details())

@@ -5,8 +5,7 @@ from __future__ import annotations
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, cast
 
-from swarm.api.v1 import control_pb2 as pb
-from swarm.api.v1.node_pb2 import Member, Node
+from swarm import api
 from swarm.manager.api.nodes import NodeMethods
 
 if TYPE_CHECKING:
@@ -24,21 +23,21 @@ class Leader:
         self.asked: list[str] = []
 
     async def on_leader(
-        self, _context: object, request: pb.GetNodeRequest, *_rest: object
-    ) -> pb.GetNodeResponse:
+        self, _context: object, request: api.GetNodeRequest, *_rest: object
+    ) -> api.GetNodeResponse:
         self.asked.append(request.reference)
-        manager = pb.ManagerView(reachability=pb.REACHABILITY_REACHABLE)
-        return pb.GetNodeResponse(node=pb.NodeView(manager=manager))
+        manager = api.ManagerView(reachability=api.REACHABILITY_REACHABLE)
+        return api.GetNodeResponse(node=api.NodeView(manager=manager))
 
 
 async def _read(_patience_s: float) -> None:
     pass
 
 
-async def test_whether_a_third_manager_is_reachable_is_asked_of_the_leader() -> None:
-    members = {key: Member(raft_id=key, node_id=name) for key, name in MANAGERS.items()}
+async def test_leader_is_asked_if_third_manager_is_reachable() -> None:
+    members = {key: api.Member(raft_id=key, node_id=name) for key, name in MANAGERS.items()}
     store = SimpleNamespace(
-        node=lambda node_id: Node(id=node_id),
+        node=lambda node_id: api.Node(id=node_id),
         nodes_by_hostname=lambda _: (),
         member=members.get,
         members=members.values,
@@ -49,8 +48,8 @@ async def test_whether_a_third_manager_is_reachable_is_asked_of_the_leader() -> 
     methods = NodeMethods(cast("Manager", manager), cast("Forwarding", leader))
     context: Any = SimpleNamespace(time_remaining=lambda: None)
     for reference in ("self", "m2", "m3"):
-        answer = await methods.GetNode(pb.GetNodeRequest(reference=reference), context)
-        assert answer.node.manager.reachability == pb.REACHABILITY_REACHABLE, reference
-    worker = await methods.GetNode(pb.GetNodeRequest(reference="w1"), context)
+        answer = await methods.GetNode(api.GetNodeRequest(reference=reference), context)
+        assert answer.node.manager.reachability == api.REACHABILITY_REACHABLE, reference
+    worker = await methods.GetNode(api.GetNodeRequest(reference="w1"), context)
     assert not worker.node.HasField("manager")
     assert leader.asked == ["m3"]

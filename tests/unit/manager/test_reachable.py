@@ -29,7 +29,7 @@ async def test_a_manager_that_was_heard_a_moment_ago_is_reachable() -> None:
     core.handle_all = handle_all
     nothing = cast("Any", None)
     manager = Manager(cast("Any", core), nothing, "", grpc.aio.insecure_channel, nothing, nothing)
-    ticking = asyncio.create_task(manager._tick())
+    ticking = asyncio.create_task(manager._run_ticker())
     async with asyncio.timeout(5):
         for _ in range(3):
             await ticked.wait()

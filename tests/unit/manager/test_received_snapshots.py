@@ -9,7 +9,7 @@ from typing import Any, cast
 
 import pytest
 
-from swarm.api.v1.raft_pb2 import Message, Snapshot, SnapshotChunk
+from swarm import api
 from swarm.manager.api import raft
 from swarm.manager.api.interceptor import Context
 from swarm.manager.api.raft import RaftApi
@@ -20,9 +20,9 @@ from swarm.manager.snapshots import SnapshotWriter
 from swarm.manager.transport import RAFT_ID_METADATA
 
 
-async def chunks() -> AsyncIterator[SnapshotChunk]:
-    yield SnapshotChunk(message=Message(from_=2, snapshot=Snapshot(index=9, term=1)))
-    yield SnapshotChunk(data=b"a piece")
+async def chunks() -> AsyncIterator[api.SnapshotChunk]:
+    yield api.SnapshotChunk(message=api.Message(from_=2, snapshot=api.Snapshot(index=9, term=1)))
+    yield api.SnapshotChunk(data=b"a piece")
 
 
 def caller(_: object) -> SimpleNamespace:
@@ -33,7 +33,7 @@ def introduced(*_: object) -> None:
     """Nobody is to be answered."""
 
 
-async def test_the_file_of_one_that_is_given_up_is_closed_after_the_write_that_is_under_way(
+async def test_discarded_snapshot_closes_after_pending_write(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Its descriptor may be another file's a moment later, and that one the log's."""
@@ -55,8 +55,10 @@ async def test_the_file_of_one_that_is_given_up_is_closed_after_the_write_that_i
     monkeypatch.setattr(raft, "caller_of", caller)
     manager = SimpleNamespace(store=Store(), disk=disk, introduced=introduced)
     context = SimpleNamespace(invocation_metadata=lambda: ((RAFT_ID_METADATA, "2"),))
-    api = RaftApi(cast("Manager", manager))
-    call = asyncio.ensure_future(cast("Any", api.SendSnapshot(chunks(), cast("Context", context))))
+    servicer = RaftApi(cast("Manager", manager))
+    call = asyncio.ensure_future(
+        cast("Any", servicer.SendSnapshot(chunks(), cast("Context", context)))
+    )
     await asyncio.to_thread(writing.wait, 10)
     call.cancel()
     await asyncio.gather(call, return_exceptions=True)

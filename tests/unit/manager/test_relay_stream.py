@@ -7,7 +7,7 @@ from typing import Any
 
 import grpc.aio
 
-from swarm.api.v1.managers_pb2 import RelayBatch, RelaySummary
+from swarm import api
 from swarm.api.v1.managers_pb2_grpc import ManagersServicer, add_ManagersServicer_to_server
 from swarm.manager.relay import RelayStream
 
@@ -17,11 +17,11 @@ class Leader(ManagersServicer):
         self.heard = asyncio.Event()
 
     async def Relay(  # type: ignore[override]
-        self, request_iterator: AsyncIterator[RelayBatch], context: Any
-    ) -> RelaySummary:
+        self, request_iterator: AsyncIterator[api.RelayBatch], context: Any
+    ) -> api.RelaySummary:
         async for _ in request_iterator:
             self.heard.set()
-        return RelaySummary()
+        return api.RelaySummary()
 
 
 async def test_a_leader_that_is_not_there_is_called_now_and_then(tmp_path: Path) -> None:
@@ -34,7 +34,7 @@ async def test_a_leader_that_is_not_there_is_called_now_and_then(tmp_path: Path)
 
     relay = RelayStream(lambda _: address, open_channel)
     for _ in range(100):
-        relay.send(2, RelayBatch())
+        relay.send(2, api.RelayBatch())
         await asyncio.sleep(0.005)
     assert calls <= 5
 
@@ -45,7 +45,7 @@ async def test_a_leader_that_is_not_there_is_called_now_and_then(tmp_path: Path)
     try:
         async with asyncio.timeout(5):
             while not leader.heard.is_set():
-                relay.send(2, RelayBatch())
+                relay.send(2, api.RelayBatch())
                 await asyncio.sleep(0.01)
     finally:
         await relay.close()

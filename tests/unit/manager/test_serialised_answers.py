@@ -5,7 +5,7 @@ from typing import Any
 
 import grpc.aio
 
-from swarm.api.v1.dispatcher_pb2 import Assignments, IngressService, ManagerMessage
+from swarm import api
 from swarm.api.v1.dispatcher_pb2_grpc import (
     DispatcherServicer,
     DispatcherStub,
@@ -14,14 +14,16 @@ from swarm.api.v1.dispatcher_pb2_grpc import (
 from swarm.manager.api.interceptor import Interceptor
 from swarm.manager.core.effects import SessionSend
 
-ALONE = ManagerMessage(assignments=Assignments(complete=True, revision=7))
-SHARED = ManagerMessage(assignments=Assignments(ingress=[IngressService(service_id="web")]))
+ALONE = api.ManagerMessage(assignments=api.Assignments(complete=True, revision=7))
+SHARED = api.ManagerMessage(
+    assignments=api.Assignments(ingress=[api.IngressService(service_id="web")])
+)
 
 
 class Dispatcher(DispatcherServicer):
     async def Session(self, request_iterator: Any, context: Any) -> AsyncIterator[Any]:  # type: ignore[override]
         yield ALONE
-        yield SessionSend("s", ALONE, SHARED.SerializeToString()).written()
+        yield SessionSend("s", ALONE, SHARED.SerializeToString()).to_bytes()
 
 
 async def test_an_agent_reads_one_message_of_both_parts() -> None:
@@ -38,5 +40,5 @@ async def test_an_agent_reads_one_message_of_both_parts() -> None:
     finally:
         await server.stop(None)
     assert alone == ALONE
-    expected = Assignments(complete=True, revision=7, ingress=SHARED.assignments.ingress)
-    assert both == ManagerMessage(assignments=expected)
+    expected = api.Assignments(complete=True, revision=7, ingress=SHARED.assignments.ingress)
+    assert both == api.ManagerMessage(assignments=expected)

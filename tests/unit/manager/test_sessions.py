@@ -27,7 +27,7 @@ def a_manager() -> Manager:
     return Manager(cast("Any", core), nothing, "", grpc.aio.insecure_channel, nothing, nothing)
 
 
-async def test_the_logs_of_thousands_of_tasks_do_not_go_through_all_sessions_for_each() -> None:
+async def test_log_lookup_does_not_scan_all_sessions_per_task() -> None:
     manager = a_manager()
     sessions = [manager.open_session(NodeId(f"n{number}")) for number in range(1000)]
     NodeId.compared = 0

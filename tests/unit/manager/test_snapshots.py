@@ -10,7 +10,7 @@ from typing import BinaryIO
 
 import pytest
 
-from swarm.api.v1.raft_pb2 import ConfState
+from swarm import api
 from swarm.daemon.disk import CorruptFileError, Disk, FatalDiskError, NoSpaceError
 from swarm.manager.core.store import Store
 from swarm.manager.raft_files import RaftFiles
@@ -19,7 +19,7 @@ from swarm.manager.wal import Wal
 from swarm.security.encryption import Encrypter, generate_key
 from swarm.security.errors import WrongKeyError
 
-GROUP = ConfState(voters=[1, 2, 3], learners=[4])
+GROUP = api.ConfState(voters=[1, 2, 3], learners=[4])
 CHUNKS = [b"first " * 10_000, b"", b"x", os.urandom(300_000)]
 
 
@@ -39,7 +39,7 @@ def content(snapshots: Snapshots, index: int) -> list[bytes]:
 
 
 def test_there_is_none_at_first(snapshots: Snapshots) -> None:
-    assert snapshots.newest() is None
+    assert snapshots.find_newest() is None
     assert snapshots.list() == []
     with pytest.raises(FileNotFoundError, match="no snapshot at index 7"):
         snapshots.open_reader(7)
@@ -47,7 +47,7 @@ def test_there_is_none_at_first(snapshots: Snapshots) -> None:
 
 def test_what_is_saved_is_read_chunk_by_chunk(snapshots: Snapshots) -> None:
     saved = snapshots.save(100, 3, GROUP, CHUNKS)
-    newest = snapshots.newest()
+    newest = snapshots.find_newest()
     assert newest == saved
     assert (saved.index, saved.term, saved.conf_state) == (100, 3, GROUP)
     assert content(snapshots, 100) == CHUNKS
@@ -55,8 +55,8 @@ def test_what_is_saved_is_read_chunk_by_chunk(snapshots: Snapshots) -> None:
 
 
 def test_a_snapshot_may_be_empty(snapshots: Snapshots) -> None:
-    snapshots.save(1, 1, ConfState(), [])
-    newest = snapshots.newest()
+    snapshots.save(1, 1, api.ConfState(), [])
+    newest = snapshots.find_newest()
     assert newest is not None
     assert newest.index == 1
     assert content(snapshots, 1) == []
@@ -108,17 +108,17 @@ def test_a_reader_goes_on_while_its_snapshot_is_pruned(snapshots: Snapshots) -> 
         assert list(reader) == CHUNKS
 
 
-def test_a_received_snapshot_is_checked_against_the_senders_checksum(
+def test_received_snapshot_must_match_sender_checksum(
     snapshots: Snapshots,
 ) -> None:
-    with snapshots.begin(5, 1, GROUP) as writer:
+    with snapshots.open_writer(5, 1, GROUP) as writer:
         writer.write(b"abc")
         writer.write(b"def")
         assert writer.checksum == zlib.crc32(b"abcdef")
         assert writer.bytes_written == 6
         writer.commit(zlib.crc32(b"abcdef"))
     assert content(snapshots, 5) == [b"abc", b"def"]
-    with snapshots.begin(6, 1, GROUP) as other:
+    with snapshots.open_writer(6, 1, GROUP) as other:
         other.write(b"abc")
         with pytest.raises(
             ChecksumError, match="The snapshot at index 6 was damaged on its way here"
@@ -130,7 +130,7 @@ def test_a_received_snapshot_is_checked_against_the_senders_checksum(
 
 def test_what_is_not_committed_is_not_there(tmp_path: Path, encrypter: Encrypter) -> None:
     snapshots = Snapshots(tmp_path, encrypter)
-    with snapshots.begin(5, 1, GROUP) as writer:
+    with snapshots.open_writer(5, 1, GROUP) as writer:
         writer.write(b"abc")
         # Two at once, at the same index, do not disturb each other.
         snapshots.save(5, 1, GROUP, [b"whole"])
@@ -138,9 +138,9 @@ def test_what_is_not_committed_is_not_there(tmp_path: Path, encrypter: Encrypter
     with pytest.raises(ValueError, match="committed or discarded"):
         writer.write(b"more")
     # A process that died in the middle leaves a file beside, which the next one removes.
-    abandoned = snapshots.begin(6, 1, GROUP)
+    abandoned = snapshots.open_writer(6, 1, GROUP)
     assert len(list(tmp_path.iterdir())) == 2
-    newest = Snapshots(tmp_path, encrypter).newest()
+    newest = Snapshots(tmp_path, encrypter).find_newest()
     assert newest is not None
     assert newest.index == 5
     assert len(list(tmp_path.iterdir())) == 1
@@ -148,7 +148,7 @@ def test_what_is_not_committed_is_not_there(tmp_path: Path, encrypter: Encrypter
 
 
 def test_a_chunk_that_is_too_large_is_refused(snapshots: Snapshots) -> None:
-    with snapshots.begin(5, 1, GROUP) as writer, pytest.raises(ValueError, match="at most"):
+    with snapshots.open_writer(5, 1, GROUP) as writer, pytest.raises(ValueError, match="at most"):
         writer.write(bytes((4 << 20) + 1))
 
 
@@ -164,7 +164,7 @@ def test_any_flipped_bit_is_found(snapshots: Snapshots) -> None:
         path.write_bytes(damaged)
         # A flipped bit in a key id looks like another key: nothing may be set aside then.
         with pytest.raises((CorruptFileError, WrongKeyError)):
-            snapshots.newest()
+            snapshots.find_newest()
         assert path.exists()
 
 
@@ -174,10 +174,10 @@ def test_any_cut_is_found(snapshots: Snapshots) -> None:
     for length in range(len(whole)):
         path.write_bytes(whole[:length])
         with pytest.raises(CorruptFileError, match=r"--force-new-cluster.*cluster restore"):
-            snapshots.newest()
+            snapshots.find_newest()
     path.write_bytes(whole + b"\0")
     with pytest.raises(CorruptFileError, match="after its end"):
-        snapshots.newest()
+        snapshots.find_newest()
 
 
 def test_a_missing_or_exchanged_chunk_is_found(snapshots: Snapshots) -> None:
@@ -196,17 +196,17 @@ def test_a_missing_or_exchanged_chunk_is_found(snapshots: Snapshots) -> None:
     ):
         path.write_bytes(start + b"".join(arranged))
         with pytest.raises(CorruptFileError):
-            snapshots.newest()
+            snapshots.find_newest()
 
 
 def test_a_trailer_that_does_not_fit_is_found(snapshots: Snapshots) -> None:
     """What a writer with a fault would leave: all sealed well, but not what was meant."""
-    writer = snapshots.begin(9, 1, GROUP)
+    writer = snapshots.open_writer(9, 1, GROUP)
     writer.write(b"one")
     writer.checksum ^= 1
     writer.commit()
     with pytest.raises(CorruptFileError, match="its checksum is wrong"):
-        snapshots.newest()
+        snapshots.find_newest()
 
 
 def _frames(data: bytes) -> Iterator[bytes]:
@@ -236,7 +236,7 @@ def test_an_older_snapshot_stands_in_for_a_damaged_one(snapshots: Snapshots) -> 
     damaged = bytearray(path.read_bytes())
     damaged[-200] ^= 1
     path.write_bytes(damaged)
-    newest = snapshots.newest()
+    newest = snapshots.find_newest()
     assert newest is not None
     assert newest.index == 8
     snapshots.set_aside()
@@ -256,7 +256,7 @@ def test_another_key_is_named_and_nothing_is_set_aside(
     snapshots.save(8, 1, GROUP, [b"old"])
     path = snapshots.save(9, 1, GROUP, [b"new"]).path
     with pytest.raises(WrongKeyError):
-        Snapshots(tmp_path / "snapshots", Encrypter(generate_key())).newest()
+        Snapshots(tmp_path / "snapshots", Encrypter(generate_key())).find_newest()
     assert path.exists()
 
 
@@ -273,7 +273,7 @@ def test_a_full_disk_discards_the_snapshot_only(tmp_path: Path, encrypter: Encry
     snapshots.save(1, 1, GROUP, [b"old"])
     with pytest.raises(NoSpaceError, match="The disk is too full for a snapshot"):
         snapshots.save(2, 1, GROUP, [bytes(100_000)] * 11)
-    newest = snapshots.newest()
+    newest = snapshots.find_newest()
     assert newest is not None
     assert newest.index == 1
     assert len(list(tmp_path.iterdir())) == 1
@@ -295,10 +295,10 @@ def test_where_a_sector_is_gone_an_older_snapshot_is_used(
     snapshots = Snapshots(tmp_path, encrypter)
     older, newest = (snapshots.save(index, 1, GROUP, [*CHUNKS, b"end"]) for index in (1, 2))
     snapshots._disk = Disk(reader=reader)
-    assert snapshots.newest() == older
+    assert snapshots.find_newest() == older
 
 
-def test_a_snapshot_that_cannot_be_done_without_stays_for_a_disk_that_reads_it_again(
+def test_required_snapshot_survives_transient_read_error(
     tmp_path: Path, encrypter: Encrypter
 ) -> None:
     def reader(path: Path) -> BinaryIO:

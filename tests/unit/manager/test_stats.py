@@ -7,11 +7,7 @@ from typing import Any, cast
 
 import pytest
 
-from swarm.api.v1 import control_pb2 as pb
-from swarm.api.v1.node_pb2 import NODE_STATE_READY, Node
-from swarm.api.v1.service_pb2 import Service
-from swarm.api.v1.task_pb2 import TASK_STATE_RUNNING, Task, TaskStatus
-from swarm.api.v1.usage_pb2 import MeasureResponse, TaskUsage
+from swarm import api
 from swarm.manager.agents import Agents
 from swarm.manager.api.tasks import TaskMethods
 from swarm.manager.core.store import Draft, Store
@@ -25,9 +21,9 @@ class Channel:
         pass
 
     def unary_unary(self, *_: object, **__: object) -> Callable[..., Any]:
-        async def call(*_: object, **__: object) -> MeasureResponse:
+        async def call(*_: object, **__: object) -> api.MeasureResponse:
             await asyncio.sleep(0)
-            return MeasureResponse(tasks=[TaskUsage()])
+            return api.MeasureResponse(tasks=[api.TaskUsage()])
 
         return call
 
@@ -44,9 +40,9 @@ async def test_thousands_of_nodes_are_asked_in_turns() -> None:
         opened += 1
         return Channel(address, node_id)
 
-    nodes = [Node(id=f"n{number}") for number in range(2000)]
+    nodes = [api.Node(id=f"n{number}") for number in range(2000)]
     for node in nodes:
-        node.status.state = NODE_STATE_READY
+        node.status.state = api.NODE_STATE_READY
         node.description.images.address = f"{node.id}:1"
     manager = cast("Any", SimpleNamespace(store=SimpleNamespace(nodes=lambda: nodes)))
     answers = Usages(Agents(manager, open_channel)).follow(lambda: None)
@@ -62,9 +58,9 @@ async def test_thousands_of_nodes_are_asked_in_turns() -> None:
 
 
 class Running:
-    async def follow(self, tasks_now: Callable[[], Sequence[Task]]) -> AsyncIterator[Any]:
+    async def follow(self, tasks_now: Callable[[], Sequence[api.Task]]) -> AsyncIterator[Any]:
         while True:
-            yield [TaskUsage(task_id=task.id) for task in tasks_now()]
+            yield [api.TaskUsage(task_id=task.id) for task in tasks_now()]
 
 
 async def test_a_replica_is_followed_while_the_next_task_takes_over(
@@ -74,21 +70,21 @@ async def test_a_replica_is_followed_while_the_next_task_takes_over(
     store = Draft(Store())
 
     def run(task_id: str) -> None:
-        status = TaskStatus(state=TASK_STATE_RUNNING)
-        task = Task(id=task_id, service_id="s1", service_name="web", slot=1, status=status)
-        task.desired_state = TASK_STATE_RUNNING
+        status = api.TaskStatus(state=api.TASK_STATE_RUNNING)
+        task = api.Task(id=task_id, service_id="s1", service_name="web", slot=1, status=status)
+        task.desired_state = api.TASK_STATE_RUNNING
         store.create(task)
 
     async def no_read(_: object) -> None:
         pass
 
-    store.create(Service(id="s1", name="web"))
+    store.create(api.Service(id="s1", name="web"))
     run("t1")
     nothing = cast("Any", None)
     manager = cast("Any", SimpleNamespace(store=store))
     methods = TaskMethods(manager, nothing, nothing, cast("Any", Running()))
     monkeypatch.setattr(methods, "read", no_read)
-    answers = methods.Stats(pb.StatsRequest(references=["web.1"]), nothing)
+    answers = methods.Stats(api.StatsRequest(references=["web.1"]), nothing)
     assert [usage.task_id for usage in (await anext(answers)).tasks] == ["t1"]
     run("t2")
     assert {usage.task_id for usage in (await anext(answers)).tasks} == {"t1", "t2"}

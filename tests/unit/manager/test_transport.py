@@ -9,16 +9,7 @@ import grpc
 import grpc.aio
 import pytest
 
-from swarm.api.v1.node_pb2 import Member
-from swarm.api.v1.raft_pb2 import (
-    MSG_APP,
-    Entry,
-    Message,
-    RaftBatch,
-    RaftStreamSummary,
-    SnapshotChunk,
-    SnapshotReceipt,
-)
+from swarm import api
 from swarm.api.v1.raft_pb2_grpc import RaftServicer, add_RaftServicer_to_server
 from swarm.manager.transport import Outbox, Transport, next_pause_s
 
@@ -33,21 +24,21 @@ class Peer(RaftServicer):
         self.refuses = False
 
     async def Stream(  # type: ignore[override]
-        self, request_iterator: AsyncIterator[RaftBatch], context: Any
-    ) -> RaftStreamSummary:
+        self, request_iterator: AsyncIterator[api.RaftBatch], context: Any
+    ) -> api.RaftStreamSummary:
         self.streams.put_nowait(None)
         async for _ in request_iterator:
             pass
-        return RaftStreamSummary()
+        return api.RaftStreamSummary()
 
     async def SendSnapshot(  # type: ignore[override]
-        self, request_iterator: AsyncIterator[SnapshotChunk], context: Any
-    ) -> SnapshotReceipt:
+        self, request_iterator: AsyncIterator[api.SnapshotChunk], context: Any
+    ) -> api.SnapshotReceipt:
         self.snapshot_begins.set()
         if self.refuses:
             await context.abort(grpc.StatusCode.UNAVAILABLE, "the snapshot finds no room")
         await self.may_take.wait()
-        return SnapshotReceipt(accepted=[chunk async for chunk in request_iterator][-1].last)
+        return api.SnapshotReceipt(accepted=[chunk async for chunk in request_iterator][-1].last)
 
 
 @pytest.fixture
@@ -67,7 +58,7 @@ async def transport(peer: tuple[Peer, str]) -> AsyncIterator[Transport]:
     transport = Transport(
         1, "", lambda: 1, grpc.aio.insecure_channel, lambda _: None, lambda *_: None
     )
-    transport.set_members([Member(raft_id=2, address=peer[1])])
+    transport.set_members([api.Member(raft_id=2, address=peer[1])])
     yield transport
     await transport.close()
 
@@ -81,7 +72,7 @@ async def test_a_snapshot_goes_on_when_the_certificate_is_renewed(
     other, _ = peer
     async with asyncio.timeout(20):
         await other.streams.get()
-        sending = asyncio.create_task(transport.send_snapshot(Message(to=2), iter([b"rows"])))
+        sending = asyncio.create_task(transport.send_snapshot(api.Message(to=2), iter([b"rows"])))
         await other.snapshot_begins.wait()
         transport.reconnect()
         await other.streams.get()
@@ -98,17 +89,17 @@ async def test_a_snapshot_that_can_not_be_read_is_said(
 
     peer[0].may_take.set()
     with pytest.raises(OSError, match="the disk failed"):
-        await transport.send_snapshot(Message(to=2), damaged())
+        await transport.send_snapshot(api.Message(to=2), damaged())
 
 
 async def test_a_snapshot_that_is_refused_is_not_delivered(
     peer: tuple[Peer, str], transport: Transport
 ) -> None:
     peer[0].refuses = True
-    assert not await transport.send_snapshot(Message(to=2), iter([b"x" * 100_000] * 100))
+    assert not await transport.send_snapshot(api.Message(to=2), iter([b"x" * 100_000] * 100))
 
 
-def test_a_peer_is_called_again_soon_after_a_stream_that_was_of_use() -> None:
+def test_backoff_resets_after_long_lived_stream() -> None:
     """However often it was in vain before: a second's silence is an election."""
     pause_s, pauses = 0.0, list[float]()
     for lived_s in (0.01, 0.01, 0.01, 0.01, 0.01, 0.01, 3600, 0.01):
@@ -116,7 +107,7 @@ def test_a_peer_is_called_again_soon_after_a_stream_that_was_of_use() -> None:
     assert pauses == [0.1, 0.2, 0.4, 0.8, 1.0, 1.0, 0.1, 0.2]
 
 
-async def test_what_is_committed_waits_for_company_from_when_it_was_known(
+async def test_commit_batching_delay_starts_at_each_commit(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """And not from when an earlier one was, that had company: with a write every four
@@ -132,9 +123,9 @@ async def test_what_is_committed_waits_for_company_from_when_it_was_known(
     monkeypatch.setattr(loop, "call_later", noted)
     outbox = Outbox()
     for index in (1, 2):
-        outbox.put(Message(type=MSG_APP, commit=index))
-        outbox.put(Message(type=MSG_APP, entries=[Entry(index=index + 1)]))
-        assert len((await outbox.take()).messages) == 2
+        outbox.put(api.Message(type=api.MSG_APP, commit=index))
+        outbox.put(api.Message(type=api.MSG_APP, entries=[api.Entry(index=index + 1)]))
+        assert len((await outbox.next_batch()).messages) == 2
     assert len(timers) == 2
     assert all(timer.cancelled() for timer in timers)
 
@@ -142,7 +133,7 @@ async def test_what_is_committed_waits_for_company_from_when_it_was_known(
 async def test_message_larger_than_the_outbox_goes_out() -> None:
     """One that is dropped is sent again, dropped again, and no entry behind it ever commits."""
     outbox = Outbox()
-    assert outbox.put(Message(entries=[Entry(index=1, data=bytes(20 << 20))]))
-    assert not outbox.put(Message(entries=[Entry(index=2)])), "too much waits"
-    assert len((await outbox.take()).messages) == 1
-    assert outbox.put(Message(entries=[Entry(index=2)]))
+    assert outbox.put(api.Message(entries=[api.Entry(index=1, data=bytes(20 << 20))]))
+    assert not outbox.put(api.Message(entries=[api.Entry(index=2)])), "too much waits"
+    assert len((await outbox.next_batch()).messages) == 1
+    assert outbox.put(api.Message(entries=[api.Entry(index=2)]))

@@ -8,10 +8,7 @@ from typing import TYPE_CHECKING, Any, cast
 
 import pytest
 
-from swarm.api.v1 import control_pb2 as pb
-from swarm.api.v1.node_pb2 import Node, NodeDescription
-from swarm.api.v1.service_pb2 import MOUNT_TYPE_VOLUME, Mount, Service, ServiceRevision
-from swarm.api.v1.volume_pb2 import Volume, VolumeRemoval
+from swarm import api
 from swarm.manager import volumes
 from swarm.manager.api.volumes import VolumeMethods
 from swarm.manager.core.store import Draft, Store
@@ -30,12 +27,12 @@ class Nodes:
     def __init__(self) -> None:
         self.asked: list[Mapping[str, Sequence[str]]] = []
 
-    async def list(self) -> dict[str, list[Volume]]:
-        return {"n1": [Volume(name="rows", node_id="n1"), Volume(name="old", node_id="n1")]}
+    async def list(self) -> dict[str, list[api.Volume]]:
+        return {"n1": [api.Volume(name="rows", node_id="n1"), api.Volume(name="old", node_id="n1")]}
 
-    async def remove(self, names: Mapping[str, Sequence[str]]) -> list[VolumeRemoval]:
+    async def remove(self, names: Mapping[str, Sequence[str]]) -> list[api.VolumeRemoval]:
         self.asked.append(dict(names))
-        return [VolumeRemoval(name=name, node_id=key) for key in names for name in names[key]]
+        return [api.VolumeRemoval(name=name, node_id=key) for key in names for name in names[key]]
 
 
 @pytest.fixture
@@ -48,10 +45,10 @@ def methods(nodes: Nodes, monkeypatch: pytest.MonkeyPatch) -> VolumeMethods:
     """Of a cluster with a service that names "rows", scaled to none."""
     store = Draft(Store())
     for key in ("n1", "n2"):
-        store.create(Node(id=key, description=NodeDescription(hostname=f"host-{key}")))
-    store.create(Service(id="s", name="db", revision=1, task_revision=1))
-    row = ServiceRevision(id="s.1", service_id="s", revision=1)
-    row.spec.task.container.mounts.append(Mount(type=MOUNT_TYPE_VOLUME, source="rows"))
+        store.create(api.Node(id=key, description=api.NodeDescription(hostname=f"host-{key}")))
+    store.create(api.Service(id="s", name="db", revision=1, task_revision=1))
+    row = api.ServiceRevision(id="s.1", service_id="s", revision=1)
+    row.spec.task.container.mounts.append(api.Mount(type=api.MOUNT_TYPE_VOLUME, source="rows"))
     store.create(row)
     manager = cast("Any", SimpleNamespace(store=store))
     made = VolumeMethods(manager, NOTHING, cast("Any", nodes))
@@ -59,13 +56,13 @@ def methods(nodes: Nodes, monkeypatch: pytest.MonkeyPatch) -> VolumeMethods:
     return made
 
 
-def request(*names: str, dangling: bool) -> pb.RemoveVolumesRequest:
-    places = [pb.VolumePlace(name=name, node_id="n1") for name in names]
-    return pb.RemoveVolumesRequest(volumes=places, dangling=dangling)
+def request(*names: str, dangling: bool) -> api.RemoveVolumesRequest:
+    places = [api.VolumePlace(name=name, node_id="n1") for name in names]
+    return api.RemoveVolumesRequest(volumes=places, dangling=dangling)
 
 
 async def test_what_a_service_names_does_not_dangle(methods: VolumeMethods) -> None:
-    answer = await methods.ListVolumes(pb.ListVolumesRequest(), NOTHING)
+    answer = await methods.ListVolumes(api.ListVolumesRequest(), NOTHING)
     assert {v.name: (v.hostname, v.dangling) for v in answer.volumes} == {
         "rows": ("host-n1", False),
         "old": ("host-n1", True),
@@ -90,7 +87,7 @@ async def test_where_one_is_in_use_none_goes(methods: VolumeMethods, nodes: Node
     assert nodes.asked == []
 
 
-async def test_a_node_whose_turn_comes_late_is_not_asked_to_remove_anything(
+async def test_node_reached_late_is_not_asked_to_remove_volumes(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """By then a service may name what was free."""

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from swarm.api.v1.raft_pb2 import Entry, HardState
+from swarm import api
 from swarm.daemon.disk import CorruptFileError, Disk
 from swarm.manager.wal import Wal
 from swarm.security.encryption import Encrypter, generate_key
@@ -27,16 +27,16 @@ def opened(tmp_path: Path, encrypter: Encrypter) -> Iterator[Wal]:
     wal.close()
 
 
-def entries(first: int, last: int, term: int = 1, size: int = 100) -> list[Entry]:
+def entries(first: int, last: int, term: int = 1, size: int = 100) -> list[api.Entry]:
     return [
-        Entry(term=term, index=index, data=f"{term}/{index} ".encode().ljust(size, b"."))
+        api.Entry(term=term, index=index, data=f"{term}/{index} ".encode().ljust(size, b"."))
         for index in range(first, last + 1)
     ]
 
 
 def reopen(
     wal: Wal, encrypter: Encrypter, index: int = 0, term: int = 0
-) -> tuple[Wal, HardState, list[Entry]]:
+) -> tuple[Wal, api.HardState, list[api.Entry]]:
     folder = wal._folder
     wal.close()
     return Wal.open(
@@ -50,7 +50,7 @@ def segments(wal: Wal) -> list[str]:
 
 def test_a_new_log_is_empty_and_has_room(tmp_path: Path, encrypter: Encrypter) -> None:
     wal, hard_state, found = Wal.open(tmp_path / "raft" / "wal", encrypter, segment_bytes=SEGMENT)
-    assert (hard_state, found) == (HardState(), [])
+    assert (hard_state, found) == (api.HardState(), [])
     assert wal.has_room
     assert wal.last_index == 0
     assert SEGMENT < wal.room_bytes < 2 * SEGMENT
@@ -58,19 +58,19 @@ def test_a_new_log_is_empty_and_has_room(tmp_path: Path, encrypter: Encrypter) -
 
 
 def test_hard_state_and_entries_come_back(opened: Wal, encrypter: Encrypter) -> None:
-    opened.append(HardState(term=1, vote=7), entries(1, 3))
+    opened.append(api.HardState(term=1, vote=7), entries(1, 3))
     opened.sync()
-    opened.append(HardState(term=1, vote=7, commit=2), entries(4, 4))
+    opened.append(api.HardState(term=1, vote=7, commit=2), entries(4, 4))
     opened.sync()
     wal, hard_state, found = reopen(opened, encrypter)
-    assert hard_state == HardState(term=1, vote=7, commit=2)
+    assert hard_state == api.HardState(term=1, vote=7, commit=2)
     assert found == entries(1, 4)
     assert wal.last_index == 4
     wal.close()
 
 
 def test_an_entry_type_and_empty_data_survive(opened: Wal, encrypter: Encrypter) -> None:
-    kept = [Entry(term=1, index=1), Entry(term=1, index=2, type=1, data=b"\0" * 600)]
+    kept = [api.Entry(term=1, index=1), api.Entry(term=1, index=2, type=1, data=b"\0" * 600)]
     opened.append(None, kept)
     opened.sync()
     wal, _, found = reopen(opened, encrypter)
@@ -83,21 +83,21 @@ def test_what_was_not_synced_is_not_on_disk(
 ) -> None:
     opened.append(None, entries(1, 2))
     opened.sync()
-    opened.append(HardState(term=9), entries(3, 4))
+    opened.append(api.HardState(term=9), entries(3, 4))
     copy = tmp_path / "crashed"
     copy.mkdir()
     for path in opened._folder.glob("*.wal"):
         (copy / path.name).write_bytes(path.read_bytes())
     wal, hard_state, found = Wal.open(copy, encrypter, segment_bytes=SEGMENT)
     assert found == entries(1, 2)
-    assert hard_state == HardState()
+    assert hard_state == api.HardState()
     wal.close()
 
 
 def test_close_writes_what_is_left(opened: Wal, encrypter: Encrypter) -> None:
     opened.append(None, entries(1, 5))
     opened.sync()
-    opened.append(HardState(term=1, commit=5), [])
+    opened.append(api.HardState(term=1, commit=5), [])
     wal, hard_state, _ = reopen(opened, encrypter)
     assert hard_state.commit == 5
     wal.close()
@@ -125,7 +125,7 @@ def test_entries_that_do_not_connect_are_refused(opened: Wal) -> None:
 
 def test_segments_follow_one_another(opened: Wal, encrypter: Encrypter) -> None:
     for index in range(1, 401):
-        opened.append(HardState(term=1, commit=index - 1), entries(index, index, size=600))
+        opened.append(api.HardState(term=1, commit=index - 1), entries(index, index, size=600))
         opened.sync()
     assert len(segments(opened)) > 3
     assert opened.has_room
@@ -144,7 +144,7 @@ def test_a_batch_larger_than_a_segment_is_written_in_parts(
 ) -> None:
     wal, _, _ = Wal.open(tmp_path, encrypter, segment_bytes=SEGMENT)
     many = entries(1, 10, size=1 << 20)
-    wal.append(HardState(term=1, commit=10), many)
+    wal.append(api.HardState(term=1, commit=10), many)
     wal.sync()
     wal.close()
     wal, hard_state, found = Wal.open(tmp_path, encrypter, segment_bytes=SEGMENT)
@@ -177,7 +177,7 @@ def test_overwriting_across_segments(opened: Wal, encrypter: Encrypter) -> None:
 
 
 def test_entries_up_to_the_snapshot_are_left_out(opened: Wal, encrypter: Encrypter) -> None:
-    opened.append(HardState(term=1, commit=5), entries(1, 10))
+    opened.append(api.HardState(term=1, commit=5), entries(1, 10))
     opened.sync()
     wal, hard_state, found = reopen(opened, encrypter, 8, 1)
     assert found == entries(9, 10)
@@ -188,7 +188,7 @@ def test_entries_up_to_the_snapshot_are_left_out(opened: Wal, encrypter: Encrypt
 
 def test_compact_removes_whole_segments_only(opened: Wal, encrypter: Encrypter) -> None:
     for first in range(1, 301, 10):
-        opened.append(HardState(term=3, vote=2), entries(first, first + 9, size=1000))
+        opened.append(api.HardState(term=3, vote=2), entries(first, first + 9, size=1000))
         opened.sync()
     before = segments(opened)
     assert len(before) == 5
@@ -197,7 +197,7 @@ def test_compact_removes_whole_segments_only(opened: Wal, encrypter: Encrypter) 
     assert segments(opened) == before[2:]
     wal, hard_state, found = reopen(opened, encrypter, 150, 1)
     assert found == entries(151, 300, size=1000)
-    assert hard_state == HardState(term=3, vote=2, commit=150)
+    assert hard_state == api.HardState(term=3, vote=2, commit=150)
     assert wal.compact(300) == 2
     assert len(segments(wal)) == 1
     wal, hard_state, found = reopen(wal, encrypter, 300, 1)
@@ -254,16 +254,16 @@ def test_a_log_that_does_not_reach_the_snapshot_is_refused(
 
 
 def test_a_snapshot_from_a_leader_voids_the_log(opened: Wal, encrypter: Encrypter) -> None:
-    opened.append(HardState(term=3, commit=90), entries(1, 120, term=3))
+    opened.append(api.HardState(term=3, commit=90), entries(1, 120, term=3))
     opened.sync()
-    opened.append(HardState(term=5), entries(121, 122, term=3))
+    opened.append(api.HardState(term=5), entries(121, 122, term=3))
     opened.restart(100, 5)
     assert opened.last_index == 100
-    opened.append(HardState(term=5, commit=100), entries(101, 102, term=5))
+    opened.append(api.HardState(term=5, commit=100), entries(101, 102, term=5))
     opened.sync()
     wal, hard_state, found = reopen(opened, encrypter, 100, 5)
     assert found == entries(101, 102, term=5)
-    assert hard_state == HardState(term=5, commit=100)
+    assert hard_state == api.HardState(term=5, commit=100)
     with pytest.raises(CorruptFileError, match="begins with entry 101, but the newest"):
         reopen(wal, encrypter, 50, 3)
 
@@ -276,13 +276,13 @@ def test_a_snapshot_from_a_leader_voids_the_log(opened: Wal, encrypter: Encrypte
 def test_a_crash_between_saving_a_received_snapshot_and_the_log(
     opened: Wal, encrypter: Encrypter, index: int, term: int, left: int
 ) -> None:
-    opened.append(HardState(term=3, commit=90), entries(1, 120, term=3))
+    opened.append(api.HardState(term=3, commit=90), entries(1, 120, term=3))
     opened.sync()
     wal, hard_state, found = reopen(opened, encrypter, index, term)
     assert found == entries(index + 1, index + left, term=3)
     assert hard_state.commit == index
     assert wal.last_index == index + left
-    wal.append(HardState(term=6, commit=index), entries(index + left + 1, index + left + 1, 6))
+    wal.append(api.HardState(term=6, commit=index), entries(index + left + 1, index + left + 1, 6))
     wal.sync()
     wal, _, found = reopen(wal, encrypter, index, term)
     assert [entry.index for entry in found] == list(range(index + 1, index + left + 2))
@@ -290,7 +290,7 @@ def test_a_crash_between_saving_a_received_snapshot_and_the_log(
 
 
 def test_no_record_says_more_is_committed_than_is_logged(opened: Wal, encrypter: Encrypter) -> None:
-    opened.append(HardState(term=1, commit=50), entries(1, 3))
+    opened.append(api.HardState(term=1, commit=50), entries(1, 3))
     opened.sync()
     wal, hard_state, _ = reopen(opened, encrypter)
     assert hard_state.commit == 3
@@ -308,18 +308,18 @@ def test_another_key_is_named_and_nothing_is_changed(opened: Wal, encrypter: Enc
 
 
 def test_nothing_is_readable_without_the_key(opened: Wal) -> None:
-    opened.append(None, [Entry(term=1, index=1, data=b"the password is swordfish")])
+    opened.append(None, [api.Entry(term=1, index=1, data=b"the password is swordfish")])
     opened.sync()
     for path in opened._folder.iterdir():
         assert b"swordfish" not in path.read_bytes()
 
 
-def test_what_a_start_has_read_is_made_durable_before_it_is_promised(
+def test_open_syncs_recovered_records_before_using_them(
     tmp_path: Path, encrypter: Encrypter
 ) -> None:
     """A failed fsync leaves its pages in the kernel's cache, and clean: read, and never written."""
     log, _, _ = Wal.open(tmp_path, encrypter)
-    log.append(HardState(term=1, commit=1), [Entry(index=1, term=1, data=b"x" * 2000)])
+    log.append(api.HardState(term=1, commit=1), [api.Entry(index=1, term=1, data=b"x" * 2000)])
     log.close()
     (segment,) = tmp_path.glob("*.wal")
     written = len(segment.read_bytes().rstrip(b"\0"))

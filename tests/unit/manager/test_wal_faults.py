@@ -10,11 +10,11 @@ from typing import Any, cast
 
 import pytest
 
-from swarm.api.v1.raft_pb2 import Entry, HardState
+from swarm import api
 from swarm.daemon.disk import CorruptFileError, Disk, FatalDiskError, NoSpaceError
 from swarm.manager import wal as wal_module
 from swarm.manager.wal import Wal
-from swarm.manager.wal_records import encode
+from swarm.manager.wal_records import encode_record
 from swarm.security.encryption import Encrypter, generate_key
 
 SEGMENT = 16 << 10
@@ -25,8 +25,8 @@ def encrypter() -> Encrypter:
     return Encrypter(generate_key())
 
 
-def entry(index: int, size: int = 40) -> Entry:
-    return Entry(term=1, index=index, data=os.urandom(size))
+def entry(index: int, size: int = 40) -> api.Entry:
+    return api.Entry(term=1, index=index, data=os.urandom(size))
 
 
 def write_log(folder: Path, encrypter: Encrypter, sizes: list[int]) -> list[tuple[Path, int, int]]:
@@ -36,7 +36,7 @@ def write_log(folder: Path, encrypter: Encrypter, sizes: list[int]) -> list[tupl
     for index, size in enumerate(sizes, 1):
         start = wal._open.offset
         path = wal._open.path
-        wal.append(HardState(term=1, commit=index - 1), [entry(index, size)])
+        wal.append(api.HardState(term=1, commit=index - 1), [entry(index, size)])
         wal.sync()
         if wal._open.path != path:
             path, start = wal._open.path, places_header_end(wal)
@@ -49,7 +49,7 @@ def places_header_end(wal: Wal) -> int:
     """Where the first batch of the newest segment begins."""
     data = wal._open.path.read_bytes()
     length = int.from_bytes(data[4:8], "little")
-    return len(encode(1, 1, bytes(length)))
+    return len(encode_record(1, 1, bytes(length)))
 
 
 def opens(folder: Path, encrypter: Encrypter) -> list[int]:
@@ -146,8 +146,8 @@ def test_a_replaced_entry_is_never_taken_for_the_committed_one(
     disk = FailingOnce(os.fdatasync)
     wal, _, _ = Wal.open(tmp_path, encrypter, segment_bytes=SEGMENT, disk=Disk(fdatasync=disk))
     wal.append(None, [entry(1), entry(2, 800)])
-    newer = [Entry(term=2, index=index, data=bytes(800)) for index in (2, 3)]
-    wal.append(HardState(term=2, commit=2), newer)
+    newer = [api.Entry(term=2, index=index, data=bytes(800)) for index in (2, 3)]
+    wal.append(api.HardState(term=2, commit=2), newer)
     written = wal._write_batch
 
     def crash_after_the_first() -> None:
@@ -243,7 +243,7 @@ def test_a_lost_end_of_committed_entries_is_refused(tmp_path: Path, encrypter: E
     wal.sync()
     # As if an earlier swarmd had lost entries: nothing that append() accepts writes this.
     wal._synced_index = wal.last_index = 9
-    wal.append(HardState(term=1, commit=9), [])
+    wal.append(api.HardState(term=1, commit=9), [])
     wal.close()
     with pytest.raises(CorruptFileError, match="entry 9 is missing"):
         Wal.open(tmp_path, encrypter, segment_bytes=SEGMENT)
@@ -295,7 +295,12 @@ def test_a_failed_write_or_sync_is_never_tried_again(
     with pytest.raises(FatalDiskError, match="Input/output error"):
         wal.sync()
     # The disk would do it now; the log must not.
-    for action in (wal.sync, wal.reserve, lambda: wal.append(None, []), lambda: wal.compact(1)):
+    for action in (
+        wal.sync,
+        wal.reserve_segment,
+        lambda: wal.append(None, []),
+        lambda: wal.compact(1),
+    ):
         with pytest.raises(FatalDiskError):
             action()
     assert failing.failures == 1
@@ -388,7 +393,7 @@ def test_a_full_disk_shows_before_an_append_fails(
         wal.append(None, [entry(index, 1000)])
         wal.sync()
     assert len(list(tmp_path.glob("*.wal"))) == 2
-    assert not wal.reserve()
+    assert not wal.reserve_segment()
     assert len([each for each in caplog.messages if "too full" in each]) == 1
     assert not list(tmp_path.glob("*.tmp"))
     index += 1
@@ -396,7 +401,7 @@ def test_a_full_disk_shows_before_an_append_fails(
     wal.append(None, [entry(index, 1000)])
     wal.sync()
     file_size_limit(resource.RLIM_INFINITY)
-    assert wal.reserve()
+    assert wal.reserve_segment()
     assert wal.has_room
     wal.close()
     wal, _, found = Wal.open(tmp_path, encrypter, segment_bytes=SEGMENT)
@@ -404,12 +409,12 @@ def test_a_full_disk_shows_before_an_append_fails(
     wal.close()
 
 
-def test_a_full_segment_without_a_next_one_keeps_what_was_appended(
+def test_full_segment_without_spare_keeps_appended_entries(
     tmp_path: Path, encrypter: Encrypter
 ) -> None:
     full = FailingOnce(os.posix_fallocate, errno.ENOSPC)
     wal, _, _ = Wal.open(tmp_path, encrypter, segment_bytes=SEGMENT, disk=Disk(allocate=full))
-    wal._next.discard()
+    wal._next.discard_file()
     wal.append(None, [entry(1, SEGMENT - 600)])
     full.armed = True
     wal.sync()
@@ -431,18 +436,16 @@ def test_a_disk_without_inodes_is_a_full_one(tmp_path: Path, encrypter: Encrypte
     full = FailingOnce(os.open, errno.ENOSPC)
     disk = Disk(open=cast("Any", full))
     wal, _, _ = Wal.open(tmp_path, encrypter, segment_bytes=SEGMENT, disk=disk)
-    wal._next.discard()
+    wal._next.discard_file()
     full.armed = True
-    assert not wal.reserve()
+    assert not wal.reserve_segment()
     wal.append(None, [entry(1)])
     wal.sync()
     assert wal.has_room
     wal.close()
 
 
-def test_a_disk_that_fills_in_the_middle_of_a_write_leaves_a_torn_end(
-    tmp_path: Path, encrypter: Encrypter
-) -> None:
+def test_disk_filling_mid_write_leaves_torn_end(tmp_path: Path, encrypter: Encrypter) -> None:
     def pwrite(fd: int, data: bytes, offset: int) -> int:
         if armed:
             if len(data) > 700:

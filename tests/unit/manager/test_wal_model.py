@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from swarm.api.v1.raft_pb2 import Entry, HardState
+from swarm import api
 from swarm.manager.wal import Wal
 from swarm.security.encryption import Encrypter
 
@@ -24,13 +24,13 @@ class Model:
         self.snapshot = (0, 0)
         self.kept_snapshot = (0, 0)
         # Entries after the snapshot that is kept besides the newest.
-        self.log: list[Entry] = []
-        self.hard_state = HardState()
-        self.synced: tuple[list[Entry], HardState] = ([], HardState())
+        self.log: list[api.Entry] = []
+        self.hard_state = api.HardState()
+        self.synced: tuple[list[api.Entry], api.HardState] = ([], api.HardState())
         self.crashes = 0
         self.wal, _, _ = self.open()
 
-    def open(self) -> tuple[Wal, HardState, list[Entry]]:
+    def open(self) -> tuple[Wal, api.HardState, list[api.Entry]]:
         index, term = self.snapshot
         return Wal.open(
             self.folder,
@@ -55,12 +55,14 @@ class Model:
             del self.log[first - self.kept_snapshot[0] - 1 :]
         size = self.random.choice((0, 20, 500, 3000))
         new = [
-            Entry(term=self.term, index=first + n, data=self.random.randbytes(size))
+            api.Entry(term=self.term, index=first + n, data=self.random.randbytes(size))
             for n in range(count)
         ]
         self.log += new
         commit = self.random.randint(max(self.hard_state.commit, self.snapshot[0]), self.last)
-        self.hard_state = HardState(term=self.term, vote=self.random.randrange(4), commit=commit)
+        self.hard_state = api.HardState(
+            term=self.term, vote=self.random.randrange(4), commit=commit
+        )
         self.wal.append(self.hard_state, new)
 
     def sync(self) -> None:
@@ -89,7 +91,7 @@ class Model:
         else:
             self.wal.close()
             self.wal, _, _ = self.open()
-        self.hard_state = HardState(
+        self.hard_state = api.HardState(
             term=self.hard_state.term, vote=self.hard_state.vote, commit=index
         )
         self.wal.append(self.hard_state, [])

@@ -14,10 +14,10 @@ from swarm.node.addresses import (
     AddressError,
     Addresses,
     address_towards,
-    is_here,
+    is_local_address,
     join_host_port,
-    resolve,
-    split,
+    resolve_addresses,
+    split_host_port,
 )
 
 
@@ -32,27 +32,27 @@ from swarm.node.addresses import (
     ],
 )
 def test_split(text: str, expected: tuple[str, int]) -> None:
-    assert split(text, 2377) == expected
+    assert split_host_port(text, 2377) == expected
 
 
 @pytest.mark.parametrize("text", ["10.0.0.1:x", "10.0.0.1:0", "10.0.0.1:65535", "10.0.0.1:²"])
 def test_an_impossible_port_is_refused(text: str) -> None:
     with pytest.raises(AddressError, match="port"):
-        split(text, 2377)
+        split_host_port(text, 2377)
 
 
 @pytest.mark.parametrize("host", ["10.0..5", ".example", "a" * 64 + ".example"])
 def test_a_mistyped_host_is_refused_in_a_line(host: str) -> None:
     for text in (host, f"{host}:2377"):
         with pytest.raises(AddressError, match="is neither an IP address nor a valid name"):
-            split(text, 2377)
+            split_host_port(text, 2377)
     with pytest.raises(AddressError, match="is neither an IP address nor a valid name"):
-        resolve("0.0.0.0", host)
+        resolve_addresses("0.0.0.0", host)
 
 
 def test_a_listen_address_is_advertised_unless_told_otherwise() -> None:
-    assert resolve("127.0.0.9:3000", "") == Addresses("127.0.0.9", "127.0.0.9", 3000)
-    assert resolve("0.0.0.0", "127.0.0.9").advertise_host == "127.0.0.9"
+    assert resolve_addresses("127.0.0.9:3000", "") == Addresses("127.0.0.9", "127.0.0.9", 3000)
+    assert resolve_addresses("0.0.0.0", "127.0.0.9").advertise_host == "127.0.0.9"
 
 
 def test_the_two_ports_are_neighbours() -> None:
@@ -63,16 +63,16 @@ def test_the_two_ports_are_neighbours() -> None:
 
 
 def test_an_interface_is_its_address() -> None:
-    assert resolve("lo", "").listen_host == "127.0.0.1"
+    assert resolve_addresses("lo", "").listen_host == "127.0.0.1"
 
 
 def test_unreachable_and_unknown_addresses_are_refused() -> None:
     with pytest.raises(AddressError, match="advertise"):
-        resolve("127.0.0.1", "0.0.0.0")
+        resolve_addresses("127.0.0.1", "0.0.0.0")
     with pytest.raises(
         AddressError, match="is not an IP address, a network interface or a known host name"
     ):
-        resolve("no-such-host.invalid", "")
+        resolve_addresses("no-such-host.invalid", "")
 
 
 def test_the_address_on_the_way_to_another_machine() -> None:
@@ -85,19 +85,19 @@ def test_a_machine_with_ipv6_alone_is_known_by_that(monkeypatch: pytest.MonkeyPa
         return next(("fd00::7" for remote in remotes if remote.startswith("[")), "")
 
     monkeypatch.setattr("swarm.node.addresses.address_towards", towards)
-    assert resolve("[::]", "").join_address == "[fd00::7]:2377"
-    assert resolve("0.0.0.0", "").advertise_host != "fd00::7"
+    assert resolve_addresses("[::]", "").join_address == "[fd00::7]:2377"
+    assert resolve_addresses("0.0.0.0", "").advertise_host != "fd00::7"
 
 
-def test_a_process_without_a_descriptor_left_has_its_addresses_all_the_same() -> None:
+def test_address_stays_local_without_free_descriptors() -> None:
     """Else a manager that many connect to at once would look for another address."""
-    assert is_here("127.0.0.1")
-    assert not is_here("203.0.113.7")
+    assert is_local_address("127.0.0.1")
+    assert not is_local_address("203.0.113.7")
     before = resource.getrlimit(resource.RLIMIT_NOFILE)
     with socket.socket() as last:
         resource.setrlimit(resource.RLIMIT_NOFILE, (last.fileno(), before[1]))
         try:
-            found = is_here("127.0.0.1")
+            found = is_local_address("127.0.0.1")
         finally:
             resource.setrlimit(resource.RLIMIT_NOFILE, before)
     assert found

@@ -12,7 +12,7 @@ from swarm.node import agent_process
 from swarm.node.agent_process import AgentProcess
 
 
-async def test_an_agent_that_the_machine_has_no_room_for_is_tried_again(
+async def test_agent_that_fails_to_spawn_is_retried(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """It may just have been killed for want of memory."""
@@ -67,7 +67,7 @@ async def _begun(folder: Path) -> None:
 
 
 @pytest.mark.usefixtures("_small_agent")
-async def test_who_leaves_while_the_agent_is_down_leaves_no_task_behind(tmp_path: Path) -> None:
+async def test_leave_stops_tasks_even_if_agent_is_down(tmp_path: Path) -> None:
     (tmp_path / "task").write_text("0")
     agent = AgentProcess({"state_dir": str(tmp_path)}, lambda _: None)
     agent.start()
@@ -83,7 +83,7 @@ async def test_who_leaves_while_the_agent_is_down_leaves_no_task_behind(tmp_path
 async def test_who_leaves_gives_tasks_their_grace_period(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(agent_process, "_END_WITH_TASKS_S", 1.0)
+    monkeypatch.setattr(agent_process, "_STOP_TASKS_MARGIN_S", 1.0)
     (tmp_path / "task").write_text("1.5")
     (tmp_path / "mended").touch()
     agent = AgentProcess({"state_dir": str(tmp_path)}, lambda _: None)
@@ -109,7 +109,7 @@ time.sleep(60)
 async def test_who_leaves_does_not_wait_for_tasks_that_have_ended(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(agent_process, "_END_WITH_TASKS_S", 0.2)
+    monkeypatch.setattr(agent_process, "_STOP_TASKS_MARGIN_S", 0.2)
     monkeypatch.setattr(sys.modules[__name__], "_AGENT", _HANGING_AGENT)
     said = asyncio.Event()
 

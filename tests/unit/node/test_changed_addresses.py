@@ -7,16 +7,14 @@ from pathlib import Path
 
 import pytest
 
-from swarm.api.v1.daemon_pb2 import InitRequest, JoinRequest
-from swarm.api.v1.dispatcher_pb2 import ManagerAddress
-from swarm.api.v1.join_pb2 import JoinClusterResponse
+from swarm import api
 from swarm.node.addresses import Addresses
 from swarm.node.bootstrap import create_cluster
 from swarm.node.config import NodeConfig
-from swarm.node.identity import Membership
-from swarm.node.listeners import ListenError, check_free
+from swarm.node.identity import NodeIdentity
+from swarm.node.listeners import ListenError, check_ports_free
 from swarm.node.node import Node
-from swarm.node.state import NodeState
+from swarm.node.state import StoredState
 from swarm.security.certificates import (
     create_request,
     create_root,
@@ -33,41 +31,41 @@ def config(tmp_path: Path) -> NodeConfig:
 
 
 @pytest.mark.parametrize(("asked", "after"), [("", "127.0.0.3"), ("127.0.0.9", "127.0.0.9")])
-def test_a_manager_advertises_what_is_configured_now_unless_init_was_given_one(
+def test_manager_advertises_config_unless_init_overrides(
     config: NodeConfig, asked: str, after: str
 ) -> None:
-    membership = Membership(config)
-    request = InitRequest(advertise_address=asked)
+    membership = NodeIdentity(config)
+    request = api.InitRequest(advertise_address=asked)
     at = membership.addresses_with("", asked)
-    membership.begin(*create_cluster(config, membership.folder, at, request))
-    later = Membership(replace(config, advertise_addr="127.0.0.3"))
-    assert later.addresses().advertise_host == after
+    membership.set_identity(*create_cluster(config, membership.folder, at, request))
+    later = NodeIdentity(replace(config, advertise_addr="127.0.0.3"))
+    assert later.resolve_addresses().advertise_host == after
 
 
 @pytest.mark.parametrize(("asked", "after"), [("", "127.0.0.3"), ("127.0.0.9", "127.0.0.9")])
-def test_a_worker_advertises_what_is_configured_now_unless_join_was_given_one(
+def test_worker_advertises_config_unless_join_overrides(
     config: NodeConfig, asked: str, after: str
 ) -> None:
-    request = JoinRequest(remote_addresses=["127.0.0.1"], advertise_address=asked)
+    request = api.JoinRequest(remote_addresses=["127.0.0.1"], advertise_address=asked)
     at, kept = Node(config)._addresses_to_join_with(request)
     assert at.advertise_host == (asked or "127.0.0.2")
-    Membership(config).folder.save(NodeState("c1", "n1", advertise_addr=kept))
-    later = Membership(replace(config, advertise_addr="127.0.0.3"))
-    assert later.addresses().advertise_host == after
+    NodeIdentity(config).folder.save(StoredState("c1", "n1", advertise_addr=kept))
+    later = NodeIdentity(replace(config, advertise_addr="127.0.0.3"))
+    assert later.resolve_addresses().advertise_host == after
 
 
-async def test_an_address_that_an_earlier_version_took_from_the_configuration_is_not_kept(
+async def test_address_copied_from_config_is_dropped(
     config: NodeConfig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It was written down as if it had been asked for."""
-    Membership(config).folder.save(NodeState("c1", "n1", advertise_addr="127.0.0.2"))
+    NodeIdentity(config).folder.save(StoredState("c1", "n1", advertise_addr="127.0.0.2"))
     node = Node(config)
-    monkeypatch.setattr(Membership, "load_bundle", lambda _: None)
-    monkeypatch.setattr(node, "_become", lambda *_: asyncio.sleep(0))
+    monkeypatch.setattr(NodeIdentity, "load_bundle", lambda _: None)
+    monkeypatch.setattr(node, "_start_member", lambda *_: asyncio.sleep(0))
     await node.start()
-    assert node.membership.addresses().advertise_host == "127.0.0.2"
-    later = Membership(replace(config, advertise_addr="127.0.0.3"))
-    assert later.addresses().advertise_host == "127.0.0.3"
+    assert node.membership.resolve_addresses().advertise_host == "127.0.0.2"
+    later = NodeIdentity(replace(config, advertise_addr="127.0.0.3"))
+    assert later.resolve_addresses().advertise_host == "127.0.0.3"
 
 
 @pytest.mark.parametrize(
@@ -82,19 +80,19 @@ async def test_an_address_that_an_earlier_version_took_from_the_configuration_is
         ("203.0.113.1", "203.0.113.2", ("203.0.113.1", 2377)),
     ],
 )
-def test_a_machine_that_lost_the_address_it_listens_on_takes_the_one_configured_now(
+def test_lost_listen_address_falls_back_to_config(
     config: NodeConfig, old: str, configured: str, after: tuple[str, int]
 ) -> None:
-    Membership(config).folder.save(NodeState("c1", "n1", listen_addr=old))
-    found = Membership(replace(config, listen_addr=configured)).addresses()
+    NodeIdentity(config).folder.save(StoredState("c1", "n1", listen_addr=old))
+    found = NodeIdentity(replace(config, listen_addr=configured)).resolve_addresses()
     assert (found.listen_host, found.join_port) == after
 
 
-def test_a_machine_that_lost_its_address_is_to_be_given_one_that_it_has(config: NodeConfig) -> None:
+def test_lost_address_error_asks_for_a_local_one(config: NodeConfig) -> None:
     """All addresses (0.0.0.0) are not taken for the lost one, and led back to the same error."""
-    Membership(config).folder.save(NodeState("c1", "n1", listen_addr="203.0.113.1"))
+    NodeIdentity(config).folder.save(StoredState("c1", "n1", listen_addr="203.0.113.1"))
     with pytest.raises(ListenError, match="Choose one of its addresses with --listen-addr"):
-        check_free(Membership(config).addresses())
+        check_ports_free(NodeIdentity(config).resolve_addresses())
 
 
 async def test_a_new_cluster_is_made_where_the_manager_listens_by_now(
@@ -106,23 +104,23 @@ async def test_a_new_cluster_is_made_where_the_manager_listens_by_now(
     async def force(listen: str, _: str, at: Addresses) -> None:
         forced.extend((listen, at.listen_host))
 
-    Membership(config).folder.save(NodeState("c1", "n1", listen_addr="203.0.113.1", raft_id=1))
+    NodeIdentity(config).folder.save(StoredState("c1", "n1", listen_addr="203.0.113.1", raft_id=1))
     node = Node(replace(config, listen_addr="127.0.0.3:3000"))
-    monkeypatch.setattr(node._management, "check_force", lambda: None)
-    monkeypatch.setattr(node._management, "force", force)
+    monkeypatch.setattr(node._lifecycle, "check_force", lambda: None)
+    monkeypatch.setattr(node._lifecycle, "force_new_cluster", force)
     monkeypatch.setattr(node, "_start_agent", lambda: None)
-    await node.init(InitRequest(force_new_cluster=True))
+    await node.init(api.InitRequest(force_new_cluster=True))
     assert forced == ["127.0.0.3:3000", "127.0.0.3"]
 
 
-async def test_a_worker_finds_a_manager_where_it_joined_whatever_that_says_of_itself(
+async def test_worker_remembers_the_address_it_joined(
     config: NodeConfig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It may be in another network by now than when it was made."""
 
-    async def join_cluster(*_: object) -> tuple[NodeBundle, JoinClusterResponse]:
-        managers = [ManagerAddress(address="203.0.113.1:2378")]
-        answer = JoinClusterResponse(cluster_id="c1", node_id=node_id, managers=managers)
+    async def join_cluster(*_: object) -> tuple[NodeBundle, api.JoinClusterResponse]:
+        managers = [api.ManagerAddress(address="203.0.113.1:2378")]
+        answer = api.JoinClusterResponse(cluster_id="c1", node_id=node_id, managers=managers)
         return NodeBundle(keys.key_pem, certificate, root.certificate_pem), answer
 
     now = datetime.now(UTC)
@@ -134,6 +132,6 @@ async def test_a_worker_finds_a_manager_where_it_joined_whatever_that_says_of_it
     monkeypatch.setattr("swarm.node.node.join_cluster", join_cluster)
     node = Node(config)
     monkeypatch.setattr(node, "_start_agent", lambda: None)
-    await node.join(JoinRequest(remote_addresses=["127.0.0.7:3000"]))
+    await node.join(api.JoinRequest(remote_addresses=["127.0.0.7:3000"]))
     await node.stop()
-    assert Membership(config).state.managers == ("203.0.113.1:2378", "127.0.0.7:3001")
+    assert NodeIdentity(config).state.managers == ("203.0.113.1:2378", "127.0.0.7:3001")

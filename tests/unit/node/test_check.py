@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from swarm.node import check, machine
-from swarm.node.check import Verdict
+from swarm.node.check import Severity
 
 GIB = 1 << 30
 
@@ -20,22 +20,22 @@ GIB = 1 << 30
 @pytest.mark.parametrize(
     ("finding", "verdict", "said"),
     [
-        (check._space(Path("/x"), 100 << 20), "problem", "Free some space"),
-        (check._space(Path("/x"), 1 * GIB), "warning", "1.0 GiB free in /x"),
-        (check._space(Path("/x"), 9 * GIB), "ok", "9.0 GiB free in /x"),
-        (check._fsync(Path("/x"), 400, 900), "problem", "a local disk"),
-        (check._fsync(Path("/x"), 25, 90), "warning", "25.0 ms, and at most 90.0 ms"),
-        (check._fsync(Path("/x"), 1, 90), "ok", "1.0 ms"),
-        (check._clock(datetime(1970, 1, 1, tzinfo=UTC), True), "problem", "1970-01-01 00:00"),
-        (check._clock(datetime.now(UTC), False), "warning", "chrony"),
-        (check._clock(datetime.now(UTC), None), "warning", "timedatectl"),
-        (check._clock(datetime.now(UTC), True), "ok", "synchronised"),
-        (check._nftables("/sbin/nft"), "ok", "nftables"),
-        (check._nftables(None), "warning", "Install nftables"),
+        (check._check_space(Path("/x"), 100 << 20), "problem", "Free some space"),
+        (check._check_space(Path("/x"), 1 * GIB), "warning", "1.0 GiB free in /x"),
+        (check._check_space(Path("/x"), 9 * GIB), "ok", "9.0 GiB free in /x"),
+        (check._check_fsync(Path("/x"), 400, 900), "problem", "a local disk"),
+        (check._check_fsync(Path("/x"), 25, 90), "warning", "25.0 ms, and at most 90.0 ms"),
+        (check._check_fsync(Path("/x"), 1, 90), "ok", "1.0 ms"),
+        (check._check_clock(datetime(1970, 1, 1, tzinfo=UTC), True), "problem", "1970-01-01 00:00"),
+        (check._check_clock(datetime.now(UTC), False), "warning", "chrony"),
+        (check._check_clock(datetime.now(UTC), None), "warning", "timedatectl"),
+        (check._check_clock(datetime.now(UTC), True), "ok", "synchronised"),
+        (check._check_nftables("/sbin/nft"), "ok", "nftables"),
+        (check._check_nftables(None), "warning", "Install nftables"),
     ],
 )
 def test_what_is_made_of_facts(finding: check.Finding, verdict: str, said: str) -> None:
-    assert (finding.verdict, said in finding.text) == (Verdict(verdict), True)
+    assert (finding.verdict, said in finding.text) == (Severity(verdict), True)
 
 
 def test_modules_that_are_loaded_built_in_or_on_the_disk(tmp_path: Path) -> None:
@@ -67,7 +67,7 @@ def run_check(*flags: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run(command, capture_output=True, text=True, check=False, timeout=60)
 
 
-def test_a_port_in_use_is_a_problem_that_is_named_with_its_holder(tmp_path: Path) -> None:
+def test_port_in_use_is_reported_with_its_holder(tmp_path: Path) -> None:
     # On an address of its own: the next port, which a manager needs too, may be a connection's.
     address = f"127.84.{os.getpid() % 250}.1"
     with socket.create_server((address, 0)) as taken:

@@ -11,19 +11,17 @@ import grpc
 import grpc.aio
 import pytest
 
-from swarm.api.v1.dispatcher_pb2 import ManagerAddress
-from swarm.api.v1.join_pb2 import (
-    JoinClusterRequest,
-    JoinClusterResponse,
-    RenewCertificateRequest,
-    RenewCertificateResponse,
-    RootCertificateRequest,
-    RootCertificateResponse,
-)
+from swarm import api
 from swarm.api.v1.join_pb2_grpc import JoinServicer, add_JoinServicer_to_server
 from swarm.node import joining
 from swarm.node.addresses import Addresses
-from swarm.node.joining import JoinError, addresses_of, join_raft, renew_certificate, why_not
+from swarm.node.joining import (
+    JoinError,
+    addresses_of,
+    explain_failure,
+    join_raft,
+    renew_certificate,
+)
 from swarm.security.certificates import (
     KeyPair,
     create_request,
@@ -59,11 +57,11 @@ def test_a_slow_manager_is_told_from_one_that_is_none(
 ) -> None:
     nothing = grpc.aio.Metadata()
     error = grpc.aio.AioRpcError(code, nothing, nothing, details=details)
-    assert said in why_not("10.0.0.1:2377", error)
+    assert said in explain_failure("10.0.0.1:2377", error)
 
 
 @pytest.mark.parametrize("last", ["m1", "nowhere"])
-async def test_what_a_manager_answers_is_said_and_not_that_another_address_leads_nowhere(
+async def test_manager_error_wins_over_connection_error(
     monkeypatch: pytest.MonkeyPatch, last: str
 ) -> None:
     """Where a node joined may be a forwarded port, with no manager's other one beside it."""
@@ -91,7 +89,7 @@ async def test_what_a_manager_answers_is_said_and_not_that_another_address_leads
 
 def test_a_second_address_that_is_mistyped_does_not_undo_a_join() -> None:
     """The first has answered, and the managers know the node."""
-    said = [ManagerAddress(address="10.0.0.5:2378")]
+    said = [api.ManagerAddress(address="10.0.0.5:2378")]
     found = addresses_of(said, ["vip:3000", "10.0..6", "10.0.0.7:x"])
     assert found == ("10.0.0.5:2378", "vip:3001")
 
@@ -105,7 +103,9 @@ async def test_a_manager_whose_clock_is_wrong_is_in_no_renewals_way(
     ahead = {"m1": timedelta(days=1), "m2": timedelta()}
 
     def manager(address: str) -> SimpleNamespace:
-        async def renew(request: RenewCertificateRequest, **_: object) -> RenewCertificateResponse:
+        async def renew(
+            request: api.RenewCertificateRequest, **_: object
+        ) -> api.RenewCertificateResponse:
             certificate = issue_node_certificate(
                 root,
                 request.csr_pem,
@@ -114,7 +114,7 @@ async def test_a_manager_whose_clock_is_wrong_is_in_no_renewals_way(
                 role=Role.WORKER,
                 now=now + ahead[address],
             )
-            return RenewCertificateResponse(
+            return api.RenewCertificateResponse(
                 certificate_pem=certificate, root_certificate_pem=root.certificate_pem
             )
 
@@ -137,14 +137,14 @@ class JoinListener(JoinServicer):
         self.root = root
 
     async def GetRootCertificate(  # type: ignore[override]
-        self, request: RootCertificateRequest, context: Any
-    ) -> RootCertificateResponse:
-        return RootCertificateResponse(certificate_pem=self.root.certificate_pem)
+        self, request: api.RootCertificateRequest, context: Any
+    ) -> api.RootCertificateResponse:
+        return api.RootCertificateResponse(certificate_pem=self.root.certificate_pem)
 
     async def JoinCluster(  # type: ignore[override]
-        self, request: JoinClusterRequest, context: Any
-    ) -> JoinClusterResponse:
-        return JoinClusterResponse(node_id=f"joined: {request.cannot_manage or 'can manage'}")
+        self, request: api.JoinClusterRequest, context: Any
+    ) -> api.JoinClusterResponse:
+        return api.JoinClusterResponse(node_id=f"joined: {request.cannot_manage or 'can manage'}")
 
 
 @pytest.mark.parametrize(
@@ -184,7 +184,9 @@ async def test_machine_with_wrong_clock_joins_or_is_told(
     add_JoinServicer_to_server(JoinListener(root), server)
     port = server.add_secure_port("127.0.0.1:0", join_server_credentials(lambda: bundle))
     await server.start()
-    request = JoinClusterRequest(token=generate_token(root.certificate_pem), csr_pem=keys.csr_pem)
+    request = api.JoinClusterRequest(
+        token=generate_token(root.certificate_pem), csr_pem=keys.csr_pem
+    )
     target = f"127.0.0.1:{port}"
     try:
         _, answer = await joining.join_cluster([target], request, keys)
@@ -216,10 +218,10 @@ async def test_a_machine_among_hundreds_that_join_waits_for_its_turn(
         return "joined"
 
     monkeypatch.setattr(joining, "_join_at", join_at)
-    monkeypatch.setattr(joining, "_CROWD_PAUSES_S", (0.01, 0.01), raising=False)
+    monkeypatch.setattr(joining, "_BUSY_BACKOFF_S", (0.01, 0.01), raising=False)
     keys = create_request()
     root = create_root("c1", now=datetime.now(UTC))
-    request = JoinClusterRequest(token=generate_token(root.certificate_pem))
+    request = api.JoinClusterRequest(token=generate_token(root.certificate_pem))
     assert await joining.join_cluster(["m1"], request, keys) == "joined"
     refusals += 3 * [(grpc.StatusCode.RESOURCE_EXHAUSTED, "Concurrent RPC limit exceeded!")]
     with pytest.raises(JoinError, match="Too many nodes are joining at the same time"):

@@ -7,8 +7,7 @@ from typing import Any, cast
 
 import pytest
 
-from swarm.api.v1.raft_pb2 import ConfState
-from swarm.api.v1.store_pb2 import SnapshotHeader, SnapshotPiece
+from swarm import api
 from swarm.daemon.disk import NoSpaceError
 from swarm.manager.core.store.snapshot import FORMAT
 from swarm.manager.raft_disk import RaftDisk
@@ -16,10 +15,10 @@ from swarm.manager.snapshots import Snapshots
 from swarm.node import manager_lifecycle as management
 from swarm.node import node as node_module
 from swarm.node.config import NodeConfig
-from swarm.node.identity import Membership
+from swarm.node.identity import NodeIdentity
 from swarm.node.listeners import ListenError
 from swarm.node.node import Node
-from swarm.node.state import NodeState, StateError
+from swarm.node.state import StateError, StoredState
 from swarm.security.encryption import open_encrypter
 
 
@@ -39,18 +38,18 @@ class Role:
         self.stopped = True
 
 
-async def test_a_manager_that_was_let_go_while_its_disk_was_full_comes_back(
+async def test_manager_removed_with_full_disk_rejoins(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It may have been let go for no other reason."""
     node = Node(NodeConfig(tmp_path, tmp_path / "sock", listen_addr="127.0.0.1"))
-    node.membership.begin(NodeState("c1", "n1", raft_id=1), cast("Any", SimpleNamespace()))
-    role = node._management.role = cast("Any", Role())
+    node.membership.set_identity(StoredState("c1", "n1", raft_id=1), cast("Any", SimpleNamespace()))
+    role = node._lifecycle.role = cast("Any", Role())
 
-    tries: list[NodeState] = []
+    tries: list[StoredState] = []
     save = node.membership.folder.save
 
-    def little_room(state: NodeState) -> None:
+    def little_room(state: StoredState) -> None:
         tries.append(state)
         if len(tries) < 4:
             raise NoSpaceError("there is no space for node.json")
@@ -62,11 +61,11 @@ async def test_a_manager_that_was_let_go_while_its_disk_was_full_comes_back(
         joined.set_result(node.membership.state.raft_id)
         await asyncio.sleep(60)
 
-    monkeypatch.setattr(Membership, "is_manager", True)
+    monkeypatch.setattr(NodeIdentity, "is_manager", True)
     monkeypatch.setattr(node.membership.folder, "save", little_room)
     monkeypatch.setattr(node, "_change_role", lambda _: asyncio.sleep(0))
     monkeypatch.setattr(management, "join_raft", join)
-    monkeypatch.setattr(management, "check_free", lambda _: None)
+    monkeypatch.setattr(management, "check_ports_free", lambda _: None)
     monkeypatch.setattr(management, "_RETRY_S", 0.01)
     await node._after_removal(role, "this manager was removed from the cluster")
     assert role.stopped
@@ -75,35 +74,37 @@ async def test_a_manager_that_was_let_go_while_its_disk_was_full_comes_back(
     await node._background.cancel()
 
 
-async def test_a_disk_with_no_room_for_a_new_cluster_leaves_the_manager_as_it_is(
+async def test_force_new_cluster_on_full_disk_changes_nothing(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     node = Node(NodeConfig(tmp_path, tmp_path / "sock", listen_addr="127.0.0.1"))
-    node.membership.begin(NodeState("c1", "n1", raft_id=1), cast("Any", SimpleNamespace()))
-    role = node._management.role = cast("Any", Role())
+    node.membership.set_identity(StoredState("c1", "n1", raft_id=1), cast("Any", SimpleNamespace()))
+    role = node._lifecycle.role = cast("Any", Role())
 
-    def no_room(_: NodeState) -> None:
+    def no_room(_: StoredState) -> None:
         raise NoSpaceError("there is no space for node.json")
 
     monkeypatch.setattr(node.membership.folder, "save", no_room)
     with pytest.raises(NoSpaceError):
-        await node._management.force("127.0.0.1", "", node.membership.addresses())
-    assert node.manager_role is role
+        await node._lifecycle.force_new_cluster(
+            "127.0.0.1", "", node.membership.resolve_addresses()
+        )
+    assert node.manager_server is role
     assert not role.stopped
     assert node.membership.state.raft_id == 1
 
 
-async def test_a_new_cluster_that_was_cut_off_and_lost_its_log_says_what_to_do(
+async def test_interrupted_recreation_without_log_gives_hint(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     node = Node(NodeConfig(tmp_path, tmp_path / "sock", listen_addr="127.0.0.1"))
-    state = NodeState("c1", "n1", raft_id=1, new_raft_id=3)
-    node.membership.begin(state, cast("Any", SimpleNamespace(to_texts=dict)))
-    await node._management.go_on()
-    assert node._management.is_barred
+    state = StoredState("c1", "n1", raft_id=1, new_raft_id=3)
+    node.membership.set_identity(state, cast("Any", SimpleNamespace(to_texts=dict)))
+    await node._lifecycle.resume_manager()
+    assert node._lifecycle.is_barred
     assert "This manager's log is missing from" in node.membership.problem
     # Demoted and promoted, it is no cluster of its own at its next start.
-    node._management.forget()
+    node._lifecycle.forget_group()
     assert node.membership.state.new_raft_id == 0
 
 
@@ -112,7 +113,7 @@ async def test_a_state_that_cannot_be_read_for_a_while_is_tried_again(
 ) -> None:
     """As where a process has too many files open."""
     node = Node(NodeConfig(tmp_path, tmp_path / "sock", listen_addr="127.0.0.1"))
-    node.membership.begin(NodeState("c1", "n1"), cast("Any", SimpleNamespace()))
+    node.membership.set_identity(StoredState("c1", "n1"), cast("Any", SimpleNamespace()))
     tries: list[str] = []
     came_back = asyncio.Event()
 
@@ -123,10 +124,10 @@ async def test_a_state_that_cannot_be_read_for_a_while_is_tried_again(
         came_back.set()
         await asyncio.sleep(60)
 
-    monkeypatch.setattr(Membership, "is_manager", True)
+    monkeypatch.setattr(NodeIdentity, "is_manager", True)
     monkeypatch.setattr(management, "_RETRY_S", 0.01)
-    monkeypatch.setattr(node._management, "_enter", enter)
-    node._management.start_manager()
+    monkeypatch.setattr(node._lifecycle, "_join_group", enter)
+    node._lifecycle.start_manager()
     async with asyncio.timeout(5):
         await came_back.wait()
     assert "Too many open files" in tries[1]
@@ -142,7 +143,7 @@ async def test_a_state_that_cannot_be_read_for_a_while_is_tried_again(
         ("0.0.0.0", "203.0.113.1", ["127.0.0.1:2378"]),
     ],
 )
-async def test_the_agent_of_a_manager_finds_it_whatever_its_address_is_by_now(
+async def test_agent_finds_own_manager_after_address_change(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, listen: str, advertise: str, own: list[str]
 ) -> None:
     """A machine that DHCP has given another one may be the swarm's only manager."""
@@ -158,18 +159,18 @@ async def test_the_agent_of_a_manager_finds_it_whatever_its_address_is_by_now(
 
     members = ["203.0.113.1:2378"] if own == ["127.0.0.1:2378"] else Role().manager_addresses()
     monkeypatch.setattr(node_module, "AgentProcess", agent)
-    monkeypatch.setattr(node_module, "_NOTE_MANAGERS_S", 0.01)
+    monkeypatch.setattr(node_module, "_MAINTENANCE_S", 0.01)
     node = Node(NodeConfig(tmp_path, tmp_path / "sock", listen_addr=listen))
-    state = NodeState("c1", "n1", advertise_addr=advertise, raft_id=1, managers=tuple(members))
-    node.membership.begin(state, cast("Any", SimpleNamespace(to_texts=dict)))
-    node._management.role = cast("Any", Members())
+    state = StoredState("c1", "n1", advertise_addr=advertise, raft_id=1, managers=tuple(members))
+    node.membership.set_identity(state, cast("Any", SimpleNamespace(to_texts=dict)))
+    node._lifecycle.role = cast("Any", Members())
     node._start_agent()
     assert given == [[*own, *members]]
     # It goes to another network while it runs.
-    node._agent_said({"event": "no_session", "reason": "no manager can be reached"})
+    node._on_agent_event({"event": "no_session", "reason": "no manager can be reached"})
     with pytest.raises(TimeoutError):
         async with asyncio.timeout(0.1):
-            await node._note_managers()
+            await node._maintenance_loop()
     assert given[1:]
     assert given[-1] == [*own, *members]
 
@@ -177,25 +178,25 @@ async def test_the_agent_of_a_manager_finds_it_whatever_its_address_is_by_now(
 async def test_a_manager_that_is_older_than_its_state_says_so(tmp_path: Path) -> None:
     """Its update was taken back; it ended with a traceback."""
     node = Node(NodeConfig(tmp_path, tmp_path / "sock", listen_addr="127.0.0.1"))
-    node.membership.begin(NodeState("c1", "n1", raft_id=1), cast("Any", SimpleNamespace()))
+    node.membership.set_identity(StoredState("c1", "n1", raft_id=1), cast("Any", SimpleNamespace()))
     raft = node.membership.folder.raft
-    RaftDisk.begin(raft)
-    newer = SnapshotPiece(header=SnapshotHeader(index=5, term=1, format=FORMAT + 1))
+    RaftDisk.create_empty(raft)
+    newer = api.SnapshotPiece(header=api.SnapshotHeader(index=5, term=1, format=FORMAT + 1))
     Snapshots(raft / "snapshots", open_encrypter(raft)).save(
-        5, 1, ConfState(voters=[1]), [newer.SerializeToString()]
+        5, 1, api.ConfState(voters=[1]), [newer.SerializeToString()]
     )
     with pytest.raises(StateError, match="A newer swarmd has written this snapshot"):
-        await node._management.go_on()
+        await node._lifecycle.resume_manager()
 
 
-async def test_a_manager_that_could_not_be_made_a_new_cluster_comes_back(
+async def test_manager_resumes_after_failed_recreation(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Whoever has a port for a moment is in the way of both."""
     node = Node(NodeConfig(tmp_path, tmp_path / "sock", listen_addr="127.0.0.1"))
-    state = NodeState("c1", "n1", raft_id=1)
-    node.membership.begin(state, cast("Any", SimpleNamespace(to_texts=dict)))
-    RaftDisk.begin(node.membership.folder.raft)
+    state = StoredState("c1", "n1", raft_id=1)
+    node.membership.set_identity(state, cast("Any", SimpleNamespace(to_texts=dict)))
+    RaftDisk.create_empty(node.membership.folder.raft)
     came_back = asyncio.Event()
     starts: list[int] = []
 
@@ -209,11 +210,13 @@ async def test_a_manager_that_could_not_be_made_a_new_cluster_comes_back(
         came_back.set()
         await asyncio.sleep(60)
 
-    monkeypatch.setattr(Membership, "is_manager", True)
-    monkeypatch.setattr(management, "check_free", taken)
-    monkeypatch.setattr(node._management, "_start", start)
+    monkeypatch.setattr(NodeIdentity, "is_manager", True)
+    monkeypatch.setattr(management, "check_ports_free", taken)
+    monkeypatch.setattr(node._lifecycle, "_start_server", start)
     with pytest.raises(ListenError):
-        await node._management.force("127.0.0.1", "", node.membership.addresses())
+        await node._lifecycle.force_new_cluster(
+            "127.0.0.1", "", node.membership.resolve_addresses()
+        )
     async with asyncio.timeout(5):
         await came_back.wait()
     assert starts == [1, 1]
@@ -221,47 +224,47 @@ async def test_a_manager_that_could_not_be_made_a_new_cluster_comes_back(
     await node._background.cancel()
 
 
-async def test_a_new_cluster_is_made_at_the_next_start_where_swarmd_ends_meanwhile(
+async def test_interrupted_recreation_finishes_at_next_start(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Its log may be the new one already: under the old raft id it would have no leader, and
     tell the old managers that they are superseded."""
     node = Node(NodeConfig(tmp_path, tmp_path / "sock", listen_addr="127.0.0.1"))
-    node.membership.begin(NodeState("c1", "n1", raft_id=1), cast("Any", SimpleNamespace()))
+    node.membership.set_identity(StoredState("c1", "n1", raft_id=1), cast("Any", SimpleNamespace()))
     began = asyncio.Event()
 
     async def begin_anew(*_: object) -> None:
         began.set()
         await asyncio.sleep(60)
 
-    monkeypatch.setattr(management, "check_free", lambda _: None)
-    monkeypatch.setattr(management, "begin_anew", begin_anew)
-    at = node.membership.addresses()
-    force = asyncio.create_task(node._management.force("127.0.0.1", "", at))
+    monkeypatch.setattr(management, "check_ports_free", lambda _: None)
+    monkeypatch.setattr(management, "recreate_cluster", begin_anew)
+    at = node.membership.resolve_addresses()
+    force = asyncio.create_task(node._lifecycle.force_new_cluster("127.0.0.1", "", at))
     async with asyncio.timeout(5):
         await began.wait()
     force.cancel()
     with pytest.raises(asyncio.CancelledError):
         await force
-    assert Membership(node.membership.config).state.new_raft_id
+    assert NodeIdentity(node.membership.config).state.new_raft_id
     assert node.membership.state.raft_id == 1
 
 
-async def test_a_new_cluster_that_was_cut_off_and_has_nothing_to_begin_with_is_given_up(
+async def test_interrupted_recreation_of_empty_log_is_dropped(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """This manager had joined, and no other had sent it anything: swarmd never started again."""
     node = Node(NodeConfig(tmp_path, tmp_path / "sock", listen_addr="127.0.0.1"))
-    state = NodeState("c1", "n1", raft_id=1, new_raft_id=3)
-    node.membership.begin(state, cast("Any", SimpleNamespace(to_texts=dict)))
-    RaftDisk.begin(node.membership.folder.raft)
+    state = StoredState("c1", "n1", raft_id=1, new_raft_id=3)
+    node.membership.set_identity(state, cast("Any", SimpleNamespace(to_texts=dict)))
+    RaftDisk.create_empty(node.membership.folder.raft)
     started: list[int] = []
 
     async def start() -> None:
         started.append(node.membership.state.raft_id)
 
-    monkeypatch.setattr(node._management, "_start", start)
-    monkeypatch.setattr(node._management, "start_manager", lambda: None)
-    await node._management.go_on()
+    monkeypatch.setattr(node._lifecycle, "_start_server", start)
+    monkeypatch.setattr(node._lifecycle, "start_manager", lambda: None)
+    await node._lifecycle.resume_manager()
     assert started == [1]
-    assert Membership(node.membership.config).state.new_raft_id == 0
+    assert NodeIdentity(node.membership.config).state.new_raft_id == 0

@@ -10,12 +10,12 @@ from typing import Any, cast
 
 import pytest
 
-from swarm.api.v1.daemon_pb2 import LOCAL_NODE_STATE_LOCKED, InfoRequest
+from swarm import api
 from swarm.node.config import NodeConfig
 from swarm.node.daemon_api import DaemonApi
-from swarm.node.identity import Membership, NodeError
+from swarm.node.identity import NodeError, NodeIdentity
 from swarm.node.node import Node
-from swarm.node.state import NodeState, StateError, StateFolder
+from swarm.node.state import StateError, StateFolder, StoredState
 from swarm.security.certificates import (
     create_request,
     create_root,
@@ -37,10 +37,10 @@ def config(tmp_path: Path) -> NodeConfig:
         root, keys.csr_pem, node_id=node_id, cluster_id="c1", role=Role.WORKER, now=now
     )
     config = NodeConfig(tmp_path / "state", tmp_path / "sock")
-    membership = Membership(config)
+    membership = NodeIdentity(config)
     bundle = NodeBundle(keys.key_pem, certificate, root.certificate_pem)
     membership.keys.save(bundle, now=now)
-    membership.begin(NodeState("c1", node_id), bundle)
+    membership.set_identity(StoredState("c1", node_id), bundle)
     return config
 
 
@@ -49,41 +49,41 @@ def test_the_way_out_of_lost_certificates_leads_out(config: NodeConfig, lost: st
     path = (config.state_dir / lost).resolve()
     shutil.rmtree(path) if path.is_dir() else path.write_bytes(b"")
     with pytest.raises(StateError, match=f"move {config.state_dir} away, start swarmd again"):
-        Membership(config).load_bundle()
+        NodeIdentity(config).load_bundle()
     config.state_dir.rename(config.state_dir.with_name("away"))
-    assert not Membership(config).exists
+    assert not NodeIdentity(config).exists
 
 
-def test_a_key_in_the_clear_that_a_crash_left_behind_goes_with_the_next_start(
+def test_start_removes_plaintext_key_left_by_crash(
     config: NodeConfig,
 ) -> None:
     """Once the sealed one is the current one, nobody would write it anew for months."""
-    membership, unlock_key = Membership(config), generate_unlock_key()
-    membership.begin(membership.state, membership.load_bundle())
+    membership, unlock_key = NodeIdentity(config), generate_unlock_key()
+    membership.set_identity(membership.state, membership.load_bundle())
     shutil.copytree(config.state_dir / "certificates" / "000001", config.state_dir / "before")
-    membership.lock_with(unlock_key)
+    membership.set_unlock_key(unlock_key)
     (config.state_dir / "before").rename(config.state_dir / "certificates" / "000001")
-    again = Membership(config)
+    again = NodeIdentity(config)
     again.folder.lock.unlock(unlock_key)
     assert again.load_bundle() == membership.bundle
     keys = (config.state_dir / "certificates").rglob("*.key")
     assert not [path for path in keys if b"PRIVATE KEY" in path.read_bytes()]
 
 
-async def test_a_locked_manager_whose_address_can_not_be_found_says_what_it_is(
+async def test_locked_manager_without_address_answers_info(
     config: NodeConfig,
 ) -> None:
-    membership = Membership(config)
+    membership = NodeIdentity(config)
     state = replace(membership.state, listen_addr="no.such.invalid")
-    membership.begin(state, membership.load_bundle())
-    membership.lock_with(generate_unlock_key())
+    membership.set_identity(state, membership.load_bundle())
+    membership.set_unlock_key(generate_unlock_key())
     node = Node(config)
     await node.start()
-    info = await DaemonApi(node).Info(InfoRequest(), cast("Any", None))
-    assert info.state == LOCAL_NODE_STATE_LOCKED
+    info = await DaemonApi(node).Info(api.InfoRequest(), cast("Any", None))
+    assert info.state == api.LOCAL_NODE_STATE_LOCKED
 
 
-async def test_a_worker_keeps_nothing_of_the_log_that_it_had_as_a_manager(
+async def test_demoted_worker_removes_its_old_log(
     config: NodeConfig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Its daemon was killed while it removed that."""
@@ -97,7 +97,7 @@ async def test_a_worker_keeps_nothing_of_the_log_that_it_had_as_a_manager(
     assert not key.parent.exists()
 
 
-async def test_who_asks_a_daemon_that_ends_to_leave_is_still_in_the_swarm(
+async def test_stopping_daemon_rejects_leave(
     config: NodeConfig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Its agent has gone, and nobody would stop the tasks."""
@@ -107,7 +107,7 @@ async def test_who_asks_a_daemon_that_ends_to_leave_is_still_in_the_swarm(
     await node.stop()
     with pytest.raises(NodeError, match="Start it again, then repeat your command"):
         await node.leave(force=True)
-    assert Membership(config).exists
+    assert NodeIdentity(config).exists
 
 
 @pytest.mark.parametrize("ends_at", ["raft", "worker"])
@@ -121,16 +121,16 @@ def test_a_leave_that_was_cut_off_is_brought_to_its_end(
             raise KeyboardInterrupt
         remove(path)
 
-    membership = Membership(config)
+    membership = NodeIdentity(config)
     for folder in (membership.folder.raft, membership.folder.worker):
         folder.mkdir()
         (folder / "file").write_text("of the swarm")
     remove = shutil.rmtree
     monkeypatch.setattr("swarm.node.state.shutil.rmtree", rmtree)
     with pytest.raises(KeyboardInterrupt):
-        membership.forget()
+        membership.forget_cluster()
     monkeypatch.undo()
-    again = Membership(config)
+    again = NodeIdentity(config)
     assert not again.exists
     assert not again.keys.exists()
     assert not [path for path in config.state_dir.rglob("*") if path.is_file()]

@@ -7,14 +7,14 @@ from pathlib import Path
 
 import pytest
 
-from swarm.node.config import ConfigError, load
+from swarm.node.config import ConfigError, load_config
 
 
 def test_flags_win_over_environment_over_file(tmp_path: Path) -> None:
     file = tmp_path / "swarmd.toml"
     file.write_text('hostname = "file"\nruntime = "oci"\nlabel = ["a=1"]\nstate-dir = "/x"\n')
     environment = {"SWARMD_CONFIG": str(file), "SWARMD_HOSTNAME": "env", "SWARMD_RUNTIME": "docker"}
-    config = load({"hostname": "flag"}, environment)
+    config = load_config({"hostname": "flag"}, environment)
     assert (config.hostname, config.runtime, config.labels) == ("flag", "docker", {"a": "1"})
     assert config.state_dir == Path("/x")
 
@@ -33,21 +33,21 @@ def test_flags_win_over_environment_over_file(tmp_path: Path) -> None:
 )
 def test_a_wrong_setting_is_named_with_what_it_takes(flags: dict[str, object], said: str) -> None:
     with pytest.raises(ConfigError, match=said):
-        load(flags, {})
+        load_config(flags, {})
 
 
 def test_an_unknown_setting_in_the_file_is_an_error(tmp_path: Path) -> None:
     file = tmp_path / "swarmd.toml"
     file.write_text("listen_adr = 1\n")
     with pytest.raises(ConfigError, match="listen-adr"):
-        load({"config": str(file)}, {})
+        load_config({"config": str(file)}, {})
 
 
 def test_a_file_of_another_encoding_is_named(tmp_path: Path) -> None:
     file = tmp_path / "swarmd.toml"
     file.write_bytes('# café\nhostname = "a"\n'.encode("latin-1"))
     with pytest.raises(ConfigError, match=r"swarmd\.toml is not valid UTF-8 \(at byte 5\)"):
-        load({"config": str(file)}, {})
+        load_config({"config": str(file)}, {})
 
 
 def test_swarmd_says_in_a_line_what_is_in_its_state_folders_way() -> None:

@@ -6,19 +6,19 @@ from pathlib import Path
 import pytest
 
 from swarm.daemon.disk import NoSpaceError
-from swarm.node.state import NodeState, StateError, StateFolder
+from swarm.node.state import StateError, StateFolder, StoredState
 from swarm.worker.runtime.oci.runtime import OciRuntime
 from swarm.worker.runtime.port import Identity
 
-STATE = NodeState(cluster_id="c", node_id="n", raft_id=7, managers=("a:1", "b:2"))
+STATE = StoredState(cluster_id="c", node_id="n", raft_id=7, managers=("a:1", "b:2"))
 
 
 def test_it_is_read_back_as_it_was_written(tmp_path: Path) -> None:
     folder = StateFolder(tmp_path / "state")
-    assert folder.load() == NodeState()
+    assert folder.load() == StoredState()
     folder.save(STATE)
     assert folder.load() == STATE
-    assert folder.change(raft_id=8).raft_id == 8
+    assert folder.update_state(raft_id=8).raft_id == 8
     assert StateFolder(tmp_path / "state").load().raft_id == 8
 
 
@@ -44,7 +44,7 @@ def test_forgotten_is_forgotten(tmp_path: Path) -> None:
     assert not folder.raft.exists()
     assert not folder.has_log
     folder.forget_all()
-    assert folder.load() == NodeState()
+    assert folder.load() == StoredState()
 
 
 def test_what_is_left_of_a_log_goes_from_a_full_disk_too(
@@ -61,7 +61,7 @@ def test_what_is_left_of_a_log_goes_from_a_full_disk_too(
     assert not folder.raft.exists()
 
 
-def test_who_leaves_a_swarm_keeps_what_its_tasks_wrote_to_volumes(tmp_path: Path) -> None:
+def test_leave_keeps_volume_data(tmp_path: Path) -> None:
     """A database is to be there again when the node has joined anew."""
     folder = StateFolder(tmp_path)
     folder.save(STATE)

@@ -7,13 +7,13 @@ from typing import Any, cast
 
 import pytest
 
-from swarm.api.v1.daemon_pb2 import InfoRequest
+from swarm import api
 from swarm.node import node as module
 from swarm.node.addresses import AddressError, Addresses
 from swarm.node.config import NodeConfig
 from swarm.node.daemon_api import DaemonApi
 from swarm.node.node import Node
-from swarm.node.state import NodeState
+from swarm.node.state import StoredState
 from swarm.security.certificates import (
     create_request,
     create_root,
@@ -43,9 +43,11 @@ def bundle_of(role: Role) -> NodeBundle:
 @pytest.fixture
 def worker(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Node:
     monkeypatch.setattr(module, "_RENEWAL_PAUSE_MIN_S", 0.01)
-    monkeypatch.setattr(module, "_LOOK_AT_CLOCK_S", 0.01, raising=False)
+    monkeypatch.setattr(module, "_CLOCK_CHECK_S", 0.01, raising=False)
     node = Node(NodeConfig(tmp_path, tmp_path / "sock", listen_addr="127.0.0.1"))
-    node.membership.begin(NodeState("c1", node_id_of(KEYS.csr_pem)), bundle_of(Role.WORKER))
+    node.membership.set_identity(
+        StoredState("c1", node_id_of(KEYS.csr_pem)), bundle_of(Role.WORKER)
+    )
     return node
 
 
@@ -58,7 +60,7 @@ async def renewed(node: Node, monkeypatch: pytest.MonkeyPatch, role: Role) -> No
         return bundle_of(role)
 
     monkeypatch.setattr(module, "renew_certificate", renew)
-    renewing = asyncio.create_task(node._renew_in_time())
+    renewing = asyncio.create_task(node._renewal_loop())
     try:
         async with asyncio.timeout(2):
             await asked.wait()
@@ -69,7 +71,7 @@ async def renewed(node: Node, monkeypatch: pytest.MonkeyPatch, role: Role) -> No
 
 
 @pytest.mark.parametrize("days", [80, -2], ids=["forward", "back to before it was signed"])
-async def test_a_certificate_is_renewed_in_time_though_the_clock_is_set_or_the_machine_slept(
+async def test_renewal_is_on_time_after_clock_jump(
     worker: Node, monkeypatch: pytest.MonkeyPatch, days: int
 ) -> None:
     class Clock(datetime):
@@ -84,7 +86,7 @@ async def test_a_certificate_is_renewed_in_time_though_the_clock_is_set_or_the_m
     await renewed(worker, monkeypatch, Role.WORKER)
 
 
-async def test_a_clock_that_is_set_after_the_start_is_no_problem_any_more(
+async def test_corrected_clock_clears_certificate_problem(
     worker: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """As on a machine without a clock of its own: `swarmctl info` had it in error for weeks."""
@@ -102,14 +104,14 @@ async def test_a_clock_that_is_set_after_the_start_is_no_problem_any_more(
     assert "Check this machine's clock" in membership.problem
     with pytest.raises(TimeoutError):
         async with asyncio.timeout(0.3):
-            await worker._renew_in_time()
+            await worker._renewal_loop()
     assert not membership.problem
 
 
-async def test_an_interface_without_an_address_for_a_while_is_in_no_renewals_way(
+async def test_renewal_works_while_interface_has_no_address(
     worker: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    worker.membership.addresses()  # as its agent is started
+    worker.membership.resolve_addresses()  # as its agent is started
 
     def gone(*_: object) -> Addresses:
         raise AddressError("'eth1' is not an IP address, a network interface or a known host name")
@@ -117,31 +119,31 @@ async def test_an_interface_without_an_address_for_a_while_is_in_no_renewals_way
     monkeypatch.setattr("swarm.node.identity.resolve", gone)
     monkeypatch.setattr(module, "renewal_time", lambda *_: datetime.now(UTC))
     await renewed(worker, monkeypatch, Role.WORKER)
-    info = await DaemonApi(worker).Info(InfoRequest(), cast("Any", None))
+    info = await DaemonApi(worker).Info(api.InfoRequest(), cast("Any", None))
     assert info.node_address == "127.0.0.1"
 
 
-async def test_a_node_that_learns_of_its_promotion_by_a_renewal_becomes_a_manager(
+async def test_renewal_with_manager_role_starts_manager(
     worker: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Its agent finds the certificate as it should be then, and says nothing."""
     monkeypatch.setattr(module, "renewal_time", lambda *_: datetime.now(UTC))
     brought_up: list[bool] = []
-    monkeypatch.setattr(worker._management, "start_manager", lambda: brought_up.append(True))
+    monkeypatch.setattr(worker._lifecycle, "start_manager", lambda: brought_up.append(True))
     await renewed(worker, monkeypatch, Role.MANAGER)
     assert worker.membership.is_manager
     assert brought_up == [True]
 
 
-async def test_a_barred_manager_comes_back_however_soon_it_is_promoted_after_its_demotion(
+async def test_blocked_manager_rejoins_after_quick_promotion(
     worker: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """As `swarmctl info` says to do where its log is gone."""
-    worker.membership.begin(
-        NodeState("c1", node_id_of(KEYS.csr_pem), raft_id=7), bundle_of(Role.MANAGER)
+    worker.membership.set_identity(
+        StoredState("c1", node_id_of(KEYS.csr_pem), raft_id=7), bundle_of(Role.MANAGER)
     )
-    management = worker._management
-    await management.go_on()
+    management = worker._lifecycle
+    await management.resume_manager()
     assert management.is_barred
     brought_up: list[bool] = []
     monkeypatch.setattr(
@@ -158,7 +160,7 @@ async def test_a_barred_manager_comes_back_however_soon_it_is_promoted_after_its
     assert not worker.membership.problem
 
 
-async def test_a_network_that_comes_after_the_daemon_gives_the_node_its_address(
+async def test_late_network_gives_node_its_address(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """And so does another one, once the machine has lost that address: nobody would reach tasks at
@@ -173,18 +175,18 @@ async def test_a_network_that_comes_after_the_daemon_gives_the_node_its_address(
         raising=False,
     )
     monkeypatch.setattr("swarm.node.addresses._outgoing_address", lambda _: outgoing[-1])
-    monkeypatch.setattr(module, "_NOTE_MANAGERS_S", 0.001)
+    monkeypatch.setattr(module, "_MAINTENANCE_S", 0.001)
     node = Node(NodeConfig(tmp_path, tmp_path / "sock"))
-    node.membership.begin(NodeState("c1", "n1"), bundle_of(Role.WORKER))
+    node.membership.set_identity(StoredState("c1", "n1"), bundle_of(Role.WORKER))
     started: asyncio.Queue[str] = asyncio.Queue()
 
     def start() -> None:
-        started.put_nowait(node.membership.addresses().advertise_host)
+        started.put_nowait(node.membership.resolve_addresses().advertise_host)
 
     monkeypatch.setattr(node, "_start_agent", start)
     start()
     assert await started.get() == "127.0.0.1"
-    noting = asyncio.create_task(node._note_managers())
+    noting = asyncio.create_task(node._maintenance_loop())
     try:
         await asyncio.sleep(0.02)
         assert started.empty()
@@ -212,12 +214,12 @@ async def test_a_network_that_comes_after_the_daemon_gives_the_node_its_address(
         noting.cancel()
 
 
-async def test_who_leaves_while_a_demoted_manager_ends_waits_for_its_end(
+async def test_leave_waits_for_demoted_manager_to_stop(
     worker: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Else its ports would be taken when this machine joins again."""
-    worker.membership.begin(
-        NodeState("c1", node_id_of(KEYS.csr_pem), raft_id=7), bundle_of(Role.MANAGER)
+    worker.membership.set_identity(
+        StoredState("c1", node_id_of(KEYS.csr_pem), raft_id=7), bundle_of(Role.MANAGER)
     )
     ending = asyncio.Event()
 
@@ -243,7 +245,7 @@ async def test_who_leaves_while_a_demoted_manager_ends_waits_for_its_end(
 
     manager = Manager()
     monkeypatch.setattr(module, "renew_certificate", renew)
-    worker._management.role = cast("Any", manager)
+    worker._lifecycle.role = cast("Any", manager)
     worker._background.spawn(worker._change_role("worker"))
     async with asyncio.timeout(5):
         await ending.wait()
@@ -252,7 +254,7 @@ async def test_who_leaves_while_a_demoted_manager_ends_waits_for_its_end(
     assert not worker.membership.exists
 
 
-async def test_who_leaves_while_the_agent_is_given_its_address_leaves_no_task_running(
+async def test_leave_during_address_change_stops_tasks(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     outgoing = ["127.0.0.1"]
@@ -272,12 +274,12 @@ async def test_who_leaves_while_the_agent_is_given_its_address_leaves_no_task_ru
             has_stopped_tasks.append(stop_tasks)
 
     monkeypatch.setattr("swarm.node.addresses._outgoing_address", lambda _: outgoing[-1])
-    monkeypatch.setattr(module, "_NOTE_MANAGERS_S", 0.001)
+    monkeypatch.setattr(module, "_MAINTENANCE_S", 0.001)
     monkeypatch.setattr(module, "AgentProcess", Agent)
     node = Node(NodeConfig(tmp_path, tmp_path / "sock"))
-    node.membership.begin(NodeState("c1", "n1"), bundle_of(Role.WORKER))
+    node.membership.set_identity(StoredState("c1", "n1"), bundle_of(Role.WORKER))
     node._start_agent()
-    node._background.spawn(node._note_managers())
+    node._background.spawn(node._maintenance_loop())
     outgoing.append("10.0.0.7")
     async with asyncio.timeout(5):
         assert not await stopping.get()
@@ -297,13 +299,13 @@ class NoAgent:
         pass
 
 
-async def test_a_manager_whose_demotion_was_cut_off_asks_for_the_unlock_key_once(
+async def test_interrupted_demotion_needs_unlock_key_once(
     worker: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A worker is told by nobody what its managers are locked with."""
     monkeypatch.setattr(module, "AgentProcess", NoAgent)
     key = generate_unlock_key()
-    worker.membership.lock_with(key)
+    worker.membership.set_unlock_key(key)
     again = Node(worker.membership.config)
     await again.start()
     assert again.membership.is_locked
@@ -316,10 +318,10 @@ async def test_a_manager_whose_demotion_was_cut_off_asks_for_the_unlock_key_once
 async def test_a_manager_that_is_let_go_for_its_silence_stays_locked(worker: Node) -> None:
     """Its certificate is a manager's still, and the others would tell whoever has it the rest."""
     membership = worker.membership
-    membership.begin(membership.state, bundle_of(Role.MANAGER))
-    membership.lock_with(generate_unlock_key())
+    membership.set_identity(membership.state, bundle_of(Role.MANAGER))
+    membership.set_unlock_key(generate_unlock_key())
     await worker._step_down()
     assert Node(membership.config).membership.is_locked
-    membership.renewed(bundle_of(Role.WORKER))
+    membership.save_bundle(bundle_of(Role.WORKER))
     await worker._step_down()
     assert not Node(membership.config).membership.is_locked

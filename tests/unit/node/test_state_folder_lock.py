@@ -7,16 +7,16 @@ from pathlib import Path
 
 import pytest
 
-from swarm.node.main import StateFolderTaken, _lock
+from swarm.node.main import StateFolderTaken, _lock_state_dir
 
 
 def test_a_second_daemon_is_refused(tmp_path: Path) -> None:
     with (
-        _lock(tmp_path),
+        _lock_state_dir(tmp_path),
         pytest.raises(StateFolderTaken, match="Another swarmd already uses"),
     ):
-        _lock(tmp_path)
-    _lock(tmp_path).close()
+        _lock_state_dir(tmp_path)
+    _lock_state_dir(tmp_path).close()
 
 
 def test_a_file_system_without_locks_is_named_as_such(
@@ -29,4 +29,4 @@ def test_a_file_system_without_locks_is_named_as_such(
 
     monkeypatch.setattr(fcntl, "flock", flock)
     with pytest.raises(StateFolderTaken, match=r"No locks available.*local disk"):
-        _lock(tmp_path)
+        _lock_state_dir(tmp_path)

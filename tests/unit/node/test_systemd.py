@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from swarm.node.config import load
-from swarm.node.reload import take_over
+from swarm.node.config import load_config
+from swarm.node.reload import reload_config
 from swarm.node.systemd import Supervisor
 
 
@@ -45,7 +45,7 @@ async def test_ready_reloading_stopping(systemd: socket.socket) -> None:
     with supervisor.reloading():
         pass
     assert is_silent(systemd), "a SIGHUP while it starts makes it no readier"
-    supervisor.ready("answers on /x")
+    supervisor.notify_ready("answers on /x")
     assert await heard(systemd) == ["READY=1", "STATUS=answers on /x"]
     with supervisor.reloading():
         reloading, clock = await heard(systemd)
@@ -53,7 +53,7 @@ async def test_ready_reloading_stopping(systemd: socket.socket) -> None:
         assert clock.startswith("MONOTONIC_USEC=")
         assert is_silent(systemd)
     assert await heard(systemd) == ["READY=1", "STATUS=answers on /x"]
-    supervisor.stopping()
+    supervisor.notify_stopping()
     assert (await heard(systemd))[0] == "STOPPING=1"
 
 
@@ -62,7 +62,7 @@ async def test_the_watchdog_is_fed_by_the_loop_once_it_is_ready(systemd: socket.
     supervisor = Supervisor(environment)
     assert supervisor.watchdog_s == 0.03
     assert environment == {"PATH": "/bin"}
-    supervisor.ready("")
+    supervisor.notify_ready("")
     assert (await heard(systemd))[0] == "READY=1"
     for _ in range(3):
         assert await heard(systemd) == ["WATCHDOG=1"]
@@ -84,27 +84,27 @@ async def test_an_abstract_socket() -> None:
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as listening:
         listening.bind(f"\0swarm-test-{os.getpid()}")
         listening.setblocking(False)
-        Supervisor({"NOTIFY_SOCKET": f"@swarm-test-{os.getpid()}"}).stopping()
+        Supervisor({"NOTIFY_SOCKET": f"@swarm-test-{os.getpid()}"}).notify_stopping()
         assert (await heard(listening))[0] == "STOPPING=1"
 
 
-def test_without_systemd_and_with_one_that_is_gone_nothing_happens(tmp_path: Path) -> None:
-    Supervisor({}).stopping()
-    Supervisor({"NOTIFY_SOCKET": str(tmp_path / "gone")}).stopping()
+def test_missing_systemd_is_ignored(tmp_path: Path) -> None:
+    Supervisor({}).notify_stopping()
+    Supervisor({"NOTIFY_SOCKET": str(tmp_path / "gone")}).notify_stopping()
 
 
-def test_settings_that_change_while_it_runs_and_those_that_cannot() -> None:
-    running = load({"label": ("a=1",), "hostname": "n1"}, {})
-    wanted = load(
+def test_reload_applies_only_changeable_settings() -> None:
+    running = load_config({"label": ("a=1",), "hostname": "n1"}, {})
+    wanted = load_config(
         {"label": ("a=2",), "log_level": "debug", "listen_addr": "1.2.3.4", "runtime": "oci"}
         | {"hostname": "n1"},
         {},
     )
-    reloaded = take_over(running, wanted)
+    reloaded = reload_config(running, wanted)
     assert reloaded.config.labels == {"a": "2"}
     assert reloaded.config.log_level == "debug"
     assert reloaded.config.listen_addr == running.listen_addr
     assert reloaded.changed == ("label", "log-level")
     assert reloaded.needs_restart == ("listen-addr", "runtime")
-    same = take_over(running, running)
+    same = reload_config(running, running)
     assert (same.config, same.changed, same.needs_restart) == (running, (), ())

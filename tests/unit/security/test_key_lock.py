@@ -49,7 +49,7 @@ def test_it_opens_with_the_last_key_alone(tmp_path: Path, files: Files) -> None:
     lock = KeyLock(tmp_path)
     assert not lock.is_locked
     for key in FIRST, SECOND:
-        lock.change(key, lambda: files.rewrite(lock))
+        lock.change_key(key, lambda: files.rewrite(lock))
         assert files.in_the_clear() == 0
     again = KeyLock(tmp_path)
     for wrong in FIRST, "", "SWMKEY-1-é":
@@ -59,8 +59,8 @@ def test_it_opens_with_the_last_key_alone(tmp_path: Path, files: Files) -> None:
         files.read(again)
     again.unlock(f" {SECOND}\n")
     assert files.read(again) == [b"secret"] * 2
-    assert again.is_with(SECOND)
-    again.change("", lambda: files.rewrite(again))
+    assert again.uses_key(SECOND)
+    again.change_key("", lambda: files.rewrite(again))
     assert files.in_the_clear() == 2
     assert not KeyLock(tmp_path).is_locked
 
@@ -73,47 +73,47 @@ def test_putting_it_on_is_brought_to_its_end(
     lock = KeyLock(tmp_path)
     files.fails_after = fails_after
     with pytest.raises(OSError, match="no space"):
-        lock.change(FIRST, lambda: files.rewrite(lock))
+        lock.change_key(FIRST, lambda: files.rewrite(lock))
     files.fails_after = 9
     if restarted:
         lock = started(tmp_path, FIRST)
     assert files.read(lock) == [b"secret"] * 2
-    assert not lock.is_with(FIRST)
-    lock.change(FIRST, lambda: files.rewrite(lock))
+    assert not lock.uses_key(FIRST)
+    lock.change_key(FIRST, lambda: files.rewrite(lock))
     assert files.in_the_clear() == 0
-    assert lock.is_with(FIRST)
+    assert lock.uses_key(FIRST)
 
 
 def test_taking_it_off_is_brought_to_its_end(tmp_path: Path, files: Files) -> None:
     lock = KeyLock(tmp_path)
-    lock.change(FIRST, lambda: files.rewrite(lock))
+    lock.change_key(FIRST, lambda: files.rewrite(lock))
     files.fails_after = 1
     with pytest.raises(OSError, match="no space"):
-        lock.change("", lambda: files.rewrite(lock))
+        lock.change_key("", lambda: files.rewrite(lock))
     files.fails_after = 9
     lock = started(tmp_path, FIRST)
     assert files.read(lock) == [b"secret"] * 2
-    assert not lock.is_with("")
-    lock.change("", lambda: files.rewrite(lock))
+    assert not lock.uses_key("")
+    lock.change_key("", lambda: files.rewrite(lock))
     assert files.in_the_clear() == 2
 
 
 def test_taking_it_off_may_be_taken_back_half_way(tmp_path: Path, files: Files) -> None:
     """As where a manager is demoted, its disk is full, and it is promoted again."""
     lock = KeyLock(tmp_path)
-    lock.change(FIRST, lambda: files.rewrite(lock))
+    lock.change_key(FIRST, lambda: files.rewrite(lock))
     files.fails_after = 1
     with pytest.raises(OSError, match="no space"):
-        lock.change("", lambda: files.rewrite(lock))
+        lock.change_key("", lambda: files.rewrite(lock))
     files.fails_after = 9
-    assert not lock.is_with(FIRST)
-    lock.change(FIRST, lambda: files.rewrite(lock))
+    assert not lock.uses_key(FIRST)
+    lock.change_key(FIRST, lambda: files.rewrite(lock))
     assert files.in_the_clear() == 0
 
 
 def test_what_is_sealed_can_not_be_moved(tmp_path: Path) -> None:
     lock = KeyLock(tmp_path)
-    lock.change(FIRST, lambda: None)
+    lock.change_key(FIRST, lambda: None)
     sealed = lock.protect(b"secret", b"a")
     with pytest.raises(SecurityError):
         lock.reveal(sealed, b"b")

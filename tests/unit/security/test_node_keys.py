@@ -63,8 +63,8 @@ def test_what_is_saved_is_loaded_and_replaced(tmp_path: Path, root: certificates
 def test_a_request_is_the_same_until_it_is_answered(
     tmp_path: Path, root: certificates.KeyPair
 ) -> None:
-    first = NodeKeys(tmp_path).request()
-    again = NodeKeys(tmp_path).request()
+    first = NodeKeys(tmp_path).pending_request()
+    again = NodeKeys(tmp_path).pending_request()
     assert again.key_pem == first.key_pem
     assert certificates.node_id_of(again.csr_pem) == certificates.node_id_of(first.csr_pem)
     pending = tmp_path / "certificates" / "pending.key"
@@ -72,7 +72,7 @@ def test_a_request_is_the_same_until_it_is_answered(
     assert not NodeKeys(tmp_path).exists()
     NodeKeys(tmp_path).save(bundle(root, again), now=NOW)
     assert not pending.exists()
-    assert NodeKeys(tmp_path).request().key_pem != first.key_pem
+    assert NodeKeys(tmp_path).pending_request().key_pem != first.key_pem
 
 
 def test_what_does_not_fit_together_is_not_saved(

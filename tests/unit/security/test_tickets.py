@@ -16,7 +16,7 @@ from swarm.security.certificates import (
 from swarm.security.errors import AccessDenied
 from swarm.security.node_keys import NodeBundle
 from swarm.security.roles import Role
-from swarm.security.tickets import GOOD_FOR, TicketCheck, issue
+from swarm.security.tickets import TICKET_LIFETIME, TicketCheck, issue_ticket
 
 NOW = datetime(2026, 1, 1, tzinfo=UTC)
 
@@ -41,12 +41,12 @@ def check(root: KeyPair) -> TicketCheck:
 
 
 def test_a_member_is_let_in_for_ten_minutes(root: KeyPair, check: TicketCheck) -> None:
-    ticket = issue(a_node(root, Role.MANAGER), "n1", now=NOW)
+    ticket = issue_ticket(a_node(root, Role.MANAGER), "n1", now=NOW)
     for _ in range(2):
         check.check(ticket, "n1", now=NOW)
-        check.check(ticket, "n1", now=NOW + GOOD_FOR - timedelta(seconds=1))
+        check.check(ticket, "n1", now=NOW + TICKET_LIFETIME - timedelta(seconds=1))
         with pytest.raises(AccessDenied, match="n1 has expired"):
-            check.check(ticket, "n1", now=NOW + GOOD_FOR + timedelta(seconds=1))
+            check.check(ticket, "n1", now=NOW + TICKET_LIFETIME + timedelta(seconds=1))
         with pytest.raises(AccessDenied, match="belongs to another node"):
             check.check(ticket, "n2", now=NOW)
 
@@ -55,11 +55,11 @@ def test_nobody_but_a_manager_of_this_swarm_writes_tickets(
     root: KeyPair, check: TicketCheck
 ) -> None:
     stranger = create_root("c1", now=NOW)
-    good = issue(a_node(root, Role.MANAGER), "n1", now=NOW)
+    good = issue_ticket(a_node(root, Role.MANAGER), "n1", now=NOW)
     for signed in (
-        issue(a_node(root, Role.WORKER), "n1", now=NOW),
-        issue(a_node(stranger, Role.MANAGER), "n1", now=NOW),
-        issue(a_node(root, Role.MANAGER, "c2"), "n1", now=NOW),
+        issue_ticket(a_node(root, Role.WORKER), "n1", now=NOW),
+        issue_ticket(a_node(stranger, Role.MANAGER), "n1", now=NOW),
+        issue_ticket(a_node(root, Role.MANAGER, "c2"), "n1", now=NOW),
         good.replace(b"n1", b"n2"),
         good[:-5],
         b"",

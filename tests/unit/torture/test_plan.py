@@ -16,7 +16,7 @@ def test_the_same_seed_gives_the_same_plan(managers: int) -> None:
 
 
 @pytest.mark.parametrize("managers", [3, 5])
-def test_no_more_faults_at_once_than_allowed_and_some_calm_after_each_storm(managers: int) -> None:
+def test_overlap_is_limited_and_calm_follows_each_storm(managers: int) -> None:
     for seed in SEEDS:
         plan = draw(seed, managers, 100, list(Kind))
         assert len(plan) > 20

@@ -8,7 +8,7 @@ from typing import cast
 
 import grpc.aio
 
-from swarm.api.v1.attach_pb2 import AttachInput, AttachOutput, AttachRequest
+from swarm import api
 from swarm.api.v1.dispatcher_pb2_grpc import (
     DispatcherServicer,
     DispatcherStub,
@@ -39,17 +39,17 @@ class Runtime(FakeRuntime):
         return cast("Attachment", Loud())
 
 
-REQUEST = AttachRequest(id="a1", task_id="t1")
+REQUEST = api.AttachRequest(id="a1", task_id="t1")
 
 
-async def test_who_leaves_while_the_task_writes_is_no_fault_of_the_runtime() -> None:
+async def test_detach_during_output_is_no_runtime_error() -> None:
     left = asyncio.Event()
 
     class Left:
         def add_done_callback(self, _: object) -> None:
             pass
 
-        async def write(self, output: AttachOutput) -> None:
+        async def write(self, output: api.AttachOutput) -> None:
             if output.HasField("stdout"):
                 left.set()
                 raise asyncio.InvalidStateError("RPC already finished.")
@@ -68,16 +68,16 @@ async def test_who_leaves_while_the_task_writes_is_no_fault_of_the_runtime() -> 
     assert not faults
 
 
-async def test_a_task_does_not_wait_for_a_manager_that_is_gone_without_a_word() -> None:
+async def test_task_does_not_wait_for_vanished_manager() -> None:
     shown, gone = asyncio.Event(), asyncio.Event()
 
     class Manager(DispatcherServicer):
         async def Attach(  # type: ignore[override]
-            self, outputs: AsyncIterator[AttachOutput], _: object
-        ) -> AsyncIterator[AttachInput]:
+            self, outputs: AsyncIterator[api.AttachOutput], _: object
+        ) -> AsyncIterator[api.AttachInput]:
             async for _output in outputs:
                 shown.set()
-            yield AttachInput()
+            yield api.AttachInput()
 
     async def pass_on(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         try:

@@ -9,21 +9,14 @@ from typing import cast
 import grpc.aio
 import pytest
 
-from swarm.api.v1.attach_pb2 import (
-    AttachInput,
-    AttachOutput,
-    AttachRequest,
-    ExecCommand,
-    TaskSignal,
-    TerminalSize,
-)
+from swarm import api
 from swarm.worker import attach
 from swarm.worker.attach import Call, execute
 from swarm.worker.runtime.fake import FakeRuntime, FakeTask
 from swarm.worker.runtime.port import ExecOptions, ExecProcess, LogLine, RuntimeFailed, TaskRun
 
-REQUEST = AttachRequest(id="a1", task_id="t1", exec=ExecCommand(command=["ls"], tty=True))
-SIZE = AttachInput(size=TerminalSize(rows=33, columns=99))
+REQUEST = api.AttachRequest(id="a1", task_id="t1", exec=api.ExecCommand(command=["ls"], tty=True))
+SIZE = api.AttachInput(size=api.TerminalSize(rows=33, columns=99))
 
 
 class Listing:
@@ -62,15 +55,15 @@ class Runtime(FakeRuntime):
 class Manager:
     """The other end of the call: types what it is given, and ends it after the last word."""
 
-    def __init__(self, *typed: AttachInput) -> None:
+    def __init__(self, *typed: api.AttachInput) -> None:
         self._typed = list(typed)
-        self.shown: list[AttachOutput] = []
+        self.shown: list[api.AttachOutput] = []
         self._said_all = asyncio.Event()
 
     def add_done_callback(self, callback: Callable[[object], None]) -> None:
         self.over = callback
 
-    async def write(self, output: AttachOutput) -> None:
+    async def write(self, output: api.AttachOutput) -> None:
         self.shown.append(output)
 
     async def done_writing(self) -> None:
@@ -116,22 +109,22 @@ async def test_a_signal_to_the_task_itself() -> None:
     runtime = Runtime()
     runtime.tasks["t1"] = FakeTask(TaskRun("t1", "web.1", "x"))
     await runtime.start("t1")
-    for signal in (TaskSignal(name="HUP"), TaskSignal(name="INT", kill_after_ns=1)):
+    for signal in (api.TaskSignal(name="HUP"), api.TaskSignal(name="INT", kill_after_ns=1)):
         manager = Manager(SIZE)
-        request = AttachRequest(id="a1", task_id="t1", exec=ExecCommand(signal=signal))
+        request = api.AttachRequest(id="a1", task_id="t1", exec=api.ExecCommand(signal=signal))
         async with asyncio.timeout(5):
             await execute(runtime, request, cast("Call", manager), str)
         assert manager.shown[-1].exit.exit_code == 0
     assert runtime.calls == [("start", "t1"), ("signal HUP", "t1"), ("stop", "t1")]
 
 
-async def test_an_agent_that_ends_waits_for_no_task_that_is_given_long_to_end() -> None:
+async def test_agent_exit_does_not_wait_for_grace_period() -> None:
     runtime, manager = Runtime(), Manager(SIZE)
     runtime.tasks["t1"] = FakeTask(TaskRun("t1", "web.1", "x"))
     runtime.deaf.add("t1")
     await runtime.start("t1")
-    signal = TaskSignal(kill_after_ns=600 * 10**9)
-    request = AttachRequest(id="a1", task_id="t1", exec=ExecCommand(signal=signal))
+    signal = api.TaskSignal(kill_after_ns=600 * 10**9)
+    request = api.AttachRequest(id="a1", task_id="t1", exec=api.ExecCommand(signal=signal))
     stopping = asyncio.create_task(execute(runtime, request, cast("Call", manager), str))
     for _ in range(10):
         await asyncio.sleep(0)
@@ -146,12 +139,12 @@ async def test_an_agent_that_ends_waits_for_no_task_that_is_given_long_to_end() 
     assert is_over
 
 
-async def test_it_ends_with_its_manager_also_while_it_takes_nothing_of_what_was_typed(
+async def test_exec_with_blocked_stdin_ends_with_its_manager(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """That manager, killed, can't say on its session that nobody is there."""
-    monkeypatch.setattr(attach, "_LAST_WORDS_S", 0.01)
-    runtime, manager = Runtime(), Manager(SIZE, AttachInput(stdin=b"much"))
+    monkeypatch.setattr(attach, "_DRAIN_S", 0.01)
+    runtime, manager = Runtime(), Manager(SIZE, api.AttachInput(stdin=b"much"))
 
     class Deaf(Listing):
         async def output(self) -> AsyncIterator[LogLine]:
@@ -167,7 +160,7 @@ async def test_it_ends_with_its_manager_also_while_it_takes_nothing_of_what_was_
     assert runtime.listing.closed
 
 
-async def test_it_is_ended_at_whatever_moment_the_manager_says_that_nobody_is_there() -> None:
+async def test_exec_is_killed_whenever_client_detaches() -> None:
     """Which it does twice: by the end of the call, and then on the session."""
     ran = 0
     for turns in range(30):

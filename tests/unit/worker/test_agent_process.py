@@ -11,7 +11,7 @@ import pytest
 from swarm.worker.main import remember_runtime
 
 
-def test_the_runtime_with_tasks_is_known_after_a_start_on_a_full_disk(
+def test_chosen_runtime_survives_start_on_full_disk(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     chosen = tmp_path / "runtime" / "chosen"

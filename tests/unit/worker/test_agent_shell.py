@@ -11,13 +11,12 @@ from typing import Any, cast
 import grpc.aio
 import pytest
 
-from swarm.api.v1.attach_pb2 import AttachInput, AttachRequest
-from swarm.api.v1.dispatcher_pb2 import ManagerMessage
+from swarm import api
 from swarm.api.v1.dispatcher_pb2_grpc import (
     DispatcherServicer,
     add_DispatcherServicer_to_server,
 )
-from swarm.worker.agent import Agent, Report, Stopping, Surroundings
+from swarm.worker.agent import Agent, AgentDependencies, NodeNotice, Stopping
 from swarm.worker.core import effects as do
 from swarm.worker.core import events as ev
 from swarm.worker.core.state_machine import AgentCore
@@ -49,9 +48,9 @@ def an_agent(
     folder: Path,
     runtime: FakeRuntime,
     images: object = None,
-    report: Callable[[Report], None] = lambda _: None,
+    report: Callable[[NodeNotice], None] = lambda _: None,
 ) -> Agent:
-    surroundings = Surroundings(
+    surroundings = AgentDependencies(
         node_id="n",
         runtime=runtime,
         database=Database(folder / "agent.db"),
@@ -91,7 +90,7 @@ async def test_what_comes_after_a_defect_is_done_all_the_same(
 
 async def test_it_says_how_long_a_task_may_take_to_end(tmp_path: Path) -> None:
     """Whoever waits for its end, because the node leaves, gives up on it no earlier, nor later."""
-    reports: list[Report] = []
+    reports: list[NodeNotice] = []
     core = Core(do.Stop("t1", 600.0))
     agent = an_agent(core, tmp_path, FakeRuntime(), report=reports.append)
     agent.deliver(ev.Wake())
@@ -103,9 +102,7 @@ async def test_it_says_how_long_a_task_may_take_to_end(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("damaged", [True, False])
-async def test_an_image_that_was_damaged_here_is_no_reason_to_refuse_a_task(
-    tmp_path: Path, damaged: bool
-) -> None:
+async def test_locally_damaged_image_does_not_reject_task(tmp_path: Path, damaged: bool) -> None:
     class Images:
         async def provide(self, run: TaskRun) -> TaskRun:
             return replace(run, image="here@digest")
@@ -125,7 +122,7 @@ async def test_an_image_that_was_damaged_here_is_no_reason_to_refuse_a_task(
     await agent.close()
 
 
-async def test_who_leaves_a_task_that_reads_nothing_is_attached_no_longer(tmp_path: Path) -> None:
+async def test_client_can_detach_while_stdin_is_blocked(tmp_path: Path) -> None:
     typing, let_go = asyncio.Event(), asyncio.Event()
 
     class Deaf:
@@ -147,20 +144,20 @@ async def test_who_leaves_a_task_that_reads_nothing_is_attached_no_longer(tmp_pa
             return cast("Attachment", Deaf())
 
     class Manager(DispatcherServicer):
-        async def Session(self, *_: Any) -> AsyncIterator[ManagerMessage]:  # type: ignore[override]
+        async def Session(self, *_: Any) -> AsyncIterator[api.ManagerMessage]:  # type: ignore[override]
             await asyncio.Event().wait()
-            yield ManagerMessage()
+            yield api.ManagerMessage()
 
-        async def Attach(self, *_: Any) -> AsyncIterator[AttachInput]:  # type: ignore[override]
+        async def Attach(self, *_: Any) -> AsyncIterator[api.AttachInput]:  # type: ignore[override]
             for _ in range(10):
-                yield AttachInput(stdin=bytes(1000))
+                yield api.AttachInput(stdin=bytes(1000))
 
     address = f"unix:{tmp_path}/manager"
     server = grpc.aio.server()
     add_DispatcherServicer_to_server(Manager(), server)
     server.add_insecure_port(address)
     await server.start()
-    core = Core(do.Connect(1, address), do.Attach(1, AttachRequest(id="a1", task_id="t1")))
+    core = Core(do.Connect(1, address), do.Attach(1, api.AttachRequest(id="a1", task_id="t1")))
     agent = an_agent(core, tmp_path, Runtime())
     try:
         agent.deliver(ev.Wake())

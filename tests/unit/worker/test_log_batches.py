@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from swarm.api.v1.logs_pb2 import LOG_STREAM_STDERR, LogOptions
+from swarm import api
 from swarm.worker import logs
 from swarm.worker.logs import BATCH_LINES, BYTES_WAITING, LINES_WAITING, send_logs
 from swarm.worker.runtime.fake import FakeRuntime
@@ -28,7 +28,7 @@ async def read(runtime, **options):
     async def send(batch):
         batches.append(batch)
 
-    await send_logs(runtime, "n1", "t1", "sub", LogOptions(tail=-1, **options), send)
+    await send_logs(runtime, "n1", "t1", "sub", api.LogOptions(tail=-1, **options), send)
     return batches
 
 
@@ -45,11 +45,11 @@ async def test_many_lines_go_in_few_batches(runtime):
 async def test_one_stream_alone(runtime):
     runtime.tasks["t1"].output += [LogLine("stdout", 1, b"a\n"), LogLine("stderr", 2, b"b")]
     [batch] = await read(runtime, stderr=True)
-    assert [(line.data, line.stream) for line in batch.lines] == [(b"b", LOG_STREAM_STDERR)]
+    assert [(line.data, line.stream) for line in batch.lines] == [(b"b", api.LOG_STREAM_STDERR)]
     assert [line.partial for line in batch.lines] == [True]
 
 
-async def test_pieces_of_a_line_are_joined_though_another_stream_comes_between(runtime):
+async def test_line_is_joined_across_interleaved_streams(runtime):
     runtime.tasks["t1"].output += [
         LogLine("stdout", 1, b"a\xc3"),
         LogLine("stderr", 2, b"other\n"),
@@ -88,7 +88,7 @@ async def test_unfinished_line_is_shown_while_its_task_runs(runtime, monkeypatch
     runtime.logs = waits
     sent = []
     async with asyncio.timeout(5):
-        await send_logs(runtime, "n1", "t1", "sub", LogOptions(follow=True), send)
+        await send_logs(runtime, "n1", "t1", "sub", api.LogOptions(follow=True), send)
     assert sent == [b"a", "ü".encode()]
 
 
@@ -113,7 +113,7 @@ async def test_no_more_is_read_than_is_taken(runtime, size, most):
     async def stuck(_):
         await asyncio.Event().wait()
 
-    reading = asyncio.create_task(send_logs(runtime, "n", "t1", "sub", LogOptions(), stuck))
+    reading = asyncio.create_task(send_logs(runtime, "n", "t1", "sub", api.LogOptions(), stuck))
     before = -1
     while produced != before:
         before = produced

@@ -11,7 +11,7 @@ import grpc
 import grpc.aio
 import pytest
 
-from swarm.api.v1.dispatcher_pb2 import AgentMessage, ManagerMessage
+from swarm import api
 from swarm.api.v1.dispatcher_pb2_grpc import (
     DispatcherServicer,
     add_DispatcherServicer_to_server,
@@ -22,11 +22,11 @@ from swarm.worker.session import ManagerStreams
 
 class _Refusing(DispatcherServicer):
     async def Session(  # type: ignore[override]
-        self, request_iterator: AsyncIterator[AgentMessage], context: Any
-    ) -> AsyncIterator[ManagerMessage]:
+        self, request_iterator: AsyncIterator[api.AgentMessage], context: Any
+    ) -> AsyncIterator[api.ManagerMessage]:
         await anext(aiter(request_iterator))
         await context.abort(grpc.StatusCode.UNAVAILABLE, "this manager can't find a leader")
-        yield ManagerMessage()
+        yield api.ManagerMessage()
 
 
 def _waiting_for_messages() -> list[asyncio.Task[Any]]:
@@ -48,7 +48,7 @@ async def test_nothing_is_left_of_a_stream_that_its_manager_ended(
     streams = ManagerStreams(grpc.aio.insecure_channel, closed.put_nowait)
     try:
         streams.connect(1, address)
-        streams.send(1, AgentMessage())
+        streams.send(1, api.AgentMessage())
         event = await asyncio.wait_for(closed.get(), 10)
         assert isinstance(event, SessionClosed)
         if waiting := _waiting_for_messages():

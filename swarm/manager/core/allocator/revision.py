@@ -2,15 +2,7 @@
 
 from __future__ import annotations
 
-from swarm.api.v1.service_pb2 import (
-    UPDATE_STATE_PAUSED,
-    UPDATE_STATE_UPDATING,
-    Service,
-    ServiceRevision,
-    ServiceSpec,
-)
-from swarm.api.v1.task_pb2 import TASK_STATE_RUNNING
-from swarm.api.v1.types_pb2 import PUBLISH_MODE_INGRESS
+from swarm import api
 from swarm.manager.core.allocator import ports
 from swarm.manager.core.entry_order import keep_entry_order
 from swarm.manager.core.store import (
@@ -24,59 +16,59 @@ from swarm.model.modes import is_job
 
 
 def next_revision(
-    view: View, current: Service, spec: ServiceSpec, who: str
-) -> tuple[Service, ServiceRevision]:
+    view: View, current: api.Service, spec: api.ServiceSpec, who: str
+) -> tuple[api.Service, api.ServiceRevision]:
     """The service with `spec` wanted, and the row of that revision; its update is yet to begin.
 
     Raises PortUnavailable.
     """
     number = max(view.revisions_of_service(current.id)) + 1
-    service = republished(view, current, spec)
+    service = with_ports(view, current, spec)
     service.revision = number
     service.task_revision = number if is_job(spec) else task_revision(view, current.id, spec)
     service.task_revision = service.task_revision or number
-    if not _is_no_way_back(view, current, service):
+    if not _keeps_rollback_target(view, current, service):
         service.previous_revision = current.revision
     service.ClearField("update")
     return service, revision_row(view, service.id, number, spec, who)
 
 
-def _is_no_way_back(view: View, current: Service, service: Service) -> bool:
+def _keeps_rollback_target(view: View, current: api.Service, service: api.Service) -> bool:
     """Is the spec that the service has now nothing to roll back to, but what was before it? An
     update to it failed; or one is under way, and the service is only scaled, say: the tasks that
     may be failing are the same."""
     state, same_tasks = current.update.state, service.task_revision == current.task_revision
-    failed = state == UPDATE_STATE_PAUSED and not _runs_everywhere(view, current)
+    failed = state == api.UPDATE_STATE_PAUSED and not _runs_everywhere(view, current)
     return current.previous_revision > 0 and (
-        failed or (state == UPDATE_STATE_UPDATING and same_tasks)
+        failed or (state == api.UPDATE_STATE_UPDATING and same_tasks)
     )
 
 
-def _runs_everywhere(view: View, service: Service) -> bool:
+def _runs_everywhere(view: View, service: api.Service) -> bool:
     """Did the service come up after all? What was before may be long ago then."""
     tasks = [task for task in view.tasks_of_service(service.id) if is_desired_running(task)]
     return bool(tasks) and all(
-        task.revision == service.task_revision and task.status.state == TASK_STATE_RUNNING
+        task.revision == service.task_revision and task.status.state == api.TASK_STATE_RUNNING
         for task in tasks
     )
 
 
-def republished(view: View, current: Service, spec: ServiceSpec) -> Service:
+def with_ports(view: View, current: api.Service, spec: api.ServiceSpec) -> api.Service:
     """A copy with the ports of `spec`, those it has being kept. Raises PortUnavailable."""
-    service = Service()
+    service = api.Service()
     service.CopyFrom(current)
     service.ClearField("quarantine")
     start = int(service.id, 36) if service.id.isalnum() else 0
-    filled = ports.publish(view, spec.endpoint.ports, start, current)
+    filled = ports.allocate_ports(view, spec.endpoint.ports, start, current)
     del service.ports[:]
     service.ports.extend(filled)
     return service
 
 
 def revision_row(
-    view: View, service_id: str, number: int, spec: ServiceSpec, who: str
-) -> ServiceRevision:
-    return ServiceRevision(
+    view: View, service_id: str, number: int, spec: api.ServiceSpec, who: str
+) -> api.ServiceRevision:
+    return api.ServiceRevision(
         id=revision_id(service_id, number),
         service_id=service_id,
         revision=number,
@@ -86,7 +78,7 @@ def revision_row(
     )
 
 
-def task_revision(view: View, service_id: str, spec: ServiceSpec) -> int:
+def task_revision(view: View, service_id: str, spec: api.ServiceSpec) -> int:
     """The oldest revision whose tasks need not be replaced to run `spec`; 0 for none.
 
     Not one that nobody needs: the reconciler may be deleting it at this moment.
@@ -101,41 +93,41 @@ def task_revision(view: View, service_id: str, spec: ServiceSpec) -> int:
     return 0
 
 
-def run_the_same(one: ServiceSpec, other: ServiceSpec) -> bool:
+def run_the_same(one: api.ServiceSpec, other: api.ServiceSpec) -> bool:
     """Do their tasks differ at most in where they may be placed?"""
-    return _run_the_same(_anywhere(one), _anywhere(other))
+    return _run_the_same(_without_placement(one), _without_placement(other))
 
 
-def _anywhere(spec: ServiceSpec) -> ServiceSpec:
-    copy = ServiceSpec()
+def _without_placement(spec: api.ServiceSpec) -> api.ServiceSpec:
+    copy = api.ServiceSpec()
     copy.CopyFrom(spec)
     copy.task.ClearField("placement")
     return copy
 
 
-def _run_the_same(one: ServiceSpec, other: ServiceSpec) -> bool:
+def _run_the_same(one: api.ServiceSpec, other: api.ServiceSpec) -> bool:
     """Return True if both specs make the same tasks.
 
     The number under which an ingress port is published isn't part of a task. It can change while
     the task keeps running.
     """
-    ordered = ServiceSpec()
+    ordered = api.ServiceSpec()
     ordered.CopyFrom(other)
     keep_entry_order(ordered, one)
     return (
         one.task == ordered.task
         and one.endpoint.mode == other.endpoint.mode
-        and _listening(one) == _listening(other)
+        and _task_ports(one) == _task_ports(other)
     )
 
 
-def _listening(spec: ServiceSpec) -> list[tuple[int, ...]]:
+def _task_ports(spec: api.ServiceSpec) -> list[tuple[int, ...]]:
     return sorted(
         (
             port.protocol,
             port.target_port,
             port.publish_mode,
-            0 if port.publish_mode == PUBLISH_MODE_INGRESS else port.published_port,
+            0 if port.publish_mode == api.PUBLISH_MODE_INGRESS else port.published_port,
         )
         for port in spec.endpoint.ports
     )

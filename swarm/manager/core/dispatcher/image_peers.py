@@ -9,14 +9,13 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Sequence
 
-from swarm.api.v1.image_pb2 import Image, ImagePeerAddress
-from swarm.api.v1.node_pb2 import NODE_STATE_READY, Node
+from swarm import api
 from swarm.manager.core.store import Store
 
-TAKING_S = 30.0
+DOWNLOAD_WINDOW_S = 30.0
 PEERS_MAX = 24
 # Of so many it is seen whether they are up: thousands may take an image at once, and each asks.
-_LOOKED_AT_MAX = 4 * PEERS_MAX
+_CANDIDATES_MAX = 4 * PEERS_MAX
 
 
 class ImagePeers:
@@ -24,66 +23,68 @@ class ImagePeers:
 
     def __init__(self) -> None:
         # The latest to ask is the last.
-        self._taking: dict[str, dict[str, float]] = {}
+        self._downloaders: dict[str, dict[str, float]] = {}
         # Of the images that are being taken: which nodes had them at this revision of the store.
-        self._having: dict[str, dict[str, None]] = {}
-        self._revision = 0
+        self._holders: dict[str, dict[str, None]] = {}
+        self._store_version = 0
 
-    def asked(self, image: Image, node_id: str, store: Store, now: float) -> list[ImagePeerAddress]:
+    def find_peers(
+        self, image: api.Image, node_id: str, store: Store, now: float
+    ) -> list[api.ImagePeerAddress]:
         """A node takes it: whom to ask. Each gets others in another order."""
         self._forget_old(now)
-        taking = self._taking.setdefault(image.id, {})
+        taking = self._downloaders.setdefault(image.id, {})
         taking.pop(node_id, None)
         others = [other for other in self._nodes_with(image.id, store) | taking if other != node_id]
         taking[node_id] = now
-        peers: list[ImagePeerAddress] = []
-        for other in _some_of(others, node_id):
+        peers: list[api.ImagePeerAddress] = []
+        for other in _sample_nodes(others, node_id):
             node = store.node(other)
-            if node is not None and _serves(node):
+            if node is not None and _serves_images(node):
                 address = node.description.images.address
-                peers.append(ImagePeerAddress(node_id=other, address=address))
+                peers.append(api.ImagePeerAddress(node_id=other, address=address))
         return peers[:PEERS_MAX]
 
     def _forget_old(self, now: float) -> None:
-        for digest, taking in list(self._taking.items()):
-            while taking and now - next(iter(taking.values())) > TAKING_S:
+        for digest, taking in list(self._downloaders.items()):
+            while taking and now - next(iter(taking.values())) > DOWNLOAD_WINDOW_S:
                 del taking[next(iter(taking))]
             if not taking:
-                del self._taking[digest]
-                self._having.pop(digest, None)
+                del self._downloaders[digest]
+                self._holders.pop(digest, None)
 
     def _nodes_with(self, digest: str, store: Store) -> dict[str, None]:
         """Looks at all nodes once, and then at those that change."""
-        changes = store.changes_since(self._revision)
-        self._revision = store.revision
+        changes = store.changes_since(self._store_version)
+        self._store_version = store.store_version
         if changes is None:
-            self._having.clear()
+            self._holders.clear()
         for change in changes or ():
             row = change.new if change.new is not None else change.old
-            if isinstance(row, Node):
-                for wanted, nodes in self._having.items():
+            if isinstance(row, api.Node):
+                for wanted, nodes in self._holders.items():
                     nodes.pop(row.id, None)
                     if change.new is not None and wanted in row.description.images.digests:
                         nodes[row.id] = None
-        if digest not in self._having:
-            self._having[digest] = {
+        if digest not in self._holders:
+            self._holders[digest] = {
                 node.id: None for node in store.nodes() if digest in node.description.images.digests
             }
-        return self._having[digest]
+        return self._holders[digest]
 
 
-def _serves(node: Node) -> bool:
-    return node.status.state == NODE_STATE_READY and bool(node.description.images.address)
+def _serves_images(node: api.Node) -> bool:
+    return node.status.state == api.NODE_STATE_READY and bool(node.description.images.address)
 
 
-def _some_of(nodes: Sequence[str], asker: str) -> list[str]:
+def _sample_nodes(nodes: Sequence[str], asker: str) -> list[str]:
     """Of very many those that chance gives, which is another one for each asker: so all are a few
     steps from each other."""
-    if len(nodes) > _LOOKED_AT_MAX:
-        drawn = (_weight(asker, str(number)) for number in range(_LOOKED_AT_MAX))
+    if len(nodes) > _CANDIDATES_MAX:
+        drawn = (_hash_pair(asker, str(number)) for number in range(_CANDIDATES_MAX))
         nodes = [nodes[int.from_bytes(weight[:8], "big") % len(nodes)] for weight in drawn]
-    return sorted(dict.fromkeys(nodes), key=lambda node: _weight(asker, node))
+    return sorted(dict.fromkeys(nodes), key=lambda node: _hash_pair(asker, node))
 
 
-def _weight(asker: str, peer: str) -> bytes:
+def _hash_pair(asker: str, peer: str) -> bytes:
     return hashlib.sha256(f"{asker} {peer}".encode()).digest()

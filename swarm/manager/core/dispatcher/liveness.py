@@ -11,8 +11,7 @@ from collections.abc import Generator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 
-from swarm.api.v1.node_pb2 import NODE_STATE_DOWN, NODE_STATE_READY, Node, NodeState
-from swarm.api.v1.store_pb2 import TABLE_NODE
+from swarm import api
 from swarm.manager.core.quarantine import Quarantine
 from swarm.manager.core.store import StoreChange, View
 
@@ -24,7 +23,7 @@ PERIODS = 4.5
 MASS_DOWN_PERIODS = 2
 
 SILENT = "heartbeat failure"
-SAID_GOODBYE = "the node has logged off"
+DEREGISTERED = "the node has logged off"
 
 
 @dataclass(slots=True)
@@ -32,7 +31,7 @@ class Transition:
     """The state a node should have, and has not."""
 
     node_id: str
-    state: NodeState.ValueType
+    state: api.NodeState.ValueType
     message: str
 
 
@@ -45,7 +44,7 @@ class LivenessReport:
 
 @dataclass(slots=True)
 class _Watched:
-    stored: NodeState.ValueType
+    stored: api.NodeState.ValueType
     # Time of the last sign of life, or from when silence counts.
     heard_at: float
     # Value of Liveness._shift at that time: lateness since then is credited.
@@ -73,26 +72,26 @@ class Liveness:
         self._nodes: dict[str, _Watched] = {}
         self._heap: list[tuple[float, str]] = []
         # Nodes whose stored state is not the right one; insertion ordered.
-        self._unsettled: dict[str, None] = {}
+        self._dirty: dict[str, None] = {}
 
     def start(self, view: View, now: float) -> None:
         """Begin a leadership: every node has a full time-out from `now`."""
         self.__init__(self._quarantine)
         self._set_period(view)
         for node in view.nodes():
-            with self._quarantine.guard(TABLE_NODE, node.id):
-                self._watch(node, now)
+            with self._quarantine.guard(api.TABLE_NODE, node.id):
+                self._watch_node(node, now)
 
-    def changed(self, changes: Sequence[StoreChange], view: View, now: float) -> None:
+    def apply_changes(self, changes: Sequence[StoreChange], view: View, now: float) -> None:
         """Follow the store: new and removed nodes, their states, the heartbeat period."""
         for change in changes:
             row = change.new if change.new is not None else change.old
-            if isinstance(row, Node):
+            if isinstance(row, api.Node):
                 self._node_changed(row.id, change.new, now)
             elif row is not None and row.DESCRIPTOR.name == "Cluster":
                 self._set_period(view)
 
-    def heard(self, node_id: str, at: float) -> None:
+    def record_heartbeat(self, node_id: str, at: float) -> None:
         """A sign of life at `at` (now minus the age that a relay gives)."""
         node = self._nodes.get(node_id)
         if node is None or (node.gone_at is not None and at < node.gone_at):
@@ -103,36 +102,36 @@ class Liveness:
         node.alive, node.gone_at, node.held = True, None, 0.0
         if node.down:
             node.down = False
-            self._queue(node_id, node)
-        if node.stored == NODE_STATE_READY:
-            self._unsettled.pop(node_id, None)
+            self._queue_deadline(node_id, node)
+        if node.stored == api.NODE_STATE_READY:
+            self._dirty.pop(node_id, None)
         else:
-            self._unsettled[node_id] = None
+            self._dirty[node_id] = None
 
-    def goodbye(self, node_id: str, at: float) -> None:
+    def deregister_node(self, node_id: str, at: float) -> None:
         """The agent closes on purpose: down now, and nothing heard before `at` counts."""
         node = self._nodes.get(node_id)
         if node is not None and at >= node.heard_at:
             node.gone_at = at
             self._mark_down(node_id, node)
 
-    def forget(self, node_id: str) -> None:
+    def forget_node(self, node_id: str) -> None:
         """Watch the node no more, until its row changes."""
         self._nodes.pop(node_id, None)
-        self._unsettled.pop(node_id, None)
+        self._dirty.pop(node_id, None)
 
-    def late(self, seconds: float) -> None:
+    def extend_deadlines(self, seconds: float) -> None:
         """This loop or a relay was late: silence up to now was partly ours."""
         if seconds > 0:
             self._shift += seconds
 
-    def due(self, now: float) -> LivenessReport:
+    def due_transitions(self, now: float) -> LivenessReport:
         """Every transition that the store lacks. Repeats itself until the store has it."""
         report = LivenessReport()
-        self._expire(now, report)
-        for node_id in list(self._unsettled):
-            with self._guard(node_id):
-                report.transitions.append(self._transition(node_id, self._nodes[node_id]))
+        self._expire_nodes(now, report)
+        for node_id in list(self._dirty):
+            with self._isolate_failure(node_id):
+                report.transitions.append(self._transition_of(node_id, self._nodes[node_id]))
         return report
 
     def next_deadline(self) -> float | None:
@@ -142,7 +141,7 @@ class Liveness:
     @property
     def has_news(self) -> bool:
         """Does `due` have a transition that the store lacks?"""
-        return bool(self._unsettled)
+        return bool(self._dirty)
 
     @property
     def timeout(self) -> float:
@@ -161,54 +160,54 @@ class Liveness:
         for node_id, node in self._nodes.items():
             node.queued = False
             if not node.down:
-                self._queue(node_id, node)
+                self._queue_deadline(node_id, node)
 
-    def _watch(self, node: Node, now: float) -> None:
+    def _watch_node(self, node: api.Node, now: float) -> None:
         watched = _Watched(node.status.state, now, self._shift)
         self._nodes[node.id] = watched
-        if node.status.state == NODE_STATE_DOWN:
+        if node.status.state == api.NODE_STATE_DOWN:
             watched.down = True
         else:
-            self._queue(node.id, watched)
+            self._queue_deadline(node.id, watched)
 
-    def _queue(self, node_id: str, node: _Watched) -> None:
+    def _queue_deadline(self, node_id: str, node: _Watched) -> None:
         if not node.queued:
             node.queued = True
-            heapq.heappush(self._heap, (self._deadline(node), node_id))
+            heapq.heappush(self._heap, (self._deadline_of(node), node_id))
 
     def _node_changed(self, node_id: str, new: object, now: float) -> None:
-        if not isinstance(new, Node):
-            self.forget(node_id)
+        if not isinstance(new, api.Node):
+            self.forget_node(node_id)
             return
         watched = self._nodes.get(node_id)
         if watched is None:
-            self._watch(new, now)
+            self._watch_node(new, now)
             return
         watched.stored = new.status.state
-        if (watched.down and watched.stored == NODE_STATE_DOWN) or (
-            watched.alive and watched.stored == NODE_STATE_READY
+        if (watched.down and watched.stored == api.NODE_STATE_DOWN) or (
+            watched.alive and watched.stored == api.NODE_STATE_READY
         ):
-            self._unsettled.pop(node_id, None)
+            self._dirty.pop(node_id, None)
         elif watched.down or watched.alive:
-            self._unsettled[node_id] = None
+            self._dirty[node_id] = None
 
-    def _deadline(self, node: _Watched) -> float:
+    def _deadline_of(self, node: _Watched) -> float:
         return node.heard_at + self.timeout + node.held + (self._shift - node.shift)
 
     def _mark_down(self, node_id: str, node: _Watched) -> None:
         node.down, node.alive = True, False
-        if node.stored == NODE_STATE_DOWN:
-            self._unsettled.pop(node_id, None)
+        if node.stored == api.NODE_STATE_DOWN:
+            self._dirty.pop(node_id, None)
         else:
-            self._unsettled[node_id] = None
+            self._dirty[node_id] = None
 
-    def _transition(self, node_id: str, node: _Watched) -> Transition:
+    def _transition_of(self, node_id: str, node: _Watched) -> Transition:
         if node.down:
-            message = SILENT if node.gone_at is None else SAID_GOODBYE
-            return Transition(node_id, NODE_STATE_DOWN, message)
-        return Transition(node_id, NODE_STATE_READY, "")
+            message = SILENT if node.gone_at is None else DEREGISTERED
+            return Transition(node_id, api.NODE_STATE_DOWN, message)
+        return Transition(node_id, api.NODE_STATE_READY, "")
 
-    def _expire(self, now: float, report: LivenessReport) -> None:
+    def _expire_nodes(self, now: float, report: LivenessReport) -> None:
         overdue = self._pop_overdue(now)
         held = [i for i in overdue if self._nodes[i].held]
         fresh = [i for i in overdue if not self._nodes[i].held]
@@ -217,11 +216,11 @@ class Liveness:
             for node_id in fresh:
                 node = self._nodes[node_id]
                 # From now, not from the deadline: the loop may look late.
-                node.held = now - self._deadline(node) + MASS_DOWN_PERIODS * self._period
-                self._queue(node_id, node)
+                node.held = now - self._deadline_of(node) + MASS_DOWN_PERIODS * self._period
+                self._queue_deadline(node_id, node)
             fresh = []
         for node_id in held + fresh:
-            with self._guard(node_id):
+            with self._isolate_failure(node_id):
                 self._mark_down(node_id, self._nodes[node_id])
 
     def _pop_overdue(self, now: float) -> list[str]:
@@ -235,20 +234,20 @@ class Liveness:
             node.queued = False
             if node.down:
                 continue
-            if self._deadline(node) <= now:
+            if self._deadline_of(node) <= now:
                 overdue.append(node_id)
                 continue
-            with self._guard(node_id):
-                self._queue(node_id, node)
+            with self._isolate_failure(node_id):
+                self._queue_deadline(node_id, node)
         return overdue
 
     @contextmanager
-    def _guard(self, node_id: str) -> Generator[None]:
+    def _isolate_failure(self, node_id: str) -> Generator[None]:
         """Watch a node no more that an exception comes of: else it would come again at once."""
-        with self._quarantine.guard(TABLE_NODE, node_id) as attempt:
+        with self._quarantine.guard(api.TABLE_NODE, node_id) as attempt:
             yield
         if attempt.failed:
-            self.forget(node_id)
+            self.forget_node(node_id)
 
     def _most_are_silent(self, now: float) -> bool:
         """Would more than half of the nodes that are up go down within one period?"""
@@ -257,7 +256,7 @@ class Liveness:
             if node.down:
                 continue
             up += 1
-            silent += node.held > 0 or self._deadline(node) <= now + self._period
+            silent += node.held > 0 or self._deadline_of(node) <= now + self._period
         return up > 1 and silent * 2 > up
 
     def _mass_notice(self, count: int) -> str:

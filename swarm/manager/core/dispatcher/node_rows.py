@@ -4,9 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from swarm.api.v1.managers_pb2 import NodeHeartbeat
-from swarm.api.v1.node_pb2 import Node, NodeDescription, NodeRole
-from swarm.api.v1.store_pb2 import TABLE_NODE
+from swarm import api
 from swarm.manager.core.dispatcher.liveness import Transition
 from swarm.manager.core.quarantine import Quarantine
 from swarm.manager.core.store import Draft
@@ -17,52 +15,52 @@ class NodeRows:
 
     def __init__(self, quarantine: Quarantine) -> None:
         self._quarantine = quarantine
-        self._heard: dict[str, tuple[NodeDescription | None, str]] = {}
+        self._reported: dict[str, tuple[api.NodeDescription | None, str]] = {}
 
-    def heard(self, heard: NodeHeartbeat) -> None:
+    def record_heartbeat(self, heard: api.NodeHeartbeat) -> None:
         """Take over a description or address that came with a sign of life."""
         described = heard.HasField("description")
         if not described and not heard.address:
             return
-        old_description, old_address = self._heard.get(heard.node_id, (None, ""))
+        old_description, old_address = self._reported.get(heard.node_id, (None, ""))
         description = heard.description if described else old_description
-        self._heard[heard.node_id] = (description, heard.address or old_address)
+        self._reported[heard.node_id] = (description, heard.address or old_address)
 
     @property
     def has_news(self) -> bool:
         """May a row have to be written?"""
-        return bool(self._heard)
+        return bool(self._reported)
 
-    def forget(self, node_id: str) -> None:
+    def forget_node(self, node_id: str) -> None:
         """The node's row is gone."""
-        self._heard.pop(node_id, None)
+        self._reported.pop(node_id, None)
 
-    def write(
+    def write_rows(
         self, draft: Draft, transitions: Sequence[Transition], now_ns: int
     ) -> tuple[list[str], list[str]]:
         """Replace the rows that differ. Returns the ids of these, and of nodes whose row failed."""
         wishes = {transition.node_id: transition for transition in transitions}
         written: list[str] = []
         failed: list[str] = []
-        for node_id in dict.fromkeys([*self._heard, *wishes]):
-            with self._quarantine.guard(TABLE_NODE, node_id) as attempt:
-                if self._write(draft, node_id, wishes.get(node_id), now_ns):
+        for node_id in dict.fromkeys([*self._reported, *wishes]):
+            with self._quarantine.guard(api.TABLE_NODE, node_id) as attempt:
+                if self._write_row(draft, node_id, wishes.get(node_id), now_ns):
                     written.append(node_id)
                     continue
-            self._heard.pop(node_id, None)
+            self._reported.pop(node_id, None)
             # The store has the state already, and whoever wishes for it has failed to notice.
             if attempt.failed or node_id in wishes:
                 failed.append(node_id)
         return written, failed
 
-    def _write(self, draft: Draft, node_id: str, wish: Transition | None, now_ns: int) -> bool:
+    def _write_row(self, draft: Draft, node_id: str, wish: Transition | None, now_ns: int) -> bool:
         """True if the row was another one."""
         node = draft.node(node_id)
         if node is None:
             return False
-        changed = Node()
+        changed = api.Node()
         changed.CopyFrom(node)
-        self._describe(changed)
+        self._apply_report(changed)
         if wish is not None:
             _set_state(changed, wish, now_ns)
         if changed == node:
@@ -70,17 +68,17 @@ class NodeRows:
         draft.replace(changed)
         return True
 
-    def set_role(self, draft: Draft, node_id: str, role: NodeRole.ValueType) -> None:
+    def set_role(self, draft: Draft, node_id: str, role: api.NodeRole.ValueType) -> None:
         """Change what the node's certificate is to say."""
         node = draft.node(node_id)
         if node is not None and node.role != role:
-            changed = Node()
+            changed = api.Node()
             changed.CopyFrom(node)
             changed.role = role
             draft.replace(changed)
 
-    def _describe(self, node: Node) -> None:
-        description, address = self._heard.get(node.id, (None, ""))
+    def _apply_report(self, node: api.Node) -> None:
+        description, address = self._reported.get(node.id, (None, ""))
         if description is not None:
             node.description.CopyFrom(description)
             there = {volume.name for volume in description.volumes}
@@ -91,7 +89,7 @@ class NodeRows:
             node.status.address = address
 
 
-def _set_state(node: Node, wish: Transition, now_ns: int) -> None:
+def _set_state(node: api.Node, wish: Transition, now_ns: int) -> None:
     if node.status.state != wish.state:
         node.status.state = wish.state
         node.status.changed_at_ns = now_ns

@@ -5,8 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 
-from swarm.api.v1.dispatcher_pb2 import TaskStatusUpdate
-from swarm.api.v1.task_pb2 import Task, TaskStatus
+from swarm import api
 from swarm.manager.core.store import View
 
 
@@ -15,7 +14,7 @@ class Reported:
     """What became of a report."""
 
     # What the store lacks, for the leader.
-    relay: list[TaskStatusUpdate] = field(default_factory=list[TaskStatusUpdate])
+    relay: list[api.TaskStatusUpdate] = field(default_factory=list[api.TaskStatusUpdate])
     # Ids of tasks that are on another node: a node can speak for itself alone.
     refused: list[str] = field(default_factory=list[str])
 
@@ -25,12 +24,14 @@ class Reports:
     """Those of one session: the latest status per task."""
 
     node_id: str
-    waiting: dict[str, TaskStatusUpdate] = field(default_factory=dict[str, TaskStatusUpdate])
+    waiting: dict[str, api.TaskStatusUpdate] = field(
+        default_factory=dict[str, api.TaskStatusUpdate]
+    )
     # The agent may forget these; sent with the next flush.
-    acks: list[TaskStatusUpdate] = field(default_factory=list[TaskStatusUpdate])
+    acks: list[api.TaskStatusUpdate] = field(default_factory=list[api.TaskStatusUpdate])
 
-    def take(
-        self, updates: Iterable[TaskStatusUpdate], view: View, *, is_behind: bool = False
+    def ingest_statuses(
+        self, updates: Iterable[api.TaskStatusUpdate], view: View, *, is_behind: bool = False
     ) -> Reported:
         """Sort a report into what is news, what the store has, and what is none of the node's.
 
@@ -55,7 +56,7 @@ class Reports:
         for task_id in list(self.waiting):
             self.task_changed(task_id, view.task(task_id))
 
-    def task_changed(self, task_id: str, task: Task | None) -> bool:
+    def task_changed(self, task_id: str, task: api.Task | None) -> bool:
         """The store has something new of the task. True if an acknowledgement is due."""
         update = self.waiting.get(task_id)
         if update is None or not (task is None or supersedes(task, update.status)):
@@ -65,7 +66,7 @@ class Reports:
         return True
 
 
-def supersedes(task: Task, status: TaskStatus) -> bool:
+def supersedes(task: api.Task, status: api.TaskStatus) -> bool:
     """Does the store know as much as the status says, or more? States never go back."""
     stored = task.status
     if stored.state != status.state:

@@ -11,21 +11,7 @@ import heapq
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 
-from swarm.api.v1.cluster_pb2 import Cluster
-from swarm.api.v1.dispatcher_pb2 import (
-    Assignments,
-    ManagerAddress,
-    ManagerMessage,
-    SessionHello,
-    SessionInfo,
-    StatusAck,
-    TaskStatusUpdate,
-)
-from swarm.api.v1.image_pb2 import Image, ImageDuties
-from swarm.api.v1.node_pb2 import Member, Node
-from swarm.api.v1.service_pb2 import Service, ServiceRevision
-from swarm.api.v1.store_pb2 import TABLE_NODE, TABLE_SERVICE
-from swarm.api.v1.task_pb2 import TASK_STATE_ASSIGNED, Task
+from swarm import api
 from swarm.manager.core.dispatcher.dependencies import SentDependencies, needed_by
 from swarm.manager.core.dispatcher.ingress import IngressTable
 from swarm.manager.core.dispatcher.liveness import DEFAULT_PERIOD_NS
@@ -39,9 +25,9 @@ from swarm.manager.core.store import FileKey, StoreChange, View, is_terminal
 BATCH_S = 0.1
 # A node says what it has taken in before the request that makes it known is through, and that may
 # have to wait for a leader: so long nothing of it is forgotten.
-UNKNOWN_S = 60.0
+UNKNOWN_IMAGE_GRACE_S = 60.0
 # An agent that can't be told what it is owed is told later: its node may have changed.
-FAILED_S = 30.0
+FLUSH_RETRY_S = 30.0
 # Where many agents come at once, each is sent the whole ingress table, of 100,000 tasks some 6 MB:
 # after so much the loop's other events have their turn.
 _SHARED_PER_TURN = 16 << 20
@@ -69,7 +55,7 @@ class _Session:
     owes_info: bool = True
     owes_complete: bool = True
     owes_duties: bool = True
-    duties: ImageDuties = field(default_factory=ImageDuties)
+    duties: api.ImageDuties = field(default_factory=api.ImageDuties)
     # Images that the node has and the cluster does not know: when it is to forget each.
     unknown: dict[str, float] = field(default_factory=dict[str, float])
     # Tasks that are new, other or gone since the last flush.
@@ -95,7 +81,7 @@ class Sessions:
 
     def __init__(self) -> None:
         self._sessions: dict[str, _Session] = {}
-        self._of_node: dict[str, _Session] = {}
+        self._session_by_node: dict[str, _Session] = {}
         self._due: list[tuple[float, str]] = []
         # Objects that agents can't be told of: each is said once, until it works again.
         self.quarantine = Quarantine()
@@ -104,89 +90,91 @@ class Sessions:
         self._ingress_due: float | None = None
         self._ingress_done = float("-inf")
         # What sessions lack of it, serialised, by the number that each has got.
-        self._ingress_lacking: dict[int, bytes] = {}
+        self._ingress_deltas: dict[int, bytes] = {}
         self._started = False
         # Those whose store is behind what their agent has seen.
         self._behind: dict[str, None] = {}
-        self._managers: Sequence[ManagerAddress] | None = None
+        self._managers: Sequence[api.ManagerAddress] | None = None
         self._slot_volumes = SlotVolumes()
 
     # Events
 
-    def opened(self, session_id: str, node_id: str, hello: SessionHello, now: float) -> str | None:
+    def open_session(
+        self, session_id: str, node_id: str, hello: api.SessionHello, now: float
+    ) -> str | None:
         """An agent said hello. Returns the id of its older session, which is to be closed."""
-        older = self._of_node.get(node_id)
+        older = self._session_by_node.get(node_id)
         if older is not None:
-            self.closed(older.id)
+            self.close_session(older.id)
         session = _Session(session_id, node_id, hello.incarnation, hello.revision, Reports(node_id))
-        self._sessions[session_id] = self._of_node[node_id] = session
-        self._owe(session, now)
+        self._sessions[session_id] = self._session_by_node[node_id] = session
+        self._schedule_flush(session, now)
         return older.id if older is not None else None
 
-    def closed(self, session_id: str) -> None:
+    def close_session(self, session_id: str) -> None:
         """The stream has ended."""
         session = self._sessions.pop(session_id, None)
         if session is not None:
             self._behind.pop(session_id, None)
-            if self._of_node.get(session.node_id) is session:
-                del self._of_node[session.node_id]
+            if self._session_by_node.get(session.node_id) is session:
+                del self._session_by_node[session.node_id]
                 self._slot_volumes.forget_node(session.node_id)
 
-    def changed(self, changes: Sequence[StoreChange], view: View, now: float) -> None:
+    def apply_changes(self, changes: Sequence[StoreChange], view: View, now: float) -> None:
         """An entry was applied: note who is owed what."""
         for change in changes:
             self.quarantine.lift_if_changed(change)
             with self.quarantine.guard(*subject_of_change(change)):
-                self._note(change, view, now)
-        if self._ingress.dirty and self._ingress_due is None:
+                self._apply_change(change, view, now)
+        if self._ingress.is_dirty and self._ingress_due is None:
             self._ingress_due = max(now, self._ingress_done + BATCH_S)
         for session_id in list(self._behind):
-            self._owe(self._sessions[session_id], now)
+            self._schedule_flush(self._sessions[session_id], now)
 
-    def _note(self, change: StoreChange, view: View, now: float) -> None:
+    def _apply_change(self, change: StoreChange, view: View, now: float) -> None:
         if self._started:
-            self._ingress.changed(change, view)
+            self._ingress.apply_change(change, view)
         row = change.new if change.new is not None else change.old
-        if isinstance(row, Task):
+        if isinstance(row, api.Task):
             self._task_changed(change.old, change.new, row, now)
             if change.new is None and view.service(row.service_id) is None:
                 self._remove_slot_volumes(row.service_id, now)
-        elif isinstance(row, Service) and change.new is None:
+        elif isinstance(row, api.Service) and change.new is None:
             self._remove_slot_volumes(row.id, now)
-        elif isinstance(row, Node):
+        elif isinstance(row, api.Node):
             self._node_changed(change.old, change.new, row.id, now)
-        elif isinstance(row, Image):
+        elif isinstance(row, api.Image):
             self._image_changed(change.old, change.new, now)
-        elif isinstance(row, Member):
+        elif isinstance(row, api.Member):
             self._managers = None
-            self._owe_info_to_all(now)
-        elif isinstance(row, Cluster) and _tells_agents(change.old, change.new):
-            self._owe_info_to_all(now)
+            self._resend_info(now)
+        elif isinstance(row, api.Cluster) and _affects_session_info(change.old, change.new):
+            self._resend_info(now)
 
-    def restored(self, view: View, now: float) -> None:
+    def store_restored(self, view: View, now: float) -> None:
         """The store was swapped for another: nothing that was sent can be built upon."""
         self._managers = None
         self._started = False
         for session in self._sessions.values():
             session.start_over()
-            if not _is_behind(session, _incarnation(view), view.revision):
+            if not _is_behind(session, _incarnation_of(view), view.store_version):
                 session.reports.caught_up(view)
-            self._owe(session, now)
+            self._schedule_flush(session, now)
 
-    def reported(
-        self, session_id: str, updates: Iterable[TaskStatusUpdate], view: View, now: float
+    def ingest_statuses(
+        self, session_id: str, updates: Iterable[api.TaskStatusUpdate], view: View, now: float
     ) -> Reported:
         """Statuses from an agent: what of it is for the leader."""
         session = self._sessions.get(session_id)
         if session is None:
             return Reported()
-        is_behind = _is_behind(session, _incarnation(view), view.revision)
-        reported = session.reports.take(updates, view, is_behind=is_behind)
+        is_behind = _is_behind(session, _incarnation_of(view), view.store_version)
+        reported = session.reports.ingest_statuses(updates, view, is_behind=is_behind)
         if session.reports.acks:
-            self._owe(session, now)
+            self._schedule_flush(session, now)
         return reported
 
-    def outstanding(self) -> list[TaskStatusUpdate]:
+    def outstanding(self) -> list[api.TaskStatusUpdate]:
         """Statuses that the store lacks still: for a new leader, or after a lost relay."""
         return [
             update
@@ -199,7 +187,7 @@ class Sessions:
         return session.node_id if session is not None else None
 
     def session_of(self, node_id: str) -> str | None:
-        session = self._of_node.get(node_id)
+        session = self._session_by_node.get(node_id)
         return session.id if session is not None else None
 
     # What is due
@@ -229,21 +217,21 @@ class Sessions:
                 break
             session = self._sessions[heapq.heappop(self._due)[1]]
             session.due_at = None
-            with self.quarantine.guard(TABLE_NODE, session.node_id) as attempt:
+            with self.quarantine.guard(api.TABLE_NODE, session.node_id) as attempt:
                 shared += self._flush_session(session, view, now, flush)
             if attempt.failed:
                 # Its tasks stay as they are meanwhile.
                 session.start_over()
-                self._owe_at(session, now + FAILED_S)
-            elif self.quarantine.holds(TABLE_NODE, session.node_id):
-                self.quarantine.lift((TABLE_NODE, session.node_id))
+                self._schedule_at(session, now + FLUSH_RETRY_S)
+            elif self.quarantine.contains(api.TABLE_NODE, session.node_id):
+                self.quarantine.lift((api.TABLE_NODE, session.node_id))
         return flush
 
     def _flush_session(self, session: _Session, view: View, now: float, flush: Flush) -> int:
         """Returns how many bytes of it were serialised before."""
         node = view.node(session.node_id)
-        incarnation = _incarnation(view)
-        if _is_behind(session, incarnation, view.revision):
+        incarnation = _incarnation_of(view)
+        if _is_behind(session, incarnation, view.store_version):
             self._behind[session.id] = None
             return 0
         if self._behind.pop(session.id, "") is None:
@@ -255,22 +243,22 @@ class Sessions:
             self._slot_volumes.follow_node(node)
         messages: list[SessionSend] = []
 
-        def send(message: ManagerMessage, shared: bytes = b"") -> None:
+        def send(message: api.ManagerMessage, shared: bytes = b"") -> None:
             messages.append(SessionSend(session.id, message, shared))
 
         if session.owes_info:
-            send(ManagerMessage(info=self._info(session, node, view)))
-        ingress = self._lacking_ingress(session)
-        assignments = self._assignments(session, incarnation, view, more=bool(ingress))
+            send(api.ManagerMessage(info=self._session_info(session, node, view)))
+        ingress = self._ingress_delta(session)
+        assignments = self._build_assignments(session, incarnation, view, more=bool(ingress))
         if assignments is not None:
-            for unsent in session.dependencies.unsent(view):
-                send(ManagerMessage(dependencies=unsent))
-            send(ManagerMessage(assignments=assignments), ingress)
+            for unsent in session.dependencies.unsent_messages(view):
+                send(api.ManagerMessage(dependencies=unsent))
+            send(api.ManagerMessage(assignments=assignments), ingress)
         if session.owes_duties:
             for duties in self._new_duties(session, node, view, now):
                 send(duties)
         if session.reports.acks:
-            send(ManagerMessage(acknowledged=StatusAck(updates=session.reports.acks)))
+            send(api.ManagerMessage(acknowledged=api.StatusAck(updates=session.reports.acks)))
             session.reports.acks.clear()
         session.owes_info = False
         if messages:
@@ -280,39 +268,39 @@ class Sessions:
 
     # Noting
 
-    def _task_changed(self, old: object, new: object, row: Task, now: float) -> None:
+    def _task_changed(self, old: object, new: object, row: api.Task, now: float) -> None:
         if not row.node_id:
             return
-        session = self._of_node.get(row.node_id)
+        session = self._session_by_node.get(row.node_id)
         if session is None:
             return
-        before = old if isinstance(old, Task) else None
-        after = new if isinstance(new, Task) else None
+        before = old if isinstance(old, api.Task) else None
+        after = new if isinstance(new, api.Task) else None
         acknowledged = session.reports.task_changed(row.id, after)
         is_news = _is_news(before, after)
         if is_news:
             session.tasks[row.id] = None
         is_over = after is None or is_terminal(after)
-        if is_over and session.dependencies.needs(row.id):
-            session.dependencies.put(row.id, ())
+        if is_over and session.dependencies.has_needs(row.id):
+            session.dependencies.set_needs(row.id, ())
             is_news = True
         if is_news or acknowledged:
-            self._owe(session, now)
+            self._schedule_flush(session, now)
 
     def _node_changed(self, old: object, new: object, node_id: str, now: float) -> None:
-        session = self._of_node.get(node_id)
+        session = self._session_by_node.get(node_id)
         if session is None:
             return
-        if not isinstance(old, Node) or not isinstance(new, Node):
-            self._owe(session, now)
+        if not isinstance(old, api.Node) or not isinstance(new, api.Node):
+            self._schedule_flush(session, now)
             return
         self._slot_volumes.follow_node(new)
         if old.role != new.role or old.spec != new.spec:
             session.owes_info = True
-            self._owe(session, now)
+            self._schedule_flush(session, now)
         if old.description.images.digests != new.description.images.digests:
             session.owes_duties = True
-            self._owe(session, now)
+            self._schedule_flush(session, now)
 
     def _remove_slot_volumes(self, service_id: str, now: float) -> None:
         """Tell the nodes that have anonymous volumes of a service that it is gone.
@@ -320,32 +308,32 @@ class Sessions:
         They are told again when its last task is: it may have created a volume meanwhile.
         """
         for node_id in self._slot_volumes.nodes_with(service_id):
-            session = self._of_node[node_id]
+            session = self._session_by_node[node_id]
             session.removed_services[service_id] = None
-            self._owe(session, now)
+            self._schedule_flush(session, now)
 
     def _image_changed(self, old: object, new: object, now: float) -> None:
         """Its keepers are told; that it is gone, all that may have it."""
         nodes = {
             node_id: None
             for row in (old, new)
-            if isinstance(row, Image)
+            if isinstance(row, api.Image)
             for node_id in row.keeper_node_ids
         }
-        if isinstance(old, Image) and not isinstance(new, Image):
-            nodes.update(dict.fromkeys(self._of_node))
-            for session in self._of_node.values():
+        if isinstance(old, api.Image) and not isinstance(new, api.Image):
+            nodes.update(dict.fromkeys(self._session_by_node))
+            for session in self._session_by_node.values():
                 session.unknown[old.id] = float("-inf")
         for node_id in nodes:
-            session = self._of_node.get(node_id)
+            session = self._session_by_node.get(node_id)
             if session is not None:
                 session.owes_duties = True
-                self._owe(session, now)
+                self._schedule_flush(session, now)
 
-    def _owe_info_to_all(self, now: float) -> None:
+    def _resend_info(self, now: float) -> None:
         for session in self._sessions.values():
             session.owes_info = True
-            self._owe(session, now)
+            self._schedule_flush(session, now)
 
     def _refresh_ingress(self, view: View, now: float) -> None:
         """At most every 100 ms: a service of many tasks makes a large entry."""
@@ -357,26 +345,26 @@ class Sessions:
         self._ingress_due, self._ingress_done = None, now
         before = self._ingress.number
         self._ingress.refresh(view)
-        self._ingress_lacking.clear()
+        self._ingress_deltas.clear()
         if self._ingress.number != before:
             for session in self._sessions.values():
-                self._owe(session, now)
+                self._schedule_flush(session, now)
 
-    def _owe(self, session: _Session, now: float) -> None:
-        self._owe_at(session, max(now, session.flushed_at + BATCH_S))
+    def _schedule_flush(self, session: _Session, now: float) -> None:
+        self._schedule_at(session, max(now, session.flushed_at + BATCH_S))
 
-    def _owe_at(self, session: _Session, at: float) -> None:
+    def _schedule_at(self, session: _Session, at: float) -> None:
         if session.due_at is None or at < session.due_at:
             session.due_at = at
             heapq.heappush(self._due, (at, session.id))
 
     # Messages
 
-    def _info(self, session: _Session, node: Node, view: View) -> SessionInfo:
-        cluster = view.cluster() or Cluster()
+    def _session_info(self, session: _Session, node: api.Node, view: View) -> api.SessionInfo:
+        cluster = view.cluster() or api.Cluster()
         if self._managers is None:
-            self._managers = _managers(view)
-        return SessionInfo(
+            self._managers = manager_addresses(view)
+        return api.SessionInfo(
             session_id=session.id,
             heartbeat_period_ns=cluster.spec.heartbeat_period_ns or DEFAULT_PERIOD_NS,
             managers=self._managers,
@@ -385,10 +373,10 @@ class Sessions:
         )
 
     def _new_duties(
-        self, session: _Session, node: Node, view: View, now: float
-    ) -> list[ManagerMessage]:
+        self, session: _Session, node: api.Node, view: View, now: float
+    ) -> list[api.ManagerMessage]:
         forget_at = {
-            digest: session.unknown.get(digest, now + UNKNOWN_S)
+            digest: session.unknown.get(digest, now + UNKNOWN_IMAGE_GRACE_S)
             for digest in node.description.images.digests
             if view.image(digest) is None
         }
@@ -396,31 +384,31 @@ class Sessions:
         later = [at for at in forget_at.values() if at > now]
         session.owes_duties = bool(later)
         if later:
-            self._owe_at(session, min(later))
-        duties = ImageDuties(
+            self._schedule_at(session, min(later))
+        duties = api.ImageDuties(
             keep=sorted(view.images_kept_by(node.id)),
             forget=[digest for digest, at in forget_at.items() if at <= now],
         )
         if duties == session.duties:
             return []
         session.duties = duties
-        return [ManagerMessage(image_duties=duties)]
+        return [api.ManagerMessage(image_duties=duties)]
 
-    def _lacking_ingress(self, session: _Session) -> bytes:
+    def _ingress_delta(self, session: _Session) -> bytes:
         """What the session has not got of the ingress table, as a part of its Assignments: worked
         out once for all that lack the same."""
         since, session.ingress_number = session.ingress_number, self._ingress.number
-        lacking = self._ingress_lacking.get(since)
+        lacking = self._ingress_deltas.get(since)
         if lacking is None:
-            part = ManagerMessage()
-            part.assignments.ingress.extend(self._ingress.since(since))
+            part = api.ManagerMessage()
+            part.assignments.ingress.extend(self._ingress.entries_since(since))
             lacking = part.SerializeToString() if part.assignments.ingress else b""
-            self._ingress_lacking[since] = lacking
+            self._ingress_deltas[since] = lacking
         return lacking
 
-    def _assignments(
+    def _build_assignments(
         self, session: _Session, incarnation: int, view: View, *, more: bool
-    ) -> Assignments | None:
+    ) -> api.Assignments | None:
         """But for the ingress table; `more`: something of that is new."""
         complete = session.owes_complete
         if complete:
@@ -429,29 +417,29 @@ class Sessions:
             ids = session.tasks
         if complete:
             session.dependencies.start_over()
-        tasks: list[Task] = []
+        tasks: list[api.Task] = []
         removed: list[str] = []
         for task_id in ids:
             task = view.task(task_id)
             needed: tuple[FileKey, ...] = ()
             if task is not None:
-                with self.quarantine.guard(TABLE_SERVICE, task.service_id):
+                with self.quarantine.guard(api.TABLE_SERVICE, task.service_id):
                     needed = needed_by(task, view)
-            session.dependencies.put(task_id, needed)
+            session.dependencies.set_needs(task_id, needed)
             if task is None:
                 removed.append(task_id)
             elif _is_assigned(task):
                 tasks.append(task)
         session.tasks.clear()
         session.owes_complete = False
-        secrets, configs, logins = session.dependencies.withdrawn()
+        secrets, configs, logins = session.dependencies.withdraw_unused()
         services, session.removed_services = list(session.removed_services), {}
         news = (tasks, removed, more, secrets, configs, logins, services)
         if not complete and not any(news):
             return None
-        return Assignments(
+        return api.Assignments(
             incarnation=incarnation,
-            revision=view.revision,
+            revision=view.store_version,
             complete=complete,
             tasks=tasks,
             removed_task_ids=removed,
@@ -464,9 +452,9 @@ class Sessions:
 
 
 def _unsent_revisions(
-    session: _Session, tasks: Sequence[Task], view: View
-) -> list[ServiceRevision]:
-    rows: list[ServiceRevision] = []
+    session: _Session, tasks: Sequence[api.Task], view: View
+) -> list[api.ServiceRevision]:
+    rows: list[api.ServiceRevision] = []
     for task in tasks:
         key = (task.service_id, task.revision)
         if key not in session.sent_revisions:
@@ -484,11 +472,11 @@ def _is_behind(session: _Session, incarnation: int, revision: int) -> bool:
     return session.seen_revision > revision
 
 
-def _is_assigned(task: Task) -> bool:
-    return task.status.state >= TASK_STATE_ASSIGNED
+def _is_assigned(task: api.Task) -> bool:
+    return task.status.state >= api.TASK_STATE_ASSIGNED
 
 
-def _is_news(old: Task | None, new: Task | None) -> bool:
+def _is_news(old: api.Task | None, new: api.Task | None) -> bool:
     """To the agent, which wrote the status itself."""
     if old is None or new is None:
         task = old or new
@@ -498,14 +486,14 @@ def _is_news(old: Task | None, new: Task | None) -> bool:
     return not _is_assigned(old) or old.desired_state != new.desired_state
 
 
-def _incarnation(view: View) -> int:
+def _incarnation_of(view: View) -> int:
     cluster = view.cluster()
     return cluster.incarnation if cluster is not None else 0
 
 
-def _tells_agents(old: object, new: object) -> bool:
+def _affects_session_info(old: object, new: object) -> bool:
     """Did something of the cluster change that SessionInfo carries?"""
-    if not isinstance(old, Cluster) or not isinstance(new, Cluster):
+    if not isinstance(old, api.Cluster) or not isinstance(new, api.Cluster):
         return True
     return (
         old.root_certificate_pem != new.root_certificate_pem
@@ -513,9 +501,9 @@ def _tells_agents(old: object, new: object) -> bool:
     )
 
 
-def _managers(view: View) -> list[ManagerAddress]:
+def manager_addresses(view: View) -> list[api.ManagerAddress]:
     return [
-        ManagerAddress(node_id=member.node_id, address=member.address)
+        api.ManagerAddress(node_id=member.node_id, address=member.address)
         for member in view.members()
         if not member.removed and not member.learner
     ]

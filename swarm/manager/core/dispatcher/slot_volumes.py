@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection
 from dataclasses import dataclass, field
 
-from swarm.api.v1.node_pb2 import Node
+from swarm import api
 
 
 @dataclass(slots=True)
@@ -15,7 +15,7 @@ class SlotVolumes:
     _service_ids: dict[str, frozenset[str]] = field(default_factory=dict[str, "frozenset[str]"])
     _node_ids: dict[str, dict[str, None]] = field(default_factory=dict[str, "dict[str, None]"])
 
-    def follow_node(self, node: Node) -> None:
+    def follow_node(self, node: api.Node) -> None:
         """Take over what the node reports."""
         now = frozenset(v.service_id for v in node.description.volumes if v.service_id)
         if now != self._service_ids.get(node.id, frozenset()):

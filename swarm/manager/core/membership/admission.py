@@ -7,7 +7,7 @@ REMOVED = "removed"
 SUPERSEDED = "superseded"
 
 
-def refusal(view: View, raft_id: int, node_id: str, incarnation: int) -> str:
+def peer_rejection(view: View, raft_id: int, node_id: str, incarnation: int) -> str:
     """Why messages from the node's member `raft_id`, whose store is of `incarnation` (0: it has
     none yet), are not taken; empty when they are."""
     cluster = view.cluster()

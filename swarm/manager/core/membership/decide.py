@@ -9,15 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 
-from swarm.api.v1.node_pb2 import NODE_ROLE_MANAGER, NODE_ROLE_WORKER, Member, Node, NodeRole
-from swarm.api.v1.raft_pb2 import (
-    CONF_CHANGE_ADD_NODE,
-    CONF_CHANGE_REMOVE_NODE,
-    ConfChange,
-    ConfChangeSingle,
-    ConfChangeType,
-)
-from swarm.api.v1.store_pb2 import TABLE_NODE, MemberChange
+from swarm import api
 from swarm.manager.core.quarantine import Guard, Quarantine
 from swarm.manager.core.raft import Status
 from swarm.manager.core.store import View
@@ -25,9 +17,9 @@ from swarm.manager.core.store import View
 # A learner may vote once it lacks no more entries than this.
 CAUGHT_UP_ENTRIES = 100
 # A learner that is silent for so long is let go; it joins anew when it comes back.
-LEARNER_SILENCE_S = 60.0
+LEARNER_TIMEOUT_S = 60.0
 # While something is unsettled, look again this often.
-LOOK_AGAIN_S = 1.0
+RECHECK_S = 1.0
 # A proposal that nothing was heard of is made again.
 REPEAT_S = 10.0
 # Raft itself gives a transfer up after an election time-out, and says nothing.
@@ -40,7 +32,7 @@ HELD_BACK_NOTICE_S = 5.0
 class ProposeConfChange:
     """To be proposed to Raft; `reason` is for the log."""
 
-    conf_change: ConfChange
+    conf_change: api.ConfChange
     reason: str
 
 
@@ -57,7 +49,7 @@ class SetRole:
     """Node.role is to become `role`: its agent then renews its certificate."""
 
     node_id: str
-    role: NodeRole.ValueType
+    role: api.NodeRole.ValueType
 
 
 @dataclass(slots=True)
@@ -75,29 +67,29 @@ class Membership:
     def __init__(self, quarantine: Quarantine | None = None) -> None:
         self._quarantine = quarantine or Quarantine()
         # Nodes that are, or shall be, managers.
-        self._concerned: dict[str, None] = {}
+        self._manager_ids: dict[str, None] = {}
         self._active_at: dict[int, float] = {}
         # How long to wait for what was proposed.
         self._waits_until: float | None = None
         self._held_since: dict[int, float] = {}
 
-    def start(self, nodes: Iterable[Node]) -> None:
+    def start(self, nodes: Iterable[api.Node]) -> None:
         """Look at every node once."""
         self.__init__(self._quarantine)
         for node in nodes:
             self.node_changed(node.id, node)
 
-    def node_changed(self, node_id: str, node: Node | None) -> bool:
+    def node_changed(self, node_id: str, node: api.Node | None) -> bool:
         """Follow the store. True if this node's part in the group may have to change."""
-        known = node_id in self._concerned
-        concerned = node is not None and NODE_ROLE_MANAGER in (node.role, node.spec.role)
+        known = node_id in self._manager_ids
+        concerned = node is not None and api.NODE_ROLE_MANAGER in (node.role, node.spec.role)
         if concerned:
-            self._concerned[node_id] = None
+            self._manager_ids[node_id] = None
         else:
-            self._concerned.pop(node_id, None)
+            self._manager_ids.pop(node_id, None)
         return known or concerned
 
-    def settled(self) -> None:
+    def conf_change_done(self) -> None:
         """The proposed change was applied, refused or dropped."""
         self._waits_until = None
 
@@ -106,37 +98,37 @@ class Membership:
         decision = Decision()
         members = [member for member in view.members() if not member.removed]
         self._set_roles(view, members, decision)
-        unsettled = self._note_activity(members, status, now)
+        unsettled = self._track_learners(members, status, now)
         if self._waits_until is not None and now < self._waits_until:
             decision.again_at = self._waits_until
             return decision
         if not status.conf_state.voters_outgoing:
-            for act in (self._remove_stale, self._promote, self._demote):
+            for act in (self._remove_stale, self._promote_learner, self._remove_demoted):
                 unsettled = act(view, members, status, now, now_ns, decision) or unsettled
                 if decision.raft is not None:
                     is_transfer = isinstance(decision.raft, TransferLeadership)
                     self._waits_until = now + (TRANSFER_S if is_transfer else REPEAT_S)
                     break
         if unsettled or decision.raft is not None:
-            decision.again_at = now + LOOK_AGAIN_S
+            decision.again_at = now + RECHECK_S
         return decision
 
-    def _set_roles(self, view: View, members: Sequence[Member], decision: Decision) -> None:
+    def _set_roles(self, view: View, members: Sequence[api.Member], decision: Decision) -> None:
         in_raft = {member.node_id for member in members}
-        for node_id in self._concerned:
+        for node_id in self._manager_ids:
             node = view.node(node_id)
             if node is None or node.role == node.spec.role:
                 continue
-            if node.spec.role == NODE_ROLE_MANAGER:
-                decision.roles.append(SetRole(node_id, NODE_ROLE_MANAGER))
+            if node.spec.role == api.NODE_ROLE_MANAGER:
+                decision.roles.append(SetRole(node_id, api.NODE_ROLE_MANAGER))
             elif node_id not in in_raft:
-                decision.roles.append(SetRole(node_id, NODE_ROLE_WORKER))
+                decision.roles.append(SetRole(node_id, api.NODE_ROLE_WORKER))
 
-    def _note_activity(self, members: Sequence[Member], status: Status, now: float) -> bool:
+    def _track_learners(self, members: Sequence[api.Member], status: Status, now: float) -> bool:
         """When each learner was last active. True while there is one to watch."""
         learners = [member.raft_id for member in members if member.learner]
         self._active_at = {
-            raft_id: now if _active(status, raft_id) else self._active_at.get(raft_id, now)
+            raft_id: now if _is_active(status, raft_id) else self._active_at.get(raft_id, now)
             for raft_id in learners
         }
         return bool(learners)
@@ -144,7 +136,7 @@ class Membership:
     def _remove_stale(
         self,
         view: View,
-        members: Sequence[Member],
+        members: Sequence[api.Member],
         status: Status,
         now: float,
         now_ns: int,
@@ -155,22 +147,22 @@ class Membership:
         for member in members:
             if member.raft_id == status.id:
                 continue
-            with self._guard(member):
+            with self._guard_member(member):
                 reason = ""
                 if view.node(member.node_id) is None:
                     reason = "its node was removed"
                 elif newest[member.node_id] != member.raft_id:
                     reason = "its node has joined again with a new id"
-                elif member.learner and now >= self._active_at[member.raft_id] + LEARNER_SILENCE_S:
-                    reason = f"it didn't answer for {LEARNER_SILENCE_S:g} s before it could vote"
-                if reason and self._remove(member, reason, status, now, now_ns, decision):
+                elif member.learner and now >= self._active_at[member.raft_id] + LEARNER_TIMEOUT_S:
+                    reason = f"it didn't answer for {LEARNER_TIMEOUT_S:g} s before it could vote"
+                if reason and self._try_remove(member, reason, status, now, now_ns, decision):
                     return True
         return False
 
-    def _promote(
+    def _promote_learner(
         self,
         view: View,
-        members: Sequence[Member],
+        members: Sequence[api.Member],
         status: Status,
         now: float,  # noqa: ARG002  # one signature for all steps
         now_ns: int,
@@ -179,24 +171,24 @@ class Membership:
         """A learner that has caught up, and whose node is wanted as a manager, may vote."""
         for member in members:
             node = view.node(member.node_id)
-            if not member.learner or node is None or node.spec.role != NODE_ROLE_MANAGER:
+            if not member.learner or node is None or node.spec.role != api.NODE_ROLE_MANAGER:
                 continue
-            with self._guard(member):
+            with self._guard_member(member):
                 voters = [*status.conf_state.voters, member.raft_id]
                 if _caught_up(status, member.raft_id) and _has_quorum(status, voters):
-                    voter = Member()
+                    voter = api.Member()
                     voter.CopyFrom(member)
                     voter.learner = False
                     decision.raft = _conf_change(
-                        CONF_CHANGE_ADD_NODE, voter, "it has caught up and can vote", now_ns
+                        api.CONF_CHANGE_ADD_NODE, voter, "it has caught up and can vote", now_ns
                     )
                     return True
         return False
 
-    def _demote(
+    def _remove_demoted(
         self,
         view: View,
-        members: Sequence[Member],
+        members: Sequence[api.Member],
         status: Status,
         now: float,
         now_ns: int,
@@ -206,20 +198,20 @@ class Membership:
         waits = False
         for member in sorted(members, key=lambda member: member.raft_id == status.id):
             node = view.node(member.node_id)
-            if node is None or node.spec.role == NODE_ROLE_MANAGER:
+            if node is None or node.spec.role == api.NODE_ROLE_MANAGER:
                 continue
             waits = True
-            with self._guard(member):
-                if self._remove(member, "its node was demoted", status, now, now_ns, decision):
+            with self._guard_member(member):
+                if self._try_remove(member, "its node was demoted", status, now, now_ns, decision):
                     break
         return waits
 
-    def _guard(self, member: Member) -> Guard:
-        return self._quarantine.guard(TABLE_NODE, member.node_id)
+    def _guard_member(self, member: api.Member) -> Guard:
+        return self._quarantine.guard(api.TABLE_NODE, member.node_id)
 
-    def _remove(
+    def _try_remove(
         self,
-        member: Member,
+        member: api.Member,
         reason: str,
         status: Status,
         now: float,
@@ -229,25 +221,25 @@ class Membership:
         """Decide on the removal if the rest can do without. True if decided."""
         rest = [voter for voter in status.conf_state.voters if voter != member.raft_id]
         if not member.learner and not _has_quorum(status, rest):
-            self._hold_back(member, rest, status, now, decision)
+            self._postpone_removal(member, rest, status, now, decision)
             return False
         self._held_since.pop(member.raft_id, None)
         if member.raft_id != status.id:
-            gone = Member()
+            gone = api.Member()
             gone.CopyFrom(member)
             gone.removed = True
-            decision.raft = _conf_change(CONF_CHANGE_REMOVE_NODE, gone, reason, now_ns)
+            decision.raft = _conf_change(api.CONF_CHANGE_REMOVE_NODE, gone, reason, now_ns)
             return True
         transferee = max(
-            (voter for voter in rest if _active(status, voter)),
+            (voter for voter in rest if _is_active(status, voter)),
             key=lambda voter: (status.progress[voter].match, -voter),
         )
         decision.raft = TransferLeadership(transferee, reason)
         return True
 
-    def _hold_back(
+    def _postpone_removal(
         self,
-        member: Member,
+        member: api.Member,
         rest: Sequence[int],
         status: Status,
         now: float,
@@ -258,7 +250,7 @@ class Membership:
             return
         # Said once: the next time is far off.
         self._held_since[member.raft_id] = float("inf")
-        reachable = sum(_active(status, voter) for voter in rest)
+        reachable = sum(_is_active(status, voter) for voter in rest)
         decision.notices.append(
             f"Manager {member.node_id} can't be removed yet, because only {reachable} of the "
             f"other {len(rest)} managers can be reached. Start another manager, or promote a "
@@ -266,7 +258,7 @@ class Membership:
         )
 
 
-def _active(status: Status, raft_id: int) -> bool:
+def _is_active(status: Status, raft_id: int) -> bool:
     if raft_id == status.id:
         return True
     progress = status.progress.get(raft_id)
@@ -285,14 +277,14 @@ def _caught_up(status: Status, raft_id: int) -> bool:
 
 
 def _has_quorum(status: Status, voters: Sequence[int]) -> bool:
-    reachable = sum(_active(status, voter) for voter in voters)
+    reachable = sum(_is_active(status, voter) for voter in voters)
     return bool(voters) and reachable > len(voters) // 2
 
 
 def _conf_change(
-    kind: ConfChangeType.ValueType, member: Member, reason: str, now_ns: int
+    kind: api.ConfChangeType.ValueType, member: api.Member, reason: str, now_ns: int
 ) -> ProposeConfChange:
-    context = MemberChange(member=member, proposed_at_ns=now_ns).SerializeToString()
-    change = ConfChangeSingle(type=kind, node_id=member.raft_id)
-    conf_change = ConfChange(changes=[change], context=context)
+    context = api.MemberChange(member=member, proposed_at_ns=now_ns).SerializeToString()
+    change = api.ConfChangeSingle(type=kind, node_id=member.raft_id)
+    conf_change = api.ConfChange(changes=[change], context=context)
     return ProposeConfChange(conf_change, f"member {member.node_id}: {reason}")

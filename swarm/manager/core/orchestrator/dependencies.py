@@ -8,14 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
 
-from swarm.api.v1.service_pb2 import (
-    DEPENDENCY_CONDITION_COMPLETED,
-    DEPENDENCY_CONDITION_HEALTHY,
-    Service,
-    ServiceDependency,
-    ServiceSpec,
-)
-from swarm.api.v1.task_pb2 import TASK_STATE_COMPLETE, TASK_STATE_RUNNING, Task, TaskState
+from swarm import api
 from swarm.manager.core.store import SlotKey, View, is_desired_running, slot_key
 from swarm.model.modes import is_job, is_per_node
 
@@ -24,60 +17,66 @@ class Dependents:
     """Which held services wait for which: so that a task's progress concerns those alone."""
 
     def __init__(self) -> None:
-        self._of: dict[str, dict[str, None]] = {}
-        self._names: dict[str, tuple[str, ...]] = {}
+        self._ids_by_dependency: dict[str, dict[str, None]] = {}
+        self._dependencies_by_id: dict[str, tuple[str, ...]] = {}
 
-    def note(self, service_id: str, service: Service | None, spec: ServiceSpec | None) -> None:
+    def index_service(
+        self, service_id: str, service: api.Service | None, spec: api.ServiceSpec | None
+    ) -> None:
         """The service is so now."""
-        for name in self._names.pop(service_id, ()):
-            waiting = self._of[name]
+        for name in self._dependencies_by_id.pop(service_id, ()):
+            waiting = self._ids_by_dependency[name]
             del waiting[service_id]
             if not waiting:
-                del self._of[name]
+                del self._ids_by_dependency[name]
         if service is None or spec is None or not service.held:
             return
         names = tuple(dict.fromkeys(d.service_name for d in spec.depends_on))
-        self._names[service_id] = names
+        self._dependencies_by_id[service_id] = names
         for name in names:
-            self._of.setdefault(name, {})[service_id] = None
+            self._ids_by_dependency.setdefault(name, {})[service_id] = None
 
-    def of(self, service_name: str) -> Iterable[str]:
+    def waiting_for(self, service_name: str) -> Iterable[str]:
         """The ids of the held services that wait for it."""
-        return list(self._of.get(service_name, ()))
+        return list(self._ids_by_dependency.get(service_name, ()))
 
-    def held(self) -> Iterable[str]:
+    def held_services(self) -> Iterable[str]:
         """All that are held."""
-        return list(self._names)
+        return list(self._dependencies_by_id)
 
 
-def unmet(view: View, spec: ServiceSpec) -> Iterator[ServiceDependency]:
+def unmet_dependencies(view: View, spec: api.ServiceSpec) -> Iterator[api.ServiceDependency]:
     """What the service still waits for. A service that is gone is not waited for."""
     for dependency in spec.depends_on:
         service = view.service_by_name(dependency.service_name)
         its_spec = view.spec(service.id, service.revision) if service is not None else None
         if service is None or its_spec is None:
             continue
-        if not _has_come(view, service, its_spec, dependency):
+        if not _is_met(view, service, its_spec, dependency):
             yield dependency
 
 
-def waited_for(view: View, service: Service) -> list[str]:
+def waited_for(view: View, service: api.Service) -> list[str]:
     """What a held service still waits for: "db to be healthy"."""
     spec = view.spec(service.id, service.revision) if service.held else None
-    return [_in_words(dependency) for dependency in unmet(view, spec)] if spec is not None else []
+    return (
+        [_describe_wait(dependency) for dependency in unmet_dependencies(view, spec)]
+        if spec is not None
+        else []
+    )
 
 
-def _in_words(dependency: ServiceDependency) -> str:
+def _describe_wait(dependency: api.ServiceDependency) -> str:
     match dependency.condition:
-        case x if x == DEPENDENCY_CONDITION_COMPLETED:
+        case x if x == api.DEPENDENCY_CONDITION_COMPLETED:
             return f"{dependency.service_name} to complete"
-        case x if x == DEPENDENCY_CONDITION_HEALTHY:
+        case x if x == api.DEPENDENCY_CONDITION_HEALTHY:
             return f"{dependency.service_name} to be healthy"
         case _:
             return f"{dependency.service_name} to run"
 
 
-def cycle_of(specs: Sequence[ServiceSpec]) -> list[str]:
+def find_cycle(specs: Sequence[api.ServiceSpec]) -> list[str]:
     """Names of services that wait for each other in a ring, the first one twice; or empty."""
     needs = {s.annotations.name: [d.service_name for d in s.depends_on] for s in specs}
     done: set[str] = set()
@@ -101,18 +100,18 @@ def cycle_of(specs: Sequence[ServiceSpec]) -> list[str]:
     return []
 
 
-def _has_come(
-    view: View, service: Service, spec: ServiceSpec, dependency: ServiceDependency
+def _is_met(
+    view: View, service: api.Service, spec: api.ServiceSpec, dependency: api.ServiceDependency
 ) -> bool:
     if service.held:
         return False
     tasks = view.tasks_of_service(service.id)
     # What an earlier update's task completed is not what is waited for.
     of_newest = [task for task in tasks if task.revision == service.task_revision]
-    come = _slots(of_newest, TASK_STATE_COMPLETE)
-    if dependency.condition != DEPENDENCY_CONDITION_COMPLETED:
+    come = _slots_in_state(of_newest, api.TASK_STATE_COMPLETE)
+    if dependency.condition != api.DEPENDENCY_CONDITION_COMPLETED:
         # Of whatever revision: one whose update is paused runs all the same.
-        come |= _slots(tasks, TASK_STATE_RUNNING)
+        come |= _slots_in_state(tasks, api.TASK_STATE_RUNNING)
         if is_job(spec):
             return bool(come)
     if is_per_node(spec):
@@ -123,6 +122,6 @@ def _has_come(
     return len(come) >= (spec.replicated.replicas or spec.replicated_job.total_completions)
 
 
-def _slots(tasks: Iterable[Task], state: TaskState.ValueType) -> set[SlotKey]:
+def _slots_in_state(tasks: Iterable[api.Task], state: api.TaskState.ValueType) -> set[SlotKey]:
     """Slots with a task in that state."""
     return {slot_key(task) for task in tasks if task.status.state == state}

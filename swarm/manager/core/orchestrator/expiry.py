@@ -7,13 +7,11 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from swarm.api.v1.service_pb2 import Service, ServiceSpec
-from swarm.api.v1.store_pb2 import TABLE_SERVICE
-from swarm.api.v1.task_pb2 import Task
+from swarm import api
 from swarm.manager.core.orchestrator import slot as slots
 from swarm.manager.core.orchestrator.update_status import is_paused
-from swarm.manager.core.orchestrator.work import Work
-from swarm.manager.core.store import SlotKey, guard, is_desired_running, is_terminal
+from swarm.manager.core.orchestrator.work import PassContext
+from swarm.manager.core.store import SlotKey, is_desired_running, is_terminal, precondition
 
 
 def slot_of(service_id: str) -> SlotKey:
@@ -21,13 +19,13 @@ def slot_of(service_id: str) -> SlotKey:
     return SlotKey(service_id, 1, "")
 
 
-def settle(work: Work, service: Service, spec: ServiceSpec) -> None:
+def remove_if_expired(work: PassContext, service: api.Service, spec: api.ServiceSpec) -> None:
     """Remove the service if it is due, or look again when it will be."""
     key = slot_of(service.id)
     tasks = slots.tasks_of(work, key)
     if tasks != slots.stored_tasks_of(work, key):
         return  # looked at again once that is stored
-    over_ns = _over_since_ns(work, service, spec, tasks)
+    over_ns = _finished_at_ns(work, service, spec, tasks)
     if over_ns is None:
         return
     due_ns = over_ns + spec.remove_after_ns
@@ -36,19 +34,19 @@ def settle(work: Work, service: Service, spec: ServiceSpec) -> None:
     if over_ns <= work.now_ns < due_ns:
         work.work_queue.wake_at(key, due_ns)
         return
-    with work.draft.group(("expire", service.id), [guard(service)]):
+    with work.draft.group(("expire", service.id), [precondition(service)]):
         work.changes += 1
-        work.draft.delete(TABLE_SERVICE, service.id)
+        work.draft.delete(api.TABLE_SERVICE, service.id)
 
 
-def is_going(work: Work, service_id: str) -> bool:
+def is_being_removed(work: PassContext, service_id: str) -> bool:
     """Does this draft remove it? Its tasks are left until that is stored: without them, a service
     that stays after all would run again."""
     return work.draft.base.service(service_id) is not None
 
 
-def _over_since_ns(
-    work: Work, service: Service, spec: ServiceSpec, tasks: Sequence[Task]
+def _finished_at_ns(
+    work: PassContext, service: api.Service, spec: api.ServiceSpec, tasks: Sequence[api.Task]
 ) -> int | None:
     """When it was stored that nothing of the service runs or will; None: something does."""
     if not slots.may_start(work, tasks):

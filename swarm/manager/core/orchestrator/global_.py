@@ -4,27 +4,25 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from swarm.api.v1.node_pb2 import Node
-from swarm.api.v1.service_pb2 import UPDATE_ORDER_START_FIRST, Service, ServiceSpec
-from swarm.api.v1.task_pb2 import Task
+from swarm import api
 from swarm.manager.core.orchestrator import node as nodes
 from swarm.manager.core.orchestrator import slot as slots
 from swarm.manager.core.orchestrator.carried import keep_in_place
 from swarm.manager.core.orchestrator.update_status import config_of
-from swarm.manager.core.orchestrator.work import Work, slices
-from swarm.manager.core.orchestrator.work_queue import BEGUN, Intent, Plan, Slice
-from swarm.manager.core.scheduler.fit import misfit
+from swarm.manager.core.orchestrator.work import PassContext, in_slices
+from swarm.manager.core.orchestrator.work_queue import EMPTY_SLICE, Intent, Plan, Slice
+from swarm.manager.core.scheduler.fit import why_unfit
 from swarm.manager.core.store import SlotKey, is_terminal
 from swarm.manager.core.store.objects import is_desired_running
 
 
-def plan(service: Service) -> Plan:
+def plan_slots(service: api.Service) -> Plan:
     """Every node, and every slot of a node that is gone: eligibility is looked at per slot."""
-    work = yield BEGUN
-    for nodes_ in slices(work.draft.nodes()):
+    work = yield EMPTY_SLICE
+    for nodes_ in in_slices(work.draft.nodes()):
         keys = [slot_on(service.id, node.id) for node in nodes_]
         work = yield Slice(dict.fromkeys(keys, Intent.CHECK), len(nodes_))
-    for tasks in slices(work.draft.tasks_of_service(service.id)):
+    for tasks in in_slices(work.draft.tasks_of_service(service.id)):
         keys = [slot_on(service.id, t.node_id) for t in tasks if not work.draft.node(t.node_id)]
         work = yield Slice(dict.fromkeys(keys, Intent.CHECK), len(tasks))
 
@@ -34,13 +32,13 @@ def slot_on(service_id: str, node_id: str) -> SlotKey:
     return SlotKey(service_id, 0, node_id)
 
 
-def settle(
-    work: Work,
-    service: Service,
-    spec: ServiceSpec,
+def reconcile_slot(
+    work: PassContext,
+    service: api.Service,
+    spec: api.ServiceSpec,
     key: SlotKey,
     intent: Intent,
-    tasks: Sequence[Task],
+    tasks: Sequence[api.Task],
 ) -> None:
     """Put the slot of one node right.
 
@@ -48,52 +46,52 @@ def settle(
     there when the node comes back. (Swarm stops it then, and starts another.)
     """
     node = work.draft.node(key.node_id)
-    slots.settle_unwanted(work, tasks)
+    slots.clean_up_stopped(work, tasks)
     if not nodes.keeps_tasks(node, work.demand(service.id, service.task_revision)):
         for task in tasks:
             if is_desired_running(task):
-                slots.stop(work, task)
+                slots.stop_task(work, task)
     elif node is not None and nodes.is_down(node):
-        _settle_down(work, tasks)
+        _reconcile_down_node(work, tasks)
     elif node is not None:
-        _settle_up(work, service, spec, key, intent, node, tasks)
+        _reconcile_up_node(work, service, spec, key, intent, node, tasks)
 
 
-def _settle_down(work: Work, tasks: Sequence[Task]) -> None:
+def _reconcile_down_node(work: PassContext, tasks: Sequence[api.Task]) -> None:
     for task in tasks:
         lost = nodes.is_lost(work.node_of(task), work.now_ns)
-        if is_desired_running(task) and (lost or is_terminal(task) or slots.never_ran(task)):
-            slots.stop(work, task)
+        if is_desired_running(task) and (lost or is_terminal(task) or slots.never_assigned(task)):
+            slots.stop_task(work, task)
 
 
-def _settle_up(
-    work: Work,
-    service: Service,
-    spec: ServiceSpec,
+def _reconcile_up_node(
+    work: PassContext,
+    service: api.Service,
+    spec: api.ServiceSpec,
     key: SlotKey,
     intent: Intent,
-    node: Node,
-    tasks: Sequence[Task],
+    node: api.Node,
+    tasks: Sequence[api.Task],
 ) -> None:
     config = config_of(service, spec)
-    fits = misfit(node, work.demand(service.id, service.task_revision)) is None
+    fits = why_unfit(node, work.demand(service.id, service.task_revision)) is None
     tasks = keep_in_place(work, service, tasks)
-    current = slots.newest_wanted(tasks)
+    current = slots.newest_desired(tasks)
     if current is not None:
-        slots.settle_older(work, service, config, current, tasks)
+        slots.stop_older(work, service, config, current, tasks)
     standing = slots.current_task(work, tasks)
     if standing is None:
         if fits:
-            slots.replace(work, service, key, tasks[-1] if tasks else None)
+            slots.replace_task(work, service, key, tasks[-1] if tasks else None)
     elif fits and intent is Intent.UPDATE and standing.revision != service.task_revision:
-        start_first = config.order == UPDATE_ORDER_START_FIRST and is_desired_running(standing)
-        slots.update(work, service, config, key, standing, start_first=start_first)
+        start_first = config.order == api.UPDATE_ORDER_START_FIRST and is_desired_running(standing)
+        slots.update_task(work, service, config, key, standing, start_first=start_first)
     elif current is not None:
-        settle_current(work, service, key, current, fits=fits)
+        reconcile_current(work, service, key, current, fits=fits)
 
 
-def settle_current(
-    work: Work, service: Service, key: SlotKey, current: Task, *, fits: bool
+def reconcile_current(
+    work: PassContext, service: api.Service, key: SlotKey, current: api.Task, *, fits: bool
 ) -> None:
     """Follow the task that fills the slot, or stop it if its node has no room for it any more.
 
@@ -101,12 +99,12 @@ def settle_current(
     waits there.
     """
     if is_terminal(current) and (fits or slots.gave_up(work, current)):
-        slots.follow_ended(work, service, key, current)
+        slots.restart_task(work, service, key, current)
     elif fits and work.is_in_excess(current):
-        slots.replace(work, service, key, current)
+        slots.replace_task(work, service, key, current)
     elif not fits and (
-        is_terminal(current) or slots.never_ran(current) or work.is_in_excess(current)
+        is_terminal(current) or slots.never_assigned(current) or work.is_in_excess(current)
     ):
-        slots.stop(work, current)
+        slots.stop_task(work, current)
     else:
-        slots.promote(work, key, current)
+        slots.start_if_due(work, key, current)

@@ -9,9 +9,7 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Mapping
 
-from swarm.api.v1.image_pb2 import Image
-from swarm.api.v1.node_pb2 import NODE_STATE_READY, Node
-from swarm.api.v1.store_pb2 import TABLE_IMAGE
+from swarm import api
 from swarm.manager.core.quarantine import Quarantine
 from swarm.manager.core.store import Draft, StoreChange, View
 
@@ -23,64 +21,64 @@ class ImagePlacement:
 
     def __init__(self, quarantine: Quarantine | None = None) -> None:
         self._quarantine = quarantine or Quarantine()
-        self._to_see: dict[str, None] = {}
+        self._dirty: dict[str, None] = {}
         # Those that have fewer keepers than they should: there are too few nodes.
-        self._short: dict[str, None] = {}
+        self._under_replicated: dict[str, None] = {}
 
     @property
     def has_work(self) -> bool:
-        return bool(self._to_see)
+        return bool(self._dirty)
 
     def start(self, view: View) -> None:
-        self._to_see = {image.id: None for image in view.images()}
+        self._dirty = {image.id: None for image in view.images()}
         for image in view.images():
-            self._quarantine.try_again(image)
+            self._quarantine.retry_marked(image)
 
-    def changed(self, change: StoreChange, view: View) -> None:
+    def ingest_change(self, change: StoreChange, view: View) -> None:
         row = change.new if change.new is not None else change.old
-        if isinstance(row, Image):
-            self._short.pop(row.id, None)
-            self._to_see[row.id] = None
-        elif isinstance(row, Node) and _was_ready(change.old) != _was_ready(change.new):
-            self._to_see.update(dict.fromkeys(view.images_kept_by(row.id)))
-            self._to_see.update(self._short)
+        if isinstance(row, api.Image):
+            self._under_replicated.pop(row.id, None)
+            self._dirty[row.id] = None
+        elif isinstance(row, api.Node) and _serves_images(change.old) != _serves_images(change.new):
+            self._dirty.update(dict.fromkeys(view.images_kept_by(row.id)))
+            self._dirty.update(self._under_replicated)
 
-    def look_again(self, image_id: str) -> None:
+    def requeue_image(self, image_id: str) -> None:
         """What was written of it was refused."""
-        self._to_see[image_id] = None
+        self._dirty[image_id] = None
 
-    def write(self, draft: Draft) -> None:
-        if not self._to_see:
+    def place_images(self, draft: Draft) -> None:
+        if not self._dirty:
             return
-        nodes = {node.id: node for node in draft.nodes() if _was_ready(node)}
-        for image_id in self._to_see:
-            if not self._quarantine.holds(TABLE_IMAGE, image_id):
-                with self._quarantine.guard(TABLE_IMAGE, image_id):
-                    self._write(draft, image_id, nodes)
-        self._to_see.clear()
+        nodes = {node.id: node for node in draft.nodes() if _serves_images(node)}
+        for image_id in self._dirty:
+            if not self._quarantine.contains(api.TABLE_IMAGE, image_id):
+                with self._quarantine.guard(api.TABLE_IMAGE, image_id):
+                    self._place_image(draft, image_id, nodes)
+        self._dirty.clear()
 
-    def _write(self, draft: Draft, image_id: str, nodes: Mapping[str, Node]) -> None:
+    def _place_image(self, draft: Draft, image_id: str, nodes: Mapping[str, api.Node]) -> None:
         image = draft.image(image_id)
         if image is None:
-            self._short.pop(image_id, None)
+            self._under_replicated.pop(image_id, None)
             return
-        keepers = chosen(image, nodes)
+        keepers = choose_nodes(image, nodes)
         if len(keepers) < COPIES:
-            self._short[image_id] = None
+            self._under_replicated[image_id] = None
         if keepers and keepers != list(image.keeper_node_ids):
-            changed = Image()
+            changed = api.Image()
             changed.CopyFrom(image)
             changed.keeper_node_ids[:] = keepers
             draft.replace(changed)
 
 
-def chosen(image: Image, nodes: Mapping[str, Node]) -> list[str]:
+def choose_nodes(image: api.Image, nodes: Mapping[str, api.Node]) -> list[str]:
     """Of the nodes that are ready, in order of preference."""
     kept = [node_id for node_id in image.keeper_node_ids if node_id in nodes][:COPIES]
     if len(kept) == COPIES:
         return kept
 
-    def preference(node: Node) -> tuple[bool, bytes]:
+    def preference(node: api.Node) -> tuple[bool, bytes]:
         has_it = image.id in node.description.images.digests
         return not has_it, hashlib.sha256(f"{image.id} {node.id}".encode()).digest()
 
@@ -88,9 +86,9 @@ def chosen(image: Image, nodes: Mapping[str, Node]) -> list[str]:
     return [*kept, *(node.id for node in others)][:COPIES]
 
 
-def _was_ready(row: object) -> bool:
+def _serves_images(row: object) -> bool:
     return (
-        isinstance(row, Node)
-        and row.status.state == NODE_STATE_READY
+        isinstance(row, api.Node)
+        and row.status.state == api.NODE_STATE_READY
         and bool(row.description.images.address)
     )

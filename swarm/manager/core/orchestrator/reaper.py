@@ -4,15 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from swarm.api.v1.store_pb2 import TABLE_SERVICE_REVISION
-from swarm.api.v1.task_pb2 import Task
-from swarm.manager.core.orchestrator.work import Work
-from swarm.manager.core.store import View, guard, is_terminal, prunable_revisions
+from swarm import api
+from swarm.manager.core.orchestrator.work import PassContext
+from swarm.manager.core.store import View, is_terminal, precondition, prunable_revisions
 from swarm.manager.core.store.objects import is_desired_running, revision_id
 
 
 def reap_slot(
-    work: Work, tasks: Sequence[Task], max_attempts: int, kept: Sequence[Task | None]
+    work: PassContext, tasks: Sequence[api.Task], max_attempts: int, kept: Sequence[api.Task | None]
 ) -> None:
     """Keep the newest tasks of a slot, the live one included, up to the cluster's limit.
 
@@ -30,7 +29,7 @@ def reap_slot(
         if surplus <= 0:
             return
         if is_terminal(task) and not is_desired_running(task) and task not in kept:
-            work.delete(task)
+            work.delete_task(task)
             surplus -= 1
 
 
@@ -41,7 +40,7 @@ def history_limit(view: View) -> int:
     return max(1, limit) if limit >= 0 else limit
 
 
-def prune_revisions(work: Work, committed: View, service_id: str) -> None:
+def prune_revisions(work: PassContext, committed: View, service_id: str) -> None:
     """Delete the service's revisions that nobody needs.
 
     Decided from what is committed: a task that this draft deletes may yet stay.
@@ -50,8 +49,8 @@ def prune_revisions(work: Work, committed: View, service_id: str) -> None:
     if not revisions:
         return
     service = committed.service(service_id)
-    guards = [guard(service)] if service is not None else []
+    guards = [precondition(service)] if service is not None else []
     with work.draft.group(("prune", service_id), guards):
         for revision in revisions:
             work.changes += 1
-            work.draft.delete(TABLE_SERVICE_REVISION, revision_id(service_id, revision))
+            work.draft.delete(api.TABLE_SERVICE_REVISION, revision_id(service_id, revision))

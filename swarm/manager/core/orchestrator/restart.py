@@ -4,19 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from swarm.api.v1.service_pb2 import (
-    RESTART_CONDITION_NONE,
-    RESTART_CONDITION_ON_FAILURE,
-    RestartPolicy,
-    Service,
-    ServiceSpec,
-)
-from swarm.api.v1.task_pb2 import (
-    TASK_STATE_COMPLETE,
-    TASK_STATE_FAILED,
-    TASK_STATE_REJECTED,
-    Task,
-)
+from swarm import api
 from swarm.manager.core.store import SlotKey, is_terminal, slot_key
 from swarm.model.modes import is_job
 
@@ -25,26 +13,30 @@ DEFAULT_DELAY_NS = 5 * _SECOND_NS
 _START_NS = _SECOND_NS  # a task that fails at once takes about this long to be placed and started
 
 
-def should_restart(task: Task, policy: RestartPolicy) -> bool:
+def should_restart(task: api.Task, policy: api.RestartPolicy) -> bool:
     """Does the policy want another attempt after this task? It has no say where the task did not
     end by itself.
 
     A function of the stored task alone (attempts are counted back from the moment it ended),
     so that every leader at any time answers the same.
     """
-    if task.status.state not in (TASK_STATE_COMPLETE, TASK_STATE_FAILED, TASK_STATE_REJECTED):
+    if task.status.state not in (
+        api.TASK_STATE_COMPLETE,
+        api.TASK_STATE_FAILED,
+        api.TASK_STATE_REJECTED,
+    ):
         return True
-    if policy.condition == RESTART_CONDITION_NONE:
+    if policy.condition == api.RESTART_CONDITION_NONE:
         return False
-    completed = task.status.state == TASK_STATE_COMPLETE
-    if policy.condition == RESTART_CONDITION_ON_FAILURE and completed:
+    completed = task.status.state == api.TASK_STATE_COMPLETE
+    if policy.condition == api.RESTART_CONDITION_ON_FAILURE and completed:
         return False
     if not policy.max_attempts:
         return True
-    return _attempts(task, policy) < policy.max_attempts
+    return _count_attempts(task, policy) < policy.max_attempts
 
 
-def has_run(service: Service, spec: ServiceSpec, tasks: Iterable[Task]) -> bool:
+def has_run(service: api.Service, spec: api.ServiceSpec, tasks: Iterable[api.Task]) -> bool:
     """Return True if all of the service has run to its end, and no other task follows.
 
     Only its user can start it again.
@@ -56,7 +48,7 @@ def has_run(service: Service, spec: ServiceSpec, tasks: Iterable[Task]) -> bool:
     done = [
         task
         for task in last
-        if (is_job(spec) and task.status.state == TASK_STATE_COMPLETE)
+        if (is_job(spec) and task.status.state == api.TASK_STATE_COMPLETE)
         or not should_restart(task, spec.task.restart)
     ]
     match spec.WhichOneof("mode"):
@@ -68,36 +60,36 @@ def has_run(service: Service, spec: ServiceSpec, tasks: Iterable[Task]) -> bool:
             return 0 < len(done) == len(last)
 
 
-def furthest_per_slot(tasks: Iterable[Task]) -> list[Task]:
+def furthest_per_slot(tasks: Iterable[api.Task]) -> list[api.Task]:
     """Return of each slot the task that is complete, else the newest."""
-    slots: dict[SlotKey, Task] = {}
+    slots: dict[SlotKey, api.Task] = {}
     for task in sorted(tasks, key=lambda task: (task.meta.created_at_ns, task.id)):
         known = slots.get(slot_key(task))
-        if known is None or known.status.state != TASK_STATE_COMPLETE:
+        if known is None or known.status.state != api.TASK_STATE_COMPLETE:
             slots[slot_key(task)] = task
     return sorted(slots.values(), key=lambda task: (task.slot, task.node_id))
 
 
-def delay_ns(policy: RestartPolicy) -> int:
+def delay_ns(policy: api.RestartPolicy) -> int:
     """How long after the end the next attempt starts; 5 s unless set."""
     return policy.delay_ns if policy.HasField("delay_ns") else DEFAULT_DELAY_NS
 
 
-def restarts_after(task: Task, policy: RestartPolicy, now_ns: int) -> list[int]:
+def restarts_after(task: api.Task, policy: api.RestartPolicy, now_ns: int) -> list[int]:
     """restarts_at_ns of the task that follows: as many as max_attempts needs, newest last."""
     if not policy.max_attempts:
         return []
     return [*task.restarts_at_ns, now_ns][-policy.max_attempts :]
 
 
-def is_window_too_short(policy: RestartPolicy) -> bool:
+def is_window_too_short(policy: api.RestartPolicy) -> bool:
     """Return True if not even a task that fails at once is restarted max_attempts times within the
     window, because of the delays. In Docker such a task is restarted forever (swarmkit#2936)."""
     delay = delay_ns(policy)
     return delay > 0 and 0 < policy.window_ns <= policy.max_attempts * (delay + _START_NS)
 
 
-def _attempts(task: Task, policy: RestartPolicy) -> int:
+def _count_attempts(task: api.Task, policy: api.RestartPolicy) -> int:
     if not policy.window_ns:
         return len(task.restarts_at_ns)
     window_ns = policy.window_ns
@@ -107,7 +99,7 @@ def _attempts(task: Task, policy: RestartPolicy) -> int:
     return sum(at > since for at in task.restarts_at_ns)
 
 
-def _ended_at_ns(task: Task) -> int:
+def _ended_at_ns(task: api.Task) -> int:
     """As its worker says, unless that can't be by the leaders' clocks, which restarts go by."""
     said_ns, stored_ns = task.status.timestamp_ns, task.meta.updated_at_ns
     began_ns = max(task.running_at_ns, task.meta.created_at_ns)

@@ -5,55 +5,44 @@ from __future__ import annotations
 import math
 from collections.abc import Sequence
 
-from swarm.api.v1.node_pb2 import NODE_AVAILABILITY_DRAIN
-from swarm.api.v1.service_pb2 import UPDATE_ORDER_START_FIRST, Service, UpdateConfig
-from swarm.api.v1.task_pb2 import (
-    TASK_STATE_ASSIGNED,
-    TASK_STATE_COMPLETE,
-    TASK_STATE_READY,
-    TASK_STATE_REMOVE,
-    TASK_STATE_RUNNING,
-    TASK_STATE_SHUTDOWN,
-    TASK_STATE_STARTING,
-    Task,
-)
+from swarm import api
 from swarm.manager.core.orchestrator import node as nodes
 from swarm.manager.core.orchestrator import restart
-from swarm.manager.core.orchestrator.update_status import judge_end
-from swarm.manager.core.orchestrator.work import Work
+from swarm.manager.core.orchestrator.update_status import count_failure
+from swarm.manager.core.orchestrator.work import PassContext
 from swarm.manager.core.scheduler.demand import Demand
 from swarm.manager.core.store import SlotKey, is_terminal, slot_key
 from swarm.manager.core.store.objects import is_desired_running
-from swarm.model.limits import later
+from swarm.model.limits import time_after
 
 # Beyond its grace period, a task that never started is awaited this long (swarmkit restart.go).
 STOP_WAIT_NS = 60 * 1_000_000_000
 
 
-def tasks_of(work: Work, key: SlotKey) -> list[Task]:
+def tasks_of(work: PassContext, key: SlotKey) -> list[api.Task]:
     """The slot's tasks, oldest first."""
     return list(work.draft.tasks_of_slot(key.service_id, key.slot, key.node_id))
 
 
-def stored_tasks_of(work: Work, key: SlotKey) -> list[Task]:
+def stored_tasks_of(work: PassContext, key: SlotKey) -> list[api.Task]:
     """As they are stored, without this draft's changes; oldest first."""
     return list(work.draft.base.tasks_of_slot(key.service_id, key.slot, key.node_id))
 
 
-def newest_wanted(tasks: Sequence[Task]) -> Task | None:
+def newest_desired(tasks: Sequence[api.Task]) -> api.Task | None:
     """The task that fills the slot."""
     return next((task for task in reversed(tasks) if is_desired_running(task)), None)
 
 
-def current_task(work: Work, tasks: Sequence[Task]) -> Task | None:
+def current_task(work: PassContext, tasks: Sequence[api.Task]) -> api.Task | None:
     """The task that fills the slot, or the one that gave up and leaves it quiet: then what an
     update made after it, and was stopped when the update was taken back, says nothing."""
-    current = newest_wanted(tasks)
+    current = newest_desired(tasks)
     if current is not None or not tasks:
         return current
     service = work.draft.service(tasks[-1].service_id)
     for task in reversed(tasks):
-        if task.desired_state == TASK_STATE_REMOVE:
+        if task.desired_state == api.TASK_STATE_REMOVE:
             continue
         if gave_up(work, task):
             return task
@@ -62,67 +51,71 @@ def current_task(work: Work, tasks: Sequence[Task]) -> Task | None:
     return None
 
 
-def gave_up(work: Work, task: Task) -> bool:
+def gave_up(work: PassContext, task: api.Task) -> bool:
     """Did it end by itself, for good? Its slot counts as filled, and stays quiet."""
     return not restart.should_restart(task, work.restart_policy(task))
 
 
-def never_ran(task: Task) -> bool:
+def never_assigned(task: api.Task) -> bool:
     """No agent ever heard of it, so none will say how it ended."""
-    return task.status.state < TASK_STATE_ASSIGNED
+    return task.status.state < api.TASK_STATE_ASSIGNED
 
 
-def stop(work: Work, task: Task) -> None:
+def stop_task(work: PassContext, task: api.Task) -> None:
     """The task shall not run any more; it stays as history."""
-    if never_ran(task):
-        work.delete(task)
+    if never_assigned(task):
+        work.delete_task(task)
     elif not is_terminal(task) and nodes.is_lost(work.node_of(task), work.now_ns):
-        work.orphan(task, TASK_STATE_SHUTDOWN)
+        work.orphan_task(task, api.TASK_STATE_SHUTDOWN)
     elif is_desired_running(task) and is_terminal(task):
-        work.desire(task, TASK_STATE_SHUTDOWN)
-        judge_end(work, task)
+        work.set_desired(task, api.TASK_STATE_SHUTDOWN)
+        count_failure(work, task)
     elif is_desired_running(task):
-        work.desire(task, TASK_STATE_SHUTDOWN, _why_evicted(work, task))
+        work.set_desired(task, api.TASK_STATE_SHUTDOWN, _eviction_reason(work, task))
 
 
-def _why_evicted(work: Work, task: Task) -> str:
+def _eviction_reason(work: PassContext, task: api.Task) -> str:
     """What its node has changed to its harm; nothing of nodes that are down or drained, which say
     so themselves."""
     node = work.node_of(task)
-    if node is None or nodes.is_down(node) or node.spec.availability == NODE_AVAILABILITY_DRAIN:
+    if node is None or nodes.is_down(node) or node.spec.availability == api.NODE_AVAILABILITY_DRAIN:
         return ""
-    if not work.demand(task.service_id, task.revision).suits(node):
+    if not work.demand(task.service_id, task.revision).allows_node(node):
         return "assigned node no longer meets constraints"  # Docker's words
     return "assigned node no longer has room for it" if work.is_in_excess(task) else ""
 
 
-def remove(work: Work, task: Task) -> None:
+def remove_task(work: PassContext, task: api.Task) -> None:
     """The task shall be gone without history, once its agent has let go of it."""
-    if is_terminal(task) or never_ran(task) or nodes.is_lost(work.node_of(task), work.now_ns):
-        work.delete(task)
-    elif task.desired_state != TASK_STATE_REMOVE:
-        work.desire(task, TASK_STATE_REMOVE)
+    if is_terminal(task) or never_assigned(task) or nodes.is_lost(work.node_of(task), work.now_ns):
+        work.delete_task(task)
+    elif task.desired_state != api.TASK_STATE_REMOVE:
+        work.set_desired(task, api.TASK_STATE_REMOVE)
 
 
-def empty(work: Work, tasks: Sequence[Task]) -> None:
+def remove_tasks(work: PassContext, tasks: Sequence[api.Task]) -> None:
     """Nothing shall be left in the slot."""
     for task in tasks:
-        remove(work, task)
+        remove_task(work, task)
 
 
-def settle_unwanted(work: Work, tasks: Sequence[Task]) -> None:
+def clean_up_stopped(work: PassContext, tasks: Sequence[api.Task]) -> None:
     """Tasks on their way out: deleted when they may be, orphaned with a lost node."""
     for task in tasks:
         if is_desired_running(task):
             continue
-        if task.desired_state == TASK_STATE_REMOVE or never_ran(task):
-            remove(work, task)
+        if task.desired_state == api.TASK_STATE_REMOVE or never_assigned(task):
+            remove_task(work, task)
         elif not is_terminal(task) and nodes.is_lost(work.node_of(task), work.now_ns):
-            work.orphan(task, TASK_STATE_SHUTDOWN)
+            work.orphan_task(task, api.TASK_STATE_SHUTDOWN)
 
 
-def settle_older(
-    work: Work, service: Service, config: UpdateConfig, current: Task, tasks: Sequence[Task]
+def stop_older(
+    work: PassContext,
+    service: api.Service,
+    config: api.UpdateConfig,
+    current: api.Task,
+    tasks: Sequence[api.Task],
 ) -> None:
     """Wanted tasks beside the newest: stopped, but for the one that a start-first update still
     needs, or that an update which is taken back comes back to. More would hold what the newest is
@@ -131,22 +124,22 @@ def settle_older(
     covering = [
         task
         for task in older
-        if _covers(work, config, task, current)
-        or _is_gone_back_to(work, service, task, current)
-        or is_moving(work, task, current)
+        if _covers_update(work, config, task, current)
+        or _is_rollback_target(work, service, task, current)
+        or covers_drain(work, task, current)
     ]
-    running = [task for task in covering if task.status.state == TASK_STATE_RUNNING]
+    running = [task for task in covering if task.status.state == api.TASK_STATE_RUNNING]
     kept = (running or covering)[-1:]
     for task in older:
         if not kept or task.id != kept[0].id:
-            stop(work, task)
+            stop_task(work, task)
 
 
-def replace(
-    work: Work,
-    service: Service,
+def replace_task(
+    work: PassContext,
+    service: api.Service,
     key: SlotKey,
-    old: Task | None,
+    old: api.Task | None,
     *,
     by_update: bool = False,
     start_first: bool = False,
@@ -161,25 +154,25 @@ def replace(
     if old is not None:
         others = [task for task in tasks_of(work, key) if task.id != old.id]
         if is_filled(service, others):
-            stop(work, old)
+            stop_task(work, old)
             return
         if old.revision == service.task_revision:
             carried = list(old.restarts_at_ns)
-            by_update = by_update or (old.by_update and old.status.state < TASK_STATE_RUNNING)
+            by_update = by_update or (old.by_update and old.status.state < api.TASK_STATE_RUNNING)
         if is_desired_running(old) and not start_first:
-            stop(work, old)
+            stop_task(work, old)
     ready = start_first or may_start(work, tasks_of(work, key))
-    state = TASK_STATE_RUNNING if ready else TASK_STATE_READY
+    state = api.TASK_STATE_RUNNING if ready else api.TASK_STATE_READY
     replaces = old.replaces if old is not None else ""
-    work.create(service, key, state, 0, carried, by_update, replaces)
+    work.create_task(service, key, state, 0, carried, by_update, replaces)
 
 
-def update(
-    work: Work,
-    service: Service,
-    config: UpdateConfig,
+def update_task(
+    work: PassContext,
+    service: api.Service,
+    config: api.UpdateConfig,
     key: SlotKey,
-    standing: Task,
+    standing: api.Task,
     *,
     start_first: bool,
 ) -> None:
@@ -187,40 +180,40 @@ def update(
     before it came through, the task that still stands in for it stays. What there was no room for
     before says nothing of the update, and holds none up."""
     tasks = tasks_of(work, key)
-    kept = next((task for task in reversed(tasks) if _is_of(service, task)), None)
+    kept = next((task for task in reversed(tasks) if _is_up_to_date(service, task)), None)
     if kept is None:
         by_update = not waits_for_room(work, service, standing)
-        replace(work, service, key, standing, by_update=by_update, start_first=start_first)
+        replace_task(work, service, key, standing, by_update=by_update, start_first=start_first)
         tasks = tasks_of(work, key)
-        settle_older(work, service, config, tasks[-1], tasks)
+        stop_older(work, service, config, tasks[-1], tasks)
         return
     for task in tasks:
         if is_desired_running(task) and task.id != kept.id:
-            stop(work, task)
+            stop_task(work, task)
 
 
-def waits_for_room(work: Work, service: Service, task: Task) -> bool:
+def waits_for_room(work: PassContext, service: api.Service, task: api.Task) -> bool:
     """Has it no node, and would one of the service's revision have none either? Not where an update
     made it: that it finds no node may be the update's fault, unless one of its kind had a node."""
     return (
-        never_ran(task)
+        never_assigned(task)
         and work.demand(service.id, task.revision) == work.demand(service.id, service.task_revision)
         and (
             not task.by_update
             or any(
-                other.revision == task.revision and not never_ran(other)
+                other.revision == task.revision and not never_assigned(other)
                 for other in tasks_of(work, slot_key(task))
             )
         )
     )
 
 
-def is_filled(service: Service, tasks: Sequence[Task]) -> bool:
+def is_filled(service: api.Service, tasks: Sequence[api.Task]) -> bool:
     """Is one of them what the service wants in the slot?"""
-    return any(_is_of(service, task) for task in tasks)
+    return any(_is_up_to_date(service, task) for task in tasks)
 
 
-def _is_of(service: Service, task: Task) -> bool:
+def _is_up_to_date(service: api.Service, task: api.Task) -> bool:
     """Is it wanted, of the service's revision, and not ended?"""
     return (
         is_desired_running(task)
@@ -229,7 +222,7 @@ def _is_of(service: Service, task: Task) -> bool:
     )
 
 
-def follow_ended(work: Work, service: Service, key: SlotKey, old: Task) -> None:
+def restart_task(work: PassContext, service: api.Service, key: SlotKey, old: api.Task) -> None:
     """After an end: another attempt when the policy's delay is over, or none.
 
     Where it ended before its own delay was over (its image was missing), that is waited for first:
@@ -239,98 +232,100 @@ def follow_ended(work: Work, service: Service, key: SlotKey, old: Task) -> None:
     if restart.should_restart(old, policy) and _is_delayed(work, old):
         work.work_queue.wake_at(key, old.start_after_ns)
         return
-    stop(work, old)
+    stop_task(work, old)
     if is_filled(service, tasks_of(work, key)) or not restart.should_restart(old, policy):
         return
     same = old.revision == service.task_revision
     restarts = restart.restarts_after(old, policy, work.now_ns) if same else []
     delay = restart.delay_ns(policy)
     if delay or not may_start(work, tasks_of(work, key)):
-        at_ns = later(work.now_ns, delay)
-        work.create(service, key, TASK_STATE_READY, at_ns, restarts, replaces=old.replaces)
+        at_ns = time_after(work.now_ns, delay)
+        work.create_task(service, key, api.TASK_STATE_READY, at_ns, restarts, replaces=old.replaces)
         work.work_queue.wake_at(key, at_ns)
     else:
-        work.create(service, key, TASK_STATE_RUNNING, 0, restarts, replaces=old.replaces)
+        work.create_task(service, key, api.TASK_STATE_RUNNING, 0, restarts, replaces=old.replaces)
 
 
-def promote(work: Work, key: SlotKey, current: Task) -> None:
+def start_if_due(work: PassContext, key: SlotKey, current: api.Task) -> None:
     """READY becomes RUNNING when its delay is over and its predecessors have stopped."""
-    if current.desired_state != TASK_STATE_READY:
+    if current.desired_state != api.TASK_STATE_READY:
         return
     if _is_delayed(work, current):
         work.work_queue.wake_at(key, current.start_after_ns)
         return
     free_at_ns = _free_at_ns(work, tasks_of(work, key))
     if free_at_ns <= work.now_ns:
-        work.desire(current, TASK_STATE_RUNNING)
+        work.set_desired(current, api.TASK_STATE_RUNNING)
     elif free_at_ns != math.inf:
         work.work_queue.wake_at(key, int(free_at_ns))
 
 
-def _is_delayed(work: Work, task: Task) -> bool:
+def _is_delayed(work: PassContext, task: api.Task) -> bool:
     """Does it wait for its restart delay to be over?"""
     # Made by a leader whose clock is ahead of this one's: nobody knows how long is left.
     ahead = task.meta.created_at_ns > work.now_ns
     return work.now_ns < task.start_after_ns and not ahead
 
 
-def may_start(work: Work, tasks: Sequence[Task]) -> bool:
+def may_start(work: PassContext, tasks: Sequence[api.Task]) -> bool:
     """Return True if every task that was told to stop has stopped, as far as it can be known."""
     return _free_at_ns(work, tasks) <= work.now_ns
 
 
-def _free_at_ns(work: Work, tasks: Sequence[Task]) -> float:
+def _free_at_ns(work: PassContext, tasks: Sequence[api.Task]) -> float:
     """Return when another task may start in the slot: inf until a node reports an end."""
     return max(
         (_stopped_at_ns(work, task) for task in tasks if not is_desired_running(task)), default=0
     )
 
 
-def _stopped_at_ns(work: Work, task: Task) -> float:
+def _stopped_at_ns(work: PassContext, task: api.Task) -> float:
     """Return when a task that was told to stop counts as stopped.
 
     A node that is up is believed: what it has started runs until it says otherwise, however long
     that takes. If it has started nothing and does not answer, the wait has a limit.
     """
-    if is_terminal(task) or never_ran(task) or nodes.is_down(work.node_of(task)):
+    if is_terminal(task) or never_assigned(task) or nodes.is_down(work.node_of(task)):
         return 0
-    if task.status.state >= TASK_STATE_STARTING:
+    if task.status.state >= api.TASK_STATE_STARTING:
         return math.inf
     spec = work.draft.spec(task.service_id, task.revision)
     grace_ns = spec.task.container.stop_grace_period_ns if spec is not None else 0
-    return work.work_queue.end_of_wait(task.id, grace_ns + STOP_WAIT_NS, work.now_ns)
+    return work.work_queue.stop_deadline_ns(task.id, grace_ns + STOP_WAIT_NS, work.now_ns)
 
 
-def _covers(work: Work, config: UpdateConfig, old: Task, current: Task) -> bool:
+def _covers_update(
+    work: PassContext, config: api.UpdateConfig, old: api.Task, current: api.Task
+) -> bool:
     """Does `old` stand in for `current`, which a start-first update made?"""
     return (
-        config.order == UPDATE_ORDER_START_FIRST
+        config.order == api.UPDATE_ORDER_START_FIRST
         and old.revision != current.revision
-        and not never_ran(old)
-        and _holds_out(work, old, current)
+        and not never_assigned(old)
+        and _may_overlap(work, old, current)
     )
 
 
-def is_moving(work: Work, old: Task, current: Task) -> bool:
+def covers_drain(work: PassContext, old: api.Task, current: api.Task) -> bool:
     """Is `current` to take the place of `old` on a node that is drained in turn, and not there
     yet? A start-first update's task takes it too."""
     return (
         current.replaces == old.id
-        and old.status.state == TASK_STATE_RUNNING
-        and _holds_out(work, old, current)
+        and old.status.state == api.TASK_STATE_RUNNING
+        and _may_overlap(work, old, current)
     )
 
 
-def _holds_out(work: Work, old: Task, current: Task) -> bool:
+def _may_overlap(work: PassContext, old: api.Task, current: api.Task) -> bool:
     """May `old` stay until `current` runs where it may stay itself, or has run to its end? What is
     to run again has not."""
     state = current.status.state
-    stands = state == TASK_STATE_RUNNING and may_stay(work, current)
-    has_run = stands or (state == TASK_STATE_COMPLETE and gave_up(work, current))
+    stands = state == api.TASK_STATE_RUNNING and may_stay(work, current)
+    has_run = stands or (state == api.TASK_STATE_COMPLETE and gave_up(work, current))
     return not has_run and not is_terminal(old) and may_stay(work, old)
 
 
-def may_stay(work: Work, task: Task, demand: Demand | None = None) -> bool:
+def may_stay(work: PassContext, task: api.Task, demand: Demand | None = None) -> bool:
     """May the task go on where it is, for now at least? With the demand of its own revision,
     unless another is given."""
     node = work.node_of(task)
@@ -338,23 +333,25 @@ def may_stay(work: Work, task: Task, demand: Demand | None = None) -> bool:
         demand = work.demand(task.service_id, task.revision)
     return (
         not nodes.is_down(node)
-        and (nodes.keeps_tasks(node, demand) or may_wait(work, task))
+        and (nodes.keeps_tasks(node, demand) or may_await_drain(work, task))
         and not work.is_in_excess(task)
     )
 
 
-def may_wait(work: Work, task: Task) -> bool:
+def may_await_drain(work: PassContext, task: api.Task) -> bool:
     """May the task run on where it is until its turn comes?"""
     node = work.node_of(task)
     return (
-        nodes.drains_in_turn(node)
-        and task.status.state == TASK_STATE_RUNNING
+        nodes.is_rolling_drain(node)
+        and task.status.state == api.TASK_STATE_RUNNING
         and node is not None
-        and work.demand(task.service_id, task.revision).suits(node)
+        and work.demand(task.service_id, task.revision).allows_node(node)
     )
 
 
-def _is_gone_back_to(work: Work, service: Service, old: Task, current: Task) -> bool:
+def _is_rollback_target(
+    work: PassContext, service: api.Service, old: api.Task, current: api.Task
+) -> bool:
     """Is `old` what the service wants again, and `current` what it wants no more?"""
     return (
         old.revision == service.task_revision != current.revision

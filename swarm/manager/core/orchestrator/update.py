@@ -14,18 +14,17 @@ from dataclasses import dataclass, field
 from enum import Enum
 from itertools import chain, islice
 
-from swarm.api.v1.service_pb2 import Service, ServiceSpec, UpdateConfig
-from swarm.api.v1.task_pb2 import TASK_STATE_RUNNING, Task
+from swarm import api
 from swarm.manager.core.orchestrator import slot as slots
 from swarm.manager.core.orchestrator import update_status
-from swarm.manager.core.orchestrator.work import Work
+from swarm.manager.core.orchestrator.work import PassContext
 from swarm.manager.core.orchestrator.work_queue import Intent
-from swarm.manager.core.scheduler.fit import misfit
-from swarm.manager.core.store import SlotKey, guard, is_desired_running
+from swarm.manager.core.scheduler.fit import why_unfit
+from swarm.manager.core.store import SlotKey, is_desired_running, precondition
 from swarm.model.modes import is_job
 
 # What is more follows when the first of these were looked at.
-TAKEN_AT_ONCE = 500
+BATCH_SLOTS_MAX = 500
 
 
 class Progress(Enum):
@@ -54,7 +53,7 @@ class Rollout:
         """Slots whose turn has not come yet."""
         return len(self.broken) + len(self.outdated) + len(self.waiting)
 
-    def note(self, key: SlotKey, progress: Progress) -> None:
+    def set_progress(self, key: SlotKey, progress: Progress) -> None:
         """The slot was looked at."""
         for slots_of, state in (
             (self.broken, Progress.BROKEN),
@@ -67,14 +66,14 @@ class Rollout:
             else:
                 slots_of[key] = None
 
-    def take(self, parallelism: int) -> list[SlotKey]:
+    def next_batch(self, parallelism: int) -> list[SlotKey]:
         """The slots to be updated now, TAKEN_AT_ONCE at most. They count as in flux until they are
         noted again."""
-        free = TAKEN_AT_ONCE if not parallelism else parallelism - len(self.in_flux)
+        free = BATCH_SLOTS_MAX if not parallelism else parallelism - len(self.in_flux)
         in_order = chain(self.broken, self.outdated, self.waiting)
-        keys = list(islice(in_order, max(0, min(free, TAKEN_AT_ONCE))))
+        keys = list(islice(in_order, max(0, min(free, BATCH_SLOTS_MAX))))
         for key in keys:
-            self.note(key, Progress.IN_FLUX)
+            self.set_progress(key, Progress.IN_FLUX)
         return keys
 
 
@@ -83,61 +82,61 @@ class Rollouts:
 
     def __init__(self) -> None:
         self._rollouts: dict[str, Rollout] = {}
-        self._noted: dict[str, None] = {}
+        self._dirty: dict[str, None] = {}
         # Their spec has just been replaced by the reconciler itself: what is said of their slots is
         # void until they are planned anew.
-        self._held: dict[str, None] = {}
+        self._suspended: dict[str, None] = {}
         # All their slots are updated. Unix: when they are complete, unless a task fails before.
         self._complete_at: dict[str, int] = {}
 
-    def forget(self, service_id: str) -> None:
+    def forget_service(self, service_id: str) -> None:
         """The service is planned anew, or gone."""
         self._rollouts.pop(service_id, None)
-        self._held.pop(service_id, None)
+        self._suspended.pop(service_id, None)
         self._complete_at.pop(service_id, None)
 
-    def hold(self, service_id: str) -> None:
+    def suspend_service(self, service_id: str) -> None:
         """Do nothing until the service is planned anew."""
-        self.forget(service_id)
-        self._held[service_id] = None
+        self.forget_service(service_id)
+        self._suspended[service_id] = None
 
-    def look_at(self, service_id: str) -> None:
+    def mark_dirty(self, service_id: str) -> None:
         """Its update may go on, or be over."""
         self._rollouts.setdefault(service_id, Rollout())
-        self._noted[service_id] = None
+        self._dirty[service_id] = None
 
-    def note(self, key: SlotKey, progress: Progress) -> None:
+    def set_progress(self, key: SlotKey, progress: Progress) -> None:
         """A slot was looked at: an update begins with the first that is outdated."""
         rollout = self._rollouts.get(key.service_id)
         if rollout is None:
-            if progress is Progress.DONE or key.service_id in self._held:
+            if progress is Progress.DONE or key.service_id in self._suspended:
                 return
             rollout = self._rollouts[key.service_id] = Rollout()
-        rollout.note(key, progress)
-        self._noted[key.service_id] = None
+        rollout.set_progress(key, progress)
+        self._dirty[key.service_id] = None
 
     @property
-    def has_news(self) -> bool:
+    def has_work(self) -> bool:
         """Has `advance` something to look at?"""
-        return bool(self._noted)
+        return bool(self._dirty)
 
     def next_timer_ns(self) -> int | None:
         """When `advance` has something next."""
         return min(self._complete_at.values(), default=None)
 
-    def clock_set(self, by_ns: int) -> None:
+    def shift_timers(self, by_ns: int) -> None:
         """The clock was set forward by so much: what was to be waited for goes along."""
         self._complete_at = {key: at_ns + by_ns for key, at_ns in self._complete_at.items()}
 
-    def advance(self, work: Work) -> None:
+    def queue_next_slots(self, work: PassContext) -> None:
         """Put the slots whose turn it is on the work queue; end what is over."""
-        noted, self._noted = self._noted, {}
+        noted, self._dirty = self._dirty, {}
         noted |= {key: None for key, at_ns in self._complete_at.items() if at_ns <= work.now_ns}
         for service_id in noted:
-            with work.guard(service_id):
-                self._advance(work, service_id)
+            with work.guard_service(service_id):
+                self._advance_service(work, service_id)
 
-    def _advance(self, work: Work, service_id: str) -> None:
+    def _advance_service(self, work: PassContext, service_id: str) -> None:
         rollout = self._rollouts.get(service_id)
         service = work.draft.service(service_id)
         if rollout is None or service is None:
@@ -145,14 +144,16 @@ class Rollouts:
         spec = work.draft.spec(service_id, service.revision)
         if spec is None:
             return
-        with work.draft.group(("update", service_id), [guard(service)]):
+        with work.draft.group(("update", service_id), [precondition(service)]):
             if rollout.to_update or rollout.in_flux:
                 self._complete_at.pop(service_id, None)
-                _go_on(work, service, spec, rollout)
-            elif self._is_over(work, service, spec):
-                self.forget(service_id)
+                _queue_batch(work, service, spec, rollout)
+            elif self._complete_if_due(work, service, spec):
+                self.forget_service(service_id)
 
-    def _is_over(self, work: Work, service: Service, spec: ServiceSpec) -> bool:
+    def _complete_if_due(
+        self, work: PassContext, service: api.Service, spec: api.ServiceSpec
+    ) -> bool:
         """All slots are updated; an update that had any is watched a little longer."""
         if not update_status.in_progress(service):
             return True
@@ -160,38 +161,46 @@ class Rollouts:
         at_ns = work.now_ns + (watched_ns if service.update.slots else 0)
         if work.now_ns < self._complete_at.setdefault(service.id, at_ns):
             return False
-        update_status.complete(work, service)
+        update_status.complete_update(work, service)
         return True
 
 
-def _go_on(work: Work, service: Service, spec: ServiceSpec, rollout: Rollout) -> None:
+def _queue_batch(
+    work: PassContext, service: api.Service, spec: api.ServiceSpec, rollout: Rollout
+) -> None:
     if not rollout.to_update or update_status.is_paused(service):
         return
     if is_job(spec):
-        taken = rollout.take(spec.replicated_job.max_concurrent)
-        work.work_queue.plan(service.id, dict.fromkeys(taken, Intent.CREATE))
+        taken = rollout.next_batch(spec.replicated_job.max_concurrent)
+        work.work_queue.add_intents(service.id, dict.fromkeys(taken, Intent.CREATE))
         return
-    service = update_status.begin(work, service, rollout.to_update + len(rollout.in_flux))
-    taken = rollout.take(update_status.config_of(service, spec).parallelism)
-    work.work_queue.plan(service.id, dict.fromkeys(taken, Intent.UPDATE))
+    service = update_status.start_update(work, service, rollout.to_update + len(rollout.in_flux))
+    taken = rollout.next_batch(update_status.config_of(service, spec).parallelism)
+    work.work_queue.add_intents(service.id, dict.fromkeys(taken, Intent.UPDATE))
 
 
 def progress_of(
-    work: Work, service: Service, spec: ServiceSpec, key: SlotKey, tasks: Sequence[Task]
+    work: PassContext,
+    service: api.Service,
+    spec: api.ServiceSpec,
+    key: SlotKey,
+    tasks: Sequence[api.Task],
 ) -> Progress:
     """Where the slot is. Sets a timer where only the update's delay is to be waited for."""
     standing = slots.current_task(work, tasks)
     if standing is None or not _can_update(work, service, key):
         return Progress.DONE
-    if standing.revision != service.task_revision and not _had_its_try(work, service, tasks):
+    if standing.revision != service.task_revision and not _replacement_gave_up(
+        work, service, tasks
+    ):
         if slots.waits_for_room(work, service, standing):
             return Progress.WAITING
-        runs = any(task.status.state == TASK_STATE_RUNNING for task in tasks)
+        runs = any(task.status.state == api.TASK_STATE_RUNNING for task in tasks)
         return Progress.OUTDATED if runs else Progress.BROKEN
-    made = made_by_update(service, tasks)
+    made = last_update_task(service, tasks)
     if made is None:
         return Progress.DONE
-    until_ns = in_flux_until_ns(made, update_status.config_of(service, spec))
+    until_ns = updating_until_ns(made, update_status.config_of(service, spec))
     if until_ns is None:
         return Progress.IN_FLUX
     # By the leaders' clocks, not the worker's; what lies ahead of this one's is not waited for.
@@ -202,14 +211,16 @@ def progress_of(
     return Progress.IN_FLUX
 
 
-def in_flux_until_ns(made: Task, config: UpdateConfig) -> int | None:
+def updating_until_ns(made: api.Task, config: api.UpdateConfig) -> int | None:
     """When the slot of a task that an update made is updated; None: not known yet."""
-    if made.status.state < TASK_STATE_RUNNING:
+    if made.status.state < api.TASK_STATE_RUNNING:
         return None
     return (made.running_at_ns or made.meta.updated_at_ns) + config.delay_ns
 
 
-def _had_its_try(work: Work, service: Service, tasks: Sequence[Task]) -> bool:
+def _replacement_gave_up(
+    work: PassContext, service: api.Service, tasks: Sequence[api.Task]
+) -> bool:
     """Did what this update began beside the old task give up? The old one runs on, then."""
     newest, began_ns = tasks[-1], service.update.started_at_ns
     return (
@@ -219,7 +230,7 @@ def _had_its_try(work: Work, service: Service, tasks: Sequence[Task]) -> bool:
     )
 
 
-def made_by_update(service: Service, tasks: Sequence[Task]) -> Task | None:
+def last_update_task(service: api.Service, tasks: Sequence[api.Task]) -> api.Task | None:
     """The task by which the slot was updated last. One that was told to stop before it ran was not:
     another took its part."""
     return next(
@@ -228,16 +239,16 @@ def made_by_update(service: Service, tasks: Sequence[Task]) -> Task | None:
             for task in reversed(tasks)
             if task.by_update
             and task.revision == service.task_revision
-            and (is_desired_running(task) or task.status.state >= TASK_STATE_RUNNING)
+            and (is_desired_running(task) or task.status.state >= api.TASK_STATE_RUNNING)
         ),
         None,
     )
 
 
-def _can_update(work: Work, service: Service, key: SlotKey) -> bool:
+def _can_update(work: PassContext, service: api.Service, key: SlotKey) -> bool:
     """Return False if the slot is a node's, and that can't run the service's newest spec now."""
     if not key.node_id:
         return True
     node = work.draft.node(key.node_id)
     demand = work.demand(service.id, service.task_revision)
-    return node is not None and misfit(node, demand) is None
+    return node is not None and why_unfit(node, demand) is None

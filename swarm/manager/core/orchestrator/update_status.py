@@ -8,95 +8,73 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from swarm.api.v1.service_pb2 import (
-    RESTART_CONDITION_ANY,
-    UPDATE_FAILURE_ACTION_CONTINUE,
-    UPDATE_FAILURE_ACTION_ROLLBACK,
-    UPDATE_STATE_COMPLETED,
-    UPDATE_STATE_NONE,
-    UPDATE_STATE_PAUSED,
-    UPDATE_STATE_ROLLBACK_COMPLETED,
-    UPDATE_STATE_ROLLBACK_PAUSED,
-    UPDATE_STATE_ROLLBACK_STARTED,
-    UPDATE_STATE_UPDATING,
-    Service,
-    ServiceSpec,
-    UpdateConfig,
-    UpdateState,
-    UpdateStatus,
-)
-from swarm.api.v1.task_pb2 import (
-    TASK_STATE_COMPLETE,
-    TASK_STATE_FAILED,
-    TASK_STATE_REJECTED,
-    Task,
-)
+from swarm import api
 from swarm.manager.core.allocator.ports import PortUnavailable
 from swarm.manager.core.allocator.revision import next_revision
-from swarm.manager.core.orchestrator.work import Work
+from swarm.manager.core.orchestrator.work import PassContext
 
 _SECOND_NS = 1_000_000_000
 _MONITOR_NS = 5 * _SECOND_NS
-_BACK = (
-    UPDATE_STATE_ROLLBACK_STARTED,
-    UPDATE_STATE_ROLLBACK_PAUSED,
-    UPDATE_STATE_ROLLBACK_COMPLETED,
+_ROLLBACK_STATES = (
+    api.UPDATE_STATE_ROLLBACK_STARTED,
+    api.UPDATE_STATE_ROLLBACK_PAUSED,
+    api.UPDATE_STATE_ROLLBACK_COMPLETED,
 )
-_FAILED = (TASK_STATE_FAILED, TASK_STATE_REJECTED)
-_ENDED_BY_ITSELF = (TASK_STATE_COMPLETE, *_FAILED)
-_NONE_GIVEN = UpdateConfig(parallelism=1)
+_FAILED = (api.TASK_STATE_FAILED, api.TASK_STATE_REJECTED)
+_ENDED_BY_ITSELF = (api.TASK_STATE_COMPLETE, *_FAILED)
+_DEFAULT_CONFIG = api.UpdateConfig(parallelism=1)
 
 
-def in_progress(service: Service) -> bool:
+def in_progress(service: api.Service) -> bool:
     """Has it begun, and not come to any end?"""
-    return service.update.state in (UPDATE_STATE_UPDATING, UPDATE_STATE_ROLLBACK_STARTED)
+    return service.update.state in (api.UPDATE_STATE_UPDATING, api.UPDATE_STATE_ROLLBACK_STARTED)
 
 
-def is_paused(service: Service) -> bool:
+def is_paused(service: api.Service) -> bool:
     """Does it wait for a user's next update?"""
-    return service.update.state in (UPDATE_STATE_PAUSED, UPDATE_STATE_ROLLBACK_PAUSED)
+    return service.update.state in (api.UPDATE_STATE_PAUSED, api.UPDATE_STATE_ROLLBACK_PAUSED)
 
 
-def config_of(service: Service, spec: ServiceSpec) -> UpdateConfig:
+def config_of(service: api.Service, spec: api.ServiceSpec) -> api.UpdateConfig:
     """How this update goes about it; a rollback is configured by itself."""
-    name = "rollback" if service.update.state in _BACK else "update"
+    name = "rollback" if service.update.state in _ROLLBACK_STATES else "update"
     if not spec.HasField(name):
-        return _NONE_GIVEN
+        return _DEFAULT_CONFIG
     return spec.rollback if name == "rollback" else spec.update
 
 
-def monitor_ns(config: UpdateConfig) -> int:
+def monitor_ns(config: api.UpdateConfig) -> int:
     """How long a task is watched after it runs; longer than the delay between tasks."""
     monitor = config.monitor_ns if config.HasField("monitor_ns") else _MONITOR_NS
     return config.delay_ns + _SECOND_NS if 0 < monitor <= config.delay_ns else monitor
 
 
-def begin(work: Work, service: Service, outdated: int) -> Service:
+def start_update(work: PassContext, service: api.Service, outdated: int) -> api.Service:
     """So many slots are to be updated. Returns the service as it then is."""
     if in_progress(service) and service.update.slots:
         return service
-    status = UpdateStatus()
+    status = api.UpdateStatus()
     status.CopyFrom(service.update)
     status.slots = outdated
-    if status.state == UPDATE_STATE_NONE:
-        status.state = UPDATE_STATE_UPDATING
+    if status.state == api.UPDATE_STATE_NONE:
+        status.state = api.UPDATE_STATE_UPDATING
         status.message = "update in progress"
         status.started_at_ns = work.now_ns
-    return _write(work, service, status)
+    return _write_status(work, service, status)
 
 
-def complete(work: Work, service: Service) -> None:
+def complete_update(work: PassContext, service: api.Service) -> None:
     """Every slot is updated, and was watched for long enough."""
-    back = service.update.state == UPDATE_STATE_ROLLBACK_STARTED
-    status = UpdateStatus()
+    back = service.update.state == api.UPDATE_STATE_ROLLBACK_STARTED
+    status = api.UpdateStatus()
     status.CopyFrom(service.update)
-    status.state = UPDATE_STATE_ROLLBACK_COMPLETED if back else UPDATE_STATE_COMPLETED
+    status.state = api.UPDATE_STATE_ROLLBACK_COMPLETED if back else api.UPDATE_STATE_COMPLETED
     status.message = "rollback completed" if back else "update completed"
     status.completed_at_ns = work.now_ns
-    _write(work, service, status)
+    _write_status(work, service, status)
 
 
-def judge_end(work: Work, task: Task) -> None:
+def count_failure(work: PassContext, task: api.Task) -> None:
     """The task ended by itself: where an update made it and still watches it, that is a failure,
     unless it was to run once and did.
 
@@ -105,38 +83,38 @@ def judge_end(work: Work, task: Task) -> None:
     """
     service = work.draft.service(task.service_id)
     spec = work.draft.spec(service.id, service.revision) if service is not None else None
-    if service is None or spec is None or not in_progress(service) or _ran_once(work, task):
+    if service is None or spec is None or not in_progress(service) or _is_expected_exit(work, task):
         return
     config = config_of(service, spec)
-    if config.failure_action == UPDATE_FAILURE_ACTION_CONTINUE or not _is_watched(
+    if config.failure_action == api.UPDATE_FAILURE_ACTION_CONTINUE or not _is_monitored(
         service, task, config
     ):
         return
-    status = UpdateStatus()
+    status = api.UpdateStatus()
     status.CopyFrom(service.update)
     status.failures += 1
     # As exact as the ratio that was asked for: 1 of 25 is not more than 0.04.
-    failed = UpdateConfig(max_failure_ratio=status.failures / max(1, status.slots))
+    failed = api.UpdateConfig(max_failure_ratio=status.failures / max(1, status.slots))
     if failed.max_failure_ratio > config.max_failure_ratio:
-        _act(work, service, status, config, task)
+        _apply_failure_action(work, service, status, config, task)
     else:
-        _write(work, service, status)
+        _write_status(work, service, status)
 
 
-def _ran_once(work: Work, task: Task) -> bool:
+def _is_expected_exit(work: PassContext, task: api.Task) -> bool:
     """Did it end well, as it was to? Not where it took the place of one that ran on until it was
     stopped: then it was to run on too, whatever the restart policy."""
     if (
-        task.status.state != TASK_STATE_COMPLETE
-        or work.restart_policy(task).condition == RESTART_CONDITION_ANY
+        task.status.state != api.TASK_STATE_COMPLETE
+        or work.restart_policy(task).condition == api.RESTART_CONDITION_ANY
     ):
         return False
     of_slot = work.draft.tasks_of_slot(task.service_id, task.slot, task.node_id)
-    before = precedent(task.revision, list(of_slot))
+    before = reference_task(task.revision, list(of_slot))
     return before is not None and before.status.state in _ENDED_BY_ITSELF
 
 
-def precedent(revision: int, tasks: Sequence[Task]) -> Task | None:
+def reference_task(revision: int, tasks: Sequence[api.Task]) -> api.Task | None:
     """The slot's last task of another revision that says whether one is to run on or once. One that
     was stopped before it ran does not; one that failed only where no other does."""
     before = [task for task in reversed(tasks) if task.revision != revision]
@@ -144,35 +122,45 @@ def precedent(revision: int, tasks: Sequence[Task]) -> Task | None:
     told = [
         task
         for task in before
-        if task.status.state == TASK_STATE_COMPLETE
+        if task.status.state == api.TASK_STATE_COMPLETE
         or (task.running_at_ns and task.status.state not in _FAILED)
     ]
     return next(iter(told or failed), None)
 
 
-def _is_watched(service: Service, task: Task, config: UpdateConfig) -> bool:
+def _is_monitored(service: api.Service, task: api.Task, config: api.UpdateConfig) -> bool:
     if not task.by_update or task.revision != service.task_revision:
         return False
     ran_ns = task.meta.updated_at_ns - task.running_at_ns
     return not task.running_at_ns or ran_ns <= monitor_ns(config)
 
 
-def _act(
-    work: Work, service: Service, status: UpdateStatus, config: UpdateConfig, task: Task
+def _apply_failure_action(
+    work: PassContext,
+    service: api.Service,
+    status: api.UpdateStatus,
+    config: api.UpdateConfig,
+    task: api.Task,
 ) -> None:
     because = f"due to failure or early termination of task {task.id}"
-    if service.update.state == UPDATE_STATE_ROLLBACK_STARTED:
-        _end(work, service, status, UPDATE_STATE_ROLLBACK_PAUSED, f"rollback paused {because}")
+    if service.update.state == api.UPDATE_STATE_ROLLBACK_STARTED:
+        _pause_update(
+            work, service, status, api.UPDATE_STATE_ROLLBACK_PAUSED, f"rollback paused {because}"
+        )
         return
     problem = ""
-    if config.failure_action == UPDATE_FAILURE_ACTION_ROLLBACK:
+    if config.failure_action == api.UPDATE_FAILURE_ACTION_ROLLBACK:
         problem = _roll_back(work, service, status, f"update rolled back {because}")
         if not problem:
             return
-    _end(work, service, status, UPDATE_STATE_PAUSED, f"update paused {because}{problem}")
+    _pause_update(
+        work, service, status, api.UPDATE_STATE_PAUSED, f"update paused {because}{problem}"
+    )
 
 
-def _roll_back(work: Work, service: Service, status: UpdateStatus, message: str) -> str:
+def _roll_back(
+    work: PassContext, service: api.Service, status: api.UpdateStatus, message: str
+) -> str:
     """Returns why it can't be done, to go behind another sentence; "" when it is done."""
     previous = work.draft.spec(service.id, service.previous_revision)
     if previous is None:
@@ -182,39 +170,39 @@ def _roll_back(work: Work, service: Service, status: UpdateStatus, message: str)
     except PortUnavailable as error:
         return f". It can't be rolled back: {error}"
     restored.previous_revision = 0
-    status.state = UPDATE_STATE_ROLLBACK_STARTED
+    status.state = api.UPDATE_STATE_ROLLBACK_STARTED
     status.message = message
     status.slots = status.failures = 0
     work.create_revision(row)
-    _write(work, restored, status)
+    _write_status(work, restored, status)
     return ""
 
 
-def _end(
-    work: Work,
-    service: Service,
-    status: UpdateStatus,
-    state: UpdateState.ValueType,
+def _pause_update(
+    work: PassContext,
+    service: api.Service,
+    status: api.UpdateStatus,
+    state: api.UpdateState.ValueType,
     message: str,
 ) -> None:
     status.state = state
     status.message = message
-    _write(work, service, status)
+    _write_status(work, service, status)
 
 
-def _write(work: Work, service: Service, status: UpdateStatus) -> Service:
-    changed = Service()
+def _write_status(work: PassContext, service: api.Service, status: api.UpdateStatus) -> api.Service:
+    changed = api.Service()
     changed.CopyFrom(service)
     changed.update.CopyFrom(status)
     work.replace_service(changed)
     return changed
 
 
-def goes_on(old: Service, new: Service) -> bool:
+def was_resumed(old: api.Service, new: api.Service) -> bool:
     """A user's update with nothing new in it: one that was paused goes on."""
     return old.HasField("update") and not new.HasField("update")
 
 
-def gives_up(old: Service, new: Service) -> bool:
+def was_paused(old: api.Service, new: api.Service) -> bool:
     """An update is paused: what it was to replace is left to drains, as anything else is."""
     return in_progress(old) and is_paused(new)

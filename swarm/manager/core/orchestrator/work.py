@@ -6,27 +6,12 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import TypeVar
 
-from swarm.api.v1.node_pb2 import Node
-from swarm.api.v1.service_pb2 import (
-    RESTART_CONDITION_ANY,
-    RESTART_CONDITION_ON_FAILURE,
-    RestartPolicy,
-    Service,
-    ServiceRevision,
-)
-from swarm.api.v1.store_pb2 import TABLE_SERVICE, TABLE_TASK
-from swarm.api.v1.task_pb2 import (
-    TASK_STATE_ORPHANED,
-    TASK_STATE_PENDING,
-    Task,
-    TaskState,
-    TaskStatus,
-)
+from swarm import api
 from swarm.manager.core.allocator.revision import run_the_same
 from swarm.manager.core.orchestrator.work_queue import WorkQueue
 from swarm.manager.core.quarantine import Guard, Quarantine
 from swarm.manager.core.scheduler.demand import Demand
-from swarm.manager.core.scheduler.excess import in_excess
+from swarm.manager.core.scheduler.excess import excess_tasks
 from swarm.manager.core.scheduler.scheduler import Scheduler
 from swarm.manager.core.store import Draft, Ids, SlotKey
 from swarm.model.modes import is_job
@@ -39,14 +24,14 @@ SLICE = 500
 _T = TypeVar("_T")
 
 
-def slices(items: Iterable[_T]) -> Iterator[Sequence[_T]]:
+def in_slices(items: Iterable[_T]) -> Iterator[Sequence[_T]]:
     """What is there now, in pieces for one step of a plan each."""
     all_ = list(items)
     return (all_[start : start + SLICE] for start in range(0, len(all_), SLICE))
 
 
 @dataclass(slots=True)
-class Work:
+class PassContext:
     """Every write goes through here, so that the scheduler counts it at once."""
 
     draft: Draft
@@ -64,28 +49,28 @@ class Work:
         default_factory=dict[tuple[str, int, int], bool]
     )
 
-    def guard(self, service_id: str) -> Guard:
+    def guard_service(self, service_id: str) -> Guard:
         """Return a context for decisions about one service."""
-        return self.quarantine.guard(TABLE_SERVICE, service_id)
+        return self.quarantine.guard(api.TABLE_SERVICE, service_id)
 
-    def create(
+    def create_task(
         self,
-        service: Service,
+        service: api.Service,
         key: SlotKey,
-        desired: TaskState.ValueType,
+        desired: api.TaskState.ValueType,
         start_after_ns: int,
         restarts_at_ns: list[int],
         by_update: bool = False,
         replaces: str = "",
-    ) -> Task:
+    ) -> api.Task:
         """A task of the service's newest task revision, without a node as yet.
 
         A global service's is bound to the slot's node, and waits for the scheduler's consent.
         """
-        status = TaskStatus(
-            state=TASK_STATE_PENDING, timestamp_ns=self.now_ns, message=PENDING_MESSAGE
+        status = api.TaskStatus(
+            state=api.TASK_STATE_PENDING, timestamp_ns=self.now_ns, message=PENDING_MESSAGE
         )
-        task = Task(
+        task = api.Task(
             id=self.ids.new(),
             service_id=service.id,
             service_name=service.name,
@@ -104,66 +89,68 @@ class Work:
         self.scheduler.task_changed(task, self.draft)
         return task
 
-    def desire(self, task: Task, state: TaskState.ValueType, evicted: str = "") -> None:
+    def set_desired(
+        self, task: api.Task, state: api.TaskState.ValueType, evicted: str = ""
+    ) -> None:
         """Set what the task's agent is to reach. `evicted`: why it may not stay there."""
-        changed = Task()
+        changed = api.Task()
         changed.CopyFrom(task)
         changed.desired_state = state
         changed.evicted = evicted
-        self._replace(changed)
+        self._replace_task(changed)
 
-    def orphan(self, task: Task, desired: TaskState.ValueType) -> None:
+    def orphan_task(self, task: api.Task, desired: api.TaskState.ValueType) -> None:
         """Nobody will ever say how it ended: say so in its stead."""
-        changed = Task()
+        changed = api.Task()
         changed.CopyFrom(task)
         changed.desired_state = desired
-        changed.status.state = TASK_STATE_ORPHANED
+        changed.status.state = api.TASK_STATE_ORPHANED
         changed.status.timestamp_ns = self.now_ns
         changed.status.message = ORPHANED_MESSAGE
-        self._replace(changed)
+        self._replace_task(changed)
 
-    def keep_in_place(self, task: Task, revision: int) -> Task:
+    def set_revision(self, task: api.Task, revision: int) -> api.Task:
         """It is as good as one of that revision, and named so from now on."""
-        changed = Task()
+        changed = api.Task()
         changed.CopyFrom(task)
         changed.revision = revision
-        self._replace(changed)
+        self._replace_task(changed)
         return changed
 
-    def delete(self, task: Task) -> None:
+    def delete_task(self, task: api.Task) -> None:
         """The task leaves the store."""
         self.changes += 1
-        self.draft.delete(TABLE_TASK, task.id)
+        self.draft.delete(api.TABLE_TASK, task.id)
         self.scheduler.task_removed(task)
 
-    def replace_service(self, service: Service) -> None:
+    def replace_service(self, service: api.Service) -> None:
         """Its row says something else. Tasks of it in this pass are guarded as before."""
         self.changes += 1
         self.draft.replace(service)
 
-    def create_revision(self, row: ServiceRevision) -> None:
+    def create_revision(self, row: api.ServiceRevision) -> None:
         """A spec of the reconciler's own making."""
         self.changes += 1
         self.draft.create(row)
 
-    def restart_policy(self, task: Task) -> RestartPolicy:
+    def restart_policy(self, task: api.Task) -> api.RestartPolicy:
         """Of the revision that the task runs."""
         spec = self.draft.spec(task.service_id, task.revision)
         if spec is None:
-            return RestartPolicy()
+            return api.RestartPolicy()
         policy = spec.task.restart
-        if is_job(spec) and policy.condition == RESTART_CONDITION_ANY:
+        if is_job(spec) and policy.condition == api.RESTART_CONDITION_ANY:
             # What is complete is not run again (swarmkit restart.go).
-            policy = RestartPolicy()
+            policy = api.RestartPolicy()
             policy.CopyFrom(spec.task.restart)
-            policy.condition = RESTART_CONDITION_ON_FAILURE
+            policy.condition = api.RESTART_CONDITION_ON_FAILURE
         return policy
 
     def demand(self, service_id: str, revision: int) -> Demand:
         """Constraints and reservations of a revision."""
         return self.scheduler.nodes.demand(self.draft, service_id, revision)
 
-    def differ_in_placement_alone(self, service: Service, task: Task) -> bool:
+    def only_placement_differs(self, service: api.Service, task: api.Task) -> bool:
         """Does nothing but where it may run tell the task's revision from the service's?"""
         key = (service.id, task.revision, service.task_revision)
         if key not in self._placement_alone:
@@ -174,17 +161,17 @@ class Work:
             )
         return self._placement_alone[key]
 
-    def is_in_excess(self, task: Task) -> bool:
+    def is_in_excess(self, task: api.Task) -> bool:
         """Is there no room for it any more on the node that it is on?"""
         node_id = task.node_id
         if node_id not in self._excess:
-            self._excess[node_id] = in_excess(self.draft, self.scheduler.nodes, node_id)
+            self._excess[node_id] = excess_tasks(self.draft, self.scheduler.nodes, node_id)
         return task.id in self._excess[node_id]
 
-    def node_of(self, task: Task) -> Node | None:
+    def node_of(self, task: api.Task) -> api.Node | None:
         return self.draft.node(task.node_id) if task.node_id else None
 
-    def _replace(self, task: Task) -> None:
+    def _replace_task(self, task: api.Task) -> None:
         self.changes += 1
         self.draft.replace(task)
         self.scheduler.task_changed(task, self.draft)

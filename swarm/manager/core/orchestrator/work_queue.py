@@ -9,10 +9,10 @@ from enum import Enum
 from typing import TYPE_CHECKING, NamedTuple
 
 from swarm.manager.core.store import SlotKey, View, slot_key
-from swarm.model.limits import later
+from swarm.model.limits import time_after
 
 if TYPE_CHECKING:
-    from swarm.manager.core.orchestrator.work import Work
+    from swarm.manager.core.orchestrator.work import PassContext
 
 
 class Intent(Enum):
@@ -41,8 +41,8 @@ class Slice(NamedTuple):
 
 
 # A service compared with its spec, a slice at a time, each given the work of the pass it is in.
-Plan = Generator[Slice, "Work", None]
-BEGUN = Slice({}, 0)
+Plan = Generator[Slice, "PassContext", None]
+EMPTY_SLICE = Slice({}, 0)
 
 
 class WorkQueue:
@@ -62,11 +62,11 @@ class WorkQueue:
         # When the wait for a task to stop ends, by the task's id.
         self._wait_ends: dict[str, int] = {}
 
-    def add_unsettled(self, view: View) -> None:
+    def add_dirty(self, view: View) -> None:
         """Add what the store's indexes say is unsettled: where a new leader begins."""
-        for service_id in view.unsettled_services():
+        for service_id in view.dirty_services():
             self.add_service(service_id)
-        for bucket in (view.tasks_delayed(), view.tasks_to_reap(), view.tasks_ended_wanted()):
+        for bucket in (view.tasks_delayed(), view.tasks_to_reap(), view.tasks_to_restart()):
             for task in bucket:
                 self.add_slot(slot_key(task))
         for key in view.slots_over_history():
@@ -82,42 +82,42 @@ class WorkQueue:
         """Check one slot."""
         self._slots[key] = None
 
-    def forget(self, service_id: str) -> None:
+    def forget_service(self, service_id: str) -> None:
         """Drop what was to be done for the service. A slot that waits for a check stays."""
         for of_services in (self._services, self._plans, self._planned):
             of_services.pop(service_id, None)
 
-    def plan(self, service_id: str, intents: Mapping[SlotKey, Intent]) -> None:
+    def add_intents(self, service_id: str, intents: Mapping[SlotKey, Intent]) -> None:
         """Add to what is wanted of a service's slots."""
         if intents:
             self._planned.setdefault(service_id, OrderedDict()).update(intents)
 
-    def plan_anew(self, service_id: str, plan: Plan) -> None:
+    def start_plan(self, service_id: str, plan: Plan) -> None:
         """What it gives is all that is wanted of a service's slots."""
         self._planned.pop(service_id, None)
         self._plans[service_id] = plan
 
-    def go_on(self, work: Work) -> int | None:
+    def step_plan(self, work: PassContext) -> int | None:
         """One slice of a plan under way: how many slots it looked at. None: there is no plan."""
         if not self._plans:
             return None
         service_id, plan = next(iter(self._plans.items()))
-        with work.guard(service_id):
+        with work.guard_service(service_id):
             try:
                 intents, looked_at = plan.send(work)
             except StopIteration:
                 del self._plans[service_id]
                 return 0
-            self.plan(service_id, intents)
+            self.add_intents(service_id, intents)
             return looked_at
         self._plans.pop(service_id, None)
         return 0
 
-    def take_service(self) -> str | None:
+    def pop_service(self) -> str | None:
         """The next service to plan for."""
         return self._services.popitem(last=False)[0] if self._services else None
 
-    def take_slot(self) -> tuple[SlotKey, Intent] | None:
+    def pop_slot(self) -> tuple[SlotKey, Intent] | None:
         """The next slot: planned ones first, as they may free what others wait for."""
         if self._planned:
             service_id, intents = next(iter(self._planned.items()))
@@ -136,7 +136,7 @@ class WorkQueue:
             self._timer_of[key] = at_ns
             heapq.heappush(self._timers, (at_ns, key))
 
-    def expire(self, now_ns: int) -> None:
+    def fire_timers(self, now_ns: int) -> None:
         """Add the slots whose time has come."""
         while self._timers and self._timers[0][0] <= now_ns:
             at_ns, key = heapq.heappop(self._timers)
@@ -144,19 +144,19 @@ class WorkQueue:
                 del self._timer_of[key]
                 self.add_slot(key)
 
-    def end_of_wait(self, task_id: str, duration_ns: int, now_ns: int) -> int:
+    def stop_deadline_ns(self, task_id: str, duration_ns: int, now_ns: int) -> int:
         """Return when the wait for the task ends, in unix nanoseconds.
 
         The wait starts with the first call on this leader. A stored time would come from an earlier
         leader's clock, which may be an hour behind this one.
         """
-        return self._wait_ends.setdefault(task_id, later(now_ns, duration_ns))
+        return self._wait_ends.setdefault(task_id, time_after(now_ns, duration_ns))
 
     def cancel_wait(self, task_id: str) -> None:
         """Forget the wait for a task that has ended, or that still is to run."""
         self._wait_ends.pop(task_id, None)
 
-    def clock_set(self, by_ns: int) -> None:
+    def shift_timers(self, by_ns: int) -> None:
         """The clock was set forward by so much: what was to be waited for goes along."""
         self._wait_ends = {task_id: at + by_ns for task_id, at in self._wait_ends.items()}
         self._timer_of = {key: at_ns + by_ns for key, at_ns in self._timer_of.items()}

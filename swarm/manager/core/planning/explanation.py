@@ -8,38 +8,16 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 
-from swarm.api.v1.control_pb2 import (
-    ExplainRequest,
-    ExplainResponse,
-    FailingSlot,
-    NodeRefusal,
-    NodeUse,
-    PlacedTask,
-    ResourceUse,
-    TaskAttempt,
-    WaitingTasks,
-)
-from swarm.api.v1.node_pb2 import Node
-from swarm.api.v1.service_pb2 import RESTART_CONDITION_NONE, RestartPolicy, Service, ServiceSpec
-from swarm.api.v1.task_pb2 import (
-    TASK_STATE_ASSIGNED,
-    TASK_STATE_COMPLETE,
-    TASK_STATE_FAILED,
-    TASK_STATE_READY,
-    TASK_STATE_REJECTED,
-    TASK_STATE_RUNNING,
-    Task,
-)
-from swarm.api.v1.types_pb2 import Quarantine
+from swarm import api
 from swarm.manager.core.orchestrator import restart
 from swarm.manager.core.orchestrator.dependencies import waited_for
 from swarm.manager.core.planning.waiting import count_nodes, hostname_of, waiting_groups
 from swarm.manager.core.scheduler.demand import NO_DEMAND, Demand, amounts_of
-from swarm.manager.core.scheduler.explain import refusal, reservations
-from swarm.manager.core.scheduler.home import home_of
+from swarm.manager.core.scheduler.explain import explain_rejection, format_reservations
+from swarm.manager.core.scheduler.home import affinity_of
 from swarm.manager.core.scheduler.nodes import NodeInfo, NodeSet
 from swarm.manager.core.scheduler.place import Ranking
-from swarm.manager.core.scheduler.scheduler import unassigned
+from swarm.manager.core.scheduler.scheduler import needs_node
 from swarm.manager.core.scheduler.volumes import short_volume_name
 from swarm.manager.core.store import (
     SlotKey,
@@ -60,103 +38,107 @@ _ATTEMPTS_MAX = 5
 _STEADY_NS = 5 * 60 * 1_000_000_000
 
 
-def explain(view: Store, request: ExplainRequest, now_ns: int) -> ExplainResponse:
+def explain(view: Store, request: api.ExplainRequest, now_ns: int) -> api.ExplainResponse:
     """Raises InvalidRequest for what is not there."""
     match request.WhichOneof("reference"):
         case "service":
             service = resolve.service(view, request.service)
             tasks = list(view.tasks_of_service(service.id))
             if service.HasField("quarantine"):
-                return _of_quarantine(view, service.name, tasks, service.quarantine)
-            answer = _of_tasks(view, service.name, tasks, now_ns)
+                return _explain_quarantine(view, service.name, tasks, service.quarantine)
+            answer = _explain_tasks(view, service.name, tasks, now_ns)
             spec, count = view.spec(service.id, service.revision), view.task_count(service.id)
             if spec is not None:
                 answer.running, answer.wanted = count.running, desired_tasks(spec, count.wanted)
-                answer.waiting.extend(_left_out(view, service, spec, tasks))
+                answer.waiting.extend(_skipped_nodes(view, service, spec, tasks))
             answer.waits_for.extend(waited_for(view, service))
             return answer
         case "task":
             task = resolve.task(view, request.task)
             service = view.service(task.service_id)
             if service is not None and service.HasField("quarantine"):
-                return _of_quarantine(view, _name(task), [task], service.quarantine)
-            return _of_task(view, task, now_ns)
+                return _explain_quarantine(view, _task_name(task), [task], service.quarantine)
+            return _explain_task(view, task, now_ns)
         case "node":
             node = resolve.node(view, request.node)
             if node.HasField("quarantine"):
                 tasks = view.tasks_of_node(node.id)
-                answer = _of_quarantine(view, hostname_of(node), tasks, node.quarantine)
+                answer = _explain_quarantine(view, hostname_of(node), tasks, node.quarantine)
                 answer.node.node.CopyFrom(node)
                 return answer
-            return _of_node(view, node)
+            return _explain_node(view, node)
         case _:
             raise InvalidRequest("Give a service, a task or a node.")
 
 
-def _of_quarantine(
-    view: View, name: str, tasks: Iterable[Task], quarantine: Quarantine
-) -> ExplainResponse:
+def _explain_quarantine(
+    view: View, name: str, tasks: Iterable[api.Task], quarantine: api.Quarantine
+) -> api.ExplainResponse:
     """Nothing is worked out: that is what fails."""
     live = [task for task in tasks if is_desired_running(task)]
-    return ExplainResponse(
-        index=view.revision,
+    return api.ExplainResponse(
+        index=view.store_version,
         name=name,
-        running=sum(task.status.state == TASK_STATE_RUNNING for task in live),
+        running=sum(task.status.state == api.TASK_STATE_RUNNING for task in live),
         wanted=len(live),
         quarantine=quarantine.reason,
     )
 
 
-def _of_tasks(view: View, name: str, tasks: Sequence[Task], now_ns: int) -> ExplainResponse:
+def _explain_tasks(
+    view: View, name: str, tasks: Sequence[api.Task], now_ns: int
+) -> api.ExplainResponse:
     nodes = count_nodes(view)
     live = [task for task in tasks if is_desired_running(task)]
     known = [task for task in live if not task.node_id or not is_down(view.node(task.node_id))]
     placed = [task for task in live if _has_node(task)][:_PLACED_MAX]
-    return ExplainResponse(
-        index=view.revision,
+    return api.ExplainResponse(
+        index=view.store_version,
         name=name,
-        running=sum(task.status.state == TASK_STATE_RUNNING for task in known),
+        running=sum(task.status.state == api.TASK_STATE_RUNNING for task in known),
         wanted=len(known),
-        waiting=waiting_groups(view, [task for task in live if unassigned(task)], nodes),
-        failing=_failing(view, tasks, now_ns)[:_FAILING_MAX],
-        placed=[_placed(view, nodes, task, now_ns) for task in _in_order(placed)],
+        waiting=waiting_groups(view, [task for task in live if needs_node(task)], nodes),
+        failing=_failing_slots(view, tasks, now_ns)[:_FAILING_MAX],
+        placed=[_placed_task(view, nodes, task, now_ns) for task in _in_order(placed)],
     )
 
 
-def _left_out(
-    view: View, service: Service, spec: ServiceSpec, tasks: Iterable[Task]
-) -> Iterable[WaitingTasks]:
+def _skipped_nodes(
+    view: View, service: api.Service, spec: api.ServiceSpec, tasks: Iterable[api.Task]
+) -> Iterable[api.WaitingTasks]:
     """Yield the nodes that have no task of a global service, each with the reason."""
     if not is_per_node(spec):
         return
     nodes = count_nodes(view)
     demand = nodes.demand(view, service.id, service.task_revision)
     served = {
-        t.node_id for t in tasks if is_desired_running(t) or t.status.state == TASK_STATE_COMPLETE
+        t.node_id
+        for t in tasks
+        if is_desired_running(t) or t.status.state == api.TASK_STATE_COMPLETE
     }
     refusals = [
-        NodeRefusal(node_id=info.node.id, hostname=hostname_of(info.node), reason=reason)
+        api.NodeRefusal(node_id=info.node.id, hostname=hostname_of(info.node), reason=reason)
         for info in nodes
-        if info.node.id not in served and (reason := refusal(info, service.id, demand))
+        if info.node.id not in served and (reason := explain_rejection(info, service.id, demand))
     ]
     if refusals:
-        yield WaitingTasks(
+        yield api.WaitingTasks(
             service_id=service.id, service_name=service.name, refusals=refusals[:_PLACED_MAX]
         )
 
 
-def _of_task(view: View, task: Task, now_ns: int) -> ExplainResponse:
+def _explain_task(view: View, task: api.Task, now_ns: int) -> api.ExplainResponse:
     slot = list(view.tasks_of_slot(*slot_key(task)))
-    answer = _of_tasks(view, _name(task), slot, now_ns)
+    answer = _explain_tasks(view, _task_name(task), slot, now_ns)
     nodes = count_nodes(view)
     for placed in answer.placed:
-        nodes.forget(placed.task)
+        nodes.remove_task(placed.task)
         demand = nodes.demand(view, task.service_id, placed.task.revision)
-        placed.refusals.extend(_refusals(nodes, placed.task, demand))
+        placed.refusals.extend(_node_rejections(nodes, placed.task, demand))
     return answer
 
 
-def _of_node(view: View, node: Node) -> ExplainResponse:
+def _explain_node(view: View, node: api.Node) -> api.ExplainResponse:
     nodes = count_nodes(view)
     info = nodes.get(node.id)
     assert info is not None, "every node of the store is counted"
@@ -164,24 +146,28 @@ def _of_node(view: View, node: Node) -> ExplainResponse:
         task for task in view.tasks_of_node(node.id) if is_desired_running(task) and _has_node(task)
     ]
     waiting = waiting_groups(view, list(view.tasks_unassigned()), nodes)
-    return ExplainResponse(
-        index=view.revision,
+    return api.ExplainResponse(
+        index=view.store_version,
         name=hostname_of(node),
-        running=0 if is_down(node) else sum(t.status.state == TASK_STATE_RUNNING for t in live),
+        running=0 if is_down(node) else sum(t.status.state == api.TASK_STATE_RUNNING for t in live),
         wanted=len(live),
-        waiting=_only_here(waiting, node.id),
+        waiting=_filter_by_node(waiting, node.id),
         placed=[
-            PlacedTask(task=task, hostname=hostname_of(node), reason=_reserved(nodes, task, view))
+            api.PlacedTask(
+                task=task, hostname=hostname_of(node), reason=_reserved_text(nodes, task, view)
+            )
             for task in _in_order(live)[:_PLACED_MAX]
         ],
-        node=NodeUse(
-            node=node, resources=_resources(info), refusal=refusal(info, "", NO_DEMAND) or ""
+        node=api.NodeUse(
+            node=node,
+            resources=_resource_uses(info),
+            refusal=explain_rejection(info, "", NO_DEMAND) or "",
         ),
     )
 
 
-def _only_here(groups: Iterable[WaitingTasks], node_id: str) -> list[WaitingTasks]:
-    here: list[WaitingTasks] = []
+def _filter_by_node(groups: Iterable[api.WaitingTasks], node_id: str) -> list[api.WaitingTasks]:
+    here: list[api.WaitingTasks] = []
     for group in groups:
         reasons = [refused for refused in group.refusals if refused.node_id == node_id]
         if reasons:
@@ -194,17 +180,17 @@ def _only_here(groups: Iterable[WaitingTasks], node_id: str) -> list[WaitingTask
 # Where tasks are
 
 
-def _placed(view: View, nodes: NodeSet, task: Task, now_ns: int) -> PlacedTask:
+def _placed_task(view: View, nodes: NodeSet, task: api.Task, now_ns: int) -> api.PlacedTask:
     spec = view.spec(task.service_id, task.revision)
     node = view.node(task.node_id)
     hostname = hostname_of(node) if node is not None else task.node_id
-    return PlacedTask(
-        task=task, hostname=hostname, reason=_why_there(view, nodes, task, spec, now_ns)
+    return api.PlacedTask(
+        task=task, hostname=hostname, reason=_placement_reason(view, nodes, task, spec, now_ns)
     )
 
 
-def _why_there(
-    view: View, nodes: NodeSet, task: Task, spec: ServiceSpec | None, now_ns: int
+def _placement_reason(
+    view: View, nodes: NodeSet, task: api.Task, spec: api.ServiceSpec | None, now_ns: int
 ) -> str:
     own = nodes.get(task.node_id)
     if own is None:
@@ -213,17 +199,19 @@ def _why_there(
         return "The node is down. The task may still be running there."
     if (before := _still_stopping(view, task)) is not None:
         where = view.node(before.node_id)
-        return f"It starts when the previous task has stopped on {hostname_of(where or Node())}."
+        return (
+            f"It starts when the previous task has stopped on {hostname_of(where or api.Node())}."
+        )
     if spec is not None and is_per_node(spec):
         return "The service runs on every node that can run it."
     demand = nodes.demand(view, task.service_id, task.revision)
     # As if it had no node yet.
-    nodes.forget(task)
-    refused = refusal(own, task.service_id, demand)
-    taking = [info for info in nodes if refusal(info, task.service_id, demand) is None]
-    home = home_of(view, nodes, task)
-    today = _choice(view, nodes, task, demand, now_ns)
-    nodes.put(task, view)
+    nodes.remove_task(task)
+    refused = explain_rejection(own, task.service_id, demand)
+    taking = [info for info in nodes if explain_rejection(info, task.service_id, demand) is None]
+    home = affinity_of(view, nodes, task)
+    today = _best_node(view, nodes, task, demand, now_ns)
+    nodes.put_task(task, view)
     if refused is not None:
         return f"It would not start there today, because the node {refused}."
     if home is not None and own.node.id in home.node_ids:
@@ -243,38 +231,42 @@ def _why_there(
     )
 
 
-def _still_stopping(view: View, task: Task) -> Task | None:
+def _still_stopping(view: View, task: api.Task) -> api.Task | None:
     """Return the task for whose end this one is held back."""
-    if task.desired_state != TASK_STATE_READY:
+    if task.desired_state != api.TASK_STATE_READY:
         return None
     of_slot = view.tasks_of_slot(*slot_key(task))
     return next((t for t in of_slot if not is_desired_running(t) and not is_terminal(t)), None)
 
 
-def _choice(view: View, nodes: NodeSet, task: Task, demand: Demand, now_ns: int) -> NodeInfo | None:
+def _best_node(
+    view: View, nodes: NodeSet, task: api.Task, demand: Demand, now_ns: int
+) -> NodeInfo | None:
     """Where the scheduler would put it now. Leaves the nodes as they were."""
     key = (task.service_id, task.revision)
-    claim = nodes.claim(view, *key, active=True)
-    for node_id in Ranking(nodes, key, demand, now_ns).take([task.id], claim):
+    claim = nodes.claim_for(view, *key, active=True)
+    for node_id in Ranking(nodes, key, demand, now_ns).place_tasks([task.id], claim):
         info = nodes.get(node_id)
         if info is not None:
-            info.release(task.id)
+            info.release_claim(task.id)
         return info
     return None
 
 
-def _refusals(nodes: NodeSet, task: Task, demand: Demand) -> Iterable[NodeRefusal]:
+def _node_rejections(nodes: NodeSet, task: api.Task, demand: Demand) -> Iterable[api.NodeRefusal]:
     for info in nodes:
-        reason = refusal(info, task.service_id, demand)
+        reason = explain_rejection(info, task.service_id, demand)
         if reason is not None and info.node.id != task.node_id:
-            yield NodeRefusal(node_id=info.node.id, hostname=hostname_of(info.node), reason=reason)
+            yield api.NodeRefusal(
+                node_id=info.node.id, hostname=hostname_of(info.node), reason=reason
+            )
 
 
 # Why they fail
 
 
-def _failing(view: View, tasks: Iterable[Task], now_ns: int) -> list[FailingSlot]:
-    slots: dict[SlotKey, list[Task]] = {}
+def _failing_slots(view: View, tasks: Iterable[api.Task], now_ns: int) -> list[api.FailingSlot]:
+    slots: dict[SlotKey, list[api.Task]] = {}
     for task in tasks:
         slots.setdefault(slot_key(task), []).append(task)
     found = (_failing_slot(view, key, slots[key], now_ns) for key in sorted(slots))
@@ -282,86 +274,88 @@ def _failing(view: View, tasks: Iterable[Task], now_ns: int) -> list[FailingSlot
 
 
 def _failing_slot(
-    view: View, key: SlotKey, tasks: Sequence[Task], now_ns: int
-) -> FailingSlot | None:
+    view: View, key: SlotKey, tasks: Sequence[api.Task], now_ns: int
+) -> api.FailingSlot | None:
     failed = [
-        task for task in tasks if task.status.state in (TASK_STATE_FAILED, TASK_STATE_REJECTED)
+        task
+        for task in tasks
+        if task.status.state in (api.TASK_STATE_FAILED, api.TASK_STATE_REJECTED)
     ]
     current = next((task for task in reversed(tasks) if is_desired_running(task)), None)
-    steady = current is not None and current.status.state == TASK_STATE_RUNNING
+    steady = current is not None and current.status.state == api.TASK_STATE_RUNNING
     if not failed or (steady and failed[-1].status.timestamp_ns < now_ns - _STEADY_NS):
         return None
     last = failed[-1]
     spec = view.spec(last.service_id, last.revision)
-    policy = spec.task.restart if spec is not None else RestartPolicy()
-    slot = FailingSlot(
+    policy = spec.task.restart if spec is not None else api.RestartPolicy()
+    slot = api.FailingSlot(
         service_name=last.service_name,
         slot=key.slot,
         node_id=key.node_id,
-        attempts=[_attempt(view, task) for task in reversed(failed[-_ATTEMPTS_MAX:])],
-        outlook=_outlook(current, last, policy),
+        attempts=[_task_attempt(view, task) for task in reversed(failed[-_ATTEMPTS_MAX:])],
+        outlook=_restart_outlook(current, last, policy),
     )
     if current is not None and _is_delayed(current, now_ns):
         slot.next_attempt_at_ns = current.start_after_ns
     return slot
 
 
-def _attempt(view: View, task: Task) -> TaskAttempt:
+def _task_attempt(view: View, task: api.Task) -> api.TaskAttempt:
     node = view.node(task.node_id)
     hostname = hostname_of(node) if node is not None else task.node_id
-    return TaskAttempt(task_id=task.id, hostname=hostname, status=task.status)
+    return api.TaskAttempt(task_id=task.id, hostname=hostname, status=task.status)
 
 
-def _outlook(current: Task | None, last: Task, policy: RestartPolicy) -> str:
+def _restart_outlook(current: api.Task | None, last: api.Task, policy: api.RestartPolicy) -> str:
     if current is None or is_terminal(current):
         if restart.should_restart(last, policy):
             return "It restarts now."
-        if policy.condition == RESTART_CONDITION_NONE:
+        if policy.condition == api.RESTART_CONDITION_NONE:
             return "It isn't restarted, because its restart condition is none."
         return f"It isn't restarted again, because only {policy.max_attempts} restarts are allowed."
-    if current.status.state == TASK_STATE_RUNNING:
+    if current.status.state == api.TASK_STATE_RUNNING:
         return "It is running again."
-    if unassigned(current) and current.desired_state == TASK_STATE_RUNNING:
+    if needs_node(current) and current.desired_state == api.TASK_STATE_RUNNING:
         return "It restarts when a node can run it."
-    if current.desired_state == TASK_STATE_READY:
+    if current.desired_state == api.TASK_STATE_READY:
         return "It restarts after its restart delay, when the previous task has stopped."
     return "It is starting again."
 
 
-def _is_delayed(task: Task, now_ns: int) -> bool:
-    return task.desired_state == TASK_STATE_READY and task.start_after_ns > now_ns
+def _is_delayed(task: api.Task, now_ns: int) -> bool:
+    return task.desired_state == api.TASK_STATE_READY and task.start_after_ns > now_ns
 
 
 # Nodes
 
 
-def _resources(info: NodeInfo) -> list[ResourceUse]:
+def _resource_uses(info: NodeInfo) -> list[api.ResourceUse]:
     total = info.node.description.resources
     uses = [
-        _use("CPUs", total.nano_cpus, info.free_nano_cpus),
-        _use("memory", total.memory_bytes, info.free_memory_bytes),
+        _resource_use("CPUs", total.nano_cpus, info.free_nano_cpus),
+        _resource_use("memory", total.memory_bytes, info.free_memory_bytes),
     ]
     for kind, amount in sorted(amounts_of(total).items()):
-        uses.append(_use(kind, amount, info.free_generic.get(kind, 0)))
+        uses.append(_resource_use(kind, amount, info.free_generic.get(kind, 0)))
     return uses
 
 
-def _use(kind: str, total: int, free: int) -> ResourceUse:
-    return ResourceUse(kind=kind, total=total, reserved=total - free)
+def _resource_use(kind: str, total: int, free: int) -> api.ResourceUse:
+    return api.ResourceUse(kind=kind, total=total, reserved=total - free)
 
 
-def _reserved(nodes: NodeSet, task: Task, view: View) -> str:
-    reserved = reservations(nodes.demand(view, task.service_id, task.revision))
+def _reserved_text(nodes: NodeSet, task: api.Task, view: View) -> str:
+    reserved = format_reservations(nodes.demand(view, task.service_id, task.revision))
     return f"reserves {reserved}" if reserved else "reserves nothing"
 
 
-def _has_node(task: Task) -> bool:
-    return not is_terminal(task) and task.status.state >= TASK_STATE_ASSIGNED
+def _has_node(task: api.Task) -> bool:
+    return not is_terminal(task) and task.status.state >= api.TASK_STATE_ASSIGNED
 
 
-def _in_order(tasks: Iterable[Task]) -> list[Task]:
+def _in_order(tasks: Iterable[api.Task]) -> list[api.Task]:
     return sorted(tasks, key=lambda task: (task.service_name, task.slot, task.node_id))
 
 
-def _name(task: Task) -> str:
+def _task_name(task: api.Task) -> str:
     return f"{task.service_name}.{task.slot or task.node_id}"

@@ -8,16 +8,26 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 
-from swarm.api.v1 import control_pb2 as pb
-from swarm.api.v1.node_pb2 import NodeSpec
-from swarm.api.v1.service_pb2 import ServiceSpec
-from swarm.api.v1.store_pb2 import TABLE_SERVICE, VERDICT_OK, Transaction
-from swarm.api.v1.task_pb2 import TASK_STATE_ASSIGNED, Task
+from swarm import api
 from swarm.manager.core.planning.rehearsal import Rehearsal
 from swarm.manager.core.planning.waiting import hostname_of, waiting_groups
-from swarm.manager.core.scheduler.scheduler import unassigned
-from swarm.manager.core.store import Ids, Store, View, check_room, is_desired_running, is_terminal
-from swarm.manager.core.validate import InvalidRequest, node, refusal, resolve, service, stack
+from swarm.manager.core.scheduler.scheduler import needs_node
+from swarm.manager.core.store import (
+    Ids,
+    Store,
+    View,
+    check_capacity,
+    is_desired_running,
+    is_terminal,
+)
+from swarm.manager.core.validate import (
+    InvalidRequest,
+    node,
+    rejection_error,
+    resolve,
+    service,
+    stack,
+)
 
 # Tasks that are listed; beyond that they are counted.
 _LISTED_MAX = 5_000
@@ -28,39 +38,41 @@ _WHO = "plan"
 class _Objects:
     """The specs before and after, by the object's id."""
 
-    services: dict[str, ServiceSpec | None] = field(default_factory=dict[str, ServiceSpec | None])
-    nodes: dict[str, NodeSpec] = field(default_factory=dict[str, NodeSpec])
+    services: dict[str, api.ServiceSpec | None] = field(
+        default_factory=dict[str, api.ServiceSpec | None]
+    )
+    nodes: dict[str, api.NodeSpec] = field(default_factory=dict[str, api.NodeSpec])
     names: dict[str, str] = field(default_factory=dict[str, str])
 
 
 def plan(
     store: Store,
-    changes: Sequence[pb.PlannedChange],
+    changes: Sequence[api.PlannedChange],
     ids: Ids,
     now_ns: int,
     is_awaited: Callable[[], bool] = lambda: True,
-) -> pb.PlanResponse:
+) -> api.PlanResponse:
     """What `changes` would lead to. `store` is a copy, and of no use afterwards.
 
     What is under way already is brought to its end first, and is no part of the answer. Once nobody
     waits for it any more, it ends early.
     Raises InvalidRequest, as the requests themselves would.
     """
-    index = store.revision
+    index = store.store_version
     for change in changes:
         _check_version(store, change)
     rehearsal = Rehearsal(store, ids, now_ns, is_awaited)
-    complete = rehearsal.come_to_rest()
+    complete = rehearsal.run_until_idle()
     before = {task.id: task for task in store.tasks() if _is_live(task)}
     waited = frozenset(task.id for task in store.tasks_unassigned())
-    rehearsal.note_tasks()
+    rehearsal.record_placements()
     objects = _Objects()
     for change in changes:
-        _do(rehearsal, change, ids, objects)
-    complete = rehearsal.come_to_rest() and complete
+        _apply_change(rehearsal, change, ids, objects)
+    complete = rehearsal.run_until_idle() and complete
     stopped = [task for task in before.values() if not _still_lives(store.task(task.id))]
     started = list(rehearsal.placed.values())
-    answer = pb.PlanResponse(
+    answer = api.PlanResponse(
         index=index,
         objects=_planned_objects(store, objects),
         tasks_started=len(started),
@@ -68,12 +80,12 @@ def plan(
         waiting=waiting_groups(store, _newly_waiting(store, waited, objects.services)),
         cut_off=not complete,
     )
-    answer.started.extend(_listed(store, started))
-    answer.stopped.extend(_listed(store, stopped))
+    answer.started.extend(_planned_tasks(store, started))
+    answer.stopped.extend(_planned_tasks(store, stopped))
     return answer
 
 
-def _check_version(view: View, change: pb.PlannedChange) -> None:
+def _check_version(view: View, change: api.PlannedChange) -> None:
     """What the changes were made from must be what is there. Raises InvalidRequest."""
     match change.WhichOneof("kind"):
         case "update_service":
@@ -88,7 +100,9 @@ def _check_version(view: View, change: pb.PlannedChange) -> None:
             pass
 
 
-def _do(rehearsal: Rehearsal, change: pb.PlannedChange, ids: Ids, objects: _Objects) -> None:
+def _apply_change(
+    rehearsal: Rehearsal, change: api.PlannedChange, ids: Ids, objects: _Objects
+) -> None:
     store, now_ns = rehearsal.store, rehearsal.now_ns
     service_id = node_id = ""
     match change.WhichOneof("kind"):
@@ -97,7 +111,7 @@ def _do(rehearsal: Rehearsal, change: pb.PlannedChange, ids: Ids, objects: _Obje
             service_id = transaction.changes[0].create.service.id
         case "update_service":
             service_id = change.update_service.service_id
-            transaction = _update(store, change.update_service, now_ns)
+            transaction = _update_service(store, change.update_service, now_ns)
         case "remove_service":
             service_id = resolve.service(store, change.remove_service.reference).id
             transaction = service.remove(store, service_id, _WHO)
@@ -107,45 +121,45 @@ def _do(rehearsal: Rehearsal, change: pb.PlannedChange, ids: Ids, objects: _Obje
             spec = change.update_node.spec
             transaction = node.update(store, node_id, 0, spec, everybody, now_ns, _WHO)
         case "deploy_stack":
-            _deploy(rehearsal, change.deploy_stack, ids, objects)
+            _deploy_stack(rehearsal, change.deploy_stack, ids, objects)
             return
         case _:
             raise InvalidRequest("a change of a kind that this version can't plan")
-    _note_old(store, objects, service_id, node_id)
-    _commit(rehearsal, transaction)
+    _record_old_spec(store, objects, service_id, node_id)
+    _commit_or_raise(rehearsal, transaction)
     found = store.service(service_id)
     if found is not None:
         objects.names[service_id] = found.name
 
 
-def _deploy(
-    rehearsal: Rehearsal, request: pb.DeployStackRequest, ids: Ids, objects: _Objects
+def _deploy_stack(
+    rehearsal: Rehearsal, request: api.DeployStackRequest, ids: Ids, objects: _Objects
 ) -> None:
     store = rehearsal.store
     transaction, parts = stack.deploy(store, request, ids, rehearsal.now_ns, _WHO)
     for part in parts:
-        if part.table == TABLE_SERVICE and part.action != pb.STACK_ACTION_UNCHANGED:
-            _note_old(store, objects, part.id, "")
+        if part.table == api.TABLE_SERVICE and part.action != api.STACK_ACTION_UNCHANGED:
+            _record_old_spec(store, objects, part.id, "")
             objects.names[part.id] = part.name
-    _commit(rehearsal, transaction)
+    _commit_or_raise(rehearsal, transaction)
 
 
-def _commit(rehearsal: Rehearsal, transaction: Transaction) -> None:
+def _commit_or_raise(rehearsal: Rehearsal, transaction: api.Transaction) -> None:
     """Raises InvalidRequest."""
-    if no_room := check_room(rehearsal.store, transaction):
+    if no_room := check_capacity(rehearsal.store, transaction):
         raise InvalidRequest(no_room)
     verdict = rehearsal.commit(transaction)
-    if verdict.code != VERDICT_OK:
-        raise refusal(verdict)
+    if verdict.code != api.VERDICT_OK:
+        raise rejection_error(verdict)
 
 
-def _update(view: View, asked: pb.UpdateServiceRequest, now_ns: int) -> Transaction:
+def _update_service(view: View, asked: api.UpdateServiceRequest, now_ns: int) -> api.Transaction:
     if asked.rollback:
         return service.rollback(view, asked.service_id, 0, now_ns, _WHO, asked.rollback_to)
     return service.update(view, asked.service_id, 0, asked.spec, now_ns, _WHO)
 
 
-def _note_old(view: View, objects: _Objects, service_id: str, node_id: str) -> None:
+def _record_old_spec(view: View, objects: _Objects, service_id: str, node_id: str) -> None:
     found = view.service(service_id)
     if service_id and service_id not in objects.services:
         objects.services[service_id] = view.spec(service_id, found.revision) if found else None
@@ -156,11 +170,11 @@ def _note_old(view: View, objects: _Objects, service_id: str, node_id: str) -> N
         objects.names[node_id] = machine.description.hostname
 
 
-def _planned_objects(view: View, objects: _Objects) -> Iterable[pb.PlannedObject]:
+def _planned_objects(view: View, objects: _Objects) -> Iterable[api.PlannedObject]:
     for service_id, old in objects.services.items():
         found = view.service(service_id)
         new = view.spec(service_id, found.revision) if found is not None else None
-        yield pb.PlannedObject(
+        yield api.PlannedObject(
             id=service_id if old is not None else "",
             name=objects.names[service_id],
             old_service=old,
@@ -169,48 +183,48 @@ def _planned_objects(view: View, objects: _Objects) -> Iterable[pb.PlannedObject
     for node_id, old_spec in objects.nodes.items():
         machine = view.node(node_id)
         new_spec = machine.spec if machine is not None else None
-        yield pb.PlannedObject(
+        yield api.PlannedObject(
             id=node_id, name=objects.names[node_id], old_node=old_spec, new_node=new_spec
         )
 
 
-def _is_live(task: Task) -> bool:
+def _is_live(task: api.Task) -> bool:
     """Has a node been told to run it, and does it?"""
     return (
         is_desired_running(task)
         and not is_terminal(task)
-        and task.status.state >= TASK_STATE_ASSIGNED
+        and task.status.state >= api.TASK_STATE_ASSIGNED
     )
 
 
-def _still_lives(task: Task | None) -> bool:
+def _still_lives(task: api.Task | None) -> bool:
     return task is not None and _is_live(task)
 
 
 def _newly_waiting(
     view: View, waited: Collection[str], services: Mapping[str, object]
-) -> list[Task]:
+) -> list[api.Task]:
     """Of the services that are changed all, of others those that did not wait before."""
     return [
         task
         for task in view.tasks_unassigned()
-        if unassigned(task) and (task.service_id in services or task.id not in waited)
+        if needs_node(task) and (task.service_id in services or task.id not in waited)
     ]
 
 
-def _listed(view: View, tasks: Iterable[Task]) -> list[pb.PlannedTask]:
+def _planned_tasks(view: View, tasks: Iterable[api.Task]) -> list[api.PlannedTask]:
     ordered = sorted(tasks, key=lambda task: (task.service_name, task.slot, task.node_id))
     return [
-        pb.PlannedTask(
+        api.PlannedTask(
             service_name=task.service_name,
             slot=task.slot,
             node_id=task.node_id,
-            hostname=_hostname(view, task.node_id),
+            hostname=_node_name(view, task.node_id),
         )
         for task in ordered[:_LISTED_MAX]
     ]
 
 
-def _hostname(view: View, node_id: str) -> str:
+def _node_name(view: View, node_id: str) -> str:
     machine = view.node(node_id)
     return hostname_of(machine) if machine is not None else node_id

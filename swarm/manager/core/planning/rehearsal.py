@@ -9,19 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
-from swarm.api.v1.managers_pb2 import NodeHeartbeat
-from swarm.api.v1.node_pb2 import NODE_STATE_READY
-from swarm.api.v1.raft_pb2 import ConfState
-from swarm.api.v1.store_pb2 import Change, LogPayload, TaskStatusChange, Transaction, Verdict
-from swarm.api.v1.task_pb2 import (
-    TASK_STATE_ASSIGNED,
-    TASK_STATE_COMPLETE,
-    TASK_STATE_RUNNING,
-    TASK_STATE_SHUTDOWN,
-    Task,
-    TaskState,
-    TaskStatus,
-)
+from swarm import api
 from swarm.manager.core.orchestrator.update_status import in_progress
 from swarm.manager.core.raft import Role, Status
 from swarm.manager.core.reconciler import Reconciler
@@ -39,7 +27,7 @@ _UPDATE_TURNS = 50
 _HORIZON_S = 24 * 3600.0
 # Timers in a row that change nothing.
 _IDLE_MAX = 20
-_STATUSES_TOGETHER = 1_000
+_STATUS_BATCH = 1_000
 # Nodes that are up are heard of until long after.
 _YEARS_NS = 10 * 365 * 24 * 3600 * _SECOND_NS
 
@@ -54,30 +42,32 @@ class Rehearsal:
         self._is_awaited = is_awaited
         self._changes_left = PLANNED_CHANGES_MAX
         # Tasks that got a node while `_noting`, as they are now.
-        self.placed: dict[str, Task] = {}
-        self._noting = False
+        self.placed: dict[str, api.Task] = {}
+        self._recording = False
         self._now, self._began_ns = 0.0, now_ns
         self._reconciler = Reconciler(ids, self._raft_status)
         self._reconciler.start(store, _TERM, self._now)
         for node in store.nodes():
-            if node.status.state == NODE_STATE_READY:
-                self._reconciler.heard(NodeHeartbeat(node_id=node.id, age_ns=-_YEARS_NS), self._now)
+            if node.status.state == api.NODE_STATE_READY:
+                self._reconciler.record_heartbeat(
+                    api.NodeHeartbeat(node_id=node.id, age_ns=-_YEARS_NS), self._now
+                )
         self._changes: list[StoreChange] = []
-        self._to_obey: dict[str, None] = dict.fromkeys(task.id for task in store.tasks())
+        self._changed_tasks: dict[str, None] = dict.fromkeys(task.id for task in store.tasks())
 
     @property
     def now_ns(self) -> int:
         return self._began_ns + int(self._now * _SECOND_NS)
 
-    def note_tasks(self) -> None:
+    def record_placements(self) -> None:
         """From now on keep the tasks that get a node."""
-        self._noting = True
+        self._recording = True
 
-    def commit(self, transaction: Transaction) -> Verdict:
+    def commit(self, transaction: api.Transaction) -> api.Verdict:
         """A user's change."""
-        return self._apply([_in_few_turns(transaction)])[0]
+        return self._apply_entry([_speed_up_updates(transaction)])[0]
 
-    def come_to_rest(self) -> bool:
+    def run_until_idle(self) -> bool:
         """Until nothing is left to be done; False where that takes too long."""
         idle = 0
         for _ in range(_TURNS_MAX):
@@ -86,85 +76,85 @@ class Rehearsal:
             changes, self._changes = self._changes, []
             output = self._reconciler.handle(changes, self.store, self._now, self.now_ns)
             for piece in output.proposals:
-                self._reconciler.settled(piece, self._apply(piece), self.store)
-            if self._changes or output.next_wakeup == self._now or self._obey():
+                self._reconciler.proposal_done(piece, self._apply_entry(piece), self.store)
+            if self._changes or output.next_wakeup == self._now or self._run_workers():
                 idle = 0
                 continue
             wake = output.next_wakeup
             idle += 1
-            if not self._is_waited_for() or wake is None or idle > _IDLE_MAX:
+            if not self._has_timers() or wake is None or idle > _IDLE_MAX:
                 return True
             if wake - self._now > _HORIZON_S:
                 return True
             self._now = wake
         return False
 
-    def _is_waited_for(self) -> bool:
+    def _has_timers(self) -> bool:
         """Does time alone bring more?"""
         if self.store.tasks_delayed():
             return True
-        services = map(self.store.service, self.store.unsettled_services())
+        services = map(self.store.service, self.store.dirty_services())
         return any(service is not None and in_progress(service) for service in services)
 
-    def _apply(self, transactions: Sequence[Transaction]) -> Sequence[Verdict]:
-        payload = LogPayload(proposed_at_ns=self.now_ns, transactions=transactions)
+    def _apply_entry(self, transactions: Sequence[api.Transaction]) -> Sequence[api.Verdict]:
+        payload = api.LogPayload(proposed_at_ns=self.now_ns, transactions=transactions)
         applied = self.store.apply(self.store.applied_index + 1, _TERM, payload)
         self._changes.extend(applied.changes)
         self._changes_left -= len(applied.changes)
         for change in applied.changes:
-            if isinstance(change.new, Task):
-                self._to_obey[change.new.id] = None
-                if self._noting and (_gets_node(change) or change.new.id in self.placed):
+            if isinstance(change.new, api.Task):
+                self._changed_tasks[change.new.id] = None
+                if self._recording and (_gets_node(change) or change.new.id in self.placed):
                     self.placed[change.new.id] = change.new
         return applied.verdicts
 
-    def _obey(self) -> bool:
+    def _run_workers(self) -> bool:
         """Workers do what is asked of them. True if anything was."""
-        looked_at, self._to_obey = self._to_obey, {}
-        reports = [report for task_id in looked_at if (report := self._report(task_id))]
-        for start in range(0, len(reports), _STATUSES_TOGETHER):
-            together = reports[start : start + _STATUSES_TOGETHER]
-            self._apply([Transaction(who="agents", changes=together)])
+        looked_at, self._changed_tasks = self._changed_tasks, {}
+        reports = [report for task_id in looked_at if (report := self._next_status(task_id))]
+        for start in range(0, len(reports), _STATUS_BATCH):
+            together = reports[start : start + _STATUS_BATCH]
+            self._apply_entry([api.Transaction(who="agents", changes=together)])
         return bool(reports)
 
-    def _report(self, task_id: str) -> Change | None:
+    def _next_status(self, task_id: str) -> api.Change | None:
         task = self.store.task(task_id)
         state = self._next_state(task) if task is not None else None
         if state is None:
             return None
-        status = TaskStatus(state=state, timestamp_ns=self.now_ns)
-        return Change(task_status=TaskStatusChange(task_id=task_id, status=status))
+        status = api.TaskStatus(state=state, timestamp_ns=self.now_ns)
+        return api.Change(task_status=api.TaskStatusChange(task_id=task_id, status=status))
 
-    def _next_state(self, task: Task) -> TaskState.ValueType | None:
+    def _next_state(self, task: api.Task) -> api.TaskState.ValueType | None:
         node = self.store.node(task.node_id)
-        on_worker = task.status.state >= TASK_STATE_ASSIGNED and not is_terminal(task)
-        if not on_worker or node is None or node.status.state != NODE_STATE_READY:
+        on_worker = task.status.state >= api.TASK_STATE_ASSIGNED and not is_terminal(task)
+        if not on_worker or node is None or node.status.state != api.NODE_STATE_READY:
             return None
-        if task.desired_state >= TASK_STATE_SHUTDOWN:
-            return TASK_STATE_SHUTDOWN
-        if task.desired_state != TASK_STATE_RUNNING:
+        if task.desired_state >= api.TASK_STATE_SHUTDOWN:
+            return api.TASK_STATE_SHUTDOWN
+        if task.desired_state != api.TASK_STATE_RUNNING:
             return None
-        if task.status.state < TASK_STATE_RUNNING:
-            return TASK_STATE_RUNNING
+        if task.status.state < api.TASK_STATE_RUNNING:
+            return api.TASK_STATE_RUNNING
         spec = self.store.spec(task.service_id, task.revision)
         # What runs now may run for long; what the plan starts makes room for the job's next.
         is_over = task.id in self.placed and spec is not None and is_job(spec)
-        return TASK_STATE_COMPLETE if is_over else None
+        return api.TASK_STATE_COMPLETE if is_over else None
 
     def _raft_status(self) -> Status:
         """Of a lone leader: what becomes of the group of managers is not rehearsed."""
-        return Status(1, Role.LEADER, _TERM, 1, 1, 0, 1, 1, 1, ConfState(voters=[1]), {})
+        return Status(1, Role.LEADER, _TERM, 1, 1, 0, 1, 1, 1, api.ConfState(voters=[1]), {})
 
 
 def _gets_node(change: StoreChange) -> bool:
     old, new = change.old, change.new
-    had_one = isinstance(old, Task) and old.status.state >= TASK_STATE_ASSIGNED
-    return isinstance(new, Task) and new.status.state >= TASK_STATE_ASSIGNED and not had_one
+    had_one = isinstance(old, api.Task) and old.status.state >= api.TASK_STATE_ASSIGNED
+    return isinstance(new, api.Task) and new.status.state >= api.TASK_STATE_ASSIGNED and not had_one
 
 
-def _in_few_turns(transaction: Transaction) -> Transaction:
+def _speed_up_updates(transaction: api.Transaction) -> api.Transaction:
     """The same, with updates that do more at once: which tasks go and come is what counts."""
-    quick = Transaction()
+    quick = api.Transaction()
     quick.CopyFrom(transaction)
     for change in quick.changes:
         if not change.create.HasField("service_revision"):

@@ -8,17 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from swarm.api.v1.raft_pb2 import (
-    CONF_CHANGE_ADD_LEARNER_NODE,
-    CONF_CHANGE_ADD_NODE,
-    CONF_CHANGE_REMOVE_NODE,
-    CONF_CHANGE_TRANSITION_AUTO,
-    CONF_CHANGE_TRANSITION_JOINT_EXPLICIT,
-    CONF_CHANGE_UPDATE_NODE,
-    ConfChange,
-    ConfChangeSingle,
-    ConfState,
-)
+from swarm import api
 from swarm.manager.core.raft.progress import Progress
 from swarm.manager.core.raft.quorum import JointConfig
 from swarm.manager.core.raft.tracker import ProgressTracker, TrackerConfig
@@ -26,14 +16,14 @@ from swarm.manager.core.raft.tracker import ProgressTracker, TrackerConfig
 ConfigAndProgress = tuple[TrackerConfig, dict[int, Progress]]
 
 
-def leaves_joint(change: ConfChange) -> bool:
+def leaves_joint(change: api.ConfChange) -> bool:
     """Whether the change asks to leave a joint configuration."""
-    return change.transition == CONF_CHANGE_TRANSITION_AUTO and not change.changes
+    return change.transition == api.CONF_CHANGE_TRANSITION_AUTO and not change.changes
 
 
-def enters_joint(change: ConfChange) -> bool:
+def enters_joint(change: api.ConfChange) -> bool:
     """Whether the change goes through a joint configuration: asked for, or several at once."""
-    return change.transition != CONF_CHANGE_TRANSITION_AUTO or len(change.changes) > 1
+    return change.transition != api.CONF_CHANGE_TRANSITION_AUTO or len(change.changes) > 1
 
 
 class Changer:
@@ -47,51 +37,51 @@ class Changer:
         self.tracker = tracker
         self.last_index = last_index
 
-    def change(self, change: ConfChange) -> ConfigAndProgress:
+    def change(self, change: api.ConfChange) -> ConfigAndProgress:
         """Do what the change asks for: leave a joint state, enter one, or change simply."""
         if leaves_joint(change):
             return self.leave_joint()
         if enters_joint(change):
-            auto_leave = change.transition != CONF_CHANGE_TRANSITION_JOINT_EXPLICIT
+            auto_leave = change.transition != api.CONF_CHANGE_TRANSITION_JOINT_EXPLICIT
             return self.enter_joint(auto_leave, change.changes)
         return self.simple(change.changes)
 
-    def simple(self, changes: Iterable[ConfChangeSingle]) -> ConfigAndProgress:
+    def simple(self, changes: Iterable[api.ConfChangeSingle]) -> ConfigAndProgress:
         """Apply changes that together move at most one voter in or out."""
-        draft = self._draft()
+        draft = self._checked_copy()
         if draft.outgoing:
             raise ValueError("can't apply simple config change in joint config")
         before = frozenset(draft.incoming)
-        draft.apply(changes)
+        draft.apply_changes(changes)
         if len(before ^ draft.incoming) > 1:
             raise ValueError("more than one voter changed without entering joint config")
-        return draft.checked()
+        return draft.checked_result()
 
     def enter_joint(
-        self, auto_leave: bool, changes: Iterable[ConfChangeSingle]
+        self, auto_leave: bool, changes: Iterable[api.ConfChangeSingle]
     ) -> ConfigAndProgress:
         """Keep the voters as the outgoing half and apply the changes to the incoming one."""
-        draft = self._draft()
+        draft = self._checked_copy()
         if draft.outgoing:
             raise ValueError("config is already joint")
         if not draft.incoming:
             raise ValueError("can't make a zero-voter config joint")
         draft.outgoing = set(draft.incoming)
-        draft.apply(changes)
+        draft.apply_changes(changes)
         draft.auto_leave = auto_leave
-        return draft.checked()
+        return draft.checked_result()
 
     def leave_joint(self) -> ConfigAndProgress:
         """Let the incoming half decide alone; staged learners become learners."""
-        draft = self._draft()
+        draft = self._checked_copy()
         if not draft.outgoing:
             raise ValueError("can't leave a non-joint config")
-        draft.leave()
-        return draft.checked()
+        draft.leave_joint()
+        return draft.checked_result()
 
-    def _draft(self) -> _Draft:
+    def _checked_copy(self) -> _Draft:
         draft = _Draft(self.tracker, self.last_index)
-        draft.checked()
+        draft.checked_result()
         return draft
 
 
@@ -109,22 +99,22 @@ class _Draft:
         self._tracker = tracker
         self._last_index = last_index
 
-    def apply(self, changes: Iterable[ConfChangeSingle]) -> None:
+    def apply_changes(self, changes: Iterable[api.ConfChangeSingle]) -> None:
         for change in changes:
             if not change.node_id:
                 continue  # a change that was blanked out above Raft
-            if change.type == CONF_CHANGE_ADD_NODE:
+            if change.type == api.CONF_CHANGE_ADD_NODE:
                 self._make_voter(change.node_id)
-            elif change.type == CONF_CHANGE_ADD_LEARNER_NODE:
+            elif change.type == api.CONF_CHANGE_ADD_LEARNER_NODE:
                 self._make_learner(change.node_id)
-            elif change.type == CONF_CHANGE_REMOVE_NODE:
-                self._remove(change.node_id)
-            elif change.type != CONF_CHANGE_UPDATE_NODE:
+            elif change.type == api.CONF_CHANGE_REMOVE_NODE:
+                self._remove_node(change.node_id)
+            elif change.type != api.CONF_CHANGE_UPDATE_NODE:
                 raise ValueError(f"unexpected conf change type {change.type}")
         if not self.incoming:
             raise ValueError("removed all voters")
 
-    def leave(self) -> None:
+    def leave_joint(self) -> None:
         for node in self.learners_next:
             self.learners.add(node)
             self.progress[node].is_learner = True
@@ -134,9 +124,9 @@ class _Draft:
         self.outgoing.clear()
         self.auto_leave = False
 
-    def checked(self) -> ConfigAndProgress:
+    def checked_result(self) -> ConfigAndProgress:
         """The result, once it holds together."""
-        self._check()
+        self._check_invariants()
         config = TrackerConfig(
             voters=JointConfig(self.incoming, self.outgoing),
             learners=frozenset(self.learners),
@@ -163,7 +153,7 @@ class _Draft:
             return
         if progress.is_learner:
             return
-        self._remove(node)
+        self._remove_node(node)
         self.progress[node] = progress
         if node in self.outgoing:
             self.learners_next.add(node)
@@ -171,7 +161,7 @@ class _Draft:
             progress.is_learner = True
             self.learners.add(node)
 
-    def _remove(self, node: int) -> None:
+    def _remove_node(self, node: int) -> None:
         if node not in self.progress:
             return
         self.incoming.discard(node)
@@ -190,7 +180,7 @@ class _Draft:
             inflights=self._tracker.new_inflights(),
         )
 
-    def _check(self) -> None:
+    def _check_invariants(self) -> None:
         for node in sorted(self.incoming | self.outgoing | self.learners | self.learners_next):
             if node not in self.progress:
                 raise ValueError(f"no progress for {node}")
@@ -210,7 +200,7 @@ class _Draft:
             raise ValueError("auto_leave is set in a config that is not joint")
 
 
-def restore(tracker: ProgressTracker, last_index: int, state: ConfState) -> ConfigAndProgress:
+def restore(tracker: ProgressTracker, last_index: int, state: api.ConfState) -> ConfigAndProgress:
     """The configuration that `state` describes; `tracker` must hold an empty one.
 
     Raises ValueError for a state that no sequence of changes leads to.
@@ -222,7 +212,7 @@ def restore(tracker: ProgressTracker, last_index: int, state: ConfState) -> Conf
         max_inflight_bytes=tracker.max_inflight_bytes,
     )
     for node in state.voters_outgoing or state.voters:
-        change = ConfChangeSingle(type=CONF_CHANGE_ADD_NODE, node_id=node)
+        change = api.ConfChangeSingle(type=api.CONF_CHANGE_ADD_NODE, node_id=node)
         work.config, work.progress = Changer(work, last_index).simple([change])
     if state.voters_outgoing:
         work.config, work.progress = Changer(work, last_index).enter_joint(
@@ -230,24 +220,25 @@ def restore(tracker: ProgressTracker, last_index: int, state: ConfState) -> Conf
         )
         return work.config, work.progress
     for node in state.learners:
-        change = ConfChangeSingle(type=CONF_CHANGE_ADD_LEARNER_NODE, node_id=node)
+        change = api.ConfChangeSingle(type=api.CONF_CHANGE_ADD_LEARNER_NODE, node_id=node)
         work.config, work.progress = Changer(work, last_index).simple([change])
     return work.config, work.progress
 
 
-def _incoming_changes(state: ConfState) -> list[ConfChangeSingle]:
+def _incoming_changes(state: api.ConfState) -> list[api.ConfChangeSingle]:
     """From the outgoing voters to the joint state: all out, then everybody in their new place."""
-    removed = [(CONF_CHANGE_REMOVE_NODE, node) for node in state.voters_outgoing]
-    voters = [(CONF_CHANGE_ADD_NODE, node) for node in state.voters]
+    removed = [(api.CONF_CHANGE_REMOVE_NODE, node) for node in state.voters_outgoing]
+    voters = [(api.CONF_CHANGE_ADD_NODE, node) for node in state.voters]
     learners = [
-        (CONF_CHANGE_ADD_LEARNER_NODE, node) for node in [*state.learners, *state.learners_next]
+        (api.CONF_CHANGE_ADD_LEARNER_NODE, node) for node in [*state.learners, *state.learners_next]
     ]
     return [
-        ConfChangeSingle(type=kind, node_id=node) for kind, node in [*removed, *voters, *learners]
+        api.ConfChangeSingle(type=kind, node_id=node)
+        for kind, node in [*removed, *voters, *learners]
     ]
 
 
-def conf_state_after(state: ConfState, change: ConfChange) -> ConfState:
+def conf_state_after(state: api.ConfState, change: api.ConfChange) -> api.ConfState:
     """The group after a change in the log, for who has no Raft node to apply it. ValueError."""
     tracker = ProgressTracker()
     tracker.config, tracker.progress = restore(tracker, 0, state)

@@ -4,15 +4,7 @@ from __future__ import annotations
 
 import enum
 
-from swarm.api.v1.raft_pb2 import (
-    ENTRY_CONF_CHANGE,
-    MSG_PRE_VOTE,
-    MSG_PRE_VOTE_RESP,
-    MSG_VOTE,
-    MSG_VOTE_RESP,
-    Entry,
-    Message,
-)
+from swarm import api
 from swarm.manager.core.raft.quorum import VoteResult
 from swarm.manager.core.raft.raft import NOBODY, Raft
 from swarm.manager.core.raft.ready import Role
@@ -21,7 +13,7 @@ from swarm.manager.core.raft.replication import append_entries, broadcast_append
 CAMPAIGN_TRANSFER = b"CampaignTransfer"
 """Context of a vote request that the leader itself asked for: it goes past the lease."""
 
-_RESPONSES = {MSG_VOTE: MSG_VOTE_RESP, MSG_PRE_VOTE: MSG_PRE_VOTE_RESP}
+_RESPONSES = {api.MSG_VOTE: api.MSG_VOTE_RESP, api.MSG_PRE_VOTE: api.MSG_PRE_VOTE_RESP}
 
 
 class Campaign(enum.Enum):
@@ -40,7 +32,7 @@ def start_election(raft: Raft) -> None:
 def start_campaign(raft: Raft, kind: Campaign) -> None:
     """Campaign unless this node leads, is no voter, or has not applied its configuration."""
     if raft.role is not Role.LEADER and raft.promotable() and not _has_unapplied_change(raft):
-        _campaign(raft, kind)
+        _request_votes(raft, kind)
 
 
 def _has_unapplied_change(raft: Raft) -> bool:
@@ -53,27 +45,27 @@ def _has_unapplied_change(raft: Raft) -> bool:
     lo, hi = log.applied + 1, log.committed + 1
     while lo < hi:
         page = log.slice(lo, hi, raft.config.max_size_per_msg)
-        if any(entry.type == ENTRY_CONF_CHANGE for entry in page):
+        if any(entry.type == api.ENTRY_CONF_CHANGE for entry in page):
             return True
         lo += len(page)
     return False
 
 
-def _campaign(raft: Raft, kind: Campaign) -> None:
+def _request_votes(raft: Raft, kind: Campaign) -> None:
     if kind is Campaign.PRE_ELECTION:
         raft.become_pre_candidate()
-        request, response, term = MSG_PRE_VOTE, MSG_PRE_VOTE_RESP, raft.term + 1
+        request, response, term = api.MSG_PRE_VOTE, api.MSG_PRE_VOTE_RESP, raft.term + 1
     else:
         raft.become_candidate()
-        request, response, term = MSG_VOTE, MSG_VOTE_RESP, raft.term
+        request, response, term = api.MSG_VOTE, api.MSG_VOTE_RESP, raft.term
     last_index, last_term = raft.log.last_index(), raft.log.last_term()
     context = CAMPAIGN_TRANSFER if kind is Campaign.TRANSFER else b""
     for node in sorted(raft.tracker.config.voters.ids()):
         if node == raft.id:
-            raft.send(Message(type=response, to=node, term=term))
+            raft.send(api.Message(type=response, to=node, term=term))
         else:
             raft.send(
-                Message(
+                api.Message(
                     type=request,
                     to=node,
                     term=term,
@@ -84,12 +76,12 @@ def _campaign(raft: Raft, kind: Campaign) -> None:
             )
 
 
-def handle_vote_request(raft: Raft, message: Message) -> None:
+def handle_vote_request(raft: Raft, message: api.Message) -> None:
     """Grant or reject a vote or a pre-vote.
 
     Learners vote too: one may have been promoted without knowing it yet, and be needed.
     """
-    pre_vote = message.type == MSG_PRE_VOTE
+    pre_vote = message.type == api.MSG_PRE_VOTE
     may_vote = (
         raft.vote == message.from_
         or (raft.vote == NOBODY and raft.lead == NOBODY)
@@ -99,13 +91,13 @@ def handle_vote_request(raft: Raft, message: Message) -> None:
         reject_vote(raft, message)
         return
     # The term asked for, which a pre-candidate is not in yet, and this node may be behind of.
-    raft.send(Message(type=_RESPONSES[message.type], to=message.from_, term=message.term))
+    raft.send(api.Message(type=_RESPONSES[message.type], to=message.from_, term=message.term))
     if not pre_vote:
         raft.election_elapsed = 0
         raft.vote = message.from_
 
 
-def reject_vote(raft: Raft, message: Message) -> None:
+def reject_vote(raft: Raft, message: api.Message) -> None:
     """Say no, and up to where this node knows the log to be committed.
 
     A configuration is in force when it is applied. So a voter that missed only the news of a
@@ -115,7 +107,7 @@ def reject_vote(raft: Raft, message: Message) -> None:
     committed = raft.log.committed
     hint = (committed, raft.log.known_term(committed))
     raft.send(
-        Message(
+        api.Message(
             type=_RESPONSES[message.type],
             to=message.from_,
             term=raft.term,
@@ -125,7 +117,7 @@ def reject_vote(raft: Raft, message: Message) -> None:
     )
 
 
-def learn_commit(raft: Raft, rejection: Message) -> None:
+def learn_commit(raft: Raft, rejection: api.Message) -> None:
     """Take what a rejection says is committed, if the log holds that very entry.
 
     True of any term, so also of a late rejection. A candidate that learns of a change of the
@@ -140,10 +132,10 @@ def learn_commit(raft: Raft, rejection: Message) -> None:
         raft.become_follower(raft.term, NOBODY)
 
 
-def handle_vote_response(raft: Raft, message: Message) -> None:
+def handle_vote_response(raft: Raft, message: api.Message) -> None:
     """Count a vote as a candidate; a vote of the other kind is a stale one."""
     pre_candidate = raft.role is Role.PRE_CANDIDATE
-    if message.type != (MSG_PRE_VOTE_RESP if pre_candidate else MSG_VOTE_RESP):
+    if message.type != (api.MSG_PRE_VOTE_RESP if pre_candidate else api.MSG_VOTE_RESP):
         return
     raft.tracker.record_vote(message.from_, not message.reject)
     result = raft.tracker.vote_result()
@@ -151,14 +143,14 @@ def handle_vote_response(raft: Raft, message: Message) -> None:
         raft.become_follower(raft.term, NOBODY)
     elif result is VoteResult.WON:
         if pre_candidate:
-            _campaign(raft, Campaign.ELECTION)
+            _request_votes(raft, Campaign.ELECTION)
         elif raft.id in raft.tracker.votes:
-            _lead(raft)
+            _start_leading(raft)
         # Else its own vote, and with it the term, is not durable. Leading now, it could append,
         # crash, forget the term, and win the same term once more with another log.
 
 
-def _lead(raft: Raft) -> None:
+def _start_leading(raft: Raft) -> None:
     raft.become_leader()
     # There may be a configuration change somewhere in the log that was inherited; looking for it
     # could cost much. So the next one waits until all of that is applied. It need not wait for
@@ -166,5 +158,5 @@ def _lead(raft: Raft) -> None:
     # once applied, so nobody can win with one that isn't committed.
     raft.pending_conf_index = raft.log.last_index()
     # An entry of the own term: only with it can anything before it be committed (Raft, 8).
-    append_entries(raft, [Entry()])
+    append_entries(raft, [api.Entry()])
     broadcast_append(raft)

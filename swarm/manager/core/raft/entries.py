@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from swarm.api.v1.raft_pb2 import Entry
+from swarm import api
 
 NO_LIMIT = 2**64 - 1
 
 
-def entry_size(entry: Entry) -> int:
+def entry_size(entry: api.Entry) -> int:
     """Bytes of an entry on the wire.
 
     Computed rather than asked of protobuf, which would encode the entry to know.
@@ -21,12 +21,12 @@ def entry_size(entry: Entry) -> int:
     return size
 
 
-def payload_size(entries: Sequence[Entry]) -> int:
+def payload_size(entries: Sequence[api.Entry]) -> int:
     """Bytes of data in the entries."""
     return sum([len(entry.data) for entry in entries])
 
 
-def fitting(entries: Sequence[Entry], max_size: int) -> int:
+def count_fitting(entries: Sequence[api.Entry], max_size: int) -> int:
     """How many of the first entries fit in `max_size` bytes; one always does."""
     size = 0
     for count, entry in enumerate(entries):

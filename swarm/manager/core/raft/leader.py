@@ -4,15 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from swarm.api.v1.raft_pb2 import (
-    MSG_APP_RESP,
-    MSG_HEARTBEAT_RESP,
-    MSG_PROP,
-    MSG_READ_INDEX,
-    MSG_TIMEOUT_NOW,
-    MSG_TRANSFER_LEADER,
-    Message,
-)
+from swarm import api
 from swarm.manager.core.raft.commit import advance_commit
 from swarm.manager.core.raft.progress import Progress, ProgressState
 from swarm.manager.core.raft.proposals import handle_proposal, propose_leaving_joint
@@ -21,11 +13,11 @@ from swarm.manager.core.raft.reads import answer_confirmed_reads, request_read
 from swarm.manager.core.raft.replication import send_append
 
 
-def step_leader(raft: Raft, message: Message) -> None:
+def step_leader(raft: Raft, message: api.Message) -> None:
     """Handle a message of the leader's own term. Raises ProposalDropped."""
-    if message.type == MSG_PROP:
+    if message.type == api.MSG_PROP:
         handle_proposal(raft, message)
-    elif message.type == MSG_READ_INDEX:
+    elif message.type == api.MSG_READ_INDEX:
         request_read(raft, message)
     else:
         progress = raft.tracker.progress.get(message.from_)
@@ -34,7 +26,7 @@ def step_leader(raft: Raft, message: Message) -> None:
             handler(raft, message, progress)
 
 
-def _handle_append_response(raft: Raft, message: Message, progress: Progress) -> None:
+def _handle_append_response(raft: Raft, message: api.Message, progress: Progress) -> None:
     progress.recent_active = True
     if message.reject:
         _handle_rejection(raft, message, progress)
@@ -42,7 +34,7 @@ def _handle_append_response(raft: Raft, message: Message, progress: Progress) ->
         _handle_acknowledgement(raft, message, progress)
 
 
-def _handle_rejection(raft: Raft, message: Message, progress: Progress) -> None:
+def _handle_rejection(raft: Raft, message: api.Message, progress: Progress) -> None:
     """The logs don't meet there: go back, past everything that cannot match.
 
     The follower names the last entry that it could share. Where the leader's terms are higher
@@ -57,7 +49,7 @@ def _handle_rejection(raft: Raft, message: Message, progress: Progress) -> None:
         send_append(raft, message.from_, even_if_empty=True)
 
 
-def _handle_acknowledgement(raft: Raft, message: Message, progress: Progress) -> None:
+def _handle_acknowledgement(raft: Raft, message: api.Message, progress: Progress) -> None:
     node, index = message.from_, message.index
     found_by_probe = progress.state is ProgressState.PROBE and progress.match == index
     if not progress.maybe_update(index) and not found_by_probe:
@@ -78,20 +70,20 @@ def _handle_acknowledgement(raft: Raft, message: Message, progress: Progress) ->
     while send_append(raft, node, even_if_empty=False):
         pass  # the window has room again for several messages
     if node == raft.lead_transferee and progress.match == raft.log.last_index():
-        raft.send(Message(type=MSG_TIMEOUT_NOW, to=node))
+        raft.send(api.Message(type=api.MSG_TIMEOUT_NOW, to=node))
 
 
-def _handle_heartbeat_response(raft: Raft, message: Message, progress: Progress) -> None:
+def _handle_heartbeat_response(raft: Raft, message: api.Message, progress: Progress) -> None:
     progress.recent_active = True
     progress.paused = False
     if progress.match < raft.log.last_index() or progress.state is ProgressState.PROBE:
         send_append(raft, message.from_, even_if_empty=True)
     if message.context:
-        raft.reads.acknowledge(message.from_, message.context)
+        raft.reads.record_ack(message.from_, message.context)
         answer_confirmed_reads(raft)
 
 
-def _handle_transfer(raft: Raft, message: Message, progress: Progress) -> None:
+def _handle_transfer(raft: Raft, message: api.Message, progress: Progress) -> None:
     """Hand leadership to the sender: first its log, then the word to campaign at once.
 
     Handed to the leader itself, it is taken back from who was to have it.
@@ -105,7 +97,7 @@ def _handle_transfer(raft: Raft, message: Message, progress: Progress) -> None:
     raft.election_elapsed = 0  # it has one election timeout
     raft.lead_transferee = transferee
     if progress.match == raft.log.last_index():
-        raft.send(Message(type=MSG_TIMEOUT_NOW, to=transferee))
+        raft.send(api.Message(type=api.MSG_TIMEOUT_NOW, to=transferee))
     else:
         send_append(raft, transferee, even_if_empty=True)
 
@@ -117,10 +109,10 @@ def abandon_transfer(raft: Raft) -> None:
         propose_leaving_joint(raft)
 
 
-_FROM_MEMBERS: dict[int, Callable[[Raft, Message, Progress], None]] = {
-    MSG_APP_RESP: _handle_append_response,
-    MSG_HEARTBEAT_RESP: _handle_heartbeat_response,
-    MSG_TRANSFER_LEADER: _handle_transfer,
+_FROM_MEMBERS: dict[int, Callable[[Raft, api.Message, Progress], None]] = {
+    api.MSG_APP_RESP: _handle_append_response,
+    api.MSG_HEARTBEAT_RESP: _handle_heartbeat_response,
+    api.MSG_TRANSFER_LEADER: _handle_transfer,
 }
 
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Sequence
 
-from swarm.api.v1.raft_pb2 import Entry, Snapshot
-from swarm.manager.core.raft.entries import NO_LIMIT, entry_size, fitting, payload_size
+from swarm import api
+from swarm.manager.core.raft.entries import NO_LIMIT, count_fitting, entry_size, payload_size
 from swarm.manager.core.raft.errors import Compacted, RaftCorrupt, Unavailable
 from swarm.manager.core.raft.storage import Storage
 from swarm.manager.core.raft.unstable import Unstable
@@ -67,7 +67,7 @@ class RaftLog:
         except (Compacted, Unavailable):
             return 0
 
-    def matches(self, index: int, term: int) -> bool:
+    def match_term(self, index: int, term: int) -> bool:
         """Whether the log holds an entry of that index and term."""
         try:
             return self.term(index) == term
@@ -79,7 +79,7 @@ class RaftLog:
         last_term = self.last_term()
         return term > last_term or (term == last_term and index >= self.last_index())
 
-    def slice(self, lo: int, hi: int, max_size: int = NO_LIMIT) -> list[Entry]:
+    def slice(self, lo: int, hi: int, max_size: int = NO_LIMIT) -> list[api.Entry]:
         """Entries of [lo, hi) that fit in `max_size`, one at least. Raises Compacted."""
         if lo >= hi:
             return []
@@ -88,19 +88,19 @@ class RaftLog:
         offset = self.unstable.offset
         if lo >= offset:
             chosen = self.unstable.entries[lo - offset : hi - offset]
-            return chosen[: fitting(chosen, max_size)]
+            return chosen[: count_fitting(chosen, max_size)]
         wanted = min(hi, offset)
         stable = self.storage.entries(lo, wanted, max_size)
         if hi <= offset or len(stable) < wanted - lo:
             return stable
         combined = stable + self.unstable.entries[: hi - offset]
-        return combined[: fitting(combined, max_size)]
+        return combined[: count_fitting(combined, max_size)]
 
-    def entries_from(self, index: int, max_size: int) -> list[Entry]:
+    def entries_from(self, index: int, max_size: int) -> list[api.Entry]:
         """Entries from `index` on that fit in `max_size`. Raises Compacted."""
         return self.slice(index, self.last_index() + 1, max_size)
 
-    def append(self, entries: Sequence[Entry]) -> None:
+    def append(self, entries: Sequence[api.Entry]) -> None:
         """Add entries, replacing a conflicting tail. Nothing committed may be replaced."""
         if entries[0].index <= self.committed:
             raise RaftCorrupt(
@@ -109,14 +109,14 @@ class RaftLog:
         self.unstable.append(entries)
 
     def maybe_append(
-        self, index: int, term: int, entries: Sequence[Entry], committed: int
+        self, index: int, term: int, entries: Sequence[api.Entry], committed: int
     ) -> int | None:
         """Append what follows (index, term); the last index now known to match, None if it fails.
 
         Entries that are there already are left alone, however old the message is: only a real
         conflict of terms truncates (Raft, 5.3).
         """
-        if not self.matches(index, term):
+        if not self.match_term(index, term):
             return None
         last_new = index + len(entries)
         known = self._matching_prefix(entries)
@@ -125,10 +125,10 @@ class RaftLog:
         self.commit_to(min(committed, last_new))
         return last_new
 
-    def _matching_prefix(self, entries: Sequence[Entry]) -> int:
+    def _matching_prefix(self, entries: Sequence[api.Entry]) -> int:
         last = self.last_index()
         for position, entry in enumerate(entries):
-            if entry.index > last or not self.matches(entry.index, entry.term):
+            if entry.index > last or not self.match_term(entry.index, entry.term):
                 return position
         return len(entries)
 
@@ -166,7 +166,7 @@ class RaftLog:
             return True
         return False
 
-    def restore(self, snapshot: Snapshot) -> None:
+    def restore(self, snapshot: api.Snapshot) -> None:
         """Replace everything by a snapshot that is ahead of the commit index."""
         self.committed = self._restored = snapshot.index
         self.unstable.restore(snapshot)
@@ -177,7 +177,7 @@ class RaftLog:
             return False
         return self.applying < self._appliable_index(allow_unstable=allow_unstable)
 
-    def next_committed(self, *, allow_unstable: bool) -> list[Entry]:
+    def next_committed(self, *, allow_unstable: bool) -> list[api.Entry]:
         """Committed entries not given out yet, as many as the limit allows.
 
         With `allow_unstable` also those whose own write here is not acknowledged yet. None until
@@ -188,7 +188,7 @@ class RaftLog:
         hi = self._appliable_index(allow_unstable=allow_unstable) + 1
         return self.slice(self.applying + 1, hi, self._max_applying_size - self._applying_size)
 
-    def accept_applying(self, entries: Sequence[Entry], *, allow_unstable: bool) -> None:
+    def accept_applying(self, entries: Sequence[api.Entry], *, allow_unstable: bool) -> None:
         """The entries were given out. Pauses when the limit is reached or was cut into."""
         size = sum([entry_size(entry) for entry in entries])
         self.applying = entries[-1].index

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from swarm.api.v1.raft_pb2 import ConfChange, ConfState, Snapshot
+from swarm import api
 from swarm.manager.core.raft import confchange
 from swarm.manager.core.raft.commit import advance_commit
 from swarm.manager.core.raft.confchange import Changer, ConfigAndProgress
@@ -13,12 +13,12 @@ from swarm.manager.core.raft.replication import send_append
 from swarm.manager.core.raft.tracker import ProgressTracker
 
 
-def apply_conf_change(raft: Raft, change: ConfChange) -> ConfState:
+def apply_conf_change(raft: Raft, change: api.ConfChange) -> api.ConfState:
     """Put a committed change in force. ValueError says why not, and nothing has changed then."""
-    return _switch(raft, Changer(raft.tracker, raft.log.last_index()).change(change))
+    return _switch_to_config(raft, Changer(raft.tracker, raft.log.last_index()).change(change))
 
 
-def begin_restore(raft: Raft, snapshot: Snapshot) -> None:
+def begin_restore(raft: Raft, snapshot: api.Snapshot) -> None:
     """A snapshot replaces the log; its configuration is put in force once it is applied.
 
     Not before: changes that came out before the snapshot may still be on their way to
@@ -38,10 +38,10 @@ def finish_restore(raft: Raft) -> None:
     restoring = raft.restoring
     if restoring is not None and raft.log.applied >= restoring.index:
         raft.restoring = None
-        _switch(raft, (restoring.config, restoring.progress))
+        _switch_to_config(raft, (restoring.config, restoring.progress))
 
 
-def _switch(raft: Raft, new: ConfigAndProgress) -> ConfState:
+def _switch_to_config(raft: Raft, new: ConfigAndProgress) -> api.ConfState:
     raft.tracker.config, raft.tracker.progress = new
     state = raft.tracker.config.conf_state()
     if raft.role is not Role.LEADER:
@@ -54,7 +54,7 @@ def _switch(raft: Raft, new: ConfigAndProgress) -> ConfState:
         return state
     if not advance_commit(raft):
         # New nodes need not wait for a heartbeat or a proposal.
-        for node in raft.tracker.others(raft.id):
+        for node in raft.tracker.peer_ids(raft.id):
             send_append(raft, node, even_if_empty=False)
     answer_confirmed_reads(raft)
     if raft.lead_transferee not in raft.tracker.config.voters.ids():

@@ -42,18 +42,18 @@ class Progress:
     def become_probe(self) -> None:
         """Go back to one message at a time, behind the snapshot if one was under way."""
         after_snapshot = self.pending_snapshot if self.state is ProgressState.SNAPSHOT else 0
-        self._enter(ProgressState.PROBE)
+        self._reset_state(ProgressState.PROBE)
         self.next = max(self.match, after_snapshot) + 1
         self._cap_sent_commit()
 
     def become_replicate(self) -> None:
         """The logs met: send as fast as the window allows."""
-        self._enter(ProgressState.REPLICATE)
+        self._reset_state(ProgressState.REPLICATE)
         self.next = self.match + 1
 
     def become_snapshot(self, index: int) -> None:
         """A snapshot at `index` is on its way."""
-        self._enter(ProgressState.SNAPSHOT)
+        self._reset_state(ProgressState.SNAPSHOT)
         self.pending_snapshot = index
         self.next = index + 1
         self.sent_commit = index
@@ -110,7 +110,7 @@ class Progress:
         """A copy whose own fields can change; the window stays shared."""
         return copy.copy(self)
 
-    def _enter(self, state: ProgressState) -> None:
+    def _reset_state(self, state: ProgressState) -> None:
         self.paused = False
         self.pending_snapshot = 0
         self.state = state

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 from google.protobuf.message import DecodeError
 
-from swarm.api.v1.raft_pb2 import ENTRY_CONF_CHANGE, ConfChange, Entry, Message
+from swarm import api
 from swarm.manager.core.raft.confchange import Changer
 from swarm.manager.core.raft.errors import ProposalDropped
 from swarm.manager.core.raft.raft import NOBODY, Raft
@@ -14,7 +14,7 @@ from swarm.manager.core.raft.ready import Role
 from swarm.manager.core.raft.replication import append_entries, broadcast_append
 
 
-def handle_proposal(raft: Raft, message: Message) -> None:
+def handle_proposal(raft: Raft, message: api.Message) -> None:
     """Append proposed entries as the leader and send them. Raises ProposalDropped.
 
     A configuration change that cannot be made now is logged as an empty entry, so that positions
@@ -35,29 +35,31 @@ def handle_proposal(raft: Raft, message: Message) -> None:
     broadcast_append(raft)
 
 
-def _append_checked(raft: Raft, proposed: Sequence[Entry]) -> None:
+def _append_checked(raft: Raft, proposed: Sequence[api.Entry]) -> None:
     next_index = raft.log.last_index() + 1
-    entries = [_checked(raft, entry, next_index + offset) for offset, entry in enumerate(proposed)]
+    entries = [
+        _vet_entry(raft, entry, next_index + offset) for offset, entry in enumerate(proposed)
+    ]
     if not append_entries(raft, entries):
         raise ProposalDropped(
             f"more than {raft.config.max_uncommitted_size} bytes wait to be committed"
         )
 
 
-def _checked(raft: Raft, entry: Entry, index: int) -> Entry:
-    if entry.type != ENTRY_CONF_CHANGE:
+def _vet_entry(raft: Raft, entry: api.Entry, index: int) -> api.Entry:
+    if entry.type != api.ENTRY_CONF_CHANGE:
         return entry
     try:
-        change = ConfChange.FromString(entry.data)
+        change = api.ConfChange.FromString(entry.data)
     except DecodeError as error:
         raise ProposalDropped("the configuration change cannot be read") from error
     if not raft.config.disable_conf_change_validation and conf_change_obstacle(raft, change):
-        return Entry()
+        return api.Entry()
     raft.pending_conf_index = index
     return entry
 
 
-def conf_change_obstacle(raft: Raft, change: ConfChange) -> str | None:
+def conf_change_obstacle(raft: Raft, change: api.ConfChange) -> str | None:
     """Why this leader would not log the change now, None if nothing is in its way.
 
     Only one change is under way at a time (thesis, 4.1), and what could not be applied to the
@@ -91,8 +93,8 @@ def propose_leaving_joint(raft: Raft) -> None:
         and raft.tracker.config.auto_leave
         and raft.log.applied >= raft.pending_conf_index
     ):
-        entry = Entry(type=ENTRY_CONF_CHANGE)
+        entry = api.Entry(type=api.ENTRY_CONF_CHANGE)
         try:
-            handle_proposal(raft, Message(entries=[entry]))
+            handle_proposal(raft, api.Message(entries=[entry]))
         except ProposalDropped:
             return

@@ -8,16 +8,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from swarm.api.v1.raft_pb2 import (
-    MSG_APP_RESP,
-    MSG_PRE_VOTE,
-    MSG_PRE_VOTE_RESP,
-    MSG_PROP,
-    MSG_READ_INDEX,
-    MSG_VOTE,
-    MSG_VOTE_RESP,
-    Message,
-)
+from swarm import api
 from swarm.manager.core.raft import confchange
 from swarm.manager.core.raft.config import Config
 from swarm.manager.core.raft.log import RaftLog
@@ -29,9 +20,11 @@ from swarm.manager.core.raft.tracker import ProgressTracker, TrackerConfig
 NOBODY = 0
 """The id that no node has: no leader, no vote."""
 
-_WITH_OWN_TERM = frozenset({MSG_VOTE, MSG_VOTE_RESP, MSG_PRE_VOTE, MSG_PRE_VOTE_RESP})
-_WITHOUT_TERM = frozenset({MSG_PROP, MSG_READ_INDEX})
-_AFTER_APPEND = frozenset({MSG_APP_RESP, MSG_VOTE_RESP, MSG_PRE_VOTE_RESP})
+_WITH_OWN_TERM = frozenset(
+    {api.MSG_VOTE, api.MSG_VOTE_RESP, api.MSG_PRE_VOTE, api.MSG_PRE_VOTE_RESP}
+)
+_WITHOUT_TERM = frozenset({api.MSG_PROP, api.MSG_READ_INDEX})
+_AFTER_APPEND = frozenset({api.MSG_APP_RESP, api.MSG_VOTE_RESP, api.MSG_PRE_VOTE_RESP})
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,11 +67,11 @@ class Raft:
         self.restoring: Restoring | None = None
         self.reads = ReadOnly(config.read_only)
         self.read_states: list[ReadState] = []
-        self.messages: list[Message] = []
-        self.messages_after_append: list[Message] = []
-        self._load()
+        self.messages: list[api.Message] = []
+        self.messages_after_append: list[api.Message] = []
+        self._load_state()
 
-    def _load(self) -> None:
+    def _load_state(self) -> None:
         hard_state, conf_state = self.config.storage.initial_state()
         self.term = hard_state.term
         self.vote = hard_state.vote
@@ -124,7 +117,7 @@ class Raft:
             and self.election_elapsed < self.config.election_tick
         )
 
-    def send(self, message: Message) -> None:
+    def send(self, message: api.Message) -> None:
         """Queue a message; what promises something durable waits for the write.
 
         Requests that a follower passes on keep the sender that they came from.

@@ -4,32 +4,7 @@ from __future__ import annotations
 
 from collections import deque
 
-from swarm.api.v1.raft_pb2 import (
-    ENTRY_CONF_CHANGE,
-    MSG_APP,
-    MSG_APP_RESP,
-    MSG_BEAT,
-    MSG_CHECK_QUORUM,
-    MSG_HEARTBEAT,
-    MSG_HEARTBEAT_RESP,
-    MSG_HUP,
-    MSG_PRE_VOTE,
-    MSG_PRE_VOTE_RESP,
-    MSG_PROP,
-    MSG_READ_INDEX,
-    MSG_READ_INDEX_RESP,
-    MSG_SNAP,
-    MSG_SNAP_STATUS,
-    MSG_TRANSFER_LEADER,
-    MSG_UNREACHABLE,
-    MSG_VOTE,
-    MSG_VOTE_RESP,
-    ConfChange,
-    ConfState,
-    Entry,
-    HardState,
-    Message,
-)
+from swarm import api
 from swarm.manager.core.raft import status
 from swarm.manager.core.raft.config import Config
 from swarm.manager.core.raft.election import start_election
@@ -45,10 +20,20 @@ from swarm.manager.core.raft.raft import NOBODY, Raft
 from swarm.manager.core.raft.ready import Ready, Role, SoftState
 from swarm.manager.core.raft.step import step, tick
 
-_LOCAL = frozenset({MSG_HUP, MSG_BEAT, MSG_UNREACHABLE, MSG_SNAP_STATUS, MSG_CHECK_QUORUM})
-_FROM_ANOTHER = frozenset({MSG_APP, MSG_HEARTBEAT, MSG_SNAP, MSG_VOTE, MSG_PRE_VOTE})
+_LOCAL = frozenset(
+    {api.MSG_HUP, api.MSG_BEAT, api.MSG_UNREACHABLE, api.MSG_SNAP_STATUS, api.MSG_CHECK_QUORUM}
+)
+_FROM_ANOTHER = frozenset(
+    {api.MSG_APP, api.MSG_HEARTBEAT, api.MSG_SNAP, api.MSG_VOTE, api.MSG_PRE_VOTE}
+)
 _RESPONSES = frozenset(
-    {MSG_APP_RESP, MSG_VOTE_RESP, MSG_HEARTBEAT_RESP, MSG_READ_INDEX_RESP, MSG_PRE_VOTE_RESP}
+    {
+        api.MSG_APP_RESP,
+        api.MSG_VOTE_RESP,
+        api.MSG_HEARTBEAT_RESP,
+        api.MSG_READ_INDEX_RESP,
+        api.MSG_PRE_VOTE_RESP,
+    }
 )
 
 
@@ -63,7 +48,7 @@ class RawNode:
         self._soft_state = self.raft.soft_state()
         self._hard_state = self._current_hard_state()
         # Readys that are not durable yet: number, promises to this node itself.
-        self._unwritten: deque[tuple[int, list[Message]]] = deque()
+        self._unwritten: deque[tuple[int, list[api.Message]]] = deque()
 
     def tick(self) -> None:
         """One tick has passed."""
@@ -79,23 +64,25 @@ class RawNode:
         Raises ProposalDropped. An index is no promise: the entry is committed when it comes out
         in `Ready.committed_entries` with the term that it was proposed in.
         """
-        return self._propose(Entry(data=data))
+        return self._propose_entry(api.Entry(data=data))
 
-    def propose_conf_change(self, change: ConfChange) -> int:
+    def propose_conf_change(self, change: api.ConfChange) -> int:
         """Propose a configuration change, with the same result as `propose`.
 
         One that cannot be made now takes its place in the log as an empty normal entry; ask
         `conf_change_obstacle` before, to know.
         """
-        return self._propose(Entry(type=ENTRY_CONF_CHANGE, data=change.SerializeToString()))
+        return self._propose_entry(
+            api.Entry(type=api.ENTRY_CONF_CHANGE, data=change.SerializeToString())
+        )
 
-    def conf_change_obstacle(self, change: ConfChange) -> str | None:
+    def conf_change_obstacle(self, change: api.ConfChange) -> str | None:
         """Why this leader would refuse the change now; None if it would take it."""
         if self.raft.role is not Role.LEADER:
             return "this node does not lead"
         return conf_change_obstacle(self.raft, change)
 
-    def apply_conf_change(self, change: ConfChange) -> ConfState:
+    def apply_conf_change(self, change: api.ConfChange) -> api.ConfState:
         """Put a committed change in force, on every node when it applies the entry.
 
         Raises ValueError if the change is invalid, on all nodes alike; nothing has changed then,
@@ -103,7 +90,7 @@ class RawNode:
         """
         return apply_conf_change(self.raft, change)
 
-    def step(self, message: Message) -> None:
+    def step(self, message: api.Message) -> None:
         """Take a message from a peer.
 
         Raises StepLocalMessage, StepPeerNotFound or ProposalDropped: the message had no effect.
@@ -123,7 +110,7 @@ class RawNode:
         `ctx` names the request and comes back; it must be unique. Without a leader, or when
         the leader changes, no answer comes: the caller asks again after a while.
         """
-        step(self.raft, Message(type=MSG_READ_INDEX, context=ctx))
+        step(self.raft, api.Message(type=api.MSG_READ_INDEX, context=ctx))
 
     def transfer_leader(self, transferee: int) -> None:
         """Hand leadership to a voter; on a follower, ask the leader to.
@@ -133,7 +120,7 @@ class RawNode:
         """
         step(
             self.raft,
-            Message(type=MSG_TRANSFER_LEADER, from_=transferee, term=self.raft.term),
+            api.Message(type=api.MSG_TRANSFER_LEADER, from_=transferee, term=self.raft.term),
         )
 
     def forget_leader(self) -> None:
@@ -188,8 +175,8 @@ class RawNode:
             messages=raft.messages,
         )
         raft.read_states, raft.messages = [], []
-        self._take_hard_state(ready)
-        self._take_promises(ready)
+        self._fill_hard_state(ready)
+        self._fill_responses(ready)
         unstable.hand_out(self._number)
         if ready.snapshot is not None:
             raft.log.accept_snapshot(ready.snapshot.index)
@@ -206,7 +193,7 @@ class RawNode:
             _, promises = self._unwritten.popleft()
             for message in promises:
                 step(self.raft, message)
-        self.raft.log.unstable.written(ready.number)
+        self.raft.log.unstable.mark_durable(ready.number)
 
     def applied(self, index: int) -> None:
         """The state machine has applied everything up to `index`.
@@ -234,12 +221,12 @@ class RawNode:
         """The same without configuration and progress."""
         return status.basic_status(self.raft)
 
-    def _has_sender_and_term(self, message: Message) -> bool:
+    def _has_sender_and_term(self, message: api.Message) -> bool:
         return message.from_ not in (NOBODY, self.raft.id) and message.term > 0
 
-    def _propose(self, entry: Entry) -> int:
+    def _propose_entry(self, entry: api.Entry) -> int:
         raft = self.raft
-        step(raft, Message(type=MSG_PROP, entries=[entry]))
+        step(raft, api.Message(type=api.MSG_PROP, entries=[entry]))
         return raft.log.last_index() if raft.role is Role.LEADER else 0
 
     def _current_hard_state(self) -> tuple[int, int, int]:
@@ -252,16 +239,16 @@ class RawNode:
         self._soft_state = raft.soft_state()
         return self._soft_state
 
-    def _take_hard_state(self, ready: Ready) -> None:
+    def _fill_hard_state(self, ready: Ready) -> None:
         current = self._current_hard_state()
         ready.must_sync = bool(ready.entries) or current[:2] != self._hard_state[:2]
         if current != self._hard_state:
             self._hard_state = current
             term, vote, commit = current
-            ready.hard_state = HardState(term=term, vote=vote, commit=commit)
+            ready.hard_state = api.HardState(term=term, vote=vote, commit=commit)
 
-    def _take_promises(self, ready: Ready) -> None:
-        own: list[Message] = []
+    def _fill_responses(self, ready: Ready) -> None:
+        own: list[api.Message] = []
         # One Ready at a time is written before anything is sent, so there one list is enough.
         to_others = ready.messages if self._allow_unstable else ready.messages_after_append
         for message in self.raft.messages_after_append:

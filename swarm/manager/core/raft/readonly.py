@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from swarm.api.v1.raft_pb2 import Message
+from swarm import api
 from swarm.manager.core.raft.config import ReadOnlyOption
 from swarm.manager.core.raft.quorum import JointConfig
 
@@ -20,29 +20,29 @@ class ReadOnly:
     def __init__(self, option: ReadOnlyOption) -> None:
         self.option = option
         # Requests that came before the first commit of the leader's own term.
-        self.held: list[Message] = []
-        self._unconfirmed: list[tuple[Message, int]] = []
+        self.held: list[api.Message] = []
+        self._unconfirmed: list[tuple[api.Message, int]] = []
         self._confirmed = 0
         self._acked: dict[int, int] = {}
 
-    def add(self, request: Message, index: int, own_id: int) -> None:
+    def add_request(self, request: api.Message, index: int, own_id: int) -> None:
         """Queue a request that is to see everything up to `index`."""
         self._unconfirmed.append((request, index))
-        self._acked[own_id] = self._newest()
+        self._acked[own_id] = self._last_number()
 
-    def context(self) -> bytes:
+    def heartbeat_context(self) -> bytes:
         """What a heartbeat must carry to confirm all that waits, empty when nothing does."""
-        return self._newest().to_bytes(_ROUND_BYTES, "big") if self._unconfirmed else b""
+        return self._last_number().to_bytes(_ROUND_BYTES, "big") if self._unconfirmed else b""
 
-    def acknowledge(self, node: int, context: bytes) -> None:
+    def record_ack(self, node: int, context: bytes) -> None:
         """Take an echoed context."""
         if len(context) == _ROUND_BYTES:
-            number = min(int.from_bytes(context, "big"), self._newest())
+            number = min(int.from_bytes(context, "big"), self._last_number())
             self._acked[node] = max(self._acked.get(node, 0), number)
 
-    def confirmed(self, voters: JointConfig) -> list[tuple[Message, int]]:
+    def pop_confirmed(self, voters: JointConfig) -> list[tuple[api.Message, int]]:
         """Take out the requests that a quorum has confirmed, with their indexes."""
-        count = min(voters.committed_index(self._acked), self._newest()) - self._confirmed
+        count = min(voters.committed_index(self._acked), self._last_number()) - self._confirmed
         if count <= 0:
             return []
         done = self._unconfirmed[:count]
@@ -50,5 +50,5 @@ class ReadOnly:
         self._confirmed += count
         return done
 
-    def _newest(self) -> int:
+    def _last_number(self) -> int:
         return self._confirmed + len(self._unconfirmed)

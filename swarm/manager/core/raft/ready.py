@@ -5,7 +5,7 @@ from __future__ import annotations
 import enum
 from dataclasses import dataclass, field
 
-from swarm.api.v1.raft_pb2 import Entry, HardState, Message, Snapshot
+from swarm import api
 
 
 class Role(enum.Enum):
@@ -33,11 +33,11 @@ class ReadState:
     request_ctx: bytes
 
 
-def _no_entries() -> list[Entry]:
+def _no_entries() -> list[api.Entry]:
     return []
 
 
-def _no_messages() -> list[Message]:
+def _no_messages() -> list[api.Message]:
     return []
 
 
@@ -57,18 +57,18 @@ class Ready:
     soft_state: SoftState | None = None
     """Set when it changed."""
     read_states: list[ReadState] = field(default_factory=_no_reads)
-    hard_state: HardState | None = None
+    hard_state: api.HardState | None = None
     """Set when it changed. To be written after the entries of the same Ready."""
-    entries: list[Entry] = field(default_factory=_no_entries)
+    entries: list[api.Entry] = field(default_factory=_no_entries)
     """To be appended to the log; they replace what is there from their first index on."""
-    snapshot: Snapshot | None = None
+    snapshot: api.Snapshot | None = None
     """To be saved and restored; it replaces log and state. It must be durable, must_sync or not."""
-    committed_entries: list[Entry] = field(default_factory=_no_entries)
+    committed_entries: list[api.Entry] = field(default_factory=_no_entries)
     """To be applied, in order."""
-    messages: list[Message] = field(default_factory=_no_messages)
+    messages: list[api.Message] = field(default_factory=_no_messages)
     """To be sent: with async_storage_writes at any time, before or beside the write; without it
     everything is here, and goes after the write."""
-    messages_after_append: list[Message] = field(default_factory=_no_messages)
+    messages_after_append: list[api.Message] = field(default_factory=_no_messages)
     """To be sent once this Ready and all before it are durable: they promise what was written.
     Empty without async_storage_writes."""
     must_sync: bool = False

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from swarm.api.v1.raft_pb2 import MSG_APP, MSG_APP_RESP, MSG_HEARTBEAT, MSG_SNAP, Entry, Message
+from swarm import api
 from swarm.manager.core.raft.entries import payload_size
 from swarm.manager.core.raft.errors import (
     Compacted,
@@ -15,7 +15,7 @@ from swarm.manager.core.raft.progress import Progress, ProgressState
 from swarm.manager.core.raft.raft import Raft
 
 
-def append_entries(raft: Raft, entries: Sequence[Entry]) -> bool:
+def append_entries(raft: Raft, entries: Sequence[api.Entry]) -> bool:
     """Append as the leader, giving terms and indexes. False when too much is uncommitted.
 
     Something of any size goes when nothing else is uncommitted, and empty entries always.
@@ -28,18 +28,18 @@ def append_entries(raft: Raft, entries: Sequence[Entry]) -> bool:
     last = raft.log.last_index()
     raft.log.append(
         [
-            Entry(term=raft.term, index=last + 1 + offset, type=entry.type, data=entry.data)
+            api.Entry(term=raft.term, index=last + 1 + offset, type=entry.type, data=entry.data)
             for offset, entry in enumerate(entries)
         ]
     )
     # Counts the own log once this message comes back, after the write.
-    raft.send(Message(type=MSG_APP_RESP, to=raft.id, index=last + len(entries)))
+    raft.send(api.Message(type=api.MSG_APP_RESP, to=raft.id, index=last + len(entries)))
     return True
 
 
 def broadcast_append(raft: Raft) -> None:
     """Send everybody what they lack, or the commit index if they lack nothing."""
-    for node in raft.tracker.others(raft.id):
+    for node in raft.tracker.peer_ids(raft.id):
         send_append(raft, node, even_if_empty=True)
 
 
@@ -54,7 +54,7 @@ def send_append(raft: Raft, to: int, *, even_if_empty: bool) -> bool:
         return False
     log = raft.log
     previous = progress.next - 1
-    entries: list[Entry] = []
+    entries: list[api.Entry] = []
     try:
         previous_term = log.term(previous)
         if progress.state is not ProgressState.REPLICATE or not progress.inflights.full():
@@ -64,8 +64,8 @@ def send_append(raft: Raft, to: int, *, even_if_empty: bool) -> bool:
     if not entries and not even_if_empty:
         return False
     raft.send(
-        Message(
-            type=MSG_APP,
+        api.Message(
+            type=api.MSG_APP,
             to=to,
             index=previous,
             log_term=previous_term,
@@ -88,16 +88,16 @@ def _send_snapshot(raft: Raft, to: int, progress: Progress) -> bool:
         return False
     assert snapshot.index, "the log is compacted, but there is no snapshot of what is gone"
     progress.become_snapshot(snapshot.index)
-    raft.send(Message(type=MSG_SNAP, to=to, snapshot=snapshot))
+    raft.send(api.Message(type=api.MSG_SNAP, to=to, snapshot=snapshot))
     return True
 
 
 def broadcast_heartbeat(raft: Raft) -> None:
     """Tell everybody that the leader is here, with what confirms the reads that wait."""
-    context = raft.reads.context()
-    for node in raft.tracker.others(raft.id):
+    context = raft.reads.heartbeat_context()
+    for node in raft.tracker.peer_ids(raft.id):
         progress = raft.tracker.progress[node]
         # Never beyond what the node has: it might hold other entries there.
         commit = min(progress.match, raft.log.committed)
-        raft.send(Message(type=MSG_HEARTBEAT, to=node, commit=commit, context=context))
+        raft.send(api.Message(type=api.MSG_HEARTBEAT, to=node, commit=commit, context=context))
         progress.sent_commit = commit

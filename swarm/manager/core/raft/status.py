@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
-from swarm.api.v1.raft_pb2 import ConfState
+from swarm import api
 from swarm.manager.core.raft.inflights import Inflights, default_inflights
 from swarm.manager.core.raft.progress import ProgressState
 from swarm.manager.core.raft.raft import Raft
@@ -48,13 +48,13 @@ class PeerStatus:
 class Status(BasicStatus):
     """The same with the configuration in force and, on the leader, everybody's progress."""
 
-    conf_state: ConfState
+    conf_state: api.ConfState
     progress: dict[int, PeerStatus]
 
 
 def basic_status(raft: Raft) -> BasicStatus:
     """The node's own state."""
-    return BasicStatus(*_own(raft))
+    return BasicStatus(*_basic_fields(raft))
 
 
 def status(raft: Raft) -> Status:
@@ -74,10 +74,10 @@ def status(raft: Raft) -> Status:
             )
             for node, peer in sorted(raft.tracker.progress.items())
         }
-    return Status(*_own(raft), raft.tracker.config.conf_state(), progress)
+    return Status(*_basic_fields(raft), raft.tracker.config.conf_state(), progress)
 
 
-def _own(raft: Raft) -> tuple[int, Role, int, int, int, int, int, int, int]:
+def _basic_fields(raft: Raft) -> tuple[int, Role, int, int, int, int, int, int, int]:
     return (
         raft.id,
         raft.role,

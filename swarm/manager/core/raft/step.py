@@ -2,19 +2,7 @@
 
 from __future__ import annotations
 
-from swarm.api.v1.raft_pb2 import (
-    MSG_APP,
-    MSG_APP_RESP,
-    MSG_HEARTBEAT,
-    MSG_PRE_VOTE,
-    MSG_PRE_VOTE_RESP,
-    MSG_PROP,
-    MSG_READ_INDEX,
-    MSG_SNAP,
-    MSG_VOTE,
-    MSG_VOTE_RESP,
-    Message,
-)
+from swarm import api
 from swarm.manager.core.raft.election import (
     CAMPAIGN_TRANSFER,
     handle_vote_request,
@@ -28,19 +16,19 @@ from swarm.manager.core.raft.raft import NOBODY, Raft
 from swarm.manager.core.raft.ready import Role
 from swarm.manager.core.raft.replication import broadcast_heartbeat
 
-_VOTE_REQUESTS = (MSG_VOTE, MSG_PRE_VOTE)
-_VOTE_RESPONSES = (MSG_VOTE_RESP, MSG_PRE_VOTE_RESP)
-_FROM_LEADER = (MSG_APP, MSG_HEARTBEAT, MSG_SNAP)
-_WITHOUT_TERM = (MSG_PROP, MSG_READ_INDEX)
+_VOTE_REQUESTS = (api.MSG_VOTE, api.MSG_PRE_VOTE)
+_VOTE_RESPONSES = (api.MSG_VOTE_RESP, api.MSG_PRE_VOTE_RESP)
+_FROM_LEADER = (api.MSG_APP, api.MSG_HEARTBEAT, api.MSG_SNAP)
+_WITHOUT_TERM = (api.MSG_PROP, api.MSG_READ_INDEX)
 
 
-def step(raft: Raft, message: Message) -> None:
+def step(raft: Raft, message: api.Message) -> None:
     """Take one message. Raises ProposalDropped for a proposal that could not be taken."""
     if message.type in _VOTE_RESPONSES and message.reject:
         learn_commit(raft, message)
     if message.type not in _WITHOUT_TERM:
         if message.term > raft.term:
-            if not _take_higher_term(raft, message):
+            if not _handle_higher_term(raft, message):
                 return
         elif message.term < raft.term:
             _answer_lower_term(raft, message)
@@ -55,27 +43,27 @@ def step(raft: Raft, message: Message) -> None:
         step_candidate(raft, message)
 
 
-def _take_higher_term(raft: Raft, message: Message) -> bool:
+def _handle_higher_term(raft: Raft, message: api.Message) -> bool:
     """Enter the message's term where it calls for that; False when it is to be ignored."""
     kind = message.type
     if kind in _VOTE_REQUESTS and message.context != CAMPAIGN_TRANSFER and raft.in_lease():
         return False
-    if kind == MSG_PRE_VOTE or (kind == MSG_PRE_VOTE_RESP and not message.reject):
+    if kind == api.MSG_PRE_VOTE or (kind == api.MSG_PRE_VOTE_RESP and not message.reject):
         return True  # these speak of a term that nobody has entered
     raft.become_follower(message.term, message.from_ if kind in _FROM_LEADER else NOBODY)
     return True
 
 
-def _answer_lower_term(raft: Raft, message: Message) -> None:
+def _answer_lower_term(raft: Raft, message: api.Message) -> None:
     """Tell a sender that is behind, where silence would leave somebody stuck."""
-    if message.type == MSG_PRE_VOTE:
+    if message.type == api.MSG_PRE_VOTE:
         reject_vote(raft, message)
-    elif message.type in (MSG_APP, MSG_HEARTBEAT) and (
+    elif message.type in (api.MSG_APP, api.MSG_HEARTBEAT) and (
         raft.config.check_quorum or raft.config.pre_vote
     ):
         # With leases or pre-votes, this node's higher term would never reach that leader through
         # a vote request, and the two would ignore one another for ever.
-        raft.send(Message(type=MSG_APP_RESP, to=message.from_))
+        raft.send(api.Message(type=api.MSG_APP_RESP, to=message.from_))
 
 
 def tick(raft: Raft) -> None:

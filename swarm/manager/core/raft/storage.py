@@ -7,8 +7,8 @@ from collections.abc import Sequence
 from itertools import accumulate
 from typing import Protocol
 
-from swarm.api.v1.raft_pb2 import ConfState, Entry, HardState, Snapshot
-from swarm.manager.core.raft.entries import fitting
+from swarm import api
+from swarm.manager.core.raft.entries import count_fitting
 from swarm.manager.core.raft.errors import Compacted, RaftCorrupt, SnapshotOutOfDate, Unavailable
 
 
@@ -19,11 +19,11 @@ class Storage(Protocol):
     not be changed by anybody.
     """
 
-    def initial_state(self) -> tuple[HardState, ConfState]:
+    def initial_state(self) -> tuple[api.HardState, api.ConfState]:
         """What was saved when the node last ran; empty messages for a new node."""
         ...
 
-    def entries(self, lo: int, hi: int, max_size: int) -> list[Entry]:
+    def entries(self, lo: int, hi: int, max_size: int) -> list[api.Entry]:
         """Entries of [lo, hi) that fit in `max_size` bytes, one at least.
 
         Raises Compacted or Unavailable when the range is not all there.
@@ -45,7 +45,7 @@ class Storage(Protocol):
         """Index of the last entry, `first_index() - 1` when there is none."""
         ...
 
-    def snapshot(self) -> Snapshot:
+    def snapshot(self) -> api.Snapshot:
         """The newest snapshot. Raises SnapshotTemporarilyUnavailable while one is being made."""
         ...
 
@@ -57,28 +57,28 @@ class MemoryStorage:
     """
 
     def __init__(self) -> None:
-        self._hard_state = HardState()
-        self._snapshot = Snapshot()
+        self._hard_state = api.HardState()
+        self._snapshot = api.Snapshot()
         # The entry before the first one: its index and term are still asked for.
-        self._entries: list[Entry] = [Entry()]
+        self._entries: list[api.Entry] = [api.Entry()]
         # Bytes of all entries that there ever were, up to and including each of `_entries`.
         self._size_up_to: list[int] = [0]
 
-    def initial_state(self) -> tuple[HardState, ConfState]:
+    def initial_state(self) -> tuple[api.HardState, api.ConfState]:
         return self._hard_state, self._snapshot.conf_state
 
-    def set_hard_state(self, state: HardState) -> None:
+    def set_hard_state(self, state: api.HardState) -> None:
         """Remember what a Ready said."""
         self._hard_state = state
 
-    def entries(self, lo: int, hi: int, max_size: int) -> list[Entry]:
+    def entries(self, lo: int, hi: int, max_size: int) -> list[api.Entry]:
         offset = self._entries[0].index
         if lo <= offset:
             raise Compacted(f"entry {lo} is compacted, the first one kept is {offset + 1}")
         if hi > self.last_index() + 1:
             raise Unavailable(f"entry {hi - 1} is not there, the last one is {self.last_index()}")
         chosen = self._entries[lo - offset : hi - offset]
-        return chosen[: fitting(chosen, max_size)]
+        return chosen[: count_fitting(chosen, max_size)]
 
     def term(self, index: int) -> int:
         position = index - self._entries[0].index
@@ -94,21 +94,21 @@ class MemoryStorage:
     def last_index(self) -> int:
         return self._entries[0].index + len(self._entries) - 1
 
-    def size(self, after: int, to: int) -> int:
+    def size_between(self, after: int, to: int) -> int:
         """Return the bytes of the entries that are kept above `after` and up to `to`."""
         offset = self._entries[0].index
         return self._size_up_to[to - offset] - self._size_up_to[max(0, after - offset)]
 
-    def after_which_fit(self, size: int, to: int) -> int:
+    def tail_start(self, size: int, to: int) -> int:
         """Return the lowest index above which the entries up to `to` have at most `size` bytes."""
         offset = self._entries[0].index
         least = self._size_up_to[to - offset] - size
         return offset + bisect_left(self._size_up_to, least, hi=to - offset)
 
-    def snapshot(self) -> Snapshot:
+    def snapshot(self) -> api.Snapshot:
         return self._snapshot
 
-    def append(self, entries: Sequence[Entry]) -> None:
+    def append(self, entries: Sequence[api.Entry]) -> None:
         """Add entries; a tail that they overwrite goes, what is compacted already stays out.
 
         Raises RaftCorrupt when they leave a gap.
@@ -123,20 +123,22 @@ class MemoryStorage:
                 f"entry {entries[0].index} leaves a gap after {self.last_index()} in the log"
             )
         self._entries[position:] = entries
-        sizes = accumulate(map(Entry.ByteSize, entries), initial=self._size_up_to[position - 1])
+        sizes = accumulate(map(api.Entry.ByteSize, entries), initial=self._size_up_to[position - 1])
         self._size_up_to[position - 1 :] = sizes
 
-    def apply_snapshot(self, snapshot: Snapshot) -> None:
+    def apply_snapshot(self, snapshot: api.Snapshot) -> None:
         """Replace the whole log by a snapshot. Raises SnapshotOutOfDate for an older one."""
         if snapshot.index <= self._snapshot.index:
             raise SnapshotOutOfDate(
                 f"snapshot at {snapshot.index} is not newer than the one at {self._snapshot.index}"
             )
         self._snapshot = snapshot
-        self._entries = [Entry(index=snapshot.index, term=snapshot.term)]
+        self._entries = [api.Entry(index=snapshot.index, term=snapshot.term)]
         self._size_up_to = [0]
 
-    def create_snapshot(self, index: int, conf_state: ConfState, data: bytes = b"") -> Snapshot:
+    def create_snapshot(
+        self, index: int, conf_state: api.ConfState, data: bytes = b""
+    ) -> api.Snapshot:
         """Remember the state at `index` as the newest snapshot; the entries stay until compacted.
 
         Raises SnapshotOutOfDate when there is one as new, Unavailable beyond the log.
@@ -145,7 +147,7 @@ class MemoryStorage:
             raise SnapshotOutOfDate(
                 f"snapshot at {index} is not newer than the one at {self._snapshot.index}"
             )
-        self._snapshot = Snapshot(
+        self._snapshot = api.Snapshot(
             index=index, term=self.term(index), conf_state=conf_state, data=data
         )
         return self._snapshot
@@ -160,4 +162,4 @@ class MemoryStorage:
             raise Compacted(f"entries up to {offset} are compacted already")
         term = self.term(index)
         del self._size_up_to[: index - offset]
-        self._entries[: index - offset + 1] = [Entry(index=index, term=term)]
+        self._entries[: index - offset + 1] = [api.Entry(index=index, term=term)]

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
-from swarm.api.v1.raft_pb2 import ConfState
+from swarm import api
 from swarm.manager.core.raft.inflights import Inflights
 from swarm.manager.core.raft.progress import Progress
 from swarm.manager.core.raft.quorum import JointConfig, VoteResult
@@ -23,9 +23,9 @@ class TrackerConfig:
     learners_next: frozenset[int] = frozenset()
     auto_leave: bool = False
 
-    def conf_state(self) -> ConfState:
+    def conf_state(self) -> api.ConfState:
         """The same as a message, ids in ascending order."""
-        return ConfState(
+        return api.ConfState(
             voters=sorted(self.voters.incoming),
             learners=sorted(self.learners),
             voters_outgoing=sorted(self.voters.outgoing),
@@ -91,6 +91,6 @@ class ProgressTracker:
         """Where the election stands; only voters' answers count."""
         return self.config.voters.vote_result(self.votes)
 
-    def others(self, own: int) -> list[int]:
+    def peer_ids(self, own: int) -> list[int]:
         """Everybody tracked but `own`, in ascending order, so that runs repeat exactly."""
         return sorted([node for node in self.progress if node != own])

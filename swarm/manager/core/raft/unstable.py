@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Sequence
 
-from swarm.api.v1.raft_pb2 import Entry, Snapshot
+from swarm import api
 
 
 class _Write:
@@ -40,8 +40,8 @@ class Unstable:
 
     def __init__(self, offset: int) -> None:
         self.offset = offset
-        self.entries: list[Entry] = []
-        self.snapshot: Snapshot | None = None
+        self.entries: list[api.Entry] = []
+        self.snapshot: api.Snapshot | None = None
         # Index after the last entry that was handed out to be written.
         self.handed_out = offset
         self._snapshot_handed_out = False
@@ -61,7 +61,7 @@ class Unstable:
         snapshot = self.snapshot
         return snapshot.term if snapshot is not None and snapshot.index == index else None
 
-    def next_entries(self) -> list[Entry]:
+    def next_entries(self) -> list[api.Entry]:
         """Entries that were not handed out yet."""
         return self.entries[self.handed_out - self.offset :]
 
@@ -69,7 +69,7 @@ class Unstable:
         """Whether `next_entries` has something."""
         return self.handed_out - self.offset < len(self.entries)
 
-    def next_snapshot(self) -> Snapshot | None:
+    def next_snapshot(self) -> api.Snapshot | None:
         """The snapshot, if it was not handed out yet."""
         return None if self._snapshot_handed_out else self.snapshot
 
@@ -86,7 +86,7 @@ class Unstable:
         if snapshot_index or last_index:
             self._writes.append(_Write(number, last_index, snapshot_index))
 
-    def written(self, number: int) -> None:
+    def mark_durable(self, number: int) -> None:
         """The writes of all Readys up to that number are durable."""
         last_index = 0
         while self._writes and self._writes[0].number <= number:
@@ -99,15 +99,15 @@ class Unstable:
             del self.entries[: last_index + 1 - self.offset]
             self.offset = last_index + 1
 
-    def append(self, entries: Sequence[Entry]) -> None:
+    def append(self, entries: Sequence[api.Entry]) -> None:
         """Add entries that follow on, or replace the tail from where they start."""
         first = entries[0].index
         assert first <= self.offset + len(self.entries), "entries leave a gap in the log"
         if first < self.offset + len(self.entries):
-            self._truncate(first)
+            self._truncate_from(first)
         self.entries.extend(entries)
 
-    def restore(self, snapshot: Snapshot) -> None:
+    def restore(self, snapshot: api.Snapshot) -> None:
         """The log becomes the snapshot and nothing after it."""
         self.offset = self.handed_out = snapshot.index + 1
         self.entries = []
@@ -116,7 +116,7 @@ class Unstable:
         for write in self._writes:
             write.last_index = 0
 
-    def _truncate(self, first: int) -> None:
+    def _truncate_from(self, first: int) -> None:
         if first <= self.offset:
             self.entries = []
             self.offset = self.handed_out = first

@@ -9,7 +9,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from ipaddress import IPv4Network, IPv6Network, ip_address, ip_network
 
-from swarm.api.v1.node_pb2 import NODE_ROLE_MANAGER, Node
+from swarm import api
 
 _NODE_LABEL = "node.labels."
 _ENGINE_LABEL = "engine.labels."
@@ -40,26 +40,26 @@ class Constraint:
     # Of node.ip alone.
     network: IPv4Network | IPv6Network | None = None
 
-    def matches(self, node: Node) -> bool:
-        return self.allows(value_of(self.key, node))
+    def matches(self, node: api.Node) -> bool:
+        return self.allows_value(value_of(self.key, node))
 
-    def allows(self, value: str | None) -> bool:
+    def allows_value(self, value: str | None) -> bool:
         """May a node have this value of the key? None: it has none, and so not this one."""
-        return self._is(value) == self.equal
+        return self._equals_value(value) == self.equal
 
     def __str__(self) -> str:
         return f"{self.key}{'==' if self.equal else '!='}{self.value}"
 
-    def _is(self, value: str | None) -> bool:
+    def _equals_value(self, value: str | None) -> bool:
         if value is None:
             return False
         if self.key == "node.ip":
-            return self._contains(value)
+            return self._contains_address(value)
         if self.key == "node.platform.arch":
-            return _architecture(value) == _architecture(self.value)
+            return _go_architecture(value) == _go_architecture(self.value)
         return value.lower() == self.value.lower()
 
-    def _contains(self, address: str) -> bool:
+    def _contains_address(self, address: str) -> bool:
         try:
             return self.network is not None and ip_address(address) in self.network
         except ValueError:
@@ -75,7 +75,7 @@ def parse(expression: str) -> Constraint:
     if not _VALUE.fullmatch(value):
         raise InvalidConstraint(f"constraint '{expression}': value '{value}' is invalid")
     key = _known_key(key, expression)
-    network = _network(value, expression) if key == "node.ip" else None
+    network = _parse_network(value, expression) if key == "node.ip" else None
     if key == "node.role" and value.lower() not in ("manager", "worker"):
         raise InvalidConstraint(f"constraint '{expression}': node.role must be manager or worker")
     return Constraint(key, equal, value, network)
@@ -86,7 +86,7 @@ def parse_all(expressions: Iterable[str]) -> list[Constraint]:
     return [parse(expression) for expression in expressions]
 
 
-def matches(constraints: Iterable[Constraint], node: Node) -> bool:
+def matches(constraints: Iterable[Constraint], node: api.Node) -> bool:
     """Do all of them hold on the node?"""
     return all(constraint.matches(node) for constraint in constraints)
 
@@ -128,7 +128,7 @@ def _known_key(key: str, expression: str) -> str:
     )
 
 
-def _network(value: str, expression: str) -> IPv4Network | IPv6Network:
+def _parse_network(value: str, expression: str) -> IPv4Network | IPv6Network:
     try:
         return ip_network(value, strict=False)
     except ValueError:
@@ -138,7 +138,7 @@ def _network(value: str, expression: str) -> IPv4Network | IPv6Network:
         ) from None
 
 
-def value_of(key: str, node: Node) -> str | None:
+def value_of(key: str, node: api.Node) -> str | None:
     """What a constraint with this key compares."""
     if key.startswith(_NODE_LABEL):
         return node.spec.annotations.labels.get(key[len(_NODE_LABEL) :])
@@ -152,12 +152,12 @@ def value_of(key: str, node: Node) -> str | None:
         case "node.ip":
             return node.status.address
         case "node.role":
-            return "manager" if node.role == NODE_ROLE_MANAGER else "worker"
+            return "manager" if node.role == api.NODE_ROLE_MANAGER else "worker"
         case "node.platform.os":
             return node.description.platform.os
         case _:
             return node.description.platform.architecture
 
 
-def _architecture(name: str) -> str:
+def _go_architecture(name: str) -> str:
     return _ARCHITECTURES.get(name.lower(), name.lower())

@@ -5,16 +5,14 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import dataclass
 
-from swarm.api.v1.node_pb2 import Node
-from swarm.api.v1.service_pb2 import MOUNT_TYPE_VOLUME, Mount, ServiceSpec
-from swarm.api.v1.types_pb2 import PUBLISH_MODE_HOST, GenericResource, Platform, Resources
+from swarm import api
 from swarm.manager.core.scheduler.constraint import Constraint, matches, parse_all
 
 # Go's names on the left, `uname`'s as Docker's images and nodes may give them on the right.
 _ARCHITECTURES = {"amd64": "x86_64", "arm64": "aarch64"}
 
 # Types of file systems whose data is not on the node that mounts them, or is nowhere after that.
-_NOT_ON_THE_NODE = ("nfs", "cifs", "smb", "ceph", "gluster", "9p", "fuse.", "tmpfs")
+_NON_LOCAL_FILESYSTEMS = ("nfs", "cifs", "smb", "ceph", "gluster", "9p", "fuse.", "tmpfs")
 
 HostPort = tuple[int, int]
 
@@ -39,15 +37,15 @@ class Demand:
     # Names of the volumes whose data is on a node's own disk, with their placeholders.
     volumes: tuple[str, ...] = ()
 
-    def suits(self, node: Node) -> bool:
+    def allows_node(self, node: api.Node) -> bool:
         """Do the constraints hold on this node?"""
         return not self.constraints or matches(self.constraints, node)
 
-    def runs_on_platform(self, node: Node) -> bool:
+    def runs_on_platform(self, node: api.Node) -> bool:
         """Does the node have one of the platforms the image is built for?"""
         if not self.platforms:
             return True
-        os, architecture = _normalised(node.description.platform)
+        os, architecture = _platform_key(node.description.platform)
         return any(
             want_os in ("", os) and want_architecture in ("", architecture)
             for want_os, want_architecture in self.platforms
@@ -57,7 +55,7 @@ class Demand:
 NO_DEMAND = Demand()
 
 
-def demand_of(spec: ServiceSpec | None) -> Demand:
+def demand_of(spec: api.ServiceSpec | None) -> Demand:
     """The demand of a spec; a revision that is gone demands nothing."""
     if spec is None:
         return NO_DEMAND
@@ -68,7 +66,7 @@ def demand_of(spec: ServiceSpec | None) -> Demand:
         host_ports=_host_ports(spec),
         generic=tuple(amounts_of(reserved).items()),
         constraints=tuple(parse_all(placement.constraints)),
-        platforms=tuple(_normalised(platform) for platform in placement.platforms),
+        platforms=tuple(_platform_key(platform) for platform in placement.platforms),
         max_replicas_per_node=placement.max_replicas_per_node,
         preferences=tuple(p.spread_descriptor for p in placement.preferences),
         volumes=tuple(
@@ -79,7 +77,7 @@ def demand_of(spec: ServiceSpec | None) -> Demand:
     )
 
 
-def amounts_of(resources: Resources) -> dict[str, int]:
+def amounts_of(resources: api.Resources) -> dict[str, int]:
     """How many there are of each kind of generic resource, counted or named."""
     amounts: dict[str, int] = {}
     for generic in resources.generic:
@@ -89,12 +87,12 @@ def amounts_of(resources: Resources) -> dict[str, int]:
     return amounts
 
 
-def names_of(generic: Iterable[GenericResource]) -> set[tuple[str, str]]:
+def names_of(generic: Iterable[api.GenericResource]) -> set[tuple[str, str]]:
     """(kind, name) of generic resources that are named."""
     return {(resource.kind, name) for resource in generic for name in resource.names}
 
 
-def spread_value(node: Node, descriptor: str) -> str:
+def spread_value(node: api.Node, descriptor: str) -> str:
     """The node's value of "node.labels.X" or "engine.labels.X"; "" where it has no such label."""
     scope, _, label = descriptor.partition(".labels.")
     of_engine = scope.lower() == "engine"
@@ -102,23 +100,23 @@ def spread_value(node: Node, descriptor: str) -> str:
     return labels.get(label, "")
 
 
-def _host_ports(spec: ServiceSpec) -> tuple[HostPort, ...]:
+def _host_ports(spec: api.ServiceSpec) -> tuple[HostPort, ...]:
     return tuple(
         (port.protocol, port.published_port)
         for port in spec.endpoint.ports
-        if port.publish_mode == PUBLISH_MODE_HOST and port.published_port
+        if port.publish_mode == api.PUBLISH_MODE_HOST and port.published_port
     )
 
 
-def _is_data_on_node(mount: Mount) -> bool:
+def _is_data_on_node(mount: api.Mount) -> bool:
     return (
-        mount.type == MOUNT_TYPE_VOLUME
+        mount.type == api.MOUNT_TYPE_VOLUME
         and mount.source != ""
         and mount.volume_driver in ("", "local")
-        and not mount.volume_options.get("type", "").startswith(_NOT_ON_THE_NODE)
+        and not mount.volume_options.get("type", "").startswith(_NON_LOCAL_FILESYSTEMS)
     )
 
 
-def _normalised(platform: Platform) -> tuple[str, str]:
+def _platform_key(platform: api.Platform) -> tuple[str, str]:
     architecture = platform.architecture.lower()
     return platform.os.lower(), _ARCHITECTURES.get(architecture, architecture)

@@ -8,22 +8,22 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from swarm.api.v1.node_pb2 import Node
-from swarm.api.v1.task_pb2 import TASK_STATE_ASSIGNED, Task
+from swarm import api
 from swarm.manager.core.scheduler.demand import Demand, amounts_of, names_of
 from swarm.manager.core.scheduler.nodes import NodeSet
 from swarm.manager.core.store import View, is_desired_running, is_terminal
 
 
-def in_excess(view: View, nodes: NodeSet, node_id: str) -> frozenset[str]:
+def excess_tasks(view: View, nodes: NodeSet, node_id: str) -> frozenset[str]:
     """The ids of tasks that are to leave. None on a node that is down, paused or drained: pause
     touches nothing, and from the others all go anyway."""
     info = nodes.get(node_id)
-    if info is None or not info.available or not info.is_short:
+    if info is None or not info.available or not info.is_overcommitted:
         return frozenset()
     room = _Room.of(info.node)
     oldest_first = sorted(
-        filter(_holds, view.tasks_of_node(node_id)), key=lambda t: (t.meta.created_at_ns, t.id)
+        filter(_holds_resources, view.tasks_of_node(node_id)),
+        key=lambda t: (t.meta.created_at_ns, t.id),
     )
     return frozenset(
         task.id
@@ -41,11 +41,11 @@ class _Room:
     names: set[tuple[str, str]]
 
     @classmethod
-    def of(cls, node: Node) -> _Room:
+    def of(cls, node: api.Node) -> _Room:
         has = node.description.resources
         return cls(has.nano_cpus, has.memory_bytes, amounts_of(has), names_of(has.generic))
 
-    def take(self, task: Task, demand: Demand) -> bool:
+    def take(self, task: api.Task, demand: Demand) -> bool:
         """False where there is not enough left for it; then it takes nothing."""
         names = names_of(task.assigned_generic)
         if (
@@ -63,10 +63,10 @@ class _Room:
         return True
 
 
-def _holds(task: Task) -> bool:
+def _holds_resources(task: api.Task) -> bool:
     """What is told to stop gives back what it holds by itself."""
     return (
         is_desired_running(task)
         and not is_terminal(task)
-        and task.status.state >= TASK_STATE_ASSIGNED
+        and task.status.state >= api.TASK_STATE_ASSIGNED
     )

@@ -9,19 +9,16 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Mapping
 
-from swarm.api.v1.node_pb2 import (
-    NODE_AVAILABILITY_DRAIN,
-    NODE_AVAILABILITY_PAUSE,
-    NODE_STATE_READY,
-    Node,
-    NodeState,
-)
-from swarm.api.v1.task_pb2 import Task
-from swarm.api.v1.types_pb2 import Protocol
+from swarm import api
 from swarm.manager.core.scheduler.constraint import Constraint, value_of
 from swarm.manager.core.scheduler.demand import Demand
-from swarm.manager.core.scheduler.filters import Reason, rejection
-from swarm.manager.core.scheduler.home import Home, home_of, may_leave, rejections_at_home
+from swarm.manager.core.scheduler.filters import Reason, first_rejection
+from swarm.manager.core.scheduler.home import (
+    VolumeAffinity,
+    affinity_of,
+    affinity_rejections,
+    may_go_elsewhere,
+)
 from swarm.manager.core.scheduler.nodes import NodeInfo, NodeSet, is_available
 from swarm.manager.core.scheduler.volumes import short_volume_name
 from swarm.manager.core.store import View, is_desired_running, slot_key
@@ -61,7 +58,7 @@ def count_reasons(reasons: Iterable[Reason]) -> dict[Reason, int]:
     return {reason: count for reason, count in counts.items() if count}
 
 
-def explain(counts: Mapping[Reason, int]) -> str:
+def explain_counts(counts: Mapping[Reason, int]) -> str:
     """One line: the filters that rejected most nodes first, equals in the filters' order."""
     ordered = sorted(counts, key=lambda reason: (-counts[reason], reason))
     if not ordered:
@@ -75,26 +72,26 @@ def explain(counts: Mapping[Reason, int]) -> str:
 
 def same_kinds(message: str, other: str) -> bool:
     """Do two explanations name the same filters, whatever the numbers and the order?"""
-    return _kinds(message) == _kinds(other)
+    return _reason_kinds(message) == _reason_kinds(other)
 
 
-def _kinds(message: str) -> tuple[list[str], str]:
+def _reason_kinds(message: str) -> tuple[list[str], str]:
     inside, _, advice = message.partition("(")[2].rpartition(")")
     return sorted(_NUMBERS.sub("N", part) for part in inside.split("; ")), advice
 
 
-def advice(view: View, nodes: NodeSet, task: Task) -> str:
+def advice_for(view: View, nodes: NodeSet, task: api.Task) -> str:
     """Return what to do for a task that finds no node; "" if nothing is known."""
-    home = home_of(view, nodes, task)
-    if home is not None and not may_leave(nodes, task, home):
-        return _where_volumes_are(view, home)
+    home = affinity_of(view, nodes, task)
+    if home is not None and not may_go_elsewhere(nodes, task, home):
+        return _volume_advice(view, home)
     return _start_first_advice(view, nodes, task)
 
 
-def _where_volumes_are(view: View, home: Home) -> str:
+def _volume_advice(view: View, home: VolumeAffinity) -> str:
     """Return the volumes that a task waits for, where they are, and how to go on without them."""
     places = {
-        short_volume_name(name): " or ".join(_place(view, node_id) for node_id in node_ids)
+        short_volume_name(name): " or ".join(_describe_node(view, node_id) for node_id in node_ids)
         for name, node_ids in home.node_ids_by_volume.items()
     }
     where = ", and ".join(f"volume {name} is on {place}" for name, place in places.items())
@@ -108,22 +105,22 @@ def _where_volumes_are(view: View, home: Home) -> str:
     )
 
 
-def _place(view: View, node_id: str) -> str:
+def _describe_node(view: View, node_id: str) -> str:
     node = view.node(node_id)
     if node is None:
         return node_id
     hostname = node.description.hostname or node_id
     if _takes_tasks(node):
         return hostname
-    reason = "is in quarantine" if node.HasField("quarantine") else _unavailable(node)
+    reason = "is in quarantine" if node.HasField("quarantine") else _why_unavailable(node)
     return f"{hostname}, which {reason}"
 
 
-def _takes_tasks(node: Node | None) -> bool:
+def _takes_tasks(node: api.Node | None) -> bool:
     return node is not None and is_available(node) and not node.HasField("quarantine")
 
 
-def _start_first_advice(view: View, nodes: NodeSet, task: Task) -> str:
+def _start_first_advice(view: View, nodes: NodeSet, task: api.Task) -> str:
     """What to do for a task that finds no node because the one that it replaces runs until it does
     (--update-order start-first); "" where that one is not in its way, or not alone."""
     demand = nodes.demand(view, task.service_id, task.revision)
@@ -131,46 +128,48 @@ def _start_first_advice(view: View, nodes: NodeSet, task: Task) -> str:
         info = nodes.get(old.node_id)
         if old.id == task.id or not is_desired_running(old) or info is None:
             continue
-        nodes.forget(old)
-        fits = rejection(info, task.service_id, demand) is None
-        nodes.put(old, view)
+        nodes.remove_task(old)
+        fits = first_rejection(info, task.service_id, demand) is None
+        nodes.put_task(old, view)
         if fits:
             return _STOP_FIRST
     return ""
 
 
-def refusal_of_task(view: View, nodes: NodeSet, task: Task, info: NodeInfo) -> str | None:
+def explain_for_task(view: View, nodes: NodeSet, task: api.Task, info: NodeInfo) -> str | None:
     """Return why this task can't go to the node, its volumes considered; None if it can."""
-    home = home_of(view, nodes, task)
-    if home is not None and not may_leave(nodes, task, home):
+    home = affinity_of(view, nodes, task)
+    if home is not None and not may_go_elsewhere(nodes, task, home):
         for name, node_ids in home.node_ids_by_volume.items():
             if info.node.id not in node_ids:
                 return f"doesn't have the task's volume {short_volume_name(name)}"
-        if info.node.id in rejections_at_home(view, nodes, task, home):
+        if info.node.id in affinity_rejections(view, nodes, task, home):
             demand = nodes.demand(view, task.service_id, task.revision)
-            return refusal(info, task.service_id, demand) or _STILL_STOPPING
-    return refusal(info, task.service_id, nodes.demand(view, task.service_id, task.revision))
+            return explain_rejection(info, task.service_id, demand) or _STILL_STOPPING
+    return explain_rejection(
+        info, task.service_id, nodes.demand(view, task.service_id, task.revision)
+    )
 
 
-def refusal(info: NodeInfo, service_id: str, demand: Demand) -> str | None:
+def explain_rejection(info: NodeInfo, service_id: str, demand: Demand) -> str | None:
     """Why one more task of the service can't go to the node, and by how much, by the first filter
     that refuses it; None: it can."""
-    reason = rejection(info, service_id, demand)
+    reason = first_rejection(info, service_id, demand)
     match reason:
         case None:
             return None
         case Reason.NOT_AVAILABLE:
-            return _unavailable(info.node)
+            return _why_unavailable(info.node)
         case Reason.RESOURCES:
-            return _lacking(info, demand)
+            return _explain_resources(info, demand)
         case Reason.CONSTRAINTS:
             failed = next(c for c in demand.constraints if not c.matches(info.node))
-            return _unmet(failed, info.node)
+            return _explain_constraint(failed, info.node)
         case Reason.PLATFORM:
-            return _other_platform(info.node, demand)
+            return _explain_platform(info.node, demand)
         case Reason.HOST_PORT:
             taken = next(port for port in demand.host_ports if port in info.ports)
-            return f"already uses port {taken[1]}/{_protocol(taken[0])}"
+            return f"already uses port {taken[1]}/{_protocol_name(taken[0])}"
         case Reason.MAX_REPLICAS:
             has = info.tasks_of.get(service_id, 0)
             return (
@@ -180,27 +179,27 @@ def refusal(info: NodeInfo, service_id: str, demand: Demand) -> str | None:
             return _STILL_STOPPING
 
 
-def reservations(demand: Demand) -> str:
+def format_reservations(demand: Demand) -> str:
     """What a task holds of its node: "2 CPUs, 512MiB of memory"; "" for nothing."""
-    parts = [_cpus(demand.nano_cpus)] if demand.nano_cpus else []
+    parts = [_cpu_count(demand.nano_cpus)] if demand.nano_cpus else []
     parts += [f"{bytes_size(demand.memory_bytes)} of memory"] if demand.memory_bytes else []
     return ", ".join(parts + [f"{amount} {kind}" for kind, amount in demand.generic])
 
 
-def _unavailable(node: Node) -> str:
-    if node.spec.availability == NODE_AVAILABILITY_DRAIN:
+def _why_unavailable(node: api.Node) -> str:
+    if node.spec.availability == api.NODE_AVAILABILITY_DRAIN:
         return "is drained"
-    if node.spec.availability == NODE_AVAILABILITY_PAUSE:
+    if node.spec.availability == api.NODE_AVAILABILITY_PAUSE:
         return "is paused"
-    assert node.status.state != NODE_STATE_READY, "an active node that is ready is available"
-    return f"is {NodeState.Name(node.status.state).removeprefix('NODE_STATE_').lower()}"
+    assert node.status.state != api.NODE_STATE_READY, "an active node that is ready is available"
+    return f"is {api.NodeState.Name(node.status.state).removeprefix('NODE_STATE_').lower()}"
 
 
-def _lacking(info: NodeInfo, demand: Demand) -> str:
+def _explain_resources(info: NodeInfo, demand: Demand) -> str:
     parts: list[str] = []
     if demand.nano_cpus > max(0, info.free_nano_cpus):
         free = format_cpus(max(0, info.free_nano_cpus))
-        parts.append(f"needs {_cpus(demand.nano_cpus)}, {free} free")
+        parts.append(f"needs {_cpu_count(demand.nano_cpus)}, {free} free")
     if demand.memory_bytes > max(0, info.free_memory_bytes):
         free = bytes_size(max(0, info.free_memory_bytes))
         parts.append(f"needs {bytes_size(demand.memory_bytes)} of memory, {free} free")
@@ -211,22 +210,22 @@ def _lacking(info: NodeInfo, demand: Demand) -> str:
     return "; ".join(parts)
 
 
-def _cpus(nano_cpus: int) -> str:
+def _cpu_count(nano_cpus: int) -> str:
     number = format_cpus(nano_cpus)
     return f"{number} CPU" if number == "1" else f"{number} CPUs"
 
 
-def _unmet(constraint: Constraint, node: Node) -> str:
+def _explain_constraint(constraint: Constraint, node: api.Node) -> str:
     value = value_of(constraint.key, node)
     is_so = f"{constraint.key} is {value}" if value else f"the node has no {constraint.key}"
     return f"doesn't meet {constraint} ({is_so})"
 
 
-def _other_platform(node: Node, demand: Demand) -> str:
+def _explain_platform(node: api.Node, demand: Demand) -> str:
     built_for = ", ".join("/".join(filter(None, platform)) for platform in demand.platforms)
     platform = node.description.platform
     return f"is {platform.os}/{platform.architecture}, but the image is for {built_for}"
 
 
-def _protocol(number: int) -> str:
-    return Protocol.Name(Protocol.ValueType(number)).removeprefix("PROTOCOL_").lower()
+def _protocol_name(number: int) -> str:
+    return api.Protocol.Name(api.Protocol.ValueType(number)).removeprefix("PROTOCOL_").lower()

@@ -32,32 +32,34 @@ USAGE_REASONS = frozenset(
 )
 
 
-def rejection(info: NodeInfo, service_id: str, demand: Demand) -> Reason | None:
+def first_rejection(info: NodeInfo, service_id: str, demand: Demand) -> Reason | None:
     """The first filter that keeps one more task of the service off the node; None: it fits."""
     if not info.available:
         return Reason.NOT_AVAILABLE
     if _lacks_resources(info, demand):
         return Reason.RESOURCES
-    if not demand.suits(info.node):
+    if not demand.allows_node(info.node):
         return Reason.CONSTRAINTS
     if not demand.runs_on_platform(info.node):
         return Reason.PLATFORM
     if _lacks_port(info, demand):
         return Reason.HOST_PORT
-    if _is_at_its_most(info, service_id, demand):
+    if _at_max_replicas(info, service_id, demand):
         return Reason.MAX_REPLICAS
     return None
 
 
-def rejections(nodes: Iterable[NodeInfo], service_id: str, demand: Demand) -> dict[str, Reason]:
+def rejections_by_node(
+    nodes: Iterable[NodeInfo], service_id: str, demand: Demand
+) -> dict[str, Reason]:
     """Why not one more task of the service fits, by node. Looks at all of them."""
-    reasons = {info.node.id: rejection(info, service_id, demand) for info in nodes}
+    reasons = {info.node.id: first_rejection(info, service_id, demand) for info in nodes}
     return {node_id: reason for node_id, reason in reasons.items() if reason is not None}
 
 
-def suits(info: NodeInfo, demand: Demand) -> bool:
+def is_eligible(info: NodeInfo, demand: Demand) -> bool:
     """May tasks with the demand go there, as far as the node's row says?"""
-    return info.available and demand.suits(info.node) and demand.runs_on_platform(info.node)
+    return info.available and demand.allows_node(info.node) and demand.runs_on_platform(info.node)
 
 
 def has_room(info: NodeInfo, service_id: str, demand: Demand) -> bool:
@@ -65,7 +67,7 @@ def has_room(info: NodeInfo, service_id: str, demand: Demand) -> bool:
     return not (
         _lacks_resources(info, demand)
         or _lacks_port(info, demand)
-        or _is_at_its_most(info, service_id, demand)
+        or _at_max_replicas(info, service_id, demand)
     )
 
 
@@ -81,6 +83,6 @@ def _lacks_port(info: NodeInfo, demand: Demand) -> bool:
     return bool(demand.host_ports) and any(port in info.ports for port in demand.host_ports)
 
 
-def _is_at_its_most(info: NodeInfo, service_id: str, demand: Demand) -> bool:
+def _at_max_replicas(info: NodeInfo, service_id: str, demand: Demand) -> bool:
     limit = demand.max_replicas_per_node
     return limit > 0 and info.tasks_of.get(service_id, 0) >= limit

@@ -4,43 +4,45 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from swarm.api.v1.node_pb2 import Node
+from swarm import api
 from swarm.manager.core.scheduler.demand import Demand
-from swarm.manager.core.scheduler.explain import count_reasons, explain, reservations
-from swarm.manager.core.scheduler.filters import Reason, rejection
+from swarm.manager.core.scheduler.explain import count_reasons, explain_counts, format_reservations
+from swarm.manager.core.scheduler.filters import Reason, first_rejection
 from swarm.manager.core.scheduler.nodes import NodeInfo
 
 
-def misfit(node: Node, demand: Demand) -> Reason | None:
+def why_unfit(node: api.Node, demand: Demand) -> Reason | None:
     """Return the first filter that would reject the node even if it were empty; None if it fits.
 
     A global service has no task on a node that doesn't fit, and doesn't wait for one there.
     """
-    empty = NodeInfo(Node(), 0)
+    empty = NodeInfo(api.Node(), 0)
     empty.set_node(node)
-    return rejection(empty, "", demand)
+    return first_rejection(empty, "", demand)
 
 
-def why_no_node(nodes: Sequence[Node], demand: Demand) -> str:
+def why_no_node(nodes: Sequence[api.Node], demand: Demand) -> str:
     """Return in Docker's words why no node fits, and what exactly none has; "" if one fits."""
     reasons: list[Reason] = []
     for node in nodes:
-        reason = misfit(node, demand)
+        reason = why_unfit(node, demand)
         if reason is None:
             return ""
         reasons.append(reason)
     counts = count_reasons(reasons)
-    return ": ".join([explain(counts), *filter(None, [_what_is_missing(nodes, demand, counts)])])
+    return ": ".join(
+        [explain_counts(counts), *filter(None, [_what_is_missing(nodes, demand, counts)])]
+    )
 
 
-def _what_is_missing(nodes: Sequence[Node], demand: Demand, counts: dict[Reason, int]) -> str:
+def _what_is_missing(nodes: Sequence[api.Node], demand: Demand, counts: dict[Reason, int]) -> str:
     parts: list[str] = []
-    if not any(map(demand.suits, nodes)):
+    if not any(map(demand.allows_node, nodes)):
         held_nowhere = [c for c in demand.constraints if not any(map(c.matches, nodes))]
         names = " and ".join(map(str, held_nowhere or demand.constraints))
         parts.append(f"no node meets {names}")
     if Reason.RESOURCES in counts:
-        parts.append(f"a task needs {reservations(demand)}")
+        parts.append(f"a task needs {format_reservations(demand)}")
     if Reason.PLATFORM in counts:
         platforms = ", ".join("/".join(filter(None, platform)) for platform in demand.platforms)
         parts.append(f"the image is for {platforms}")

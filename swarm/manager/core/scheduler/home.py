@@ -9,16 +9,15 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from swarm.api.v1.node_pb2 import Node
-from swarm.api.v1.task_pb2 import TASK_STATE_ASSIGNED, TASK_STATE_RUNNING, Task
+from swarm import api
 from swarm.gotemplate import UNTRUSTED_LIMITS, Template, TemplateError
 from swarm.manager.core.scheduler.demand import Demand
-from swarm.manager.core.scheduler.filters import Reason, rejection
+from swarm.manager.core.scheduler.filters import Reason, first_rejection
 from swarm.manager.core.scheduler.nodes import NodeInfo, NodeSet
 from swarm.manager.core.store import View, is_desired_running, is_terminal, slot_key
 
 
-class Home(NamedTuple):
+class VolumeAffinity(NamedTuple):
     """The nodes that have all volumes of a task; none if the volumes are on different nodes."""
 
     node_ids: Sequence[str]
@@ -28,7 +27,7 @@ class Home(NamedTuple):
     is_new_slot: bool
 
 
-def home_of(view: View, nodes: NodeSet, task: Task) -> Home | None:
+def affinity_of(view: View, nodes: NodeSet, task: api.Task) -> VolumeAffinity | None:
     """Return where the task has to run because of its volumes; None if it can run anywhere.
 
     Tasks of global services are bound to their nodes anyway.
@@ -39,7 +38,7 @@ def home_of(view: View, nodes: NodeSet, task: Task) -> Home | None:
     earlier = _earlier_tasks(view, task)
     found: dict[str, Sequence[str]] = {}
     for source in demand.volumes:
-        found |= _holders(view, nodes, task, source, earlier)
+        found |= _locate_volume(view, nodes, task, source, earlier)
     slot = (task.service_id, task.slot)
     own = nodes.volumes.nodes_of_slot(slot)
     if own:
@@ -49,14 +48,14 @@ def home_of(view: View, nodes: NodeSet, task: Task) -> Home | None:
     if not found:
         return None
     first, *others = found.values()
-    return Home(
+    return VolumeAffinity(
         node_ids=[node_id for node_id in first if all(node_id in other for other in others)],
         node_ids_by_volume=found,
         is_new_slot=not earlier and not own,
     )
 
 
-def is_bound_to_data(view: View, nodes: NodeSet, task: Task) -> bool:
+def is_bound_to_data(view: View, nodes: NodeSet, task: api.Task) -> bool:
     """Return True if the task mounts volumes whose data is on some node's disk."""
     if not task.slot:
         return False
@@ -64,7 +63,9 @@ def is_bound_to_data(view: View, nodes: NodeSet, task: Task) -> bool:
     return bool(demand.volumes or nodes.volumes.nodes_of_slot((task.service_id, task.slot)))
 
 
-def choose_node(view: View, nodes: NodeSet, task: Task, home: Home, now_ns: int) -> str | None:
+def choose_node(
+    view: View, nodes: NodeSet, task: api.Task, home: VolumeAffinity, now_ns: int
+) -> str | None:
     """Return the node of `home` that is best for the task; None if none can take it now."""
     key = (task.service_id, task.revision)
     demand = nodes.demand(view, *key)
@@ -72,7 +73,7 @@ def choose_node(view: View, nodes: NodeSet, task: Task, home: Home, now_ns: int)
         info
         for node_id in home.node_ids
         if (info := nodes.get(node_id)) is not None
-        and _rejection_at_home(view, task, info, demand) is None
+        and _rejection_on(view, task, info, demand) is None
     ]
 
     def rank(info: NodeInfo) -> tuple[bool, int, int, int]:
@@ -82,22 +83,24 @@ def choose_node(view: View, nodes: NodeSet, task: Task, home: Home, now_ns: int)
     return min(fitting, key=rank).node.id if fitting else None
 
 
-def rejections_at_home(view: View, nodes: NodeSet, task: Task, home: Home) -> dict[str, Reason]:
+def affinity_rejections(
+    view: View, nodes: NodeSet, task: api.Task, home: VolumeAffinity
+) -> dict[str, Reason]:
     """Return why the nodes with the task's volumes can't take the task now."""
     demand = nodes.demand(view, task.service_id, task.revision)
     infos = [info for node_id in home.node_ids if (info := nodes.get(node_id)) is not None]
-    reasons = {info.node.id: _rejection_at_home(view, task, info, demand) for info in infos}
+    reasons = {info.node.id: _rejection_on(view, task, info, demand) for info in infos}
     return {node_id: reason for node_id, reason in reasons.items() if reason is not None}
 
 
-def _rejection_at_home(view: View, task: Task, info: NodeInfo, demand: Demand) -> Reason | None:
-    reason = rejection(info, task.service_id, demand)
+def _rejection_on(view: View, task: api.Task, info: NodeInfo, demand: Demand) -> Reason | None:
+    reason = first_rejection(info, task.service_id, demand)
     if reason is None and _is_used_by_earlier(view, task, info.node.id):
         return Reason.STILL_STOPPING
     return reason
 
 
-def may_leave(nodes: NodeSet, task: Task, home: Home) -> bool:
+def may_go_elsewhere(nodes: NodeSet, task: api.Task, home: VolumeAffinity) -> bool:
     """Return True if the task is one replica more than there are copies of its volumes.
 
     It then gets a volume of its own on another node, unless one with a copy has room for it. A
@@ -111,28 +114,28 @@ def may_leave(nodes: NodeSet, task: Task, home: Home) -> bool:
     )
 
 
-def _earlier_tasks(view: View, task: Task) -> list[Task]:
+def _earlier_tasks(view: View, task: api.Task) -> list[api.Task]:
     """Return the slot's other tasks that had a node, newest first."""
     return [
         other
         for other in reversed(list(view.tasks_of_slot(*slot_key(task))))
-        if other.id != task.id and other.node_id and other.status.state >= TASK_STATE_ASSIGNED
+        if other.id != task.id and other.node_id and other.status.state >= api.TASK_STATE_ASSIGNED
     ]
 
 
-def _is_used_by_earlier(view: View, task: Task, node_id: str) -> bool:
+def _is_used_by_earlier(view: View, task: api.Task, node_id: str) -> bool:
     """Return True if a task of the slot that was told to stop still runs on the node.
 
     This happens after the node was down: two databases must not write to one volume.
     """
-    return task.desired_state == TASK_STATE_RUNNING and any(
+    return task.desired_state == api.TASK_STATE_RUNNING and any(
         other.node_id == node_id and not is_desired_running(other) and not is_terminal(other)
         for other in _earlier_tasks(view, task)
     )
 
 
-def _holders(
-    view: View, nodes: NodeSet, task: Task, source: str, earlier: Sequence[Task]
+def _locate_volume(
+    view: View, nodes: NodeSet, task: api.Task, source: str, earlier: Sequence[api.Task]
 ) -> dict[str, Sequence[str]]:
     """Return the node where the slot had the volume last, else all nodes that have it.
 
@@ -143,7 +146,7 @@ def _holders(
         if node is not None and _had_volume(view, nodes, other, node, source):
             return {volume_name(view, other, source, node) or source: [node.id]}
     if ".Node" not in source:
-        name = volume_name(view, task, source, Node())
+        name = volume_name(view, task, source, api.Node())
         holders = nodes.volumes.nodes_with(name, task.service_id) if name is not None else ()
         return {name: sorted(holders)} if name is not None and holders else {}
     named = [
@@ -156,16 +159,16 @@ def _holders(
     return {named[0][0]: [node_id for _, node_id in named]} if named else {}
 
 
-def _had_volume(view: View, nodes: NodeSet, task: Task, node: Node, source: str) -> bool:
+def _had_volume(view: View, nodes: NodeSet, task: api.Task, node: api.Node, source: str) -> bool:
     name = volume_name(view, task, source, node)
     if name is None or name in node.abandoned_volumes:
         return False
-    has_run = task.running_at_ns > 0 or task.status.state == TASK_STATE_RUNNING
+    has_run = task.running_at_ns > 0 or task.status.state == api.TASK_STATE_RUNNING
     mounted = nodes.demand(view, task.service_id, task.revision).volumes
     return nodes.volumes.is_reported(name, node.id) or (has_run and source in mounted)
 
 
-def volume_name(view: View, task: Task, source: str, node: Node) -> str | None:
+def volume_name(view: View, task: api.Task, source: str, node: api.Node) -> str | None:
     """Return the volume's name on a node with its placeholders filled in; None if that fails."""
     if "{{" not in source:
         return source

@@ -14,24 +14,27 @@ from dataclasses import dataclass, field
 from itertools import chain
 from typing import NamedTuple
 
-from swarm.api.v1.service_pb2 import PendingReason, Service
-from swarm.api.v1.store_pb2 import TABLE_NODE, TABLE_SERVICE
-from swarm.api.v1.task_pb2 import TASK_STATE_ASSIGNED, Task
+from swarm import api
 from swarm.manager.core.quarantine import Quarantine
 from swarm.manager.core.scheduler.demand import Demand
-from swarm.manager.core.scheduler.explain import advice, count_reasons, explain, same_kinds
+from swarm.manager.core.scheduler.explain import (
+    advice_for,
+    count_reasons,
+    explain_counts,
+    same_kinds,
+)
 from swarm.manager.core.scheduler.filters import (
     USAGE_REASONS,
     Reason,
-    rejection,
-    rejections,
+    first_rejection,
+    rejections_by_node,
 )
 from swarm.manager.core.scheduler.home import (
+    affinity_of,
+    affinity_rejections,
     choose_node,
-    home_of,
     is_bound_to_data,
-    may_leave,
-    rejections_at_home,
+    may_go_elsewhere,
 )
 from swarm.manager.core.scheduler.nodes import NodeSet
 from swarm.manager.core.scheduler.place import Rankings
@@ -57,9 +60,9 @@ class _Blocked:
     rejected: dict[str, Reason] = field(default_factory=dict[str, Reason])
 
 
-def unassigned(task: Task) -> bool:
+def needs_node(task: api.Task) -> bool:
     """Is it to run, and no node has it yet?"""
-    return task.status.state < TASK_STATE_ASSIGNED and is_desired_running(task)
+    return task.status.state < api.TASK_STATE_ASSIGNED and is_desired_running(task)
 
 
 class Scheduler:
@@ -82,36 +85,36 @@ class Scheduler:
     def node_changed(self, node_id: str, view: View) -> None:
         """The node's row is new, other or gone."""
         node = view.node(node_id)
-        with self._quarantine.guard(TABLE_NODE, node_id) as attempt:
+        with self._quarantine.guard(api.TABLE_NODE, node_id) as attempt:
             if node is None:
                 self.nodes.remove_node(node_id)
-            elif self._quarantine.holds(TABLE_NODE, node_id):
-                self.nodes.set_aside(node)
+            elif self._quarantine.contains(api.TABLE_NODE, node_id):
+                self.nodes.exclude_node(node)
             else:
                 self.nodes.put_node(node, view.tasks_of_node(node_id), view)
         if attempt.failed:
             self.nodes.rebuild_without(node_id)
         self._touched[node_id] = True
 
-    def task_changed(self, task: Task, view: View) -> None:
+    def task_changed(self, task: api.Task, view: View) -> None:
         """The task is new or other: count it, and queue it where it needs a node."""
-        if self.nodes.put(task, view):
+        if self.nodes.put_task(task, view):
             self._touched.setdefault(task.node_id, False)
-        if unassigned(task):
-            is_held = self._quarantine.holds(TABLE_SERVICE, task.service_id)
+        if needs_node(task):
+            is_held = self._quarantine.contains(api.TABLE_SERVICE, task.service_id)
             if task.id not in self._group_of and not is_held:
-                self._enqueue(task, view)
+                self._enqueue_task(task, view)
         elif task.id in self._group_of:
-            self._dequeue(task.id)
+            self._dequeue_task(task.id)
 
-    def task_removed(self, task: Task) -> None:
+    def task_removed(self, task: api.Task) -> None:
         """The task is gone from the store, or never came to be."""
-        if self.nodes.forget(task):
+        if self.nodes.remove_task(task):
             self._touched.setdefault(task.node_id, False)
         if task.id in self._group_of:
-            self._dequeue(task.id)
+            self._dequeue_task(task.id)
 
-    def leave_alone(self, service_id: str, view: View) -> None:
+    def exclude_service(self, service_id: str, view: View) -> None:
         """Place none of the service's tasks, and count them as they are stored."""
         for task_id in [i for i, key in self._group_of.items() if key.service_id == service_id]:
             del self._group_of[task_id]
@@ -121,8 +124,8 @@ class Scheduler:
             self._blocked.pop(key, None)
         self._reasons.pop(service_id, None)
         for revision in view.revisions_of_service(service_id):
-            self._rankings.forget((service_id, revision))
-        recounted = self.nodes.recount(service_id, view.tasks_of_service(service_id), view)
+            self._rankings.forget_revision((service_id, revision))
+        recounted = self.nodes.recount_service(service_id, view.tasks_of_service(service_id), view)
         self._touched |= dict.fromkeys(recounted, True)
 
     def reason_changed(self, service_id: str) -> None:
@@ -132,23 +135,23 @@ class Scheduler:
     def forget_revision(self, service_id: str, revision: int) -> None:
         """No task names it any more."""
         self.nodes.forget_revision(service_id, revision)
-        self._rankings.forget((service_id, revision))
+        self._rankings.forget_revision((service_id, revision))
 
     @property
     def has_work(self) -> bool:
         """Would `run` have anything to look at?"""
         return bool(self._queue or self._reasons or (self._touched and self._blocked))
 
-    def run(self, draft: Draft, now_ns: int, most: int) -> list[Task]:
+    def run(self, draft: Draft, now_ns: int, most: int) -> list[api.Task]:
         """Place what waits, `most` tasks at a time, into `draft`. Returns the placed ones."""
-        self._wake()
-        placed: list[Task] = []
-        for key in _in_order(draft, self._queue):
+        self._wake_blocked()
+        placed: list[api.Task] = []
+        for key in _scheduling_order(draft, self._queue):
             if len(placed) >= most:
                 break
-            if self._quarantine.holds(TABLE_SERVICE, key.service_id):
+            if self._quarantine.contains(api.TABLE_SERVICE, key.service_id):
                 continue
-            with self._quarantine.guard(TABLE_SERVICE, key.service_id):
+            with self._quarantine.guard(api.TABLE_SERVICE, key.service_id):
                 placed += self._run_group(draft, key, now_ns, most - len(placed))
         return placed
 
@@ -156,33 +159,33 @@ class Scheduler:
         """Service.pending of services whose reason changed in kind; call it after `run`."""
         for service_id in self._reasons:
             service = draft.service(service_id)
-            with self._quarantine.guard(TABLE_SERVICE, service_id):
+            with self._quarantine.guard(api.TABLE_SERVICE, service_id):
                 if service is not None:
-                    _write_reason(draft, service, self._reason(draft, service_id))
+                    _write_reason(draft, service, self._pending_reason(draft, service_id))
         self._reasons.clear()
 
-    def rejections(self, service_id: str) -> dict[Reason, int]:
+    def rejection_counts(self, service_id: str) -> dict[Reason, int]:
         """How many nodes reject the newest waiting revision of the service, per filter."""
-        return self._waiting(service_id)[1]
+        return self._newest_blocked(service_id)[1]
 
     # Queueing
 
-    def _enqueue(self, task: Task, view: View) -> None:
+    def _enqueue_task(self, task: api.Task, view: View) -> None:
         slot = task.slot if is_bound_to_data(view, self.nodes, task) else 0
         key = GroupKey(task.service_id, task.revision, task.node_id, slot)
         self._group_of[task.id] = key
         self._queue.setdefault(key, OrderedDict())[task.id] = None
 
-    def _dequeue(self, task_id: str) -> None:
+    def _dequeue_task(self, task_id: str) -> None:
         key = self._group_of.pop(task_id)
         queued = self._queue.get(key)
         if queued is not None and queued.pop(task_id, 0) is None and not queued:
             del self._queue[key]
         blocked = self._blocked.get(key)
         if blocked is not None and blocked.tasks.pop(task_id, 0) is None and not blocked.tasks:
-            self._unblock(key)
+            self._unblock_group(key)
 
-    def _unblock(self, key: GroupKey) -> _Blocked | None:
+    def _unblock_group(self, key: GroupKey) -> _Blocked | None:
         blocked = self._blocked.pop(key, None)
         if blocked is not None:
             of_service = self._blocked_of[key.service_id]
@@ -192,7 +195,7 @@ class Scheduler:
             self._reasons[key.service_id] = None
         return blocked
 
-    def _wake(self) -> None:
+    def _wake_blocked(self) -> None:
         """Queue the blocked groups that fit on a node that changed."""
         touched, self._touched = self._touched, {}
         if not touched:
@@ -201,21 +204,21 @@ class Scheduler:
             nodes = touched
             if key.node_id:
                 nodes = {key.node_id: touched[key.node_id]} if key.node_id in touched else {}
-            with self._quarantine.guard(TABLE_SERVICE, key.service_id):
+            with self._quarantine.guard(api.TABLE_SERVICE, key.service_id):
                 for node_id, row_changed in nodes.items():
                     if key.slot and row_changed:
                         # The node may have got or lost a volume: the task may go elsewhere now.
                         self._queue.setdefault(key, OrderedDict())
                     elif row_changed or blocked.rejected.get(node_id) in USAGE_REASONS:
-                        self._recheck(key, blocked, node_id)
+                        self._recheck_node(key, blocked, node_id)
 
-    def _recheck(self, key: GroupKey, blocked: _Blocked, node_id: str) -> None:
+    def _recheck_node(self, key: GroupKey, blocked: _Blocked, node_id: str) -> None:
         info = self.nodes.get(node_id)
         old = blocked.rejected.pop(node_id, None)
         new = None
         if info is not None:
             demand = self.nodes.known_demand(key.service_id, key.revision)
-            new = rejection(info, key.service_id, demand)
+            new = first_rejection(info, key.service_id, demand)
             if new is None:
                 self._queue.setdefault(key, OrderedDict())
                 return
@@ -225,15 +228,15 @@ class Scheduler:
 
     # Placing
 
-    def _run_group(self, draft: Draft, key: GroupKey, now_ns: int, most: int) -> list[Task]:
-        blocked, waiting = self._unblock(key), self._queue.pop(key)
+    def _run_group(self, draft: Draft, key: GroupKey, now_ns: int, most: int) -> list[api.Task]:
+        blocked, waiting = self._unblock_group(key), self._queue.pop(key)
         if blocked is not None:
             blocked.tasks.update(waiting)
             waiting = blocked.tasks
-        tasks = self._take_waiting(draft, waiting, most)
+        tasks = self._pop_waiting(draft, waiting, most)
         if not tasks:
             return []
-        node_ids = self._choose(draft, key, tasks, now_ns)
+        node_ids = self._choose_nodes(draft, key, tasks, now_ns)
         placed = [self._assign(draft, t, n, now_ns) for t, n in zip(tasks, node_ids, strict=False)]
         left = tasks[len(placed) :]
         for task in reversed(left):
@@ -241,67 +244,67 @@ class Scheduler:
             waiting.move_to_end(task.id, last=False)
         if left:
             known = blocked.rejected if blocked is not None and not key.slot else {}
-            self._block(draft, key, waiting, known)
+            self._block_group(draft, key, waiting, known)
         elif waiting:
             self._queue[key] = waiting
         return placed
 
-    def _take_waiting(self, draft: Draft, ids: OrderedDict[str, None], most: int) -> list[Task]:
-        tasks: list[Task] = []
+    def _pop_waiting(self, draft: Draft, ids: OrderedDict[str, None], most: int) -> list[api.Task]:
+        tasks: list[api.Task] = []
         while ids and len(tasks) < most:
             task_id, _ = ids.popitem(last=False)
             task = draft.task(task_id)
-            if task is not None and unassigned(task):
+            if task is not None and needs_node(task):
                 tasks.append(task)
             else:
                 self._group_of.pop(task_id, None)
         return tasks
 
-    def _choose(
-        self, draft: Draft, key: GroupKey, tasks: Sequence[Task], now_ns: int
+    def _choose_nodes(
+        self, draft: Draft, key: GroupKey, tasks: Sequence[api.Task], now_ns: int
     ) -> Sequence[str]:
         """Nodes for the first of the tasks, as many as fit."""
         demand = self.nodes.demand(draft, key.service_id, key.revision)
         if key.node_id:
             fits = self._reason_on(key.node_id, key.service_id, demand) is None
             return [key.node_id] if fits else []
-        home = home_of(draft, self.nodes, tasks[0]) if key.slot else None
+        home = affinity_of(draft, self.nodes, tasks[0]) if key.slot else None
         if home is not None:
             node_id = choose_node(draft, self.nodes, tasks[0], home, now_ns)
             if node_id is not None:
                 return [node_id]
-            if not may_leave(self.nodes, tasks[0], home):
+            if not may_go_elsewhere(self.nodes, tasks[0], home):
                 return []
-        claim = self.nodes.claim(draft, key.service_id, key.revision, active=True)
-        ranking = self._rankings.of((key.service_id, key.revision), demand, now_ns)
-        return ranking.take([task.id for task in tasks], claim)
+        claim = self.nodes.claim_for(draft, key.service_id, key.revision, active=True)
+        ranking = self._rankings.ranking_for((key.service_id, key.revision), demand, now_ns)
+        return ranking.place_tasks([task.id for task in tasks], claim)
 
     def _reason_on(self, node_id: str, service_id: str, demand: Demand) -> Reason | None:
         info = self.nodes.get(node_id)
-        return rejection(info, service_id, demand) if info else Reason.NOT_AVAILABLE
+        return first_rejection(info, service_id, demand) if info else Reason.NOT_AVAILABLE
 
-    def _assign(self, draft: Draft, task: Task, node_id: str, now_ns: int) -> Task:
-        assigned = Task()
+    def _assign(self, draft: Draft, task: api.Task, node_id: str, now_ns: int) -> api.Task:
+        assigned = api.Task()
         assigned.CopyFrom(task)
         assigned.node_id = node_id
-        assigned.status.state = TASK_STATE_ASSIGNED
+        assigned.status.state = api.TASK_STATE_ASSIGNED
         assigned.status.timestamp_ns = now_ns
         assigned.status.message = ASSIGNED_MESSAGE
         demand = self.nodes.demand(draft, task.service_id, task.revision)
         info = self.nodes.get(node_id)
         if demand.generic and info is not None:
-            assigned.assigned_generic.extend(info.assign(task.id, demand))
+            assigned.assigned_generic.extend(info.assign_generic(task.id, demand))
         slots = [slot_key(assigned)]
         if demand.max_replicas_per_node:
-            slots += _making_room(draft, assigned)
+            slots += _slots_making_room(draft, assigned)
         for slot in slots:
             with draft.group(slot):
                 draft.replace(assigned)
         self._group_of.pop(task.id, None)
-        self.nodes.put(assigned, draft)
+        self.nodes.put_task(assigned, draft)
         return assigned
 
-    def _block(
+    def _block_group(
         self,
         draft: Draft,
         key: GroupKey,
@@ -311,16 +314,16 @@ class Scheduler:
         """Remember what the group waits for, as things are after its placement. Nodes that rejected
         it before, and have not changed since, are `known`: they are not looked at again."""
         first = draft.task(next(iter(tasks)))
-        home = home_of(draft, self.nodes, first) if key.slot and first is not None else None
-        if first is not None and home is not None and not may_leave(self.nodes, first, home):
-            rejected = rejections_at_home(draft, self.nodes, first, home)
+        home = affinity_of(draft, self.nodes, first) if key.slot and first is not None else None
+        if first is not None and home is not None and not may_go_elsewhere(self.nodes, first, home):
+            rejected = affinity_rejections(draft, self.nodes, first, home)
         else:
-            rejected = self._rejections(draft, key, known)
+            rejected = self._group_rejections(draft, key, known)
         self._blocked[key] = _Blocked(tasks, rejected)
         self._blocked_of.setdefault(key.service_id, {})[key] = None
         self._reasons[key.service_id] = None
 
-    def _rejections(
+    def _group_rejections(
         self, draft: Draft, key: GroupKey, known: dict[str, Reason]
     ) -> dict[str, Reason]:
         demand = self.nodes.demand(draft, key.service_id, key.revision)
@@ -328,11 +331,11 @@ class Scheduler:
             reason = self._reason_on(key.node_id, key.service_id, demand)
             return {} if reason is None else {key.node_id: reason}
         others = (info for info in self.nodes if info.node.id not in known)
-        return known | rejections(others, key.service_id, demand)
+        return known | rejections_by_node(others, key.service_id, demand)
 
     # Reasons
 
-    def _waiting(self, service_id: str) -> tuple[int, dict[Reason, int]]:
+    def _newest_blocked(self, service_id: str) -> tuple[int, dict[Reason, int]]:
         """The newest blocked revision of the service (0: none), and its rejections."""
         keys = list(self._blocked_of.get(service_id, ()))
         newest = max((key.revision for key in keys), default=0)
@@ -344,21 +347,21 @@ class Scheduler:
         }
         return newest, count_reasons(reasons.values())
 
-    def _reason(self, draft: Draft, service_id: str) -> PendingReason | None:
-        revision, counts = self._waiting(service_id)
+    def _pending_reason(self, draft: Draft, service_id: str) -> api.PendingReason | None:
+        revision, counts = self._newest_blocked(service_id)
         if not revision:
             return None
-        parts = [explain(counts), self._advice(draft, service_id, revision)]
-        return PendingReason(revision=revision, message=": ".join(filter(None, parts)))
+        parts = [explain_counts(counts), self._pending_advice(draft, service_id, revision)]
+        return api.PendingReason(revision=revision, message=": ".join(filter(None, parts)))
 
-    def _advice(self, draft: Draft, service_id: str, revision: int) -> str:
+    def _pending_advice(self, draft: Draft, service_id: str, revision: int) -> str:
         """For the first that waits: the others are like it."""
         keys = (key for key in self._blocked_of[service_id] if key.revision == revision)
         first = draft.task(next(iter(self._blocked[next(keys)].tasks)))
-        return advice(draft, self.nodes, first) if first is not None else ""
+        return advice_for(draft, self.nodes, first) if first is not None else ""
 
 
-def _in_order(view: View, queue: Collection[GroupKey]) -> list[GroupKey]:
+def _scheduling_order(view: View, queue: Collection[GroupKey]) -> list[GroupKey]:
     """As they came; but of one service those first that it wants now: what an update makes waits
     for the room that it freed, and goes before what it has not come to."""
     anywhere = [key for key in queue if not key.node_id]
@@ -375,7 +378,7 @@ def _in_order(view: View, queue: Collection[GroupKey]) -> list[GroupKey]:
     return list(chain.from_iterable(of_service.values()))
 
 
-def _making_room(draft: Draft, placed: Task) -> list[SlotKey]:
+def _slots_making_room(draft: Draft, placed: api.Task) -> list[SlotKey]:
     """Slots that this draft stops a task of on the same node: what counts on that stands or falls
     with it."""
     return [
@@ -383,11 +386,11 @@ def _making_room(draft: Draft, placed: Task) -> list[SlotKey]:
         for task in draft.tasks_of_node(placed.node_id)
         if task.service_id == placed.service_id
         and not is_desired_running(task)
-        and draft.touches(task)
+        and draft.has_changed(task)
     ]
 
 
-def _write_reason(draft: Draft, service: Service, reason: PendingReason | None) -> None:
+def _write_reason(draft: Draft, service: api.Service, reason: api.PendingReason | None) -> None:
     has = service.HasField("pending")
     if reason is None:
         if not has:
@@ -398,7 +401,7 @@ def _write_reason(draft: Draft, service: Service, reason: PendingReason | None) 
         and same_kinds(service.pending.message, reason.message)
     ):
         return
-    changed = Service()
+    changed = api.Service()
     changed.CopyFrom(service)
     changed.ClearField("pending")
     if reason is not None:

@@ -7,7 +7,7 @@ from collections.abc import Collection, Iterable
 from dataclasses import dataclass, field
 from typing import Any, TypeVar
 
-from swarm.api.v1.node_pb2 import Node
+from swarm import api
 
 SlotOfService = tuple[str, int]
 
@@ -23,7 +23,7 @@ def short_volume_name(name: str) -> str:
     return name[:12] if _ANONYMOUS.fullmatch(name) else name
 
 
-def volumes_in_use(node: Node) -> set[str]:
+def volumes_in_use(node: api.Node) -> set[str]:
     """Return the names of the node's volumes, except those that a user gave up."""
     return {volume.name for volume in node.description.volumes} - set(node.abandoned_volumes)
 
@@ -37,7 +37,7 @@ class VolumeIndex:
     """
 
     # The rows that the index was made from.
-    _node_by_id: dict[str, Node] = field(default_factory=dict[str, Node])
+    _node_by_id: dict[str, api.Node] = field(default_factory=dict[str, api.Node])
     # Node ids by the volumes' names.
     _reported: dict[str, dict[str, None]] = field(default_factory=dict[str, "dict[str, None]"])
     # Anonymous volumes: the names of a slot's volumes by node id.
@@ -49,9 +49,9 @@ class VolumeIndex:
         default_factory=dict[str, "dict[tuple[str, str], int]"]
     )
 
-    def put_node(self, node: Node) -> None:
+    def put_node(self, node: api.Node) -> None:
         """Record which volumes a new or changed node has."""
-        old = self._node_by_id.get(node.id, Node())
+        old = self._node_by_id.get(node.id, api.Node())
         self._node_by_id[node.id] = node
         if (
             old.description.volumes == node.description.volumes
@@ -70,12 +70,12 @@ class VolumeIndex:
 
     def remove_node(self, node_id: str) -> None:
         """Forget the volumes of a node that is gone."""
-        self._forget_reported(self._node_by_id.pop(node_id, Node()))
+        self._forget_reported(self._node_by_id.pop(node_id, api.Node()))
 
-    def _forget_reported(self, node: Node) -> None:
+    def _forget_reported(self, node: api.Node) -> None:
         for volume in node.description.volumes:
-            _discard(self._reported, volume.name, node.id)
-            _discard(self._of_slot, (volume.service_id, volume.slot), node.id)
+            _discard_member(self._reported, volume.name, node.id)
+            _discard_member(self._of_slot, (volume.service_id, volume.slot), node.id)
 
     def count_mounts(self, node_id: str, service_id: str, names: Iterable[str], by: int) -> None:
         """A task of the service that mounts these volumes came to the node (1) or left it (-1)."""
@@ -85,7 +85,7 @@ class VolumeIndex:
             if count:
                 users[node_id, service_id] = count
             else:
-                _discard(self._mounted, name, (node_id, service_id))
+                _discard_member(self._mounted, name, (node_id, service_id))
 
     def nodes_with(self, name: str, service_id: str) -> set[str]:
         """Return the nodes where a task of the service finds the volume.
@@ -109,7 +109,7 @@ class VolumeIndex:
         return self._of_slot.get(slot, {}).get(node_id, [])
 
 
-def _discard(groups: dict[_Key, dict[_Member, Any]], key: _Key, member: _Member) -> None:
+def _discard_member(groups: dict[_Key, dict[_Member, Any]], key: _Key, member: _Member) -> None:
     group = groups.get(key)
     if group is not None and member in group:
         del group[member]

@@ -13,18 +13,18 @@ from swarm.manager.core.store.objects import (
     SlotKey,
     StoreObject,
     UnknownOperation,
-    guard,
     is_desired_running,
     is_down,
     is_terminal,
     noun_of,
+    precondition,
     revision_id,
     slot_key,
     table_of,
     wrap,
 )
 from swarm.manager.core.store.retention import KEPT_REVISIONS, prunable_revisions
-from swarm.manager.core.store.room import check_room
+from swarm.manager.core.store.room import check_capacity
 from swarm.manager.core.store.snapshot import FEATURE_LEVEL, StoreImage
 from swarm.manager.core.store.store import (
     Restoration,
@@ -48,10 +48,10 @@ __all__ = [
     "StoreObject",
     "UnknownOperation",
     "View",
-    "check_room",
+    "check_capacity",
     "is_terminal",
     "files_of_container",
-    "guard",
+    "precondition",
     "image_id_of",
     "is_down",
     "noun_of",

@@ -5,7 +5,7 @@ Also what finds a message that was changed after it was stored: it no longer has
 
 from hashlib import blake2b
 
-from swarm.api.v1.store_pb2 import Table
+from swarm import api
 from swarm.manager.core.store.objects import TABLES, StoreObject
 
 _MASK = (1 << 64) - 1
@@ -22,15 +22,15 @@ class Digests:
     def __init__(self, check_mutation: bool) -> None:
         self._check_mutation = check_mutation
         self._sums: dict[int, int] = dict.fromkeys(TABLES, 0)
-        self._of_objects: dict[int, dict[str, int]] = {table: {} for table in TABLES}
+        self._digest_by_id: dict[int, dict[str, int]] = {table: {} for table in TABLES}
 
-    def sum(self, table: Table.ValueType) -> int:
+    def table_digest(self, table: api.Table.ValueType) -> int:
         return self._sums[table]
 
-    def swap(
-        self, table: Table.ValueType, key: str, old: StoreObject | None, new: StoreObject | None
+    def swap_row(
+        self, table: api.Table.ValueType, key: str, old: StoreObject | None, new: StoreObject | None
     ) -> None:
-        digests = self._of_objects[table]
+        digests = self._digest_by_id[table]
         change = 0
         if old is not None:
             if self._check_mutation:
@@ -41,7 +41,7 @@ class Digests:
             change += digest
         self._sums[table] = (self._sums[table] + change) & _MASK
 
-    def check_unchanged(self, table: Table.ValueType, key: str, obj: StoreObject) -> None:
-        assert digest_of(obj) == self._of_objects[table][key], (
+    def check_unchanged(self, table: api.Table.ValueType, key: str, obj: StoreObject) -> None:
+        assert digest_of(obj) == self._digest_by_id[table][key], (
             f"{type(obj).__name__} {key} was mutated while it was in the store"
         )

@@ -9,36 +9,14 @@ from collections.abc import Callable, Collection, Generator, Hashable, Iterable,
 from contextlib import contextmanager
 from typing import TypeVar, cast
 
-from swarm.api.v1.cluster_pb2 import Cluster
-from swarm.api.v1.config_pb2 import Config
-from swarm.api.v1.image_pb2 import Image
-from swarm.api.v1.node_pb2 import NODE_STATE_READY, Member, Node
-from swarm.api.v1.secret_pb2 import Secret
-from swarm.api.v1.service_pb2 import Service, ServiceRevision, ServiceSpec
-from swarm.api.v1.store_pb2 import (
-    TABLE_CLUSTER,
-    TABLE_CONFIG,
-    TABLE_IMAGE,
-    TABLE_MEMBER,
-    TABLE_NODE,
-    TABLE_SECRET,
-    TABLE_SERVICE,
-    TABLE_SERVICE_REVISION,
-    TABLE_TASK,
-    Guard,
-    Table,
-    Transaction,
-)
-from swarm.api.v1.task_pb2 import Task
-from swarm.api.v1.types_pb2 import Protocol as PortProtocol
-from swarm.api.v1.types_pb2 import PublishMode
+from swarm import api
 from swarm.manager.core.store.changes import StoreChange
 from swarm.manager.core.store.grouping import (
     BATCH_BYTES_MAX,
     BATCH_CHANGES_MAX,
     Groups,
     RowKey,
-    batches,
+    split_batches,
 )
 from swarm.manager.core.store.objects import (
     TABLES,
@@ -54,13 +32,24 @@ from swarm.manager.core.store.retention import needs_pruning
 from swarm.manager.core.store.service_index import Published, published_ports
 from swarm.manager.core.store.task_index import (
     is_delayed,
-    is_ended_wanted,
     is_to_reap,
+    is_to_restart,
     is_unassigned,
 )
 from swarm.manager.core.store.view import View
 
-_Row = TypeVar("_Row", Cluster, Node, Service, ServiceRevision, Task, Member, Secret, Config, Image)
+_Row = TypeVar(
+    "_Row",
+    api.Cluster,
+    api.Node,
+    api.Service,
+    api.ServiceRevision,
+    api.Task,
+    api.Member,
+    api.Secret,
+    api.Config,
+    api.Image,
+)
 
 
 class Draft:
@@ -72,7 +61,7 @@ class Draft:
         self._originals: dict[RowKey, StoreObject | None] = {}
         self._groups = Groups()
         self._group: int | None = None
-        self._tasks_by: dict[Hashable, dict[str, Task | None]] = {}
+        self._tasks_by: dict[Hashable, dict[str, api.Task | None]] = {}
         self._names: dict[str, str | None] = {}
         self._ports: dict[Published, dict[str, bool]] = {}
         self._revisions_of: dict[str, dict[int, bool]] = {}
@@ -92,103 +81,105 @@ class Draft:
         table = table_of(obj)
         if self._get(table, obj.id) is not None:
             raise ValueError(f"{noun_of(table)} {obj.id} already exists")
-        self._change(table, obj.id, None, obj)
+        self._record_change(table, obj.id, None, obj)
 
     def replace(self, obj: StoreObject) -> None:
         """Raises ValueError where it is not there."""
         table = table_of(obj)
-        self._change(table, obj.id, self._existing(table, obj.id), obj)
+        self._record_change(table, obj.id, self._require_row(table, obj.id), obj)
 
-    def delete(self, table: Table.ValueType, key: str) -> None:
+    def delete(self, table: api.Table.ValueType, key: str) -> None:
         """Raises ValueError where it is not there."""
-        self._change(table, key, self._existing(table, key), None)
+        self._record_change(table, key, self._require_row(table, key), None)
 
-    def undo(self, concerns: Callable[[StoreObject], bool]) -> None:
+    def undo_changes(self, concerns: Callable[[StoreObject], bool]) -> None:
         """Take back every change of the objects that `concerns` is True for."""
         for row, original in list(self._originals.items()):
             table, key = row
             current = self._rows[table][key]
             obj = current if current is not None else original
             if obj is not None and concerns(obj):
-                self._change(table, key, current, original)
+                self._record_change(table, key, current, original)
                 del self._rows[table][key], self._originals[row]
-                self._groups.forget(row)
+                self._groups.forget_row(row)
 
     @contextmanager
-    def group(self, name: Hashable, guards: Iterable[Guard] = ()) -> Generator[None]:
+    def group(self, name: Hashable, guards: Iterable[api.Guard] = ()) -> Generator[None]:
         """What is changed inside stands or falls together, with the guards.
 
         Entered again, a name goes on with its group. An object that is changed in two groups
         makes them one.
         """
         outer = self._group
-        self._group = self._groups.named(name, guards)
+        self._group = self._groups.open_group(name, guards)
         try:
             yield
         finally:
             self._group = outer
 
-    def touches(self, obj: StoreObject) -> bool:
+    def has_changed(self, obj: StoreObject) -> bool:
         """Is the object changed here?"""
         return obj.id in self._rows[table_of(obj)]
 
     @property
-    def empty(self) -> bool:
-        return not self._net()
+    def is_empty(self) -> bool:
+        return not self._net_changes()
 
     def changes(self) -> list[StoreChange]:
         """From the base to this draft, one per object."""
         return [
-            StoreChange(self._base.revision, row[0], old, new)
-            for row, (old, new) in self._net().items()
+            StoreChange(self._base.store_version, row[0], old, new)
+            for row, (old, new) in self._net_changes().items()
         ]
 
-    def transactions(self, who: str = "reconciler") -> list[Transaction]:
+    def transactions(self, who: str = "reconciler") -> list[api.Transaction]:
         """To be proposed, one per group. They take effect if what they replace is unchanged."""
-        return self._groups.transactions(self._net(), who)
+        return self._groups.build_transactions(self._net_changes(), who)
 
     def split(
         self,
         max_bytes: int = BATCH_BYTES_MAX,
         max_changes: int = BATCH_CHANGES_MAX,
         who: str = "reconciler",
-    ) -> list[list[Transaction]]:
+    ) -> list[list[api.Transaction]]:
         """The transactions in pieces, each for a log entry of its own, whole groups in each."""
-        return batches(self.transactions(who), max_bytes, max_changes)
+        return split_batches(self.transactions(who), max_bytes, max_changes)
 
-    def _net(self) -> dict[RowKey, tuple[StoreObject | None, StoreObject | None]]:
+    def _net_changes(self) -> dict[RowKey, tuple[StoreObject | None, StoreObject | None]]:
         return {
             row: (old, new)
             for row, old in self._originals.items()
             if (new := self._rows[row[0]][row[1]]) is not None or old is not None
         }
 
-    def _existing(self, table: Table.ValueType, key: str) -> StoreObject:
+    def _require_row(self, table: api.Table.ValueType, key: str) -> StoreObject:
         obj = self._get(table, key)
         if obj is None:
             raise ValueError(f"{noun_of(table)} {key} doesn't exist")
         return obj
 
-    def _change(
+    def _record_change(
         self,
-        table: Table.ValueType,
+        table: api.Table.ValueType,
         key: str,
         old: StoreObject | None,
         new: StoreObject | None,
     ) -> None:
         self._originals.setdefault((table, key), old)
-        self._groups.add((table, key), self._group)
+        self._groups.add_row((table, key), self._group)
         self._rows[table][key] = new
-        if table == TABLE_TASK:
-            self._move_task(key, cast("Task | None", old), cast("Task | None", new))
-        elif table == TABLE_SERVICE:
-            self._move_service(key, cast("Service | None", old), cast("Service | None", new))
-        elif table == TABLE_SERVICE_REVISION:
-            row = cast("ServiceRevision", new or old)
+        if table == api.TABLE_TASK:
+            self._move_task(key, cast("api.Task | None", old), cast("api.Task | None", new))
+        elif table == api.TABLE_SERVICE:
+            self._move_service(
+                key, cast("api.Service | None", old), cast("api.Service | None", new)
+            )
+        elif table == api.TABLE_SERVICE_REVISION:
+            row = cast("api.ServiceRevision", new or old)
             self._revisions_of.setdefault(row.service_id, {})[row.revision] = new is not None
             self._touched_services[row.service_id] = None
 
-    def _move_task(self, key: str, old: Task | None, new: Task | None) -> None:
+    def _move_task(self, key: str, old: api.Task | None, new: api.Task | None) -> None:
         for task, sign in ((old, -1), (new, +1)):
             if task is None:
                 continue
@@ -198,7 +189,7 @@ class Draft:
             self._touched_services[task.service_id] = None
             self._touched_slots[slot_key(task)] = None
 
-    def _move_service(self, key: str, old: Service | None, new: Service | None) -> None:
+    def _move_service(self, key: str, old: api.Service | None, new: api.Service | None) -> None:
         self._touched_services[key] = None
         if old is not None:
             if self._names.get(old.name, key) == key:
@@ -213,73 +204,73 @@ class Draft:
     # Reads: see View for what they mean.
 
     @property
-    def revision(self) -> int:
+    def store_version(self) -> int:
         """The base's: a draft has none of its own."""
-        return self._base.revision
+        return self._base.store_version
 
-    def cluster(self) -> Cluster | None:
-        changed = self._rows[TABLE_CLUSTER]
+    def cluster(self) -> api.Cluster | None:
+        changed = self._rows[api.TABLE_CLUSTER]
         for row in changed.values():
             if row is not None:
-                return cast("Cluster", row)
+                return cast("api.Cluster", row)
         base = self._base.cluster()
         return base if base is not None and base.id not in changed else None
 
-    def node(self, node_id: str) -> Node | None:
-        return self._row(TABLE_NODE, node_id, self._base.node)
+    def node(self, node_id: str) -> api.Node | None:
+        return self._row(api.TABLE_NODE, node_id, self._base.node)
 
-    def service(self, service_id: str) -> Service | None:
-        return self._row(TABLE_SERVICE, service_id, self._base.service)
+    def service(self, service_id: str) -> api.Service | None:
+        return self._row(api.TABLE_SERVICE, service_id, self._base.service)
 
-    def task(self, task_id: str) -> Task | None:
-        return self._row(TABLE_TASK, task_id, self._base.task)
+    def task(self, task_id: str) -> api.Task | None:
+        return self._row(api.TABLE_TASK, task_id, self._base.task)
 
-    def member(self, raft_id: int) -> Member | None:
-        return self._row(TABLE_MEMBER, str(raft_id), lambda _: self._base.member(raft_id))
+    def member(self, raft_id: int) -> api.Member | None:
+        return self._row(api.TABLE_MEMBER, str(raft_id), lambda _: self._base.member(raft_id))
 
-    def secret(self, secret_id: str) -> Secret | None:
-        return self._row(TABLE_SECRET, secret_id, self._base.secret)
+    def secret(self, secret_id: str) -> api.Secret | None:
+        return self._row(api.TABLE_SECRET, secret_id, self._base.secret)
 
-    def config(self, config_id: str) -> Config | None:
-        return self._row(TABLE_CONFIG, config_id, self._base.config)
+    def config(self, config_id: str) -> api.Config | None:
+        return self._row(api.TABLE_CONFIG, config_id, self._base.config)
 
-    def image(self, image_id: str) -> Image | None:
-        return self._row(TABLE_IMAGE, image_id, self._base.image)
+    def image(self, image_id: str) -> api.Image | None:
+        return self._row(api.TABLE_IMAGE, image_id, self._base.image)
 
-    def revision_row(self, service_id: str, revision: int) -> ServiceRevision | None:
+    def revision_row(self, service_id: str, revision: int) -> api.ServiceRevision | None:
         return self._row(
-            TABLE_SERVICE_REVISION,
+            api.TABLE_SERVICE_REVISION,
             revision_id(service_id, revision),
             lambda _: self._base.revision_row(service_id, revision),
         )
 
-    def spec(self, service_id: str, revision: int) -> ServiceSpec | None:
+    def spec(self, service_id: str, revision: int) -> api.ServiceSpec | None:
         row = self.revision_row(service_id, revision)
         return row.spec if row is not None else None
 
-    def nodes(self) -> Iterable[Node]:
-        return _merged(self._base.nodes(), self._changed(TABLE_NODE, Node))
+    def nodes(self) -> Iterable[api.Node]:
+        return _merge_rows(self._base.nodes(), self._changed(api.TABLE_NODE, api.Node))
 
-    def services(self) -> Iterable[Service]:
-        return _merged(self._base.services(), self._changed(TABLE_SERVICE, Service))
+    def services(self) -> Iterable[api.Service]:
+        return _merge_rows(self._base.services(), self._changed(api.TABLE_SERVICE, api.Service))
 
-    def tasks(self) -> Iterable[Task]:
-        return _merged(self._base.tasks(), self._changed(TABLE_TASK, Task))
+    def tasks(self) -> Iterable[api.Task]:
+        return _merge_rows(self._base.tasks(), self._changed(api.TABLE_TASK, api.Task))
 
-    def members(self) -> Iterable[Member]:
-        return _merged(self._base.members(), self._changed(TABLE_MEMBER, Member))
+    def members(self) -> Iterable[api.Member]:
+        return _merge_rows(self._base.members(), self._changed(api.TABLE_MEMBER, api.Member))
 
-    def secrets(self) -> Iterable[Secret]:
-        return _merged(self._base.secrets(), self._changed(TABLE_SECRET, Secret))
+    def secrets(self) -> Iterable[api.Secret]:
+        return _merge_rows(self._base.secrets(), self._changed(api.TABLE_SECRET, api.Secret))
 
-    def configs(self) -> Iterable[Config]:
-        return _merged(self._base.configs(), self._changed(TABLE_CONFIG, Config))
+    def configs(self) -> Iterable[api.Config]:
+        return _merge_rows(self._base.configs(), self._changed(api.TABLE_CONFIG, api.Config))
 
-    def images(self) -> Iterable[Image]:
-        return _merged(self._base.images(), self._changed(TABLE_IMAGE, Image))
+    def images(self) -> Iterable[api.Image]:
+        return _merge_rows(self._base.images(), self._changed(api.TABLE_IMAGE, api.Image))
 
-    def image_by_name(self, name: str) -> Image | None:
-        changed = self._changed(TABLE_IMAGE, Image)
+    def image_by_name(self, name: str) -> api.Image | None:
+        changed = self._changed(api.TABLE_IMAGE, api.Image)
         for row in changed.values():
             if row is not None and name in row.names:
                 return row
@@ -290,48 +281,48 @@ class Draft:
         """As the base has it: nodes are told what is committed."""
         return self._base.images_kept_by(node_id)
 
-    def secret_by_name(self, name: str) -> Secret | None:
+    def secret_by_name(self, name: str) -> api.Secret | None:
         base = self._base.secret_by_name(name)
-        return _named(name, base, self._changed(TABLE_SECRET, Secret))
+        return _named(name, base, self._changed(api.TABLE_SECRET, api.Secret))
 
-    def config_by_name(self, name: str) -> Config | None:
+    def config_by_name(self, name: str) -> api.Config | None:
         base = self._base.config_by_name(name)
-        return _named(name, base, self._changed(TABLE_CONFIG, Config))
+        return _named(name, base, self._changed(api.TABLE_CONFIG, api.Config))
 
-    def services_using(self, table: Table.ValueType, key: str) -> list[str]:
+    def services_using(self, table: api.Table.ValueType, key: str) -> list[str]:
         """As the base has it: who removes a secret or a config asks what is committed."""
         return self._base.services_using(table, key)
 
-    def service_by_name(self, name: str) -> Service | None:
+    def service_by_name(self, name: str) -> api.Service | None:
         if name in self._names:
             service_id = self._names[name]
             return self.service(service_id) if service_id is not None else None
         return self._base.service_by_name(name)
 
-    def nodes_by_hostname(self, hostname: str) -> Collection[Node]:
-        return _merged(
+    def nodes_by_hostname(self, hostname: str) -> Collection[api.Node]:
+        return _merge_rows(
             self._base.nodes_by_hostname(hostname),
-            self._changed(TABLE_NODE, Node),
+            self._changed(api.TABLE_NODE, api.Node),
             lambda node: node.description.hostname == hostname,
         )
 
-    def tasks_of_service(self, service_id: str) -> Collection[Task]:
-        return _overlaid(
+    def tasks_of_service(self, service_id: str) -> Collection[api.Task]:
+        return _overlay_rows(
             self._base.tasks_of_service(service_id),
             self._tasks_by.get(("service", service_id)),
             lambda task: task.service_id == service_id,
         )
 
-    def tasks_of_node(self, node_id: str) -> Collection[Task]:
-        return _overlaid(
+    def tasks_of_node(self, node_id: str) -> Collection[api.Task]:
+        return _overlay_rows(
             self._base.tasks_of_node(node_id),
             self._tasks_by.get(("node", node_id)),
             lambda task: task.node_id == node_id,
         )
 
-    def tasks_of_slot(self, service_id: str, slot: int, node_id: str = "") -> Collection[Task]:
+    def tasks_of_slot(self, service_id: str, slot: int, node_id: str = "") -> Collection[api.Task]:
         key = slot_key_of(service_id, slot, node_id)
-        return _overlaid(
+        return _overlay_rows(
             self._base.tasks_of_slot(service_id, slot, node_id),
             self._tasks_by.get(key),
             lambda task: slot_key(task) == key,
@@ -351,15 +342,15 @@ class Draft:
 
     def port_holders(
         self,
-        mode: PublishMode.ValueType,
-        protocol: PortProtocol.ValueType,
+        mode: api.PublishMode.ValueType,
+        protocol: api.Protocol.ValueType,
         published_port: int,
     ) -> Collection[str]:
         held = dict.fromkeys(self._base.port_holders(mode, protocol, published_port), True)
         held |= self._ports.get((mode, protocol, published_port), {})
         return [service_id for service_id, there in held.items() if there]
 
-    def ids_with_prefix(self, table: Table.ValueType, prefix: str, limit: int = 2) -> list[str]:
+    def ids_with_prefix(self, table: api.Table.ValueType, prefix: str, limit: int = 2) -> list[str]:
         changed = self._rows[table]
         ids = self._base.ids_with_prefix(table, prefix, limit + len(changed))
         kept = dict.fromkeys(key for key in ids if key not in changed)
@@ -368,27 +359,27 @@ class Draft:
                 kept[key] = None
         return sorted(kept)[:limit]
 
-    def tasks_unassigned(self) -> Collection[Task]:
-        return self._bucket(self._base.tasks_unassigned(), is_unassigned)
+    def tasks_unassigned(self) -> Collection[api.Task]:
+        return self._overlay_bucket(self._base.tasks_unassigned(), is_unassigned)
 
-    def tasks_delayed(self) -> Collection[Task]:
-        return self._bucket(self._base.tasks_delayed(), is_delayed)
+    def tasks_delayed(self) -> Collection[api.Task]:
+        return self._overlay_bucket(self._base.tasks_delayed(), is_delayed)
 
-    def tasks_to_reap(self) -> Collection[Task]:
-        return self._bucket(self._base.tasks_to_reap(), is_to_reap)
+    def tasks_to_reap(self) -> Collection[api.Task]:
+        return self._overlay_bucket(self._base.tasks_to_reap(), is_to_reap)
 
-    def tasks_ended_wanted(self) -> Collection[Task]:
-        return self._bucket(self._base.tasks_ended_wanted(), is_ended_wanted)
+    def tasks_to_restart(self) -> Collection[api.Task]:
+        return self._overlay_bucket(self._base.tasks_to_restart(), is_to_restart)
 
-    def unsettled_services(self) -> Collection[str]:
+    def dirty_services(self) -> Collection[str]:
         """Those of the base, and those that this draft touches."""
-        return list(dict.fromkeys((*self._base.unsettled_services(), *self._touched_services)))
+        return list(dict.fromkeys((*self._base.dirty_services(), *self._touched_services)))
 
-    def nodes_not_ready(self) -> Collection[Node]:
-        return _merged(
+    def nodes_not_ready(self) -> Collection[api.Node]:
+        return _merge_rows(
             self._base.nodes_not_ready(),
-            self._changed(TABLE_NODE, Node),
-            lambda node: node.status.state != NODE_STATE_READY,
+            self._changed(api.TABLE_NODE, api.Node),
+            lambda node: node.status.state != api.NODE_STATE_READY,
         )
 
     def slots_over_history(self) -> Collection[SlotKey]:
@@ -403,49 +394,49 @@ class Draft:
         candidates = dict.fromkeys((*self._base.services_to_prune(), *self._touched_services))
         return [service_id for service_id in candidates if needs_pruning(self, service_id)]
 
-    def _get(self, table: Table.ValueType, key: str) -> StoreObject | None:
+    def _get(self, table: api.Table.ValueType, key: str) -> StoreObject | None:
         if key in self._rows[table]:
             return self._rows[table][key]
-        if table == TABLE_CLUSTER:
+        if table == api.TABLE_CLUSTER:
             cluster = self._base.cluster()
             return cluster if cluster is not None and cluster.id == key else None
-        if table == TABLE_MEMBER:
+        if table == api.TABLE_MEMBER:
             return self._base.member(int(key))
-        if table == TABLE_SERVICE_REVISION:
+        if table == api.TABLE_SERVICE_REVISION:
             service_id, _, revision = key.rpartition(".")
             return self._base.revision_row(service_id, int(revision))
-        if table == TABLE_NODE:
+        if table == api.TABLE_NODE:
             return self._base.node(key)
-        if table == TABLE_SERVICE:
+        if table == api.TABLE_SERVICE:
             return self._base.service(key)
-        if table == TABLE_SECRET:
+        if table == api.TABLE_SECRET:
             return self._base.secret(key)
-        if table == TABLE_CONFIG:
+        if table == api.TABLE_CONFIG:
             return self._base.config(key)
-        if table == TABLE_IMAGE:
+        if table == api.TABLE_IMAGE:
             return self._base.image(key)
         return self._base.task(key)
 
     def _row(
-        self, table: Table.ValueType, key: str, of_base: Callable[[str], _Row | None]
+        self, table: api.Table.ValueType, key: str, of_base: Callable[[str], _Row | None]
     ) -> _Row | None:
         changed = self._rows[table]
         return cast("_Row | None", changed[key]) if key in changed else of_base(key)
 
-    def _changed(self, table: Table.ValueType, _kind: type[_Row]) -> Mapping[str, _Row | None]:
+    def _changed(self, table: api.Table.ValueType, _kind: type[_Row]) -> Mapping[str, _Row | None]:
         return cast("Mapping[str, _Row | None]", self._rows[table])
 
-    def _bucket(
-        self, base: Collection[Task], belongs: Callable[[int, int], bool]
-    ) -> Collection[Task]:
-        return _overlaid(
+    def _overlay_bucket(
+        self, base: Collection[api.Task], belongs: Callable[[int, int], bool]
+    ) -> Collection[api.Task]:
+        return _overlay_rows(
             base,
-            self._changed(TABLE_TASK, Task),
+            self._changed(api.TABLE_TASK, api.Task),
             lambda task: belongs(task.status.state, task.desired_state),
         )
 
 
-_File = TypeVar("_File", Secret, Config)
+_File = TypeVar("_File", api.Secret, api.Config)
 
 
 def _named(name: str, base: _File | None, changed: Mapping[str, _File | None]) -> _File | None:
@@ -456,23 +447,23 @@ def _named(name: str, base: _File | None, changed: Mapping[str, _File | None]) -
     return base if base is not None and base.id not in changed else None
 
 
-def _groups_of(task: Task) -> list[Hashable]:
+def _groups_of(task: api.Task) -> list[Hashable]:
     groups: list[Hashable] = [("service", task.service_id), slot_key(task)]
     if task.node_id:
         groups.append(("node", task.node_id))
     return groups
 
 
-def _overlaid(
+def _overlay_rows(
     base: Collection[_Row],
     changed: Mapping[str, _Row | None] | None,
     belongs: Callable[[_Row], bool],
 ) -> Collection[_Row]:
     """The base's own collection where nothing in it changed."""
-    return _merged(base, changed, belongs) if changed else base
+    return _merge_rows(base, changed, belongs) if changed else base
 
 
-def _merged(
+def _merge_rows(
     base: Iterable[_Row],
     changed: Mapping[str, _Row | None],
     belongs: Callable[[_Row], bool] = lambda _: True,

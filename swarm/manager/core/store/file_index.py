@@ -2,30 +2,27 @@
 
 from collections.abc import Iterator
 
-from swarm.api.v1.config_pb2 import Config
-from swarm.api.v1.secret_pb2 import Secret
-from swarm.api.v1.service_pb2 import ContainerSpec
-from swarm.api.v1.store_pb2 import TABLE_CONFIG, TABLE_SECRET, Table
+from swarm import api
 from swarm.manager.core.store.objects import noun_of, table_of
 
-FileKey = tuple[Table.ValueType, str]
-FILE_TABLES = (TABLE_SECRET, TABLE_CONFIG)
+FileKey = tuple[api.Table.ValueType, str]
+FILE_TABLES = (api.TABLE_SECRET, api.TABLE_CONFIG)
 
 
-def files_of_container(container: ContainerSpec) -> Iterator[FileKey]:
+def files_of_container(container: api.ContainerSpec) -> Iterator[FileKey]:
     """The secrets, then the configs that it needs; one may come twice."""
     for secret in container.secrets:
-        yield TABLE_SECRET, secret.secret_id
+        yield api.TABLE_SECRET, secret.secret_id
     for config in container.configs:
-        yield TABLE_CONFIG, config.config_id
+        yield api.TABLE_CONFIG, config.config_id
 
 
-def file_name_taken(row: Secret | Config) -> str:
+def file_name_taken(row: api.Secret | api.Config) -> str:
     noun, name = noun_of(table_of(row)), row.spec.annotations.name
     return f"{noun} {name} already exists. Choose another name, or remove that {noun}."
 
 
-def file_in_use(row: Secret | Config, services: list[str]) -> str:
+def file_in_use(row: api.Secret | api.Config, services: list[str]) -> str:
     """Docker's words, and what to do."""
     noun, name = noun_of(table_of(row)), row.spec.annotations.name
     which = "service" if len(services) == 1 else "services"
@@ -40,7 +37,10 @@ class FileIndex:
         self.ids_by_name: dict[tuple[int, str], str] = {}
 
     def move_file(
-        self, table: Table.ValueType, old: Secret | Config | None, new: Secret | Config | None
+        self,
+        table: api.Table.ValueType,
+        old: api.Secret | api.Config | None,
+        new: api.Secret | api.Config | None,
     ) -> None:
         if old is not None:
             del self.ids_by_name[table, old.spec.annotations.name]

@@ -2,17 +2,10 @@
 
 from collections.abc import Hashable, Iterable, Mapping
 
-from swarm.api.v1.store_pb2 import (
-    TABLE_TASK,
-    Change,
-    Deletion,
-    Guard,
-    Table,
-    Transaction,
-)
-from swarm.manager.core.store.objects import StoreObject, guard, wrap
+from swarm import api
+from swarm.manager.core.store.objects import StoreObject, precondition, wrap
 
-RowKey = tuple[Table.ValueType, str]
+RowKey = tuple[api.Table.ValueType, str]
 
 # One log entry takes at most this much: it is applied in one go, in some 10 ms.
 BATCH_BYTES_MAX = 1 << 20
@@ -24,35 +17,35 @@ class Groups:
 
     def __init__(self) -> None:
         self._by_name: dict[Hashable, int] = {}
-        self._of_row: dict[RowKey, int] = {}
+        self._group_by_row: dict[RowKey, int] = {}
         self._merged_into: list[int] = []
-        self._guards: list[dict[RowKey, Guard]] = []
+        self._preconditions: list[dict[RowKey, api.Guard]] = []
 
-    def named(self, name: Hashable, guards: Iterable[Guard]) -> int:
+    def open_group(self, name: Hashable, guards: Iterable[api.Guard]) -> int:
         group = self._by_name.get(name)
         if group is None:
-            group = self._by_name[name] = self._new()
-        group = self._root(group)
-        self._guards[group] |= {(one.table, one.id): one for one in guards}
+            group = self._by_name[name] = self._new_group()
+        group = self._find_root(group)
+        self._preconditions[group] |= {(one.table, one.id): one for one in guards}
         return group
 
-    def add(self, row: RowKey, group: int | None) -> None:
+    def add_row(self, row: RowKey, group: int | None) -> None:
         """The row changes in this group; None: in its own, or the one it is in already."""
-        present = self._of_row.get(row)
+        present = self._group_by_row.get(row)
         if present is None:
-            self._of_row[row] = self._new() if group is None else group
+            self._group_by_row[row] = self._new_group() if group is None else group
         elif group is not None:
-            self._merge(present, group)
+            self._merge_groups(present, group)
 
-    def forget(self, row: RowKey) -> None:
+    def forget_row(self, row: RowKey) -> None:
         """The row does not change after all."""
-        del self._of_row[row]
+        del self._group_by_row[row]
 
-    def transactions(
+    def build_transactions(
         self,
         changes: Mapping[RowKey, tuple[StoreObject | None, StoreObject | None]],
         who: str,
-    ) -> list[Transaction]:
+    ) -> list[api.Transaction]:
         """One per group that changes something, in the order in which the groups began.
 
         Those that change an object which another group guards come last: they would make
@@ -61,58 +54,59 @@ class Groups:
         """
         rows_of: dict[int, list[RowKey]] = {}
         for row in changes:
-            rows_of.setdefault(self._root(self._of_row[row]), []).append(row)
-        guarded_by = self._guarding(rows_of)
-        first: list[Transaction] = []
-        last: list[Transaction] = []
+            rows_of.setdefault(self._find_root(self._group_by_row[row]), []).append(row)
+        guarded_by = self._dependent_groups(rows_of)
+        first: list[api.Transaction] = []
+        last: list[api.Transaction] = []
         for group, rows in rows_of.items():
             deleted = {
-                row: guard(old)
+                row: precondition(old)
                 for row in rows
-                if row[0] == TABLE_TASK and (old := changes[row][0]) and not changes[row][1]
+                if row[0] == api.TABLE_TASK and (old := changes[row][0]) and not changes[row][1]
             }
-            transaction = Transaction(
+            transaction = api.Transaction(
                 who=who,
-                guards=(self._guards[group] | deleted).values(),
+                guards=(self._preconditions[group] | deleted).values(),
                 changes=[
-                    _change(row, *changes[row]) for row in sorted(rows, key=deleted.__contains__)
+                    _build_change(row, *changes[row])
+                    for row in sorted(rows, key=deleted.__contains__)
                 ],
             )
             breaks_guard = any(guarded_by.get(row, group) != group for row in rows)
             (last if breaks_guard else first).append(transaction)
         return first + last
 
-    def _guarding(self, groups: Iterable[int]) -> dict[RowKey, int]:
+    def _dependent_groups(self, groups: Iterable[int]) -> dict[RowKey, int]:
         """Rows with the group that guards each; -1 where several do."""
         guarded_by: dict[RowKey, int] = {}
         for group in groups:
-            for row in self._guards[group]:
+            for row in self._preconditions[group]:
                 guarded_by[row] = -1 if row in guarded_by else group
         return guarded_by
 
-    def _new(self) -> int:
+    def _new_group(self) -> int:
         self._merged_into.append(len(self._merged_into))
-        self._guards.append({})
+        self._preconditions.append({})
         return self._merged_into[-1]
 
-    def _root(self, group: int) -> int:
+    def _find_root(self, group: int) -> int:
         while self._merged_into[group] != group:
             self._merged_into[group] = self._merged_into[self._merged_into[group]]
             group = self._merged_into[group]
         return group
 
-    def _merge(self, one: int, other: int) -> None:
-        kept, gone = sorted((self._root(one), self._root(other)))
+    def _merge_groups(self, one: int, other: int) -> None:
+        kept, gone = sorted((self._find_root(one), self._find_root(other)))
         if kept != gone:
             self._merged_into[gone] = kept
-            self._guards[kept].update(self._guards[gone])
+            self._preconditions[kept].update(self._preconditions[gone])
 
 
-def batches(
-    transactions: Iterable[Transaction], max_bytes: int, max_changes: int
-) -> list[list[Transaction]]:
+def split_batches(
+    transactions: Iterable[api.Transaction], max_bytes: int, max_changes: int
+) -> list[list[api.Transaction]]:
     """In order, whole transactions; one that is larger than a batch is alone in its own."""
-    pieces: list[list[Transaction]] = []
+    pieces: list[list[api.Transaction]] = []
     size = changes = 0
     for transaction in transactions:
         added = transaction.ByteSize()
@@ -125,11 +119,11 @@ def batches(
     return pieces
 
 
-def _change(row: RowKey, old: StoreObject | None, new: StoreObject | None) -> Change:
+def _build_change(row: RowKey, old: StoreObject | None, new: StoreObject | None) -> api.Change:
     if new is None:
         assert old is not None, "a change from nothing to nothing"
-        deletion = Deletion(table=row[0], id=row[1])
-        return Change(delete=deletion, expected_version=old.meta.version)
+        deletion = api.Deletion(table=row[0], id=row[1])
+        return api.Change(delete=deletion, expected_version=old.meta.version)
     if old is None:
-        return Change(create=wrap(new))
-    return Change(replace=wrap(new), expected_version=old.meta.version)
+        return api.Change(create=wrap(new))
+    return api.Change(replace=wrap(new), expected_version=old.meta.version)

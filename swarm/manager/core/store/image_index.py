@@ -1,6 +1,6 @@
 """Images: which has which name, and which are kept by which node."""
 
-from swarm.api.v1.image_pb2 import Image
+from swarm import api
 
 
 def image_in_use(name: str, services: list[str]) -> str:
@@ -20,7 +20,7 @@ class ImageIndex:
         self.ids_by_image_name: dict[str, str] = {}
         self.kept_by: dict[str, dict[str, None]] = {}
 
-    def move(self, old: Image | None, new: Image | None) -> None:
+    def move(self, old: api.Image | None, new: api.Image | None) -> None:
         if old is not None:
             for name in dict.fromkeys(old.names):
                 del self.ids_by_image_name[name]

@@ -7,26 +7,19 @@ way or paused, an image at any time. Older specs, which history keeps, hold noth
 
 from collections.abc import Iterator
 
-from swarm.api.v1.service_pb2 import (
-    UPDATE_STATE_PAUSED,
-    UPDATE_STATE_UPDATING,
-    ContainerSpec,
-    Service,
-    ServiceRevision,
-)
-from swarm.api.v1.store_pb2 import TABLE_IMAGE, Table
+from swarm import api
 from swarm.manager.core.store.file_index import FileKey, files_of_container
 
 
-def image_id_of(container: ContainerSpec) -> str:
+def image_id_of(container: api.ContainerSpec) -> str:
     """The digest that it is pinned to; empty for a name alone."""
     return container.image.partition("@")[2]
 
 
-def revisions_in_use(table: Table.ValueType, service: Service) -> tuple[int, ...]:
+def revisions_in_use(table: api.Table.ValueType, service: api.Service) -> tuple[int, ...]:
     """Those whose rows of this table must be there, whether tasks of them are wanted or not."""
-    updating = service.update.state in (UPDATE_STATE_UPDATING, UPDATE_STATE_PAUSED)
-    if updating or table == TABLE_IMAGE:
+    updating = service.update.state in (api.UPDATE_STATE_UPDATING, api.UPDATE_STATE_PAUSED)
+    if updating or table == api.TABLE_IMAGE:
         return service.revision, service.previous_revision
     return (service.revision,)
 
@@ -34,9 +27,11 @@ def revisions_in_use(table: Table.ValueType, service: Service) -> tuple[int, ...
 class NamingIndex:
     def __init__(self) -> None:
         # The revisions that name a row, by their ids.
-        self.named_in: dict[FileKey, dict[str, ServiceRevision]] = {}
+        self.named_in: dict[FileKey, dict[str, api.ServiceRevision]] = {}
 
-    def move_revision(self, old: ServiceRevision | None, new: ServiceRevision | None) -> None:
+    def move_revision(
+        self, old: api.ServiceRevision | None, new: api.ServiceRevision | None
+    ) -> None:
         if old is not None:
             for key in dict.fromkeys(_named_by(old.spec.task.container)):
                 named_in = self.named_in[key]
@@ -48,7 +43,7 @@ class NamingIndex:
                 self.named_in.setdefault(key, {})[new.id] = new
 
 
-def _named_by(container: ContainerSpec) -> Iterator[FileKey]:
+def _named_by(container: api.ContainerSpec) -> Iterator[FileKey]:
     yield from files_of_container(container)
     if image_id := image_id_of(container):
-        yield TABLE_IMAGE, image_id
+        yield api.TABLE_IMAGE, image_id

@@ -6,64 +6,54 @@ from typing import NamedTuple, cast
 from google.protobuf.message import Message
 from google.protobuf.unknown_fields import UnknownFieldSet
 
-from swarm.api.v1.cluster_pb2 import Cluster
-from swarm.api.v1.config_pb2 import Config
-from swarm.api.v1.image_pb2 import Image
-from swarm.api.v1.node_pb2 import NODE_STATE_DOWN, Member, Node
-from swarm.api.v1.secret_pb2 import Secret
-from swarm.api.v1.service_pb2 import Service, ServiceRevision
-from swarm.api.v1.store_pb2 import (
-    TABLE_CLUSTER,
-    TABLE_CONFIG,
-    TABLE_IMAGE,
-    TABLE_MEMBER,
-    TABLE_NODE,
-    TABLE_SECRET,
-    TABLE_SERVICE,
-    TABLE_SERVICE_REVISION,
-    TABLE_TASK,
-    Guard,
-    Object,
-    Table,
-)
-from swarm.api.v1.task_pb2 import TASK_STATE_RUNNING, Task
+from swarm import api
 
-StoreObject = Cluster | Node | Service | ServiceRevision | Task | Member | Secret | Config | Image
-
-TABLES: tuple[Table.ValueType, ...] = (
-    TABLE_CLUSTER,
-    TABLE_NODE,
-    TABLE_SERVICE,
-    TABLE_SERVICE_REVISION,
-    TABLE_TASK,
-    TABLE_MEMBER,
-    TABLE_SECRET,
-    TABLE_CONFIG,
-    TABLE_IMAGE,
+StoreObject = (
+    api.Cluster
+    | api.Node
+    | api.Service
+    | api.ServiceRevision
+    | api.Task
+    | api.Member
+    | api.Secret
+    | api.Config
+    | api.Image
 )
 
-_TABLE_OF_TYPE: Mapping[type[StoreObject], Table.ValueType] = {
-    Cluster: TABLE_CLUSTER,
-    Node: TABLE_NODE,
-    Service: TABLE_SERVICE,
-    ServiceRevision: TABLE_SERVICE_REVISION,
-    Task: TABLE_TASK,
-    Member: TABLE_MEMBER,
-    Secret: TABLE_SECRET,
-    Config: TABLE_CONFIG,
-    Image: TABLE_IMAGE,
+TABLES: tuple[api.Table.ValueType, ...] = (
+    api.TABLE_CLUSTER,
+    api.TABLE_NODE,
+    api.TABLE_SERVICE,
+    api.TABLE_SERVICE_REVISION,
+    api.TABLE_TASK,
+    api.TABLE_MEMBER,
+    api.TABLE_SECRET,
+    api.TABLE_CONFIG,
+    api.TABLE_IMAGE,
+)
+
+_TABLE_OF_TYPE: Mapping[type[StoreObject], api.Table.ValueType] = {
+    api.Cluster: api.TABLE_CLUSTER,
+    api.Node: api.TABLE_NODE,
+    api.Service: api.TABLE_SERVICE,
+    api.ServiceRevision: api.TABLE_SERVICE_REVISION,
+    api.Task: api.TABLE_TASK,
+    api.Member: api.TABLE_MEMBER,
+    api.Secret: api.TABLE_SECRET,
+    api.Config: api.TABLE_CONFIG,
+    api.Image: api.TABLE_IMAGE,
 }
 
-_TABLE_OF_KIND: Mapping[str, Table.ValueType] = {
-    "cluster": TABLE_CLUSTER,
-    "node": TABLE_NODE,
-    "service": TABLE_SERVICE,
-    "service_revision": TABLE_SERVICE_REVISION,
-    "task": TABLE_TASK,
-    "member": TABLE_MEMBER,
-    "secret": TABLE_SECRET,
-    "config": TABLE_CONFIG,
-    "image": TABLE_IMAGE,
+_TABLE_OF_KIND: Mapping[str, api.Table.ValueType] = {
+    "cluster": api.TABLE_CLUSTER,
+    "node": api.TABLE_NODE,
+    "service": api.TABLE_SERVICE,
+    "service_revision": api.TABLE_SERVICE_REVISION,
+    "task": api.TABLE_TASK,
+    "member": api.TABLE_MEMBER,
+    "secret": api.TABLE_SECRET,
+    "config": api.TABLE_CONFIG,
+    "image": api.TABLE_IMAGE,
 }
 
 _KIND_OF_TABLE: Mapping[int, str] = {table: kind for kind, table in _TABLE_OF_KIND.items()}
@@ -92,7 +82,7 @@ class SlotKey(NamedTuple):
     node_id: str
 
 
-def table_of(obj: StoreObject) -> Table.ValueType:
+def table_of(obj: StoreObject) -> api.Table.ValueType:
     return _TABLE_OF_TYPE[type(obj)]
 
 
@@ -106,14 +96,14 @@ def noun_of(table: int) -> str:
     return _NOUNS.get(table, f"object of table {table}")
 
 
-def wrap(obj: StoreObject) -> Object:
+def wrap(obj: StoreObject) -> api.Object:
     """The object as it travels in a change or a snapshot; a copy."""
-    wrapped = Object()
+    wrapped = api.Object()
     getattr(wrapped, kind_of(table_of(obj))).CopyFrom(obj)
     return wrapped
 
 
-def unwrap(wrapped: Object) -> tuple[Table.ValueType, StoreObject]:
+def unwrap(wrapped: api.Object) -> tuple[api.Table.ValueType, StoreObject]:
     """A copy of the object inside: a part of a message would keep all of that message alive.
 
     Raises UnknownOperation for a kind that a newer version made, and Malformed for no kind.
@@ -143,9 +133,9 @@ def unknown_or_malformed(message: Message, what: str) -> UnknownOperation | Malf
 def check_id(obj: StoreObject) -> None:
     """Raise Malformed unless the id is the one by which the object will be looked up."""
     looked_up = obj.id
-    if isinstance(obj, ServiceRevision):
+    if isinstance(obj, api.ServiceRevision):
         looked_up = revision_id(obj.service_id, obj.revision)
-    elif isinstance(obj, Member):
+    elif isinstance(obj, api.Member):
         looked_up = str(obj.raft_id)
     if obj.id != looked_up:
         raise Malformed(f"{noun_of(table_of(obj))} {looked_up} has another id: {obj.id}")
@@ -156,7 +146,7 @@ def revision_id(service_id: str, revision: int) -> str:
     return f"{service_id}.{revision}"
 
 
-def slot_key(task: Task) -> SlotKey:
+def slot_key(task: api.Task) -> SlotKey:
     return slot_key_of(task.service_id, task.slot, task.node_id)
 
 
@@ -164,21 +154,21 @@ def slot_key_of(service_id: str, slot: int, node_id: str) -> SlotKey:
     return SlotKey(service_id, slot, "" if slot else node_id)
 
 
-def is_terminal(task: Task) -> bool:
+def is_terminal(task: api.Task) -> bool:
     """It ran, or was refused, and will never run again."""
-    return task.status.state > TASK_STATE_RUNNING
+    return task.status.state > api.TASK_STATE_RUNNING
 
 
-def is_desired_running(task: Task) -> bool:
+def is_desired_running(task: api.Task) -> bool:
     """It runs or shall run: it counts as one of the service's replicas."""
-    return task.desired_state <= TASK_STATE_RUNNING
+    return task.desired_state <= api.TASK_STATE_RUNNING
 
 
-def is_down(node: Node | None) -> bool:
+def is_down(node: api.Node | None) -> bool:
     """Return True if the node is not in the store or its state is DOWN."""
-    return node is None or node.status.state == NODE_STATE_DOWN
+    return node is None or node.status.state == api.NODE_STATE_DOWN
 
 
-def guard(obj: StoreObject) -> Guard:
+def precondition(obj: StoreObject) -> api.Guard:
     """Holds while the object is there unchanged."""
-    return Guard(table=table_of(obj), id=obj.id, version=obj.meta.version)
+    return api.Guard(table=table_of(obj), id=obj.id, version=obj.meta.version)

@@ -4,7 +4,7 @@ from bisect import bisect_left, insort
 from collections.abc import Iterable, Iterator
 
 # Up to here, ids that came or went are put in place one by one; above, sorting anew is quicker.
-_FOLD_IN_MAX = 256
+_PENDING_MAX = 256
 
 
 class SortedIds:
@@ -14,12 +14,12 @@ class SortedIds:
         self._sorted: list[str] | None = None
         self._changed: dict[str, bool] = {}
 
-    def note(self, key: str, present: bool) -> None:
+    def record_change(self, key: str, present: bool) -> None:
         """The id came, or went."""
         if self._sorted is None:
             return
         self._changed[key] = present
-        if len(self._changed) > _FOLD_IN_MAX:
+        if len(self._changed) > _PENDING_MAX:
             self._sorted = None
             self._changed.clear()
 
@@ -27,13 +27,13 @@ class SortedIds:
         """Those that begin with `prefix`, in order. `keys` are all ids that there are."""
         if self._sorted is None:
             self._sorted = sorted(keys)
-        ordered = self._fold_in(self._sorted)
+        ordered = self._merge_changes(self._sorted)
         for position in range(bisect_left(ordered, prefix), len(ordered)):
             if not ordered[position].startswith(prefix):
                 return
             yield ordered[position]
 
-    def _fold_in(self, ordered: list[str]) -> list[str]:
+    def _merge_changes(self, ordered: list[str]) -> list[str]:
         for key, present in self._changed.items():
             position = bisect_left(ordered, key)
             there = position < len(ordered) and ordered[position] == key

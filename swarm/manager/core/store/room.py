@@ -1,12 +1,12 @@
 """Whether there is room for what a user asks for: in the log, in the store, for its tasks."""
 
-from swarm.api.v1.store_pb2 import Transaction
+from swarm import api
 from swarm.manager.core.store.settling import tasks_of
 from swarm.manager.core.store.store import Store
 from swarm.model.limits import STORE_BYTES_MAX, TASKS_MAX, TASKS_PER_NODE_MAX, TRANSACTION_BYTES_MAX
 
 
-def check_room(store: Store, transaction: Transaction) -> str | None:
+def check_capacity(store: Store, transaction: api.Transaction) -> str | None:
     """Return why the transaction can't be proposed, or None. Removing is always possible."""
     size = transaction.ByteSize()
     if size > TRANSACTION_BYTES_MAX:

@@ -7,28 +7,21 @@ several services', on different nodes, but no service's ingress port.
 from bisect import bisect_left, insort
 from collections.abc import Iterator
 
-from swarm.api.v1.service_pb2 import Service, ServiceRevision
-from swarm.api.v1.types_pb2 import (
-    PUBLISH_MODE_HOST,
-    PUBLISH_MODE_INGRESS,
-    PortConfig,
-    Protocol,
-    PublishMode,
-)
+from swarm import api
 from swarm.manager.core.store.view import View
 
-PortKey = tuple[Protocol.ValueType, int]
-Published = tuple[PublishMode.ValueType, Protocol.ValueType, int]
+PortKey = tuple[api.Protocol.ValueType, int]
+Published = tuple[api.PublishMode.ValueType, api.Protocol.ValueType, int]
 
 
-def published_ports(service: Service) -> Iterator[Published]:
+def published_ports(service: api.Service) -> Iterator[Published]:
     """Those that have a number."""
     for port in service.ports:
         if port.published_port:
             yield port.publish_mode, *port_key(port)
 
 
-def port_key(port: PortConfig) -> PortKey:
+def port_key(port: api.PortConfig) -> PortKey:
     return port.protocol, port.published_port
 
 
@@ -36,11 +29,11 @@ def name_taken(name: str) -> str:
     return f"service {name} already exists. Choose another name, or update that service."
 
 
-def port_taken(key: PortKey, holder: Service) -> str:
+def port_taken(key: PortKey, holder: api.Service) -> str:
     """Docker's words, and what to do."""
-    is_known = key[0] in Protocol.values()
-    protocol = Protocol.Name(key[0]).removeprefix("PROTOCOL_").lower() if is_known else key[0]
-    is_ingress = (PUBLISH_MODE_INGRESS, *key) in published_ports(holder)
+    is_known = key[0] in api.Protocol.values()
+    protocol = api.Protocol.Name(key[0]).removeprefix("PROTOCOL_").lower() if is_known else key[0]
+    is_ingress = (api.PUBLISH_MODE_INGRESS, *key) in published_ports(holder)
     how = "an ingress port" if is_ingress else "a host-published port"
     return (
         f"port '{key[1]}' is already in use by service '{holder.name}' ({holder.id}) as "
@@ -48,24 +41,24 @@ def port_taken(key: PortKey, holder: Service) -> str:
     )
 
 
-def port_rival(view: View, port: PortConfig, own_id: str) -> str | None:
+def conflicting_service(view: View, port: api.PortConfig, own_id: str) -> str | None:
     """The id of another service that keeps the service `own_id` from publishing the port."""
     if not port.published_port:
         return None
-    rivals = [*view.port_holders(PUBLISH_MODE_INGRESS, *port_key(port))]
-    if port.publish_mode == PUBLISH_MODE_INGRESS:
-        rivals += view.port_holders(PUBLISH_MODE_HOST, *port_key(port))
+    rivals = [*view.port_holders(api.PUBLISH_MODE_INGRESS, *port_key(port))]
+    if port.publish_mode == api.PUBLISH_MODE_INGRESS:
+        rivals += view.port_holders(api.PUBLISH_MODE_HOST, *port_key(port))
     return next((rival for rival in rivals if rival != own_id), None)
 
 
 class ServiceIndex:
     def __init__(self) -> None:
-        self.by_name: dict[str, Service] = {}
+        self.by_name: dict[str, api.Service] = {}
         # While a transaction is applied, an ingress port may be two services'.
         self.port_holders: dict[Published, dict[str, None]] = {}
         self.revisions: dict[str, list[int]] = {}
 
-    def move_service(self, old: Service | None, new: Service | None) -> None:
+    def move_service(self, old: api.Service | None, new: api.Service | None) -> None:
         if old is not None:
             if new is None or new.name != old.name:
                 del self.by_name[old.name]
@@ -79,7 +72,9 @@ class ServiceIndex:
             for port in published_ports(new):
                 self.port_holders.setdefault(port, {})[new.id] = None
 
-    def move_revision(self, old: ServiceRevision | None, new: ServiceRevision | None) -> None:
+    def move_revision(
+        self, old: api.ServiceRevision | None, new: api.ServiceRevision | None
+    ) -> None:
         if old is not None:
             numbers = self.revisions[old.service_id]
             del numbers[bisect_left(numbers, old.revision)]

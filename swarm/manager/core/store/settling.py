@@ -7,13 +7,7 @@ from collections.abc import Callable, Hashable, Iterable
 from dataclasses import dataclass, field
 from typing import TypeVar
 
-from swarm.api.v1.service_pb2 import (
-    UPDATE_STATE_ROLLBACK_STARTED,
-    UPDATE_STATE_UPDATING,
-    Service,
-    ServiceSpec,
-)
-from swarm.api.v1.task_pb2 import TASK_STATE_REMOVE, Task
+from swarm import api
 from swarm.manager.core.store.objects import SlotKey, is_desired_running, slot_key
 
 _Key = TypeVar("_Key", bound=Hashable)
@@ -33,7 +27,7 @@ class Tally:
     lingering: int = 0
 
 
-class Settling:
+class DirtyServices:
     def __init__(self) -> None:
         self.unsettled: dict[str, None] = {}
         self.tallies: dict[str, Tally] = {}
@@ -42,22 +36,22 @@ class Settling:
         self.tasks_of_specs = 0
         self._touched: dict[str, None] = {}
 
-    def touch(self, service_id: str) -> None:
+    def mark_changed(self, service_id: str) -> None:
         """The service or its spec changed: it is looked at in the next `settle`."""
         self._touched[service_id] = None
 
-    def move_task(self, old: Task | None, new: Task | None) -> None:
+    def move_task(self, old: api.Task | None, new: api.Task | None) -> None:
         if old is not None and new is not None and _same_for_tally(old, new):
             return
         if old is not None:
-            self._count(old, -1)
+            self._count_task(old, -1)
         if new is not None:
-            self._count(new, +1)
+            self._count_task(new, +1)
 
-    def settle(
+    def recheck_changed(
         self,
-        service_of: Callable[[str], Service | None],
-        spec_of: Callable[[str, int], ServiceSpec | None],
+        service_of: Callable[[str], api.Service | None],
+        spec_of: Callable[[str, int], api.ServiceSpec | None],
     ) -> Iterable[str]:
         """Look again at what was touched; gives the ids of those services."""
         touched = list(self._touched)
@@ -73,46 +67,46 @@ class Settling:
                 asked_for = tasks_of(spec) if spec is not None else 0
                 self.tasks_of_specs += asked_for - self.tasks_of_spec.get(service_id, 0)
                 self.tasks_of_spec[service_id] = asked_for
-                settled = spec is not None and _is_settled(service, spec, tally or Tally())
+                settled = spec is not None and _is_converged(service, spec, tally or Tally())
             if settled:
                 self.unsettled.pop(service_id, None)
             else:
                 self.unsettled[service_id] = None
         return touched
 
-    def uses(self, service_id: str, revision: int) -> int:
+    def revision_uses(self, service_id: str, revision: int) -> int:
         tally = self.tallies.get(service_id)
         return tally.uses_of.get(revision, 0) if tally is not None else 0
 
-    def wants(self, service_id: str, revision: int) -> bool:
+    def has_desired_tasks(self, service_id: str, revision: int) -> bool:
         """Whether a task of the revision is wanted."""
         tally = self.tallies.get(service_id)
         return tally is not None and revision in tally.wanted_of
 
-    def _count(self, task: Task, sign: int) -> None:
+    def _count_task(self, task: api.Task, sign: int) -> None:
         service_id = task.service_id
         self._touched[service_id] = None
         tally = self.tallies.get(service_id)
         if tally is None:
             tally = self.tallies[service_id] = Tally()
-        _add(tally.uses_of, task.revision, sign)
+        _add_count(tally.uses_of, task.revision, sign)
         if is_desired_running(task):
-            _add(tally.slots, slot_key(task), sign)
-            _add(tally.wanted_of, task.revision, sign)
+            _add_count(tally.slots, slot_key(task), sign)
+            _add_count(tally.wanted_of, task.revision, sign)
             tally.wanted += sign
-        if task.desired_state < TASK_STATE_REMOVE:
+        if task.desired_state < api.TASK_STATE_REMOVE:
             tally.lingering += sign
         if not tally.uses_of:
             del self.tallies[service_id]
 
 
-def tasks_of(spec: ServiceSpec) -> int:
+def tasks_of(spec: api.ServiceSpec) -> int:
     """Return how many tasks the spec asks for, as far as it says so itself."""
     job = spec.replicated_job
     return spec.replicated.replicas + (job.total_completions or job.max_concurrent)
 
 
-def _same_for_tally(old: Task, new: Task) -> bool:
+def _same_for_tally(old: api.Task, new: api.Task) -> bool:
     return (
         old.desired_state == new.desired_state
         and old.node_id == new.node_id
@@ -122,7 +116,7 @@ def _same_for_tally(old: Task, new: Task) -> bool:
     )
 
 
-def _add(counts: dict[_Key, int], key: _Key, sign: int) -> None:
+def _add_count(counts: dict[_Key, int], key: _Key, sign: int) -> None:
     count = counts.get(key, 0) + sign
     if count:
         counts[key] = count
@@ -130,10 +124,10 @@ def _add(counts: dict[_Key, int], key: _Key, sign: int) -> None:
         del counts[key]
 
 
-def _is_settled(service: Service, spec: ServiceSpec, tally: Tally) -> bool:
+def _is_converged(service: api.Service, spec: api.ServiceSpec, tally: Tally) -> bool:
     if spec.WhichOneof("mode") != "replicated":
         return False
-    if service.update.state in (UPDATE_STATE_UPDATING, UPDATE_STATE_ROLLBACK_STARTED):
+    if service.update.state in (api.UPDATE_STATE_UPDATING, api.UPDATE_STATE_ROLLBACK_STARTED):
         return False
     if not spec.replicated.replicas:
         # Slots that are to be emptied may have tasks that gave up, and are not wanted any more.

@@ -5,7 +5,7 @@ from dataclasses import dataclass
 
 from google.protobuf.message import Message
 
-from swarm.api.v1.store_pb2 import Object, SnapshotHeader, SnapshotPiece
+from swarm import api
 from swarm.manager.core.store.objects import TABLES, StoreObject, kind_of
 from swarm.manager.core.store.verdicts import Remembered
 
@@ -20,22 +20,24 @@ PIECE_BYTES_MAX = 64 << 10
 class StoreImage:
     """A shallow copy: rows are never mutated, so it stays as it was."""
 
-    header: SnapshotHeader
+    header: api.SnapshotHeader
     rows: Sequence[Sequence[StoreObject]]
     verdicts: Sequence[Remembered]
 
-    def pieces(self) -> Iterator[SnapshotPiece]:
+    def pieces(self) -> Iterator[api.SnapshotPiece]:
         """The header, then objects, then verdicts; each piece is at most 64 KiB unless one
         object alone is larger."""
-        return (SnapshotPiece.FromString(piece) for piece in self.serialised())
+        return (api.SnapshotPiece.FromString(piece) for piece in self.serialised())
 
     def serialised(self) -> Iterator[bytes]:
         """The pieces as they are written and sent."""
-        yield SnapshotPiece(header=self.header).SerializeToString()
-        yield from _packed(self._framed_rows())
-        yield from _packed(_framed(_VERDICTS, verdict.written) for verdict in self.verdicts)
+        yield api.SnapshotPiece(header=self.header).SerializeToString()
+        yield from _pack_pieces(self._encode_rows())
+        yield from _pack_pieces(
+            _encode_field(_VERDICTS, verdict.written) for verdict in self.verdicts
+        )
 
-    def _framed_rows(self) -> Iterator[bytes]:
+    def _encode_rows(self) -> Iterator[bytes]:
         """Each row as an element of SnapshotPiece.objects.
 
         Put together by hand, as protobuf's wire format is: a message is its fields one after the
@@ -43,12 +45,12 @@ class StoreImage:
         and a SnapshotPiece first take three times as long.
         """
         for table, rows in zip(TABLES, self.rows, strict=True):
-            kind = _tag(Object, kind_of(table))
+            kind = _field_tag(api.Object, kind_of(table))
             for obj in rows:
-                yield _framed(_OBJECTS, _framed(kind, obj.SerializeToString()))
+                yield _encode_field(_OBJECTS, _encode_field(kind, obj.SerializeToString()))
 
 
-def _packed(elements: Iterable[bytes]) -> Iterator[bytes]:
+def _pack_pieces(elements: Iterable[bytes]) -> Iterator[bytes]:
     """Elements together in pieces."""
     piece: list[bytes] = []
     size = 0
@@ -62,23 +64,23 @@ def _packed(elements: Iterable[bytes]) -> Iterator[bytes]:
         yield b"".join(piece)
 
 
-def _framed(tag: bytes, content: bytes) -> bytes:
-    return b"".join((tag, _varint(len(content)), content))
+def _encode_field(tag: bytes, content: bytes) -> bytes:
+    return b"".join((tag, _encode_varint(len(content)), content))
 
 
-def _tag(message: type[Message], field: str) -> bytes:
+def _field_tag(message: type[Message], field: str) -> bytes:
     """Of a field that has a length."""
-    return _varint(message.DESCRIPTOR.fields_by_name[field].number << 3 | _HAS_LENGTH)
+    return _encode_varint(message.DESCRIPTOR.fields_by_name[field].number << 3 | _HAS_LENGTH)
 
 
-def _varint(number: int) -> bytes:
+def _encode_varint(number: int) -> bytes:
     if number < 0x80:
         return bytes((number,))
     if number < 0x4000:
         return bytes((number & 0x7F | 0x80, number >> 7))
-    return bytes((number & 0x7F | 0x80,)) + _varint(number >> 7)
+    return bytes((number & 0x7F | 0x80,)) + _encode_varint(number >> 7)
 
 
 _HAS_LENGTH = 2
-_OBJECTS = _tag(SnapshotPiece, "objects")
-_VERDICTS = _tag(SnapshotPiece, "verdicts")
+_OBJECTS = _field_tag(api.SnapshotPiece, "objects")
+_VERDICTS = _field_tag(api.SnapshotPiece, "verdicts")

@@ -9,40 +9,7 @@ from typing import cast
 
 from google.protobuf.message import DecodeError
 
-from swarm.api.v1.cluster_pb2 import Cluster
-from swarm.api.v1.config_pb2 import Config
-from swarm.api.v1.image_pb2 import Image
-from swarm.api.v1.node_pb2 import Member, Node
-from swarm.api.v1.raft_pb2 import ConfChange, ConfState
-from swarm.api.v1.secret_pb2 import Secret
-from swarm.api.v1.store_pb2 import (
-    TABLE_CLUSTER,
-    TABLE_CONFIG,
-    TABLE_IMAGE,
-    TABLE_MEMBER,
-    TABLE_SECRET,
-    TABLE_SERVICE,
-    TABLE_TASK,
-    VERDICT_EXISTS,
-    VERDICT_NOT_FOUND,
-    VERDICT_OK,
-    VERDICT_PRECONDITION,
-    VERDICT_STALE_TERM,
-    VERDICT_VERSION,
-    Change,
-    Deletion,
-    LogPayload,
-    MemberChange,
-    Object,
-    SnapshotHeader,
-    SnapshotPiece,
-    Table,
-    TaskStatusChange,
-    Transaction,
-    Verdict,
-    VerdictCode,
-)
-from swarm.api.v1.task_pb2 import TASK_STATE_RUNNING, Task, TaskStatus
+from swarm import api
 from swarm.manager.core.store.changes import Applied, RecentChanges, StoreChange
 from swarm.manager.core.store.objects import (
     TABLES,
@@ -59,13 +26,13 @@ from swarm.manager.core.store.tables import Tables
 from swarm.manager.core.store.verdicts import Remembered, RequestMemory
 
 # Their rows can't be deleted while tasks use them.
-_HELD_TABLES = (TABLE_SECRET, TABLE_CONFIG, TABLE_IMAGE)
+_HELD_TABLES = (api.TABLE_SECRET, api.TABLE_CONFIG, api.TABLE_IMAGE)
 
 
-class _Refused(Exception):  # noqa: N818  # an outcome, not a fault
-    def __init__(self, code: VerdictCode.ValueType, message: str) -> None:
+class _Rejected(Exception):  # noqa: N818  # an outcome, not a fault
+    def __init__(self, code: api.VerdictCode.ValueType, message: str) -> None:
         super().__init__(message)
-        self.code: VerdictCode.ValueType = code
+        self.code: api.VerdictCode.ValueType = code
         self.message = message
 
 
@@ -85,7 +52,7 @@ class Store(Tables):
 
     # The log
 
-    def apply(self, index: int, term: int, payload: LogPayload) -> Applied:
+    def apply(self, index: int, term: int, payload: api.LogPayload) -> Applied:
         """Apply the entry at `index`, proposed in any term and committed with `term`.
 
         Every transaction that this version can read gets a verdict, whatever it holds: an exception
@@ -94,26 +61,26 @@ class Store(Tables):
         """
         self.applied_index = index
         if payload.only_in_term not in (0, term):
-            stale = Verdict(
-                code=VERDICT_STALE_TERM,
+            stale = api.Verdict(
+                code=api.VERDICT_STALE_TERM,
                 message="the leader changed before this took effect",
-                revision=self._revision,
+                revision=self._version,
             )
             return Applied([stale] * len(payload.transactions), ())
         at_ns = payload.proposed_at_ns
         self._memory.forget_old(at_ns)
         changes: list[StoreChange] = []
-        verdicts: list[Verdict] = []
+        verdicts: list[api.Verdict] = []
         for transaction in payload.transactions:
             try:
-                verdicts.append(self._verdict_of(transaction, at_ns, changes))
+                verdicts.append(self._apply_transaction(transaction, at_ns, changes))
             except UnknownOperation as error:
                 raise UnknownOperation(f"log entry {index}: {error}") from None
-        self._settle()
+        self._refresh_derived()
         return Applied(verdicts, changes)
 
     def apply_member_change(
-        self, index: int, conf_change: ConfChange, conf_state: ConfState
+        self, index: int, conf_change: api.ConfChange, conf_state: api.ConfState
     ) -> Applied:
         """Bring the members table in line with the configuration of the entry at `index`.
 
@@ -122,20 +89,20 @@ class Store(Tables):
         """
         self.applied_index = index
         context = _context_of(conf_change)
-        revision, at_ns = self._revision + 1, context.proposed_at_ns
+        revision, at_ns = self._version + 1, context.proposed_at_ns
         done: list[StoreChange] = []
         for member in self._members_after(context, conf_state):
             old = self._members.get(member.id)
             if old is None or _without_meta(old) != member:
-                self._put(TABLE_MEMBER, old, member, revision, at_ns, done)
+                self._put_row(api.TABLE_MEMBER, old, member, revision, at_ns, done)
         changes: list[StoreChange] = []
-        self._took_effect(done, changes)
+        self._commit_changes(done, changes)
         if not conf_change.context:
             return Applied((), changes)
         verdict = self._memory.get(context.request_id)
         if verdict is None:
-            verdict = Verdict(code=VERDICT_OK, revision=self._revision)
-            self._memory.remember(context.request_id, verdict, at_ns)
+            verdict = api.Verdict(code=api.VERDICT_OK, revision=self._version)
+            self._memory.remember_result(context.request_id, verdict, at_ns)
         return Applied((verdict,), changes)
 
     @property
@@ -143,55 +110,59 @@ class Store(Tables):
         """How many requests' verdicts are remembered."""
         return len(self._memory)
 
-    def verdict(self, request_id: str) -> Verdict | None:
+    def request_result(self, request_id: str) -> api.Verdict | None:
         """What a request was answered, while it is remembered."""
         return self._memory.get(request_id)
 
     def changes_since(self, revision: int) -> list[StoreChange] | None:
         """All changes after `revision`; None when they are not kept (or it is not reached
         here): list anew."""
-        return self._recent.newest(self._revision - revision)
+        return self._recent.newest_changes(self._version - revision)
 
     def changes_kept(self) -> list[StoreChange]:
         """All that a watch can still be told of, oldest first."""
-        return self._recent.all()
+        return self._recent.all_changes()
 
     # Transactions
 
-    def _verdict_of(
-        self, transaction: Transaction, at_ns: int, changes: list[StoreChange]
-    ) -> Verdict:
+    def _apply_transaction(
+        self, transaction: api.Transaction, at_ns: int, changes: list[StoreChange]
+    ) -> api.Verdict:
         request_id = transaction.request_id
         if request_id and (first := self._memory.get(request_id)) is not None:
             return first
         if transaction.HasField("refusal"):
-            refusal = Verdict(revision=self._revision)
+            refusal = api.Verdict(revision=self._version)
             refusal.MergeFrom(transaction.refusal)
-            self._memory.remember(request_id, refusal, at_ns)
+            self._memory.remember_result(request_id, refusal, at_ns)
             return refusal
         done: list[StoreChange] = []
         try:
-            self._perform(transaction, at_ns, done)
-        except _Refused as refused:
-            self._undo(done)
-            verdict = Verdict(code=refused.code, message=refused.message, revision=self._revision)
+            self._apply_changes(transaction, at_ns, done)
+        except _Rejected as refused:
+            self._undo_changes(done)
+            verdict = api.Verdict(
+                code=refused.code, message=refused.message, revision=self._version
+            )
         except Malformed as error:
-            self._undo(done)
-            code = VERDICT_PRECONDITION
-            verdict = Verdict(code=code, message=str(error), revision=self._revision)
+            self._undo_changes(done)
+            code = api.VERDICT_PRECONDITION
+            verdict = api.Verdict(code=code, message=str(error), revision=self._version)
         except UnknownOperation:
-            self._undo(done)
+            self._undo_changes(done)
             raise
         else:
-            self._took_effect(done, changes)
-            verdict = Verdict(revision=self._revision)
-        self._memory.remember(request_id, verdict, at_ns)
+            self._commit_changes(done, changes)
+            verdict = api.Verdict(revision=self._version)
+        self._memory.remember_result(request_id, verdict, at_ns)
         return verdict
 
-    def _perform(self, transaction: Transaction, at_ns: int, done: list[StoreChange]) -> None:
+    def _apply_changes(
+        self, transaction: api.Transaction, at_ns: int, done: list[StoreChange]
+    ) -> None:
         for guard in transaction.guards:
-            self._find(guard.table, guard.id, guard.version)
-        revision = self._revision + 1
+            self._require_row(guard.table, guard.id, guard.version)
+        revision = self._version + 1
         deleted_tasks: dict[str, StoreObject] = {}
         for change in transaction.changes:
             operation = change.WhichOneof("operation")
@@ -200,14 +171,16 @@ class Store(Tables):
             if operation == "task_status":
                 self._set_task_status(change.task_status, revision, at_ns, done)
             elif operation == "create":
-                self._create(change.create, revision, at_ns, done)
+                self._create_row(change.create, revision, at_ns, done)
             elif operation == "replace":
-                self._replace(change, revision, at_ns, done)
-            elif operation == "delete" and change.delete.table == TABLE_TASK:
+                self._replace_row(change, revision, at_ns, done)
+            elif operation == "delete" and change.delete.table == api.TABLE_TASK:
                 key, version = change.delete.id, change.expected_version
-                deleted_tasks[key] = self._find(TABLE_TASK, key, version, any_version=not version)
+                deleted_tasks[key] = self._require_row(
+                    api.TABLE_TASK, key, version, any_version=not version
+                )
             elif operation == "delete":
-                self._delete(change.delete, change.expected_version, revision, at_ns, done)
+                self._delete_row(change.delete, change.expected_version, revision, at_ns, done)
             else:
                 raise unknown_or_malformed(change, "an operation")
         self._check_ports(done)
@@ -216,48 +189,55 @@ class Store(Tables):
     def _check_ports(self, done: Iterable[StoreChange]) -> None:
         """Judged by the end: services may swap their ports in one transaction."""
         for change in done:
-            if change.table != TABLE_SERVICE or change.new is None:
+            if change.table != api.TABLE_SERVICE or change.new is None:
                 continue
             row = self._services.get(change.new.id)
-            if row is not None and (clash := self._port_clash(row)) is not None:
-                raise _Refused(*clash)
+            if row is not None and (clash := self._port_conflict(row)) is not None:
+                raise _Rejected(*clash)
 
-    def _took_effect(self, done: list[StoreChange], changes: list[StoreChange]) -> None:
+    def _commit_changes(self, done: list[StoreChange], changes: list[StoreChange]) -> None:
         if done:
-            self._revision += 1
+            self._version += 1
             self._recent.add(done)
             changes.extend(done)
 
-    def _undo(self, done: list[StoreChange]) -> None:
+    def _undo_changes(self, done: list[StoreChange]) -> None:
         for change in reversed(done):
             row = change.new or change.old
             assert row is not None
-            self._swap(change.table, row.id, change.new, change.old)
+            self._swap_row(change.table, row.id, change.new, change.old)
 
-    def _create(self, wrapped: Object, revision: int, at_ns: int, done: list[StoreChange]) -> None:
+    def _create_row(
+        self, wrapped: api.Object, revision: int, at_ns: int, done: list[StoreChange]
+    ) -> None:
         table, new = unwrap(wrapped)
         if new.id in self._rows[table]:
-            raise _Refused(VERDICT_EXISTS, f"{noun_of(table)} {new.id} already exists")
-        self._put(table, None, new, revision, at_ns, done)
+            raise _Rejected(api.VERDICT_EXISTS, f"{noun_of(table)} {new.id} already exists")
+        self._put_row(table, None, new, revision, at_ns, done)
 
-    def _replace(self, change: Change, revision: int, at_ns: int, done: list[StoreChange]) -> None:
+    def _replace_row(
+        self, change: api.Change, revision: int, at_ns: int, done: list[StoreChange]
+    ) -> None:
         table, new = unwrap(change.replace)
-        old = self._find(table, new.id, change.expected_version)
-        self._put(table, old, new, revision, at_ns, done)
+        old = self._require_row(table, new.id, change.expected_version)
+        self._put_row(table, old, new, revision, at_ns, done)
 
-    def _delete(
+    def _delete_row(
         self,
-        deletion: Deletion,
+        deletion: api.Deletion,
         version: int,
         revision: int,
         at_ns: int,
         done: list[StoreChange],
     ) -> None:
         table, key = deletion.table, deletion.id
-        old = self._find(table, key, version, any_version=not version)
-        if isinstance(old, Secret | Config | Image) and (hold := self._hold(old)) is not None:
-            raise _Refused(*hold)
-        self._swap(table, key, old, None)
+        old = self._require_row(table, key, version, any_version=not version)
+        if (
+            isinstance(old, api.Secret | api.Config | api.Image)
+            and (hold := self._in_use_by(old)) is not None
+        ):
+            raise _Rejected(*hold)
+        self._swap_row(table, key, old, None)
         done.append(StoreChange(revision, table, old, None, at_ns))
 
     def _delete_tasks(
@@ -269,26 +249,26 @@ class Store(Tables):
         back would come last.
         """
         for key, old in tasks.items():
-            self._swap(TABLE_TASK, key, old, None)
-            done.append(StoreChange(revision, TABLE_TASK, old, None, at_ns))
+            self._swap_row(api.TABLE_TASK, key, old, None)
+            done.append(StoreChange(revision, api.TABLE_TASK, old, None, at_ns))
         tasks.clear()
 
     def _set_task_status(
-        self, change: TaskStatusChange, revision: int, at_ns: int, done: list[StoreChange]
+        self, change: api.TaskStatusChange, revision: int, at_ns: int, done: list[StoreChange]
     ) -> None:
         old = self._tasks.get(change.task_id)
-        if old is None or not _advances(old.status, change.status):
+        if old is None or not _is_newer_status(old.status, change.status):
             return
-        new = Task()
+        new = api.Task()
         new.CopyFrom(old)
         new.status.CopyFrom(change.status)
-        if new.status.state == TASK_STATE_RUNNING and not new.running_at_ns:
+        if new.status.state == api.TASK_STATE_RUNNING and not new.running_at_ns:
             new.running_at_ns = at_ns
-        self._put(TABLE_TASK, old, new, revision, at_ns, done)
+        self._put_row(api.TABLE_TASK, old, new, revision, at_ns, done)
 
-    def _put(
+    def _put_row(
         self,
-        table: Table.ValueType,
+        table: api.Table.ValueType,
         old: StoreObject | None,
         new: StoreObject,
         revision: int,
@@ -296,38 +276,40 @@ class Store(Tables):
         done: list[StoreChange],
     ) -> None:
         check_id(new)
-        if (clash := self._clash(table, new)) is not None:
-            raise _Refused(*clash)
-        if table == TABLE_CLUSTER:
-            _check_feature_level(cast("Cluster", new).feature_level)
+        if (clash := self._name_conflict(table, new)) is not None:
+            raise _Rejected(*clash)
+        if table == api.TABLE_CLUSTER:
+            _check_feature_level(cast("api.Cluster", new).feature_level)
         meta = new.meta
         meta.version = revision
         meta.created_at_ns = old.meta.created_at_ns if old is not None else at_ns
         meta.updated_at_ns = at_ns
-        if isinstance(new, Node | Cluster):
+        if isinstance(new, api.Node | api.Cluster):
             meta.spec_version = revision
-            if isinstance(old, Node | Cluster) and old.spec == new.spec:
+            if isinstance(old, api.Node | api.Cluster) and old.spec == new.spec:
                 meta.spec_version = old.meta.spec_version
-        self._swap(table, new.id, old, new)
+        self._swap_row(table, new.id, old, new)
         done.append(StoreChange(revision, table, old, new, at_ns))
 
-    def _find(
-        self, table: Table.ValueType, key: str, version: int, any_version: bool = False
+    def _require_row(
+        self, table: api.Table.ValueType, key: str, version: int, any_version: bool = False
     ) -> StoreObject:
         """The row, which must be there with this version."""
         # A newer version's table is empty: its first object would have stopped this manager.
         obj = self._rows.get(table, {}).get(key)
         if obj is None:
-            raise _Refused(VERDICT_NOT_FOUND, f"{noun_of(table)} {key} no longer exists")
+            raise _Rejected(api.VERDICT_NOT_FOUND, f"{noun_of(table)} {key} no longer exists")
         if obj.meta.version != version and not any_version:
-            raise _Refused(
-                VERDICT_VERSION,
+            raise _Rejected(
+                api.VERDICT_VERSION,
                 f"update out of sequence: somebody else has changed {noun_of(table)} {key}. "
                 "Run the command again.",
             )
         return obj
 
-    def _members_after(self, context: MemberChange, conf_state: ConfState) -> list[Member]:
+    def _members_after(
+        self, context: api.MemberChange, conf_state: api.ConfState
+    ) -> list[api.Member]:
         """All members, without Meta, as the configuration has them now."""
         members = {key: _without_meta(member) for key, member in self._members.items()}
         if context.member.raft_id:
@@ -343,19 +325,19 @@ class Store(Tables):
 
     # Snapshots
 
-    def snapshot(self, index: int, term: int, conf_state: ConfState) -> StoreImage:
+    def snapshot(self, index: int, term: int, conf_state: api.ConfState) -> StoreImage:
         """All of the store now; later changes do not show in it."""
         cluster = self.cluster()
-        header = SnapshotHeader(
+        header = api.SnapshotHeader(
             format=FORMAT,
             index=index,
             term=term,
-            revision=self._revision,
+            revision=self._version,
             feature_level=cluster.feature_level if cluster is not None else 0,
             conf_state=conf_state,
         )
         rows = [list(self._rows[table].values()) for table in TABLES]
-        return StoreImage(header, rows, self._memory.all())
+        return StoreImage(header, rows, self._memory.all_results())
 
     @classmethod
     def from_image(cls, image: StoreImage) -> "Store":
@@ -363,22 +345,22 @@ class Store(Tables):
         store = cls()
         for table, rows in zip(TABLES, image.rows, strict=True):
             for row in rows:
-                store.load(table, row)
-        store.loaded(image.header, image.verdicts)
+                store.load_row(table, row)
+        store.finish_loading(image.header, image.verdicts)
         return store
 
-    def load(self, table: Table.ValueType, obj: StoreObject) -> None:
+    def load_row(self, table: api.Table.ValueType, obj: StoreObject) -> None:
         """One row of a snapshot, into a store that is not in use yet: see Restoration."""
-        self._swap(table, obj.id, self._rows[table].get(obj.id), obj)
+        self._swap_row(table, obj.id, self._rows[table].get(obj.id), obj)
 
-    def loaded(self, header: SnapshotHeader, verdicts: Iterable[Remembered]) -> None:
+    def finish_loading(self, header: api.SnapshotHeader, verdicts: Iterable[Remembered]) -> None:
         """All rows are in: what is left of the snapshot."""
-        self.applied_index, self._revision = header.index, header.revision
+        self.applied_index, self._version = header.index, header.revision
         self._memory = RequestMemory(verdicts)
-        self._settle()
+        self._refresh_derived()
 
     @classmethod
-    def restore(cls, pieces: Iterable[SnapshotPiece], check_mutation: bool = False) -> "Store":
+    def restore(cls, pieces: Iterable[api.SnapshotPiece], check_mutation: bool = False) -> "Store":
         """Fresh tables from a whole snapshot. Raises UnknownOperation, ValueError."""
         restoration = Restoration(check_mutation)
         for piece in pieces:
@@ -388,46 +370,46 @@ class Store(Tables):
     def check(self) -> None:
         """Everything that is kept beside the rows is what the rows say. For tests and the
         simulator: it looks at every row. Raises AssertionError."""
-        self._check_against(Store.restore(self.snapshot(0, 0, ConfState()).pieces()))
+        self._check_against(Store.restore(self.snapshot(0, 0, api.ConfState()).pieces()))
 
 
 class Restoration:
     """Builds a store from a snapshot's pieces, one at a time between other work."""
 
     def __init__(self, check_mutation: bool = False) -> None:
-        self.header: SnapshotHeader | None = None
+        self.header: api.SnapshotHeader | None = None
         self._store = Store(check_mutation)
         self._verdicts: list[Remembered] = []
 
-    def add(self, piece: SnapshotPiece) -> None:
+    def add(self, piece: api.SnapshotPiece) -> None:
         """Raises UnknownOperation for what a newer version wrote, ValueError without header."""
         if piece.HasField("header"):
-            self._begin(piece.header)
+            self._read_header(piece.header)
         if self.header is None:
             raise ValueError("the snapshot does not begin with its header")
         for wrapped in piece.objects:
             table, obj = unwrap(wrapped)
-            self._store.load(table, obj)
-        self._verdicts += map(Remembered.of, piece.verdicts)
+            self._store.load_row(table, obj)
+        self._verdicts += map(Remembered.from_message, piece.verdicts)
 
     def finish(self) -> Store:
         if self.header is None:
             raise ValueError("the snapshot is empty")
-        self._store.loaded(self.header, self._verdicts)
+        self._store.finish_loading(self.header, self._verdicts)
         return self._store
 
-    def _begin(self, header: SnapshotHeader) -> None:
+    def _read_header(self, header: api.SnapshotHeader) -> None:
         if header.format != FORMAT:
             raise UnknownOperation(
                 f"A newer swarmd has written this snapshot (format {header.format}). Upgrade "
                 "swarmd on this node."
             )
         _check_feature_level(header.feature_level)
-        self.header = SnapshotHeader()
+        self.header = api.SnapshotHeader()
         self.header.CopyFrom(header)
 
 
-def _depends_on(change: Change, tasks: Container[str]) -> bool:
+def _depends_on(change: api.Change, tasks: Container[str]) -> bool:
     """Return True if the change names one of the tasks, or is refused while tasks use its row."""
     operation = change.WhichOneof("operation")
     if operation == "delete":
@@ -438,23 +420,23 @@ def _depends_on(change: Change, tasks: Container[str]) -> bool:
     return wrapped.task.id in tasks
 
 
-def _advances(old: TaskStatus, new: TaskStatus) -> bool:
+def _is_newer_status(old: api.TaskStatus, new: api.TaskStatus) -> bool:
     """Observed state never goes back; within a state, neither does its time."""
     if new.state != old.state:
         return new.state > old.state
     return new.timestamp_ns >= old.timestamp_ns and new != old
 
 
-def _context_of(conf_change: ConfChange) -> MemberChange:
+def _context_of(conf_change: api.ConfChange) -> api.MemberChange:
     """Return who is added where. Bytes that say nothing change no address."""
     try:
-        return MemberChange.FromString(conf_change.context)
+        return api.MemberChange.FromString(conf_change.context)
     except DecodeError:
-        return MemberChange()
+        return api.MemberChange()
 
 
-def _without_meta(member: Member) -> Member:
-    bare = Member()
+def _without_meta(member: api.Member) -> api.Member:
+    bare = api.Member()
     bare.CopyFrom(member)
     bare.ClearField("meta")
     return bare

@@ -7,8 +7,7 @@ that has tasks on it.
 
 from dataclasses import dataclass
 
-from swarm.api.v1.node_pb2 import Node
-from swarm.api.v1.task_pb2 import TASK_STATE_COMPLETE, TASK_STATE_RUNNING, Task
+from swarm import api
 from swarm.manager.core.store.objects import SlotKey, is_desired_running, is_down, slot_key
 
 
@@ -36,26 +35,26 @@ class TaskCounts:
         # By service and revision: each slot with the number of its tasks that are complete.
         self._complete: dict[tuple[str, int], dict[SlotKey, int]] = {}
 
-    def count(self, service_id: str) -> TaskCount:
+    def task_count(self, service_id: str) -> TaskCount:
         return self._by_service.get(service_id, NO_TASKS)
 
-    def completions(self, service_id: str, revision: int) -> int:
+    def completed_slots(self, service_id: str, revision: int) -> int:
         """Return the number of slots in which a task of that revision is complete."""
         return len(self._complete.get((service_id, revision), ()))
 
-    def move_task(self, old: Task | None, new: Task | None) -> None:
+    def move_task(self, old: api.Task | None, new: api.Task | None) -> None:
         if old is not None and new is not None and _count_alike(old, new):
             return
         for task, sign in ((old, -1), (new, +1)):
             if task is None:
                 continue
             if is_desired_running(task):
-                runs = task.status.state == TASK_STATE_RUNNING
+                runs = task.status.state == api.TASK_STATE_RUNNING
                 self._add_task(task, _RUNS if runs else _WAITS, sign)
-            if task.status.state == TASK_STATE_COMPLETE:
+            if task.status.state == api.TASK_STATE_COMPLETE:
                 self._add_completion(task, sign)
 
-    def move_node(self, node_id: str, new: Node | None) -> None:
+    def move_node(self, node_id: str, new: api.Node | None) -> None:
         # Tasks that wait for a node always count.
         is_up = not node_id or not is_down(new)
         if is_up == (node_id in self._nodes_up):
@@ -65,17 +64,17 @@ class TaskCounts:
         else:
             self._nodes_up.remove(node_id)
         for service_id, count in self._by_node.get(node_id, {}).items():
-            _add(self._by_service, service_id, count, 1 if is_up else -1)
+            _add_count(self._by_service, service_id, count, 1 if is_up else -1)
 
-    def _add_task(self, task: Task, count: TaskCount, sign: int) -> None:
+    def _add_task(self, task: api.Task, count: TaskCount, sign: int) -> None:
         on_node = self._by_node.setdefault(task.node_id, {})
-        _add(on_node, task.service_id, count, sign)
+        _add_count(on_node, task.service_id, count, sign)
         if not on_node:
             del self._by_node[task.node_id]
         if task.node_id in self._nodes_up:
-            _add(self._by_service, task.service_id, count, sign)
+            _add_count(self._by_service, task.service_id, count, sign)
 
-    def _add_completion(self, task: Task, sign: int) -> None:
+    def _add_completion(self, task: api.Task, sign: int) -> None:
         key, slot = (task.service_id, task.revision), slot_key(task)
         slots = self._complete.setdefault(key, {})
         slots[slot] = slots.get(slot, 0) + sign
@@ -85,7 +84,7 @@ class TaskCounts:
             del self._complete[key]
 
 
-def _count_alike(old: Task, new: Task) -> bool:
+def _count_alike(old: api.Task, new: api.Task) -> bool:
     return (
         old.status.state == new.status.state
         and is_desired_running(old) == is_desired_running(new)
@@ -96,7 +95,7 @@ def _count_alike(old: Task, new: Task) -> bool:
     )
 
 
-def _add(counts: dict[str, TaskCount], service_id: str, count: TaskCount, sign: int) -> None:
+def _add_count(counts: dict[str, TaskCount], service_id: str, count: TaskCount, sign: int) -> None:
     total = counts.setdefault(service_id, TaskCount())
     total.add(count, sign)
     if not total.wanted:

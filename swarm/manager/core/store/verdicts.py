@@ -7,7 +7,7 @@ from collections import deque
 from collections.abc import Iterable
 from typing import NamedTuple
 
-from swarm.api.v1.store_pb2 import RememberedVerdict, Verdict
+from swarm import api
 
 # Clients repeat a request for half a minute (`swarm.cli.client.client`). A busy cluster gets this
 # many requests in that time.
@@ -28,7 +28,7 @@ class Remembered(NamedTuple):
     written: bytes
 
     @staticmethod
-    def of(message: RememberedVerdict) -> "Remembered":
+    def from_message(message: api.RememberedVerdict) -> "Remembered":
         return Remembered(message.at_ns, message.request_id, message.SerializeToString())
 
 
@@ -43,20 +43,20 @@ class RequestMemory:
     def __len__(self) -> int:
         return len(self._by_id)
 
-    def get(self, request_id: str) -> Verdict | None:
+    def get(self, request_id: str) -> api.Verdict | None:
         remembered = self._by_id.get(request_id)
         if remembered is None:
             return None
-        return RememberedVerdict.FromString(remembered.written).verdict
+        return api.RememberedVerdict.FromString(remembered.written).verdict
 
-    def remember(self, request_id: str, verdict: Verdict, at_ns: int) -> None:
+    def remember_result(self, request_id: str, verdict: api.Verdict, at_ns: int) -> None:
         """Of a request that is not remembered yet. One without an id never is."""
         if not request_id:
             return
         # Never older than the one before it, though leaders' clocks differ.
-        at_ns = max(self._slow(at_ns), self._newest_ns())
-        remembered = Remembered.of(
-            RememberedVerdict(request_id=request_id, verdict=verdict, at_ns=at_ns)
+        at_ns = max(self._clamp_time(at_ns), self._newest_ns())
+        remembered = Remembered.from_message(
+            api.RememberedVerdict(request_id=request_id, verdict=verdict, at_ns=at_ns)
         )
         self._by_id[request_id] = remembered
         self._oldest_first.append(remembered)
@@ -64,7 +64,7 @@ class RequestMemory:
             self._forget_oldest()
 
     def forget_old(self, now_ns: int) -> None:
-        oldest_kept = self._slow(now_ns) - REMEMBERED_NS
+        oldest_kept = self._clamp_time(now_ns) - REMEMBERED_NS
         while self._oldest_first and self._oldest_first[0].at_ns < oldest_kept:
             self._forget_oldest()
 
@@ -74,9 +74,9 @@ class RequestMemory:
     def _newest_ns(self) -> int:
         return self._oldest_first[-1].at_ns if self._oldest_first else 0
 
-    def _slow(self, now_ns: int) -> int:
+    def _clamp_time(self, now_ns: int) -> int:
         return min(now_ns, self._newest_ns() + STEP_NS_MAX) if self._oldest_first else now_ns
 
-    def all(self) -> list[Remembered]:
+    def all_results(self) -> list[Remembered]:
         """Oldest first."""
         return list(self._oldest_first)

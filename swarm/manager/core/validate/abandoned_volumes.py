@@ -2,8 +2,7 @@
 
 from collections.abc import Collection, Sequence
 
-from swarm.api.v1.node_pb2 import Node
-from swarm.api.v1.store_pb2 import Change, Object, Transaction
+from swarm import api
 from swarm.manager.core.store import View
 from swarm.manager.core.validate import resolve
 from swarm.manager.core.validate.errors import ErrorCode, InvalidRequest
@@ -12,13 +11,13 @@ from swarm.manager.core.validate.errors import ErrorCode, InvalidRequest
 _PREFIX_MIN = 6
 
 
-def find(view: View, reference: str, nodes: Collection[str]) -> tuple[str, Sequence[Node]]:
+def find(view: View, reference: str, nodes: Collection[str]) -> tuple[str, Sequence[api.Node]]:
     """Return the volume's name, and the nodes among `nodes` (empty: all) that have it.
 
     Raises InvalidRequest if none has it, or if the prefix fits several volumes.
     """
     candidates = [resolve.node(view, node) for node in nodes] or list(view.nodes())
-    found: dict[str, list[Node]] = {}
+    found: dict[str, list[api.Node]] = {}
     for node in candidates:
         for volume in node.description.volumes:
             if _is_named(volume.name, reference, is_anonymous=bool(volume.service_id)):
@@ -34,27 +33,31 @@ def find(view: View, reference: str, nodes: Collection[str]) -> tuple[str, Seque
     return next(iter(found.items()))
 
 
-def abandon(view: View, name: str, nodes: Sequence[Node], who: str, *, undo: bool) -> Transaction:
+def abandon(
+    view: View, name: str, nodes: Sequence[api.Node], who: str, *, undo: bool
+) -> api.Transaction:
     """Return the nodes' rows without the volume, or with `undo` with it again.
 
     Raises InvalidRequest if this changes nothing.
     """
-    changes: list[Change] = []
+    changes: list[api.Change] = []
     for old in nodes:
         node = view.node(old.id)
         if node is None or (name in node.abandoned_volumes) != undo:
             continue
-        changed = Node()
+        changed = api.Node()
         changed.CopyFrom(node)
         if undo:
             changed.abandoned_volumes.remove(name)
         else:
             changed.abandoned_volumes.append(name)
-        changes.append(Change(replace=Object(node=changed), expected_version=node.meta.version))
+        changes.append(
+            api.Change(replace=api.Object(node=changed), expected_version=node.meta.version)
+        )
     if not changes:
         state = "in use" if undo else "abandoned"
         raise InvalidRequest(f"volume {name} is already {state}", ErrorCode.FAILED_PRECONDITION)
-    return Transaction(who=who, changes=changes)
+    return api.Transaction(who=who, changes=changes)
 
 
 def _is_named(name: str, reference: str, *, is_anonymous: bool) -> bool:

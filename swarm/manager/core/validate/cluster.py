@@ -2,14 +2,12 @@
 
 import re
 
-from swarm.api.v1.cluster_pb2 import AdminCertificate, Cluster, ClusterSecrets, ClusterSpec
-from swarm.api.v1.node_pb2 import NODE_ROLE_MANAGER, Member, NodeAvailability, NodeDescription
-from swarm.api.v1.store_pb2 import Change, Object, Transaction
+from swarm import api
 from swarm.manager.core.store import FEATURE_LEVEL, View
 from swarm.manager.core.validate.annotations import check_labels
 from swarm.manager.core.validate.errors import ErrorCode, InvalidRequest
 from swarm.manager.core.validate.node import new_node
-from swarm.model.limits import HEARTBEAT_PERIOD_NS_MAX, SNAPSHOTS_KEPT_MAX, later
+from swarm.model.limits import HEARTBEAT_PERIOD_NS_MAX, SNAPSHOTS_KEPT_MAX, time_after
 
 # Docker has one cluster object too, and calls it so.
 NAME = "default"
@@ -35,9 +33,9 @@ def spec_with_defaults(
     snapshot_interval: int = 0,
     max_snapshots: int = 0,
     auto_lock: bool = False,
-) -> ClusterSpec:
+) -> api.ClusterSpec:
     """A new cluster's settings; what is 0 gets its default. Raises InvalidRequest."""
-    spec = ClusterSpec(
+    spec = api.ClusterSpec(
         task_history_limit=task_history_limit or TASK_HISTORY_LIMIT,
         heartbeat_period_ns=heartbeat_period_ns,
         certificate_expiry_ns=certificate_expiry_ns,
@@ -47,25 +45,25 @@ def spec_with_defaults(
     )
     spec.annotations.name = NAME
     _fill_in(spec)
-    _check(spec)
+    _check_spec(spec)
     return spec
 
 
 def bootstrap(
     *,
     cluster_id: str,
-    spec: ClusterSpec,
+    spec: api.ClusterSpec,
     root_certificate_pem: bytes,
-    secrets: ClusterSecrets,
+    secrets: api.ClusterSecrets,
     node_id: str,
-    description: NodeDescription,
-    availability: NodeAvailability.ValueType,
+    description: api.NodeDescription,
+    availability: api.NodeAvailability.ValueType,
     address: str,
-    member: Member,
+    member: api.Member,
     now_ns: int,
-) -> Transaction:
+) -> api.Transaction:
     """The first transaction of a cluster: the cluster, its first manager, the group of one."""
-    cluster = Cluster(
+    cluster = api.Cluster(
         id=cluster_id,
         spec=spec,
         root_certificate_pem=root_certificate_pem,
@@ -73,72 +71,72 @@ def bootstrap(
         incarnation=1,
         feature_level=FEATURE_LEVEL,
     )
-    node = new_node(node_id, NODE_ROLE_MANAGER, description, availability, address, now_ns)
-    return Transaction(
+    node = new_node(node_id, api.NODE_ROLE_MANAGER, description, availability, address, now_ns)
+    return api.Transaction(
         who=f"node {node_id}",
         changes=[
-            Change(create=Object(cluster=cluster)),
-            Change(create=Object(node=node)),
-            Change(create=Object(member=member)),
+            api.Change(create=api.Object(cluster=cluster)),
+            api.Change(create=api.Object(node=node)),
+            api.Change(create=api.Object(member=member)),
         ],
     )
 
 
 def update(
-    view: View, version: int, spec: ClusterSpec, now_ns: int, who: str, unlock_key: str = ""
-) -> Transaction:
+    view: View, version: int, spec: api.ClusterSpec, now_ns: int, who: str, unlock_key: str = ""
+) -> api.Transaction:
     """New settings, read by the caller at `version`; 0: whatever they are now. `unlock_key`: a new
     one, for managers that are to be locked from now on.
 
     Raises InvalidRequest.
     """
     del now_ns  # the log entry's time becomes the object's
-    cluster = _existing(view)
+    cluster = _require_cluster(view)
     if version and not cluster.meta.spec_version <= version <= cluster.meta.version:
         raise InvalidRequest(
             "update out of sequence: somebody else has changed the cluster. Run the command again.",
             ErrorCode.CONFLICT,
         )
-    changed = Cluster()
+    changed = api.Cluster()
     changed.CopyFrom(cluster)
     changed.spec.CopyFrom(spec)
     changed.spec.annotations.name = NAME
     _fill_in(changed.spec)
-    _check(changed.spec)
+    _check_spec(changed.spec)
     known = changed.secrets.unlock_key or unlock_key
     changed.secrets.unlock_key = known if changed.spec.auto_lock else ""
-    return _replace(cluster, changed, who)
+    return _replace_cluster(cluster, changed, who)
 
 
-def rotate_tokens(view: View, worker: str, manager: str, who: str) -> Transaction:
+def rotate_tokens(view: View, worker: str, manager: str, who: str) -> api.Transaction:
     """New join tokens; "" keeps the one there is. Raises InvalidRequest."""
-    cluster = _existing(view)
-    changed = Cluster()
+    cluster = _require_cluster(view)
+    changed = api.Cluster()
     changed.CopyFrom(cluster)
     if worker:
         changed.secrets.worker_token = worker
     if manager:
         changed.secrets.manager_token = manager
-    return _replace(cluster, changed, who)
+    return _replace_cluster(cluster, changed, who)
 
 
-def rotate_unlock_key(view: View, unlock_key: str, who: str) -> Transaction:
+def rotate_unlock_key(view: View, unlock_key: str, who: str) -> api.Transaction:
     """Managers that are away stay locked with the one before. Raises InvalidRequest."""
-    cluster = _existing(view)
+    cluster = _require_cluster(view)
     if not cluster.spec.auto_lock:
         raise InvalidRequest(
             "No unlock key is set. Set one with `swarmctl swarm update --autolock`.",
             ErrorCode.FAILED_PRECONDITION,
         )
-    changed = Cluster()
+    changed = api.Cluster()
     changed.CopyFrom(cluster)
     changed.secrets.unlock_key = unlock_key
-    return _replace(cluster, changed, who)
+    return _replace_cluster(cluster, changed, who)
 
 
 def admin_certificate(
     key_id: str, name: str, lifetime_ns: int, now_ns: int, who: str
-) -> AdminCertificate:
+) -> api.AdminCertificate:
     """The record of one that is to be issued; 0 is a year. Raises InvalidRequest."""
     if not _ADMIN_NAME.fullmatch(name):
         raise InvalidRequest(
@@ -148,46 +146,50 @@ def admin_certificate(
     lifetime_ns = lifetime_ns or ADMIN_LIFETIME_NS
     if lifetime_ns < _CERTIFICATE_EXPIRY_MIN_NS:
         raise InvalidRequest("a certificate's expiry must be at least 1h")
-    return AdminCertificate(
-        id=key_id, name=name, who=who, issued_at_ns=now_ns, expires_at_ns=later(now_ns, lifetime_ns)
+    return api.AdminCertificate(
+        id=key_id,
+        name=name,
+        who=who,
+        issued_at_ns=now_ns,
+        expires_at_ns=time_after(now_ns, lifetime_ns),
     )
 
 
-def note_certificate(view: View, made: AdminCertificate) -> Transaction:
+def record_certificate(view: View, made: api.AdminCertificate) -> api.Transaction:
     """Raises InvalidRequest."""
-    cluster = _existing(view)
+    cluster = _require_cluster(view)
     valid = [
         other
         for other in cluster.admin_certificates
         if other.expires_at_ns > made.issued_at_ns and other.id != made.id
     ]
-    changed = Cluster()
+    changed = api.Cluster()
     changed.CopyFrom(cluster)
     del changed.admin_certificates[:]
     changed.admin_certificates.extend([*valid, made][-ADMIN_CERTIFICATES_MAX:])
-    return _replace(cluster, changed, made.who)
+    return _replace_cluster(cluster, changed, made.who)
 
 
-def _replace(cluster: Cluster, changed: Cluster, who: str) -> Transaction:
-    change = Change(replace=Object(cluster=changed), expected_version=cluster.meta.version)
-    return Transaction(who=who, changes=[change])
+def _replace_cluster(cluster: api.Cluster, changed: api.Cluster, who: str) -> api.Transaction:
+    change = api.Change(replace=api.Object(cluster=changed), expected_version=cluster.meta.version)
+    return api.Transaction(who=who, changes=[change])
 
 
-def _existing(view: View) -> Cluster:
+def _require_cluster(view: View) -> api.Cluster:
     cluster = view.cluster()
     if cluster is None:
         raise InvalidRequest("this node is not in a cluster yet", ErrorCode.FAILED_PRECONDITION)
     return cluster
 
 
-def _fill_in(spec: ClusterSpec) -> None:
+def _fill_in(spec: api.ClusterSpec) -> None:
     """Zero is a meaning only for the task history: keep the live task alone."""
     spec.heartbeat_period_ns = spec.heartbeat_period_ns or HEARTBEAT_PERIOD_NS
     spec.certificate_expiry_ns = spec.certificate_expiry_ns or CERTIFICATE_EXPIRY_NS
     spec.snapshot_interval = spec.snapshot_interval or SNAPSHOT_INTERVAL
 
 
-def _check(spec: ClusterSpec) -> None:
+def _check_spec(spec: api.ClusterSpec) -> None:
     check_labels("cluster labels", spec.annotations.labels)
     if spec.heartbeat_period_ns < _HEARTBEAT_PERIOD_MIN_NS:
         raise InvalidRequest("dispatcher-heartbeat must be at least 100ms")

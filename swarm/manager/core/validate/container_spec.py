@@ -4,15 +4,7 @@ import re
 from collections.abc import Callable, Iterable
 from ipaddress import ip_address
 
-from swarm.api.v1.service_pb2 import (
-    MOUNT_TYPE_BIND,
-    MOUNT_TYPE_TMPFS,
-    ContainerSpec,
-    DnsConfig,
-    HealthCheck,
-    Mount,
-    Ulimit,
-)
+from swarm import api
 from swarm.manager.core.validate.annotations import check_labels
 from swarm.manager.core.validate.errors import InvalidRequest
 from swarm.model.container_values import (
@@ -36,7 +28,7 @@ _HEALTH_DURATION_MIN_NS = 1_000_000
 _TEMPLATE = "{{"
 
 
-def check(container: ContainerSpec) -> None:
+def check(container: api.ContainerSpec) -> None:
     """Raises InvalidRequest."""
     _check_image(container.image)
     check_labels("container labels", container.labels)
@@ -60,17 +52,17 @@ def _check_image(image: str) -> None:
 
 def _check_env(env: Iterable[str]) -> None:
     for entry in env:
-        _apply(check_variable, entry)
+        _apply_rule(check_variable, entry)
 
 
-def _apply(rule: Callable[[str], None], value: str) -> None:
+def _apply_rule(rule: Callable[[str], None], value: str) -> None:
     try:
         rule(value)
     except ValueError as error:
         raise InvalidRequest(str(error)) from None
 
 
-def _check_mounts(mounts: Iterable[Mount]) -> None:
+def _check_mounts(mounts: Iterable[api.Mount]) -> None:
     targets: dict[str, None] = {}
     for mount in mounts:
         _check_mount(mount)
@@ -80,14 +72,14 @@ def _check_mounts(mounts: Iterable[Mount]) -> None:
         targets[target] = None
 
 
-def _check_mount(mount: Mount) -> None:
+def _check_mount(mount: api.Mount) -> None:
     if not mount.target:
         raise InvalidRequest("A mount needs a target, such as target=/PATH/IN/CONTAINER.")
     if not mount.target.startswith(_TEMPLATE):
-        _apply(check_mount_target, mount.target)
-    if mount.type == MOUNT_TYPE_BIND and not mount.source.startswith(_TEMPLATE):
-        _apply(check_bind_source, mount.source)
-    if mount.type == MOUNT_TYPE_TMPFS and mount.source:
+        _apply_rule(check_mount_target, mount.target)
+    if mount.type == api.MOUNT_TYPE_BIND and not mount.source.startswith(_TEMPLATE):
+        _apply_rule(check_bind_source, mount.source)
+    if mount.type == api.MOUNT_TYPE_TMPFS and mount.source:
         raise InvalidRequest(f"tmpfs mount {mount.target} can't have a source")
     if mount.bind_propagation not in _PROPAGATIONS:
         raise InvalidRequest(
@@ -98,9 +90,9 @@ def _check_mount(mount: Mount) -> None:
         raise InvalidRequest(f"mount {mount.target}: tmpfs-size cannot be negative")
 
 
-def _check_identity(container: ContainerSpec) -> None:
+def _check_identity(container: api.ContainerSpec) -> None:
     if container.hostname and _TEMPLATE not in container.hostname:
-        _apply(check_hostname, container.hostname)
+        _apply_rule(check_hostname, container.hostname)
     for what, value in (("user", container.user), *(("group", g) for g in container.groups)):
         if any(character.isspace() or character == "\0" for character in value):
             raise InvalidRequest(f"invalid {what} '{value}': it can't contain spaces")
@@ -112,7 +104,7 @@ def _check_identity(container: ContainerSpec) -> None:
         )
 
 
-def _check_stop(container: ContainerSpec) -> None:
+def _check_stop(container: api.ContainerSpec) -> None:
     if container.stop_signal:
         try:
             signal_number(container.stop_signal)
@@ -122,7 +114,7 @@ def _check_stop(container: ContainerSpec) -> None:
         raise InvalidRequest("stop-grace-period cannot be negative")
 
 
-def _check_health(health: HealthCheck) -> None:
+def _check_health(health: api.HealthCheck) -> None:
     if health.test and health.test[0] not in _HEALTH_TESTS:
         raise InvalidRequest(
             f"unknown type of health check '{health.test[0]}'. Use {', '.join(_HEALTH_TESTS)}."
@@ -139,7 +131,7 @@ def _check_health(health: HealthCheck) -> None:
             raise InvalidRequest(f"health-{name} cannot be less than 1ms")
 
 
-def _check_names(hosts: Iterable[str], dns: DnsConfig) -> None:
+def _check_names(hosts: Iterable[str], dns: api.DnsConfig) -> None:
     for entry in hosts:
         address, *names = entry.split() or [""]
         if not names or not (_is_address(address) or address == _HOST_GATEWAY):
@@ -149,7 +141,7 @@ def _check_names(hosts: Iterable[str], dns: DnsConfig) -> None:
             raise InvalidRequest(f"invalid DNS server '{nameserver}': it must be an IP address")
 
 
-def _check_limits(container: ContainerSpec) -> None:
+def _check_limits(container: api.ContainerSpec) -> None:
     for capability in (*container.capability_add, *container.capability_drop):
         if not _CAPABILITY.fullmatch(capability):
             raise InvalidRequest(
@@ -166,7 +158,7 @@ def _check_limits(container: ContainerSpec) -> None:
         )
 
 
-def _check_ulimit(ulimit: Ulimit) -> None:
+def _check_ulimit(ulimit: api.Ulimit) -> None:
     if not ulimit.name:
         raise InvalidRequest("A ulimit has no name. Write NAME=SOFT[:HARD].")
     unlimited = -1

@@ -1,26 +1,19 @@
 """How a service is reached: its ports, checked against each other."""
 
-from swarm.api.v1.service_pb2 import ENDPOINT_MODE_DNSRR, EndpointSpec
-from swarm.api.v1.types_pb2 import (
-    PROTOCOL_TCP,
-    PROTOCOL_UDP,
-    PUBLISH_MODE_INGRESS,
-    PortConfig,
-    Protocol,
-)
+from swarm import api
 from swarm.manager.core.validate.errors import InvalidRequest
 
 _PORT_MAX = 65_535
 
 
-def check(endpoint: EndpointSpec) -> None:
+def check(endpoint: api.EndpointSpec) -> None:
     """Raises InvalidRequest. Clashes with other services: `allocator.ports`."""
     published: dict[tuple[int, int], None] = {}
     for port in endpoint.ports:
         _check_numbers(port)
         _check_protocol(port)
-        ingress = port.publish_mode == PUBLISH_MODE_INGRESS
-        if ingress and endpoint.mode == ENDPOINT_MODE_DNSRR:
+        ingress = port.publish_mode == api.PUBLISH_MODE_INGRESS
+        if ingress and endpoint.mode == api.ENDPOINT_MODE_DNSRR:
             raise InvalidRequest(
                 "port published with ingress mode can't be used with dnsrr mode. Use "
                 "mode=host for the port, or --endpoint-mode vip."
@@ -30,12 +23,12 @@ def check(endpoint: EndpointSpec) -> None:
         key = (port.protocol, port.published_port)
         if key in published:
             raise InvalidRequest(
-                f"duplicate published ports provided: {port.published_port}/{_name(port)}"
+                f"duplicate published ports provided: {port.published_port}/{_protocol_name(port)}"
             )
         published[key] = None
 
 
-def _check_numbers(port: PortConfig) -> None:
+def _check_numbers(port: api.PortConfig) -> None:
     if not 1 <= port.target_port <= _PORT_MAX:
         raise InvalidRequest(
             f"invalid target port {port.target_port}: it must be between 1 and {_PORT_MAX}"
@@ -47,13 +40,13 @@ def _check_numbers(port: PortConfig) -> None:
         )
 
 
-def _check_protocol(port: PortConfig) -> None:
-    if port.protocol not in (PROTOCOL_TCP, PROTOCOL_UDP):
+def _check_protocol(port: api.PortConfig) -> None:
+    if port.protocol not in (api.PROTOCOL_TCP, api.PROTOCOL_UDP):
         raise InvalidRequest(
-            f"publishing a {_name(port)} port ({port.target_port}) is not supported yet. Use "
+            f"publishing a {_protocol_name(port)} port ({port.target_port}) is not supported yet. Use "
             "tcp or udp."
         )
 
 
-def _name(port: PortConfig) -> str:
-    return Protocol.Name(port.protocol).removeprefix("PROTOCOL_").lower()
+def _protocol_name(port: api.PortConfig) -> str:
+    return api.Protocol.Name(port.protocol).removeprefix("PROTOCOL_").lower()

@@ -2,17 +2,7 @@
 
 from enum import Enum
 
-from swarm.api.v1.store_pb2 import (
-    VERDICT_EXISTS,
-    VERDICT_IN_USE,
-    VERDICT_NAME_TAKEN,
-    VERDICT_NOT_FOUND,
-    VERDICT_PORT_TAKEN,
-    VERDICT_PRECONDITION,
-    VERDICT_STALE_TERM,
-    VERDICT_VERSION,
-    Verdict,
-)
+from swarm import api
 
 
 class ErrorCode(Enum):
@@ -46,28 +36,28 @@ def changed_since(noun: str, name: str, written: int, check_index: int) -> str:
 
 
 _CODES = {
-    VERDICT_EXISTS: ErrorCode.ALREADY_EXISTS,
-    VERDICT_NOT_FOUND: ErrorCode.NOT_FOUND,
-    VERDICT_VERSION: ErrorCode.CONFLICT,
-    VERDICT_NAME_TAKEN: ErrorCode.ALREADY_EXISTS,
-    VERDICT_PORT_TAKEN: ErrorCode.FAILED_PRECONDITION,
-    VERDICT_STALE_TERM: ErrorCode.CONFLICT,
-    VERDICT_IN_USE: ErrorCode.FAILED_PRECONDITION,
-    VERDICT_PRECONDITION: ErrorCode.FAILED_PRECONDITION,
+    api.VERDICT_EXISTS: ErrorCode.ALREADY_EXISTS,
+    api.VERDICT_NOT_FOUND: ErrorCode.NOT_FOUND,
+    api.VERDICT_VERSION: ErrorCode.CONFLICT,
+    api.VERDICT_NAME_TAKEN: ErrorCode.ALREADY_EXISTS,
+    api.VERDICT_PORT_TAKEN: ErrorCode.FAILED_PRECONDITION,
+    api.VERDICT_STALE_TERM: ErrorCode.CONFLICT,
+    api.VERDICT_IN_USE: ErrorCode.FAILED_PRECONDITION,
+    api.VERDICT_PRECONDITION: ErrorCode.FAILED_PRECONDITION,
 }
 _VERDICTS = {
-    ErrorCode.NOT_FOUND: VERDICT_NOT_FOUND,
-    ErrorCode.CONFLICT: VERDICT_VERSION,
-    ErrorCode.ALREADY_EXISTS: VERDICT_EXISTS,
-    ErrorCode.FAILED_PRECONDITION: VERDICT_PRECONDITION,
+    ErrorCode.NOT_FOUND: api.VERDICT_NOT_FOUND,
+    ErrorCode.CONFLICT: api.VERDICT_VERSION,
+    ErrorCode.ALREADY_EXISTS: api.VERDICT_EXISTS,
+    ErrorCode.FAILED_PRECONDITION: api.VERDICT_PRECONDITION,
 }
 
 
-def refusal(verdict: Verdict) -> InvalidRequest:
+def rejection_error(verdict: api.Verdict) -> InvalidRequest:
     """The error for a transaction that apply refused."""
     return InvalidRequest(verdict.message, _CODES.get(verdict.code, ErrorCode.CONFLICT))
 
 
-def verdict_of(invalid: InvalidRequest) -> Verdict:
+def result_of(invalid: InvalidRequest) -> api.Verdict:
     """The verdict that says the same as this error, which is not of ErrorCode.INVALID."""
-    return Verdict(code=_VERDICTS[invalid.code], message=invalid.message, refused=True)
+    return api.Verdict(code=_VERDICTS[invalid.code], message=invalid.message, refused=True)

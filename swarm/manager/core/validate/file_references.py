@@ -6,18 +6,8 @@ Sources: swarmkit manager/controlapi/service.go (validateSecretRefsSpec, checkSe
 import posixpath
 from collections.abc import Iterable
 
-from swarm.api.v1.config_pb2 import Config
-from swarm.api.v1.secret_pb2 import Secret
-from swarm.api.v1.service_pb2 import (
-    ConfigReference,
-    ContainerSpec,
-    FileTarget,
-    SecretReference,
-    Service,
-    ServiceSpec,
-)
-from swarm.api.v1.store_pb2 import Guard
-from swarm.manager.core.store import View, files_of_container, guard
+from swarm import api
+from swarm.manager.core.store import View, files_of_container, precondition
 from swarm.manager.core.validate.errors import ErrorCode, InvalidRequest
 from swarm.manager.core.validate.stack_files import newest
 from swarm.model.file_target import SECRETS_FOLDER, target_path
@@ -27,18 +17,18 @@ MODE = 0o444
 _MODE_MAX = 0o777
 
 
-def resolve(view: View, container: ContainerSpec) -> None:
+def resolve(view: View, container: api.ContainerSpec) -> None:
     """Fill in ids, names and targets. Raises InvalidRequest for what is not there."""
     missing: dict[str, list[str]] = {}
     for reference in container.secrets:
-        secret = _secret(view, reference)
+        secret = _find_secret(view, reference)
         if secret is None:
             missing.setdefault("secret", []).append(reference.secret_name or reference.secret_id)
             continue
         reference.secret_id, reference.secret_name = secret.id, secret.spec.annotations.name
         _fill_in(reference.file, reference.secret_name)
     for reference in container.configs:
-        config = _config(view, reference)
+        config = _find_config(view, reference)
         if config is None:
             missing.setdefault("config", []).append(reference.config_name or reference.config_id)
             continue
@@ -53,19 +43,23 @@ def resolve(view: View, container: ContainerSpec) -> None:
         )
 
 
-def check_there(view: View, service: Service, revision: int, earlier: ServiceSpec) -> None:
+def check_exist(view: View, service: api.Service, revision: int, earlier: api.ServiceSpec) -> None:
     """What the spec of an earlier revision names may have been removed since. Raises
     InvalidRequest."""
     container, stack = earlier.task.container, earlier.annotations.labels.get(STACK_LABEL, "")
     gone = [
-        _removed("secret", secret.secret_name, newest(view.secrets(), stack, secret.secret_name))
+        _removed_text(
+            "secret", secret.secret_name, newest(view.secrets(), stack, secret.secret_name)
+        )
         for secret in container.secrets
-        if _secret(view, secret) is None
+        if _find_secret(view, secret) is None
     ]
     gone += [
-        _removed("config", config.config_name, newest(view.configs(), stack, config.config_name))
+        _removed_text(
+            "config", config.config_name, newest(view.configs(), stack, config.config_name)
+        )
         for config in container.configs
-        if _config(view, config) is None
+        if _find_config(view, config) is None
     ]
     if gone:
         raise InvalidRequest(
@@ -75,20 +69,20 @@ def check_there(view: View, service: Service, revision: int, earlier: ServiceSpe
         )
 
 
-def _removed(noun: str, name: str, version: Secret | Config | None) -> str:
+def _removed_text(noun: str, name: str, version: api.Secret | api.Config | None) -> str:
     there = f" (its newest version is {version.spec.annotations.name})" if version else ""
     return f"{noun} {name} was removed{there}"
 
 
-def check(container: ContainerSpec) -> None:
+def check(container: api.ContainerSpec) -> None:
     """What the spec alone can tell, once `resolve` has been over it. Raises InvalidRequest."""
     taken: dict[str, str] = {}
-    references: Iterable[SecretReference | ConfigReference] = (
+    references: Iterable[api.SecretReference | api.ConfigReference] = (
         *container.secrets,
         *container.configs,
     )
     for reference in references:
-        is_secret = isinstance(reference, SecretReference)
+        is_secret = isinstance(reference, api.SecretReference)
         noun = "secret" if is_secret else "config"
         name = reference.secret_name if is_secret else reference.config_name
         if reference.file.mode > _MODE_MAX:
@@ -114,28 +108,28 @@ def check(container: ContainerSpec) -> None:
             )
 
 
-def guards(view: View, container: ContainerSpec) -> list[Guard]:
+def preconditions(view: View, container: api.ContainerSpec) -> list[api.Guard]:
     """They hold while what the spec names is there."""
     rows = (
         view.secret(key) or view.config(key)
         for _, key in dict.fromkeys(files_of_container(container))
     )
-    return [guard(row) for row in rows if row is not None]
+    return [precondition(row) for row in rows if row is not None]
 
 
-def _secret(view: View, reference: SecretReference) -> Secret | None:
+def _find_secret(view: View, reference: api.SecretReference) -> api.Secret | None:
     if reference.secret_id:
         return view.secret(reference.secret_id)
     return view.secret_by_name(reference.secret_name)
 
 
-def _config(view: View, reference: ConfigReference) -> Config | None:
+def _find_config(view: View, reference: api.ConfigReference) -> api.Config | None:
     if reference.config_id:
         return view.config(reference.config_id)
     return view.config_by_name(reference.config_name)
 
 
-def _fill_in(file: FileTarget, name: str) -> None:
+def _fill_in(file: api.FileTarget, name: str) -> None:
     file.name = file.name or name
     if not file.HasField("mode"):
         file.mode = MODE

@@ -5,9 +5,7 @@ Sources: swarmkit manager/controlapi/secret.go, config.go and api/validation/sec
 
 import re
 
-from swarm.api.v1.config_pb2 import Config, ConfigSpec
-from swarm.api.v1.secret_pb2 import Secret, SecretSpec
-from swarm.api.v1.store_pb2 import Change, Deletion, Table, Transaction
+from swarm import api
 from swarm.manager.core.store import Ids, View, noun_of, table_of, wrap
 from swarm.manager.core.store.file_index import file_in_use, file_name_taken
 from swarm.manager.core.validate.annotations import check_labels
@@ -21,59 +19,61 @@ TEMPLATE_DRIVERS = ("", "golang")
 _NAME = re.compile(r"[a-zA-Z0-9](?:[a-zA-Z0-9_.-]*[a-zA-Z0-9])?")
 
 
-def create_secret(view: View, spec: SecretSpec, ids: Ids, who: str) -> Transaction:
+def create_secret(view: View, spec: api.SecretSpec, ids: Ids, who: str) -> api.Transaction:
     """Its id is the first that `ids` makes. Raises InvalidRequest."""
-    row = Secret(id=ids.new(), spec=spec, who=who)
-    return _create(row, view.secret_by_name(spec.annotations.name), SECRET_BYTES_END)
+    row = api.Secret(id=ids.new(), spec=spec, who=who)
+    return _create_row(row, view.secret_by_name(spec.annotations.name), SECRET_BYTES_END)
 
 
-def create_config(view: View, spec: ConfigSpec, ids: Ids, who: str) -> Transaction:
+def create_config(view: View, spec: api.ConfigSpec, ids: Ids, who: str) -> api.Transaction:
     """Its id is the first that `ids` makes. Raises InvalidRequest."""
-    row = Config(id=ids.new(), spec=spec, who=who)
-    return _create(row, view.config_by_name(spec.annotations.name), CONFIG_BYTES_END)
+    row = api.Config(id=ids.new(), spec=spec, who=who)
+    return _create_row(row, view.config_by_name(spec.annotations.name), CONFIG_BYTES_END)
 
 
 def update_secret(
-    view: View, secret_id: str, version: int, spec: SecretSpec, who: str
-) -> Transaction:
+    view: View, secret_id: str, version: int, spec: api.SecretSpec, who: str
+) -> api.Transaction:
     """Other labels. Raises InvalidRequest."""
     current = view.secret(secret_id)
     if current is None:
         raise _not_found("secret", secret_id)
-    new = Secret()
+    new = api.Secret()
     new.CopyFrom(current)
-    return _update(current, new, version, spec, who)
+    return _update_row(current, new, version, spec, who)
 
 
 def update_config(
-    view: View, config_id: str, version: int, spec: ConfigSpec, who: str
-) -> Transaction:
+    view: View, config_id: str, version: int, spec: api.ConfigSpec, who: str
+) -> api.Transaction:
     """Other labels. Raises InvalidRequest."""
     current = view.config(config_id)
     if current is None:
         raise _not_found("config", config_id)
-    new = Config()
+    new = api.Config()
     new.CopyFrom(current)
-    return _update(current, new, version, spec, who)
+    return _update_row(current, new, version, spec, who)
 
 
-def remove_secret(view: View, secret_id: str, who: str) -> Transaction:
+def remove_secret(view: View, secret_id: str, who: str) -> api.Transaction:
     """Raises InvalidRequest while a service uses it."""
     current = view.secret(secret_id)
     if current is None:
         raise _not_found("secret", secret_id)
-    return _remove(view, current, who)
+    return _remove_row(view, current, who)
 
 
-def remove_config(view: View, config_id: str, who: str) -> Transaction:
+def remove_config(view: View, config_id: str, who: str) -> api.Transaction:
     """Raises InvalidRequest while a service uses it."""
     current = view.config(config_id)
     if current is None:
         raise _not_found("config", config_id)
-    return _remove(view, current, who)
+    return _remove_row(view, current, who)
 
 
-def _create(row: Secret | Config, holder: Secret | Config | None, bytes_end: int) -> Transaction:
+def _create_row(
+    row: api.Secret | api.Config, holder: api.Secret | api.Config | None, bytes_end: int
+) -> api.Transaction:
     noun = noun_of(table_of(row))
     _check_name(noun, row.spec.annotations.name)
     check_labels(f"{noun} labels", row.spec.annotations.labels)
@@ -85,16 +85,16 @@ def _create(row: Secret | Config, holder: Secret | Config | None, bytes_end: int
         )
     if holder is not None:
         raise InvalidRequest(file_name_taken(row), ErrorCode.ALREADY_EXISTS)
-    return Transaction(who=row.who, changes=[Change(create=wrap(row))])
+    return api.Transaction(who=row.who, changes=[api.Change(create=wrap(row))])
 
 
-def _update(
-    current: Secret | Config,
-    new: Secret | Config,
+def _update_row(
+    current: api.Secret | api.Config,
+    new: api.Secret | api.Config,
     version: int,
-    spec: SecretSpec | ConfigSpec,
+    spec: api.SecretSpec | api.ConfigSpec,
     who: str,
-) -> Transaction:
+) -> api.Transaction:
     noun = noun_of(table_of(current))
     if version != current.meta.version:
         raise InvalidRequest(
@@ -115,22 +115,22 @@ def _update(
         )
     new.spec.annotations.labels.clear()
     new.spec.annotations.labels.update(spec.annotations.labels)
-    change = Change(replace=wrap(new), expected_version=version)
-    return Transaction(who=who, changes=[change])
+    change = api.Change(replace=wrap(new), expected_version=version)
+    return api.Transaction(who=who, changes=[change])
 
 
-def _remove(view: View, row: Secret | Config, who: str) -> Transaction:
-    table: Table.ValueType = table_of(row)
+def _remove_row(view: View, row: api.Secret | api.Config, who: str) -> api.Transaction:
+    table: api.Table.ValueType = table_of(row)
     users = view.services_using(table, row.id)
     if users:
         raise InvalidRequest(file_in_use(row, users), ErrorCode.FAILED_PRECONDITION)
-    return deletion(row, who)
+    return delete_row(row, who)
 
 
-def deletion(row: Secret | Config, who: str) -> Transaction:
+def delete_row(row: api.Secret | api.Config, who: str) -> api.Transaction:
     """It goes, whoever uses it: where that is found to be so, the transaction is refused."""
-    change = Change(delete=Deletion(table=table_of(row), id=row.id))
-    return Transaction(who=who, changes=[change])
+    change = api.Change(delete=api.Deletion(table=table_of(row), id=row.id))
+    return api.Transaction(who=who, changes=[change])
 
 
 def _check_name(noun: str, name: str) -> None:

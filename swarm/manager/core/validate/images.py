@@ -3,10 +3,8 @@
 from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass, field
 
-from swarm.api.v1.image_pb2 import Image
-from swarm.api.v1.service_pb2 import ContainerSpec, Service
-from swarm.api.v1.store_pb2 import TABLE_IMAGE, Change, Deletion, Guard, Transaction
-from swarm.manager.core.store import View, guard, image_id_of, wrap
+from swarm import api
+from swarm.manager.core.store import View, image_id_of, precondition, wrap
 from swarm.manager.core.store.image_index import image_in_use
 from swarm.manager.core.validate.errors import ErrorCode, InvalidRequest
 from swarm.model.reference import InvalidReference, Reference, parse
@@ -19,20 +17,20 @@ _SHA256 = "sha256:"
 class Removal:
     """What a removal comes to, in Docker's words."""
 
-    transaction: Transaction = field(default_factory=Transaction)
+    transaction: api.Transaction = field(default_factory=api.Transaction)
     untagged: list[str] = field(default_factory=list[str])
     deleted: list[str] = field(default_factory=list[str])
     reclaimed_bytes: int = 0
 
 
-def size_of(image: Image) -> int:
+def size_of(image: api.Image) -> int:
     """Bytes on a node's disk."""
     return sum(blob.size_bytes for blob in image.blobs)
 
 
 def normal_name(text: str) -> str:
     """NAME:TAG as a person writes it. Raises InvalidRequest."""
-    reference = _parsed(text)
+    reference = _parse_reference(text)
     if reference.digest:
         raise InvalidRequest(f"'{text}' has a digest. Write NAME[:TAG].")
     return reference.with_default_tag().familiar
@@ -40,10 +38,10 @@ def normal_name(text: str) -> str:
 
 def check_reference(text: str) -> None:
     """Of a registry's image. Raises InvalidRequest."""
-    _parsed(text)
+    _parse_reference(text)
 
 
-def find(view: View, text: str) -> Image | None:
+def find(view: View, text: str) -> api.Image | None:
     """By name, by name and digest (the digest decides), or by the beginning of an id."""
     by_id = _by_id(view, text)
     if by_id is not None:
@@ -57,35 +55,35 @@ def find(view: View, text: str) -> Image | None:
     return view.image_by_name(reference.with_default_tag().familiar)
 
 
-def resolve(view: View, text: str) -> Image:
+def resolve(view: View, text: str) -> api.Image:
     """Raises InvalidRequest."""
     found = find(view, text)
     if found is None:
         if not text.startswith(_SHA256):
-            _parsed(text)
+            _parse_reference(text)
         raise InvalidRequest(f"image {text} not found", ErrorCode.NOT_FOUND)
     return found
 
 
-def pin(view: View, container: ContainerSpec) -> None:
+def pin_digest(view: View, container: api.ContainerSpec) -> None:
     """A name that is an image's of the cluster now means this very image, on all nodes and for
     good: NAME:TAG@DIGEST. Other names are left for a registry, or the node's engine."""
     try:
         reference = parse(container.image)
     except InvalidReference:
         return
-    image = named(view, container.image)
+    image = find_by_name(view, container.image)
     if image is not None:
         container.image = f"{reference.with_default_tag().familiar}@{image.id}"
 
 
-def guards(view: View, container: ContainerSpec) -> list[Guard]:
+def preconditions(view: View, container: api.ContainerSpec) -> list[api.Guard]:
     """It holds while the image is there that the spec is pinned to."""
     image = view.image(image_id_of(container))
-    return [guard(image)] if image is not None else []
+    return [precondition(image)] if image is not None else []
 
 
-def check_there(view: View, service: Service, revision: int) -> None:
+def check_exists(view: View, service: api.Service, revision: int) -> None:
     """What an earlier spec is pinned to may have been removed since. Raises InvalidRequest."""
     row = view.revision_row(service.id, revision)
     if row is None or not row.image_of_swarm:
@@ -100,7 +98,7 @@ def check_there(view: View, service: Service, revision: int) -> None:
         )
 
 
-def named(view: View, text: str) -> Image | None:
+def find_by_name(view: View, text: str) -> api.Image | None:
     """By its name alone; a text with a digest is no name."""
     try:
         reference = parse(text)
@@ -111,39 +109,39 @@ def named(view: View, text: str) -> Image | None:
     return view.image_by_name(reference.with_default_tag().familiar)
 
 
-def register(view: View, images: Iterable[Image], who: str) -> Transaction:
+def register(view: View, images: Iterable[api.Image], who: str) -> api.Transaction:
     """Makes known what a node took in; a name leaves whichever image had it. Raises InvalidRequest:
     the names in an archive are whatever its maker wrote."""
     rows = _Rows(view)
     for image in images:
         names = [normal_name(name) for name in image.names]
         for name in names:
-            rows.take_name(name, image.id)
-        row = rows.get(image.id)
+            rows.release_name(name, image.id)
+        row = rows.get_copy(image.id)
         if row is None:
-            row = Image()
+            row = api.Image()
             row.CopyFrom(image)
             row.names[:] = dict.fromkeys(names)
             row.keeper_node_ids[:] = dict.fromkeys(image.keeper_node_ids)
             row.who = who
-            rows.put(row)
+            rows.stage_row(row)
         else:
             row.names[:] = dict.fromkeys([*row.names, *names])
-            rows.put(row)
-    return rows.transaction(who)
+            rows.stage_row(row)
+    return rows.to_transaction(who)
 
 
-def tag(view: View, source: str, target: str, who: str) -> Transaction:
+def tag(view: View, source: str, target: str, who: str) -> api.Transaction:
     """Raises InvalidRequest."""
     name = normal_name(target)
     rows = _Rows(view)
     image_id = resolve(view, source).id
-    rows.take_name(name, image_id)
-    row = rows.get(image_id)
+    rows.release_name(name, image_id)
+    row = rows.get_copy(image_id)
     assert row is not None, "it was resolved a moment ago"
     row.names[:] = dict.fromkeys([*row.names, name])
-    rows.put(row)
-    return rows.transaction(who)
+    rows.stage_row(row)
+    return rows.to_transaction(who)
 
 
 def remove(view: View, text: str, force: bool, who: str) -> Removal:
@@ -152,10 +150,10 @@ def remove(view: View, text: str, force: bool, who: str) -> Removal:
     name = "" if _by_id(view, text) is not None else _name_in(image, text)
     removal, rows = Removal(), _Rows(view)
     if name and len(image.names) > 1:
-        row = rows.get(image.id)
+        row = rows.get_copy(image.id)
         assert row is not None, "it was resolved a moment ago"
         row.names.remove(name)
-        rows.put(row)
+        rows.stage_row(row)
         removal.untagged.append(name)
     else:
         if not name and len(image.names) > 1 and not force:
@@ -164,11 +162,11 @@ def remove(view: View, text: str, force: bool, who: str) -> Removal:
                 "referenced in multiple repositories",
                 ErrorCode.FAILED_PRECONDITION,
             )
-        users = view.services_using(TABLE_IMAGE, image.id)
+        users = view.services_using(api.TABLE_IMAGE, image.id)
         if users:
             raise InvalidRequest(image_in_use(text, users), ErrorCode.FAILED_PRECONDITION)
-        _delete(rows, image, removal)
-    removal.transaction = rows.transaction(who)
+        _delete_image(rows, image, removal)
+    removal.transaction = rows.to_transaction(who)
     return removal
 
 
@@ -178,9 +176,9 @@ def prune(view: View, every: bool, who: str, among: Collection[str] = ()) -> Rem
     for image in view.images():
         if (image.names and not every) or (among and image.id not in among):
             continue
-        if not view.services_using(TABLE_IMAGE, image.id):
-            _delete(rows, image, removal)
-    removal.transaction = rows.transaction(who)
+        if not view.services_using(api.TABLE_IMAGE, image.id):
+            _delete_image(rows, image, removal)
+    removal.transaction = rows.to_transaction(who)
     return removal
 
 
@@ -193,32 +191,32 @@ def short_id(digest: str) -> str:
     return digest.removeprefix(_SHA256)[:12]
 
 
-def _delete(rows: "_Rows", image: Image, removal: Removal) -> None:
-    rows.delete(image)
+def _delete_image(rows: "_Rows", image: api.Image, removal: Removal) -> None:
+    rows.stage_delete(image)
     removal.untagged += image.names
     removal.deleted.append(image.id)
     removal.reclaimed_bytes += size_of(image)
 
 
-def _name_in(image: Image, text: str) -> str:
-    reference = _parsed(text)
+def _name_in(image: api.Image, text: str) -> str:
+    reference = _parse_reference(text)
     name = Reference(reference.domain, reference.path, reference.tag, "")
     familiar = name.familiar if reference.digest else name.with_default_tag().familiar
     return familiar if familiar in image.names else ""
 
 
-def _by_id(view: View, text: str) -> Image | None:
+def _by_id(view: View, text: str) -> api.Image | None:
     digits = text.removeprefix(_SHA256)
     if len(digits) < _SHORTEST_ID or not set(digits) <= set("0123456789abcdef"):
         return None
-    ids: Sequence[str] = view.ids_with_prefix(TABLE_IMAGE, _SHA256 + digits)
+    ids: Sequence[str] = view.ids_with_prefix(api.TABLE_IMAGE, _SHA256 + digits)
     if len(ids) == 1:
         return view.image(ids[0])
     by_config = [row for row in view.images() if row.config_digest.startswith(_SHA256 + digits)]
     return by_config[0] if len(by_config) == 1 else None
 
 
-def _parsed(text: str) -> Reference:
+def _parse_reference(text: str) -> Reference:
     try:
         return parse(text)
     except InvalidReference as error:
@@ -230,53 +228,56 @@ class _Rows:
 
     def __init__(self, view: View) -> None:
         self._view = view
-        self._changed: dict[str, Image] = {}
-        self._deleted: dict[str, Image] = {}
+        self._changed: dict[str, api.Image] = {}
+        self._deleted: dict[str, api.Image] = {}
 
-    def get(self, image_id: str) -> Image | None:
+    def get_copy(self, image_id: str) -> api.Image | None:
         """A copy to change and put."""
         if image_id in self._changed:
             return self._changed[image_id]
         row = self._view.image(image_id)
         if row is None:
             return None
-        copy = Image()
+        copy = api.Image()
         copy.CopyFrom(row)
         return copy
 
-    def put(self, row: Image) -> None:
+    def stage_row(self, row: api.Image) -> None:
         self._changed[row.id] = row
 
-    def delete(self, row: Image) -> None:
+    def stage_delete(self, row: api.Image) -> None:
         self._deleted[row.id] = row
 
-    def take_name(self, name: str, for_id: str) -> None:
+    def release_name(self, name: str, for_id: str) -> None:
         """From whichever has it, unless that is the image that gets it."""
         holders = [row.id for row in self._changed.values() if name in row.names]
         stored = self._view.image_by_name(name)
         if stored is not None and stored.id not in self._changed:
             holders.append(stored.id)
         for image_id in holders:
-            row = self.get(image_id)
+            row = self.get_copy(image_id)
             if row is not None and image_id != for_id:
                 row.names.remove(name)
-                self.put(row)
+                self.stage_row(row)
 
-    def transaction(self, who: str) -> Transaction:
+    def to_transaction(self, who: str) -> api.Transaction:
         """Rows that lose a name come first: a name is one row's at any moment."""
-        creates: list[Change] = []
-        replaces: list[tuple[bool, Change]] = []
+        creates: list[api.Change] = []
+        replaces: list[tuple[bool, api.Change]] = []
         for row in self._changed.values():
             stored = self._view.image(row.id)
             if stored is None:
-                creates.append(Change(create=wrap(row)))
+                creates.append(api.Change(create=wrap(row)))
             elif stored != row:
                 gains = bool(set(row.names) - set(stored.names))
-                change = Change(replace=wrap(row), expected_version=stored.meta.version)
+                change = api.Change(replace=wrap(row), expected_version=stored.meta.version)
                 replaces.append((gains, change))
         replaces.sort(key=lambda pair: pair[0])
         deletes = [
-            Change(delete=Deletion(table=TABLE_IMAGE, id=row.id), expected_version=row.meta.version)
+            api.Change(
+                delete=api.Deletion(table=api.TABLE_IMAGE, id=row.id),
+                expected_version=row.meta.version,
+            )
             for row in self._deleted.values()
         ]
-        return Transaction(who=who, changes=[*deletes, *(c for _, c in replaces), *creates])
+        return api.Transaction(who=who, changes=[*deletes, *(c for _, c in replaces), *creates])

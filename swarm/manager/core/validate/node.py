@@ -2,25 +2,11 @@
 
 from collections.abc import Collection
 
-from swarm.api.v1.node_pb2 import (
-    NODE_AVAILABILITY_DRAIN,
-    NODE_ROLE_MANAGER,
-    NODE_ROLE_WORKER,
-    NODE_STATE_READY,
-    NODE_STATE_UNKNOWN,
-    Member,
-    Node,
-    NodeAvailability,
-    NodeDescription,
-    NodeRole,
-    NodeSpec,
-    NodeStatus,
-)
-from swarm.api.v1.store_pb2 import TABLE_NODE, Change, Deletion, Guard, Object, Transaction
+from swarm import api
 from swarm.manager.core.scheduler.demand import demand_of
 from swarm.manager.core.scheduler.home import volume_name
 from swarm.manager.core.scheduler.volumes import short_volume_name
-from swarm.manager.core.store import View, guard, is_terminal
+from swarm.manager.core.store import View, is_terminal, precondition
 from swarm.manager.core.validate.annotations import check_labels
 from swarm.manager.core.validate.errors import ErrorCode, InvalidRequest, changed_since
 
@@ -28,34 +14,36 @@ from swarm.manager.core.validate.errors import ErrorCode, InvalidRequest, change
 def join(
     view: View,
     node_id: str,
-    role: NodeRole.ValueType,
-    description: NodeDescription,
-    availability: NodeAvailability.ValueType,
+    role: api.NodeRole.ValueType,
+    description: api.NodeDescription,
+    availability: api.NodeAvailability.ValueType,
     address: str,
     now_ns: int,
-) -> Transaction:
+) -> api.Transaction:
     """A new node with the role of its token. One that is there already is left as it is:
     the same machine asks again."""
     present = view.node(node_id)
     if present is not None:
-        return Transaction(who=_who(node_id), guards=[guard(present)])
+        return api.Transaction(who=_author_of(node_id), guards=[precondition(present)])
     node = new_node(node_id, role, description, availability, address, now_ns)
-    return Transaction(who=_who(node_id), changes=[Change(create=Object(node=node))])
+    return api.Transaction(
+        who=_author_of(node_id), changes=[api.Change(create=api.Object(node=node))]
+    )
 
 
 def new_node(
     node_id: str,
-    role: NodeRole.ValueType,
-    description: NodeDescription,
-    availability: NodeAvailability.ValueType,
+    role: api.NodeRole.ValueType,
+    description: api.NodeDescription,
+    availability: api.NodeAvailability.ValueType,
     address: str,
     now_ns: int,
-) -> Node:
-    return Node(
+) -> api.Node:
+    return api.Node(
         id=node_id,
-        spec=NodeSpec(role=role, availability=availability),
+        spec=api.NodeSpec(role=role, availability=availability),
         description=description,
-        status=NodeStatus(state=NODE_STATE_UNKNOWN, address=address, changed_at_ns=now_ns),
+        status=api.NodeStatus(state=api.NODE_STATE_UNKNOWN, address=address, changed_at_ns=now_ns),
         role=role,
     )
 
@@ -64,12 +52,12 @@ def update(
     view: View,
     node_id: str,
     version: int,
-    spec: NodeSpec,
+    spec: api.NodeSpec,
     reachable_raft_ids: Collection[int],
     now_ns: int,
     who: str,
     check_index: int | None = None,
-) -> Transaction:
+) -> api.Transaction:
     """A new spec for the node, read by the caller at `version`: labels, availability, role.
     Refused where the node was changed after `check_index`, a revision of the store.
 
@@ -79,26 +67,26 @@ def update(
     del now_ns  # the log entry's time becomes the object's
     node = check_version(view, node_id, version, check_index)
     check_labels("node labels", spec.annotations.labels)
-    guards: list[Guard] = []
-    if node.spec.role == NODE_ROLE_MANAGER and spec.role == NODE_ROLE_WORKER:
+    guards: list[api.Guard] = []
+    if node.spec.role == api.NODE_ROLE_MANAGER and spec.role == api.NODE_ROLE_WORKER:
         guards = _check_demotion(view, node, reachable_raft_ids)
-    changed = Node()
+    changed = api.Node()
     changed.CopyFrom(node)
     changed.spec.CopyFrom(spec)
-    if spec.availability != NODE_AVAILABILITY_DRAIN:
+    if spec.availability != api.NODE_AVAILABILITY_DRAIN:
         changed.spec.ClearField("drain")
     elif spec.HasField("drain") and not spec.drain.max_unavailable:
         raise InvalidRequest("--max-unavailable must be at least 1")
-    return Transaction(
+    return api.Transaction(
         who=who,
         guards=guards,
-        changes=[Change(replace=Object(node=changed), expected_version=node.meta.version)],
+        changes=[api.Change(replace=api.Object(node=changed), expected_version=node.meta.version)],
     )
 
 
-def drain_warnings(view: View, node: Node) -> list[str]:
+def drain_warnings(view: View, node: api.Node) -> list[str]:
     """Return a line for each service that waits for a drained node, because its data is there."""
-    if node.spec.availability != NODE_AVAILABILITY_DRAIN:
+    if node.spec.availability != api.NODE_AVAILABILITY_DRAIN:
         return []
     anonymous = {(v.service_id, v.slot): v.name for v in node.description.volumes if v.service_id}
     warnings: dict[str, None] = {}
@@ -114,7 +102,7 @@ def drain_warnings(view: View, node: Node) -> list[str]:
         ):
             volume = short_volume_name(names[0])
             warnings[
-                f"Service {task.service_name} waits for node {_name(node)}, where its volume "
+                f"Service {task.service_name} waits for node {_name_of(node)}, where its volume "
                 f"{volume} is. Activate the node again, or run `swarmctl volume abandon "
                 f"{volume}` to start with an empty volume on another node. The "
                 "old data is kept."
@@ -122,49 +110,53 @@ def drain_warnings(view: View, node: Node) -> list[str]:
     return list(warnings)
 
 
-def check_version(view: View, node_id: str, version: int, check_index: int | None = None) -> Node:
+def check_version(
+    view: View, node_id: str, version: int, check_index: int | None = None
+) -> api.Node:
     """Return the node. Raise InvalidRequest if its spec changed after `version` or `check_index`.
 
     0 skips the check. Reports from the node don't count as changes.
     """
-    node = _existing(view, node_id)
+    node = _require_node(view, node_id)
     written = node.meta.spec_version
     if check_index is not None and written > check_index:
-        raise InvalidRequest(changed_since("node", _name(node), written, check_index))
+        raise InvalidRequest(changed_since("node", _name_of(node), written, check_index))
     if version and not written <= version <= node.meta.version:
         raise InvalidRequest(
-            f"update out of sequence: somebody else has changed node {_name(node)}. Run the "
+            f"update out of sequence: somebody else has changed node {_name_of(node)}. Run the "
             "command again.",
             ErrorCode.CONFLICT,
         )
     return node
 
 
-def remove(view: View, node_id: str, force: bool, who: str) -> Transaction:
+def remove(view: View, node_id: str, force: bool, who: str) -> api.Transaction:
     """Raises InvalidRequest unless the node is down (or `force`) and no member of the group."""
-    node = _existing(view, node_id)
-    if any(member.node_id == node_id for member in _members(view)):
+    node = _require_node(view, node_id)
+    if any(member.node_id == node_id for member in _active_members(view)):
         raise InvalidRequest(
-            f"node {_name(node)} is a cluster manager and is a member of the raft cluster. "
+            f"node {_name_of(node)} is a cluster manager and is a member of the raft cluster. "
             "It must be demoted to worker before removal. Run `swarmctl node demote "
-            f"{_name(node)}`.",
+            f"{_name_of(node)}`.",
             ErrorCode.FAILED_PRECONDITION,
         )
-    if node.status.state == NODE_STATE_READY and not force:
+    if node.status.state == api.NODE_STATE_READY and not force:
         raise InvalidRequest(
-            f"node {_name(node)} is not down and can't be removed. Run `swarmctl swarm "
+            f"node {_name_of(node)} is not down and can't be removed. Run `swarmctl swarm "
             "leave` on it first, or use --force.",
             ErrorCode.FAILED_PRECONDITION,
         )
-    deletion = Deletion(table=TABLE_NODE, id=node_id)
+    deletion = api.Deletion(table=api.TABLE_NODE, id=node_id)
     version = 0 if force else node.meta.version
-    return Transaction(who=who, changes=[Change(delete=deletion, expected_version=version)])
+    return api.Transaction(who=who, changes=[api.Change(delete=deletion, expected_version=version)])
 
 
-def _check_demotion(view: View, node: Node, reachable_raft_ids: Collection[int]) -> list[Guard]:
+def _check_demotion(
+    view: View, node: api.Node, reachable_raft_ids: Collection[int]
+) -> list[api.Guard]:
     """The group must have a member to go on with, and a quorum among those that remain. The guards
     hold while none of these is demoted as well."""
-    voters = [member for member in _members(view) if not member.learner]
+    voters = [member for member in _active_members(view) if not member.learner]
     rest = [member for member in voters if member.node_id != node.id]
     staying = [stays for member in rest if (stays := _staying_manager(view, member)) is not None]
     if not staying:
@@ -172,7 +164,7 @@ def _check_demotion(view: View, node: Node, reachable_raft_ids: Collection[int])
             "attempting to demote the last manager of the swarm. Promote another node first.",
             ErrorCode.FAILED_PRECONDITION,
         )
-    guards = [guard(stays) for stays in staying]
+    guards = [precondition(stays) for stays in staying]
     if len(rest) == len(voters):
         return guards  # not a voter yet: no vote is lost
     reachable = sum(member.raft_id in reachable_raft_ids for member in rest)
@@ -186,25 +178,25 @@ def _check_demotion(view: View, node: Node, reachable_raft_ids: Collection[int])
     return guards
 
 
-def _staying_manager(view: View, member: Member) -> Node | None:
+def _staying_manager(view: View, member: api.Member) -> api.Node | None:
     node = view.node(member.node_id)
-    return node if node is not None and node.spec.role == NODE_ROLE_MANAGER else None
+    return node if node is not None and node.spec.role == api.NODE_ROLE_MANAGER else None
 
 
-def _members(view: View) -> list[Member]:
+def _active_members(view: View) -> list[api.Member]:
     return [member for member in view.members() if not member.removed]
 
 
-def _existing(view: View, node_id: str) -> Node:
+def _require_node(view: View, node_id: str) -> api.Node:
     node = view.node(node_id)
     if node is None:
         raise InvalidRequest(f"node {node_id} not found", ErrorCode.NOT_FOUND)
     return node
 
 
-def _name(node: Node) -> str:
+def _name_of(node: api.Node) -> str:
     return node.description.hostname or node.id
 
 
-def _who(node_id: str) -> str:
+def _author_of(node_id: str) -> str:
     return f"node {node_id}"

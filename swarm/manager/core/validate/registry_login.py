@@ -1,14 +1,13 @@
 """The login that a service's image is pulled with: part of its row and of no spec, so that a new
 one replaces no task."""
 
-from swarm.api.v1.service_pb2 import Service
-from swarm.api.v1.store_pb2 import Transaction
+from swarm import api
 from swarm.manager.core.validate.errors import InvalidRequest
 
 _BYTES_MAX = 64 << 10
 
 
-def give(transaction: Transaction, registry_auth: str) -> None:
+def attach_login(transaction: api.Transaction, registry_auth: str) -> None:
     """To the service that the transaction creates or replaces; an empty one leaves what it has.
 
     Raises InvalidRequest.
@@ -24,11 +23,11 @@ def give(transaction: Transaction, registry_auth: str) -> None:
             row.service.registry_auth = registry_auth
 
 
-def without_login(service: Service) -> Service:
+def without_login(service: api.Service) -> api.Service:
     """As users see it."""
     if not service.registry_auth:
         return service
-    public = Service()
+    public = api.Service()
     public.CopyFrom(service)
     public.ClearField("registry_auth")
     return public

@@ -3,76 +3,64 @@
 from collections.abc import Callable, Collection
 from typing import TypeVar
 
-from swarm.api.v1.config_pb2 import Config
-from swarm.api.v1.node_pb2 import Node
-from swarm.api.v1.secret_pb2 import Secret
-from swarm.api.v1.service_pb2 import Service
-from swarm.api.v1.store_pb2 import (
-    TABLE_CONFIG,
-    TABLE_NODE,
-    TABLE_SECRET,
-    TABLE_SERVICE,
-    TABLE_TASK,
-    Table,
-)
-from swarm.api.v1.task_pb2 import Task
+from swarm import api
 from swarm.manager.core.store import View, is_desired_running
 from swarm.manager.core.validate.errors import ErrorCode, InvalidRequest
 
-_Row = TypeVar("_Row", Node, Service, Task, Secret, Config)
+_Row = TypeVar("_Row", api.Node, api.Service, api.Task, api.Secret, api.Config)
 
 # Counted up to here for "ambiguous (N matches found ...)".
 _MATCHES_COUNTED_MAX = 100
 
 
-def node(view: View, reference: str) -> Node:
+def node(view: View, reference: str) -> api.Node:
     """By id, hostname or id prefix. Raises InvalidRequest."""
-    return _resolve("node", TABLE_NODE, reference, view, view.node, view.nodes_by_hostname)
+    return _resolve_row("node", api.TABLE_NODE, reference, view, view.node, view.nodes_by_hostname)
 
 
-def service(view: View, reference: str) -> Service:
+def service(view: View, reference: str) -> api.Service:
     """By id, name or id prefix. Raises InvalidRequest."""
 
-    def by_name(name: str) -> Collection[Service]:
+    def by_name(name: str) -> Collection[api.Service]:
         found = view.service_by_name(name)
         return (found,) if found is not None else ()
 
-    return _resolve("service", TABLE_SERVICE, reference, view, view.service, by_name)
+    return _resolve_row("service", api.TABLE_SERVICE, reference, view, view.service, by_name)
 
 
-def secret(view: View, reference: str) -> Secret:
+def secret(view: View, reference: str) -> api.Secret:
     """By id, name or id prefix. Raises InvalidRequest."""
 
-    def by_name(name: str) -> Collection[Secret]:
+    def by_name(name: str) -> Collection[api.Secret]:
         found = view.secret_by_name(name)
         return (found,) if found is not None else ()
 
-    return _resolve("secret", TABLE_SECRET, reference, view, view.secret, by_name)
+    return _resolve_row("secret", api.TABLE_SECRET, reference, view, view.secret, by_name)
 
 
-def config(view: View, reference: str) -> Config:
+def config(view: View, reference: str) -> api.Config:
     """By id, name or id prefix. Raises InvalidRequest."""
 
-    def by_name(name: str) -> Collection[Config]:
+    def by_name(name: str) -> Collection[api.Config]:
         found = view.config_by_name(name)
         return (found,) if found is not None else ()
 
-    return _resolve("config", TABLE_CONFIG, reference, view, view.config, by_name)
+    return _resolve_row("config", api.TABLE_CONFIG, reference, view, view.config, by_name)
 
 
-def task(view: View, reference: str) -> Task:
+def task(view: View, reference: str) -> api.Task:
     """By id, name ("web.1", "web.1.ID", of a global service "web.NODE") or id prefix.
 
     Raises InvalidRequest.
     """
-    return _resolve(
-        "task", TABLE_TASK, reference, view, view.task, lambda name: tasks_named(view, name)
+    return _resolve_row(
+        "task", api.TABLE_TASK, reference, view, view.task, lambda name: tasks_named(view, name)
     )
 
 
-def _resolve(
+def _resolve_row(
     noun: str,
-    table: Table.ValueType,
+    table: api.Table.ValueType,
     reference: str,
     view: View,
     by_id: Callable[[str], _Row | None],
@@ -84,13 +72,13 @@ def _resolve(
         return found
     named = by_name(reference)
     if named:
-        return _the_only(noun, reference, list(named), "name")
+        return _single_match(noun, reference, list(named), "name")
     ids = view.ids_with_prefix(table, reference, _MATCHES_COUNTED_MAX)
     found_rows = [row for key in ids if (row := by_id(key)) is not None]
-    return _the_only(noun, reference, found_rows, "ID prefix")
+    return _single_match(noun, reference, found_rows, "ID prefix")
 
 
-def _the_only(noun: str, reference: str, found: list[_Row], how: str) -> _Row:
+def _single_match(noun: str, reference: str, found: list[_Row], how: str) -> _Row:
     if not found:
         raise InvalidRequest(f"{noun} {reference} not found", ErrorCode.NOT_FOUND)
     if len(found) > 1:
@@ -101,7 +89,7 @@ def _the_only(noun: str, reference: str, found: list[_Row], how: str) -> _Row:
     return found[0]
 
 
-def tasks_named(view: View, name: str) -> Collection[Task]:
+def tasks_named(view: View, name: str) -> Collection[api.Task]:
     """`docker service ps` shows SERVICE.SLOT; the task's full name ends in its id. A service's
     name may have dots, so the name is taken apart from its end."""
     service_name, _, last = name.rpartition(".")

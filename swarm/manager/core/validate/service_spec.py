@@ -3,16 +3,7 @@
 Sources: swarmkit api/defaults/service.go and manager/controlapi/service.go.
 """
 
-from swarm.api.v1.service_pb2 import (
-    RESTART_CONDITION_NONE,
-    UPDATE_FAILURE_ACTION_ROLLBACK,
-    Placement,
-    ResourceRequirements,
-    RestartPolicy,
-    ServiceSpec,
-    UpdateConfig,
-)
-from swarm.api.v1.types_pb2 import Resources
+from swarm import api
 from swarm.manager.core.orchestrator import restart
 from swarm.manager.core.scheduler.constraint import InvalidConstraint, check_spread, parse_all
 from swarm.manager.core.validate import container_spec, endpoint_spec, file_references
@@ -35,9 +26,9 @@ _MEMORY_MIN_BYTES = 4 << 20
 _CPU_MIN_NANO = 1_000_000
 
 
-def with_defaults(spec: ServiceSpec) -> ServiceSpec:
+def with_defaults(spec: api.ServiceSpec) -> api.ServiceSpec:
     """A copy in which nothing is left to be guessed."""
-    full = ServiceSpec()
+    full = api.ServiceSpec()
     full.CopyFrom(spec)
     if full.WhichOneof("mode") is None:
         full.replicated.replicas = _REPLICAS
@@ -60,7 +51,7 @@ def with_defaults(spec: ServiceSpec) -> ServiceSpec:
     return full
 
 
-def check(spec: ServiceSpec) -> None:
+def check(spec: api.ServiceSpec) -> None:
     """Everything that the spec alone can tell. Raises InvalidRequest."""
     check_name("service", spec.annotations.name)
     check_labels("service labels", spec.annotations.labels)
@@ -74,15 +65,15 @@ def check(spec: ServiceSpec) -> None:
         raise InvalidRequest("Log options need a log driver. Add --log-driver.")
     _check_update("update", spec.update)
     _check_update("rollback", spec.rollback)
-    if spec.rollback.failure_action == UPDATE_FAILURE_ACTION_ROLLBACK:
+    if spec.rollback.failure_action == api.UPDATE_FAILURE_ACTION_ROLLBACK:
         raise InvalidRequest("rollback-failure-action must be pause or continue")
     endpoint_spec.check(spec.endpoint)
 
 
-def warnings_about(spec: ServiceSpec) -> list[str]:
+def warnings_about(spec: api.ServiceSpec) -> list[str]:
     """Return what a user should know about a spec that passes `check`."""
     policy = spec.task.restart
-    if policy.condition == RESTART_CONDITION_NONE or not restart.is_window_too_short(policy):
+    if policy.condition == api.RESTART_CONDITION_NONE or not restart.is_window_too_short(policy):
         return []
     window, delay = format_duration(policy.window_ns), format_duration(restart.delay_ns(policy))
     attempts = f"restart-max-attempts {policy.max_attempts} with restart-delay {delay}"
@@ -90,7 +81,7 @@ def warnings_about(spec: ServiceSpec) -> list[str]:
     return [warning]
 
 
-def _check_mode(spec: ServiceSpec) -> None:
+def _check_mode(spec: api.ServiceSpec) -> None:
     if spec.replicated.replicas > _REPLICAS_MAX:
         raise InvalidRequest(
             f"{spec.replicated.replicas} replicas are too many. At most {_REPLICAS_MAX} are "
@@ -107,14 +98,14 @@ def _check_mode(spec: ServiceSpec) -> None:
         raise InvalidRequest("update and rollback options can't be used with a job")
 
 
-def _check_expiry(spec: ServiceSpec) -> None:
+def _check_expiry(spec: api.ServiceSpec) -> None:
     if spec.remove_after_ns < 0:
         raise InvalidRequest("--rm removes a service only after its task has ended")
     if spec.WhichOneof("mode") != "replicated" or spec.replicated.replicas > 1:
         raise InvalidRequest("only a service with one replica can be removed when it ends")
 
 
-def _check_resources(resources: ResourceRequirements) -> None:
+def _check_resources(resources: api.ResourceRequirements) -> None:
     _check_amounts("limit", resources.limits)
     _check_amounts("reservation", resources.reservations)
     if resources.pids_limit < -1:
@@ -135,7 +126,7 @@ def _check_resources(resources: ResourceRequirements) -> None:
         raise InvalidRequest("generic resources can be reserved, but not limited")
 
 
-def _check_amounts(kind: str, amounts: Resources) -> None:
+def _check_amounts(kind: str, amounts: api.Resources) -> None:
     if amounts.nano_cpus and amounts.nano_cpus < _CPU_MIN_NANO:
         raise InvalidRequest(
             f"invalid cpu {kind} {amounts.nano_cpus / 1e9:g}: must be at least "
@@ -145,15 +136,15 @@ def _check_amounts(kind: str, amounts: Resources) -> None:
         raise InvalidRequest(f"invalid memory {kind} {amounts.memory_bytes}: must be at least 4MiB")
 
 
-def _check_restart(policy: RestartPolicy) -> None:
+def _check_restart(policy: api.RestartPolicy) -> None:
     if policy.delay_ns < 0:
         raise InvalidRequest("restart-delay cannot be negative")
     if policy.window_ns < 0:
         raise InvalidRequest("restart-window cannot be negative")
 
 
-def _check_placement(spec: ServiceSpec) -> None:
-    placement: Placement = spec.task.placement
+def _check_placement(spec: api.ServiceSpec) -> None:
+    placement: api.Placement = spec.task.placement
     try:
         parse_all(placement.constraints)
         for preference in placement.preferences:
@@ -166,7 +157,7 @@ def _check_placement(spec: ServiceSpec) -> None:
         )
 
 
-def _check_update(kind: str, config: UpdateConfig) -> None:
+def _check_update(kind: str, config: api.UpdateConfig) -> None:
     if config.delay_ns < 0:
         raise InvalidRequest(f"{kind}-delay cannot be negative")
     if config.monitor_ns < 0:

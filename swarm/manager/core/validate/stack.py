@@ -12,20 +12,8 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 from typing import TypeVar
 
-from swarm.api.v1.config_pb2 import Config, ConfigSpec
-from swarm.api.v1.control_pb2 import (
-    STACK_ACTION_CREATED,
-    STACK_ACTION_REMOVED,
-    STACK_ACTION_UNCHANGED,
-    STACK_ACTION_UPDATED,
-    DeployStackRequest,
-    StackAction,
-    StackChange,
-)
-from swarm.api.v1.secret_pb2 import Secret, SecretSpec
-from swarm.api.v1.service_pb2 import Service, ServiceRevision, ServiceSpec
-from swarm.api.v1.store_pb2 import TABLE_SERVICE, Change, Guard, Table, Transaction
-from swarm.manager.core.orchestrator.dependencies import cycle_of
+from swarm import api
+from swarm.manager.core.orchestrator.dependencies import find_cycle
 from swarm.manager.core.store import Draft, Ids, View, files_of_container, noun_of, table_of
 from swarm.manager.core.store.objects import unwrap
 from swarm.manager.core.store.service_index import PortKey, port_key
@@ -33,15 +21,15 @@ from swarm.manager.core.validate import files, registry_login, service, stack_fi
 from swarm.manager.core.validate.errors import ErrorCode, InvalidRequest
 from swarm.model.stacks import STACK_LABEL
 
-_Spec = TypeVar("_Spec", ServiceSpec, SecretSpec, ConfigSpec)
-_File = TypeVar("_File", Secret, Config)
-_FileSpec = TypeVar("_FileSpec", SecretSpec, ConfigSpec)
+_Spec = TypeVar("_Spec", api.ServiceSpec, api.SecretSpec, api.ConfigSpec)
+_File = TypeVar("_File", api.Secret, api.Config)
+_FileSpec = TypeVar("_FileSpec", api.SecretSpec, api.ConfigSpec)
 _NAME = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]*")
 
 
 def deploy(
-    view: View, request: DeployStackRequest, ids: Ids, now_ns: int, who: str
-) -> tuple[Transaction, list[StackChange]]:
+    view: View, request: api.DeployStackRequest, ids: Ids, now_ns: int, who: str
+) -> tuple[api.Transaction, list[api.StackChange]]:
     """What the stack's parts become. Services come after what they depend on.
 
     Raises InvalidRequest.
@@ -49,12 +37,12 @@ def deploy(
     check_name(request.name)
     work = _Deployment(view, request.name, ids, now_ns, who)
     for secret in request.secrets:
-        with _named(f"secret {secret.annotations.name}"):
-            work.secret(_of_stack(secret, SecretSpec(), request.name))
+        with _prefix_errors(f"secret {secret.annotations.name}"):
+            work.deploy_secret(_of_stack(secret, api.SecretSpec(), request.name))
     for config in request.configs:
-        with _named(f"config {config.annotations.name}"):
-            work.config(_of_stack(config, ConfigSpec(), request.name))
-    specs = [_of_stack(spec, ServiceSpec(), request.name) for spec in request.services]
+        with _prefix_errors(f"config {config.annotations.name}"):
+            work.deploy_config(_of_stack(config, api.ConfigSpec(), request.name))
+    specs = [_of_stack(spec, api.ServiceSpec(), request.name) for spec in request.services]
     if request.HasField("check_index"):
         for old in services_of(view, request.name):
             service.check_version(view, old.id, 0, request.check_index)
@@ -69,17 +57,17 @@ def deploy(
         work.release_ports(spec, taken)
     for spec in specs:
         name = spec.annotations.name
-        with _named(f"service {name}"):
-            work.service(spec, request.registry_auths.get(name, ""))
+        with _prefix_errors(f"service {name}"):
+            work.deploy_service(spec, request.registry_auths.get(name, ""))
     work.remove_unused()
     order = {spec.annotations.name: number for number, spec in enumerate(specs)}
-    work.done.sort(key=lambda c: order.get(c.name, -1) if c.table == TABLE_SERVICE else -1)
+    work.done.sort(key=lambda c: order.get(c.name, -1) if c.table == api.TABLE_SERVICE else -1)
     _check_dependencies(work.draft, request.name, specs)
-    return work.transaction(), work.done
+    return work.to_transaction(), work.done
 
 
 @contextmanager
-def _named(part: str) -> Generator[None]:
+def _prefix_errors(part: str) -> Generator[None]:
     """Of many parts, it is said which one is refused."""
     try:
         yield
@@ -89,7 +77,7 @@ def _named(part: str) -> Generator[None]:
         raise InvalidRequest(f"{part}: {error.message}", error.code) from None
 
 
-def remove(view: View, name: str, who: str) -> tuple[Transaction, list[StackChange]]:
+def remove(view: View, name: str, who: str) -> tuple[api.Transaction, list[api.StackChange]]:
     """Services, secrets and configs of the stack go; the reconciler removes the tasks.
 
     Raises InvalidRequest where there is nothing of that name, or where a service of another stack
@@ -98,16 +86,16 @@ def remove(view: View, name: str, who: str) -> tuple[Transaction, list[StackChan
     work = _Deployment(view, name, None, 0, who)
     for old in services_of(view, name):
         work.remove_service(old)
-    rows: list[Secret | Config] = [
-        *_labelled(view.secrets(), name),
-        *_labelled(view.configs(), name),
+    rows: list[api.Secret | api.Config] = [
+        *_in_stack(view.secrets(), name),
+        *_in_stack(view.configs(), name),
     ]
     gone = {change.name for change in work.done}
     for row in rows:
         work.remove_file(row, gone)
     if not work.done:
         raise InvalidRequest(f"nothing found in stack: {name}", ErrorCode.NOT_FOUND)
-    return work.transaction(), work.done
+    return work.to_transaction(), work.done
 
 
 def check_name(name: str) -> None:
@@ -118,9 +106,9 @@ def check_name(name: str) -> None:
         )
 
 
-def services_of(view: View, stack: str) -> list[Service]:
+def services_of(view: View, stack: str) -> list[api.Service]:
     """Those that a deployment of the stack made."""
-    found: list[Service] = []
+    found: list[api.Service] = []
     for row in view.services():
         spec = view.spec(row.id, row.revision)
         if spec is not None and spec.annotations.labels.get(STACK_LABEL) == stack:
@@ -138,41 +126,41 @@ class _Deployment:
     now_ns: int
     who: str
     draft: Draft = field(init=False)
-    done: list[StackChange] = field(default_factory=list[StackChange])
-    changes: list[Change] = field(default_factory=list[Change])
-    guards: list[Guard] = field(default_factory=list[Guard])
+    done: list[api.StackChange] = field(default_factory=list[api.StackChange])
+    changes: list[api.Change] = field(default_factory=list[api.Change])
+    guards: list[api.Guard] = field(default_factory=list[api.Guard])
     # What secrets and configs of the file are called in the cluster.
     secrets: dict[str, str] = field(default_factory=dict[str, str])
     configs: dict[str, str] = field(default_factory=dict[str, str])
     # Versions that another one has come after.
-    outdated: list[Secret | Config] = field(default_factory=list[Secret | Config])
+    outdated: list[api.Secret | api.Config] = field(default_factory=list[api.Secret | api.Config])
 
     def __post_init__(self) -> None:
         self.draft = Draft(self.view)
 
-    def secret(self, spec: SecretSpec) -> None:
+    def deploy_secret(self, spec: api.SecretSpec) -> None:
         declared, draft = spec.annotations.name, self.draft
-        self.secrets[declared] = self._file(
+        self.secrets[declared] = self._deploy_version(
             spec, draft.secrets(), draft.secret_by_name, files.create_secret, files.update_secret
         )
 
-    def config(self, spec: ConfigSpec) -> None:
+    def deploy_config(self, spec: api.ConfigSpec) -> None:
         declared, draft = spec.annotations.name, self.draft
-        self.configs[declared] = self._file(
+        self.configs[declared] = self._deploy_version(
             spec, draft.configs(), draft.config_by_name, files.create_config, files.update_config
         )
 
-    def _file(
+    def _deploy_version(
         self,
         spec: _FileSpec,
         rows: Iterable[_File],
         by_name: Callable[[str], _File | None],
-        create: Callable[[View, _FileSpec, Ids, str], Transaction],
-        update: Callable[[View, str, int, _FileSpec, str], Transaction],
+        create: Callable[[View, _FileSpec, Ids, str], api.Transaction],
+        update: Callable[[View, str, int, _FileSpec, str], api.Transaction],
     ) -> str:
         """The name of the version with the content of `spec`, which is made if there is none."""
         declared = spec.annotations.name
-        versions = stack_files.versions(rows, self.stack, declared)
+        versions = stack_files.versions_of(rows, self.stack, declared)
         holder = by_name(declared)
         if holder is not None and not versions:
             stack = holder.spec.annotations.labels.get(STACK_LABEL)
@@ -180,16 +168,16 @@ class _Deployment:
         old = stack_files.with_content(versions, spec)
         if old is None:
             assert self.ids is not None, "only a deployment creates"
-            stack_files.call(spec, stack_files.next_name(versions, declared, by_name))
-            self._perform(create(self.draft, spec, self.ids, self.who))
+            stack_files.set_name(spec, stack_files.next_name(versions, declared, by_name))
+            self._add_part(create(self.draft, spec, self.ids, self.who))
             self.outdated += versions
             return spec.annotations.name
         name = old.spec.annotations.name
-        stack_files.call(spec, name)
+        stack_files.set_name(spec, name)
         if old.spec == spec:
-            self._note(old.id, table_of(old), name, STACK_ACTION_UNCHANGED)
+            self._record_action(old.id, table_of(old), name, api.STACK_ACTION_UNCHANGED)
         else:
-            self._perform(update(self.draft, old.id, old.meta.version, spec, self.who))
+            self._add_part(update(self.draft, old.id, old.meta.version, spec, self.who))
         return name
 
     def remove_unused(self) -> None:
@@ -197,7 +185,7 @@ class _Deployment:
         tasks need it, and a rollback."""
         if not self.outdated:
             return
-        needed: set[tuple[Table.ValueType, str]] = set()
+        needed: set[tuple[api.Table.ValueType, str]] = set()
         for row in services_of(self.draft, self.stack):
             for revision in (row.revision, row.previous_revision):
                 spec = self.draft.spec(row.id, revision)
@@ -205,9 +193,9 @@ class _Deployment:
         for old in self.outdated:
             table = table_of(old)
             if (table, old.id) not in needed and not self.view.services_using(table, old.id):
-                self._perform(files.deletion(old, self.who))
+                self._add_part(files.delete_row(old, self.who))
 
-    def release_ports(self, spec: ServiceSpec, taken: Collection[PortKey]) -> None:
+    def release_ports(self, spec: api.ServiceSpec, taken: Collection[PortKey]) -> None:
         """In the draft, the service has none any more of those that are `taken` and `spec` does not
         name: services may swap ports, as the end counts."""
         old = self.draft.service_by_name(spec.annotations.name)
@@ -219,21 +207,21 @@ class _Deployment:
             for port in before.endpoint.ports
             if port not in spec.endpoint.ports and port_key(port) in taken
         ]
-        row = Service()
+        row = api.Service()
         row.CopyFrom(old)
         del row.ports[:]
         row.ports.extend(port for port in old.ports if port not in released)
         self.draft.replace(row)
 
-    def service(self, spec: ServiceSpec, registry_auth: str) -> None:
-        stack_files.refer(spec.task.container, self.secrets, self.configs)
+    def deploy_service(self, spec: api.ServiceSpec, registry_auth: str) -> None:
+        stack_files.rewrite_references(spec.task.container, self.secrets, self.configs)
         name = spec.annotations.name
         old = self.draft.service_by_name(name)
         if old is None:
             assert self.ids is not None, "only a deployment creates"
             made = service.create(self.draft, spec, self.ids, self.now_ns, self.who)
-            registry_login.give(made, registry_auth)
-            self._perform(made)
+            registry_login.attach_login(made, registry_auth)
+            self._add_part(made)
             return
         before = self.draft.spec(old.id, old.revision)
         assert before is not None, "a service's current revision is never pruned"
@@ -241,18 +229,18 @@ class _Deployment:
         # `service update --force` of the past is no difference.
         spec.task.force_update = spec.task.force_update or before.task.force_update
         same_login = registry_auth in ("", old.registry_auth)
-        if same_login and service.whole(self.draft, spec, before) == before:
-            self._note(old.id, TABLE_SERVICE, name, STACK_ACTION_UNCHANGED)
+        if same_login and service.normalize_spec(self.draft, spec, before) == before:
+            self._record_action(old.id, api.TABLE_SERVICE, name, api.STACK_ACTION_UNCHANGED)
             return
         version = old.meta.version
         update = service.update(self.draft, old.id, version, spec, self.now_ns, self.who)
-        registry_login.give(update, registry_auth)
-        self._perform(update)
+        registry_login.attach_login(update, registry_auth)
+        self._add_part(update)
 
-    def remove_service(self, old: Service) -> None:
-        self._perform(service.remove(self.draft, old.id, self.who))
+    def remove_service(self, old: api.Service) -> None:
+        self._add_part(service.remove(self.draft, old.id, self.who))
 
-    def remove_file(self, row: Secret | Config, gone: set[str]) -> None:
+    def remove_file(self, row: api.Secret | api.Config, gone: set[str]) -> None:
         """Services that go in the same transaction do not use it any more."""
         table = table_of(row)
         users = [name for name in self.view.services_using(table, row.id) if name not in gone]
@@ -262,10 +250,10 @@ class _Deployment:
                 f"{', '.join(users)}. Remove that service first.",
                 ErrorCode.FAILED_PRECONDITION,
             )
-        self._perform(files.deletion(row, self.who))
+        self._add_part(files.delete_row(row, self.who))
 
-    def transaction(self) -> Transaction:
-        return Transaction(who=self.who, guards=self.guards, changes=self.changes)
+    def to_transaction(self) -> api.Transaction:
+        return api.Transaction(who=self.who, guards=self.guards, changes=self.changes)
 
     def _check_ours(self, noun: str, name: str, stack: str | None) -> None:
         if stack == self.stack:
@@ -277,30 +265,30 @@ class _Deployment:
             ErrorCode.ALREADY_EXISTS,
         )
 
-    def _perform(self, part: Transaction) -> None:
+    def _add_part(self, part: api.Transaction) -> None:
         """Into the draft, and into the whole."""
         for change in part.changes:
             operation = change.WhichOneof("operation")
             if operation == "create":
                 row = unwrap(change.create)[1]
                 self.draft.create(row)
-                self._note_row(row, STACK_ACTION_CREATED)
+                self._record_row(row, api.STACK_ACTION_CREATED)
             elif operation == "replace":
                 row = unwrap(change.replace)[1]
                 self.draft.replace(row)
-                self._note_row(row, STACK_ACTION_UPDATED)
+                self._record_row(row, api.STACK_ACTION_UPDATED)
             else:
                 gone = change.delete
-                self._note_row(self._row(gone.id), STACK_ACTION_REMOVED)
+                self._record_row(self._find_row(gone.id), api.STACK_ACTION_REMOVED)
                 self.draft.delete(gone.table, gone.id)
-            if isinstance(row := self._revision_of(change), ServiceRevision):
+            if isinstance(row := self._revision_of(change), api.ServiceRevision):
                 self.done[-1].after.CopyFrom(row.spec)
         self.changes += part.changes
         # What this transaction makes is not there yet when its guards are looked at.
         self.guards += [g for g in part.guards if g.version and g not in self.guards]
 
     @staticmethod
-    def _revision_of(change: Change) -> ServiceRevision | None:
+    def _revision_of(change: api.Change) -> api.ServiceRevision | None:
         """Its row comes after its service's."""
         has = change.WhichOneof("operation") == "create"
         return (
@@ -309,22 +297,24 @@ class _Deployment:
             else None
         )
 
-    def _row(self, key: str) -> object:
+    def _find_row(self, key: str) -> object:
         return self.draft.service(key) or self.draft.secret(key) or self.draft.config(key)
 
-    def _note_row(self, row: object, action: StackAction.ValueType) -> None:
-        if isinstance(row, Service):
-            self._note(row.id, TABLE_SERVICE, row.name, action)
+    def _record_row(self, row: object, action: api.StackAction.ValueType) -> None:
+        if isinstance(row, api.Service):
+            self._record_action(row.id, api.TABLE_SERVICE, row.name, action)
             old = self.view.service(row.id)
             if old is not None:
-                self.done[-1].before.CopyFrom(self.view.spec(old.id, old.revision) or ServiceSpec())
-        elif isinstance(row, Secret | Config):
-            self._note(row.id, table_of(row), row.spec.annotations.name, action)
+                self.done[-1].before.CopyFrom(
+                    self.view.spec(old.id, old.revision) or api.ServiceSpec()
+                )
+        elif isinstance(row, api.Secret | api.Config):
+            self._record_action(row.id, table_of(row), row.spec.annotations.name, action)
 
-    def _note(
-        self, key: str, table: Table.ValueType, name: str, action: StackAction.ValueType
+    def _record_action(
+        self, key: str, table: api.Table.ValueType, name: str, action: api.StackAction.ValueType
     ) -> None:
-        self.done.append(StackChange(table=table, id=key, name=name, action=action))
+        self.done.append(api.StackChange(table=table, id=key, name=name, action=action))
 
 
 def _of_stack(spec: _Spec, copy: _Spec, stack: str) -> _Spec:
@@ -333,11 +323,13 @@ def _of_stack(spec: _Spec, copy: _Spec, stack: str) -> _Spec:
     return copy
 
 
-def _labelled(rows: Iterable[Secret] | Iterable[Config], stack: str) -> list[Secret | Config]:
+def _in_stack(
+    rows: Iterable[api.Secret] | Iterable[api.Config], stack: str
+) -> list[api.Secret | api.Config]:
     return [row for row in rows if row.spec.annotations.labels.get(STACK_LABEL) == stack]
 
 
-def _check_dependencies(draft: Draft, stack: str, specs: Sequence[ServiceSpec]) -> None:
+def _check_dependencies(draft: Draft, stack: str, specs: Sequence[api.ServiceSpec]) -> None:
     for spec in specs:
         for dependency in spec.depends_on:
             if draft.service_by_name(dependency.service_name) is None:
@@ -348,6 +340,6 @@ def _check_dependencies(draft: Draft, stack: str, specs: Sequence[ServiceSpec]) 
                 )
     # Services that this deployment does not name may wait as well.
     of_stack = [draft.spec(row.id, row.revision) for row in services_of(draft, stack)]
-    cycle = cycle_of([spec for spec in of_stack if spec is not None])
+    cycle = find_cycle([spec for spec in of_stack if spec is not None])
     if cycle:
         raise InvalidRequest(f"services depend on each other in a circle: {' -> '.join(cycle)}")

@@ -11,26 +11,24 @@ import re
 from collections.abc import Callable, Iterable, Sequence
 from typing import TypeVar
 
-from swarm.api.v1.config_pb2 import Config, ConfigSpec
-from swarm.api.v1.secret_pb2 import Secret, SecretSpec
-from swarm.api.v1.service_pb2 import ContainerSpec
+from swarm import api
 from swarm.manager.core.validate.files import NAME_LENGTH_MAX
 from swarm.model.stacks import STACK_LABEL, VERSION_OF_LABEL
 
-_File = TypeVar("_File", Secret, Config)
+_File = TypeVar("_File", api.Secret, api.Config)
 _NUMBER = re.compile(r"_v([0-9]{1,9})\Z")
 
 
-def versions(rows: Iterable[_File], stack: str, name: str) -> list[_File]:
+def versions_of(rows: Iterable[_File], stack: str, name: str) -> list[_File]:
     """Those of the stack that its file calls `name`."""
     return [
         row
         for row in rows
-        if row.spec.annotations.labels.get(STACK_LABEL) == stack and _declared(row) == name
+        if row.spec.annotations.labels.get(STACK_LABEL) == stack and _declared_name(row) == name
     ]
 
 
-def with_content(rows: Sequence[_File], spec: SecretSpec | ConfigSpec) -> _File | None:
+def with_content(rows: Sequence[_File], spec: api.SecretSpec | api.ConfigSpec) -> _File | None:
     """The version that is what `spec` wants, if there is one."""
     wanted = spec.data, spec.template_driver
     return next((r for r in rows if (r.spec.data, r.spec.template_driver) == wanted), None)
@@ -39,21 +37,25 @@ def with_content(rows: Sequence[_File], spec: SecretSpec | ConfigSpec) -> _File 
 def newest(rows: Iterable[_File], stack: str, name: str) -> _File | None:
     """The last version of what `name` was a version of, if the stack has one."""
     of_stack = list(rows) if stack else []
-    found = versions(of_stack, stack, name) or versions(of_stack, stack, _NUMBER.sub("", name))
-    return max(found, key=_number, default=None)
+    found = versions_of(of_stack, stack, name) or versions_of(
+        of_stack, stack, _NUMBER.sub("", name)
+    )
+    return max(found, key=_version_number, default=None)
 
 
 def next_name(
-    rows: Sequence[Secret | Config], name: str, holder: Callable[[str], Secret | Config | None]
+    rows: Sequence[api.Secret | api.Config],
+    name: str,
+    holder: Callable[[str], api.Secret | api.Config | None],
 ) -> str:
     """What a version is called that comes after these."""
-    number = max(map(_number, rows), default=0) + 1
-    while holder(numbered := _numbered(name, number)) is not None:
+    number = max(map(_version_number, rows), default=0) + 1
+    while holder(numbered := _versioned_name(name, number)) is not None:
         number += 1
     return numbered
 
 
-def call(spec: SecretSpec | ConfigSpec, name: str) -> None:
+def set_name(spec: api.SecretSpec | api.ConfigSpec, name: str) -> None:
     """Give a version its name, and let it remember what the file calls it."""
     declared = spec.annotations.name
     if name != declared:
@@ -61,7 +63,9 @@ def call(spec: SecretSpec | ConfigSpec, name: str) -> None:
     spec.annotations.name = name
 
 
-def refer(container: ContainerSpec, secrets: dict[str, str], configs: dict[str, str]) -> None:
+def rewrite_references(
+    container: api.ContainerSpec, secrets: dict[str, str], configs: dict[str, str]
+) -> None:
     """Names as the file has them become those of the versions that are meant. A container finds
     them under the same path as before."""
     for secret in container.secrets:
@@ -74,17 +78,17 @@ def refer(container: ContainerSpec, secrets: dict[str, str], configs: dict[str, 
             config.config_name = configs[config.config_name]
 
 
-def _declared(row: Secret | Config) -> str:
+def _declared_name(row: api.Secret | api.Config) -> str:
     annotations = row.spec.annotations
     return annotations.labels.get(VERSION_OF_LABEL, annotations.name)
 
 
-def _number(row: Secret | Config) -> int:
+def _version_number(row: api.Secret | api.Config) -> int:
     name = row.spec.annotations.name
     found = _NUMBER.search(name) if VERSION_OF_LABEL in row.spec.annotations.labels else None
     return int(found[1]) if found else 1
 
 
-def _numbered(name: str, number: int) -> str:
+def _versioned_name(name: str, number: int) -> str:
     suffix = f"_v{number}" if number > 1 else ""
     return name[: NAME_LENGTH_MAX - len(suffix)] + suffix

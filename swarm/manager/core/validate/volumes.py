@@ -8,10 +8,7 @@ from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator
 from itertools import chain
 
-from swarm.api.v1.control_pb2 import VolumePlace
-from swarm.api.v1.node_pb2 import NodeVolume
-from swarm.api.v1.service_pb2 import MOUNT_TYPE_VOLUME, ServiceSpec
-from swarm.api.v1.task_pb2 import Task
+from swarm import api
 from swarm.manager.core.store import View, is_desired_running, is_terminal
 from swarm.manager.core.validate.errors import ErrorCode, InvalidRequest
 
@@ -21,13 +18,13 @@ _PLACEHOLDER = re.compile(r"\{\{.*?\}\}")
 class VolumeNames:
     """What specs call their volumes. A placeholder in a name may stand for anything."""
 
-    def __init__(self, specs: Iterable[ServiceSpec | None]) -> None:
+    def __init__(self, specs: Iterable[api.ServiceSpec | None]) -> None:
         sources = {
             mount.source
             for spec in specs
             if spec is not None
             for mount in spec.task.container.mounts
-            if mount.type == MOUNT_TYPE_VOLUME and mount.source
+            if mount.type == api.MOUNT_TYPE_VOLUME and mount.source
         }
         self._patterns = [
             re.compile(".*".join(map(re.escape, _PLACEHOLDER.split(source))))
@@ -40,7 +37,7 @@ class VolumeNames:
         return name in self._plain or any(p.fullmatch(name) for p in self._patterns)
 
 
-def named(view: View) -> VolumeNames:
+def referenced_names(view: View) -> VolumeNames:
     """By services as they are to be, scaled to none or not, and as they were before: an update that
     fails goes back there. And by all tasks that are known yet, also of services that are gone."""
     revisions = {row.id: (row.revision, row.previous_revision) for row in view.services()}
@@ -58,8 +55,8 @@ class NeededVolumes:
 
     def __init__(self, view: View) -> None:
         self._view = view
-        self._named = named(view)
-        self._anonymous: dict[str, dict[str, NodeVolume]] = {}
+        self._named = referenced_names(view)
+        self._anonymous: dict[str, dict[str, api.NodeVolume]] = {}
 
     def has(self, node_id: str, name: str) -> bool:
         if node_id not in self._anonymous:
@@ -70,14 +67,14 @@ class NeededVolumes:
         return name in self._named
 
 
-def _anonymous_volumes(view: View, node_id: str) -> dict[str, NodeVolume]:
+def _anonymous_volumes(view: View, node_id: str) -> dict[str, api.NodeVolume]:
     """Return the anonymous volumes that the node has, by their names."""
     node = view.node(node_id)
     volumes = node.description.volumes if node is not None else ()
     return {volume.name: volume for volume in volumes if volume.service_id}
 
 
-def check_free(view: View, places: Iterable[VolumePlace]) -> None:
+def check_free(view: View, places: Iterable[api.VolumePlace]) -> None:
     """Before a user has these removed. Raises InvalidRequest, in Docker's words."""
     nodes: defaultdict[str, list[str]] = defaultdict(list)
     for place in places:
@@ -96,9 +93,9 @@ def check_free(view: View, places: Iterable[VolumePlace]) -> None:
             )
 
 
-def _users_of_slot(view: View, volume: NodeVolume, node_ids: Collection[str]) -> Iterator[str]:
+def _users_of_slot(view: View, volume: api.NodeVolume, node_ids: Collection[str]) -> Iterator[str]:
     """The slot's tasks on these nodes or on none yet, or the service if it is stopped."""
-    tasks = [task for task in view.tasks_of_service(volume.service_id) if _goes_on(task)]
+    tasks = [task for task in view.tasks_of_service(volume.service_id) if _is_active(task)]
     for task in tasks:
         if task.slot == volume.slot and task.node_id in ("", *node_ids):
             yield task.id
@@ -112,7 +109,7 @@ def _tasks_with(view: View, name: str, node_ids: Iterable[str]) -> Iterator[str]
     there = (task for node_id in node_ids for task in view.tasks_of_node(node_id))
     waiting = (task for task in view.tasks_unassigned() if not task.node_id)
     for task in chain(there, waiting):
-        if _goes_on(task) and name in VolumeNames([view.spec(task.service_id, task.revision)]):
+        if _is_active(task) and name in VolumeNames([view.spec(task.service_id, task.revision)]):
             yield task.id
 
 
@@ -120,11 +117,11 @@ def _stopped_services_with(view: View, name: str) -> Iterator[str]:
     """Nobody can say on which node they go on. Where tasks run, they say it."""
     for service in view.services():
         if name in VolumeNames([view.spec(service.id, service.revision)]) and not any(
-            map(_goes_on, view.tasks_of_service(service.id))
+            map(_is_active, view.tasks_of_service(service.id))
         ):
             yield f"service {service.name}"
 
 
-def _goes_on(task: Task) -> bool:
+def _is_active(task: api.Task) -> bool:
     """One that has ended is wanted until another takes its place."""
     return is_desired_running(task) or not is_terminal(task)

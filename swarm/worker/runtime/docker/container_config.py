@@ -14,13 +14,13 @@ from swarm.worker.runtime.port import (
     Mount,
     TaskRun,
 )
-from swarm.worker.runtime.task_files import LaidFile
+from swarm.worker.runtime.task_files import MountedFile
 
 NANOSECONDS = 1_000_000_000
 
 
 def container_config(
-    run: TaskRun, identity: Identity, files: Sequence[LaidFile], image: str
+    run: TaskRun, identity: Identity, files: Sequence[MountedFile], image: str
 ) -> dict[str, Any]:
     """What to create, with the labels by which this node finds it again."""
     config: dict[str, Any] = {
@@ -59,7 +59,7 @@ def container_labels(run: TaskRun, identity: Identity) -> dict[str, str]:
     }
 
 
-def host_config(run: TaskRun, identity: Identity, files: Sequence[LaidFile]) -> dict[str, Any]:
+def host_config(run: TaskRun, identity: Identity, files: Sequence[MountedFile]) -> dict[str, Any]:
     config: dict[str, Any] = {
         "AutoRemove": False,
         "RestartPolicy": {"Name": ""},

@@ -32,17 +32,17 @@ async def engine_errors(what: str) -> AsyncGenerator[None, None]:
     try:
         yield
     except (DockerError, aiohttp.ClientError, OSError, TimeoutError) as error:
-        raise RuntimeFailed(f"cannot {what}: {reason(error)}") from None
+        raise RuntimeFailed(f"cannot {what}: {describe_error(error)}") from None
 
 
-async def check(response: aiohttp.ClientResponse) -> None:
+async def raise_for_status(response: aiohttp.ClientResponse) -> None:
     """Raise DockerError for an answer that is one."""
     if response.status >= 400:
         said = await response.json(content_type=None)
         raise DockerError(response.status, said.get("message", "refused"))
 
 
-def reason(error: Exception) -> str:
+def describe_error(error: Exception) -> str:
     """One line."""
     if isinstance(error, asyncio.TimeoutError):
         return "Docker did not answer in time"
@@ -50,9 +50,9 @@ def reason(error: Exception) -> str:
     return " ".join(str(text).split()) or type(error).__name__
 
 
-def pull_verdict(image: str, error: Exception) -> RuntimeRefused | RuntimeFailed:
+def pull_error(image: str, error: Exception) -> RuntimeRefused | RuntimeFailed:
     """A refused login, a missing image and an unreachable registry are three different things."""
-    text = reason(error)
+    text = describe_error(error)
     lower = text.lower()
     if NO_ROOM_WORDS in lower:
         return RuntimeFailed(f"Image \"{image}\" doesn't fit on Docker's disk ({text})")

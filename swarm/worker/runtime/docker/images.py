@@ -11,13 +11,13 @@ from typing import Any, cast
 import aiohttp
 from aiodocker import Docker, DockerError
 
-from swarm.worker.images.registry_auth import credentials
+from swarm.worker.images.registry_auth import decode_login
 from swarm.worker.runtime.docker.errors import (
     CONNECTION_STATUS,
     NO_ROOM_WORDS,
+    describe_error,
     engine_errors,
-    pull_verdict,
-    reason,
+    pull_error,
 )
 from swarm.worker.runtime.port import RuntimeFailed, RuntimeRefused
 
@@ -48,7 +48,7 @@ class DockerImages:
             # aiodocker does not type this call.
             pieces = cast(
                 "AsyncIterator[dict[str, Any]]",
-                self._docker.images.import_image(_chunks(archive), stream=True),
+                self._docker.images.import_image(_read_chunks(archive), stream=True),
             )
             async for piece in pieces:
                 said = str(piece.get("stream", ""))
@@ -56,13 +56,13 @@ class DockerImages:
                 if loaded:
                     references.append(name.removeprefix(" ID").removeprefix(": ").strip())
         except DockerError as error:
-            why = reason(error)
+            why = describe_error(error)
             if error.status == CONNECTION_STATUS or NO_ROOM_WORDS in why.lower():
                 raise RuntimeFailed(f"cannot load {archive.name}: {why}") from None
             why = f"{archive.name} is not an image archive: {why}"
             raise RuntimeRefused(why, "image") from None
         except (aiohttp.ClientError, OSError) as error:
-            raise RuntimeFailed(f"cannot load {archive.name}: {reason(error)}") from None
+            raise RuntimeFailed(f"cannot load {archive.name}: {describe_error(error)}") from None
         if not references:
             raise RuntimeRefused(f"{archive.name} contains no image")
         return references
@@ -85,7 +85,7 @@ class DockerImages:
 
     async def pull(self, reference: str, registry_auth: str) -> None:
         """Raises RuntimeRefused or RuntimeFailed (`pull_verdict`)."""
-        name, auth = reference, credentials(reference, registry_auth)
+        name, auth = reference, decode_login(reference, registry_auth)
         if auth and "/" not in reference:
             # aiodocker wants a name with a slash where it is given credentials.
             name = f"docker.io/library/{reference}"
@@ -93,10 +93,10 @@ class DockerImages:
             async for _ in self._docker.images.pull(name, auth=auth or None, stream=True):
                 pass
         except (DockerError, aiohttp.ClientError, OSError) as error:
-            raise pull_verdict(reference, error) from None
+            raise pull_error(reference, error) from None
 
 
-async def _chunks(path: Path) -> AsyncIterator[bytes]:
+async def _read_chunks(path: Path) -> AsyncIterator[bytes]:
     file = await asyncio.to_thread(path.open, "rb")
     try:
         while piece := await asyncio.to_thread(file.read, CHUNK_BYTES):

@@ -9,7 +9,7 @@ from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from datetime import datetime
 from typing import Any, Literal
 
-from swarm.worker.runtime.docker.errors import check
+from swarm.worker.runtime.docker.errors import raise_for_status
 from swarm.worker.runtime.line_joiner import LineJoiner
 from swarm.worker.runtime.port import LogLine
 
@@ -23,7 +23,7 @@ STREAMS: dict[int, Literal["stdout", "stderr"]] = {1: "stdout", 2: "stderr"}
 # Of more lines than this, the last ones are those of the engine, which counts pieces.
 EXACT_TAIL_MAX = 10_000
 # So many may be written between the two requests of a tail.
-_PIECES_MEANWHILE = 10_000
+_TAIL_MARGIN_CHUNKS = 10_000
 
 
 class EngineLog:
@@ -49,17 +49,17 @@ class EngineLog:
             "timestamps": "1",
         }
         if until_ns:
-            params["until"] = _seconds(until_ns)
+            params["until"] = _format_seconds(until_ns)
         if tail and tail <= EXACT_TAIL_MAX:
-            pieces, tail_ns = await self._last_lines(tail, params)
-            tail, since_ns = pieces + _PIECES_MEANWHILE, max(since_ns, tail_ns)
+            pieces, tail_ns = await self._locate_tail(tail, params)
+            tail, since_ns = pieces + _TAIL_MARGIN_CHUNKS, max(since_ns, tail_ns)
         params["tail"] = "all" if tail is None else str(tail)
         if since_ns:
-            params["since"] = _seconds(since_ns)
-        async for line in self._pieces({**params, "follow": str(int(follow))}):
+            params["since"] = _format_seconds(since_ns)
+        async for line in self._read_chunks({**params, "follow": str(int(follow))}):
             yield line
 
-    async def _last_lines(self, count: int, params: Mapping[str, str]) -> tuple[int, int]:
+    async def _locate_tail(self, count: int, params: Mapping[str, str]) -> tuple[int, int]:
         """Return how many pieces the last lines have at most, and the time of the first line."""
         pieces = count
         while True:
@@ -67,21 +67,21 @@ class EngineLog:
             joiner, found = LineJoiner(), 0
             # One more line, as the first piece may be the end of a longer one.
             times_ns: deque[int] = deque(maxlen=count + 1)
-            async for piece in self._pieces({**params, "tail": str(pieces)}):
+            async for piece in self._read_chunks({**params, "tail": str(pieces)}):
                 found += 1
                 times_ns.extend(line.timestamp_ns for line in joiner.add(piece))
-            times_ns.extend(line.timestamp_ns for line in joiner.rest())
+            times_ns.extend(line.timestamp_ns for line in joiner.flush())
             if found < pieces or len(times_ns) > count:
                 return pieces, next(iter(list(times_ns)[-count:]), 0)
 
-    async def _pieces(self, params: Mapping[str, str]) -> AsyncIterator[LogLine]:
+    async def _read_chunks(self, params: Mapping[str, str]) -> AsyncIterator[LogLine]:
         parser = LogParser(self._tty)
         async with self._get(params) as response:
-            await check(response)
+            await raise_for_status(response)
             async for data in response.content.iter_any():
                 for line in parser.feed(data):
                     yield line
-        for line in parser.rest():
+        for line in parser.flush():
             yield line
 
 
@@ -90,44 +90,46 @@ class LogParser:
 
     def __init__(self, tty: bool) -> None:
         self._tty = tty
-        self._kept = b""
+        self._buffer = b""
 
     def feed(self, data: bytes) -> list[LogLine]:
-        self._kept += data
+        self._buffer += data
         return self._raw_lines() if self._tty else self._framed_lines()
 
-    def rest(self) -> list[LogLine]:
+    def flush(self) -> list[LogLine]:
         """The last line of a terminal, if it had no end."""
-        text, self._kept = self._kept, b""
-        return _line("stdout", text) if self._tty and text.partition(b" ")[2] else []
+        text, self._buffer = self._buffer, b""
+        return _parse_line("stdout", text) if self._tty and text.partition(b" ")[2] else []
 
     def _framed_lines(self) -> list[LogLine]:
         lines: list[LogLine] = []
         position = 0
-        while len(self._kept) - position >= HEADER.size:
-            stream, size = HEADER.unpack_from(self._kept, position)
+        while len(self._buffer) - position >= HEADER.size:
+            stream, size = HEADER.unpack_from(self._buffer, position)
             end = position + HEADER.size + size
-            if end > len(self._kept):
+            if end > len(self._buffer):
                 break
-            payload = self._kept[position + HEADER.size : end]
-            lines += _line(STREAMS.get(stream, "stdout"), payload)
+            payload = self._buffer[position + HEADER.size : end]
+            lines += _parse_line(STREAMS.get(stream, "stdout"), payload)
             position = end
-        self._kept = self._kept[position:]
+        self._buffer = self._buffer[position:]
         return lines
 
     def _raw_lines(self) -> list[LogLine]:
-        pieces = self._kept.split(b"\n")
-        self._kept = pieces.pop()
+        pieces = self._buffer.split(b"\n")
+        self._buffer = pieces.pop()
         lines = [
-            line for piece in pieces for line in _line("stdout", _with_one_stamp(piece) + b"\n")
+            line
+            for piece in pieces
+            for line in _parse_line("stdout", _with_one_stamp(piece) + b"\n")
         ]
-        if len(self._kept) >= PIECE_BYTES:
+        if len(self._buffer) >= PIECE_BYTES:
             # What draws on its terminal may never end a line.
-            text = _with_one_stamp(self._kept)
+            text = _with_one_stamp(self._buffer)
             stamp_size = text.find(b" ") + 1
-            lines += _line("stdout", text[:-stamp_size])
+            lines += _parse_line("stdout", text[:-stamp_size])
             # The next piece's stamp may have begun.
-            self._kept = text[:stamp_size] + text[-stamp_size:]
+            self._buffer = text[:stamp_size] + text[-stamp_size:]
         return lines
 
 
@@ -137,7 +139,7 @@ def _with_one_stamp(text: bytes) -> bytes:
     return stamp + space + data.replace(stamp + space, b"")
 
 
-def _line(stream: Literal["stdout", "stderr"], text: bytes) -> list[LogLine]:
+def _parse_line(stream: Literal["stdout", "stderr"], text: bytes) -> list[LogLine]:
     stamp, _, data = text.partition(b" ")
     try:
         return [LogLine(stream, unix_ns(stamp.decode()), data)]
@@ -145,7 +147,7 @@ def _line(stream: Literal["stdout", "stderr"], text: bytes) -> list[LogLine]:
         return []
 
 
-def _seconds(unix_ns: int) -> str:
+def _format_seconds(unix_ns: int) -> str:
     return f"{unix_ns // 10**9}.{unix_ns % 10**9:09d}"
 
 

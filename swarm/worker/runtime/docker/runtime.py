@@ -21,7 +21,12 @@ from aiodocker.execs import Exec
 from swarm.worker.runtime.demo import ensure_demo_image, is_demo
 from swarm.worker.runtime.docker import state
 from swarm.worker.runtime.docker.container_config import container_config
-from swarm.worker.runtime.docker.errors import CONNECTION_STATUS, check, engine_errors, reason
+from swarm.worker.runtime.docker.errors import (
+    CONNECTION_STATUS,
+    describe_error,
+    engine_errors,
+    raise_for_status,
+)
 from swarm.worker.runtime.docker.images import DockerImages
 from swarm.worker.runtime.docker.logs import EngineLog
 from swarm.worker.runtime.docker.stdio import DockerAttachment, DockerExec
@@ -48,7 +53,7 @@ from swarm.worker.runtime.port import (
     TaskRun,
 )
 from swarm.worker.runtime.probe_image import run_probe
-from swarm.worker.runtime.task_files import LaidFile, TaskFiles
+from swarm.worker.runtime.task_files import MountedFile, TaskFiles
 from swarm.worker.uninterrupted import uninterrupted
 
 SOCKETS = ("/var/run/docker.sock", "/run/podman/podman.sock")
@@ -79,9 +84,9 @@ class DockerRuntime:
         self._scratch = scratch
         self._files = TaskFiles(identity.cluster_id, identity.node_id)
         self._client: Docker | None = None
-        self._ids: dict[str, str] = {}
+        self._container_ids: dict[str, str] = {}
         # Created by us, so not started by anybody yet; whether somebody attaches at once.
-        self._fresh: dict[str, bool] = {}
+        self._unstarted: dict[str, bool] = {}
         self._demo = asyncio.Lock()
         # Of tasks with `attach_first`, attached to before their start: for the first that comes.
         self._held: dict[str, DockerAttachment] = {}
@@ -131,22 +136,24 @@ class DockerRuntime:
         return options.get("com.docker.network.bridge.name", PODMAN_BRIDGE)
 
     async def prepare(self, run: TaskRun) -> Sequence[str]:
-        files = await uninterrupted(asyncio.to_thread(self._files.lay, run.task_id, run.files))
+        files = await uninterrupted(asyncio.to_thread(self._files.write, run.task_id, run.files))
         image = await self._provide_demo(run.image) if is_demo(run.image) else run.image
         try:
-            return await uninterrupted(self._create(run, files, image))
+            return await uninterrupted(self._ensure_created(run, files, image))
         except DockerError as error:
             if error.status != 404 or is_demo(run.image):
-                raise _creation_verdict(error) from None
+                raise _creation_error(error) from None
             await self.images.pull(run.image, run.registry_auth)
             try:
-                return await uninterrupted(self._create(run, files, image))
+                return await uninterrupted(self._ensure_created(run, files, image))
             except DockerError as again:
-                raise _creation_verdict(again) from None
+                raise _creation_error(again) from None
         except (aiohttp.ClientError, OSError) as error:
-            raise RuntimeFailed(f"cannot create a container: {reason(error)}") from None
+            raise RuntimeFailed(f"cannot create a container: {describe_error(error)}") from None
 
-    async def _create(self, run: TaskRun, files: Sequence[LaidFile], image: str) -> Sequence[str]:
+    async def _ensure_created(
+        self, run: TaskRun, files: Sequence[MountedFile], image: str
+    ) -> Sequence[str]:
         """Creates the container; returns the names of its volumes. Raises DockerError."""
         shown = await self._docker.images.inspect(image)
         # Nodes of a local test cluster share an engine.
@@ -159,20 +166,20 @@ class DockerRuntime:
         except DockerError as error:
             if error.status != 409:
                 raise
-            await self._adopt(run)
+            await self._adopt_container(run)
             return names
-        self._ids[run.task_id] = container.id
-        self._fresh[run.task_id] = run.attach_first
+        self._container_ids[run.task_id] = container.id
+        self._unstarted[run.task_id] = run.attach_first
         return names
 
-    async def _adopt(self, run: TaskRun) -> None:
+    async def _adopt_container(self, run: TaskRun) -> None:
         """The name is taken: by this very task, or by somebody else's container."""
         found = await (await self._docker.containers.get(run.name)).show()
         labels: dict[str, str] = found["Config"].get("Labels") or {}
         ours = (self._identity.cluster_id, self._identity.node_id, run.task_id)
         if (labels.get(CLUSTER_LABEL), labels.get(NODE_LABEL), labels.get(TASK_LABEL)) != ours:
             raise RuntimeFailed(f'Another container already has the name "{run.name}".')
-        self._ids[run.task_id] = found["Id"]
+        self._container_ids[run.task_id] = found["Id"]
 
     async def _provide_demo(self, reference: str) -> str:
         await asyncio.to_thread(self._scratch.mkdir, parents=True, exist_ok=True)
@@ -180,20 +187,22 @@ class DockerRuntime:
             return await ensure_demo_image(self.images, reference, self._scratch)
 
     async def start(self, task_id: str) -> Started:
-        container = await self._container(task_id)
-        attach_first = self._fresh.pop(task_id, None)
+        container = await self._get_container(task_id)
+        attach_first = self._unstarted.pop(task_id, None)
         if attach_first is None:
-            found = await self._show(container)
+            found = await self._inspect(container)
             if found["State"]["Status"] == "created":
                 attach_first = bool(found["Config"].get("AttachStdout"))
         if attach_first is not None:
             if attach_first:
-                await self._hold(task_id, container)
+                await self._attach_early(task_id, container)
             try:
                 await self._start_once(container)
             except DockerError as error:
-                raise RuntimeFailed(reason(error), await self._exit_code(container)) from None
-        return state.started(await self._show(container))
+                raise RuntimeFailed(
+                    describe_error(error), await self._exit_code(container)
+                ) from None
+        return state.parse_started(await self._inspect(container))
 
     async def _start_once(self, container: DockerContainer) -> None:
         """An engine that goes away in the middle is waited for: it alone knows what it has done."""
@@ -212,13 +221,13 @@ class DockerRuntime:
                 pass
             await asyncio.sleep(RECONNECT_S)
 
-    async def _hold(self, task_id: str, container: DockerContainer) -> None:
-        found = await self._show(container)
+    async def _attach_early(self, task_id: str, container: DockerContainer) -> None:
+        found = await self._inspect(container)
         self._held[task_id] = await _attach(container, found["Config"])
         loop = asyncio.get_running_loop()
-        loop.call_later(HOLD_S, lambda: loop.create_task(self._let_go(task_id)))
+        loop.call_later(HOLD_S, lambda: loop.create_task(self._release_held(task_id)))
 
-    async def _let_go(self, task_id: str) -> None:
+    async def _release_held(self, task_id: str) -> None:
         held = self._held.pop(task_id, None)
         if held is not None:
             await held.close()
@@ -227,16 +236,16 @@ class DockerRuntime:
         held = self._held.pop(task_id, None)
         if held is not None:
             return held
-        container = await self._container(task_id)
-        found = await self._show(container)
+        container = await self._get_container(task_id)
+        found = await self._inspect(container)
         return await _attach(container, found["Config"]) if found["State"]["Running"] else None
 
     async def wait(self, task_id: str) -> Exit:
         while True:
             try:
-                container = await self._container(task_id)
+                container = await self._get_container(task_id)
                 found = await container.show()
-                ended = state.exit_of(found)
+                ended = state.parse_exit(found)
                 if ended is not None:
                     return ended
                 if found["State"]["Status"] == "created":
@@ -246,14 +255,14 @@ class DockerRuntime:
                 if error.status == 404:
                     return Exit(None, time.time_ns(), False, "somebody removed the container")
                 if error.status != CONNECTION_STATUS:
-                    raise RuntimeFailed(reason(error)) from None
+                    raise RuntimeFailed(describe_error(error)) from None
                 await asyncio.sleep(RECONNECT_S)
             except (aiohttp.ClientError, OSError):
                 await asyncio.sleep(RECONNECT_S)  # the engine restarts; its containers may live
 
     async def stop(self, task_id: str, signal: str = "", grace_s: float = 10.0) -> None:
         async with engine_errors(f"stop task {task_id}"):
-            container = await self._find(task_id)
+            container = await self._find_container(task_id)
             if container is None:
                 return
             try:
@@ -276,16 +285,16 @@ class DockerRuntime:
         await self.stop(task_id, "", 0)
 
     async def signal(self, task_id: str, signal: str = "") -> None:
-        container = await self._container(task_id)
+        container = await self._get_container(task_id)
         if not signal:
-            signal = (await self._show(container))["Config"].get("StopSignal") or "SIGTERM"
+            signal = (await self._inspect(container))["Config"].get("StopSignal") or "SIGTERM"
         async with engine_errors(f"signal task {task_id}"):
             await container.kill(signal=signal)
 
     async def remove(self, task_id: str) -> None:
         async with engine_errors(f"remove task {task_id}"):
             deadline = time.monotonic() + REMOVAL_WAIT_S
-            while (container := await self._find(task_id)) is not None:
+            while (container := await self._find_container(task_id)) is not None:
                 try:
                     await container.delete(force=True, v=True)
                 except DockerError as error:
@@ -296,9 +305,9 @@ class DockerRuntime:
                     await asyncio.sleep(REMOVAL_POLL_S)  # the engine is removing it already
                 else:
                     break
-        self._ids.pop(task_id, None)
-        self._fresh.pop(task_id, None)
-        await self._let_go(task_id)
+        self._container_ids.pop(task_id, None)
+        self._unstarted.pop(task_id, None)
+        await self._release_held(task_id)
         await asyncio.to_thread(self._files.remove, task_id)
 
     async def logs(
@@ -311,10 +320,10 @@ class DockerRuntime:
         until_ns: int = 0,
         streams: Sequence[str] = ("stdout", "stderr"),
     ) -> AsyncIterator[LogLine]:
-        container = await self._container(task_id)
-        found = await self._show(container)
+        container = await self._get_container(task_id)
+        found = await self._inspect(container)
         log = EngineLog(
-            lambda params: self._get(f"containers/{container.id}/logs", params),
+            lambda params: self._get_stream(f"containers/{container.id}/logs", params),
             tty=bool(found["Config"].get("Tty")),
         )
         async with engine_errors(f"read the log of task {task_id}"):
@@ -326,30 +335,30 @@ class DockerRuntime:
     async def list(self) -> list[Found]:
         found: list[Found] = []
         async with engine_errors("list containers"):
-            for container in await self._labelled([]):
+            for container in await self._list_containers([]):
                 try:
                     shown = await container.show()
                 except DockerError as error:
                     if error.status == 404:
                         continue
                     raise
-                task = state.found(shown)
-                self._ids[task.task_id] = container.id
+                task = state.parse_container(shown)
+                self._container_ids[task.task_id] = container.id
                 found.append(task)
         return found
 
     async def health(self, task_id: str) -> AsyncIterator[Health]:
-        container = await self._container(task_id)
+        container = await self._get_container(task_id)
         last: HealthStatus | None = None
         filters = {"container": [container.id], "event": ["health_status", "die", "destroy"]}
         while True:
             try:
                 # Listening comes before looking, so nothing falls between them.
-                async with self._get("events", {"filters": json.dumps(filters)}) as response:
-                    await check(response)
+                async with self._get_stream("events", {"filters": json.dumps(filters)}) as response:
+                    await raise_for_status(response)
                     while True:
                         found = await container.show()
-                        health = state.health(found)
+                        health = state.parse_health(found)
                         if health.status is not last:
                             last = health.status
                             yield health
@@ -365,18 +374,18 @@ class DockerRuntime:
             await asyncio.sleep(RECONNECT_S)
 
     async def stats(self, task_id: str) -> Stats:
-        container = await self._container(task_id)
+        container = await self._get_container(task_id)
         params = {"stream": "0", "one-shot": "1"}
         async with (
             engine_errors(f"measure task {task_id}"),
-            self._get(f"containers/{container.id}/stats", params) as response,
+            self._get_stream(f"containers/{container.id}/stats", params) as response,
         ):
-            await check(response)
-            return state.stats(await response.json())
+            await raise_for_status(response)
+            return state.parse_stats(await response.json())
 
     async def exec(self, task_id: str, options: ExecOptions) -> ExecProcess:
         async with engine_errors(f"run a command in task {task_id}"):
-            command = await self._command(task_id, options)
+            command = await self._create_exec(task_id, options)
             stream = command.start(detach=False)
             await stream.__aenter__()
         process = DockerExec(command, stream)
@@ -387,10 +396,10 @@ class DockerRuntime:
 
     async def exec_detached(self, task_id: str, options: ExecOptions) -> None:
         async with engine_errors(f"run a command in task {task_id}"):
-            await (await self._command(task_id, options)).start(detach=True)
+            await (await self._create_exec(task_id, options)).start(detach=True)
 
-    async def _command(self, task_id: str, options: ExecOptions) -> Exec:
-        container = await self._container(task_id)
+    async def _create_exec(self, task_id: str, options: ExecOptions) -> Exec:
+        container = await self._get_container(task_id)
         return await container.exec(
             list(options.command),
             stdin=options.open_stdin or options.tty,
@@ -402,12 +411,12 @@ class DockerRuntime:
 
     async def close(self) -> None:
         for task_id in list(self._held):
-            await self._let_go(task_id)
+            await self._release_held(task_id)
         if self._client is not None:
             await self._client.close()
             self._client = None
 
-    def _get(self, path: str, params: Mapping[str, str]) -> Any:
+    def _get_stream(self, path: str, params: Mapping[str, str]) -> Any:
         """A GET whose answer is a stream, which aiodocker has no call for."""
         docker = self._docker
         url = f"{docker.docker_host}/{docker.api_version}/{path}"
@@ -421,28 +430,28 @@ class DockerRuntime:
             return None
         return found["State"].get("ExitCode") or None
 
-    async def _show(self, container: DockerContainer) -> dict[str, Any]:
+    async def _inspect(self, container: DockerContainer) -> dict[str, Any]:
         async with engine_errors("inspect a container"):
             return await container.show()
 
-    async def _container(self, task_id: str) -> DockerContainer:
+    async def _get_container(self, task_id: str) -> DockerContainer:
         async with engine_errors(f"find task {task_id}"):
-            container = await self._find(task_id)
+            container = await self._find_container(task_id)
         if container is None:
             raise RuntimeFailed(f"Task {task_id} has no container on this node.")
         return container
 
-    async def _find(self, task_id: str) -> DockerContainer | None:
-        known = self._ids.get(task_id)
+    async def _find_container(self, task_id: str) -> DockerContainer | None:
+        known = self._container_ids.get(task_id)
         if known is not None:
             return self._docker.containers.container(known)
-        found = await self._labelled([f"{TASK_LABEL}={task_id}"])
+        found = await self._list_containers([f"{TASK_LABEL}={task_id}"])
         if not found:
             return None
-        self._ids[task_id] = found[0].id
+        self._container_ids[task_id] = found[0].id
         return found[0]
 
-    async def _labelled(self, labels: list[str]) -> list[DockerContainer]:
+    async def _list_containers(self, labels: list[str]) -> list[DockerContainer]:
         """The containers of this cluster and node, and no others."""
         wanted = [
             f"{CLUSTER_LABEL}={self._identity.cluster_id}",
@@ -471,8 +480,8 @@ def engine_url(host: str) -> str:
     raise RuntimeFailed("Docker isn't running")
 
 
-def _creation_verdict(error: DockerError) -> RuntimeRefused | RuntimeFailed:
-    text = reason(error)
+def _creation_error(error: DockerError) -> RuntimeRefused | RuntimeFailed:
+    text = describe_error(error)
     if error.status in (400, 404):
         lower = text.lower()
         words = {"mount": "mounts", "bind": "mounts", "image": "image", "reference": "image"}

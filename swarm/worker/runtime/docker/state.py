@@ -23,9 +23,9 @@ OUTPUT_CHARACTERS_MAX = 4096
 RUNNING = ("running", "paused", "restarting", "stopping")
 
 
-def started(shown: dict[str, Any]) -> Started:
+def parse_started(shown: dict[str, Any]) -> Started:
     state = shown["State"]
-    address = _address(shown)
+    address = _ip_address(shown)
     pid = state.get("Pid") or 0
     ports: dict[str, Any] = shown["Config"].get("ExposedPorts") or {}
     endpoints: dict[Port, Endpoint] = {}
@@ -46,12 +46,12 @@ def _port(target: str, protocol: str) -> Port:
     return Port(int(target), protocol)  # pyright: ignore[reportArgumentType] - the engine's word
 
 
-def _address(shown: dict[str, Any]) -> str:
+def _ip_address(shown: dict[str, Any]) -> str:
     networks: dict[str, dict[str, Any]] = shown["NetworkSettings"].get("Networks") or {}
     return next((net["IPAddress"] for net in networks.values() if net.get("IPAddress")), "")
 
 
-def exit_of(shown: dict[str, Any]) -> Exit | None:
+def parse_exit(shown: dict[str, Any]) -> Exit | None:
     """How it ended; None while it runs, and before it was started."""
     state = shown["State"]
     message = " ".join(str(state.get("Error") or "").split())
@@ -70,9 +70,9 @@ def exit_of(shown: dict[str, Any]) -> Exit | None:
     )
 
 
-def found(shown: dict[str, Any]) -> Found:
+def parse_container(shown: dict[str, Any]) -> Found:
     labels: dict[str, str] = shown["Config"].get("Labels") or {}
-    ended = exit_of(shown)
+    ended = parse_exit(shown)
     if ended is not None:
         state = ContainerState.EXITED
     elif shown["State"]["Status"] == "created":
@@ -82,7 +82,7 @@ def found(shown: dict[str, Any]) -> Found:
     return Found(labels[TASK_LABEL], shown["Name"].removeprefix("/"), state, labels, ended)
 
 
-def health(shown: dict[str, Any]) -> Health:
+def parse_health(shown: dict[str, Any]) -> Health:
     state: dict[str, Any] = shown["State"].get("Health") or {}
     status = str(state.get("Status") or "none")
     if status not in {known.value for known in HealthStatus}:
@@ -93,18 +93,18 @@ def health(shown: dict[str, Any]) -> Health:
     return Health(HealthStatus(status), streak, output[:OUTPUT_CHARACTERS_MAX])
 
 
-def _given_back(memory: dict[str, Any]) -> int:
+def _cache_bytes(memory: dict[str, Any]) -> int:
     """By the kernel when asked: of files that nobody reads. Groups of version 1, then 2."""
     details: dict[str, Any] = memory.get("stats") or {}
     return int(details.get("total_inactive_file", details.get("inactive_file", 0)))
 
 
-def stats(measured: dict[str, Any]) -> Stats:
+def parse_stats(measured: dict[str, Any]) -> Stats:
     memory: dict[str, Any] = measured.get("memory_stats") or {}
     pids: dict[str, Any] = measured.get("pids_stats") or {}
     return Stats(
         cpu_total_ns=int(measured["cpu_stats"]["cpu_usage"]["total_usage"]),
-        memory_bytes=max(int(memory.get("usage", 0)) - _given_back(memory), 0),
+        memory_bytes=max(int(memory.get("usage", 0)) - _cache_bytes(memory), 0),
         memory_limit_bytes=int(memory.get("limit", 0)),
         pids=int(pids.get("current", 0)),
     )

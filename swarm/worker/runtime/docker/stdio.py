@@ -15,7 +15,7 @@ from swarm.worker.runtime.port import LogLine
 
 STDERR = 2
 # For what was typed last to be taken; a task may never read it.
-_LAST_WORDS_S = 1.0
+_FLUSH_TIMEOUT_S = 1.0
 # The engine would take Docker's own keys for itself; whoever is attached looks for theirs.
 _NO_DETACH_KEYS = "ctrl-^,ctrl-_,ctrl-],ctrl-^,ctrl-_,ctrl-]"
 
@@ -40,17 +40,17 @@ class _Connection:
             await self._stream.write_in(data)
 
     async def close_stdin(self) -> None:
-        transport = self._transport()
+        transport = self._write_transport()
         if transport is not None and transport.can_write_eof():
             transport.write_eof()
 
     async def close(self) -> None:
-        transport = self._transport()
+        transport = self._write_transport()
         await self._stream.close()
         if transport is not None:
-            asyncio.get_running_loop().call_later(_LAST_WORDS_S, transport.abort)
+            asyncio.get_running_loop().call_later(_FLUSH_TIMEOUT_S, transport.abort)
 
-    def _transport(self) -> asyncio.WriteTransport | None:
+    def _write_transport(self) -> asyncio.WriteTransport | None:
         response = self._stream._resp  # pyright: ignore[reportPrivateUsage]  # noqa: SLF001
         transport = response.connection.transport if response and response.connection else None
         return transport if isinstance(transport, asyncio.WriteTransport) else None

@@ -10,8 +10,8 @@ from typing import Any, cast
 
 from aiodocker import Docker, DockerError
 
-from swarm.api.v1.node_pb2 import NodeVolume
-from swarm.worker.runtime.docker.errors import engine_errors, reason
+from swarm import api
+from swarm.worker.runtime.docker.errors import describe_error, engine_errors
 from swarm.worker.runtime.docker.logs import unix_ns
 from swarm.worker.runtime.port import CLUSTER_LABEL, RuntimeRefused
 from swarm.worker.runtime.volumes import Volume, node_volume
@@ -40,36 +40,36 @@ class DockerVolumes:
     async def list(self) -> list[Volume]:
         ours = f"{CLUSTER_LABEL}={self._cluster_id}"
         async with engine_errors("list volumes"):
-            found = await self._list({"label": [ours]})
-            unused = await self._list({"label": [ours], "dangling": ["true"]})
+            found = await self._list_matching({"label": [ours]})
+            unused = await self._list_matching({"label": [ours], "dangling": ["true"]})
         names = {volume["Name"] for volume in unused}
-        return [_volume(shown, in_use=shown["Name"] not in names) for shown in found]
+        return [_parse_volume(shown, in_use=shown["Name"] not in names) for shown in found]
 
-    async def _list(self, filters: dict[str, list[str]]) -> list[dict[str, Any]]:
+    async def _list_matching(self, filters: dict[str, list[str]]) -> list[dict[str, Any]]:
         # aiodocker does not type its calls for volumes.
         answer = cast("dict[str, Any]", await self._docker.volumes.list(filters=filters))
         return answer["Volumes"] or []
 
-    async def on_disk(self, names: Collection[str] | None = None) -> list[NodeVolume]:
+    async def on_disk(self, names: Collection[str] | None = None) -> list[api.NodeVolume]:
         async with engine_errors("list volumes"):
-            found = await self._list({} if names is None else {"name": [*names]})
+            found = await self._list_matching({} if names is None else {"name": [*names]})
         return await asyncio.to_thread(self._on_disk, found, names)
 
     def _on_disk(
         self, found: list[dict[str, Any]], names: Collection[str] | None
-    ) -> list[NodeVolume]:
-        volumes: list[NodeVolume] = []
+    ) -> list[api.NodeVolume]:
+        volumes: list[api.NodeVolume] = []
         for shown in found:
             name: str = shown["Name"]
             labels: dict[str, str] = shown.get("Labels") or {}
             # The engine takes a name for a pattern.
             if names is not None and name not in names:
                 continue
-            if self._concerns_us(name, labels, asked_for=names is not None) and _is_local(shown):
+            if self._is_relevant(name, labels, asked_for=names is not None) and _is_local(shown):
                 volumes.append(node_volume(name, labels))
         return volumes
 
-    def _concerns_us(self, name: str, labels: Mapping[str, str], *, asked_for: bool) -> bool:
+    def _is_relevant(self, name: str, labels: Mapping[str, str], *, asked_for: bool) -> bool:
         owner = labels.get(CLUSTER_LABEL)
         if owner is None:
             return not _ANONYMOUS_NAME.fullmatch(name)
@@ -89,13 +89,13 @@ class DockerVolumes:
                     await volume.delete()
             except DockerError as error:
                 if error.status == 409:
-                    raise RuntimeRefused(reason(error)) from None
+                    raise RuntimeRefused(describe_error(error)) from None
                 if error.status != 404:
                     raise
         return None
 
 
-def _volume(shown: dict[str, Any], *, in_use: bool) -> Volume:
+def _parse_volume(shown: dict[str, Any], *, in_use: bool) -> Volume:
     labels: dict[str, str] = shown.get("Labels") or {}
     return Volume(
         name=shown["Name"],

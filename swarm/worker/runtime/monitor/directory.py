@@ -18,14 +18,14 @@ class Directory:
     def file(self, name: str) -> str:
         return f"{self.path}/{name}"
 
-    def reserve(self, name: str) -> None:
+    def reserve_space(self, name: str) -> None:
         """Room for `write`: the task may end because it has filled the disk."""
         flags = os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC
         descriptor = os.open(self.file(f"{name}.new"), flags, 0o600)
         os.write(descriptor, b" " * RESERVED_BYTES)
         os.close(descriptor)
 
-    def write(self, name: str, content: dict[str, Any], sync: bool = False) -> None:
+    def write_json(self, name: str, content: dict[str, Any], sync: bool = False) -> None:
         path = self.file(name)
         fresh = f"{path}.new"
         descriptor = os.open(fresh, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o600)

@@ -12,11 +12,11 @@ STDIN, STDIN_END, SIZE = b"i", b"f", b"w"
 READ_BYTES = 64 * 1024
 
 
-def frame(kind: bytes, data: bytes = b"") -> bytes:
+def encode_frame(kind: bytes, data: bytes = b"") -> bytes:
     return HEAD.pack(kind, len(data)) + data
 
 
-def split(received: bytes) -> tuple[list[tuple[bytes, bytes]], bytes]:
+def split_frames(received: bytes) -> tuple[list[tuple[bytes, bytes]], bytes]:
     """The frames that have come whole, and the rest."""
     found: list[tuple[bytes, bytes]] = []
     while len(received) >= HEAD.size:

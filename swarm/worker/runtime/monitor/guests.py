@@ -18,8 +18,8 @@ from swarm.worker.runtime.monitor.frames import (
     STDIN,
     STDIN_END,
     WELCOME,
-    frame,
-    split,
+    encode_frame,
+    split_frames,
 )
 
 HOLD_S = 10.0
@@ -27,7 +27,7 @@ HOLD_S = 10.0
 WAITING_BYTES_MAX = 64 * 1024
 
 
-class Guests:
+class AttachedClients:
     """Who is attached to the task: shows them what it writes, and hands it what they type."""
 
     def __init__(
@@ -38,14 +38,14 @@ class Guests:
         self._stdin = stdin
         self._tty = tty
         self._attach_first = attach_first
-        self._guests: dict[int, Guest] = {}
-        self._typed = b""  # what the task has not read yet
-        self._typed_all = False
+        self._clients: dict[int, Client] = {}
+        self._input = b""  # what the task has not read yet
+        self._input_ended = False
         # For the first to come; None: nobody is waited for (any more).
         self._held: bytes | None = b"" if attach_first else None
         self._held_until = time.monotonic() + HOLD_S
         listener.setblocking(False)
-        self.selector.register(listener, selectors.EVENT_READ, self._welcome)
+        self.selector.register(listener, selectors.EVENT_READ, self._accept_client)
         if stdin is not None:
             os.set_blocking(stdin, False)
 
@@ -53,9 +53,9 @@ class Guests:
         """Do all of them take what the task writes?"""
         if self._held is not None and len(self._held) >= WAITING_BYTES_MAX:
             return False
-        return all(len(guest.unsent) < WAITING_BYTES_MAX for guest in self._guests.values())
+        return all(len(guest.unsent) < WAITING_BYTES_MAX for guest in self._clients.values())
 
-    def patience_s(self) -> float | None:
+    def timeout_s(self) -> float | None:
         """How long to wait for something to happen; None: for ever."""
         if self._held is None:
             return None
@@ -64,20 +64,20 @@ class Guests:
             self._held = None
         return max(0.0, left_s)
 
-    def show(self, stream: bytes, data: bytes) -> None:
+    def send_output(self, stream: bytes, data: bytes) -> None:
         """What the task wrote."""
-        shown = frame(stream, data)
+        shown = encode_frame(stream, data)
         if self._held is not None:
             self._held += shown
-        for guest in list(self._guests.values()):
+        for guest in list(self._clients.values()):
             guest.unsent += shown
-            self._send(guest)
+            self._flush_client(guest)
 
-    def leave(self) -> None:
+    def close(self) -> None:
         """The task has ended. Who is slow gets the rest from a process of its own: neither does the
         task's end wait for them, nor do they lose it."""
         self._listener.close()
-        for guest in self._guests.values():
+        for guest in self._clients.values():
             if guest.unsent and os.fork() == 0:
                 signal.signal(signal.SIGTERM, signal.SIG_DFL)
                 kept = guest.connection.fileno()
@@ -89,36 +89,36 @@ class Guests:
                 finally:
                     os._exit(0)
 
-    def _welcome(self, _descriptor: int, _mask: int) -> None:
+    def _accept_client(self, _descriptor: int, _mask: int) -> None:
         try:
             connection, _ = self._listener.accept()
         except OSError:
             return  # it was gone before its turn came
         connection.setblocking(False)
-        guest = Guest(connection, frame(WELCOME) + (self._held or b""))
+        guest = Client(connection, encode_frame(WELCOME) + (self._held or b""))
         self._held = None
-        self._guests[connection.fileno()] = guest
-        self.selector.register(connection, selectors.EVENT_READ, self._attend)
-        self._send(guest)
+        self._clients[connection.fileno()] = guest
+        self.selector.register(connection, selectors.EVENT_READ, self._handle_event)
+        self._flush_client(guest)
 
-    def _attend(self, descriptor: int, mask: int) -> None:
-        guest = self._guests.get(descriptor)
+    def _handle_event(self, descriptor: int, mask: int) -> None:
+        guest = self._clients.get(descriptor)
         if guest is not None and mask & selectors.EVENT_WRITE:
-            self._send(guest)
-        if descriptor in self._guests and mask & selectors.EVENT_READ:
-            self._take(self._guests[descriptor])
+            self._flush_client(guest)
+        if descriptor in self._clients and mask & selectors.EVENT_READ:
+            self._read_client(self._clients[descriptor])
 
-    def _send(self, guest: Guest) -> None:
+    def _flush_client(self, guest: Client) -> None:
         try:
             guest.unsent = guest.unsent[guest.connection.send(guest.unsent) :]
         except BlockingIOError:
             pass
         except OSError:
-            self._part(guest)
+            self._drop_client(guest)
             return
-        self._listen_to(guest)
+        self._update_selector(guest)
 
-    def _take(self, guest: Guest) -> None:
+    def _read_client(self, guest: Client) -> None:
         try:
             data = guest.connection.recv(READ_BYTES)
         except BlockingIOError:
@@ -126,67 +126,67 @@ class Guests:
         except OSError:
             data = b""
         if not data:
-            self._part(guest)
+            self._drop_client(guest)
             return
-        frames, guest.received = split(guest.received + data)
+        frames, guest.received = split_frames(guest.received + data)
         for kind, content in frames:
-            if kind == STDIN and self._stdin is not None and not self._typed_all:
-                self._typed += content
+            if kind == STDIN and self._stdin is not None and not self._input_ended:
+                self._input += content
             elif kind == STDIN_END:
-                self._end_typing()
+                self._end_stdin()
             elif kind == SIZE and self._tty and self._stdin is not None:
-                fcntl.ioctl(self._stdin, termios.TIOCSWINSZ, _window(content))
-        self._type()
+                fcntl.ioctl(self._stdin, termios.TIOCSWINSZ, _pack_winsize(content))
+        self._flush_stdin()
 
-    def _type(self, _descriptor: int = 0, _mask: int = 0) -> None:
+    def _flush_stdin(self, _descriptor: int = 0, _mask: int = 0) -> None:
         """Hand the task what was typed, as far as it takes it."""
         if self._stdin is None:
             return
         try:
-            if self._typed:
-                self._typed = self._typed[os.write(self._stdin, self._typed) :]
+            if self._input:
+                self._input = self._input[os.write(self._stdin, self._input) :]
         except BlockingIOError:
             pass
         except OSError:  # it reads no more
-            self._typed, self._typed_all = b"", True
+            self._input, self._input_ended = b"", True
         waits = self._stdin in self.selector.get_map()
-        if self._typed and not waits:
-            self.selector.register(self._stdin, selectors.EVENT_WRITE, self._type)
-        elif not self._typed and waits:
+        if self._input and not waits:
+            self.selector.register(self._stdin, selectors.EVENT_WRITE, self._flush_stdin)
+        elif not self._input and waits:
             self.selector.unregister(self._stdin)
-        if self._typed_all and not self._typed and not self._tty:
+        if self._input_ended and not self._input and not self._tty:
             os.close(self._stdin)
             self._stdin = None
-        for guest in list(self._guests.values()):
-            self._listen_to(guest)
+        for guest in list(self._clients.values()):
+            self._update_selector(guest)
 
-    def _listen_to(self, guest: Guest) -> None:
+    def _update_selector(self, guest: Client) -> None:
         """No more than the task reads, nor before it has room for what it sees."""
-        events = selectors.EVENT_READ if len(self._typed) < WAITING_BYTES_MAX else 0
+        events = selectors.EVENT_READ if len(self._input) < WAITING_BYTES_MAX else 0
         events |= selectors.EVENT_WRITE if guest.unsent else 0
         known = guest.connection in self.selector.get_map()
         if events and known:
-            self.selector.modify(guest.connection, events, self._attend)
+            self.selector.modify(guest.connection, events, self._handle_event)
         elif events:
-            self.selector.register(guest.connection, events, self._attend)
+            self.selector.register(guest.connection, events, self._handle_event)
         elif known:
             self.selector.unregister(guest.connection)
 
-    def _part(self, guest: Guest) -> None:
-        self._guests.pop(guest.connection.fileno(), None)
+    def _drop_client(self, guest: Client) -> None:
+        self._clients.pop(guest.connection.fileno(), None)
         if guest.connection in self.selector.get_map():
             self.selector.unregister(guest.connection)
         guest.connection.close()
-        if not self._guests:
+        if not self._clients:
             # They may have been killed, and nobody else would end it.
-            self._end_typing()
-            self._type()
+            self._end_stdin()
+            self._flush_stdin()
 
-    def _end_typing(self) -> None:
-        self._typed_all |= self._attach_first and not self._tty
+    def _end_stdin(self) -> None:
+        self._input_ended |= self._attach_first and not self._tty
 
 
-class Guest:
+class Client:
     """One who is attached."""
 
     def __init__(self, connection: socket.socket, unsent: bytes) -> None:
@@ -195,6 +195,6 @@ class Guest:
         self.received = b""  # the beginning of a frame
 
 
-def _window(size: bytes) -> bytes:
+def _pack_winsize(size: bytes) -> bytes:
     """As the kernel takes it, which wants its size in pixels too."""
     return struct.pack("HHHH", *SIZES.unpack(size), 0, 0)

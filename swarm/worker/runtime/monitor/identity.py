@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Any
 
 
-def identity(pid: int) -> dict[str, Any]:
-    return {"pid": pid, "start_time": start_time(pid), "boot": boot()}
+def process_identity(pid: int) -> dict[str, Any]:
+    return {"pid": pid, "start_time": start_time(pid), "boot": boot_id()}
 
 
 def start_time(pid: int) -> int:
@@ -15,7 +15,7 @@ def start_time(pid: int) -> int:
         return int(file.read().rpartition(b")")[2].split()[19])
 
 
-def boot() -> str:
+def boot_id() -> str:
     """Machines that start alike give the same pids at the same times: this is another each time."""
     with open("/proc/sys/kernel/random/boot_id") as file:  # noqa: PTH123
         return file.read().strip()

@@ -12,7 +12,7 @@ LONG_LINE_BYTES = 16 * 1024
 LONG_LINE_S = 1.0
 
 
-class Lines:
+class LineSplitter:
     """Cuts one stream into records of the log. Those that come at once are a nanosecond apart: by
     its time a reader who comes back knows what it has had."""
 
@@ -44,7 +44,7 @@ class Lines:
             yield b"P", self._cut_off(self._bytes_max)
 
     def _cut_off(self, size: int) -> bytearray:
-        end = whole_letters(self._unfinished[:size])
+        end = complete_utf8_length(self._unfinished[:size])
         piece, self._unfinished = self._unfinished[:end], self._unfinished[end:]
         return piece
 
@@ -52,7 +52,7 @@ class Lines:
         """Return how long to wait for the end of the line, None for as long as it takes."""
         return LONG_LINE_S if len(self._unfinished) >= LONG_LINE_BYTES else None
 
-    def overdue(self, now_ns: int) -> bytes:
+    def flush_overdue(self, now_ns: int) -> bytes:
         """Return a record of a long line that has not ended in time."""
         if self.timeout_s() is None or now_ns - self._began_ns < LONG_LINE_S * 1e9:
             return b""
@@ -60,13 +60,13 @@ class Lines:
         text = self._cut_off(len(self._unfinished))
         return b"%d %b P %b\n" % (now_ns, self.stream, text)
 
-    def rest(self, now_ns: int) -> bytes:
+    def flush(self, now_ns: int) -> bytes:
         """The last line, if it had no end."""
         text, self._unfinished = self._unfinished, bytearray()
         return b"%d %b P %b\n" % (now_ns, self.stream, text) if text else b""
 
 
-def whole_letters(text: bytes | bytearray) -> int:
+def complete_utf8_length(text: bytes | bytearray) -> int:
     """Return the length of UTF-8 text without a letter at its end that is not complete."""
     decoder = codecs.getincrementaldecoder("utf-8")("ignore")
     decoder.decode(text[-4:])
@@ -91,7 +91,7 @@ class Log:
             return
         try:
             if self._size and self._size + len(records) > self.bytes_max:
-                self._rotate()
+                self._rotate_files()
             if self._is_torn:
                 records = b"\n" + records
             written = os.write(self._descriptor, records)
@@ -100,7 +100,7 @@ class Log:
         except OSError:
             pass  # a full disk costs log lines, and must not stop the task
 
-    def _rotate(self) -> None:
+    def _rotate_files(self) -> None:
         """The new one first: where the disk has no room for it, all stays as it is."""
         fresh = _open_log(f"{self._path}.new")
         os.close(self._descriptor)

@@ -13,11 +13,11 @@ from collections.abc import Iterable
 
 from swarm.worker.runtime.monitor import prctl
 from swarm.worker.runtime.monitor.directory import Directory
-from swarm.worker.runtime.monitor.guests import Guests
-from swarm.worker.runtime.monitor.identity import identity
+from swarm.worker.runtime.monitor.guests import AttachedClients
+from swarm.worker.runtime.monitor.identity import process_identity
 from swarm.worker.runtime.monitor.log import Log
-from swarm.worker.runtime.monitor.relay import Relay, wake
-from swarm.worker.runtime.monitor.start import StartError, reason, start
+from swarm.worker.runtime.monitor.relay import Relay, noop_handler
+from swarm.worker.runtime.monitor.start import StartError, describe_error, start_task
 
 
 def main() -> None:
@@ -42,21 +42,21 @@ def _become_monitor(directory: Directory) -> None:
         signal.signal(signal.SIGINT, signal.SIG_DFL)
         # A machine that is switched off sends it to all: the task is to end first, and be heard.
         # By a handler, as its task would inherit what is ignored.
-        signal.signal(signal.SIGTERM, wake)
+        signal.signal(signal.SIGTERM, noop_handler)
         speaker = fcntl.fcntl(1, fcntl.F_DUPFD_CLOEXEC, 3)
         null = os.open(os.devnull, os.O_RDWR)
         for standard in (0, 1, 2):
             os.dup2(null, standard)
         prctl.become_subreaper()
-        prctl.take_name(b"swarm-monitor")
-        if _take(directory):
-            _look_after(directory, speaker)
+        prctl.set_name(b"swarm-monitor")
+        if _claim_task(directory):
+            _supervise_task(directory, speaker)
         status = 0
     finally:
         os._exit(status)
 
 
-def _take(directory: Directory) -> bool:
+def _claim_task(directory: Directory) -> bool:
     """Whether this process is now the task's only monitor and it has never had one."""
     # Open until the end of this process, and the lock held with it.
     lock = os.open(directory.file("lock"), os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
@@ -67,27 +67,29 @@ def _take(directory: Directory) -> bool:
     return not os.path.exists(directory.file("monitor.json"))  # noqa: PTH110 - pathlib is slow
 
 
-def _look_after(directory: Directory, speaker: int) -> None:
+def _supervise_task(directory: Directory, speaker: int) -> None:
     """Starts the task, and stays until it has ended."""
-    directory.write("monitor.json", identity(os.getpid()))
-    directory.reserve("exit.json")
+    directory.write_json("monitor.json", process_identity(os.getpid()))
+    directory.reserve_space("exit.json")
     try:
         with open(directory.file("launch.json"), "rb") as file:  # noqa: PTH123
             launch = json.load(file)
         listener = directory.listen("attach")
-        task, stdio = start(directory, launch)
+        task, stdio = start_task(directory, launch)
     except (OSError, ValueError, KeyError, subprocess.SubprocessError, StartError) as error:
-        _write_exit(directory, message=reason(error))
-        _tell(directory, speaker)
+        _write_exit(directory, message=describe_error(error))
+        _notify_agent(directory, speaker)
         return
-    directory.write("started.json", {**identity(task), "started_at_ns": time.time_ns()})
-    _tell(directory, speaker)
+    directory.write_json(
+        "started.json", {**process_identity(task), "started_at_ns": time.time_ns()}
+    )
+    _notify_agent(directory, speaker)
     log = Log(directory.file("log"), launch["log_bytes_max"], launch["log_files_max"])
-    guests = Guests(listener, stdio.stdin, launch["tty"], launch["attach_first"])
+    guests = AttachedClients(listener, stdio.stdin, launch["tty"], launch["attach_first"])
     code = Relay(task, stdio.streams, log, guests).run()
     log.close()
     _write_exit(directory, code, _was_oom(launch["oom_files"]))
-    guests.leave()
+    guests.close()
 
 
 def _write_exit(
@@ -95,10 +97,10 @@ def _write_exit(
 ) -> None:
     now_ns = time.time_ns()
     ended = {"exit_code": code, "finished_at_ns": now_ns, "oom": oom, "message": message}
-    directory.write("exit.json", ended, sync=True)
+    directory.write_json("exit.json", ended, sync=True)
 
 
-def _tell(directory: Directory, speaker: int) -> None:
+def _notify_agent(directory: Directory, speaker: int) -> None:
     try:
         os.write(speaker, b"settled %b\n" % os.fsencode(directory.path))
     except OSError:

@@ -18,11 +18,11 @@ def become_subreaper() -> None:
     _libc.prctl(_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
 
 
-def take_name(name: bytes) -> None:
+def set_name(name: bytes) -> None:
     _libc.prctl(_SET_NAME, name, 0, 0, 0)
 
 
-def end_with(parent: int) -> None:
+def die_with_parent(parent: int) -> None:
     _libc.prctl(_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0)
     if os.getppid() != parent:  # it was killed before that
         os.kill(os.getpid(), signal.SIGKILL)

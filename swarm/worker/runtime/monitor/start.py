@@ -13,8 +13,8 @@ from typing import Any, NamedTuple
 
 from swarm.worker.runtime.monitor.directory import Directory
 from swarm.worker.runtime.monitor.frames import READ_BYTES, STDERR, STDOUT
-from swarm.worker.runtime.monitor.identity import identity
-from swarm.worker.runtime.monitor.prctl import end_with
+from swarm.worker.runtime.monitor.identity import process_identity
+from swarm.worker.runtime.monitor.prctl import die_with_parent
 
 
 class StartError(Exception):
@@ -28,14 +28,14 @@ class Stdio(NamedTuple):
     stdin: int | None
 
 
-def start(directory: Directory, launch: dict[str, Any]) -> tuple[int, Stdio]:
+def start_task(directory: Directory, launch: dict[str, Any]) -> tuple[int, Stdio]:
     """The pid of the task's first process, which is ours to reap."""
     if launch["kind"] == "oci":
         return _start_container(directory, launch)
     return _start_process(directory, launch)
 
 
-def reason(error: Exception) -> str:
+def describe_error(error: Exception) -> str:
     """One line for the user."""
     if isinstance(error, FileNotFoundError | PermissionError | NotADirectoryError):
         return f'cannot run "{error.filename}": {error.strerror}'
@@ -43,27 +43,27 @@ def reason(error: Exception) -> str:
 
 
 def _start_process(directory: Directory, launch: dict[str, Any]) -> tuple[int, Stdio]:
-    child, stdio = _terminal() if launch["tty"] else _pipes(launch["open_stdin"])
+    child, stdio = _open_terminal() if launch["tty"] else _open_pipes(launch["open_stdin"])
     monitor = os.getpid()
     refused, refuse = os.pipe()  # of an error in `_settle`, Popen does not say which it was
 
-    def settle() -> None:
+    def pre_exec() -> None:
         try:
-            _settle(directory, launch, monitor)
+            _set_up_child(directory, launch, monitor)
         except Exception as error:
-            os.write(refuse, reason(error).encode())
+            os.write(refuse, describe_error(error).encode())
             raise
 
     try:
         process = subprocess.Popen(
             launch["argv"],
-            env=_variables(launch),
+            env=_parse_env(launch),
             cwd=launch["working_dir"] or "/",
             stdin=child[0],
             stdout=child[1],
             stderr=child[2],
             start_new_session=True,
-            preexec_fn=settle,
+            preexec_fn=pre_exec,
         )
     except subprocess.SubprocessError:
         os.close(refuse)
@@ -77,9 +77,9 @@ def _start_process(directory: Directory, launch: dict[str, Any]) -> tuple[int, S
     return process.pid, stdio
 
 
-def _settle(directory: Directory, launch: dict[str, Any], monitor: int) -> None:
+def _set_up_child(directory: Directory, launch: dict[str, Any], monitor: int) -> None:
     """In the child, just before it becomes the task."""
-    directory.write("child.json", identity(os.getpid()))
+    directory.write_json("child.json", process_identity(os.getpid()))
     if launch["tty"]:
         fcntl.ioctl(0, termios.TIOCSCTTY, 0)
     for number, soft, hard in launch["rlimits"]:
@@ -92,7 +92,7 @@ def _settle(directory: Directory, launch: dict[str, Any], monitor: int) -> None:
         os.setgid(gid)
         os.setuid(uid)
     # After setuid, which would clear it: a task does not outlive its monitor.
-    end_with(monitor)
+    die_with_parent(monitor)
 
 
 def _set_oom_score(adjustment: int) -> None:
@@ -106,34 +106,34 @@ def _set_oom_score(adjustment: int) -> None:
 
 def _start_container(directory: Directory, launch: dict[str, Any]) -> tuple[int, Stdio]:
     """Runs the OCI runtime, which leaves the container's first process to us."""
-    child, stdio = _pipes(launch["open_stdin"])
+    child, stdio = _open_pipes(launch["open_stdin"])
     listener = directory.listen("console") if launch["tty"] else None
     monitor = os.getpid()
     process = subprocess.Popen(
         launch["argv"],
-        env=_variables(launch),
+        env=_parse_env(launch),
         cwd=directory.path,
         stdin=child[0],
         stdout=child[1],
         stderr=child[2],
-        preexec_fn=lambda: end_with(monitor),
+        preexec_fn=lambda: die_with_parent(monitor),
     )
     for end in set(child):
         os.close(end)
     code = process.wait()
     if code != 0:
         raise StartError(
-            _last_words(stdio.streams) or f"the OCI runtime ended with exit code {code}"
+            _last_line(stdio.streams) or f"the OCI runtime ended with exit code {code}"
         )
     if listener is not None:
-        console = _console(listener)
+        console = _receive_console(listener)
         stdio = Stdio({console: STDOUT}, os.dup(console))
         os.unlink(directory.file("console"))  # noqa: PTH108
     with open(directory.file("pid")) as file:  # noqa: PTH123
         return int(file.read()), stdio
 
 
-def _console(listener: socket.socket) -> int:
+def _receive_console(listener: socket.socket) -> int:
     """The container's terminal, as the OCI runtime hands it over."""
     connection, _ = listener.accept()
     _, descriptors, _, _ = socket.recv_fds(connection, 1024, 1)
@@ -143,7 +143,7 @@ def _console(listener: socket.socket) -> int:
     return descriptors[0]
 
 
-def _last_words(streams: dict[int, bytes]) -> str:
+def _last_line(streams: dict[int, bytes]) -> str:
     said = b""
     for stream in streams:
         os.set_blocking(stream, False)
@@ -155,18 +155,18 @@ def _last_words(streams: dict[int, bytes]) -> str:
     return lines[-1].strip() if lines else ""
 
 
-def _variables(launch: dict[str, Any]) -> dict[str, str]:
+def _parse_env(launch: dict[str, Any]) -> dict[str, str]:
     return dict(item.split("=", 1) for item in launch["env"])
 
 
-def _terminal() -> tuple[tuple[int, int, int], Stdio]:
+def _open_terminal() -> tuple[tuple[int, int, int], Stdio]:
     """The child's stdin, stdout, stderr, and our ends."""
     ours, theirs = pty.openpty()
     os.set_inheritable(theirs, False)
     return (theirs, theirs, theirs), Stdio({ours: STDOUT}, os.dup(ours))
 
 
-def _pipes(open_stdin: bool) -> tuple[tuple[int, int, int], Stdio]:
+def _open_pipes(open_stdin: bool) -> tuple[tuple[int, int, int], Stdio]:
     """The same, of a task without a terminal."""
     if open_stdin:
         stdin, stdin_ours = os.pipe()

@@ -16,7 +16,7 @@ from swarm.worker.runtime.demo import is_static
 from swarm.worker.runtime.oci import cgroup, user
 from swarm.worker.runtime.oci.container import (
     BindMount,
-    Place,
+    HostSetup,
     capabilities_of,
     command_line,
     default_hostname,
@@ -30,7 +30,7 @@ from swarm.worker.runtime.oci.root import (
     sync_file_system,
 )
 from swarm.worker.runtime.port import HOST_GATEWAY, Mount, RuntimeRefused, TaskRun
-from swarm.worker.runtime.task_files import LaidFile
+from swarm.worker.runtime.task_files import MountedFile
 
 INIT_PROGRAMS = ("docker-init", "tini-static", "tini")
 VOLUME_NAME = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]*")
@@ -40,14 +40,14 @@ _making_volume = threading.Lock()
 
 
 @dataclass(frozen=True, slots=True)
-class Surroundings:
+class BundleInputs:
     """What the bundle of a task is made from, beside the task itself."""
 
     directory: Path
     volumes: Path
     layers: list[Path]
     image: Mapping[str, Any]
-    files: list[LaidFile]
+    files: list[MountedFile]
     address: str
     # The node's address on the bridge.
     gateway: str
@@ -55,7 +55,7 @@ class Surroundings:
     cgroup: str
 
 
-def check(run: TaskRun, image: Mapping[str, Any]) -> None:
+def check_supported(run: TaskRun, image: Mapping[str, Any]) -> None:
     """Raises RuntimeRefused for what this runtime cannot give, before anything is made."""
     command_line(run, image)
     for mount in run.mounts:
@@ -87,7 +87,7 @@ def _init_program() -> str:
     )
 
 
-def assemble(run: TaskRun, around: Surroundings) -> None:
+def write_bundle(run: TaskRun, around: BundleInputs) -> None:
     """Mounts the root and writes config.json. Blocking. Raises RuntimeRefused or RuntimeFailed."""
     directory = around.directory
     root = directory / "rootfs"
@@ -96,19 +96,19 @@ def assemble(run: TaskRun, around: Surroundings) -> None:
     mount_overlay(root, around.layers, directory / "upper", directory / "work")
     hostname = run.hostname or default_hostname(run.task_id)
     binds = [
-        *_own_files(run, around, hostname),
+        *_write_etc_files(run, around, hostname),
         *(BindMount(str(file.path), file.target, True) for file in around.files),
-        *_binds(run, around, root),
+        *_bind_mounts(run, around, root),
     ]
     if run.init:
         binds.append(BindMount(_init_program(), "/sbin/docker-init", True))
-    account = user.resolve(
+    account = user.resolve_user(
         run.user or str(around.image.get("User") or ""),
         run.groups,
         read_inside(root, "etc/passwd"),
         read_inside(root, "etc/group"),
     )
-    place = Place(
+    place = HostSetup(
         root=str(root),
         cgroup=around.cgroup,
         netns=around.netns,
@@ -123,7 +123,7 @@ def assemble(run: TaskRun, around: Surroundings) -> None:
     (directory / "config.json").write_text(json.dumps(config))
 
 
-def _binds(run: TaskRun, around: Surroundings, root: Path) -> list[BindMount]:
+def _bind_mounts(run: TaskRun, around: BundleInputs, root: Path) -> list[BindMount]:
     """Binds and volumes. A volume without a name is the task's own, and goes with it."""
     binds: list[BindMount] = []
     for number, mount in enumerate(run.mounts):
@@ -159,7 +159,7 @@ def make_volume(path: Path, content: Path | None) -> None:
             raise
 
 
-def _own_files(run: TaskRun, around: Surroundings, hostname: str) -> list[BindMount]:
+def _write_etc_files(run: TaskRun, around: BundleInputs, hostname: str) -> list[BindMount]:
     directory = around.directory
     hosts = ["127.0.0.1\tlocalhost", "::1\tlocalhost ip6-localhost ip6-loopback"]
     for entry in run.hosts:
@@ -184,7 +184,7 @@ def _own_files(run: TaskRun, around: Surroundings, hostname: str) -> list[BindMo
 def resolv_conf(run: TaskRun, *hosts: Path) -> str:
     """The task's own, or this machine's without servers that only it can reach: of its files the
     first that names another. Where there is none, the agent passes questions on to those."""
-    read = [_settings(host) for host in hosts]
+    read = [_read_resolv_conf(host) for host in hosts]
     settings = next((found for found in read if "nameserver" in dict(found)), read[0])
     kept: list[str] = []
     for word, value in settings:
@@ -202,7 +202,7 @@ def resolv_conf(run: TaskRun, *hosts: Path) -> str:
     return "\n".join(kept) + "\n"
 
 
-def _settings(resolv_conf: Path) -> list[tuple[str, str]]:
+def _read_resolv_conf(resolv_conf: Path) -> list[tuple[str, str]]:
     """The lines of resolv.conf(5), a word and what follows it, but for servers on this machine."""
     text = resolv_conf.read_text(errors="replace") if resolv_conf.exists() else ""
     settings: list[tuple[str, str]] = []

@@ -37,7 +37,7 @@ def can_limit_swap() -> bool:
     return any(Path(place).exists() for place in places)
 
 
-def remove(group: str) -> None:
+def remove_group(group: str) -> None:
     """Of a container that is no more. An OCI runtime that was killed while it made one knows
     nothing of it, and so leaves its groups; where there are none all is well."""
     for folder in (Path(f"{ROOT}{group}"), *ROOT.glob(f"*{group}")):
@@ -45,39 +45,39 @@ def remove(group: str) -> None:
             folder.rmdir()
 
 
-def stats(group: str) -> Stats:
+def read_stats(group: str) -> Stats:
     if is_unified():
         own = Path(f"{ROOT}{group}")
-        usage = _fields(own / "cpu.stat").get("usage_usec", 0) * 1000
+        usage = _read_fields(own / "cpu.stat").get("usage_usec", 0) * 1000
         return Stats(
             usage,
             _without_cache(own / "memory.current", "inactive_file"),
-            _number(own / "memory.max"),
-            _number(own / "pids.current"),
+            _read_number(own / "memory.max"),
+            _read_number(own / "pids.current"),
         )
     memory = Path(f"{ROOT}/memory{group}")
-    limit = _number(memory / "memory.limit_in_bytes")
+    limit = _read_number(memory / "memory.limit_in_bytes")
     return Stats(
-        _number(Path(f"{ROOT}/cpuacct{group}/cpuacct.usage")),
+        _read_number(Path(f"{ROOT}/cpuacct{group}/cpuacct.usage")),
         _without_cache(memory / "memory.usage_in_bytes", "total_inactive_file"),
         limit if limit < 2**62 else 0,  # the kernel's word for none is a very large number
-        _number(Path(f"{ROOT}/pids{group}/pids.current")),
+        _read_number(Path(f"{ROOT}/pids{group}/pids.current")),
     )
 
 
 def _without_cache(usage: Path, inactive: str) -> int:
     """As Docker shows it: the kernel gives back what it keeps of files that nobody reads."""
-    cached = _fields(usage.parent / "memory.stat").get(inactive, 0)
-    return max(_number(usage) - cached, 0)
+    cached = _read_fields(usage.parent / "memory.stat").get(inactive, 0)
+    return max(_read_number(usage) - cached, 0)
 
 
-def _number(path: Path) -> int:
+def _read_number(path: Path) -> int:
     with suppress(OSError, ValueError):  # "max" is no limit
         return int(path.read_text())
     return 0
 
 
-def _fields(path: Path) -> dict[str, int]:
+def _read_fields(path: Path) -> dict[str, int]:
     with suppress(OSError, ValueError):
         return {key: int(value) for key, value in map(str.split, path.read_text().splitlines())}
     return {}

@@ -125,7 +125,7 @@ class BindMount:
 
 
 @dataclass(frozen=True, slots=True)
-class Place:
+class HostSetup:
     """Where on this machine the container is put together."""
 
     root: str
@@ -144,16 +144,16 @@ class Place:
 
 
 def runtime_config(
-    run: TaskRun, image: Mapping[str, Any], user: ContainerUser, place: Place
+    run: TaskRun, image: Mapping[str, Any], user: ContainerUser, place: HostSetup
 ) -> dict[str, Any]:
     """`image` is the "config" object of the image's configuration."""
-    capabilities = _capabilities(run, place.capabilities)
+    capabilities = _resolve_capabilities(run, place.capabilities)
     return {
         "ociVersion": "1.0.2",
-        "process": _process(run, image, user, capabilities),
+        "process": _process_config(run, image, user, capabilities),
         "root": {"path": place.root, "readonly": run.read_only},
         "hostname": place.hostname,
-        "mounts": [*STANDARD_MOUNTS, *_mounts(run, place)],
+        "mounts": [*STANDARD_MOUNTS, *_mounts_config(run, place)],
         "linux": {
             "cgroupsPath": place.cgroup,
             "namespaces": [
@@ -165,11 +165,11 @@ def runtime_config(
                 # As Docker: its own group is the root, where programs look for their limits.
                 *([{"type": "cgroup"}] if place.unified else []),
             ],
-            "resources": _resources(run, place.limits_swap),
+            "resources": _resources_config(run, place.limits_swap),
             "sysctl": {**DEFAULT_SYSCTLS, **(PINGS if place.all_groups else {}), **run.sysctls},
             "maskedPaths": list(MASKED_PATHS),
             "readonlyPaths": list(READ_ONLY_PATHS),
-            "seccomp": _seccomp(capabilities),
+            "seccomp": _seccomp_config(capabilities),
         },
     }
 
@@ -192,7 +192,7 @@ def command_line(run: TaskRun, image: Mapping[str, Any]) -> list[str]:
     return argv
 
 
-def environment(run: TaskRun, image: Mapping[str, Any], hostname: str, home: str) -> list[str]:
+def container_env(run: TaskRun, image: Mapping[str, Any], hostname: str, home: str) -> list[str]:
     """Docker's own, then the image's, then the task's; a name alone takes a variable away."""
     merged: dict[str, str] = {}
     first = [DEFAULT_PATH, f"HOSTNAME={hostname}", *(["TERM=xterm"] if run.tty else [])]
@@ -206,21 +206,21 @@ def environment(run: TaskRun, image: Mapping[str, Any], hostname: str, home: str
     return [f"{name}={value}" for name, value in merged.items()]
 
 
-def _process(
+def _process_config(
     run: TaskRun, image: Mapping[str, Any], user: ContainerUser, capabilities: list[str]
 ) -> dict[str, Any]:
     hostname = run.hostname or default_hostname(run.task_id)
     return {
-        **identity(user, capabilities),
+        **user_config(user, capabilities),
         "terminal": run.tty,
         "args": command_line(run, image),
-        "env": environment(run, image, hostname, user.home),
+        "env": container_env(run, image, hostname, user.home),
         "cwd": run.working_dir or image.get("WorkingDir") or "/",
         "rlimits": [
             {
                 "type": f"RLIMIT_{limit.name.upper()}",
-                "soft": _rlimit(limit.soft),
-                "hard": _rlimit(limit.hard),
+                "soft": _rlimit_value(limit.soft),
+                "hard": _rlimit_value(limit.hard),
             }
             for limit in run.ulimits
         ],
@@ -229,7 +229,7 @@ def _process(
     }
 
 
-def identity(user: ContainerUser, capabilities: list[str]) -> dict[str, Any]:
+def user_config(user: ContainerUser, capabilities: list[str]) -> dict[str, Any]:
     """Who a process is, and what it may do."""
     # One that is not root gets no capability unless a file gives it (Docker 20.10 on).
     held = capabilities if user.uid == 0 else []
@@ -246,7 +246,7 @@ def default_hostname(task_id: str) -> str:
     return task_id[:12]
 
 
-def _rlimit(value: int) -> int:
+def _rlimit_value(value: int) -> int:
     return value if value >= 0 else 2**64 - 1
 
 
@@ -257,15 +257,15 @@ def capabilities_of(status: str) -> list[str]:
     return [name for number, name in enumerate(ALL_CAPABILITIES) if bits >> number & 1]
 
 
-def _capabilities(run: TaskRun, ours: Collection[str]) -> list[str]:
-    def names(listed: Sequence[str], field: str) -> list[str]:
+def _resolve_capabilities(run: TaskRun, ours: Collection[str]) -> list[str]:
+    def parse_names(listed: Sequence[str], field: str) -> list[str]:
         bare = [name.upper().removeprefix("CAP_") for name in listed]
         for name in bare:
             if name != "ALL" and name not in ALL_CAPABILITIES:
                 raise RuntimeRefused(f'Unknown capability "{name}".', field)
         return bare
 
-    added, dropped = names(run.cap_add, "cap_add"), names(run.cap_drop, "cap_drop")
+    added, dropped = parse_names(run.cap_add, "cap_add"), parse_names(run.cap_drop, "cap_drop")
     for name in added:
         if name != "ALL" and name not in ours:
             raise RuntimeRefused(
@@ -279,7 +279,7 @@ def _capabilities(run: TaskRun, ours: Collection[str]) -> list[str]:
     return sorted(f"CAP_{name}" for name in held)
 
 
-def _resources(run: TaskRun, limits_swap: bool) -> dict[str, Any]:
+def _resources_config(run: TaskRun, limits_swap: bool) -> dict[str, Any]:
     limits = run.limits
     resources: dict[str, Any] = {"devices": [{"allow": False, "access": "rwm"}]}
     memory = {"limit": limits.memory_bytes, "reservation": limits.memory_reservation_bytes}
@@ -301,7 +301,7 @@ def _resources(run: TaskRun, limits_swap: bool) -> dict[str, Any]:
     return resources
 
 
-def _mounts(run: TaskRun, place: Place) -> list[dict[str, Any]]:
+def _mounts_config(run: TaskRun, place: HostSetup) -> list[dict[str, Any]]:
     mounts: list[dict[str, Any]] = [
         {
             "destination": bind.target,
@@ -328,7 +328,7 @@ def _mounts(run: TaskRun, place: Place) -> list[dict[str, Any]]:
     return sorted(mounts, key=lambda mount: mount["destination"].rstrip("/").count("/"))
 
 
-def _seccomp(capabilities: Collection[str]) -> dict[str, Any]:
+def _seccomp_config(capabilities: Collection[str]) -> dict[str, Any]:
     denied = {*DENIED_CALLS, *chain(*CALLS_ALLOWED_BY.values())}
     for held in capabilities:
         denied.difference_update(CALLS_ALLOWED_BY.get(held, ()))

@@ -16,13 +16,13 @@ from pathlib import Path
 from typing import Any
 
 from swarm.worker.runtime.oci import user
-from swarm.worker.runtime.oci.container import identity
+from swarm.worker.runtime.oci.container import user_config
 from swarm.worker.runtime.oci.root import read_inside
 from swarm.worker.runtime.oci.start_errors import start_failure
 from swarm.worker.runtime.port import ExecOptions, RuntimeFailed
-from swarm.worker.runtime.subprocess_exec import SubprocessExec, variables
+from swarm.worker.runtime.subprocess_exec import SubprocessExec, merge_env
 
-BEGUN_POLL_S = 0.01
+START_POLL_S = 0.01
 
 # A `runc exec` that stays copies output until nobody holds the command's pipes any more, and what
 # it has left behind may for long. So it does not stay: this waits for the command in its place.
@@ -55,48 +55,48 @@ class Container:
     groups: tuple[str, ...]
 
 
-async def check(container: Container, command: Sequence[str]) -> SubprocessExec:
+async def start_check(container: Container, command: Sequence[str]) -> SubprocessExec:
     """As the task's own process. Only output and end count: where it cannot be run, they say so."""
-    return await _start([*container.program, "exec", container.task_id, *command], ExecOptions(()))
+    return await _spawn([*container.program, "exec", container.task_id, *command], ExecOptions(()))
 
 
-async def start(container: Container, options: ExecOptions) -> SubprocessExec:
+async def start_exec(container: Container, options: ExecOptions) -> SubprocessExec:
     """Returns when it runs. Raises RuntimeFailed where it cannot be run."""
-    with _notes(container, options) as notes:
+    with _exec_files(container, options) as notes:
         if options.tty:
-            argv = notes.command("--tty", "--pid-file", str(notes.begun))
+            argv = notes.runc_argv("--tty", "--pid-file", str(notes.pid_file))
         else:
-            reaper = (sys.executable, "-I", "-S", "-c", REAPER, str(notes.begun))
-            argv = (*reaper, *notes.command("--detach", "--pid-file", f"{notes.begun}.pid"))
-        process = await _start(argv, options, reaper=not options.tty)
-        while not notes.begun.exists():
-            if process.has_ended and not notes.begun.exists():
+            reaper = (sys.executable, "-I", "-S", "-c", REAPER, str(notes.pid_file))
+            argv = (*reaper, *notes.runc_argv("--detach", "--pid-file", f"{notes.pid_file}.pid"))
+        process = await _spawn(argv, options, reaper=not options.tty)
+        while not notes.pid_file.exists():
+            if process.has_ended and not notes.pid_file.exists():
                 await process.close()
-                raise notes.failure()
-            await asyncio.sleep(BEGUN_POLL_S)
+                raise notes.read_error()
+            await asyncio.sleep(START_POLL_S)
     return process
 
 
 async def start_detached(container: Container, options: ExecOptions) -> None:
     """Returns when it runs, and leaves it. Raises RuntimeFailed where it cannot be run."""
-    with _notes(container, dataclasses.replace(options, tty=False)) as notes:
+    with _exec_files(container, dataclasses.replace(options, tty=False)) as notes:
         process = await asyncio.create_subprocess_exec(
-            *notes.command("--detach"),
-            env=_environment(),
+            *notes.runc_argv("--detach"),
+            env=_runc_env(),
             stdin=DEVNULL,
             stdout=DEVNULL,
             stderr=DEVNULL,
         )
         if await process.wait():
-            raise notes.failure()
+            raise notes.read_error()
 
 
-async def _start(
+async def _spawn(
     argv: Sequence[str], options: ExecOptions, *, reaper: bool = False
 ) -> SubprocessExec:
     return await SubprocessExec.start(
         tuple(argv),
-        env=_environment(),
+        env=_runc_env(),
         cwd="/",
         tty=options.tty,
         open_stdin=options.open_stdin,
@@ -106,24 +106,24 @@ async def _start(
 
 
 @dataclasses.dataclass(frozen=True, slots=True)
-class _Notes:
+class _ExecFiles:
     """Files that pass between the OCI runtime and us until a command runs."""
 
     container: Container
     folder: Path
 
     @property
-    def begun(self) -> Path:
+    def pid_file(self) -> Path:
         """There once it runs."""
         return self.folder / "begun"
 
-    def command(self, *flags: str) -> tuple[str, ...]:
+    def runc_argv(self, *flags: str) -> tuple[str, ...]:
         program, *own = self.container.program
         process = ("--process", str(self.folder / "process.json"))
         log = ("--log", str(self.folder / "log"))
         return (program, *log, *own, "exec", *process, *flags, self.container.task_id)
 
-    def failure(self) -> RuntimeFailed:
+    def read_error(self) -> RuntimeFailed:
         try:
             said = (self.folder / "log").read_text(errors="replace").strip()
         except OSError:
@@ -132,16 +132,16 @@ class _Notes:
 
 
 @contextmanager
-def _notes(container: Container, options: ExecOptions) -> Generator[_Notes]:
+def _exec_files(container: Container, options: ExecOptions) -> Generator[_ExecFiles]:
     folder = Path(tempfile.mkdtemp(prefix="exec-", dir=container.directory))
     try:
-        (folder / "process.json").write_text(json.dumps(_process(container, options)))
-        yield _Notes(container, folder)
+        (folder / "process.json").write_text(json.dumps(_process_config(container, options)))
+        yield _ExecFiles(container, folder)
     finally:
         shutil.rmtree(folder, ignore_errors=True)
 
 
-def _process(container: Container, options: ExecOptions) -> dict[str, Any]:
+def _process_config(container: Container, options: ExecOptions) -> dict[str, Any]:
     """The task's own, but for what `options` say. Not by flags, with which `--user` would keep the
     groups and capabilities of the task's own."""
     directory = container.directory
@@ -150,17 +150,17 @@ def _process(container: Container, options: ExecOptions) -> dict[str, Any]:
     if options.user:
         root = directory / "rootfs"
         passwd, group = read_inside(root, "etc/passwd"), read_inside(root, "etc/group")
-        account = user.resolve(options.user, container.groups, passwd, group)
-        process |= identity(account, process["capabilities"]["bounding"])
+        account = user.resolve_user(options.user, container.groups, passwd, group)
+        process |= user_config(account, process["capabilities"]["bounding"])
         own.append(f"HOME={account.home}")
     return process | {
         "terminal": options.tty,
         "consoleSize": dict(zip(("height", "width"), options.size, strict=True)),
         "args": list(options.command),
-        "env": [f"{name}={value}" for name, value in variables(own, options.env).items()],
+        "env": [f"{name}={value}" for name, value in merge_env(own, options.env).items()],
         "cwd": options.working_dir or process["cwd"],
     }
 
 
-def _environment() -> dict[str, str]:
+def _runc_env() -> dict[str, str]:
     return {"PATH": os.environ.get("PATH", os.defpath)}

@@ -40,16 +40,16 @@ class NodeNetwork:
         self._used: dict[str, str] = {}
         self._last_number = 1  # of the address in the subnet that was given out last
         self._lock = asyncio.Lock()
-        self._mending: asyncio.Task[None] | None = None
+        self._nat_watcher: asyncio.Task[None] | None = None
 
     async def close(self) -> None:
         """Tasks keep what they have."""
-        if self._mending is not None:
-            self._mending.cancel()
-            await asyncio.gather(self._mending, return_exceptions=True)
-            self._mending = None
+        if self._nat_watcher is not None:
+            self._nat_watcher.cancel()
+            await asyncio.gather(self._nat_watcher, return_exceptions=True)
+            self._nat_watcher = None
 
-    def restore(self, addresses: dict[str, str]) -> None:
+    def restore_addresses(self, addresses: dict[str, str]) -> None:
         """The addresses that tasks of an earlier agent have."""
         self._used = dict(addresses)
 
@@ -75,14 +75,14 @@ class NodeNetwork:
         veth = _link_name(name)
         peer = f"eth0 address {_mac_address(address)} netns {name}"
         try:
-            await _ip(
+            await _run_ip(
                 [
                     f"netns add {name}",
                     f"link add {veth} type veth peer name {peer}",
                     f"link set {veth} master {self.bridge} up",
                 ]
             )
-            await _ip(
+            await _run_ip(
                 [
                     "link set lo up",
                     f"addr add {address}/{subnet.prefixlen} dev eth0",
@@ -123,10 +123,10 @@ class NodeNetwork:
         if self._subnet is not None:
             return self._subnet
         async with _subnet_lock():
-            used, own = await self._subnets()
+            used, own = await self._list_subnets()
             if own is None:
-                own = self._choose(used)
-                await _ip(
+                own = self._choose_subnet(used)
+                await _run_ip(
                     [
                         f"link add {self.bridge} address {_mac_address(str(own[1]))} type bridge",
                         f"addr add {own[1]}/{own.prefixlen} dev {self.bridge}",
@@ -137,7 +137,7 @@ class NodeNetwork:
                 await self._adopt_bridge()
         if self._nat and shutil.which("nft") is not None:
             await self._add_nat(own)
-            self._mending = asyncio.create_task(self._mend_nat(own))
+            self._nat_watcher = asyncio.create_task(self._watch_nat(own))
         self._subnet = own
         return own
 
@@ -145,13 +145,15 @@ class NodeNetwork:
         """Clean up after an earlier agent, which may have been an older version or killed."""
         # A bridge takes another MAC address when a port leaves, unless it was given one.
         current = await asyncio.to_thread(Path(f"/sys/class/net/{self.bridge}/address").read_text)
-        await _ip([f"link set {self.bridge} address {current.strip()}"])
+        await _run_ip([f"link set {self.bridge} address {current.strip()}"])
         known = {self.netns_name(task_id) for task_id in self._used}
         for name in await asyncio.to_thread(_netns_names, self.netns_name("*")):
             if name not in known:
                 await _remove_netns(name)  # a new task may get its address
 
-    async def _subnets(self) -> tuple[list[ipaddress.IPv4Network], ipaddress.IPv4Network | None]:
+    async def _list_subnets(
+        self,
+    ) -> tuple[list[ipaddress.IPv4Network], ipaddress.IPv4Network | None]:
         """The subnets of this machine's links, and our bridge's, if it is there."""
         used: list[ipaddress.IPv4Network] = []
         own: ipaddress.IPv4Network | None = None
@@ -170,7 +172,7 @@ class NodeNetwork:
         ]
         return used, own
 
-    def _choose(self, used: list[ipaddress.IPv4Network]) -> ipaddress.IPv4Network:
+    def _choose_subnet(self, used: list[ipaddress.IPv4Network]) -> ipaddress.IPv4Network:
         for pool in POOLS:
             subnets = list(pool.subnets(new_prefix=PREFIX_LENGTH))
             first = int(self._mark, 16) % len(subnets)  # so that a node mostly keeps its own
@@ -201,7 +203,7 @@ class NodeNetwork:
     def _table(self) -> str:
         return f"swarm_{self._mark}"
 
-    async def _mend_nat(self, subnet: ipaddress.IPv4Network) -> None:
+    async def _watch_nat(self, subnet: ipaddress.IPv4Network) -> None:
         """Whoever loads the node's firewall anew flushes all tables as a rule, this one too."""
         while True:
             await asyncio.sleep(LOOK_AGAIN_S)
@@ -215,7 +217,7 @@ class NodeNetwork:
     async def _remove_bridge(self) -> None:
         await self.close()
         with suppress(RuntimeFailed):
-            await _ip([f"link del {self.bridge}"])
+            await _run_ip([f"link del {self.bridge}"])
         if self._nat and shutil.which("nft") is not None:
             with suppress(RuntimeFailed):
                 await _run("nft", "delete", "table", "ip", self._table)
@@ -237,7 +239,7 @@ def _netns_names(pattern: str) -> list[str]:
 async def _remove_netns(name: str) -> None:
     # The link by itself, as the kernel takes it away with the namespace only later.
     with suppress(RuntimeFailed):
-        await _ip([f"link del {_link_name(name)}", f"netns del {name}"], "-force")
+        await _run_ip([f"link del {_link_name(name)}", f"netns del {name}"], "-force")
 
 
 def _link_name(netns_name: str) -> str:
@@ -262,7 +264,7 @@ async def _subnet_lock() -> AsyncGenerator[None, None]:
         os.close(descriptor)
 
 
-async def _ip(commands: list[str], *options: str) -> None:
+async def _run_ip(commands: list[str], *options: str) -> None:
     await _run("ip", *options, "-batch", "-", stdin="\n".join(commands) + "\n")
 
 

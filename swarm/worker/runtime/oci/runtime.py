@@ -78,8 +78,8 @@ class OciRuntime(MonitoredRuntime):
         self._files = TaskFiles(identity.cluster_id, identity.node_id)
         self._preparing: dict[str, asyncio.Lock] = {}
         self._demo = asyncio.Lock()
-        runs = {task.task_id: task.read_run() or {} for task in self._tasks.tasks()}
-        self._network.restore({key: run["address"] for key, run in runs.items() if run})
+        runs = {task.task_id: task.read_run() or {} for task in self._tasks.task_dirs()}
+        self._network.restore_addresses({key: run["address"] for key, run in runs.items() if run})
 
     @property
     def images(self) -> OciImages:
@@ -101,14 +101,14 @@ class OciRuntime(MonitoredRuntime):
             try:
                 async with asyncio.timeout(PROBE_TIMEOUT_S):
                     await run_probe(self, f"probe{os.getpid()}", self._directory)
-                    return Probe(True, "", await self._version())
+                    return Probe(True, "", await self._read_version())
             except TimeoutError:
                 reasons.append(f"{program} did not start a container within {PROBE_TIMEOUT_S:g} s")
             except (RuntimeRefused, RuntimeFailed, OSError) as error:
                 reasons.append(f"{program}: {error}")
         return Probe(False, " and ".join(reasons))
 
-    async def _version(self) -> str:
+    async def _read_version(self) -> str:
         process = await asyncio.create_subprocess_exec(self._program, "--version", stdout=PIPE)
         out, _ = await process.communicate()
         return out.decode(errors="replace").partition("\n")[0]
@@ -117,68 +117,68 @@ class OciRuntime(MonitoredRuntime):
         return self._network.bridge
 
     async def prepare(self, run: TaskRun) -> Sequence[str]:
-        task = self._tasks.task(run.task_id)
+        task = self._tasks.task_dir(run.task_id)
         async with self._preparing.setdefault(run.task_id, asyncio.Lock()):
             made = task.read_run()
             if made is not None:
                 return made.get("volumes", ())
             if task.exists():
-                await self._take_apart(run.task_id)  # an earlier agent was killed in its middle
-            stored = await self._image(run.image)
+                await self._tear_down(run.task_id)  # an earlier agent was killed in its middle
+            stored = await self._get_image(run.image)
             image: dict[str, Any] = stored.config.get("config") or {}
             run = replace(run, mounts=container_mounts(run, image))
             record = _run_record(run, image)
-            bundle.check(run, image)
+            bundle.check_supported(run, image)
             try:
-                layers = await self._images.layers(stored)
-                await uninterrupted(self._put_together(run, layers, image, record))
+                layers = await self._images.unpack_layers(stored)
+                await uninterrupted(self._create_bundle(run, layers, image, record))
             except (RuntimeRefused, RuntimeFailed):
-                await self._take_apart(run.task_id)
+                await self._tear_down(run.task_id)
                 raise
             except OSError as error:
-                await self._take_apart(run.task_id)
+                await self._tear_down(run.task_id)
                 raise RuntimeFailed(f"cannot create the container: {error}") from None
             return volume_names(run.mounts)
 
-    async def _image(self, reference: str) -> StoredImage:
+    async def _get_image(self, reference: str) -> StoredImage:
         if is_demo(reference):
             self._directory.mkdir(parents=True, exist_ok=True)
             async with self._demo:
                 reference = await ensure_demo_image(self._images, reference, self._directory)
-        return await self._images.image(reference)
+        return await self._images.get_image(reference)
 
-    async def _put_together(
+    async def _create_bundle(
         self, run: TaskRun, layers: list[Path], image: dict[str, Any], record: dict[str, Any]
     ) -> None:
-        task = self._tasks.task(run.task_id)
+        task = self._tasks.task_dir(run.task_id)
         task.path.mkdir(parents=True, mode=0o700, exist_ok=True)
         address = await self._network.attach(run.task_id)
 
         def build() -> None:
-            around = bundle.Surroundings(
+            around = bundle.BundleInputs(
                 directory=task.path,
                 volumes=self._volumes.directory,
                 layers=layers,
                 image=image,
-                files=self._files.lay(run.task_id, run.files),
+                files=self._files.write(run.task_id, run.files),
                 address=address,
                 gateway=self._network.gateway,
                 netns=self._network.netns_path(run.task_id),
-                cgroup=self._group(run.task_id),
+                cgroup=self._cgroup_path(run.task_id),
             )
             self._volumes.claim(run.mounts)
-            bundle.assemble(run, around)
+            bundle.write_bundle(run, around)
             names = [layer.name for layer in layers]
             task.write_run({**record, "address": address, "layers": names})
 
-        with self._volumes.coming(run.task_id, run.mounts):
+        with self._volumes.reserve_for(run.task_id, run.mounts):
             await asyncio.to_thread(build)
 
     async def start(self, task_id: str) -> Started:
-        task = self._tasks.task(task_id)
+        task = self._tasks.task_dir(task_id)
 
         async def launch() -> dict[str, Any]:
-            return self._launch(task)
+            return self._launch_record(task)
 
         try:
             started = await self._tasks.start(task_id, launch)
@@ -198,46 +198,46 @@ class OciRuntime(MonitoredRuntime):
             netns=self._network.netns_path(task_id),
         )
 
-    def _launch(self, task: TaskDir) -> dict[str, Any]:
+    def _launch_record(self, task: TaskDir) -> dict[str, Any]:
         run = task.read_run() or {}
         console = ["--console-socket", "console"] if run["tty"] else []
         pid_file = str(task.path / "pid")
         options = ["--detach", "--bundle", str(task.path), "--pid-file", pid_file, *console]
         return {
             "kind": "oci",
-            "argv": [*self._command(), "run", *options, task.task_id],
+            "argv": [*self._runc_argv(), "run", *options, task.task_id],
             "env": [f"PATH={os.environ.get('PATH', os.defpath)}"],
             **launch_options(run),
-            "oom_files": cgroup.oom_files(self._group(task.task_id)),
+            "oom_files": cgroup.oom_files(self._cgroup_path(task.task_id)),
         }
 
-    def _command(self) -> list[str]:
+    def _runc_argv(self) -> list[str]:
         if not self._program:
             names = " or ".join(self._programs)
             raise RuntimeFailed(f"This node has no OCI runtime. Install {names}.")
         return [self._program, "--root", str(self._directory / "containers")]
 
     async def remove(self, task_id: str) -> None:
-        await self._tasks.end(task_id)
-        await self._take_apart(task_id)
+        await self._tasks.cancel_or_kill(task_id)
+        await self._tear_down(task_id)
 
-    async def _take_apart(self, task_id: str) -> None:
-        task = self._tasks.task(task_id)
+    async def _tear_down(self, task_id: str) -> None:
+        task = self._tasks.task_dir(task_id)
         launched = task.read_launch() is not None
         await asyncio.gather(
             self._delete_container(task_id) if launched else _nothing(),
             self._network.detach(task_id),
         )
         if launched:
-            await asyncio.to_thread(cgroup.remove, self._group(task_id))
+            await asyncio.to_thread(cgroup.remove_group, self._cgroup_path(task_id))
         await asyncio.to_thread(unmount, task.path / "rootfs")
         await asyncio.to_thread(self._files.remove, task_id)
-        await self._tasks.forget(task_id)
+        await self._tasks.remove_dir(task_id)
         self._preparing.pop(task_id, None)
 
     async def _delete_container(self, task_id: str) -> None:
         """Kills what runs of it and removes its cgroup; one that is not there is no error."""
-        monitor = self._tasks.task(task_id).monitor()
+        monitor = self._tasks.task_dir(task_id).read_monitor()
         if monitor is not None and monitor.start_time == NEVER:
             # The machine was started anew. The OCI runtime knows its processes by pid and start
             # time alone, and might kill whoever has those now.
@@ -245,46 +245,46 @@ class OciRuntime(MonitoredRuntime):
             await asyncio.to_thread(shutil.rmtree, state, ignore_errors=True)
             return
         process = await asyncio.create_subprocess_exec(
-            *self._command(), "delete", "--force", task_id, stdout=DEVNULL, stderr=DEVNULL
+            *self._runc_argv(), "delete", "--force", task_id, stdout=DEVNULL, stderr=DEVNULL
         )
         await process.wait()
 
     async def _end_leftovers(self, task: TaskDir) -> None:
         await self._delete_container(task.task_id)
 
-    def _group(self, task_id: str) -> str:
+    def _cgroup_path(self, task_id: str) -> str:
         return cgroup.group_path(self._network.netns_name(task_id))
 
     def _layers_in_use(self) -> set[str]:
-        runs = [task.read_run() or {} for task in self._tasks.tasks()]
+        runs = [task.read_run() or {} for task in self._tasks.task_dirs()]
         return {name for run in runs for name in run.get("layers", ())}
 
     def _users_of_volumes(self) -> dict[str, list[str]]:
         users: dict[str, list[str]] = {}
-        for task in self._tasks.tasks():
+        for task in self._tasks.task_dirs():
             for name in (task.read_run() or {}).get("volumes", ()):
                 users.setdefault(name, []).append(task.task_id)
         return users
 
     async def stats(self, task_id: str) -> Stats:
         self._tasks.running_process(task_id)
-        return await asyncio.to_thread(cgroup.stats, self._group(task_id))
+        return await asyncio.to_thread(cgroup.read_stats, self._cgroup_path(task_id))
 
     async def exec(self, task_id: str, options: ExecOptions) -> ExecProcess:
-        return await execution.start(self._container(task_id), options)
+        return await execution.start_exec(self._exec_target(task_id), options)
 
-    async def _check(self, task_id: str, command: tuple[str, ...]) -> ExecProcess:
-        return await execution.check(self._container(task_id), command)
+    async def _start_check(self, task_id: str, command: tuple[str, ...]) -> ExecProcess:
+        return await execution.start_check(self._exec_target(task_id), command)
 
     async def exec_detached(self, task_id: str, options: ExecOptions) -> None:
-        await execution.start_detached(self._container(task_id), options)
+        await execution.start_detached(self._exec_target(task_id), options)
 
-    def _container(self, task_id: str) -> execution.Container:
+    def _exec_target(self, task_id: str) -> execution.Container:
         """One that runs: raises RuntimeFailed."""
         self._tasks.running_process(task_id)
-        task = self._tasks.task(task_id)
+        task = self._tasks.task_dir(task_id)
         groups = (task.read_run() or {}).get("groups", ())
-        return execution.Container(self._command(), task_id, task.path, tuple(groups))
+        return execution.Container(self._runc_argv(), task_id, task.path, tuple(groups))
 
     async def close(self) -> None:
         await super().close()

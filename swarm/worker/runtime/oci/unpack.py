@@ -29,7 +29,7 @@ COPY_BYTES = 1024 * 1024
 NO_ROOM = 3
 
 
-class Hashed:
+class HashingReader:
     """Passes reads on and digests what went by."""
 
     def __init__(self, source: BinaryIO) -> None:
@@ -42,7 +42,7 @@ class Hashed:
         return data
 
 
-def decompressed(source: BinaryIO) -> BinaryIO:
+def open_decompressed(source: BinaryIO) -> BinaryIO:
     """By the first bytes. Raises ValueError for a compression that is not known."""
     head = source.peek(6)[:6]  # type: ignore[attr-defined] # pyright: ignore
     if head.startswith(b"\x1f\x8b"):
@@ -59,12 +59,12 @@ def decompressed(source: BinaryIO) -> BinaryIO:
 def unpack(source: BinaryIO, root: str, reserve_bytes: int = 0) -> str:
     """Unpacks into `root`; the sha256 of the uncompressed layer. What is compressed may become any
     size: raises OSError where the disk would have less than `reserve_bytes` left."""
-    hashed = Hashed(decompressed(source))
+    hashed = HashingReader(open_decompressed(source))
     directories: list[tuple[str, int]] = []
     with tarfile.open(fileobj=cast("BinaryIO", hashed), mode="r|") as tar:
         for member in tar:
             _check_room(root, member.size + reserve_bytes)
-            _place(tar, member, root, directories)
+            _extract_member(tar, member, root, directories)
     while hashed.read(COPY_BYTES):
         pass  # padding after the archive's end belongs to the digest
     for path, mtime in reversed(directories):
@@ -78,13 +78,13 @@ def _check_room(root: str, bytes_: int) -> None:
         raise OSError(errno.ENOSPC, "this node's disk is full")
 
 
-def _place(
+def _extract_member(
     tar: tarfile.TarFile, member: tarfile.TarInfo, root: str, directories: list[tuple[str, int]]
 ) -> None:
-    path = _inside(root, member.name)
+    path = _path_inside(root, member.name)
     parent, name = posixpath.split(path)
     if path == posixpath.normpath(root):
-        _settle(path, member)
+        _set_metadata(path, member)
         return
     os.makedirs(parent, 0o755, exist_ok=True)  # noqa: PTH103 - pathlib is slow to import
     if name == OPAQUE:
@@ -92,23 +92,23 @@ def _place(
         return
     if name.startswith(WHITEOUT):
         hidden = posixpath.join(parent, name.removeprefix(WHITEOUT))
-        _clear(hidden, keep_directory=False)
+        _clear_path(hidden, keep_directory=False)
         os.mknod(hidden, stat.S_IFCHR, os.makedev(0, 0))
         return
-    _clear(path, keep_directory=member.isdir())
-    _make(tar, member, path, root)
+    _clear_path(path, keep_directory=member.isdir())
+    _create_file(tar, member, path, root)
     if not member.islnk():
-        _settle(path, member)
+        _set_metadata(path, member)
     if member.isdir():
         directories.append((path, int(member.mtime)))
 
 
-def _inside(root: str, name: str) -> str:
+def _path_inside(root: str, name: str) -> str:
     """A name of the archive as a path below the root, whatever dots and slashes it has."""
     return posixpath.normpath(root + "/" + posixpath.normpath("/" + name).lstrip("/"))
 
 
-def _clear(path: str, keep_directory: bool) -> None:
+def _clear_path(path: str, keep_directory: bool) -> None:
     try:
         mode = os.lstat(path).st_mode
     except FileNotFoundError:
@@ -119,7 +119,7 @@ def _clear(path: str, keep_directory: bool) -> None:
         shutil.rmtree(path)
 
 
-def _make(tar: tarfile.TarFile, member: tarfile.TarInfo, path: str, root: str) -> None:
+def _create_file(tar: tarfile.TarFile, member: tarfile.TarInfo, path: str, root: str) -> None:
     if member.isdir():
         if not os.path.isdir(path):  # noqa: PTH112
             os.mkdir(path)  # noqa: PTH102
@@ -132,7 +132,7 @@ def _make(tar: tarfile.TarFile, member: tarfile.TarInfo, path: str, root: str) -
     elif member.issym():
         os.symlink(member.linkname, path)  # noqa: PTH211
     elif member.islnk():
-        os.link(_inside(root, member.linkname), path, follow_symlinks=False)
+        os.link(_path_inside(root, member.linkname), path, follow_symlinks=False)
     elif member.isfifo():
         os.mkfifo(path)
     elif member.ischr() or member.isblk():
@@ -142,7 +142,7 @@ def _make(tar: tarfile.TarFile, member: tarfile.TarInfo, path: str, root: str) -
         raise ValueError(f"{member.name} has an unknown file type")
 
 
-def _settle(path: str, member: tarfile.TarInfo) -> None:
+def _set_metadata(path: str, member: tarfile.TarInfo) -> None:
     """Owner, mode (after the owner: chown clears setuid), attributes, time."""
     os.chown(path, member.uid, member.gid, follow_symlinks=False)
     if member.issym():
@@ -164,13 +164,13 @@ def main() -> None:
         print(unpack(sys.stdin.buffer, "/", int(sys.argv[2])))  # noqa: T201
     except OSError as error:
         if error.errno == errno.ENOSPC:
-            _give_up(str(error.strerror), NO_ROOM)
-        _give_up(str(error))
+            _exit_with(str(error.strerror), NO_ROOM)
+        _exit_with(str(error))
     except (ValueError, EOFError, tarfile.TarError, lzma.LZMAError) as error:
-        _give_up(str(error))
+        _exit_with(str(error))
 
 
-def _give_up(why: str, status: int = 1) -> NoReturn:
+def _exit_with(why: str, status: int = 1) -> NoReturn:
     print(" ".join(why.split()), file=sys.stderr)  # noqa: T201
     sys.exit(status)
 

@@ -14,13 +14,13 @@ class ContainerUser(NamedTuple):
     home: str
 
 
-def resolve(user: str, groups: tuple[str, ...], passwd: str, group: str) -> ContainerUser:
+def resolve_user(user: str, groups: tuple[str, ...], passwd: str, group: str) -> ContainerUser:
     """`name|uid[:name|gid]` by Docker's rules; "" is root.
 
     Raises RuntimeRefused for a name that the image does not know.
     """
     name, _, group_name = user.partition(":")
-    accounts = _rows(passwd, 7)
+    accounts = _parse_rows(passwd, 7)
     wanted = name or "0"
     account = next((row for row in accounts if wanted in (row[0], row[2])), None)
     if account is None and not wanted.isdigit():
@@ -32,7 +32,7 @@ def resolve(user: str, groups: tuple[str, ...], passwd: str, group: str) -> Cont
     if group_name:
         gid = _group_id(group_name, group, "user")
     elif account:
-        rows = _rows(group, 4)
+        rows = _parse_rows(group, 4)
         member_of = [int(row[2]) for row in rows if account[0] in row[3].split(",")]
     member_of += [_group_id(extra, group, "groups") for extra in groups]
     extra_groups = tuple(dict.fromkeys(number for number in member_of if number != gid))
@@ -40,7 +40,7 @@ def resolve(user: str, groups: tuple[str, ...], passwd: str, group: str) -> Cont
 
 
 def _group_id(name: str, group: str, field: str) -> int:
-    for row in _rows(group, 4):
+    for row in _parse_rows(group, 4):
         if row[0] == name:
             return int(row[2])
     if name.isdigit():
@@ -48,7 +48,7 @@ def _group_id(name: str, group: str, field: str) -> int:
     raise RuntimeRefused(f'Group "{name}" is not in the image.', field)
 
 
-def _rows(text: str, columns: int) -> list[list[str]]:
+def _parse_rows(text: str, columns: int) -> list[list[str]]:
     rows = [line.strip().split(":") for line in text.splitlines()]
     ids = (2, 3) if columns == 7 else (2,)
     return [

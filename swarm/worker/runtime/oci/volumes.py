@@ -14,7 +14,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
-from swarm.api.v1.node_pb2 import NodeVolume
+from swarm import api
 from swarm.worker.images.room import tree_bytes
 from swarm.worker.runtime.mounts import volume_names
 from swarm.worker.runtime.oci.bundle import VOLUME_NAME
@@ -36,21 +36,21 @@ class OciVolumes:
         self._cluster_id = cluster_id
         self._users = users
         # Of tasks whose containers are being made.
-        self._coming: dict[str, Collection[str]] = {}
+        self._reserved: dict[str, Collection[str]] = {}
         self._claiming = threading.Lock()
-        self._turn = asyncio.Lock()
+        self._delete_lock = asyncio.Lock()
         self._deleting: set[asyncio.Task[int]] = set()
         # An agent was killed while it deleted them.
         self._leftovers = [*directory.glob(".*.gone")]
 
     @contextmanager
-    def coming(self, task_id: str, mounts: Sequence[Mount]) -> Generator[None]:
+    def reserve_for(self, task_id: str, mounts: Sequence[Mount]) -> Generator[None]:
         """While the task's container is made: nobody takes its volumes away."""
-        self._coming[task_id] = volume_names(mounts)
+        self._reserved[task_id] = volume_names(mounts)
         try:
             yield
         finally:
-            del self._coming[task_id]
+            del self._reserved[task_id]
 
     def claim(self, mounts: Sequence[Mount]) -> None:
         """Makes volumes that a task is about to get this swarm's. Blocking.
@@ -61,11 +61,11 @@ class OciVolumes:
         for mount in mounts:
             if mount.kind == "volume" and mount.source:
                 with self._claiming:
-                    self._claim(mount)
+                    self._claim_volume(mount)
 
-    def _claim(self, mount: Mount) -> None:
+    def _claim_volume(self, mount: Mount) -> None:
         exists = (self.directory / mount.source).exists()
-        before = self._read(mount.source) if exists else {}
+        before = self._read_record(mount.source) if exists else {}
         if before.get("cluster_id") == self._cluster_id:
             return
         record = {
@@ -73,7 +73,7 @@ class OciVolumes:
             "created_at_ns": before.get("created_at_ns", time.time_ns()),
             "labels": dict(mount.volume_labels),
         }
-        path = self._record(mount.source)
+        path = self._record_path(mount.source)
         fresh = path.with_name(f"{path.name}.new")
         with fresh.open("w") as file:
             file.write(json.dumps(record))
@@ -81,20 +81,22 @@ class OciVolumes:
             os.fsync(file.fileno())
         fresh.replace(path)
 
-    def _ours(self, names: Collection[str] | None = None) -> list[tuple[Path, dict[str, Any]]]:
+    def _own_volumes(
+        self, names: Collection[str] | None = None
+    ) -> list[tuple[Path, dict[str, Any]]]:
         """This swarm's volumes by name, with their records. Blocking."""
         if not self.directory.is_dir():
             return []
         named = self.directory.iterdir() if names is None else map(self.directory.joinpath, names)
         found = [path for path in named if VOLUME_NAME.fullmatch(path.name) and path.is_dir()]
-        records = [(path, self._read(path.name)) for path in sorted(found)]
+        records = [(path, self._read_record(path.name)) for path in sorted(found)]
         return [(path, record) for path, record in records if self._is_ours(record)]
 
-    async def on_disk(self, names: Collection[str] | None = None) -> list[NodeVolume]:
-        def read() -> list[NodeVolume]:
+    async def on_disk(self, names: Collection[str] | None = None) -> list[api.NodeVolume]:
+        def read() -> list[api.NodeVolume]:
             return [
                 node_volume(path.name, record.get("labels", {}))
-                for path, record in self._ours(names)
+                for path, record in self._own_volumes(names)
             ]
 
         try:
@@ -104,9 +106,9 @@ class OciVolumes:
 
     async def list(self) -> list[Volume]:
         used = self._in_use()
-        return await asyncio.to_thread(self._list, used.keys())
+        return await asyncio.to_thread(self._list_volumes, used.keys())
 
-    def _list(self, used: Collection[str]) -> list[Volume]:
+    def _list_volumes(self, used: Collection[str]) -> list[Volume]:
         return [
             Volume(
                 name=path.name,
@@ -116,7 +118,7 @@ class OciVolumes:
                 labels=record.get("labels", {}),
                 in_use=path.name in used,
             )
-            for path, record in self._ours()
+            for path, record in self._own_volumes()
         ]
 
     async def remove(self, name: str) -> int | None:
@@ -124,36 +126,36 @@ class OciVolumes:
             raise RuntimeRefused(f'"{name}" is not a volume name')
         try:
             # At once: what is free now may be somebody's while the others are deleted.
-            folder = self._take_away(name)
-            deleting = asyncio.create_task(self._delete(folder))
+            folder = self._move_to_trash(name)
+            deleting = asyncio.create_task(self._empty_trash(folder))
             self._deleting.add(deleting)
             deleting.add_done_callback(self._deleting.discard)
             return await asyncio.shield(deleting)
         except OSError as error:
             raise RuntimeFailed(f"remove {name}: {error.strerror}") from None
 
-    def _take_away(self, name: str) -> Path:
+    def _move_to_trash(self, name: str) -> Path:
         """Where it is to be deleted. Raises RuntimeRefused, OSError."""
         gone = self.directory / f".{name}.{secrets.token_hex(4)}.gone"
-        if self._is_ours(self._read(name)):
+        if self._is_ours(self._read_record(name)):
             if users := self._in_use().get(name):
                 raise RuntimeRefused(f"remove {name}: volume is in use - [{', '.join(users)}]")
             with suppress(FileNotFoundError):
                 (self.directory / name).rename(gone)
-            self._record(name).unlink(missing_ok=True)
+            self._record_path(name).unlink(missing_ok=True)
         return gone
 
-    async def _delete(self, folder: Path) -> int:
+    async def _empty_trash(self, folder: Path) -> int:
         """The bytes that it took. One at a time: tasks that start need threads as well."""
-        async with self._turn:
-            freed = await asyncio.to_thread(_delete, folder)
+        async with self._delete_lock:
+            freed = await asyncio.to_thread(_delete_folder, folder)
             while self._leftovers:
-                await asyncio.to_thread(_delete, self._leftovers.pop())
+                await asyncio.to_thread(_delete_folder, self._leftovers.pop())
             return freed
 
     def _in_use(self) -> dict[str, list[str]]:
         users = self._users()
-        for task_id, names in self._coming.items():
+        for task_id, names in self._reserved.items():
             for name in names:
                 users.setdefault(name, []).append(task_id)
         return users
@@ -161,17 +163,17 @@ class OciVolumes:
     def _is_ours(self, record: dict[str, Any]) -> bool:
         return record.get("cluster_id", self._cluster_id) == self._cluster_id
 
-    def _record(self, name: str) -> Path:
+    def _record_path(self, name: str) -> Path:
         return self.directory / f".{name}.json"
 
-    def _read(self, name: str) -> dict[str, Any]:
+    def _read_record(self, name: str) -> dict[str, Any]:
         try:
-            return json.loads(self._record(name).read_text())
+            return json.loads(self._record_path(name).read_text())
         except (FileNotFoundError, ValueError):  # a power cut may have left it empty
             return {}
 
 
-def _delete(folder: Path) -> int:
+def _delete_folder(folder: Path) -> int:
     freed = tree_bytes(folder)
     if folder.exists():
         shutil.rmtree(folder)

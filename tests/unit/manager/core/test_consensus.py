@@ -8,28 +8,7 @@ from dataclasses import dataclass, field
 
 import pytest
 
-from swarm.api.v1.cluster_pb2 import Cluster
-from swarm.api.v1.node_pb2 import Member
-from swarm.api.v1.raft_pb2 import (
-    CONF_CHANGE_ADD_LEARNER_NODE,
-    ENTRY_CONF_CHANGE,
-    MSG_APP_RESP,
-    MSG_HEARTBEAT,
-    MSG_HUP,
-    MSG_PROP,
-    MSG_READ_INDEX,
-    MSG_READ_INDEX_RESP,
-    MSG_SNAP,
-    MSG_VOTE,
-    ConfChange,
-    ConfChangeSingle,
-    ConfState,
-    Entry,
-    HardState,
-    Message,
-    Snapshot,
-)
-from swarm.api.v1.store_pb2 import Change, LogPayload, MemberChange, Transaction
+from swarm import api
 from swarm.manager.core.consensus import Consensus, Timing, storage_from
 from swarm.manager.core.effects import (
     CompactLog,
@@ -45,21 +24,23 @@ from swarm.manager.core.store import Store, wrap
 
 def follower() -> Consensus:
     storage = MemoryStorage()
-    storage.apply_snapshot(Snapshot(index=1, term=1, conf_state=ConfState(voters=[1, 2])))
-    storage.set_hard_state(HardState(term=1, commit=1))
+    storage.apply_snapshot(api.Snapshot(index=1, term=1, conf_state=api.ConfState(voters=[1, 2])))
+    storage.set_hard_state(api.HardState(term=1, commit=1))
     return Consensus(1, storage, Store(), random.Random(1), b"nonce")
 
 
 def test_who_lost_a_part_of_its_log_does_not_go_on():
-    heartbeat = Message(type=MSG_HEARTBEAT, from_=2, to=1, term=1, commit=9)
+    heartbeat = api.Message(type=api.MSG_HEARTBEAT, from_=2, to=1, term=1, commit=9)
     with pytest.raises(RaftCorrupt, match="lost a part of its log"):
-        follower().received([heartbeat])
+        follower().step_messages([heartbeat])
 
 
 def test_of_a_snapshot_that_comes_late_nothing_stays():
     consensus, store = follower(), Store()
-    late = Snapshot(index=1, term=1, conf_state=ConfState(voters=[1, 2]))
-    consensus.received_snapshot(Message(type=MSG_SNAP, from_=2, to=1, term=1, snapshot=late), store)
+    late = api.Snapshot(index=1, term=1, conf_state=api.ConfState(voters=[1, 2]))
+    consensus.step_snapshot(
+        api.Message(type=api.MSG_SNAP, from_=2, to=1, term=1, snapshot=late), store
+    )
     seen = weakref.ref(store)
     del store
     gc.collect()
@@ -68,12 +49,12 @@ def test_of_a_snapshot_that_comes_late_nothing_stays():
 
 def test_what_cannot_be_of_a_peer_is_passed_over():
     consensus = follower()
-    consensus.received(
+    consensus.step_messages(
         [
-            Message(type=MSG_HUP, from_=2, to=1),
-            Message(type=MSG_VOTE, from_=2, to=1),
-            Message(type=MSG_APP_RESP, from_=9, to=1, term=1),
-            Message(type=MSG_PROP, from_=2, to=1),
+            api.Message(type=api.MSG_HUP, from_=2, to=1),
+            api.Message(type=api.MSG_VOTE, from_=2, to=1),
+            api.Message(type=api.MSG_APP_RESP, from_=9, to=1, term=1),
+            api.Message(type=api.MSG_PROP, from_=2, to=1),
         ]
     )
     assert consensus.node.basic_status().role is Role.FOLLOWER
@@ -82,35 +63,35 @@ def test_what_cannot_be_of_a_peer_is_passed_over():
 def asked(consensus: Consensus) -> list[bytes]:
     """What one turn asks the leader for reads."""
     out: list[Effect] = []
-    consensus.drain(0.0, out)
+    consensus.process_readys(0.0, out)
     messages = [
         message for effect in out if isinstance(effect, Send) for message in effect.messages
     ]
-    return [message.context for message in messages if message.type == MSG_READ_INDEX]
+    return [message.context for message in messages if message.type == api.MSG_READ_INDEX]
 
 
 def test_a_read_is_asked_for_in_the_turn_in_which_it_can_be() -> None:
     """Nothing may happen for a tenth of a second after it."""
     consensus = follower()
-    consensus.read(1)
+    consensus.request_read(1)
     assert not asked(consensus), "nobody leads"
-    consensus.received([Message(type=MSG_HEARTBEAT, from_=2, to=1, term=1, commit=1)])
+    consensus.step_messages([api.Message(type=api.MSG_HEARTBEAT, from_=2, to=1, term=1, commit=1)])
     rounds = asked(consensus)
     assert len(rounds) == 1
     for token in (2, 3, 4):
-        consensus.read(token)
+        consensus.request_read(token)
         rounds += asked(consensus)
-    consensus.read(5)
+    consensus.request_read(5)
     assert not asked(consensus), "enough rounds are under way"
     answers = [
-        Message(type=MSG_READ_INDEX_RESP, from_=2, to=1, term=1, index=1, context=context)
+        api.Message(type=api.MSG_READ_INDEX_RESP, from_=2, to=1, term=1, index=1, context=context)
         for context in rounds
     ]
-    consensus.received(answers)
+    consensus.step_messages(answers)
     assert len(asked(consensus)) == 1
 
 
-EMPTY = LogPayload(proposed_at_ns=1).SerializeToString()
+EMPTY = api.LogPayload(proposed_at_ns=1).SerializeToString()
 
 
 @dataclass
@@ -124,12 +105,12 @@ class Driven:
         """Until nothing is left to do."""
         while True:
             out: list[Effect] = []
-            self.consensus.drain(0.0, out)
+            self.consensus.process_readys(0.0, out)
             for effect in out:
                 if isinstance(effect, Persist):
-                    self.consensus.persisted(effect.number, self.effects)
+                    self.consensus.on_persisted(effect.number, self.effects)
                 elif isinstance(effect, SaveSnapshot):
-                    self.consensus.snapshot_saved(effect.index, self.effects)
+                    self.consensus.on_snapshot_saved(effect.index, self.effects)
             self.effects += out
             if not out:
                 return
@@ -155,11 +136,11 @@ def driven(
     *,
     timing: Timing | None = None,
     store: Store | None = None,
-    entries: Sequence[Entry] = (),
+    entries: Sequence[api.Entry] = (),
     committed: int = 1,
 ) -> Driven:
-    snapshot = Snapshot(index=1, term=1, conf_state=ConfState(voters=voters))
-    storage = storage_from(snapshot, HardState(term=1, commit=committed), entries)
+    snapshot = api.Snapshot(index=1, term=1, conf_state=api.ConfState(voters=voters))
+    storage = storage_from(snapshot, api.HardState(term=1, commit=committed), entries)
     consensus = Consensus(
         1, storage, store or Store(), random.Random(1), b"nonce123", timing or Timing()
     )
@@ -182,8 +163,8 @@ def test_others_wait_for_an_election(voters: Sequence[int]) -> None:
 
 def test_whoever_votes_by_a_committed_entry_is_heard_first() -> None:
     """The snapshot says that it is alone, the log behind it does not."""
-    change = ConfChange(changes=[ConfChangeSingle(node_id=2)])
-    entry = Entry(index=2, term=1, type=ENTRY_CONF_CHANGE, data=change.SerializeToString())
+    change = api.ConfChange(changes=[api.ConfChangeSingle(node_id=2)])
+    entry = api.Entry(index=2, term=1, type=api.ENTRY_CONF_CHANGE, data=change.SerializeToString())
     not_alone = driven(entries=[entry], committed=2)
     not_alone.consensus.tick(0.0, 0.1)
     not_alone.turn()
@@ -194,10 +175,10 @@ def test_whoever_votes_by_a_committed_entry_is_heard_first() -> None:
 
 def with_snapshots_every(entries: int) -> Store:
     store = Store()
-    cluster = Cluster(id="c")
+    cluster = api.Cluster(id="c")
     cluster.spec.snapshot_interval = entries
-    transaction = Transaction(changes=[Change(create=wrap(cluster))])
-    store.apply(1, 1, LogPayload(proposed_at_ns=1, transactions=[transaction]))
+    transaction = api.Transaction(changes=[api.Change(create=wrap(cluster))])
+    store.apply(1, 1, api.LogPayload(proposed_at_ns=1, transactions=[transaction]))
     return store
 
 
@@ -210,7 +191,7 @@ def test_the_log_below_a_snapshot_goes() -> None:
     assert alone.consensus.storage.first_index() == 37
 
 
-def test_the_log_behind_a_snapshot_that_is_on_its_way_is_kept_for_two_intervals() -> None:
+def test_log_after_snapshot_in_flight_is_kept_two_intervals() -> None:
     alone = driven(store=with_snapshots_every(20), timing=Timing(kept_entries=5))
     alone.tick()
     alone.propose(25)
@@ -231,14 +212,16 @@ def test_the_log_behind_a_snapshot_that_is_on_its_way_is_kept_for_two_intervals(
 
 def with_learner(alone: Driven) -> None:
     """A member joins that has nothing."""
-    member = Member(id="2", raft_id=2, node_id="n", learner=True)
-    change = ConfChange(
-        changes=[ConfChangeSingle(type=CONF_CHANGE_ADD_LEARNER_NODE, node_id=2)],
-        context=MemberChange(member=member, proposed_at_ns=1).SerializeToString(),
+    member = api.Member(id="2", raft_id=2, node_id="n", learner=True)
+    change = api.ConfChange(
+        changes=[api.ConfChangeSingle(type=api.CONF_CHANGE_ADD_LEARNER_NODE, node_id=2)],
+        context=api.MemberChange(member=member, proposed_at_ns=1).SerializeToString(),
     )
     assert alone.consensus.propose_conf_change(change) is None
     alone.turn()
     term, probed = alone.consensus.term, alone.consensus.node.status().progress[2].next - 1
-    nothing = Message(type=MSG_APP_RESP, from_=2, to=1, term=term, reject=True, index=probed)
-    alone.consensus.received([nothing])
+    nothing = api.Message(
+        type=api.MSG_APP_RESP, from_=2, to=1, term=term, reject=True, index=probed
+    )
+    alone.consensus.step_messages([nothing])
     alone.turn()

@@ -4,10 +4,7 @@ import random
 
 import pytest
 
-from swarm.api.v1.cluster_pb2 import Cluster
-from swarm.api.v1.raft_pb2 import ConfState, HardState, Snapshot
-from swarm.api.v1.service_pb2 import ServiceSpec
-from swarm.api.v1.store_pb2 import Change, LogPayload, Transaction
+from swarm import api
 from swarm.manager.core import effects as fx
 from swarm.manager.core import events as ev
 from swarm.manager.core.consensus import Consensus, storage_from
@@ -29,10 +26,10 @@ class Leader:
         rng = random.Random(1)
         self.ids = RandomIds(rng.getrandbits)
         store = Store()
-        cluster = Change(create=wrap(Cluster(id="c")))
-        store.apply(1, 1, LogPayload(transactions=[Transaction(changes=[cluster])]))
-        snapshot = Snapshot(index=1, term=1, conf_state=ConfState(voters=[1]))
-        storage = storage_from(snapshot, HardState(term=1, commit=1), [])
+        cluster = api.Change(create=wrap(api.Cluster(id="c")))
+        store.apply(1, 1, api.LogPayload(transactions=[api.Transaction(changes=[cluster])]))
+        snapshot = api.Snapshot(index=1, term=1, conf_state=api.ConfState(voters=[1]))
+        storage = storage_from(snapshot, api.HardState(term=1, commit=1), [])
         self.core = ManagerCore(
             raft_id=1, storage=storage, store=store, rng=rng, ids=self.ids, nonce=b"12345678"
         )
@@ -48,7 +45,7 @@ class Leader:
             effects = self.core.handle_all(events, self.now, 10**18)
             all_effects += effects
             events = [ev.Persisted(e.number) for e in effects if isinstance(e, fx.Persist)]
-            events += [ev.Resume() for e in effects if isinstance(e, fx.Again)]
+            events += [ev.Resume() for e in effects if isinstance(e, fx.Yield)]
         return all_effects
 
     def pass_time(self, seconds: float) -> list[fx.Notice]:
@@ -59,7 +56,7 @@ class Leader:
         return [e for e in effects if isinstance(e, fx.Notice) and e.error is not None]
 
     def create(self, name: str) -> fx.Answer:
-        spec = ServiceSpec()
+        spec = api.ServiceSpec()
         spec.annotations.name, spec.task.container.image = name, "nginx"
         spec.replicated.replicas = 1
         transaction = service.create(self.core.store, spec, self.ids, 10**18, "user")
@@ -70,7 +67,7 @@ class Leader:
 def test_decisions_that_all_fail_start_again_later(monkeypatch: pytest.MonkeyPatch) -> None:
     leader = Leader()
     with monkeypatch.context() as planted:
-        planted.setattr(Reconciler, "_orchestrate", fail)
+        planted.setattr(Reconciler, "_run_orchestrators", fail)
         assert leader.create("web").verdict is not None, "users' changes are taken all the same"
         assert 2 <= len(leader.pass_time(60)) <= 7, "said less and less often"
     leader.pass_time(60)

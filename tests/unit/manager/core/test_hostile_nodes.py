@@ -7,14 +7,7 @@ from collections.abc import Iterable
 
 import pytest
 
-from swarm.api.v1.cluster_pb2 import Cluster
-from swarm.api.v1.dispatcher_pb2 import AgentMessage, TaskStatusUpdate
-from swarm.api.v1.managers_pb2 import NodeHeartbeat, RelayBatch
-from swarm.api.v1.node_pb2 import NODE_STATE_READY, Node
-from swarm.api.v1.raft_pb2 import ConfState, HardState, Snapshot
-from swarm.api.v1.service_pb2 import ServiceSpec
-from swarm.api.v1.store_pb2 import Change, LogPayload, Transaction
-from swarm.api.v1.task_pb2 import TASK_STATE_FAILED, TASK_STATE_RUNNING, Task
+from swarm import api
 from swarm.manager.core import effects as fx
 from swarm.manager.core import events as ev
 from swarm.manager.core.consensus import Timing, storage_from
@@ -37,15 +30,15 @@ class Leader:
         rng = random.Random(1)
         self.ids = RandomIds(rng.getrandbits)
         store = Store()
-        worker = Node(id=WORKER)
-        worker.status.state = NODE_STATE_READY
-        rows = [Cluster(id="c"), worker, Node(id=ELSEWHERE)]
-        changes = [Change(create=wrap(row)) for row in rows]
-        store.apply(1, 1, LogPayload(transactions=[Transaction(changes=changes)]))
-        snapshot = Snapshot(index=1, term=1, conf_state=ConfState(voters=[1]))
+        worker = api.Node(id=WORKER)
+        worker.status.state = api.NODE_STATE_READY
+        rows = [api.Cluster(id="c"), worker, api.Node(id=ELSEWHERE)]
+        changes = [api.Change(create=wrap(row)) for row in rows]
+        store.apply(1, 1, api.LogPayload(transactions=[api.Transaction(changes=changes)]))
+        snapshot = api.Snapshot(index=1, term=1, conf_state=api.ConfState(voters=[1]))
         self.core = ManagerCore(
             raft_id=1,
-            storage=storage_from(snapshot, HardState(term=1, commit=1), []),
+            storage=storage_from(snapshot, api.HardState(term=1, commit=1), []),
             store=store,
             rng=rng,
             ids=self.ids,
@@ -61,7 +54,7 @@ class Leader:
         self.handle(ev.Tick())
         assert self.core.is_leader_ready
         self.handle(ev.SessionOpened("s", WORKER))
-        self.says(AgentMessage(hello={}))  # type: ignore[arg-type]
+        self.says(api.AgentMessage(hello={}))  # type: ignore[arg-type]
 
     def handle(self, *events: ev.Event) -> None:
         """Until nothing follows any more."""
@@ -81,7 +74,7 @@ class Leader:
                 case fx.SaveSnapshot():
                     self.snapshots += 1
                     yield ev.SnapshotSaved(effect.index)
-                case fx.Again():
+                case fx.Yield():
                     yield ev.Resume()
                 case fx.Notice(text):
                     self.notices.append(text)
@@ -90,7 +83,7 @@ class Leader:
                 case _:
                     pass
 
-    def says(self, message: AgentMessage) -> None:
+    def says(self, message: api.AgentMessage) -> None:
         self.handle(ev.SessionMessage("s", message))
 
     def run(self, seconds: float) -> None:
@@ -98,9 +91,9 @@ class Leader:
             self.now += 0.1
             self.handle(ev.Tick())
 
-    def create(self, name: str, **restart: int) -> Task:
+    def create(self, name: str, **restart: int) -> api.Task:
         """A service of one task, which is on the worker then."""
-        spec = ServiceSpec()
+        spec = api.ServiceSpec()
         spec.annotations.name = name
         spec.task.container.image = "nginx"
         for field, value in restart.items():
@@ -120,19 +113,19 @@ def leader() -> Leader:
     return Leader()
 
 
-def described(size: int, number: int = 0) -> AgentMessage:
-    message = AgentMessage()
+def described(size: int, number: int = 0) -> api.AgentMessage:
+    message = api.AgentMessage()
     message.description.hostname = f"h{number}"
     message.description.engine.labels["x"] = "x" * size
     return message
 
 
-def reported(task: Task, state: int, err: str = "", at_ns: int = 1) -> AgentMessage:
-    update = TaskStatusUpdate(task_id=task.id)
+def reported(task: api.Task, state: int, err: str = "", at_ns: int = 1) -> api.AgentMessage:
+    update = api.TaskStatusUpdate(task_id=task.id)
     update.status.state = state  # type: ignore[assignment]
     update.status.timestamp_ns = at_ns
     update.status.err = err
-    message = AgentMessage()
+    message = api.AgentMessage()
     message.statuses.updates.append(update)
     return message
 
@@ -140,20 +133,20 @@ def reported(task: Task, state: int, err: str = "", at_ns: int = 1) -> AgentMess
 def test_20_mib_in_a_label_or_an_error_make_no_large_entry(leader: Leader) -> None:
     task = leader.create("web")
     leader.says(described(20 * MIB))
-    leader.says(reported(task, TASK_STATE_RUNNING, err="x" * 20 * MIB))
+    leader.says(reported(task, api.TASK_STATE_RUNNING, err="x" * 20 * MIB))
     leader.run(1)
     node, stored = leader.core.store.node(WORKER), leader.core.store.task(task.id)
     assert node is not None
     assert stored is not None
     assert node.description.hostname == "h0"
-    assert stored.status.state == TASK_STATE_RUNNING
+    assert stored.status.state == api.TASK_STATE_RUNNING
     assert leader.largest_entry < MIB
     assert len([text for text in leader.notices if WORKER in text]) == 1, "said once"
 
 
 def test_relay_of_an_earlier_version_is_cut_too(leader: Leader) -> None:
-    heard = NodeHeartbeat(node_id=ELSEWHERE, description=described(20 * MIB).description)
-    leader.handle(ev.Relayed(RelayBatch(nodes=[heard])))
+    heard = api.NodeHeartbeat(node_id=ELSEWHERE, description=described(20 * MIB).description)
+    leader.handle(ev.Relayed(api.RelayBatch(nodes=[heard])))
     leader.run(1)
     node = leader.core.store.node(ELSEWHERE)
     assert node is not None
@@ -161,14 +154,14 @@ def test_relay_of_an_earlier_version_is_cut_too(leader: Leader) -> None:
     assert leader.largest_entry < MIB
 
 
-def test_description_that_changes_all_the_time_is_stored_now_and_then(leader: Leader) -> None:
+def test_flapping_description_is_rate_limited(leader: Leader) -> None:
     before = leader.core.consensus.applied_index
     for number in range(1_000):
         leader.says(described(4_000, number))
         leader.now += 0.02
     assert leader.core.consensus.applied_index - before < 50
     for _ in range(10):
-        leader.says(AgentMessage(heartbeat={}))  # type: ignore[arg-type]
+        leader.says(api.AgentMessage(heartbeat={}))  # type: ignore[arg-type]
         leader.run(1)
     node = leader.core.store.node(WORKER)
     assert node is not None
@@ -179,7 +172,7 @@ def test_status_that_changes_all_the_time_is_stored_now_and_then(leader: Leader)
     task = leader.create("web")
     before = leader.core.consensus.applied_index
     for number in range(2_000):
-        leader.says(reported(task, TASK_STATE_RUNNING, err=str(number), at_ns=number + 1))
+        leader.says(reported(task, api.TASK_STATE_RUNNING, err=str(number), at_ns=number + 1))
         leader.now += 0.01
     assert leader.core.consensus.applied_index - before < 500
     leader.run(3)
@@ -191,8 +184,8 @@ def test_status_that_changes_all_the_time_is_stored_now_and_then(leader: Leader)
 def test_node_that_says_goodbye_all_the_time_moves_few_tasks(leader: Leader) -> None:
     before = leader.core.consensus.applied_index
     for _ in range(500):
-        leader.says(AgentMessage(goodbye={}))  # type: ignore[arg-type]
-        leader.says(AgentMessage(heartbeat={}))  # type: ignore[arg-type]
+        leader.says(api.AgentMessage(goodbye={}))  # type: ignore[arg-type]
+        leader.says(api.AgentMessage(heartbeat={}))  # type: ignore[arg-type]
         leader.now += 0.02
     assert leader.core.consensus.applied_index - before < 50
 
@@ -200,7 +193,7 @@ def test_node_that_says_goodbye_all_the_time_moves_few_tasks(leader: Leader) -> 
 def test_stored_delay_whose_sum_with_now_overflows_ends_nobody(leader: Leader) -> None:
     """As it was stored by a version that had no limit, or comes with a backup."""
     task = leader.create("forever", delay_ns=2_200_000 * 3600 * 10**9)
-    leader.says(reported(task, TASK_STATE_FAILED))
+    leader.says(reported(task, api.TASK_STATE_FAILED))
     leader.run(1)
     (following,) = leader.core.store.tasks()
     assert following.id != task.id
@@ -208,7 +201,7 @@ def test_stored_delay_whose_sum_with_now_overflows_ends_nobody(leader: Leader) -
 
 
 def test_entry_that_peers_could_not_take_is_refused(leader: Leader) -> None:
-    large = Transaction(changes=[Change(create=wrap(Node(id="x" * ENTRY_BYTES_MAX)))])
+    large = api.Transaction(changes=[api.Change(create=wrap(api.Node(id="x" * ENTRY_BYTES_MAX)))])
     leader.handle(ev.Propose(7, large))
     verdict = leader.answers[7].verdict
     assert verdict is not None
@@ -222,9 +215,9 @@ def test_snapshot_is_due_after_bytes_as_well(leader: Leader) -> None:
     small = Leader(Timing(snapshot_bytes=MIB, kept_bytes=MIB // 4))
     storage = small.core.consensus.storage
     for number in range(60):
-        row = Node(id=f"n{number}")
+        row = api.Node(id=f"n{number}")
         row.description.hostname = "x" * (100 << 10)
-        small.handle(ev.Propose(number, Transaction(changes=[Change(create=wrap(row))])))
-        kept = storage.size(storage.first_index() - 1, storage.last_index())
+        small.handle(ev.Propose(number, api.Transaction(changes=[api.Change(create=wrap(row))])))
+        kept = storage.size_between(storage.first_index() - 1, storage.last_index())
         assert kept < 2 * MIB
     assert small.snapshots >= 5

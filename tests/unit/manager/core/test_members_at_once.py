@@ -2,10 +2,7 @@
 
 import random
 
-from swarm.api.v1.cluster_pb2 import Cluster
-from swarm.api.v1.node_pb2 import NODE_ROLE_MANAGER, Node
-from swarm.api.v1.raft_pb2 import ConfState, HardState, Snapshot
-from swarm.api.v1.store_pb2 import Change, LogPayload, Transaction
+from swarm import api
 from swarm.manager.core import effects as fx
 from swarm.manager.core import events as ev
 from swarm.manager.core.consensus import storage_from
@@ -13,21 +10,21 @@ from swarm.manager.core.state_machine import TICK_S, ManagerCore
 from swarm.manager.core.store import RandomIds, Store, wrap
 
 
-def manager_node(node_id: str) -> Node:
-    node = Node(id=node_id, role=NODE_ROLE_MANAGER)
-    node.spec.role = NODE_ROLE_MANAGER
+def manager_node(node_id: str) -> api.Node:
+    node = api.Node(id=node_id, role=api.NODE_ROLE_MANAGER)
+    node.spec.role = api.NODE_ROLE_MANAGER
     return node
 
 
 def test_a_silent_learner_is_let_go_at_once() -> None:
     rng, store = random.Random(1), Store()
-    rows = [Cluster(id="c"), manager_node("joiner")]
-    changes = [Change(create=wrap(row)) for row in rows]
-    store.apply(1, 1, LogPayload(transactions=[Transaction(changes=changes)]))
-    snapshot = Snapshot(index=1, term=1, conf_state=ConfState(voters=[1]))
+    rows = [api.Cluster(id="c"), manager_node("joiner")]
+    changes = [api.Change(create=wrap(row)) for row in rows]
+    store.apply(1, 1, api.LogPayload(transactions=[api.Transaction(changes=changes)]))
+    snapshot = api.Snapshot(index=1, term=1, conf_state=api.ConfState(voters=[1]))
     core = ManagerCore(
         raft_id=1,
-        storage=storage_from(snapshot, HardState(term=1, commit=1), []),
+        storage=storage_from(snapshot, api.HardState(term=1, commit=1), []),
         store=store,
         rng=rng,
         ids=RandomIds(rng.getrandbits),
@@ -40,7 +37,7 @@ def test_a_silent_learner_is_let_go_at_once() -> None:
         nonlocal left_over
         while events:
             effects = core.handle(events.pop(), now, 10**18)
-            goes_on = any(isinstance(effect, fx.Again) for effect in effects)
+            goes_on = any(isinstance(effect, fx.Yield) for effect in effects)
             left_over += core.consensus.node.has_ready() and not goes_on
             events.extend(ev.Persisted(e.number) for e in effects if isinstance(e, fx.Persist))
             if goes_on:

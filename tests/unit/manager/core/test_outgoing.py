@@ -1,69 +1,65 @@
 """What is told to the leader: the latest of each, again until the store has it."""
 
-from swarm.api.v1.dispatcher_pb2 import TaskStatusUpdate
-from swarm.api.v1.node_pb2 import Node, NodeDescription, NodeStatus
-from swarm.api.v1.task_pb2 import (
-    TASK_STATE_PREPARING,
-    TASK_STATE_READY,
-    TASK_STATE_RUNNING,
-    Task,
-    TaskStatus,
-)
-from swarm.manager.core.outgoing import REPEAT_S, Outgoing
+from swarm import api
+from swarm.manager.core.outgoing import REPEAT_S, StatusForwarder
 
 
-def a_status(task: str, state: int) -> TaskStatusUpdate:
-    return TaskStatusUpdate(task_id=task, status=TaskStatus(state=state))  # type: ignore[arg-type]
+def a_status(task: str, state: int) -> api.TaskStatusUpdate:
+    return api.TaskStatusUpdate(task_id=task, status=api.TaskStatus(state=state))  # type: ignore[arg-type]
 
 
 def test_the_latest_status_and_the_latest_sign_of_life_count() -> None:
-    outgoing = Outgoing()
-    outgoing.heard("n", 1.0)
-    outgoing.described("n", NodeDescription(hostname="h"), "10.0.0.1", None)
-    outgoing.heard("n", 3.0)
-    outgoing.statuses([a_status("t", TASK_STATE_READY), a_status("t", TASK_STATE_RUNNING)])
-    batch = outgoing.take(4.0)
+    outgoing = StatusForwarder()
+    outgoing.add_heartbeat("n", 1.0)
+    outgoing.add_description("n", api.NodeDescription(hostname="h"), "10.0.0.1", None)
+    outgoing.add_heartbeat("n", 3.0)
+    outgoing.add_statuses(
+        [a_status("t", api.TASK_STATE_READY), a_status("t", api.TASK_STATE_RUNNING)]
+    )
+    batch = outgoing.next_batch(4.0)
     assert batch is not None
     (node,) = batch.nodes
     assert (node.description.hostname, node.address) == ("h", "10.0.0.1")
     assert node.age_ns == 1_000_000_000
-    assert [u.status.state for u in batch.statuses] == [TASK_STATE_RUNNING]
-    assert outgoing.take(4.1) is None
+    assert [u.status.state for u in batch.statuses] == [api.TASK_STATE_RUNNING]
+    assert outgoing.next_batch(4.1) is None
 
 
 def test_a_status_is_told_again_until_the_store_has_it() -> None:
-    outgoing = Outgoing()
-    outgoing.statuses([a_status("t", TASK_STATE_READY)])
-    assert outgoing.take(0.0) is not None
-    assert outgoing.take(REPEAT_S / 2) is None
-    again = outgoing.take(REPEAT_S)
+    outgoing = StatusForwarder()
+    outgoing.add_statuses([a_status("t", api.TASK_STATE_READY)])
+    assert outgoing.next_batch(0.0) is not None
+    assert outgoing.next_batch(REPEAT_S / 2) is None
+    again = outgoing.next_batch(REPEAT_S)
     assert again is not None
     assert len(again.statuses) == 1
-    older = Task(id="t", status=TaskStatus(state=TASK_STATE_PREPARING))
-    outgoing.stored("t", older)
-    assert outgoing.take(2 * REPEAT_S) is not None
-    outgoing.stored("t", Task(id="t", status=TaskStatus(state=TASK_STATE_READY)))
-    assert outgoing.take(3 * REPEAT_S) is None
+    older = api.Task(id="t", status=api.TaskStatus(state=api.TASK_STATE_PREPARING))
+    outgoing.task_stored("t", older)
+    assert outgoing.next_batch(2 * REPEAT_S) is not None
+    outgoing.task_stored("t", api.Task(id="t", status=api.TaskStatus(state=api.TASK_STATE_READY)))
+    assert outgoing.next_batch(3 * REPEAT_S) is None
 
 
 def test_a_new_leader_is_told_everything_at_once() -> None:
-    outgoing = Outgoing()
-    outgoing.statuses([a_status("t", TASK_STATE_READY)])
-    outgoing.take(0.0)
+    outgoing = StatusForwarder()
+    outgoing.add_statuses([a_status("t", api.TASK_STATE_READY)])
+    outgoing.next_batch(0.0)
     outgoing.leader_changed()
-    batch = outgoing.take(0.1)
+    batch = outgoing.next_batch(0.1)
     assert batch is not None
     assert len(batch.statuses) == 1
 
 
 def test_a_description_is_told_again_until_the_store_has_it() -> None:
-    outgoing = Outgoing()
-    described = Node(description=NodeDescription(hostname="h"), status=NodeStatus(address="a"))
-    outgoing.described("n", described.description, "a", Node())
+    outgoing = StatusForwarder()
+    described = api.Node(
+        description=api.NodeDescription(hostname="h"), status=api.NodeStatus(address="a")
+    )
+    outgoing.add_description("n", described.description, "a", api.Node())
 
     def told(now: float) -> bool:
-        outgoing.heard("n", now)
-        batch = outgoing.take(now)
+        outgoing.add_heartbeat("n", now)
+        batch = outgoing.next_batch(now)
         assert batch is not None
         return batch.nodes[0].HasField("description")
 
@@ -74,23 +70,25 @@ def test_a_description_is_told_again_until_the_store_has_it() -> None:
     assert told(2 * REPEAT_S)
     outgoing.node_stored("n", described)
     assert not told(4 * REPEAT_S)
-    outgoing.node_stored("n", Node())
+    outgoing.node_stored("n", api.Node())
     assert told(5 * REPEAT_S), "an older description was stored over it"
 
 
 def test_a_description_that_the_store_has_is_not_told() -> None:
-    outgoing = Outgoing()
-    row = Node(description=NodeDescription(hostname="h"), status=NodeStatus(address="a"))
-    outgoing.described("n", row.description, "a", row)
-    outgoing.heard("n", 0.0)
-    batch = outgoing.take(0.0)
+    outgoing = StatusForwarder()
+    row = api.Node(
+        description=api.NodeDescription(hostname="h"), status=api.NodeStatus(address="a")
+    )
+    outgoing.add_description("n", row.description, "a", row)
+    outgoing.add_heartbeat("n", 0.0)
+    batch = outgoing.next_batch(0.0)
     assert batch is not None
     assert not batch.nodes[0].HasField("description")
 
 
 def test_a_goodbye_travels() -> None:
-    outgoing = Outgoing()
-    outgoing.heard("n", 1.0, goodbye=True)
-    batch = outgoing.take(1.0)
+    outgoing = StatusForwarder()
+    outgoing.add_heartbeat("n", 1.0, goodbye=True)
+    batch = outgoing.next_batch(1.0)
     assert batch is not None
     assert batch.nodes[0].goodbye

@@ -12,13 +12,13 @@ def test_many_reads_share_a_round() -> None:
     context = reads.next_context()
     assert context is not None
     assert reads.next_context() is None
-    reads.confirmed(context, 7)
-    assert reads.ready(6) == []
-    assert reads.ready(7) == [1, 2, 3]
-    assert reads.ready(8) == []
+    reads.confirm_round(context, 7)
+    assert reads.pop_ready(6) == []
+    assert reads.pop_ready(7) == [1, 2, 3]
+    assert reads.pop_ready(8) == []
 
 
-def test_a_read_that_comes_after_a_round_began_waits_for_the_next() -> None:
+def test_read_after_round_started_waits_for_next_round() -> None:
     reads = Reads(NONCE)
     reads.add(1)
     first = reads.next_context()
@@ -27,10 +27,10 @@ def test_a_read_that_comes_after_a_round_began_waits_for_the_next() -> None:
     assert first is not None
     assert second is not None
     assert first != second
-    reads.confirmed(first, 3)
-    assert reads.ready(10) == [1]
-    reads.confirmed(second, 4)
-    assert reads.ready(10) == [2]
+    reads.confirm_round(first, 3)
+    assert reads.pop_ready(10) == [1]
+    reads.confirm_round(second, 4)
+    assert reads.pop_ready(10) == [2]
 
 
 def test_an_unanswered_round_is_asked_again_under_a_new_context() -> None:
@@ -43,10 +43,10 @@ def test_an_unanswered_round_is_asked_again_under_a_new_context() -> None:
     assert again is not None
     assert again != lost
     assert lost is not None
-    reads.confirmed(lost, 2)
-    assert reads.ready(10) == []
-    reads.confirmed(again, 3)
-    assert reads.ready(10) == [1]
+    reads.confirm_round(lost, 2)
+    assert reads.pop_ready(10) == []
+    reads.confirm_round(again, 3)
+    assert reads.pop_ready(10) == [1]
 
 
 def test_a_lost_leaders_rounds_are_asked_of_the_next() -> None:
@@ -55,6 +55,6 @@ def test_a_lost_leaders_rounds_are_asked_of_the_next() -> None:
     old = reads.next_context()
     reads.lost_leader()
     assert old is not None
-    reads.confirmed(old, 1)
-    assert reads.ready(10) == []
+    reads.confirm_round(old, 1)
+    assert reads.pop_ready(10) == []
     assert reads.next_context() is not None

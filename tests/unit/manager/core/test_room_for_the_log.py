@@ -2,23 +2,7 @@
 
 import random
 
-from swarm.api.v1.cluster_pb2 import Cluster
-from swarm.api.v1.raft_pb2 import (
-    MSG_APP,
-    MSG_APP_RESP,
-    MSG_HEARTBEAT,
-    MSG_HEARTBEAT_RESP,
-    MSG_PRE_VOTE,
-    MSG_PRE_VOTE_RESP,
-    MSG_TIMEOUT_NOW,
-    MSG_VOTE,
-    MSG_VOTE_RESP,
-    ConfState,
-    HardState,
-    Message,
-    Snapshot,
-)
-from swarm.api.v1.store_pb2 import Change, LogPayload, Transaction
+from swarm import api
 from swarm.manager.core import effects as fx
 from swarm.manager.core import events as ev
 from swarm.manager.core.consensus import Timing, storage_from
@@ -26,10 +10,10 @@ from swarm.manager.core.state_machine import TICK_S, ManagerCore
 from swarm.manager.core.store import RandomIds, Store, wrap
 
 ANSWERS = {
-    MSG_PRE_VOTE: MSG_PRE_VOTE_RESP,
-    MSG_VOTE: MSG_VOTE_RESP,
-    MSG_APP: MSG_APP_RESP,
-    MSG_HEARTBEAT: MSG_HEARTBEAT_RESP,
+    api.MSG_PRE_VOTE: api.MSG_PRE_VOTE_RESP,
+    api.MSG_VOTE: api.MSG_VOTE_RESP,
+    api.MSG_APP: api.MSG_APP_RESP,
+    api.MSG_HEARTBEAT: api.MSG_HEARTBEAT_RESP,
 }
 
 
@@ -39,12 +23,12 @@ class OneOfThree:
     def __init__(self) -> None:
         rng = random.Random(1)
         store = Store()
-        cluster = Change(create=wrap(Cluster(id="c")))
-        store.apply(1, 1, LogPayload(transactions=[Transaction(changes=[cluster])]))
-        snapshot = Snapshot(index=1, term=1, conf_state=ConfState(voters=[1, 2, 3]))
+        cluster = api.Change(create=wrap(api.Cluster(id="c")))
+        store.apply(1, 1, api.LogPayload(transactions=[api.Transaction(changes=[cluster])]))
+        snapshot = api.Snapshot(index=1, term=1, conf_state=api.ConfState(voters=[1, 2, 3]))
         self.core = ManagerCore(
             raft_id=1,
-            storage=storage_from(snapshot, HardState(term=1, commit=1), []),
+            storage=storage_from(snapshot, api.HardState(term=1, commit=1), []),
             store=store,
             rng=rng,
             ids=RandomIds(rng.getrandbits),
@@ -69,11 +53,13 @@ class OneOfThree:
                 for message in effect.messages:
                     self.answer(message)
 
-    def answer(self, message: Message) -> None:
-        if message.type == MSG_TIMEOUT_NOW:
+    def answer(self, message: api.Message) -> None:
+        if message.type == api.MSG_TIMEOUT_NOW:
             self.heirs.append((self.now, message.to))
         elif message.type in ANSWERS and not (message.entries and message.to in self.behind):
-            answer = Message(type=ANSWERS[message.type], from_=message.to, to=1, term=message.term)
+            answer = api.Message(
+                type=ANSWERS[message.type], from_=message.to, to=1, term=message.term
+            )
             answer.index = message.index + len(message.entries)
             answer.context = message.context
             self.handle(ev.Received([answer]))
@@ -81,7 +67,7 @@ class OneOfThree:
 
 def test_one_that_is_elected_without_room_hands_over() -> None:
     manager = OneOfThree()
-    manager.handle(ev.RoomOnDisk(enough=False))
+    manager.handle(ev.DiskSpace(enough=False))
     manager.run(3.0)
     assert manager.heirs
 
@@ -93,9 +79,9 @@ def test_with_room_it_leads_on() -> None:
     assert not manager.heirs
 
 
-def test_where_nobody_has_room_leadership_does_not_go_round_and_round() -> None:
+def test_leadership_does_not_circle_if_all_disks_are_full() -> None:
     manager = OneOfThree()
-    manager.handle(ev.RoomOnDisk(enough=False))
+    manager.handle(ev.DiskSpace(enough=False))
     manager.run(150.0)
     assert 2 <= len(manager.heirs) <= 3
     assert {transferee for _, transferee in manager.heirs} == {2, 3}, (
@@ -109,7 +95,7 @@ def test_who_lacks_much_of_the_log_is_not_asked_for_a_change() -> None:
     manager.core.consensus.timing = Timing(kept_entries=0)
     manager.behind = {2}
     manager.run(3.0)
-    manager.handle(ev.RoomOnDisk(enough=False))
+    manager.handle(ev.DiskSpace(enough=False))
     manager.run(2.0)
     manager.handle(ev.Resign())
     assert manager.heirs[-1] == (manager.now, 3)

@@ -4,10 +4,7 @@ from __future__ import annotations
 
 import random
 
-from swarm.api.v1.cluster_pb2 import ClusterSecrets, ClusterSpec
-from swarm.api.v1.node_pb2 import NODE_AVAILABILITY_ACTIVE, Member, NodeDescription
-from swarm.api.v1.raft_pb2 import ConfState, HardState, Snapshot
-from swarm.api.v1.store_pb2 import VERDICT_OK, LogPayload, Transaction
+from swarm import api
 from swarm.manager.core.consensus import Consensus, storage_from
 from swarm.manager.core.effects import Effect, Persist, SaveSnapshot
 from swarm.manager.core.store import Store
@@ -20,24 +17,24 @@ class Lone:
     """A group of one, with a disk that is always done at once."""
 
     def __init__(self, snapshot_interval: int) -> None:
-        conf_state = ConfState(voters=[_ME])
+        conf_state = api.ConfState(voters=[_ME])
         store = Store()
         begin = cluster.bootstrap(
             cluster_id="c",
             spec=cluster.spec_with_defaults(snapshot_interval=snapshot_interval),
             root_certificate_pem=b"root",
-            secrets=ClusterSecrets(),
+            secrets=api.ClusterSecrets(),
             node_id="n1",
-            description=NodeDescription(hostname="n1"),
-            availability=NODE_AVAILABILITY_ACTIVE,
+            description=api.NodeDescription(hostname="n1"),
+            availability=api.NODE_AVAILABILITY_ACTIVE,
             address="127.0.0.1",
-            member=Member(id=str(_ME), raft_id=_ME, node_id="n1"),
+            member=api.Member(id=str(_ME), raft_id=_ME, node_id="n1"),
             now_ns=1,
         )
-        (verdict,) = store.apply(1, 1, LogPayload(transactions=[begin])).verdicts
-        assert verdict.code == VERDICT_OK
-        snapshot = Snapshot(index=1, term=1, conf_state=conf_state)
-        storage = storage_from(snapshot, HardState(term=1, commit=1), [])
+        (verdict,) = store.apply(1, 1, api.LogPayload(transactions=[begin])).verdicts
+        assert verdict.code == api.VERDICT_OK
+        snapshot = api.Snapshot(index=1, term=1, conf_state=conf_state)
+        storage = storage_from(snapshot, api.HardState(term=1, commit=1), [])
         self.consensus = Consensus(_ME, storage, store, random.Random(1), b"nonce000")
         self.saved: list[int] = []
         # How many older ones each was to leave.
@@ -49,18 +46,18 @@ class Lone:
     def settle(self) -> None:
         effects: list[Effect] = []
         while self.consensus.node.has_ready():
-            self.consensus.drain(0.0, effects)
+            self.consensus.process_readys(0.0, effects)
             for effect in [*effects]:
                 effects.remove(effect)
                 if isinstance(effect, Persist):
-                    self.consensus.persisted(effect.number, effects)
+                    self.consensus.on_persisted(effect.number, effects)
                 elif isinstance(effect, SaveSnapshot):
                     self.saved.append(effect.index)
                     self.older.append(effect.older)
-                    self.consensus.snapshot_saved(effect.index, effects)
+                    self.consensus.on_snapshot_saved(effect.index, effects)
 
-    def write(self, transaction: Transaction | None = None) -> None:
-        payload = LogPayload(transactions=[transaction or Transaction()])
+    def write(self, transaction: api.Transaction | None = None) -> None:
+        payload = api.LogPayload(transactions=[transaction or api.Transaction()])
         assert self.consensus.propose(payload.SerializeToString())
         self.settle()
 
@@ -68,14 +65,14 @@ class Lone:
         store = self.consensus.store
         row = store.cluster()
         assert row is not None
-        spec = ClusterSpec()
+        spec = api.ClusterSpec()
         spec.CopyFrom(row.spec)
         spec.snapshot_interval = interval
         spec.max_snapshots = max_snapshots
         self.write(cluster.update(store, row.meta.version, spec, 1, "who"))
 
 
-def test_a_snapshot_is_saved_every_so_many_entries_as_the_cluster_says() -> None:
+def test_snapshots_follow_the_cluster_interval() -> None:
     lone = Lone(snapshot_interval=4)
     for _ in range(12):
         lone.write()

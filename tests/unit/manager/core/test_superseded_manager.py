@@ -4,11 +4,7 @@ import random
 
 import pytest
 
-from swarm.api.v1.cluster_pb2 import Cluster
-from swarm.api.v1.dispatcher_pb2 import AgentMessage, SessionHello
-from swarm.api.v1.node_pb2 import Node
-from swarm.api.v1.raft_pb2 import ConfState, HardState, Snapshot
-from swarm.api.v1.store_pb2 import Change, LogPayload, Transaction
+from swarm import api
 from swarm.manager.core import effects as fx
 from swarm.manager.core import events as ev
 from swarm.manager.core.consensus import storage_from
@@ -19,14 +15,14 @@ from swarm.manager.core.store import RandomIds, Store, wrap
 @pytest.fixture
 def core() -> ManagerCore:
     store = Store()
-    rows = (Cluster(id="c", incarnation=4), Node(id="n1"))
-    changes = [Change(create=wrap(row)) for row in rows]
-    store.apply(1, 1, LogPayload(transactions=[Transaction(changes=changes)]))
-    snapshot = Snapshot(index=1, term=1, conf_state=ConfState(voters=[1, 2]))
+    rows = (api.Cluster(id="c", incarnation=4), api.Node(id="n1"))
+    changes = [api.Change(create=wrap(row)) for row in rows]
+    store.apply(1, 1, api.LogPayload(transactions=[api.Transaction(changes=changes)]))
+    snapshot = api.Snapshot(index=1, term=1, conf_state=api.ConfState(voters=[1, 2]))
     rng = random.Random(1)
     return ManagerCore(
         raft_id=1,
-        storage=storage_from(snapshot, HardState(term=1, commit=1), []),
+        storage=storage_from(snapshot, api.HardState(term=1, commit=1), []),
         store=store,
         rng=rng,
         ids=RandomIds(rng.getrandbits),
@@ -35,12 +31,12 @@ def core() -> ManagerCore:
 
 
 def hello(core: ManagerCore, session: str, incarnation: int) -> list[fx.Effect]:
-    message = AgentMessage(hello=SessionHello(incarnation=incarnation))
+    message = api.AgentMessage(hello=api.SessionHello(incarnation=incarnation))
     events = [ev.SessionOpened(session, "n1"), ev.SessionMessage(session, message)]
     return core.handle_all(events, 1.0, 10**18)
 
 
-def test_an_agent_that_has_seen_a_later_incarnation_is_sent_on_and_it_is_said_once(
+def test_agent_of_later_incarnation_is_dropped_logged_once(
     core: ManagerCore,
 ) -> None:
     first, second = hello(core, "s1", 5), hello(core, "s2", 5)

@@ -4,10 +4,7 @@ import random
 
 import pytest
 
-from swarm.api.v1.cluster_pb2 import Cluster
-from swarm.api.v1.raft_pb2 import ConfState, HardState, Snapshot
-from swarm.api.v1.service_pb2 import ServiceSpec
-from swarm.api.v1.store_pb2 import Change, LogPayload, Transaction
+from swarm import api
 from swarm.manager.core import effects as fx
 from swarm.manager.core import events as ev
 from swarm.manager.core.consensus import storage_from
@@ -23,12 +20,12 @@ class Leader:
         rng = random.Random(1)
         self.ids = RandomIds(rng.getrandbits)
         store = Store()
-        cluster = Change(create=wrap(Cluster(id="c")))
-        store.apply(1, 1, LogPayload(transactions=[Transaction(changes=[cluster])]))
-        snapshot = Snapshot(index=1, term=1, conf_state=ConfState(voters=[1]))
+        cluster = api.Change(create=wrap(api.Cluster(id="c")))
+        store.apply(1, 1, api.LogPayload(transactions=[api.Transaction(changes=[cluster])]))
+        snapshot = api.Snapshot(index=1, term=1, conf_state=api.ConfState(voters=[1]))
         self.core = ManagerCore(
             raft_id=1,
-            storage=storage_from(snapshot, HardState(term=1, commit=1), []),
+            storage=storage_from(snapshot, api.HardState(term=1, commit=1), []),
             store=store,
             rng=rng,
             ids=self.ids,
@@ -55,11 +52,11 @@ class Leader:
 
     def settle(self, effects: list[fx.Effect]) -> None:
         """Until nothing follows any more."""
-        while self.unwritten or any(isinstance(e, fx.Again) for e in effects):
+        while self.unwritten or any(isinstance(e, fx.Yield) for e in effects):
             effects = self.persist() if self.unwritten else self.turn(ev.Resume())
 
     def create(self, name: str, token: int) -> list[fx.Effect]:
-        spec = ServiceSpec()
+        spec = api.ServiceSpec()
         spec.annotations.name = name
         spec.task.container.image = "nginx"
         spec.replicated.replicas = 2
@@ -89,15 +86,15 @@ def test_an_answer_has_no_pass_of_the_reconciler_before_it(leader: Leader, disk_
     assert not any(e.entries for e in answered if isinstance(e, fx.Persist)), (
         "it was the reconciler's"
     )
-    assert any(isinstance(e, fx.Again) for e in answered)
+    assert any(isinstance(e, fx.Yield) for e in answered)
     leader.settle(answered)
     assert leader.tasks == 2
 
 
-def test_users_who_ask_without_end_do_not_keep_the_reconciler_from_thinking(leader: Leader) -> None:
+def test_constant_writes_do_not_starve_the_reconciler(leader: Leader) -> None:
     for number in range(20):
         leader.create(f"web{number}", token=number + 1)
-        leader.turn(ev.Propose(100 + number, Transaction()))  # waits for the next entry
+        leader.turn(ev.Propose(100 + number, api.Transaction()))  # waits for the next entry
         leader.persist()
         leader.now += 0.001
     assert leader.tasks

@@ -8,30 +8,7 @@ from dataclasses import dataclass, field, replace
 
 import pytest
 
-from swarm.api.v1.dispatcher_pb2 import (
-    AgentMessage,
-    Assignments,
-    Dependencies,
-    IngressService,
-    ManagerAddress,
-    ManagerMessage,
-    SessionInfo,
-    StatusAck,
-)
-from swarm.api.v1.node_pb2 import NODE_ROLE_WORKER, Node, NodeDescription, NodeVolume
-from swarm.api.v1.secret_pb2 import Secret
-from swarm.api.v1.service_pb2 import ServiceRevision, ServiceSpec
-from swarm.api.v1.task_pb2 import (
-    TASK_STATE_ASSIGNED,
-    TASK_STATE_COMPLETE,
-    TASK_STATE_PREPARING,
-    TASK_STATE_RUNNING,
-    TASK_STATE_STARTING,
-    PortEndpoint,
-    Task,
-    TaskState,
-    TaskStatus,
-)
+from swarm import api
 from swarm.worker.core import effects as do
 from swarm.worker.core import events as ev
 from swarm.worker.core.state_machine import AgentConfig, AgentCore
@@ -60,15 +37,15 @@ class Container:
 class ManagerSide:
     """What the manager knows, and what its session has been sent."""
 
-    tasks: dict[str, Task] = field(default_factory=dict)
-    revisions: dict[str, ServiceRevision] = field(default_factory=dict)
-    ingress: list[IngressService] = field(default_factory=list)
+    tasks: dict[str, api.Task] = field(default_factory=dict)
+    revisions: dict[str, api.ServiceRevision] = field(default_factory=dict)
+    ingress: list[api.IngressService] = field(default_factory=list)
     revision: int = 1
     incarnation: int = 1
     acknowledges: bool = True
     session: int | None = None
-    heard: list[AgentMessage] = field(default_factory=list)
-    reported: dict[str, list[TaskStatus]] = field(default_factory=dict)
+    heard: list[api.AgentMessage] = field(default_factory=list)
+    reported: dict[str, list[api.TaskStatus]] = field(default_factory=dict)
 
 
 class World:
@@ -81,7 +58,7 @@ class World:
         self.rows: dict[tuple[str, str], bytes] = {}
         self.containers: dict[str, Container] = {}
         # By name. Each task's container gets the one that is named as the task.
-        self.volumes: dict[str, NodeVolume] = {}
+        self.volumes: dict[str, api.NodeVolume] = {}
         self.declares_volume = False
         self.manager = ManagerSide()
         self.manager_up = True
@@ -96,7 +73,7 @@ class World:
         self.done: list[do.Effect] = []
         self.core = AgentCore("node1", self.rng, self.config)
         self.managers = ("m1:2378",)
-        self.secrets_at_hello: list[Secret] = []
+        self.secrets_at_hello: list[api.Secret] = []
 
     @property
     def now_ns(self) -> int:
@@ -110,9 +87,9 @@ class World:
             ev.Loaded(
                 rows=rows,
                 managers=self.managers,
-                certificate_role=NODE_ROLE_WORKER,
+                certificate_role=api.NODE_ROLE_WORKER,
                 root_certificate_pem=b"root",
-                description=NodeDescription(hostname="host1", volumes=self.volumes.values()),
+                description=api.NodeDescription(hostname="host1", volumes=self.volumes.values()),
                 address="10.0.0.1",
             )
         )
@@ -195,17 +172,17 @@ class World:
 
     def saved_state(self, task_id: str) -> int:
         row = self.rows.get(("task", task_id))
-        return Task.FromString(row).status.state if row is not None else -1
+        return api.Task.FromString(row).status.state if row is not None else -1
 
     def _do_Prepare(self, effect: do.Prepare) -> ev.Event:
         task_id = effect.run.task_id
-        assert self.saved_state(task_id) >= TASK_STATE_PREPARING, "not durable before the act"
+        assert self.saved_state(task_id) >= api.TASK_STATE_PREPARING, "not durable before the act"
         if task_id in self.prepare_fails:
             return ev.PrepareFailed(task_id, *self.prepare_fails[task_id])
         self.containers.setdefault(task_id, Container())
         if not self.declares_volume:
             return ev.Prepared(task_id)
-        volume = NodeVolume(name=task_id, service_id=f"svc-{task_id}", slot=effect.run.slot)
+        volume = api.NodeVolume(name=task_id, service_id=f"svc-{task_id}", slot=effect.run.slot)
         self.volumes[task_id] = volume
         return ev.Prepared(task_id, [volume])
 
@@ -217,7 +194,7 @@ class World:
 
     def _do_Start(self, effect: do.Start) -> ev.Event:
         task_id = effect.task_id
-        assert self.saved_state(task_id) >= TASK_STATE_STARTING, "not durable before the act"
+        assert self.saved_state(task_id) >= api.TASK_STATE_STARTING, "not durable before the act"
         if task_id in self.start_fails:
             return ev.StartFailed(task_id, *self.start_fails[task_id])
         container = self.containers[task_id]
@@ -253,7 +230,9 @@ class World:
     def _do_OpenPorts(self, effect: do.OpenPorts) -> ev.Event:
         self.open_ports[effect.task_id] = tuple(effect.ports)
         ports = [
-            PortEndpoint(target_port=p.port.target, host="10.0.0.1", port=p.preferred or 50000 + n)
+            api.PortEndpoint(
+                target_port=p.port.target, host="10.0.0.1", port=p.preferred or 50000 + n
+            )
             for n, p in enumerate(effect.ports)
         ]
         return ev.PortsOpened(effect.task_id, ports)
@@ -280,18 +259,18 @@ class World:
         if kind == "hello":
             self.send_info()
             if self.secrets_at_hello:
-                self.receive(dependencies=Dependencies(secrets=self.secrets_at_hello))
+                self.receive(dependencies=api.Dependencies(secrets=self.secrets_at_hello))
             self.send_complete()
         elif kind == "heartbeat":
-            return self._message(ManagerMessage(acknowledged=StatusAck()))
+            return self._message(api.ManagerMessage(acknowledged=api.StatusAck()))
         elif kind == "statuses":
             return self._take_statuses(effect.message)
         return None
 
-    def _take_statuses(self, message: AgentMessage) -> ev.Event | None:
+    def _take_statuses(self, message: api.AgentMessage) -> ev.Event | None:
         for update in message.statuses.updates:
             history = self.manager.reported.setdefault(update.task_id, [])
-            latest = TaskStatus()
+            latest = api.TaskStatus()
             latest.CopyFrom(update.status)
             assert not history or latest.state >= history[-1].state, "a state went back"
             history.append(latest)
@@ -301,10 +280,10 @@ class World:
         if not self.manager.acknowledges:
             return None
         return self._message(
-            ManagerMessage(acknowledged=StatusAck(updates=message.statuses.updates))
+            api.ManagerMessage(acknowledged=api.StatusAck(updates=message.statuses.updates))
         )
 
-    def _message(self, message: ManagerMessage) -> ev.Received:
+    def _message(self, message: api.ManagerMessage) -> ev.Received:
         assert self.manager.session is not None
         return ev.Received(self.manager.session, message)
 
@@ -312,17 +291,17 @@ class World:
 
     def receive(self, **kind: object) -> None:
         if self.manager.session is not None:
-            self.give(self._message(ManagerMessage(**kind)))
+            self.give(self._message(api.ManagerMessage(**kind)))
 
     def send_info(self, **fields: object) -> None:
-        node = Node(id="node1", role=NODE_ROLE_WORKER)
-        managers = [ManagerAddress(node_id="m", address=a) for a in self.managers]
+        node = api.Node(id="node1", role=api.NODE_ROLE_WORKER)
+        managers = [api.ManagerAddress(node_id="m", address=a) for a in self.managers]
         info = {"session_id": "s", "node": node, "managers": managers} | fields
-        self.receive(info=SessionInfo(**info))
+        self.receive(info=api.SessionInfo(**info))
 
     def send_complete(self) -> None:
         self.receive(
-            assignments=Assignments(
+            assignments=api.Assignments(
                 incarnation=self.manager.incarnation,
                 revision=self.manager.revision,
                 complete=True,
@@ -334,13 +313,13 @@ class World:
 
     def send_change(
         self,
-        tasks: Sequence[Task] = (),
+        tasks: Sequence[api.Task] = (),
         removed: Sequence[str] = (),
         removed_services: Sequence[str] = (),
     ) -> None:
         self.manager.revision += 1
         self.receive(
-            assignments=Assignments(
+            assignments=api.Assignments(
                 incarnation=self.manager.incarnation,
                 revision=self.manager.revision,
                 tasks=tasks,
@@ -353,16 +332,16 @@ class World:
     def assign(
         self,
         task_id: str,
-        spec: ServiceSpec | None = None,
-        desired: TaskState.ValueType = TASK_STATE_RUNNING,
-    ) -> Task:
-        spec = spec or ServiceSpec()
+        spec: api.ServiceSpec | None = None,
+        desired: api.TaskState.ValueType = api.TASK_STATE_RUNNING,
+    ) -> api.Task:
+        spec = spec or api.ServiceSpec()
         spec.annotations.name = "web"
         key = f"svc-{task_id}.1"
-        self.manager.revisions[key] = ServiceRevision(
+        self.manager.revisions[key] = api.ServiceRevision(
             id=key, service_id=f"svc-{task_id}", revision=1, spec=spec
         )
-        task = Task(
+        task = api.Task(
             id=task_id,
             service_id=f"svc-{task_id}",
             service_name="web",
@@ -370,13 +349,13 @@ class World:
             node_id="node1",
             revision=1,
             desired_state=desired,
-            status=TaskStatus(state=TASK_STATE_ASSIGNED),
+            status=api.TaskStatus(state=api.TASK_STATE_ASSIGNED),
         )
         self.manager.tasks[task_id] = task
         self.send_change([task])
         return task
 
-    def want(self, task_id: str, desired: TaskState.ValueType) -> None:
+    def want(self, task_id: str, desired: api.TaskState.ValueType) -> None:
         task = self.manager.tasks[task_id]
         task.desired_state = desired
         self.send_change([task])
@@ -403,7 +382,7 @@ class World:
 
     # --- what is to be seen
 
-    def status(self, task_id: str) -> TaskStatus:
+    def status(self, task_id: str) -> api.TaskStatus:
         """As the manager knows it."""
         return self.manager.reported[task_id][-1]
 
@@ -411,7 +390,7 @@ class World:
         return [status.state for status in self.manager.reported.get(task_id, [])]
 
     def ended(self, task_id: str) -> bool:
-        return self.states(task_id)[-1:] >= [TASK_STATE_COMPLETE]
+        return self.states(task_id)[-1:] >= [api.TASK_STATE_COMPLETE]
 
 
 @pytest.fixture

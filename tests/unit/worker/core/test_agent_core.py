@@ -4,18 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from swarm.api.v1.attach_pb2 import AttachRequest
-from swarm.api.v1.dispatcher_pb2 import Assignments, IngressService
-from swarm.api.v1.logs_pb2 import LogOptions, LogSubscription
-from swarm.api.v1.service_pb2 import EndpointSpec, ServiceRevision, ServiceSpec
-from swarm.api.v1.task_pb2 import (
-    TASK_STATE_COMPLETE,
-    TASK_STATE_FAILED,
-    TASK_STATE_RUNNING,
-    TASK_STATE_SHUTDOWN,
-    Task,
-)
-from swarm.api.v1.types_pb2 import PortConfig
+from swarm import api
 from swarm.worker.core import effects as do
 from swarm.worker.core import events as ev
 from swarm.worker.runtime.port import ContainerState
@@ -27,8 +16,8 @@ def restart(world):
     world.pass_time(2)
 
 
-def test_a_task_starts_with_its_own_name_servers_also_when_it_is_taken_over(world):
-    spec = ServiceSpec()
+def test_adopted_task_keeps_its_name_servers(world):
+    spec = api.ServiceSpec()
     spec.task.container.dns.nameservers.append("10.9.9.9")
     world.assign("t1", spec)
     world.pass_time(1)
@@ -43,7 +32,7 @@ def test_nothing_is_prepared_or_started_before_it_is_durable(world):
     assert not world.of(do.Prepare)
     world.release(do.Save)
     world.pass_time(1)
-    assert world.status("t1").state == TASK_STATE_RUNNING
+    assert world.status("t1").state == api.TASK_STATE_RUNNING
 
 
 def test_a_database_that_cannot_be_written_holds_up_starts_only(world):
@@ -57,19 +46,19 @@ def test_a_database_that_cannot_be_written_holds_up_starts_only(world):
     world.give(ev.SaveFailed(save.ticket, "disk full"))
     assert any("disk full" in warning.message for warning in world.of(do.Warn))
     world.pass_time(2)
-    assert world.status("t1").state == TASK_STATE_RUNNING
+    assert world.status("t1").state == api.TASK_STATE_RUNNING
     world.release(do.Save)
     world.pass_time(1)
-    assert world.status("t2").state == TASK_STATE_RUNNING
+    assert world.status("t2").state == api.TASK_STATE_RUNNING
 
 
 def test_a_restarted_agent_finds_its_tasks_again(world):
-    spec = ServiceSpec(endpoint=EndpointSpec(ports=[PortConfig(target_port=80)]))
+    spec = api.ServiceSpec(endpoint=api.EndpointSpec(ports=[api.PortConfig(target_port=80)]))
     world.assign("t1", spec)
     world.pass_time(1)
     restart(world)
     assert world.containers["t1"].starts == 1
-    assert world.status("t1").state == TASK_STATE_RUNNING
+    assert world.status("t1").state == api.TASK_STATE_RUNNING
     assert world.open_ports["t1"][0].preferred == 50000, "other nodes know this port"
     world.exit("t1", 7)
     world.pass_time(1)
@@ -85,7 +74,7 @@ def test_how_a_task_ended_meanwhile_is_not_lost(world):
     world.exit("t2", 3)
     world.start()
     world.pass_time(1)
-    assert world.status("t1").state == TASK_STATE_COMPLETE
+    assert world.status("t1").state == api.TASK_STATE_COMPLETE
     assert world.status("t2").err == "task: non-zero exit (3)"
     assert world.status("t2").container.exit_code == 3
 
@@ -105,7 +94,7 @@ def test_a_container_that_vanished_is_not_started_again(world):
     del world.containers["t1"]
     world.start()
     world.pass_time(1)
-    assert world.status("t1").state == TASK_STATE_FAILED
+    assert world.status("t1").state == api.TASK_STATE_FAILED
     assert world.status("t1").err == "task: its container was removed from this node"
 
 
@@ -121,7 +110,7 @@ def test_a_start_that_may_have_happened_is_not_repeated(world):
         world.held = set()
         restart(world)
         assert world.containers[task_id].starts == 1
-        assert world.status(task_id).state == TASK_STATE_RUNNING
+        assert world.status(task_id).state == api.TASK_STATE_RUNNING
 
 
 def test_strays_go_once_a_manager_has_spoken(world):
@@ -148,7 +137,7 @@ def test_a_lost_database_is_made_up_for_by_the_manager(world):
     world.start()
     world.pass_time(2)
     assert world.containers["t1"].starts == 1
-    assert world.states("t1")[-1] == TASK_STATE_RUNNING
+    assert world.states("t1")[-1] == api.TASK_STATE_RUNNING
     assert world.waits == {"t1"}
 
 
@@ -165,7 +154,7 @@ def test_a_runtime_that_does_not_answer_at_start_is_asked_again(new_world):
     assert len(world.of(do.ListRuntime)) == 2
     world.release(do.ListRuntime)
     world.pass_time(1)
-    assert world.status("t1").state == TASK_STATE_RUNNING
+    assert world.status("t1").state == api.TASK_STATE_RUNNING
 
 
 def test_few_are_prepared_and_started_at_a_time(world):
@@ -179,7 +168,7 @@ def test_few_are_prepared_and_started_at_a_time(world):
     assert len(world.of(do.Start)) == 4
     world.release(do.Start)
     world.pass_time(1)
-    assert all(world.status(f"t{n}").state == TASK_STATE_RUNNING for n in range(10))
+    assert all(world.status(f"t{n}").state == api.TASK_STATE_RUNNING for n in range(10))
 
 
 def test_tasks_that_a_complete_set_does_not_name_are_removed(world):
@@ -208,17 +197,17 @@ def test_older_assignments_are_refused(world):
     assert not world.containers, "a restored cluster counts anew"
 
 
-def test_a_spec_of_a_cluster_that_was_set_back_is_replaced_by_its_namesake(world):
+def test_restored_cluster_replaces_spec_with_same_revision(world):
     """A backup is restored, and the service is updated another way: to the same number."""
     world.assign("t1")
     world.pass_time(1)
     world.manager.incarnation, world.manager.revision = 2, 1
     world.manager.tasks.clear()
-    spec = ServiceSpec()
+    spec = api.ServiceSpec()
     spec.task.container.image = "of-the-new-cluster"
     world.assign("t1", spec)
     world.pass_time(5)
-    row = ServiceRevision.FromString(world.rows["revision", "svc-t1.1"])
+    row = api.ServiceRevision.FromString(world.rows["revision", "svc-t1.1"])
     assert row.spec.task.container.image == "of-the-new-cluster"
 
 
@@ -234,15 +223,19 @@ def test_a_restarted_agent_still_refuses_older_assignments(world):
 def test_a_task_without_its_spec_ends_the_session(world):
     sessions = len(world.of(do.Connect))
     world.receive(
-        assignments=Assignments(incarnation=1, revision=9, tasks=[Task(id="t1", service_id="x")])
+        assignments=api.Assignments(
+            incarnation=1, revision=9, tasks=[api.Task(id="t1", service_id="x")]
+        )
     )
     world.pass_time(2)
     assert len(world.of(do.Connect)) > sessions
 
 
-@pytest.mark.parametrize("reached_by", [{"ports": [PortConfig(target_port=80)]}, {"names": ["db"]}])
+@pytest.mark.parametrize(
+    "reached_by", [{"ports": [api.PortConfig(target_port=80)]}, {"names": ["db"]}]
+)
 def test_the_ingress_table_survives_a_restart_without_managers(world, reached_by):
-    service = IngressService(service_id="s1", **reached_by)
+    service = api.IngressService(service_id="s1", **reached_by)
     world.manager.ingress = [service]
     world.manager.revision += 1
     world.send_complete()
@@ -256,11 +249,13 @@ def test_the_ingress_table_survives_a_restart_without_managers(world, reached_by
 
 
 def test_a_service_that_publishes_nothing_any_more_is_forgotten(world):
-    world.manager.ingress = [IngressService(service_id="s1", ports=[PortConfig(target_port=80)])]
+    world.manager.ingress = [
+        api.IngressService(service_id="s1", ports=[api.PortConfig(target_port=80)])
+    ]
     world.manager.revision += 1
     world.send_complete()
-    gone = IngressService(service_id="s1")
-    world.receive(assignments=Assignments(incarnation=1, revision=9, ingress=[gone]))
+    gone = api.IngressService(service_id="s1")
+    world.receive(assignments=api.Assignments(incarnation=1, revision=9, ingress=[gone]))
     world.settle()
     assert world.of(do.UpdateIngress)[-1] == do.UpdateIngress(False, [gone])
     assert ("ingress", "s1") not in world.rows
@@ -274,7 +269,7 @@ def test_stop_all_leaves_nothing_and_says_goodbye(world):
     world.pass_time(3)
     assert not world.containers
     assert world.of(do.AllStopped)
-    assert world.status("t1").state == TASK_STATE_SHUTDOWN
+    assert world.status("t1").state == api.TASK_STATE_SHUTDOWN
     assert world.manager.heard[-1].WhichOneof("kind") == "goodbye"
     world.pass_time(5)
     assert world.manager.heard[-1].WhichOneof("kind") == "goodbye"
@@ -282,8 +277,8 @@ def test_stop_all_leaves_nothing_and_says_goodbye(world):
 
 def subscribe(world, *task_ids, **options):
     world.receive(
-        log_subscription=LogSubscription(
-            id="sub", task_ids=task_ids, options=LogOptions(stdout=True, **options)
+        log_subscription=api.LogSubscription(
+            id="sub", task_ids=task_ids, options=api.LogOptions(stdout=True, **options)
         )
     )
     world.settle()
@@ -326,7 +321,7 @@ def test_who_asks_for_logs_just_after_a_restart_has_them(world):
     assert len(world.of(do.ReadLogs)) == 1
 
 
-def test_a_task_that_was_never_begun_has_no_logs_and_that_is_no_error(world):
+def test_unstarted_task_has_no_logs_and_no_error(world):
     world.prepare_fails["t1"] = ("no such image", True)
     world.assign("t1")
     world.pass_time(1)
@@ -362,7 +357,7 @@ def test_taking_over_a_container_is_worth_more_than_one_attempt(world):
     del world.start_fails["t1"]
     world.pass_time(10)
     assert world.waits == {"t1"}
-    assert world.status("t1").state == TASK_STATE_RUNNING
+    assert world.status("t1").state == api.TASK_STATE_RUNNING
 
 
 def test_a_container_that_cannot_be_taken_over_at_all_is_stopped(world):
@@ -376,7 +371,7 @@ def test_a_container_that_cannot_be_taken_over_at_all_is_stopped(world):
 
 
 def ask_for(world, task_id, attach_id="a1"):
-    world.receive(attach=AttachRequest(id=attach_id, task_id=task_id))
+    world.receive(attach=api.AttachRequest(id=attach_id, task_id=task_id))
     world.settle()
 
 

@@ -10,14 +10,7 @@ from __future__ import annotations
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from swarm.api.v1.service_pb2 import EndpointSpec, ServiceSpec
-from swarm.api.v1.task_pb2 import (
-    TASK_STATE_COMPLETE,
-    TASK_STATE_READY,
-    TASK_STATE_RUNNING,
-    TASK_STATE_SHUTDOWN,
-)
-from swarm.api.v1.types_pb2 import PortConfig
+from swarm import api
 from swarm.worker.core import effects as do
 from swarm.worker.core import events as ev
 from swarm.worker.runtime.port import ContainerState, HealthStatus
@@ -82,10 +75,10 @@ class Chance:
 
     def assign(self):
         self.made += 1
-        spec = ServiceSpec()
+        spec = api.ServiceSpec()
         if self.random.random() < 0.5:
-            spec.endpoint.CopyFrom(EndpointSpec(ports=[PortConfig(target_port=80)]))
-        desired = self.random.choice([TASK_STATE_READY, TASK_STATE_RUNNING])
+            spec.endpoint.CopyFrom(api.EndpointSpec(ports=[api.PortConfig(target_port=80)]))
+        desired = self.random.choice([api.TASK_STATE_READY, api.TASK_STATE_RUNNING])
         self.world.assign(f"t{self.made}", spec, desired)
 
     def change(self):
@@ -95,10 +88,10 @@ class Chance:
         task = self.random.choice(tasks)
         if self.random.random() < 0.2:
             self.world.withdraw(task.id)
-        elif task.desired_state == TASK_STATE_READY:
-            self.world.want(task.id, TASK_STATE_RUNNING)
+        elif task.desired_state == api.TASK_STATE_READY:
+            self.world.want(task.id, api.TASK_STATE_RUNNING)
         else:
-            self.world.want(task.id, TASK_STATE_SHUTDOWN)
+            self.world.want(task.id, api.TASK_STATE_SHUTDOWN)
 
     def exit(self):
         running = [
@@ -151,11 +144,11 @@ def run(new_world, random, steps, *, failures):
 def check_end(world, chance):
     for task_id, task in world.manager.tasks.items():
         state = world.states(task_id)[-1]
-        ended = state >= TASK_STATE_COMPLETE
+        ended = state >= api.TASK_STATE_COMPLETE
         container = world.containers.get(task_id)
         runs = container is not None and container.state is ContainerState.RUNNING
-        assert runs == (state == TASK_STATE_RUNNING), (task_id, state)
-        if task.desired_state == TASK_STATE_SHUTDOWN:
+        assert runs == (state == api.TASK_STATE_RUNNING), (task_id, state)
+        if task.desired_state == api.TASK_STATE_SHUTDOWN:
             assert ended, (task_id, state)
         elif task_id not in chance.may_end:
             assert state == task.desired_state, (task_id, state)

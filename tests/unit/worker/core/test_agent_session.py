@@ -4,9 +4,7 @@ from __future__ import annotations
 
 from itertools import pairwise
 
-from swarm.api.v1.dispatcher_pb2 import StatusAck
-from swarm.api.v1.node_pb2 import NODE_ROLE_MANAGER, NODE_ROLE_WORKER, Node, NodeDescription
-from swarm.api.v1.task_pb2 import TASK_STATE_RUNNING
+from swarm import api
 from swarm.worker.core import effects as do
 from swarm.worker.core import events as ev
 
@@ -102,7 +100,7 @@ def test_an_agent_that_was_late_itself_blames_nobody(world):
     assert do.Disconnect(session) not in world.done
 
 
-def test_statuses_are_kept_until_acknowledged_and_only_the_latest(world):
+def test_latest_status_is_kept_until_acknowledged(world):
     world.manager.acknowledges = False
     world.assign("t1")
     world.pass_time(1)
@@ -110,8 +108,8 @@ def test_statuses_are_kept_until_acknowledged_and_only_the_latest(world):
     world.give(ev.SessionClosed(world.manager.session, "reset"))
     world.pass_time(2)
     reports = [u for m in world.manager.heard for u in m.statuses.updates]
-    assert [(u.task_id, u.status.state) for u in reports] == [("t1", TASK_STATE_RUNNING)]
-    world.receive(acknowledged=StatusAck(updates=reports))
+    assert [(u.task_id, u.status.state) for u in reports] == [("t1", api.TASK_STATE_RUNNING)]
+    world.receive(acknowledged=api.StatusAck(updates=reports))
     world.manager.heard.clear()
     world.manager.tasks["t1"].status.CopyFrom(reports[0].status)
     world.give(ev.SessionClosed(world.manager.session, "reset"))
@@ -119,7 +117,7 @@ def test_statuses_are_kept_until_acknowledged_and_only_the_latest(world):
     assert not [u for m in world.manager.heard for u in m.statuses.updates]
 
 
-def test_a_manager_that_lost_what_it_had_acknowledged_is_told_again(world):
+def test_status_is_resent_to_manager_that_lost_it(world):
     world.assign("t1")
     world.pass_time(1)
     world.manager.heard.clear()
@@ -139,19 +137,19 @@ def test_statuses_travel_in_batches(world):
 
 def test_a_role_that_is_not_the_certificates_is_told_once(world):
     for _ in range(3):
-        world.send_info(node=Node(role=NODE_ROLE_MANAGER))
-    assert world.of(do.RoleChanged) == [do.RoleChanged(NODE_ROLE_MANAGER)]
-    world.give(ev.CertificateRenewed(NODE_ROLE_MANAGER, b"root"))
-    world.send_info(node=Node(role=NODE_ROLE_MANAGER))
+        world.send_info(node=api.Node(role=api.NODE_ROLE_MANAGER))
+    assert world.of(do.RoleChanged) == [do.RoleChanged(api.NODE_ROLE_MANAGER)]
+    world.give(ev.CertificateRenewed(api.NODE_ROLE_MANAGER, b"root"))
+    world.send_info(node=api.Node(role=api.NODE_ROLE_MANAGER))
     assert len(world.of(do.RoleChanged)) == 1
     world.settle()
-    world.send_info(node=Node(role=NODE_ROLE_WORKER))
-    assert world.of(do.RoleChanged)[-1] == do.RoleChanged(NODE_ROLE_WORKER)
+    world.send_info(node=api.Node(role=api.NODE_ROLE_WORKER))
+    assert world.of(do.RoleChanged)[-1] == do.RoleChanged(api.NODE_ROLE_WORKER)
 
 
 def test_a_renewed_certificate_means_a_new_session_at_once(world):
     session = world.manager.session
-    world.give(ev.CertificateRenewed(NODE_ROLE_WORKER, b"root"))
+    world.give(ev.CertificateRenewed(api.NODE_ROLE_WORKER, b"root"))
     assert do.Disconnect(session) in world.done
     world.settle()
     assert world.manager.session == session + 1
@@ -184,28 +182,28 @@ def test_managers_that_are_given_are_tried_at_once(new_world):
 
 
 def test_a_new_description_is_told(world):
-    world.give(ev.Described(NodeDescription(hostname="other")))
-    world.give(ev.Described(NodeDescription(hostname="other")))
+    world.give(ev.Described(api.NodeDescription(hostname="other")))
+    world.give(ev.Described(api.NodeDescription(hostname="other")))
     world.settle()
     assert [m.description.hostname for m in world.manager.heard if m.HasField("description")] == [
         "other"
     ]
 
 
-def test_a_new_description_is_told_though_it_came_before_the_managers_answer(new_world):
+def test_description_changed_while_connecting_is_sent(new_world):
     world = new_world(1)
     world.start()
     while not world.of(do.Connect):
         world.step()
     assert not world.of(do.SessionUp)
-    world.give(ev.Described(NodeDescription(hostname="other")))
+    world.give(ev.Described(api.NodeDescription(hostname="other")))
     world.settle()
     descriptions = [m.description for m in world.manager.heard if m.HasField("description")]
     assert [description.hostname for description in descriptions] == ["other"]
 
 
 def test_goodbye_is_the_last_word(world):
-    world.give(ev.Goodbye(), ev.ManagersGiven(("m1:2378",)))
+    world.give(ev.Deregister(), ev.ManagersGiven(("m1:2378",)))
     world.pass_time(10)
     assert kinds(world)[-1] == "goodbye"
     assert len(world.of(do.Connect)) == 1

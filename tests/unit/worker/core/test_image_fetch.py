@@ -110,7 +110,7 @@ class Swarm:
         self.tell(name, arrived(peer, piece), start + self.PIECE_S - self.now)
 
 
-def test_six_nodes_need_the_first_one_for_little_more_than_one_copy() -> None:
+def test_first_node_serves_about_one_copy_to_six_nodes() -> None:
     for seed in range(5):
         swarm = Swarm(seed, takers=5)
         swarm.run()
@@ -127,7 +127,7 @@ def test_sixteen_nodes_are_not_sixteen_copies_from_the_first() -> None:
     assert max(swarm.ended_at.values()) < 3
 
 
-def test_one_dies_and_one_sends_wrong_bytes_and_all_others_have_it() -> None:
+def test_fetch_survives_a_dead_peer_and_a_corrupt_peer() -> None:
     for seed in range(5):
         swarm = Swarm(seed, takers=5, liars=frozenset({"n1"}))
         swarm.run(until=0.3)
@@ -160,7 +160,7 @@ def test_without_anybody_it_gives_up_and_says_why() -> None:
     assert 55 < swarm.ended_at["n0"] < 65
 
 
-def test_what_nobody_has_is_known_to_be_missing_as_soon_as_all_have_said_so() -> None:
+def test_fetch_gives_up_early_if_no_peer_has_the_image() -> None:
     swarm = Swarm(4, takers=3)
     del swarm.have["first"]
     swarm.run()
@@ -181,7 +181,7 @@ def test_what_somebody_has_a_moment_later_is_not_missing() -> None:
     assert len(swarm.ended) == 2
 
 
-def test_managers_that_do_not_answer_do_not_make_an_image_a_missing_one() -> None:
+def test_silent_managers_do_not_make_an_image_missing() -> None:
     fetch = Fetch("n0", [SMALL], random.Random(1))
     fetch.handle(core.Begin(), 0.0)
     for now in range(1, 60):

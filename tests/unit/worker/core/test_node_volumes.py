@@ -4,13 +4,12 @@ from __future__ import annotations
 
 import pytest
 
-from swarm.api.v1.node_pb2 import NodeVolume
-from swarm.api.v1.task_pb2 import TASK_STATE_RUNNING, TASK_STATE_SHUTDOWN
+from swarm import api
 from swarm.worker.core import effects as do
 from swarm.worker.core import events as ev
-from swarm.worker.core.volumes import LOOK_MAX_S, LOOK_S, REMOVED_SERVICE
+from swarm.worker.core.volumes import REMOVED_SERVICE, SCAN_MAX_S, SCAN_S
 
-BY_HAND = NodeVolume(name="by-hand")
+BY_HAND = api.NodeVolume(name="by-hand")
 
 
 @pytest.fixture
@@ -34,15 +33,17 @@ def reported(world) -> list[str]:
 def test_managers_know_a_volume_before_its_task_runs(world):
     world.assign("t1")
     world.pass_time(1)
-    assert world.status("t1").state == TASK_STATE_RUNNING
+    assert world.status("t1").state == api.TASK_STATE_RUNNING
     heard = world.manager.heard
     told = next(i for i, m in enumerate(heard) if m.description.volumes)
-    assert heard[told].description.volumes[0] == NodeVolume(name="t1", service_id="svc-t1", slot=1)
+    assert heard[told].description.volumes[0] == api.NodeVolume(
+        name="t1", service_id="svc-t1", slot=1
+    )
     states = [u.status.state for m in heard[:told] for u in m.statuses.updates]
-    assert TASK_STATE_RUNNING not in states
+    assert api.TASK_STATE_RUNNING not in states
 
 
-def test_a_restarted_agent_tells_of_all_volumes_in_its_first_words(world):
+def test_restarted_agent_reports_all_volumes_in_hello(world):
     world.volumes["by-hand"] = BY_HAND
     world.crash()
     world.manager.heard.clear()
@@ -53,25 +54,25 @@ def test_a_restarted_agent_tells_of_all_volumes_in_its_first_words(world):
 
 def test_volumes_that_come_and_go_by_hand_are_noticed(world):
     world.volumes["by-hand"] = BY_HAND
-    world.pass_time(LOOK_S + 1)
+    world.pass_time(SCAN_S + 1)
     assert reported(world) == ["by-hand"]
     world.volumes.clear()
-    world.pass_time(LOOK_S + 1)
+    world.pass_time(SCAN_S + 1)
     assert reported(world) == []
 
 
 def test_a_volume_that_a_user_removed_is_gone_at_once(world):
     world.volumes["by-hand"] = BY_HAND
-    world.pass_time(LOOK_S + 1)
+    world.pass_time(SCAN_S + 1)
     del world.volumes["by-hand"]
     world.give(ev.VolumesRemoved())
     world.settle()
     assert reported(world) == []
 
 
-def test_a_volume_made_while_the_disk_is_looked_at_is_not_forgotten(world):
+def test_volume_created_during_a_scan_is_kept(world):
     world.held = {do.ListVolumes}
-    world.pass_time(LOOK_S + 1)
+    world.pass_time(SCAN_S + 1)
     world.assign("t1")
     world.pass_time(1)
     world.pending.clear()
@@ -81,36 +82,36 @@ def test_a_volume_made_while_the_disk_is_looked_at_is_not_forgotten(world):
 
 def test_a_disk_that_could_not_be_read_is_looked_at_again(world):
     world.held = {do.ListVolumes}
-    world.pass_time(LOOK_S + 1)
+    world.pass_time(SCAN_S + 1)
     world.pending.clear()
     world.give(ev.VolumesListFailed("the engine is away"))
     assert "the engine is away" in world.of(do.Warn)[-1].message
     world.volumes["by-hand"] = BY_HAND
     world.release(do.ListVolumes)
-    world.pass_time(LOOK_S + 1)
+    world.pass_time(SCAN_S + 1)
     assert reported(world) == ["by-hand"]
 
 
 def test_slow_looks_are_rare(world):
     world.held = {do.ListVolumes}
-    world.pass_time(LOOK_S + 1)
+    world.pass_time(SCAN_S + 1)
     world.now += 1
     world.release(do.ListVolumes)
     looks = len(world.of(do.ListVolumes))
-    world.pass_time(LOOK_MAX_S - 1)
+    world.pass_time(SCAN_MAX_S - 1)
     assert len(world.of(do.ListVolumes)) == looks
     world.pass_time(2)
     assert len(world.of(do.ListVolumes)) == looks + 1
 
 
-def test_anonymous_volumes_go_once_their_removed_service_has_no_container(world):
+def test_removed_service_loses_its_unused_anonymous_volumes(world):
     world.assign("t1")
     world.assign("t2")
     world.pass_time(1)
     world.held = {do.Stop}
-    world.want("t1", TASK_STATE_SHUTDOWN)
+    world.want("t1", api.TASK_STATE_SHUTDOWN)
     world.send_change(removed=["t1"], removed_services=["svc-t1"])
-    world.pass_time(2 * LOOK_S)
+    world.pass_time(2 * SCAN_S)
     assert reported(world) == ["t1", "t2"]
     world.release(do.Stop)
     world.pass_time(0.5)
@@ -122,7 +123,7 @@ def test_anonymous_volumes_go_once_their_removed_service_has_no_container(world)
     assert len(world.of(do.ListVolumes)) <= looks + 1
 
 
-def test_an_agent_killed_before_it_deleted_a_services_volumes_still_does(world):
+def test_volume_deletion_resumes_after_agent_restart(world):
     world.assign("t1")
     world.pass_time(1)
     world.held = {do.Stop, do.ListVolumes}

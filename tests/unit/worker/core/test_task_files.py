@@ -4,12 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from swarm.api.v1.config_pb2 import Config
-from swarm.api.v1.dispatcher_pb2 import Assignments
-from swarm.api.v1.dispatcher_pb2 import Dependencies as DependenciesMessage
-from swarm.api.v1.secret_pb2 import Secret
-from swarm.api.v1.service_pb2 import ContainerSpec, ServiceSpec
-from swarm.api.v1.task_pb2 import TASK_STATE_PREPARING, TASK_STATE_REJECTED, TASK_STATE_RUNNING
+from swarm import api
 from swarm.worker.core import effects as do
 from swarm.worker.core.dependencies import Dependencies
 from swarm.worker.core.files import GOLANG, task_files
@@ -20,14 +15,14 @@ VALUES = {"Service": {"Name": "web", "Labels": {"a": "b"}}, "Task": {"Slot": "3"
 ENV = ["MODE=test", "EMPTY="]
 
 
-def a_secret(key: str = "k", data: bytes = DATA, driver: str = "") -> Secret:
-    secret = Secret(id=key)
+def a_secret(key: str = "k", data: bytes = DATA, driver: str = "") -> api.Secret:
+    secret = api.Secret(id=key)
     secret.spec.data, secret.spec.template_driver = data, driver
     return secret
 
 
-def needs(*keys: str) -> ServiceSpec:
-    spec = ServiceSpec()
+def needs(*keys: str) -> api.ServiceSpec:
+    spec = api.ServiceSpec()
     for key in keys:
         spec.task.container.secrets.add(secret_id=key, secret_name=key).file.name = key
     return spec
@@ -38,7 +33,7 @@ def filled(text: str, noun: str = "config") -> bytes:
     container = needs("k").task.container
     container.secrets[0].file.name = "key"
     container.configs.add(config_id="o", config_name="o").file.name = "other"
-    held = DependenciesMessage(secrets=[a_secret()])
+    held = api.Dependencies(secrets=[a_secret()])
     held.configs.add(id="o").spec.data = b"plain"
     row = getattr(held, f"{noun}s").add(id="t")
     row.spec.data, row.spec.template_driver = text.encode(), "golang"
@@ -47,8 +42,8 @@ def filled(text: str, noun: str = "config") -> bytes:
     setattr(reference, f"{noun}_name", "templated")
     reference.file.name = "t"
     dependencies = Dependencies()
-    dependencies.arrived(held)
-    dependencies.take(Assignments(complete=True))
+    dependencies.stage_message(held)
+    dependencies.apply_assignments(api.Assignments(complete=True))
     files = {f.target: f.data for f in task_files(container, dependencies, VALUES, ENV)}
     return files["/t" if noun == "config" else "/run/secrets/t"]
 
@@ -84,7 +79,7 @@ def test_templates(template: str, text: str, noun: str) -> None:
     ],
 )
 @pytest.mark.parametrize("noun", ["config", "secret"])
-def test_a_wrong_template_is_refused_without_a_word_of_the_secret(template: str, noun: str) -> None:
+def test_template_error_does_not_reveal_the_secret(template: str, noun: str) -> None:
     with pytest.raises(RuntimeRefused) as refused:
         filled("hunter2 " + template, noun)
     message = str(refused.value)
@@ -97,15 +92,15 @@ def test_a_wrong_template_is_refused_without_a_word_of_the_secret(template: str,
 
 def test_template_reads_config_of_stack_by_its_name() -> None:
     """A Compose file's `configs: [motd]` is laid at /motd."""
-    container = ContainerSpec()
+    container = api.ContainerSpec()
     container.configs.add(config_id="m", config_name="shop_motd").file.name = "/motd"
     container.configs.add(config_id="t", config_name="shop_t").file.name = "/t"
-    held = DependenciesMessage(configs=[Config(id="m"), Config(id="t")])
+    held = api.Dependencies(configs=[api.Config(id="m"), api.Config(id="t")])
     held.configs[0].spec.data = b"{{ as it is }}"
     held.configs[1].spec.data, held.configs[1].spec.template_driver = b'{{ config "motd" }}', GOLANG
     dependencies = Dependencies()
-    dependencies.arrived(held)
-    dependencies.take(Assignments())
+    dependencies.stage_message(held)
+    dependencies.apply_assignments(api.Assignments())
     files = task_files(container, dependencies, VALUES, ENV)
     assert [file.data for file in files] == [b"{{ as it is }}", b"{{ as it is }}"]
 
@@ -130,15 +125,15 @@ def test_error_names_field_that_template_lacks() -> None:
 
 
 def test_targets_modes_and_owners() -> None:
-    container = ContainerSpec()
+    container = api.ContainerSpec()
     secret = container.secrets.add(secret_id="k")
     secret.file.name, secret.file.mode, secret.file.uid, secret.file.gid = "a/b", 0o400, 5, 6
     container.secrets.add(secret_id="k").file.name = "/etc/key"
     container.configs.add(config_id="c").file.name = "conf"
-    held = DependenciesMessage(secrets=[a_secret()], configs=[Config(id="c")])
+    held = api.Dependencies(secrets=[a_secret()], configs=[api.Config(id="c")])
     dependencies = Dependencies()
-    dependencies.arrived(held)
-    dependencies.take(Assignments())
+    dependencies.stage_message(held)
+    dependencies.apply_assignments(api.Assignments())
     files = task_files(container, dependencies, VALUES, ENV)
     assert [(f.target, f.mode, f.uid, f.gid) for f in files] == [
         ("/run/secrets/a/b", 0o400, 5, 6),
@@ -149,17 +144,17 @@ def test_targets_modes_and_owners() -> None:
 
 
 def test_a_task_is_given_its_secret_and_the_database_is_not(world) -> None:
-    world.receive(dependencies=DependenciesMessage(secrets=[a_secret()]))
+    world.receive(dependencies=api.Dependencies(secrets=[a_secret()]))
     world.assign("t1", needs("k"))
     world.pass_time(1)
-    assert world.status("t1").state == TASK_STATE_RUNNING
+    assert world.status("t1").state == api.TASK_STATE_RUNNING
     (prepare,) = world.of(do.Prepare)
     assert [file.data for file in prepare.run.files] == [DATA]
     assert not [row for row in world.rows.values() if DATA in row]
 
 
-def test_a_task_is_pulled_with_its_services_login_and_the_database_has_none(world) -> None:
-    held = DependenciesMessage()
+def test_registry_login_is_used_but_never_saved(world) -> None:
+    held = api.Dependencies()
     held.logins.add(service_id="svc-t2", registry_auth=DATA.decode())
     world.receive(dependencies=held)
     world.assign("t2", needs())
@@ -173,14 +168,14 @@ def test_a_task_is_pulled_with_its_services_login_and_the_database_has_none(worl
 def test_a_secret_that_no_manager_has_is_named(world) -> None:
     world.assign("t1", needs("k"))
     world.pass_time(1)
-    assert world.status("t1").state == TASK_STATE_REJECTED
+    assert world.status("t1").state == api.TASK_STATE_REJECTED
     assert "The secret k was removed from the cluster" in world.status("t1").err
 
 
-def test_a_restarted_agent_waits_for_a_manager_before_it_prepares(world) -> None:
+def test_restarted_agent_awaits_secrets_before_preparing(world) -> None:
     """What is lost with the agent is asked of a manager again, and never guessed to be gone."""
     world.held = {do.Prepare}
-    world.receive(dependencies=DependenciesMessage(secrets=[a_secret()]))
+    world.receive(dependencies=api.Dependencies(secrets=[a_secret()]))
     world.assign("t1", needs("k"))
     world.settle()
     world.crash()
@@ -190,7 +185,7 @@ def test_a_restarted_agent_waits_for_a_manager_before_it_prepares(world) -> None
     world.start()
     world.pass_time(5)
     assert not world.of(do.Prepare)
-    assert world.core.tasks["t1"].status.state == TASK_STATE_PREPARING
+    assert world.core.tasks["t1"].status.state == api.TASK_STATE_PREPARING
     world.manager_up = True
     world.secrets_at_hello = [a_secret()]
     world.pass_time(30)
@@ -199,7 +194,7 @@ def test_a_restarted_agent_waits_for_a_manager_before_it_prepares(world) -> None
 
 
 def test_a_task_that_runs_is_adopted_without_its_secret(world) -> None:
-    world.receive(dependencies=DependenciesMessage(secrets=[a_secret()]))
+    world.receive(dependencies=api.Dependencies(secrets=[a_secret()]))
     world.assign("t1", needs("k"))
     world.pass_time(1)
     world.crash()
@@ -207,19 +202,19 @@ def test_a_task_that_runs_is_adopted_without_its_secret(world) -> None:
     world.done.clear()
     world.start()
     world.pass_time(5)
-    assert world.core.tasks["t1"].status.state == TASK_STATE_RUNNING
+    assert world.core.tasks["t1"].status.state == api.TASK_STATE_RUNNING
     assert world.containers["t1"].starts == 1
     assert not world.of(do.Prepare)
 
 
 def test_what_is_withdrawn_is_forgotten(world) -> None:
-    world.receive(dependencies=DependenciesMessage(secrets=[a_secret("k"), a_secret("j")]))
+    world.receive(dependencies=api.Dependencies(secrets=[a_secret("k"), a_secret("j")]))
     world.assign("t1", needs("k", "j"))
     world.pass_time(1)
     assert list(world.core.dependencies.secrets) == ["k", "j"]
     world.manager.revision += 1
     world.receive(
-        assignments=Assignments(
+        assignments=api.Assignments(
             incarnation=1, revision=world.manager.revision, removed_secret_ids=["j"]
         )
     )

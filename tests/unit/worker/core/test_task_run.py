@@ -4,20 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from swarm.api.v1.service_pb2 import (
-    MOUNT_TYPE_VOLUME,
-    ContainerSpec,
-    DnsConfig,
-    EndpointSpec,
-    HealthCheck,
-    LogDriver,
-    Mount,
-    ServiceSpec,
-    TaskSpec,
-    Ulimit,
-)
-from swarm.api.v1.task_pb2 import Task
-from swarm.api.v1.types_pb2 import PROTOCOL_UDP, PUBLISH_MODE_HOST, GenericResource, PortConfig
+from swarm import api
 from swarm.worker.core.run import NodeFacts, published_ports, stop_grace_s, task_name, task_run
 from swarm.worker.runtime import port
 from swarm.worker.runtime.port import Port, RuntimeRefused
@@ -25,8 +12,8 @@ from swarm.worker.runtime.port import Port, RuntimeRefused
 NODE = NodeFacts("node1", "host1", "x86_64", "linux")
 
 
-def a_task(**fields) -> Task:
-    return Task(
+def a_task(**fields) -> api.Task:
+    return api.Task(
         **{"id": "t1", "service_id": "s1", "service_name": "web", "slot": 2, "node_id": "node1"}
         | fields
     )
@@ -35,11 +22,11 @@ def a_task(**fields) -> Task:
 def test_a_task_is_told_its_generic_resources():
     task = a_task(
         assigned_generic=[
-            GenericResource(kind="gpu", names=["x", "y"]),
-            GenericResource(kind="ssd", count=2),
+            api.GenericResource(kind="gpu", names=["x", "y"]),
+            api.GenericResource(kind="ssd", count=2),
         ]
     )
-    run = task_run(task, ServiceSpec(), NODE)
+    run = task_run(task, api.ServiceSpec(), NODE)
     assert run.env == ("DOCKER_RESOURCE_GPU=x,y", "DOCKER_RESOURCE_SSD=2")
 
 
@@ -48,15 +35,15 @@ def test_a_task_is_named_as_docker_names_it():
     assert task_name(a_task(slot=0)) == "web.node1.t1"
 
 
-def test_whether_there_is_an_init_is_the_engines_choice_where_nobody_said():
-    spec = ServiceSpec()
+def test_unset_init_is_left_to_the_engine():
+    spec = api.ServiceSpec()
     assert task_run(a_task(), spec, NODE).init is None
     spec.task.container.init = False
     assert task_run(a_task(), spec, NODE).init is False
 
 
 def test_all_of_a_container_spec_reaches_the_runtime():
-    spec = ServiceSpec()
+    spec = api.ServiceSpec()
     container = spec.task.container
     container.image = "redis:7"
     container.command.append("sh")
@@ -68,17 +55,17 @@ def test_all_of_a_container_spec_reaches_the_runtime():
     container.hostname = "{{.Node.Hostname}}-{{.Task.Slot}}"
     container.stop_signal = "SIGINT"
     container.stop_grace_period_ns = 3_000_000_000
-    container.health_check.CopyFrom(HealthCheck(test=["CMD", "true"], retries=2))
+    container.health_check.CopyFrom(api.HealthCheck(test=["CMD", "true"], retries=2))
     container.mounts.append(
-        Mount(type=MOUNT_TYPE_VOLUME, source="data-{{.Task.Slot}}", target="/data")
+        api.Mount(type=api.MOUNT_TYPE_VOLUME, source="data-{{.Task.Slot}}", target="/data")
     )
     container.hosts.append("10.0.0.9 db database")
-    container.dns.CopyFrom(DnsConfig(nameservers=["1.1.1.1"], search=["lan"]))
-    container.ulimits.append(Ulimit(name="nofile", soft=1, hard=2))
+    container.dns.CopyFrom(api.DnsConfig(nameservers=["1.1.1.1"], search=["lan"]))
+    container.ulimits.append(api.Ulimit(name="nofile", soft=1, hard=2))
     container.labels["tier"] = "front"
     spec.task.resources.limits.memory_bytes = 1 << 20
     spec.task.resources.pids_limit = 50
-    spec.task.log_driver.CopyFrom(LogDriver(name="journald"))
+    spec.task.log_driver.CopyFrom(api.LogDriver(name="journald"))
     run = task_run(a_task(), spec, NODE)
     assert (run.image, run.command, run.args, run.env) == (
         "redis:7",
@@ -126,7 +113,7 @@ def test_all_of_a_container_spec_reaches_the_runtime():
     ],
 )
 def test_placeholders(text, value):
-    spec = ServiceSpec()
+    spec = api.ServiceSpec()
     spec.annotations.labels["com.x.tier"] = "gold"
     spec.annotations.labels["tier"] = "silver"
     spec.task.container.env.append(f"V={text}")
@@ -138,7 +125,7 @@ def test_placeholders(text, value):
     ["{{.Name}}", "{{.Task.Colour}}", "{{.Service.Labels.none}}", "{{env}}", "{{}}", "{{.Node.ID"],
 )
 def test_unknown_placeholders_are_refused_by_name(text):
-    spec = ServiceSpec()
+    spec = api.ServiceSpec()
     spec.task.container.hostname = text
     with pytest.raises(RuntimeRefused, match="placeholder") as refused:
         task_run(a_task(), spec, NODE)
@@ -147,7 +134,7 @@ def test_unknown_placeholders_are_refused_by_name(text):
 
 
 def test_the_demo_image_is_told_where_it_runs():
-    spec = ServiceSpec()
+    spec = api.ServiceSpec()
     spec.task.container.image = "swarm/demo:latest"
     assert task_run(a_task(), spec, NODE).env == (
         "SWARM_SERVICE=web",
@@ -157,21 +144,23 @@ def test_the_demo_image_is_told_where_it_runs():
     )
 
 
-def test_the_grace_period_is_ten_seconds_unless_set_even_to_nothing():
-    spec = ServiceSpec()
+def test_grace_period_defaults_to_ten_seconds_only_if_unset():
+    spec = api.ServiceSpec()
     assert stop_grace_s(spec) == 10
     spec.task.container.stop_grace_period_ns = 0
     assert stop_grace_s(spec) == 0
 
 
 def test_ports_are_listened_on_once_per_way_of_publishing():
-    spec = ServiceSpec(
-        endpoint=EndpointSpec(
+    spec = api.ServiceSpec(
+        endpoint=api.EndpointSpec(
             ports=[
-                PortConfig(target_port=80, published_port=8080),
-                PortConfig(target_port=80, published_port=8081),
-                PortConfig(target_port=80, published_port=90, publish_mode=PUBLISH_MODE_HOST),
-                PortConfig(target_port=53, protocol=PROTOCOL_UDP),
+                api.PortConfig(target_port=80, published_port=8080),
+                api.PortConfig(target_port=80, published_port=8081),
+                api.PortConfig(
+                    target_port=80, published_port=90, publish_mode=api.PUBLISH_MODE_HOST
+                ),
+                api.PortConfig(target_port=53, protocol=api.PROTOCOL_UDP),
             ]
         )
     )
@@ -188,7 +177,7 @@ def test_ports_are_listened_on_once_per_way_of_publishing():
     [("replicated", 2), ("global", 2), ("replicated_job", None), ("global_job", None)],
 )
 def test_anonymous_volumes_belong_to_a_slot_except_in_jobs(mode: str, slot: int | None):
-    spec = ServiceSpec()
+    spec = api.ServiceSpec()
     getattr(spec, mode).SetInParent()
     assert task_run(a_task(), spec, NODE).slot == slot
 
@@ -197,29 +186,29 @@ def test_anonymous_volumes_belong_to_a_slot_except_in_jobs(mode: str, slot: int 
     ("container", "error"),
     [
         (
-            ContainerSpec(hostname="{{.Service.Name}}-{{.Service.Labels.long}}"),
+            api.ContainerSpec(hostname="{{.Service.Name}}-{{.Service.Labels.long}}"),
             f"invalid hostname 'web-{'x' * 61}': it has 65 characters, and Linux allows 64",
         ),
         (
-            ContainerSpec(hostname="{{.Service.Labels.text}}"),
+            api.ContainerSpec(hostname="{{.Service.Labels.text}}"),
             "invalid hostname 'a b\\nc': use letters, digits, and '-', '_' or '.' between them",
         ),
         (
-            ContainerSpec(env=["A={{.Service.Labels.huge}}"]),
+            api.ContainerSpec(env=["A={{.Service.Labels.huge}}"]),
             "environment variable A has 131072 bytes, and Linux allows 131071",
         ),
         (
-            ContainerSpec(mounts=[Mount(source="/a", target="{{.Service.Name}}")]),
+            api.ContainerSpec(mounts=[api.Mount(source="/a", target="{{.Service.Name}}")]),
             "invalid mount target 'web': it must be an absolute path in the container",
         ),
         (
-            ContainerSpec(mounts=[Mount(source="{{.Service.Name}}", target="/a")]),
+            api.ContainerSpec(mounts=[api.Mount(source="{{.Service.Name}}", target="/a")]),
             "invalid bind mount source 'web': it must be an absolute path on the node",
         ),
     ],
 )
 def test_template_that_makes_a_value_which_is_not_allowed(container, error):
-    spec = ServiceSpec(task=TaskSpec(container=container))
+    spec = api.ServiceSpec(task=api.TaskSpec(container=container))
     spec.annotations.labels.update({"long": "x" * 61, "text": "a b\nc", "huge": "x" * 131070})
     with pytest.raises(RuntimeRefused) as refused:
         task_run(a_task(), spec, NODE)

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from swarm.worker.images.builders import BuildahBuilder, _reason, unpack_context
+from swarm.worker.images.builders import BuildahBuilder, _clean_error, unpack_context
 from swarm.worker.runtime.port import RuntimeRefused
 
 
@@ -94,12 +94,12 @@ def test_links_that_only_point_outside_are_taken_as_they_are(tmp_path, context):
 
 @pytest.mark.parametrize("name", ["{victim}", "../victim", "link", "fifo", "none"])
 async def test_a_dockerfile_is_of_the_context(name, tmp_path, context, victim):
-    from swarm.api.v1.image_pb2 import BuildSettings
+    from swarm import api
 
     archive = context(
         member("link", tarfile.SYMTYPE, str(victim)), member("fifo", tarfile.FIFOTYPE)
     )
-    settings = BuildSettings(dockerfile=name.replace("{victim}", str(victim)))
+    settings = api.BuildSettings(dockerfile=name.replace("{victim}", str(victim)))
     with pytest.raises(RuntimeRefused, match="The build context has no Dockerfile"):
         async for _ in BuildahBuilder(tmp_path).build(settings, archive, tmp_path / "result"):
             pass
@@ -129,4 +129,4 @@ COPIER = (
     ],
 )
 def test_why_a_step_failed_is_a_line_for_people(last: str, reason: str) -> None:
-    assert _reason(last, Path("/n/context")) == reason
+    assert _clean_error(last, Path("/n/context")) == reason

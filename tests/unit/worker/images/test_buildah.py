@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from swarm.api.v1.image_pb2 import BuildSettings
+from swarm import api
 from swarm.worker.images.builders import BuildahBuilder
 from swarm.worker.runtime.monitor.identity import start_time
 from swarm.worker.runtime.port import RuntimeRefused
@@ -37,11 +37,11 @@ def pretend(monkeypatch: pytest.MonkeyPatch, folder: Path, script: str) -> Build
     return BuildahBuilder(folder / "builder")
 
 
-async def test_a_build_that_nobody_waits_for_any_more_ends_with_all_that_it_runs(
+async def test_cancelled_build_kills_its_processes(
     tmp_path: Path, context: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     builder = pretend(monkeypatch, tmp_path, "sleep 60 & echo $!; wait")
-    lines = builder.build(BuildSettings(), context, tmp_path / "result")
+    lines = builder.build(api.BuildSettings(), context, tmp_path / "result")
     pid = int(await anext(lines))
     program = ProcessId(pid, start_time(pid))
     try:
@@ -59,7 +59,7 @@ async def test_what_a_build_lays_aside_goes_with_its_context(
     """Where it is killed, as when nobody waits any more, it does not clear up itself."""
     monkeypatch.delenv("TMPDIR", raising=False)
     builder = pretend(monkeypatch, tmp_path, 'echo "$TMPDIR"; exit 1')
-    lines = builder.build(BuildSettings(), context, tmp_path / "result")
+    lines = builder.build(api.BuildSettings(), context, tmp_path / "result")
     assert await anext(lines) == f"{context.parent}\n"
     await lines.aclose()
 
@@ -70,7 +70,7 @@ async def test_a_build_has_the_nodes_proxies_however_they_are_written(
     monkeypatch.setenv("HTTPS_PROXY", "http://upper:1")
     monkeypatch.setenv("http_proxy", "http://lower:1")
     builder = pretend(monkeypatch, tmp_path, 'echo "$HTTPS_PROXY $http_proxy"; exit 1')
-    lines = builder.build(BuildSettings(), context, tmp_path / "result")
+    lines = builder.build(api.BuildSettings(), context, tmp_path / "result")
     assert await anext(lines) == "http://upper:1 http://lower:1\n"
     await lines.aclose()
 
@@ -84,7 +84,7 @@ async def test_a_build_may_write_a_line_without_an_end(
     said: list[str] = []
 
     async def build() -> None:
-        async for text in builder.build(BuildSettings(), context, tmp_path):
+        async for text in builder.build(api.BuildSettings(), context, tmp_path):
             said.append(text)  # noqa: PERF401 - it ends with an error
 
     with pytest.raises(RuntimeRefused, match="it is wrong"):

@@ -54,16 +54,14 @@ def rewritten(archive: Path, change: Any) -> Path:
     return target
 
 
-async def test_blobs_of_an_image_that_never_became_whole_go_after_a_while(
-    archive: Path, layout: Layout
-):
+async def test_blobs_of_incomplete_image_expire(archive: Path, layout: Layout):
     """As of one that was given up between two layers, or loaded by an agent that was killed."""
     (whole,) = await ImageStore(layout).load(archive)
     old, _ = layout.write_blob(io.BytesIO(b"old"))
     new, _ = layout.write_blob(io.BytesIO(b"new"))
     for digest in (old, *(blob.digest for blob in whole.blobs)):
         os.utime(layout.blob_path(digest), (0, 0))
-    await ImageStore(layout).forget_partial(3600)
+    await ImageStore(layout).remove_stale(3600)
     assert not layout.has_blob(old)
     assert layout.has_blob(new)
     assert all(layout.has_blob(blob.digest) for blob in whole.blobs)
@@ -83,26 +81,26 @@ def test_the_same_content_makes_the_same_archive(archive: Path, tmp_path: Path):
 
 def test_loaded_images_are_found_by_name_and_digest(archive: Path, layout: Layout):
     assert load(layout, archive) == ["web:1"]
-    found = layout.find("docker.io/library/web:1")
+    found = layout.find_image("docker.io/library/web:1")
     assert found is not None
-    image = layout.image(found)
+    image = layout.read_image(found)
     assert image.config["config"] == {"Cmd": ["serve"]}
     assert len(image.layers) == 1
-    assert layout.find(f"other@{image.digest}") == found
-    assert layout.find("web:2") is None
-    assert layout.find("No Name") is None
+    assert layout.find_image(f"other@{image.digest}") == found
+    assert layout.find_image("web:2") is None
+    assert layout.find_image("No Name") is None
 
 
 def test_a_saved_archive_keeps_the_digest_and_is_both_kinds(
     archive: Path, layout: Layout, tmp_path: Path
 ):
     load(layout, archive)
-    found = layout.find("web:1")
+    found = layout.find_image("web:1")
     assert found is not None
     save_archives(layout, [(found, ["web:1"])], tmp_path / "saved.tar")
     other = Layout(tmp_path / "other")
     assert load(other, tmp_path / "saved.tar") == ["web:1"]
-    again = other.find("web:1")
+    again = other.find_image("web:1")
     assert again is not None
     assert again["digest"] == found["digest"]
     only_docker = rewritten(
@@ -116,12 +114,12 @@ def test_a_name_moves_to_the_newer_image(archive: Path, layout: Layout, tmp_path
     load(layout, archive)
     write_archive(tmp_path / "b.tar", "web:1", [Entry("other")], {})
     load(layout, tmp_path / "b.tar")
-    assert len(layout.index()) == 1
-    found = layout.find("web:1")
+    assert len(layout.read_index()) == 1
+    found = layout.find_image("web:1")
     assert found is not None
-    assert layout.image(found).config["config"] == {}
+    assert layout.read_image(found).config["config"] == {}
     layout.remove_unreachable()
-    layout.image(found)
+    layout.read_image(found)
 
 
 def test_what_no_image_needs_is_removed(archive: Path, layout: Layout, tmp_path: Path):
@@ -139,22 +137,22 @@ def test_not_an_archive(layout: Layout, tmp_path: Path):
         tar.addfile(tarfile.TarInfo("readme"))
     with pytest.raises(ImageDamaged, match="neither"):
         load(layout, tmp_path / "y.tar")
-    assert layout.index() == []
+    assert layout.read_index() == []
 
 
 def test_a_missing_layer(archive: Path, layout: Layout):
     changed = rewritten(archive, lambda name, data: None if "layer.tar" in name else data)
     with pytest.raises(ImageDamaged, match="missing"):
         load(layout, changed)
-    assert layout.index() == []
+    assert layout.read_index() == []
 
 
 def test_a_changed_blob_is_noticed(archive: Path, layout: Layout, tmp_path: Path):
     load(layout, archive)
-    found = layout.find("web:1")
+    found = layout.find_image("web:1")
     assert found is not None
     save_archives(layout, [(found, ["web:1"])], tmp_path / "saved.tar")
-    layer = layout.image(found).layers[0].partition(":")[2]
+    layer = layout.read_image(found).layers[0].partition(":")[2]
     changed = rewritten(
         tmp_path / "saved.tar", lambda name, data: data + b"x" if layer in name else data
     )
@@ -242,9 +240,7 @@ async def test_a_member_that_leads_out_of_an_archive_is_refused(
 
 
 @pytest.mark.parametrize("what", HOSTILE)
-async def test_an_archive_of_another_shape_is_refused_and_leaves_nothing(
-    what: str, tmp_path: Path
-) -> None:
+async def test_malformed_archive_is_refused_and_cleaned_up(what: str, tmp_path: Path) -> None:
     path = tmp_path / "hostile.tar"
     with tarfile.open(path, "w") as tar:
         for name, content in HOSTILE[what].items():
@@ -254,7 +250,7 @@ async def test_an_archive_of_another_shape_is_refused_and_leaves_nothing(
     layout = Layout(tmp_path / "layout")
     with pytest.raises(RuntimeRefused, match="cannot load the image: "):
         await ImageStore(layout).load(path)
-    assert layout.index() == []
+    assert layout.read_index() == []
     assert [p for p in (tmp_path / "layout").rglob("*") if p.is_file()] == []
 
 
@@ -276,10 +272,10 @@ async def test_a_change_that_is_broken_off_lets_nobody_between(tmp_path: Path) -
         gate.wait(10)
         order.append("first")
 
-    broken_off = asyncio.create_task(layout.change(first))
+    broken_off = asyncio.create_task(layout.run_locked(first))
     await asyncio.to_thread(begun.wait, 10)
     broken_off.cancel()
-    second = asyncio.create_task(layout.change(lambda: order.append("second")))
+    second = asyncio.create_task(layout.run_locked(lambda: order.append("second")))
     await asyncio.sleep(0)
     gate.set()
     await second

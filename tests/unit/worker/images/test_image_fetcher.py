@@ -19,14 +19,7 @@ from pathlib import Path
 import grpc.aio
 import pytest
 
-from swarm.api.v1.image_pb2 import (
-    FindImageRequest,
-    FindImageResponse,
-    Image,
-    ImageBlob,
-    ImagePeerAddress,
-    WatchPiecesRequest,
-)
+from swarm import api
 from swarm.security import tickets
 from swarm.security.certificates import (
     KeyPair,
@@ -59,16 +52,16 @@ def test_blobs_that_make_no_image_are_an_error_like_any_other(tmp_path: Path) ->
     digest, size = layout.write_blob(io.BytesIO(NO_MANIFEST))
     assert digest == f"sha256:{hashlib.sha256(NO_MANIFEST).hexdigest()}"
 
-    async def find(digest: str) -> FindImageResponse:
-        blobs = [ImageBlob(digest=digest, size_bytes=size)]
-        return FindImageResponse(image=Image(id=digest, blobs=blobs))
+    async def find(digest: str) -> api.FindImageResponse:
+        blobs = [api.ImageBlob(digest=digest, size_bytes=size)]
+        return api.FindImageResponse(image=api.Image(id=digest, blobs=blobs))
 
     def nobody(address: str, node_id: str) -> grpc.aio.Channel:
         raise AssertionError(f"{node_id} at {address} is asked for what is here")
 
     fetcher = ImageFetcher(ImageStore(layout), "n1", find, nobody)
     with pytest.raises(RuntimeFailed, match="is not valid JSON"):
-        asyncio.run(fetcher.ensure(digest))
+        asyncio.run(fetcher.ensure_image(digest))
 
 
 def layers_archive(archive: Path, name: str, layers: dict[str, bytes]) -> None:
@@ -107,10 +100,10 @@ class Peers:
         self.peer_id, self._peer_bundle = a_node_bundle(root)
         self.node_id, self._bundle = a_node_bundle(root)
         _, manager = a_node_bundle(root, Role.MANAGER)
-        self.ticket = tickets.issue(manager, self.node_id, now=datetime.now(UTC))
+        self.ticket = tickets.issue_ticket(manager, self.node_id, now=datetime.now(UTC))
         self.theirs = ImageStore(Layout(folder / "theirs"))
         self.ours = ImageStore(Layout(folder / "ours"))
-        self.images: dict[str, Image] = {}
+        self.images: dict[str, api.Image] = {}
         self.reads: Counter[str] = Counter()
         read = serving.read_piece
 
@@ -150,11 +143,11 @@ class Peers:
         self.images[image.id] = image
         return image.id
 
-    async def _find(self, digest: str) -> FindImageResponse:
+    async def _find(self, digest: str) -> api.FindImageResponse:
         if digest not in self.images:
             raise UnknownImage(f"No such image: {digest}", "image")
-        peer = ImagePeerAddress(node_id=self.peer_id, address=self._address)
-        return FindImageResponse(image=self.images[digest], peers=[peer], ticket=self.ticket)
+        peer = api.ImagePeerAddress(node_id=self.peer_id, address=self._address)
+        return api.FindImageResponse(image=self.images[digest], peers=[peer], ticket=self.ticket)
 
     @staticmethod
     def _unasked(address: str, node_id: str) -> grpc.aio.Channel:
@@ -170,11 +163,11 @@ async def test_no_task_waits_for_a_manager_that_is_gone(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     _, bundle = a_node_bundle(create_root("cluster", now=datetime.now(UTC)))
-    layout, here = Layout(tmp_path), FindImageResponse(image=Image(id=NOBODYS))
+    layout, here = Layout(tmp_path), api.FindImageResponse(image=api.Image(id=NOBODYS))
     images = NodeImages(layout, "cluster", "node", FakeRuntime(), lambda: bundle, lambda: None)
     images.managers = lambda: ["gone", "refuses", "answers"]
 
-    async def ask(address: str, wanted: FindImageRequest) -> FindImageResponse:
+    async def ask(address: str, wanted: api.FindImageRequest) -> api.FindImageResponse:
         if address == "gone":
             await asyncio.Event().wait()
         if address == "refuses":
@@ -186,9 +179,9 @@ async def test_no_task_waits_for_a_manager_that_is_gone(
 
     monkeypatch.setattr(images, "_ask", ask)
     async with asyncio.timeout(5):
-        assert await images._find(FindImageRequest(digest=NOBODYS)) == here
+        assert await images._find_image(api.FindImageRequest(digest=NOBODYS)) == here
         with pytest.raises(UnknownImage):
-            await images._find(FindImageRequest(reference="nginx"))
+            await images._find_image(api.FindImageRequest(reference="nginx"))
 
 
 async def test_a_node_without_room_does_not_fill_its_log_instead(
@@ -211,32 +204,30 @@ async def test_a_node_without_room_does_not_fill_its_log_instead(
     monkeypatch.setattr(images._fetcher, "ensure", ensure)
     monkeypatch.setattr(asyncio, "sleep", sleep)
     with pytest.raises(asyncio.CancelledError):
-        await images._keep(NOBODYS)
+        await images._fetch_replica(NOBODYS)
     assert pauses[0] <= 5
     assert len(caplog.records) < 500
 
 
-async def test_a_layer_of_two_images_comes_once_and_a_missing_image_holds_nobody_up(
-    peers: Peers, tmp_path: Path
-) -> None:
+async def test_shared_layer_is_fetched_once_without_blocking(peers: Peers, tmp_path: Path) -> None:
     await peers.start()
     try:
         shared = os.urandom(5 << 20)
         one = await peers.load(tmp_path, "one", shared=shared, own=os.urandom(2 << 20))
         two = await peers.load(tmp_path, "two", shared=shared, own=os.urandom(2 << 20))
         blobs = {b.digest.partition(":")[2]: b for i in (one, two) for b in peers.images[i].blobs}
-        nobodys = Image(id=NOBODYS, blobs=[ImageBlob(digest=NOBODYS, size_bytes=5)])
+        nobodys = api.Image(id=NOBODYS, blobs=[api.ImageBlob(digest=NOBODYS, size_bytes=5)])
         peers.images[NOBODYS] = nobodys
-        missing = asyncio.create_task(peers.fetcher.ensure(NOBODYS))
+        missing = asyncio.create_task(peers.fetcher.ensure_image(NOBODYS))
         async with asyncio.timeout(8), asyncio.TaskGroup() as group:
             for image in (one, two, two):
-                group.create_task(peers.fetcher.ensure(image))
+                group.create_task(peers.fetcher.ensure_image(image))
         assert not missing.done()
-        assert peers.ours.held() == sorted([one, two])
+        assert peers.ours.pinned_digests() == sorted([one, two])
         wanted = {name: max(1, -(-blob.size_bytes // (1 << 20))) for name, blob in blobs.items()}
         assert dict(peers.reads) == wanted
         with pytest.raises(UnknownImage):
-            await peers.fetcher.ensure("sha256:" + "e" * 64)
+            await peers.fetcher.ensure_image("sha256:" + "e" * 64)
         missing.cancel()
         await asyncio.gather(missing, return_exceptions=True)
     finally:
@@ -250,7 +241,7 @@ async def test_who_has_a_certificate_but_no_ticket_gets_nothing(
     try:
         image = await peers.load(tmp_path, "one", own=os.urandom(2 << 20))
         good, peers.ticket = peers.ticket, b""
-        fetching = asyncio.create_task(peers.fetcher.ensure(image))
+        fetching = asyncio.create_task(peers.fetcher.ensure_image(image))
         async with asyncio.timeout(5):
             refusal = await peers.refused.get()
         assert refusal == "a manager's ticket for this cluster is missing"
@@ -258,12 +249,12 @@ async def test_who_has_a_certificate_but_no_ticket_gets_nothing(
         peers.ticket = good  # the next answer of a manager has one
         async with asyncio.timeout(5):
             await fetching
-        assert peers.ours.held() == [image]
+        assert peers.ours.pinned_digests() == [image]
     finally:
         await peers.stop()
 
 
-async def test_what_comes_while_a_peer_is_told_of_other_pieces_is_told_too(tmp_path: Path) -> None:
+async def test_watch_reports_pieces_that_arrive_mid_response(tmp_path: Path) -> None:
     @asynccontextmanager
     async def everybody(*_: object) -> AsyncGenerator[None]:
         yield
@@ -271,12 +262,12 @@ async def test_what_comes_while_a_peer_is_told_of_other_pieces_is_told_too(tmp_p
     store = ImageStore(Layout(tmp_path))
     peer = serving._Peer(store, everybody)
     blob = f"sha256:{hashlib.sha256(NO_MANIFEST).hexdigest()}"
-    answers = aiter(peer.WatchPieces(WatchPiecesRequest(blobs=[blob]), None))  # pyright: ignore
+    answers = aiter(peer.WatchPieces(api.WatchPiecesRequest(blobs=[blob]), None))  # pyright: ignore
     async with asyncio.timeout(5):
         # Who has nothing says so, too: nobody waits for it longer than for others.
         assert not (await anext(answers)).here
         store.layout.write_blob(io.BytesIO(NO_MANIFEST))
-        await store.tell()
+        await store.notify_watchers()
         (here,) = (await anext(answers)).here
     assert here.whole
 
@@ -285,7 +276,7 @@ async def test_what_was_broken_off_goes_on_where_it_was(peers: Peers, tmp_path: 
     await peers.start()
     try:
         image = await peers.load(tmp_path, "one", own=os.urandom(40 << 20))
-        first = asyncio.create_task(peers.fetcher.ensure(image))
+        first = asyncio.create_task(peers.fetcher.ensure_image(image))
         async with asyncio.timeout(10), peers.ours.news:
             await peers.ours.news.wait_for(
                 lambda: any(len(partial.here) >= 10 for partial in peers.ours.partial.values())
@@ -293,8 +284,8 @@ async def test_what_was_broken_off_goes_on_where_it_was(peers: Peers, tmp_path: 
         first.cancel()
         await asyncio.gather(first, return_exceptions=True)
         async with asyncio.timeout(10):
-            await peers.fetcher.ensure(image)
-        assert peers.ours.held() == [image]
+            await peers.fetcher.ensure_image(image)
+        assert peers.ours.pinned_digests() == [image]
         # Config and manifest are a piece each; what was under way at the break comes again.
         assert 42 <= peers.reads.total() <= 42 + 8
     finally:
@@ -320,14 +311,14 @@ async def test_a_disk_that_becomes_full_does_not_cost_what_was_taken(
         with monkeypatch.context() as patched:
             patched.setattr(os, "pwrite", until_full)
             with pytest.raises(RuntimeFailed, match="No space left"):
-                await asyncio.wait_for(peers.fetcher.ensure(image), 10)
+                await asyncio.wait_for(peers.fetcher.ensure_image(image), 10)
         assert list((tmp_path / "ours" / "partial").iterdir())
-        await asyncio.wait_for(peers.fetcher.ensure(image), 10)
+        await asyncio.wait_for(peers.fetcher.ensure_image(image), 10)
     finally:
         await peers.stop()
 
 
-async def test_who_wants_an_image_that_was_given_up_in_its_last_moment_gets_it(
+async def test_fetch_succeeds_after_last_moment_cancel(
     peers: Peers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """What is checked and put in its place by a thread is so whoever waits for it."""
@@ -353,10 +344,10 @@ async def test_who_wants_an_image_that_was_given_up_in_its_last_moment_gets_it(
     try:
         image = await peers.load(tmp_path, "one", own=os.urandom(3 << 20))
         largest = max(peers.images[image].blobs, key=lambda blob: blob.size_bytes).digest
-        given_up = asyncio.create_task(peers.fetcher.ensure(image))
+        given_up = asyncio.create_task(peers.fetcher.ensure_image(image))
         assert await asyncio.to_thread(reached.wait, 5)
         given_up.cancel()
-        wanted = asyncio.create_task(peers.fetcher.ensure(image))
+        wanted = asyncio.create_task(peers.fetcher.ensure_image(image))
         await asyncio.sleep(0.3)
         go_on.set()
         await asyncio.wait_for(wanted, 10)
@@ -364,7 +355,7 @@ async def test_who_wants_an_image_that_was_given_up_in_its_last_moment_gets_it(
         await peers.stop()
 
 
-async def test_a_blob_that_becomes_whole_while_what_is_old_is_removed_does_no_harm(
+async def test_blob_can_complete_during_garbage_collection(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     content = b"all of it"
@@ -373,7 +364,7 @@ async def test_a_blob_that_becomes_whole_while_what_is_old_is_removed_does_no_ha
     partial = store.layout.partial_path(digest)
     partial.parent.mkdir()
     partial.write_bytes(content)
-    look = layout_module._files  # pyright: ignore[reportPrivateUsage]
+    look = layout_module._list_files  # pyright: ignore[reportPrivateUsage]
 
     def files(folder: Path) -> list[Path]:
         found = look(folder)
@@ -381,8 +372,8 @@ async def test_a_blob_that_becomes_whole_while_what_is_old_is_removed_does_no_ha
             store.layout.adopt_partial(digest)
         return found
 
-    monkeypatch.setattr(layout_module, "_files", files)
-    with store.layout.expecting([digest]):
+    monkeypatch.setattr(layout_module, "_list_files", files)
+    with store.layout.protect_blobs([digest]):
         assert await store.prune() == 0
     assert store.layout.has_blob(digest)
 
@@ -402,32 +393,30 @@ async def test_of_a_damaged_image_only_what_is_wrong_is_taken_anew(
     await peers.start()
     try:
         image = await peers.load(tmp_path, "one", own=os.urandom(5 << 20))
-        await peers.fetcher.ensure(image)
-        needed = peers.ours.layout.needed(peers.ours.descriptor(image))
-        assert not await peers.ours.examine(needed)
+        await peers.fetcher.ensure_image(image)
+        needed = peers.ours.layout.needed_blobs(peers.ours.get_descriptor(image))
+        assert not await peers.ours.evict_damaged(needed)
         damage(peers.ours, max(peers.images[image].blobs, key=lambda b: b.size_bytes).digest)
-        assert await peers.ours.examine(needed)
-        assert peers.ours.held() == []
+        assert await peers.ours.evict_damaged(needed)
+        assert peers.ours.pinned_digests() == []
         peers.reads.clear()
-        await peers.fetcher.ensure(image)
+        await peers.fetcher.ensure_image(image)
         assert peers.reads.total() == 1
-        assert not await peers.ours.examine(needed)
+        assert not await peers.ours.evict_damaged(needed)
     finally:
         await peers.stop()
 
 
-async def test_who_is_asked_for_a_damaged_image_does_not_say_any_more_that_it_has_it(
-    peers: Peers, tmp_path: Path
-) -> None:
+async def test_peer_stops_advertising_damaged_image(peers: Peers, tmp_path: Path) -> None:
     await peers.start()
     try:
         image = await peers.load(tmp_path, "one", own=os.urandom(5 << 20))
         damage(peers.theirs, max(peers.images[image].blobs, key=lambda b: b.size_bytes).digest)
         lost = asyncio.Event()
         peers.theirs.changed = lost.set
-        fetching = asyncio.create_task(peers.fetcher.ensure(image))
+        fetching = asyncio.create_task(peers.fetcher.ensure_image(image))
         await asyncio.wait_for(lost.wait(), 10)
-        assert peers.theirs.held() == []
+        assert peers.theirs.pinned_digests() == []
         fetching.cancel()
         await asyncio.gather(fetching, return_exceptions=True)
     finally:
@@ -446,22 +435,20 @@ async def test_a_piece_list_that_a_power_cut_emptied_is_asked_for_anew(
         partial.touch()
         peers.ours.layout.write_piece_list(blob, b"")
         async with asyncio.timeout(10):
-            await peers.fetcher.ensure(image)
-        assert peers.ours.held() == [image]
+            await peers.fetcher.ensure_image(image)
+        assert peers.ours.pinned_digests() == [image]
     finally:
         await peers.stop()
 
 
-async def test_a_piece_list_that_is_damaged_where_the_image_is_whole_is_made_anew(
-    peers: Peers, tmp_path: Path
-) -> None:
+async def test_damaged_piece_list_of_intact_image_is_rebuilt(peers: Peers, tmp_path: Path) -> None:
     await peers.start()
     try:
         image = await peers.load(tmp_path, "one", own=b"small")
         for blob in peers.images[image].blobs:
             peers.theirs.layout.write_piece_list(blob.digest, b"nonsense")
         async with asyncio.timeout(10):
-            await peers.fetcher.ensure(image)
-        assert peers.theirs.held() == [image]
+            await peers.fetcher.ensure_image(image)
+        assert peers.theirs.pinned_digests() == [image]
     finally:
         await peers.stop()

@@ -23,7 +23,7 @@ import grpc
 import grpc.aio
 import pytest
 
-from swarm.api.v1.image_pb2 import FindImageResponse, Image, ImageBlob, LoadImageRequest
+from swarm import api
 from swarm.api.v1.image_pb2_grpc import ImageNodeStub
 from swarm.manager.image_nodes import Upload
 from swarm.security.certificates import (
@@ -78,9 +78,9 @@ async def portions(count: int) -> AsyncIterator[bytes]:
 
 
 async def test_an_upload_that_would_fill_the_disk_is_refused_before(store: ImageStore) -> None:
-    async with store.scratch() as folder:
+    async with store.scratch_dir() as folder:
         with pytest.raises(NoRoom, match=r"needs 41\.94MB") as refused:
-            await store.spool(portions(20), folder / "a", 20 * MIB, "the image archive")
+            await store.spool_upload(portions(20), folder / "a", 20 * MIB, "the image archive")
     assert "`swarmctl image prune`" in str(refused.value.strerror)
     assert files(store.layout.directory) == []
 
@@ -99,7 +99,7 @@ async def test_a_node_lives_while_the_files_of_a_build_are_removed(
 
     monkeypatch.setattr(shutil, "rmtree", rmtree)
     asyncio.get_running_loop().call_later(0.05, lives.set)
-    async with store.scratch() as folder:
+    async with store.scratch_dir() as folder:
         (folder / "context").mkdir()
     assert waited == [True]
 
@@ -111,7 +111,7 @@ async def test_without_root_folders_that_are_only_read_are_removed_too() -> None
         os.seteuid(_NOBODY)
         try:
             store = ImageStore(Layout(Path(place, "images")))
-            async with store.scratch() as folder:
+            async with store.scratch_dir() as folder:
                 (folder / "module").mkdir()
                 (folder / "module/file").touch()
                 (folder / "module").chmod(0o555)
@@ -121,10 +121,10 @@ async def test_without_root_folders_that_are_only_read_are_removed_too() -> None
 
 
 async def test_an_upload_of_unknown_size_leaves_room_and_no_file(store: ImageStore) -> None:
-    async with store.scratch() as folder:
+    async with store.scratch_dir() as folder:
         target = folder / "a"
         with pytest.raises(NoRoom, match="This node's disk has no room for the build context"):
-            await store.spool(portions(100), target, 0, "the build context")
+            await store.spool_upload(portions(100), target, 0, "the build context")
         # What it is made into would have had as much again.
         assert 15 * MIB < target.stat().st_size < 20 * MIB
     assert files(store.layout.directory) == []
@@ -136,7 +136,7 @@ async def test_an_archive_that_would_fill_the_disk_is_not_begun(
     """As `image save` makes one, and an engine is given one before a task starts."""
     write_archive(tmp_path / "big.tar", "big:1", [Entry("big", os.urandom(20 * MIB))], {})
     (image,) = await store.load(tmp_path / "big.tar")
-    async with store.scratch() as folder:
+    async with store.scratch_dir() as folder:
         archive = folder / "archive.tar"
         with pytest.raises(
             RuntimeFailed, match="save the image: the image archive needs 20"
@@ -158,18 +158,18 @@ async def test_who_uploads_too_much_is_told_in_its_middle(store: ImageStore) -> 
     server = ImageServer(store, fetcher, FakeRuntime(), "cluster", lambda: bundle)
     sent = 0
 
-    async def requests() -> AsyncIterator[LoadImageRequest]:
+    async def requests() -> AsyncIterator[api.LoadImageRequest]:
         nonlocal sent
         async for data in portions(300):
             sent += 1
-            yield LoadImageRequest(data=data)
+            yield api.LoadImageRequest(data=data)
 
     address = f"127.0.0.1:{await server.start('127.0.0.1')}"
     try:
         async with node_channel(address, node_id, bundle) as channel:
             upload = Upload(requests())
             call = ImageNodeStub(channel).Load(upload)
-            with upload.of(call), pytest.raises(grpc.aio.AioRpcError) as refused:
+            with upload.watch_call(call), pytest.raises(grpc.aio.AioRpcError) as refused:
                 await call
     finally:
         await server.stop()
@@ -179,7 +179,7 @@ async def test_who_uploads_too_much_is_told_in_its_middle(store: ImageStore) -> 
     assert files(store.layout.directory) == []
 
 
-async def nobody(digest: str) -> FindImageResponse:
+async def nobody(digest: str) -> api.FindImageResponse:
     raise AssertionError(digest)
 
 
@@ -190,7 +190,7 @@ async def test_what_becomes_larger_than_the_disk_leaves_nothing(
     packed = tmp_path / "a.tar.gz"
     packed.write_bytes(gzip.compress((tmp_path / "a.tar").read_bytes()))
     assert packed.stat().st_size < MIB
-    async with store.scratch() as folder:
+    async with store.scratch_dir() as folder:
         archive = folder / "a"
         archive.write_bytes(packed.read_bytes())
         with pytest.raises(RuntimeFailed, match="Free some space there, for example with"):
@@ -214,14 +214,14 @@ async def test_a_layer_larger_than_its_room_leaves_nothing(
 
 
 async def test_an_image_that_does_not_fit_is_not_begun_with(store: ImageStore) -> None:
-    async def find(digest: str) -> FindImageResponse:
-        return FindImageResponse(
-            image=Image(id=digest, blobs=[ImageBlob(digest=digest, size_bytes=50 * MIB)])
+    async def find(digest: str) -> api.FindImageResponse:
+        return api.FindImageResponse(
+            image=api.Image(id=digest, blobs=[api.ImageBlob(digest=digest, size_bytes=50 * MIB)])
         )
 
     fetcher = ImageFetcher(store, "n1", find, unasked)
     with pytest.raises(RuntimeFailed, match=r"needs 52.43MB, .* `swarmctl image prune`"):
-        await fetcher.ensure(DIGEST)
+        await fetcher.ensure_image(DIGEST)
 
 
 async def test_a_header_without_end_is_not_read(store: ImageStore, tmp_path: Path) -> None:
@@ -248,7 +248,7 @@ def leave(layout: Layout, content: bytes, age_s: float = 0.0) -> str:
     return digest
 
 
-async def test_prune_takes_what_did_not_arrive_but_not_what_is_on_its_way(
+async def test_prune_removes_stale_downloads_but_not_active(
     store: ImageStore, tmp_path: Path
 ) -> None:
     layout = store.layout
@@ -257,7 +257,7 @@ async def test_prune_takes_what_did_not_arrive_but_not_what_is_on_its_way(
     left, coming = leave(layout, b"l" * MIB), leave(layout, b"c" * MIB)
     whole, _ = layout.write_blob(io.BytesIO(b"w" * MIB))
     needed, _ = layout.write_blob(io.BytesIO(b"n" * MIB))
-    with layout.expecting([coming, needed]):
+    with layout.protect_blobs([coming, needed]):
         assert await store.prune() == 2 * MIB
     assert not layout.partial_path(left).exists()
     assert not layout.has_piece_list(left)
@@ -270,6 +270,6 @@ async def test_prune_takes_what_did_not_arrive_but_not_what_is_on_its_way(
 
 async def test_what_did_not_arrive_goes_after_a_while(store: ImageStore) -> None:
     old, fresh = leave(store.layout, b"o", 100), leave(store.layout, b"f", 10)
-    await store.forget_partial(50)
+    await store.remove_stale(50)
     assert not store.layout.partial_path(old).exists()
     assert store.layout.partial_path(fresh).exists()

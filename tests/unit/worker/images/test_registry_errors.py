@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from swarm.worker.images import registry
-from swarm.worker.images.registry import pull, verdict
+from swarm.worker.images.registry import pull, pull_error
 from swarm.worker.runtime.fake import FakeRuntime
 from swarm.worker.runtime.port import RuntimeFailed, RuntimeRefused
 
@@ -48,12 +48,12 @@ READING = "initializing source docker://r/x:1: reading manifest 1 in r/x: "
 def test_a_registry_in_trouble_is_not_said_to_lack_the_image(
     said: str, kind: type[Exception], words: str
 ) -> None:
-    found = verdict("r/x:1", said)
+    found = pull_error("r/x:1", said)
     assert type(found) is kind
     assert words in str(found)
 
 
-async def test_a_pull_that_fills_the_disk_is_broken_off_and_leaves_nothing_elsewhere(
+async def test_pull_that_fills_disk_is_aborted_and_cleaned_up(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     program, folder = tmp_path / "bin" / "skopeo", tmp_path / "scratch"

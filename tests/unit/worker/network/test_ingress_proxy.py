@@ -10,9 +10,7 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from swarm.api.v1.dispatcher_pb2 import IngressBackend, IngressService
-from swarm.api.v1.task_pb2 import PortEndpoint
-from swarm.api.v1.types_pb2 import PROTOCOL_SCTP, PortConfig
+from swarm import api
 from swarm.worker.core.effects import TaskPort
 from swarm.worker.network import forwarding, task_ports
 from swarm.worker.network import proxy as proxy_module
@@ -81,12 +79,12 @@ class Node:
         return await self.ports.open(task_id, [port])
 
     def publish(self, published, backends):
-        service = IngressService(
+        service = api.IngressService(
             service_id="s1",
             service_name="web",
-            ports=[PortConfig(target_port=80, published_port=published)],
+            ports=[api.PortConfig(target_port=80, published_port=published)],
             backends=[
-                IngressBackend(task_id=task_id, endpoints=endpoints)
+                api.IngressBackend(task_id=task_id, endpoints=endpoints)
                 for task_id, endpoints in backends.items()
             ],
         )
@@ -124,7 +122,7 @@ async def test_connections_reach_tasks_here_and_elsewhere_in_turn(nodes):
         assert [await ask(published) for _ in range(4)] in (["a", "b"] * 2, ["b", "a"] * 2)
 
 
-async def test_a_task_that_cannot_be_reached_is_passed_over_without_a_loss(nodes):
+async def test_unreachable_task_is_skipped_without_loss(nodes):
     here, there = nodes
     async with serving(names_itself("a")) as one:
         backends = {
@@ -132,7 +130,7 @@ async def test_a_task_that_cannot_be_reached_is_passed_over_without_a_loss(nodes
             # Its program does not listen (yet): known before anything is sent.
             "b": await there.run_task("b", Endpoint(LOOPBACK, free_port())),
             # Its node does not answer at all.
-            "c": [PortEndpoint(target_port=80, host=LOOPBACK, port=free_port())],
+            "c": [api.PortEndpoint(target_port=80, host=LOOPBACK, port=free_port())],
         }
         published = free_port()
         here.publish(published, backends)
@@ -151,7 +149,7 @@ async def test_a_client_waits_a_moment_for_a_task_to_come(nodes):
 
 
 async def test_without_any_task_the_client_is_told(nodes, monkeypatch):
-    monkeypatch.setattr(forwarding, "PATIENCE_S", 0.1)
+    monkeypatch.setattr(forwarding, "WAIT_FOR_TASK_S", 0.1)
     here, _ = nodes
     published = free_port()
     here.publish(published, {})
@@ -161,7 +159,7 @@ async def test_without_any_task_the_client_is_told(nodes, monkeypatch):
 
 async def test_no_client_waits_until_each_of_many_tasks_has_failed(nodes, monkeypatch):
     """As on a node that is cut off, where every one takes its second."""
-    monkeypatch.setattr(forwarding, "PATIENCE_S", 0.1)
+    monkeypatch.setattr(forwarding, "WAIT_FOR_TASK_S", 0.1)
     monkeypatch.setattr(forwarding, "GIVE_UP_S", 0.2)
     here, _ = nodes
     asked = []
@@ -173,7 +171,7 @@ async def test_no_client_waits_until_each_of_many_tasks_has_failed(nodes, monkey
 
     monkeypatch.setattr(here.proxy, "_connect", lost)
     published = free_port()
-    elsewhere = [PortEndpoint(target_port=80, host=LOOPBACK, port=1)]
+    elsewhere = [api.PortEndpoint(target_port=80, host=LOOPBACK, port=1)]
     here.publish(published, {f"t{number}": elsewhere for number in range(100)})
     with pytest.raises(ConnectionResetError):
         await ask(published)
@@ -183,9 +181,9 @@ async def test_no_client_waits_until_each_of_many_tasks_has_failed(nodes, monkey
 async def test_a_change_of_one_service_looks_at_no_port_of_another(nodes, monkeypatch):
     here, _ = nodes
     services = [
-        IngressService(
+        api.IngressService(
             service_id=f"s{number}",
-            ports=[PortConfig(published_port=number, protocol=PROTOCOL_SCTP)],
+            ports=[api.PortConfig(published_port=number, protocol=api.PROTOCOL_SCTP)],
         )
         for number in range(1, 1001)
     ]
@@ -198,7 +196,7 @@ async def test_a_change_of_one_service_looks_at_no_port_of_another(nodes, monkey
 
     monkeypatch.setattr(Published, "__hash__", note)
     here.proxy.update(services[:1])
-    here.proxy.update([IngressService(service_id="s2")])
+    here.proxy.update([api.IngressService(service_id="s2")])
     assert looked_at == {1, 2}
 
 

@@ -2,26 +2,26 @@
 
 from __future__ import annotations
 
-from swarm.api.v1.dispatcher_pb2 import IngressBackend, IngressService
-from swarm.api.v1.task_pb2 import PortEndpoint
-from swarm.api.v1.types_pb2 import PROTOCOL_TCP, PROTOCOL_UDP, PortConfig
-from swarm.worker.network.ingress import SUSPECT_S, IngressNews, IngressTable, Published
+from swarm import api
+from swarm.worker.network.ingress import SUSPECT_S, IngressDiff, IngressTable, Published
 
-WEB = Published(PROTOCOL_TCP, 8080)
+WEB = Published(api.PROTOCOL_TCP, 8080)
 
 
 def service(*tasks, service_id="s1", published=8080, target=80):
-    return IngressService(
+    return api.IngressService(
         service_id=service_id,
         service_name=f"name-{service_id}",
-        ports=[PortConfig(target_port=target, published_port=published)],
+        ports=[api.PortConfig(target_port=target, published_port=published)],
         backends=[
-            IngressBackend(
+            api.IngressBackend(
                 task_id=task_id,
                 endpoints=[
-                    PortEndpoint(target_port=443, host="10.0.0.1", port=1),
-                    PortEndpoint(target_port=80, protocol=PROTOCOL_UDP, host="10.0.0.1", port=2),
-                    PortEndpoint(target_port=80, host="10.0.0.1", port=5000 + n),
+                    api.PortEndpoint(target_port=443, host="10.0.0.1", port=1),
+                    api.PortEndpoint(
+                        target_port=80, protocol=api.PROTOCOL_UDP, host="10.0.0.1", port=2
+                    ),
+                    api.PortEndpoint(target_port=80, host="10.0.0.1", port=5000 + n),
                 ],
             )
             for n, task_id in enumerate(tasks)
@@ -66,10 +66,10 @@ def test_changes_replace_what_was_known_of_a_service():
     table.update([service("a"), service("x", service_id="s2", published=9)])
     table.update([service("b")])
     assert order(table) == ["b"]
-    assert table.published == {WEB, Published(PROTOCOL_TCP, 9)}
-    table.update([IngressService(service_id="s2")])
+    assert table.published == {WEB, Published(api.PROTOCOL_TCP, 9)}
+    table.update([api.IngressService(service_id="s2")])
     assert table.published == {WEB}
-    table.update([IngressService(service_id="s1")])
+    table.update([api.IngressService(service_id="s1")])
     assert table.published == set()
     assert order(table) == []
 
@@ -78,11 +78,11 @@ def test_a_port_that_another_service_has_taken_over_is_that_ones():
     table = IngressTable()
     table.update([service("a")])
     assert table.update([service("b", service_id="s2")]) == {WEB}
-    other = Published(PROTOCOL_TCP, 7070)
+    other = Published(api.PROTOCOL_TCP, 7070)
     assert table.update([service("a", published=7070)]) == {other}
     assert order(table) == ["b"]
-    assert table.update([IngressService(service_id="s2")]) == {WEB}
-    assert table.update([IngressService(service_id="s1")]) == {other}
+    assert table.update([api.IngressService(service_id="s2")]) == {WEB}
+    assert table.update([api.IngressService(service_id="s1")]) == {other}
     assert table.published == set()
 
 
@@ -95,14 +95,16 @@ def test_a_service_may_take_over_a_port_in_one_change():
 
 
 def test_what_a_new_session_says_again_is_no_news():
-    news = IngressNews()
+    news = IngressDiff()
     first, second = service("a"), service("x", service_id="s2", published=9)
-    gone = IngressService(service_id="s2")
-    assert news.of(complete=True, services=[first, second]) == [first, second]
-    assert news.of(complete=True, services=[first, second]) == []
-    assert news.of(complete=False, services=[service("b")]) == [service("b")]
-    assert news.of(complete=True, services=[first]) == [first, gone]
-    assert news.of(complete=False, services=[second]) == [second]
-    assert news.of(complete=False, services=[gone]) == [gone]
-    assert news.of(complete=True, services=[]) == [IngressService(service_id="s1")]
+    gone = api.IngressService(service_id="s2")
+    assert news.changed_services(complete=True, services=[first, second]) == [first, second]
+    assert news.changed_services(complete=True, services=[first, second]) == []
+    assert news.changed_services(complete=False, services=[service("b")]) == [service("b")]
+    assert news.changed_services(complete=True, services=[first]) == [first, gone]
+    assert news.changed_services(complete=False, services=[second]) == [second]
+    assert news.changed_services(complete=False, services=[gone]) == [gone]
+    assert news.changed_services(complete=True, services=[]) == [
+        api.IngressService(service_id="s1")
+    ]
     assert news._hashes == {}

@@ -12,21 +12,22 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from swarm.api.v1.dispatcher_pb2 import IngressBackend, IngressService
-from swarm.api.v1.task_pb2 import PortEndpoint
+from swarm import api
 from swarm.worker.network import dns_server, names
-from swarm.worker.network.dns_server import QUESTIONS_MAX, DnsServer, upstreams
+from swarm.worker.network.dns_server import QUESTIONS_MAX, DnsServer, read_upstreams
 from swarm.worker.network.names import NameTable
 from swarm.worker.network.stack_names import StackNames
 
 
 def backend(task_id, port=1000):
-    way = PortEndpoint(host="10.0.0.1", port=port, key=b"k" * 16)
-    return IngressBackend(task_id=task_id, endpoints=[PortEndpoint(target_port=80, port=5), way])
+    way = api.PortEndpoint(host="10.0.0.1", port=port, key=b"k" * 16)
+    return api.IngressBackend(
+        task_id=task_id, endpoints=[api.PortEndpoint(target_port=80, port=5), way]
+    )
 
 
 def service(key, stack, *names, tasks=(), each=False):
-    return IngressService(
+    return api.IngressService(
         service_id=key,
         service_name=f"{stack}_{names[0]}",
         stack=stack,
@@ -89,7 +90,7 @@ def test_a_name_may_be_there_twice_but_for_its_capitals(table):
         table.update([service("5", "shop", "Mail", "mail", "MAIL", tasks=[task])])
         (address,) = table.resolve("mail.shop.stack.swarm")
         assert behind(table, address) == [task]
-    table.update([IngressService(service_id="5")])
+    table.update([api.IngressService(service_id="5")])
     assert table.resolve("mail.shop.stack.swarm") is None
 
 
@@ -127,21 +128,21 @@ def test_a_service_that_changes_keeps_its_address(table):
 
 def test_a_service_that_goes_is_no_more(table):
     (address,) = table.resolve("web.shop.stack.swarm")
-    table.update([IngressService(service_id="2")])
+    table.update([api.IngressService(service_id="2")])
     assert table.resolve("web.shop.stack.swarm") is None
     assert behind(table, address) == []
-    table.update([service("3", "blog", "db"), IngressService(service_id="1")])
+    table.update([service("3", "blog", "db"), api.IngressService(service_id="1")])
     assert table.resolve("db.shop.stack.swarm") is None
 
 
-def test_an_agent_that_starts_again_knows_the_addresses_that_were_given(table):
+def test_addresses_survive_agent_restart(table):
     (address,) = table.resolve("db.shop.stack.swarm")
     again = NameTable()
     again.update([service("1", "shop", "db", tasks=["d1"])])
     assert behind(again, address) == ["d1"]
 
 
-def test_an_address_of_nobody_is_looked_for_once_until_somebody_comes(table, monkeypatch):
+def test_unknown_address_is_cached_until_assigned(table, monkeypatch):
     """Among 100,000 tasks that takes the agent a tenth of a second, and who has the address of a
     service that is gone may try it again and again."""
     (address,) = table.resolve("db.shop.stack.swarm")
@@ -149,7 +150,7 @@ def test_an_address_of_nobody_is_looked_for_once_until_somebody_comes(table, mon
     again.update([service("3", "blog", "db", tasks=["b1"])])
     assert behind(again, address) == []
     with monkeypatch.context() as patch:
-        patch.setattr(names, "_wish", None)
+        patch.setattr(names, "_home_slot", None)
         assert behind(again, address) == []
     again.update([service("1", "shop", "db", tasks=["d1"])])
     assert behind(again, address) == ["d1"]
@@ -167,7 +168,7 @@ def test_what_is_gone_holds_nothing():
         assert behind(fresh, address)
     assert len(fresh._addresses) == len(fresh._holders) == 3
     assert fresh.resolve("n49.shop.stack.swarm") == [address]
-    fresh.update([IngressService(service_id="1")])
+    fresh.update([api.IngressService(service_id="1")])
     fresh.failed(reach, 0.0)
     assert fresh == NameTable()
 
@@ -181,7 +182,7 @@ def test_no_two_have_one_address(keys):
     assert len(set(given_out)) == len(keys)
 
 
-async def test_the_server_answers_of_the_table_and_says_what_is_not_there(table):
+async def test_server_answers_from_table_or_with_nxdomain(table):
     server = DnsServer(table, list)
 
     async def ask(name, kind="A"):
@@ -234,7 +235,7 @@ async def test_it_is_asked_over_udp_and_tcp():
 
 
 @pytest.mark.parametrize("edns", [None, 0])
-async def test_of_more_tasks_than_an_answer_holds_some_are_named_and_all_over_tcp(edns):
+async def test_large_answer_is_truncated_except_over_tcp(edns):
     """Alpine's resolver of old takes what it gets, others ask again over TCP."""
     table = NameTable()
     table.update([service("1", "shop", "db", tasks=[f"t{number}" for number in range(200)])])
@@ -282,14 +283,14 @@ async def test_questions_that_nobody_answers_are_not_kept_without_end():
 async def test_name_servers_that_the_node_learns_of_later_are_asked(tmp_path, monkeypatch):
     monkeypatch.setattr(dns_server, "UPSTREAM_TIMEOUT_S", 0.01)
     file = tmp_path / "resolv.conf"
-    server = DnsServer(NameTable(), lambda: upstreams(file))
+    server = DnsServer(NameTable(), lambda: read_upstreams(file))
     query = dns.message.make_query("example.com", "A").to_wire()
     assert (await server.answer(query)).rcode() == dns.rcode.NXDOMAIN
     file.write_text("nameserver 127.0.0.2\n")  # which does not answer
     assert (await server.answer(query)).rcode() == dns.rcode.SERVFAIL
 
 
-async def test_a_container_with_name_servers_of_its_own_has_their_answers(monkeypatch):
+async def test_container_uses_its_own_name_servers(monkeypatch):
     class Nothing:
         async def add(self, _):
             pass
@@ -337,4 +338,4 @@ async def test_a_name_server_that_hangs_up_is_passed_over(monkeypatch):
 def test_only_addresses_are_asked(tmp_path):
     file = tmp_path / "resolv.conf"
     file.write_text("search x\nnameserver 10.0.0.1\nnameserver dns.example\nnameserver ::1\n")
-    assert upstreams(file) == ["10.0.0.1", "::1"]
+    assert read_upstreams(file) == ["10.0.0.1", "::1"]

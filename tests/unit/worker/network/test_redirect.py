@@ -20,7 +20,7 @@ async def test_a_tool_that_is_no_program_is_said_in_a_line(
         await Redirect("c", "n", "br0").add("10.0.0.2")
 
 
-async def test_an_address_that_another_task_gets_at_once_stays_redirected(
+async def test_reused_address_stays_redirected(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     done: list[str] = []

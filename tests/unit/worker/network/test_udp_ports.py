@@ -9,9 +9,7 @@ from collections.abc import AsyncIterator, Mapping, Sequence
 
 import pytest
 
-from swarm.api.v1.dispatcher_pb2 import IngressBackend, IngressService
-from swarm.api.v1.task_pb2 import PortEndpoint
-from swarm.api.v1.types_pb2 import PROTOCOL_UDP, PortConfig
+from swarm import api
 from swarm.daemon.sockets import datagrams
 from swarm.worker.core.effects import TaskPort
 from swarm.worker.network.port_holder import holder_of
@@ -67,19 +65,19 @@ class Node:
         for each in self._open:
             each.close()
 
-    async def run(self, task_id: str, program: Program) -> list[PortEndpoint]:
+    async def run(self, task_id: str, program: Program) -> list[api.PortEndpoint]:
         return await self.ports.open(task_id, [TaskPort(TARGET, program.endpoint)])
 
-    def publish(self, port: int, backends: Mapping[str, Sequence[PortEndpoint]]) -> None:
+    def publish(self, port: int, backends: Mapping[str, Sequence[api.PortEndpoint]]) -> None:
         self.proxy.update([published("s", port, backends)])
 
 
 def published(
-    service_id: str, port: int, backends: Mapping[str, Sequence[PortEndpoint]]
-) -> IngressService:
-    ports = [PortConfig(target_port=53, published_port=port, protocol=PROTOCOL_UDP)]
-    tasks = [IngressBackend(task_id=key, endpoints=ends) for key, ends in backends.items()]
-    return IngressService(service_id=service_id, ports=ports, backends=tasks)
+    service_id: str, port: int, backends: Mapping[str, Sequence[api.PortEndpoint]]
+) -> api.IngressService:
+    ports = [api.PortConfig(target_port=53, published_port=port, protocol=api.PROTOCOL_UDP)]
+    tasks = [api.IngressBackend(task_id=key, endpoints=ends) for key, ends in backends.items()]
+    return api.IngressService(service_id=service_id, ports=ports, backends=tasks)
 
 
 class Client:
@@ -156,15 +154,15 @@ async def test_clients_of_a_port_go_with_it_to_another_service(node: Node) -> No
     assert await client.ask("2") == "b 2"
 
 
-async def test_clients_of_a_task_that_says_nothing_any_more_go_to_another(
+async def test_clients_of_silent_task_move_to_another(
     node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A node without power refuses nothing; the managers say after a while that it is gone."""
     monkeypatch.setattr(datagrams, "_ANSWERS_WITHIN_S", 0.05)
     silent = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
     silent.bind((LOOPBACK, 0))
-    gone = PortEndpoint(
-        target_port=53, protocol=PROTOCOL_UDP, host=LOOPBACK, port=silent.getsockname()[1]
+    gone = api.PortEndpoint(
+        target_port=53, protocol=api.PROTOCOL_UDP, host=LOOPBACK, port=silent.getsockname()[1]
     )
     port = free_port()
     node.publish(port, {"t1": [gone]})
@@ -222,7 +220,7 @@ async def test_silent_clients_are_forgotten_the_oldest_first(
     assert len(relay._flows) == 2
     with monkeypatch.context() as soon:
         soon.setattr(datagrams, "IDLE_S", 0.0)
-        relay._forget_silent()
+        relay._expire_flows()
     assert not relay._flows
     assert (await clients[0].ask("2")).endswith(" 2")
 

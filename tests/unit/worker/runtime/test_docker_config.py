@@ -7,9 +7,9 @@ from pathlib import Path
 import pytest
 
 from swarm.worker.runtime.docker.container_config import container_config
-from swarm.worker.runtime.docker.errors import pull_verdict
+from swarm.worker.runtime.docker.errors import pull_error
 from swarm.worker.runtime.docker.logs import LogParser, unix_ns
-from swarm.worker.runtime.docker.state import exit_of
+from swarm.worker.runtime.docker.state import parse_exit
 from swarm.worker.runtime.port import (
     Exit,
     Healthcheck,
@@ -22,7 +22,7 @@ from swarm.worker.runtime.port import (
     RuntimeRefused,
     TaskRun,
 )
-from swarm.worker.runtime.task_files import LaidFile
+from swarm.worker.runtime.task_files import MountedFile
 
 IDENTITY = Identity("c1", "n1")
 
@@ -60,7 +60,7 @@ def test_every_field_is_handed_on():
         cap_drop=("ALL",),
         log_driver="local",
     )
-    files = [LaidFile(Path("/run/x"), "/run/secrets/s")]
+    files = [MountedFile(Path("/run/x"), "/run/secrets/s")]
     config = container_config(run, IDENTITY, files, "nginx")
     host = config["HostConfig"]
     assert (config["Entrypoint"], config["Cmd"], config["Env"]) == (["a"], ["b"], ["X=1"])
@@ -92,7 +92,7 @@ def test_a_volume_with_a_name_is_labelled_as_this_clusters():
     ]
 
 
-def test_no_init_is_told_to_an_engine_that_would_run_one_by_itself():
+def test_explicit_init_false_is_sent_to_engine():
     def said(init: bool | None) -> object:
         run = TaskRun("t1", "web.1.t1", "nginx", init=init)
         return container_config(run, IDENTITY, [], "nginx")["HostConfig"].get("Init")
@@ -111,21 +111,21 @@ def test_no_init_is_told_to_an_engine_that_would_run_one_by_itself():
     ],
 )
 def test_pull_errors_are_told_apart(said: str, kind: type[Exception]):
-    verdict = pull_verdict("x:1", RuntimeError(said))
+    verdict = pull_error("x:1", RuntimeError(said))
     assert type(verdict) is kind
     assert "x:1" in str(verdict)
 
 
 def test_a_full_disk_is_not_taken_for_an_unreachable_registry():
     said = "failed to register layer: write /usr/lib/x.so: no space left on device"
-    verdict = pull_verdict("nginx", RuntimeError(said))
+    verdict = pull_error("nginx", RuntimeError(said))
     assert isinstance(verdict, RuntimeFailed)
     assert "doesn't fit on Docker's disk" in str(verdict)
     assert "registry" not in str(verdict)
 
 
 def test_a_refused_login_says_login():
-    assert "login" in str(pull_verdict("x", RuntimeError("no basic auth credentials")))
+    assert "login" in str(pull_error("x", RuntimeError("no basic auth credentials")))
 
 
 STAMP = b"2026-11-23T22:20:18.5Z "
@@ -155,17 +155,17 @@ def test_a_terminals_log_has_no_frames():
     parser = LogParser(True)
     assert parser.feed(STAMP + b"a\r") == []
     assert parser.feed(b"\n" + STAMP + b"end") == [LogLine("stdout", STAMP_NS, b"a\r\n")]
-    assert parser.rest() == [LogLine("stdout", STAMP_NS, b"end")]
-    assert parser.rest() == []
+    assert parser.flush() == [LogLine("stdout", STAMP_NS, b"end")]
+    assert parser.flush() == []
 
 
-def test_what_a_terminal_shows_without_ever_ending_a_line_comes_in_pieces():
+def test_endless_terminal_line_arrives_in_chunks():
     """As `top` does: it would grow in memory, and be too large for a message."""
     parser = LogParser(True)
     shown = parser.feed(STAMP)
     for _ in range(100):
         shown += parser.feed(b"\x1b[H" + b"x" * 5000)
-    shown += parser.feed(b"\n") + parser.rest()
+    shown += parser.feed(b"\n") + parser.flush()
     assert b"".join(line.data for line in shown) == (b"\x1b[H" + b"x" * 5000) * 100 + b"\n"
     assert max(len(line.data) for line in shown) < 32 * 1024
     assert {line.timestamp_ns for line in shown} == {STAMP_NS}
@@ -173,8 +173,10 @@ def test_what_a_terminal_shows_without_ever_ending_a_line_comes_in_pieces():
 
 def test_a_container_that_podman_is_stopping_has_not_ended():
     state = {"Status": "stopping", "Running": False, "ExitCode": 0}
-    assert exit_of({"State": {**state, "FinishedAt": "0001-01-01T00:00:00Z"}}) is None
-    ended = exit_of({"State": {**state, "Status": "exited", "FinishedAt": "1970-01-01T00:00:01Z"}})
+    assert parse_exit({"State": {**state, "FinishedAt": "0001-01-01T00:00:00Z"}}) is None
+    ended = parse_exit(
+        {"State": {**state, "Status": "exited", "FinishedAt": "1970-01-01T00:00:01Z"}}
+    )
     assert ended == Exit(0, 1_000_000_000)
 
 

@@ -138,7 +138,7 @@ async def test_what_an_engine_started_before_it_went_away_has_started(
     assert engine.starts == 1
 
 
-async def test_a_container_that_is_being_made_is_there_for_who_removes_it(
+async def test_cancelled_prepare_still_tracks_container(
     engine: Engine, runtime: DockerRuntime
 ) -> None:
     """Nobody wants the task any more while the engine makes its container."""
@@ -162,7 +162,7 @@ async def test_an_image_is_not_at_fault_where_the_engine_is(
     await gone.close()
 
 
-async def test_the_interface_that_containers_are_behind_is_known_of_both_engines(
+async def test_bridge_name_is_found_on_docker_and_podman(
     engine: Engine, runtime: DockerRuntime
 ) -> None:
     assert await runtime.bridge() == "podman0"
@@ -177,7 +177,7 @@ def a_volume(
     return {"Name": name, "Driver": driver, "Labels": labels, "Options": options or None}
 
 
-async def test_managers_hear_of_volumes_whose_data_is_on_the_nodes_disk(
+async def test_only_volumes_on_local_disk_are_reported(
     engine: Engine, runtime: DockerRuntime, tmp_path: Path
 ) -> None:
     engine.volumes = [

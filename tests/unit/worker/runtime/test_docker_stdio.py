@@ -13,10 +13,10 @@ import pytest
 from swarm.worker.runtime.docker import stdio
 
 
-async def test_who_typed_more_than_a_container_reads_is_attached_no_longer(
+async def test_close_detaches_despite_unread_input(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(stdio, "_LAST_WORDS_S", 0.05)
+    monkeypatch.setattr(stdio, "_FLUSH_TIMEOUT_S", 0.05)
     over = asyncio.Event()
 
     async def deaf(_: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:

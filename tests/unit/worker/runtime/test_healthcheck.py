@@ -7,7 +7,7 @@ import os
 import time
 from pathlib import Path
 
-from swarm.worker.runtime.healthcheck import HealthState, command, merged, watch
+from swarm.worker.runtime.healthcheck import HealthState, check_command, merge_checks, watch_health
 from swarm.worker.runtime.monitor.identity import start_time
 from swarm.worker.runtime.port import Exit, Healthcheck, HealthStatus
 from swarm.worker.runtime.processes import ProcessId, wait_gone
@@ -19,57 +19,57 @@ IMAGE = Healthcheck(("CMD", "probe"), interval_ns=7 * S, retries=9)
 
 def test_the_spec_goes_before_the_image_value_by_value():
     spec = Healthcheck(interval_ns=2 * S)
-    assert merged(spec, IMAGE) == Healthcheck(("CMD", "probe"), interval_ns=2 * S, retries=9)
-    assert merged(None, IMAGE) == IMAGE
+    assert merge_checks(spec, IMAGE) == Healthcheck(("CMD", "probe"), interval_ns=2 * S, retries=9)
+    assert merge_checks(None, IMAGE) == IMAGE
     own = Healthcheck(("CMD-SHELL", "x"))
-    assert merged(own, None) == own
+    assert merge_checks(own, None) == own
 
 
 def test_no_check():
-    assert merged(None, None) is None
-    assert merged(Healthcheck(("NONE",)), IMAGE) is None
-    assert merged(None, Healthcheck(("NONE",))) is None
-    assert merged(Healthcheck(interval_ns=S), None) is None
+    assert merge_checks(None, None) is None
+    assert merge_checks(Healthcheck(("NONE",)), IMAGE) is None
+    assert merge_checks(None, Healthcheck(("NONE",))) is None
+    assert merge_checks(Healthcheck(interval_ns=S), None) is None
 
 
 def test_commands():
-    assert command(Healthcheck(("CMD", "a", "b"))) == ("a", "b")
-    assert command(Healthcheck(("CMD-SHELL", "a b"))) == ("/bin/sh", "-c", "a b")
+    assert check_command(Healthcheck(("CMD", "a", "b"))) == ("a", "b")
+    assert check_command(Healthcheck(("CMD-SHELL", "a b"))) == ("/bin/sh", "-c", "a b")
 
 
-def test_retries_in_a_row_make_it_unhealthy_and_one_success_heals():
+def test_unhealthy_after_retries_healthy_after_success():
     state = HealthState(Healthcheck(("CMD", "x"), retries=2), 0)
-    state.note(1, S)
+    state.record_result(1, S)
     assert state.status is HealthStatus.STARTING
-    state.note(0, 2 * S)
+    state.record_result(0, 2 * S)
     assert (state.status, state.failing_streak) == (HealthStatus.HEALTHY, 0)
-    state.note(1, 3 * S)
+    state.record_result(1, 3 * S)
     assert state.status is HealthStatus.HEALTHY
-    state.note(1, 4 * S)
+    state.record_result(1, 4 * S)
     assert (state.status, state.failing_streak) == (HealthStatus.UNHEALTHY, 2)
-    state.note(0, 5 * S)
+    state.record_result(0, 5 * S)
     assert state.status is HealthStatus.HEALTHY
 
 
-def test_failures_in_the_start_period_do_not_count_until_a_first_success():
+def test_start_period_ignores_failures_until_success():
     check = Healthcheck(("CMD", "x"), retries=1, start_period_ns=10 * S, start_interval_ns=S)
     state = HealthState(check, 0)
     assert state.pause_ns(0) == S
-    state.note(1, 5 * S)
+    state.record_result(1, 5 * S)
     assert state.status is HealthStatus.STARTING
-    state.note(0, 6 * S)
+    state.record_result(0, 6 * S)
     assert state.pause_ns(6 * S) == 30 * S
-    state.note(1, 7 * S)
+    state.record_result(1, 7 * S)
     assert state.status is HealthStatus.UNHEALTHY
 
 
 def test_after_the_start_period_failures_count():
     state = HealthState(Healthcheck(("CMD", "x"), retries=1, start_period_ns=10 * S), 0)
-    state.note(1, 10 * S)
+    state.record_result(1, 10 * S)
     assert state.status is HealthStatus.UNHEALTHY
 
 
-async def test_a_check_that_begins_in_the_start_period_does_not_count_though_it_takes_longer():
+async def test_slow_check_from_start_period_does_not_count():
     """One that hangs, while the service is not up yet."""
     checks = 0
 
@@ -84,7 +84,7 @@ async def test_a_check_that_begins_in_the_start_period_does_not_count_though_it_
         raise AssertionError("nobody sets it")
 
     check = Healthcheck(("CMD", "x"), 1, retries=1, start_period_ns=S // 5, start_interval_ns=1)
-    watching = watch(check, time.time_ns(), slow, never)
+    watching = watch_health(check, time.time_ns(), slow, never)
     async with asyncio.timeout(5):
         seen = [(await anext(watching)).status for _ in range(2)]
     assert (seen, checks) == ([HealthStatus.STARTING, HealthStatus.UNHEALTHY], 2)
@@ -108,7 +108,7 @@ async def test_a_check_that_hangs_is_ended_with_all_that_it_began(tmp_path: Path
     await asyncio.wait_for(wait_gone(began), 10)
 
 
-async def test_a_task_that_ran_before_its_agent_is_known_to_be_healthy_at_once():
+async def test_adopted_task_is_checked_immediately():
     """And not after another interval, in which nobody would be sent to it."""
 
     async def works(_: tuple[str, ...]) -> tuple[int, bytes]:
@@ -119,7 +119,7 @@ async def test_a_task_that_ran_before_its_agent_is_known_to_be_healthy_at_once()
         raise AssertionError("nobody sets it")
 
     check = Healthcheck(("CMD", "x"), interval_ns=60 * S)
-    watching = watch(check, time.time_ns() - 90 * S, works, never)
+    watching = watch_health(check, time.time_ns() - 90 * S, works, never)
     async with asyncio.timeout(5):
         seen = [(await anext(watching)).status for _ in range(2)]
     assert seen == [HealthStatus.STARTING, HealthStatus.HEALTHY]

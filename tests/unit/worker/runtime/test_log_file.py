@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from swarm.worker.runtime.log_file import parse, read_log
-from swarm.worker.runtime.monitor.log import LINE_BYTES_MAX, LONG_LINE_BYTES, Lines, Log
+from swarm.worker.runtime.log_file import parse_record, read_log
+from swarm.worker.runtime.monitor.log import LINE_BYTES_MAX, LONG_LINE_BYTES, LineSplitter, Log
 from swarm.worker.runtime.port import LogLine
 
 
@@ -26,7 +26,7 @@ async def read(path: Path, tail: int | None = None, since_ns: int = 0, until_ns:
 
 
 def write_numbers(log: Log, numbers: range) -> None:
-    lines = Lines(b"o")
+    lines = LineSplitter(b"o")
     for number in numbers:
         log.append(lines.feed(b"line %d\n" % number, number))
 
@@ -40,51 +40,49 @@ def numbers(lines: list[LogLine]) -> list[int]:
 
 
 def test_lines_are_cut_at_newlines_and_the_rest_is_kept():
-    lines = Lines(b"e")
+    lines = LineSplitter(b"e")
     assert lines.feed(b"a\nb", 1) == b"1 e F a\n"
     # By its time each can be told from the others.
     assert lines.feed(b"c\n\n", 2) == b"2 e F bc\n3 e F \n"
     assert lines.feed(b"end", 4) == b""
-    assert lines.rest(5) == b"5 e P end\n"
-    assert lines.rest(6) == b""
+    assert lines.flush(5) == b"5 e P end\n"
+    assert lines.flush(6) == b""
 
 
 @pytest.mark.parametrize("read_bytes", [999, 65536])
 @pytest.mark.parametrize(("letters", "records"), [(20_000, 1), (1_500_000, 3)])
-def test_long_line_is_cut_above_the_limit_only_and_between_letters(
-    read_bytes: int, letters: int, records: int
-):
-    lines = Lines(b"o")
+def test_long_line_is_cut_at_limit_between_characters(read_bytes: int, letters: int, records: int):
+    lines = LineSplitter(b"o")
     written = b""
     data = b"a" + "ü".encode() * letters + b"\n"
     for start in range(0, len(data), read_bytes):
         written += lines.feed(data[start : start + read_bytes], 1)
-    parsed = [line for record in written.splitlines() if (line := parse(record))]
+    parsed = [line for record in written.splitlines() if (line := parse_record(record))]
     assert "".join(line.data.decode() for line in parsed).encode() == data
     assert len(parsed) == records
     assert max(len(line.data) for line in parsed) <= LINE_BYTES_MAX + 1
 
 
 def test_long_line_fits_into_a_small_log():
-    lines = Lines(b"o", log_bytes_max=20_000)
+    lines = LineSplitter(b"o", log_bytes_max=20_000)
     records = lines.feed(b"x" * 50_000 + b"\n", 1).splitlines()
     assert [len(record) for record in records] == [20_006, 20_006, 10_006]
 
 
 def test_unfinished_long_line_is_written_after_a_second():
-    lines = Lines(b"o")
+    lines = LineSplitter(b"o")
     text = b"x" * LONG_LINE_BYTES
     lines.feed(text + "ü".encode()[:1], 1)
     assert lines.timeout_s() == 1
-    assert lines.overdue(10**9) == b""
-    assert lines.overdue(10**9 + 1) == b"1000000001 o P %b\n" % text
+    assert lines.flush_overdue(10**9) == b""
+    assert lines.flush_overdue(10**9 + 1) == b"1000000001 o P %b\n" % text
     assert lines.timeout_s() is None
     assert lines.feed("ü".encode()[1:] + b"\n", 2 * 10**9) == "2000000000 o F ü\n".encode()
 
 
 @pytest.mark.parametrize("record", [b"", b"1 o F", b"x o F a", b"1 z F a", b"1 o Q a", b"12"])
 def test_a_torn_record_is_passed_over(record: bytes):
-    assert parse(record) is None
+    assert parse_record(record) is None
 
 
 async def test_since_until_and_a_torn_end(tmp_path: Path):
@@ -125,10 +123,10 @@ async def test_tail_across_files(tmp_path: Path, bytes_max: int, tail: int):
 
 async def test_tail_over_many_blocks_and_unfinished_line(tmp_path: Path):
     log = Log(str(tmp_path / "log"), 100_000_000, 2)
-    lines = Lines(b"o")
+    lines = LineSplitter(b"o")
     log.append(lines.feed(b"".join(b"line %d %b\n" % (n, b"x" * 900) for n in range(2000)), 5))
     lines.feed(b"line 2000", 6)
-    log.append(lines.rest(7))
+    log.append(lines.flush(7))
     log.close()
     assert numbers(await read(tmp_path / "log", 1500)) == list(range(501, 2001))
     assert [line.data for line in await read(tmp_path / "log", 1)] == [b"line 2000"]
@@ -160,9 +158,7 @@ async def test_follow_passes_through_rotation_and_ends(tmp_path: Path):
 
 
 @pytest.mark.parametrize("bytes_max", [200, 1_000_000])
-async def test_who_does_not_follow_comes_to_an_end_however_much_is_written(
-    tmp_path: Path, bytes_max: int
-) -> None:
+async def test_read_without_follow_ends_while_log_grows(tmp_path: Path, bytes_max: int) -> None:
     log = Log(str(tmp_path / "log"), bytes_max, 3)
     write_numbers(log, range(5))
     seen: list[int] = []

@@ -16,11 +16,11 @@ from swarm.worker.runtime.monitor_attachment import MonitorAttachment
 async def test_who_typed_more_than_a_task_reads_can_leave(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(monitor_attachment, "_LAST_WORDS_S", 0.05)
+    monkeypatch.setattr(monitor_attachment, "_FLUSH_TIMEOUT_S", 0.05)
     over = asyncio.Event()
 
     async def deaf(_: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        writer.write(frames.frame(frames.WELCOME))
+        writer.write(frames.encode_frame(frames.WELCOME))
         await over.wait()
         writer.close()
 

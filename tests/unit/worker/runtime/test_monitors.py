@@ -15,7 +15,7 @@ from typing import Any
 
 import pytest
 
-from swarm.worker.runtime.log_file import parse
+from swarm.worker.runtime.log_file import parse_record
 from swarm.worker.runtime.monitor import start
 from swarm.worker.runtime.monitor.identity import start_time
 from swarm.worker.runtime.monitor.log import Log
@@ -29,7 +29,7 @@ from swarm.worker.runtime.task_dir import TaskDir
 ROOT = Path(__file__).parents[4]
 
 
-async def test_what_a_killed_monitor_was_about_to_start_does_not_run_on(tmp_path: Path) -> None:
+async def test_killing_monitor_during_start_kills_task(tmp_path: Path) -> None:
     ended: list[str] = []
 
     async def end_leftovers(task: TaskDir) -> None:
@@ -49,13 +49,13 @@ async def test_what_a_killed_monitor_was_about_to_start_does_not_run_on(tmp_path
         }
 
     tasks = MonitoredTasks(tmp_path / "tasks", end_leftovers)
-    task = tasks.task("t1")
+    task = tasks.task_dir("t1")
     task.path.mkdir(parents=True)
     task.write_run({})
     starting = asyncio.create_task(tasks.start("t1", launch))
     pid = int(await asyncio.to_thread(fifo.read_text))
     program = ProcessId(pid, start_time(pid))
-    found = task.monitor()
+    found = task.read_monitor()
     assert found is not None
     os.kill(found.pid, signal.SIGKILL)
     with pytest.raises(
@@ -67,7 +67,7 @@ async def test_what_a_killed_monitor_was_about_to_start_does_not_run_on(tmp_path
     await tasks.close()
 
 
-async def test_a_monitor_that_comes_when_its_task_was_given_up_starts_nothing(
+async def test_late_monitor_does_not_start_cancelled_task(
     tmp_path: Path,
 ) -> None:
     """One that an agent launched that was killed at once."""
@@ -75,13 +75,13 @@ async def test_a_monitor_that_comes_when_its_task_was_given_up_starts_nothing(
     async def nothing(_: TaskDir) -> None: ...
 
     tasks, spawner = MonitoredTasks(tmp_path / "tasks", nothing), Spawner()
-    task = tasks.task("t1")
+    task = tasks.task_dir("t1")
     task.path.mkdir(parents=True)
     task.write_run({})
-    await tasks.end("t1")
+    await tasks.cancel_or_kill("t1")
     await spawner.launch(task.path)
     assert {path.name for path in task.path.iterdir()} == {"run.json", "lock", "monitor.json"}
-    await tasks.forget("t1")
+    await tasks.remove_dir("t1")
     await spawner.launch(task.path)
     assert not task.exists()
     await spawner.close()
@@ -100,7 +100,7 @@ async def test_a_task_is_not_removed_from_under_a_monitor_that_begins(tmp_path: 
     assert not task.exists()
 
 
-async def test_what_a_task_began_ends_though_its_monitor_was_killed_before_it_said_so(
+async def test_children_die_if_monitor_dies_before_reporting(
     tmp_path: Path,
 ) -> None:
     runtime = ProcessRuntime(tmp_path)
@@ -112,7 +112,7 @@ async def test_what_a_task_began_ends_though_its_monitor_was_killed_before_it_sa
     began = ProcessId(pid, start_time(pid))
     task = TaskDir(tmp_path / "tasks" / "t1")
     (task.path / "started.json").unlink()
-    found = task.monitor()
+    found = task.read_monitor()
     assert found is not None
     os.kill(found.pid, signal.SIGKILL)
     await wait_gone(found)
@@ -121,7 +121,7 @@ async def test_what_a_task_began_ends_though_its_monitor_was_killed_before_it_sa
     await runtime.close()
 
 
-def test_who_has_lost_its_monitor_already_ends_before_it_becomes_a_task() -> None:
+def test_child_exits_if_monitor_is_already_dead() -> None:
     code = "from swarm.worker.runtime.monitor import prctl; prctl.end_with(0); print('lives')"
     done = subprocess.run([sys.executable, "-c", code], cwd=ROOT, capture_output=True)
     assert (done.returncode, done.stdout) == (-signal.SIGKILL, b"")
@@ -136,7 +136,7 @@ async def test_a_task_that_was_not_started_is_removed_from_a_full_disk(
     runtime = ProcessRuntime(tmp_path)
     for task_id in ("t1", "t2"):
         await runtime.prepare(TaskRun(task_id, task_id, "", command=("true",)))
-    monkeypatch.setattr(TaskDir, "_write", full)
+    monkeypatch.setattr(TaskDir, "_write_json", full)
     await runtime.remove("t1")
     with monkeypatch.context() as patched:
         patched.setattr(os, "open", full)
@@ -161,14 +161,14 @@ async def test_an_agent_ends_though_a_task_is_slow_to_start(tmp_path: Path) -> N
         }
 
     tasks = MonitoredTasks(tmp_path / "tasks", end_leftovers)
-    task = tasks.task("t1")
+    task = tasks.task_dir("t1")
     task.path.mkdir(parents=True)
     task.write_run({})
     starting = asyncio.create_task(tasks.start("t1", launch))
     await asyncio.to_thread(fifo.read_text)
     starting.cancel()
     await asyncio.gather(starting, return_exceptions=True)
-    found = task.monitor()
+    found = task.read_monitor()
     assert found is not None
     try:
         async with asyncio.timeout(5):
@@ -177,7 +177,7 @@ async def test_an_agent_ends_though_a_task_is_slow_to_start(tmp_path: Path) -> N
         os.kill(found.pid, signal.SIGKILL)
 
 
-async def test_a_task_ends_as_it_wants_to_where_the_machine_is_switched_off(tmp_path: Path) -> None:
+async def test_task_stops_gracefully_on_machine_shutdown(tmp_path: Path) -> None:
     """SIGTERM goes to all processes then."""
     runtime = ProcessRuntime(tmp_path)
     script = "trap 'sleep 0.3; echo bye; exit 7' TERM; echo up; while :; do sleep 0.1; done"
@@ -185,7 +185,7 @@ async def test_a_task_ends_as_it_wants_to_where_the_machine_is_switched_off(tmp_
     started = await runtime.start("t1")
     async with asyncio.timeout(10), aclosing(runtime.logs("t1", follow=True)) as lines:
         assert (await anext(lines)).data == b"up\n"
-    found = TaskDir(tmp_path / "tasks" / "t1").monitor()
+    found = TaskDir(tmp_path / "tasks" / "t1").read_monitor()
     assert found is not None
     os.kill(found.pid, signal.SIGTERM)
     os.kill(started.pid, signal.SIGTERM)
@@ -264,7 +264,7 @@ async def test_a_start_says_that_the_disk_is_full(
         raise OSError(errno.ENOSPC, "No space left on device")
 
     tasks = MonitoredTasks(tmp_path / "tasks", nothing)
-    task = tasks.task("t1")
+    task = tasks.task_dir("t1")
     task.path.mkdir(parents=True)
     task.write_run({})
     monkeypatch.setattr(TaskDir, "write_launch", full)
@@ -272,7 +272,7 @@ async def test_a_start_says_that_the_disk_is_full(
         await tasks.start("t1", nothing)
 
 
-def test_a_log_that_has_no_room_to_begin_anew_goes_on_when_there_is_some(
+def test_log_recovers_after_rotation_on_full_disk(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     log = Log(str(tmp_path / "log"), bytes_max=4, files_max=2)
@@ -294,7 +294,7 @@ def test_a_log_that_has_no_room_to_begin_anew_goes_on_when_there_is_some(
     assert (tmp_path / "other").read_bytes() == b""
 
 
-def test_a_line_that_the_disk_had_room_for_a_part_of_does_not_spoil_the_next(
+def test_torn_log_line_does_not_corrupt_next_line(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     log = Log(str(tmp_path / "log"), bytes_max=1000, files_max=2)
@@ -305,5 +305,5 @@ def test_a_line_that_the_disk_had_room_for_a_part_of_does_not_spoil_the_next(
     log.append(b"3 o F three\n")
     log.append(b"4 o F four\n")
     log.close()
-    lines = map(parse, (tmp_path / "log").read_bytes().splitlines())
+    lines = map(parse_record, (tmp_path / "log").read_bytes().splitlines())
     assert [line.data for line in lines if line] == [b"one\n", b"three\n", b"four\n"]

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from swarm.api.v1.node_pb2 import NodeVolume
+from swarm import api
 from swarm.worker.runtime.mounts import container_mounts, volume_names
 from swarm.worker.runtime.port import Mount, TaskFile, TaskRun, task_labels
 from swarm.worker.runtime.volumes import node_volume
@@ -40,7 +40,7 @@ def test_all_tasks_of_a_slot_get_the_same_anonymous_volume() -> None:
     assert set(first) <= set("0123456789abcdef")
 
 
-def test_other_slots_services_and_places_get_volumes_of_their_own() -> None:
+def test_volumes_differ_by_slot_service_and_target() -> None:
     names = {
         only_name(a_run()),
         only_name(a_run(slot=2)),
@@ -56,7 +56,7 @@ def test_the_same_place_written_differently_is_the_same_volume() -> None:
     assert by_image == only_name(a_run(mounts=(Mount("volume", "/data//"),)), image)
 
 
-def test_nodes_that_share_an_engine_share_no_volume_of_a_global_service() -> None:
+def test_global_service_volumes_differ_by_node() -> None:
     run = a_run(slot=0)
     assert only_name(run, node="/a") != only_name(run, node="/b")
     assert only_name(a_run(), node="/a") == only_name(a_run(), node="/b")
@@ -84,5 +84,5 @@ def test_a_volumes_labels_say_whose_it_is() -> None:
     mount = Mount("volume", "/data", volume_labels={"of": "mine"})
     (made,) = container_mounts(a_run(slot=3, mounts=(mount,)), {})
     assert made.volume_labels["of"] == "mine"
-    assert node_volume("x", made.volume_labels) == NodeVolume(name="x", service_id="db", slot=3)
-    assert node_volume("x", {"swarm.slot": "3"}) == NodeVolume(name="x")
+    assert node_volume("x", made.volume_labels) == api.NodeVolume(name="x", service_id="db", slot=3)
+    assert node_volume("x", {"swarm.slot": "3"}) == api.NodeVolume(name="x")

@@ -20,7 +20,7 @@ async def started(*argv: str, tty: bool = False, control: bool = True) -> Subpro
     )
 
 
-async def test_a_terminal_that_is_passed_on_changes_nothing_from_the_beginning() -> None:
+async def test_relayed_terminal_is_raw_from_the_start() -> None:
     """`runc exec` has one of its own in the container, and makes ours raw a moment late: lines
     ended twice, and what was typed was there twice."""
     process = await started("echo", "a", tty=True, control=False)
@@ -28,7 +28,7 @@ async def test_a_terminal_that_is_passed_on_changes_nothing_from_the_beginning()
     await process.close()
 
 
-async def test_what_is_typed_goes_to_nobody_else_when_the_terminal_is_gone() -> None:
+async def test_input_is_not_written_to_reused_descriptor() -> None:
     """Its descriptor is the next file's that the agent opens, as its database's."""
     process = await started("sleep", "60", tty=True)
     terminal = process._terminal  # pyright: ignore[reportPrivateUsage]
@@ -77,7 +77,7 @@ async def test_who_gets_the_terminals_descriptor_next_hears_what_comes() -> None
             os.close(descriptor)
 
 
-async def test_a_command_that_became_another_users_goes_with_its_terminal(
+async def test_closing_terminal_ends_command_of_other_user(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """As `sudo` does, where swarmd is not root."""

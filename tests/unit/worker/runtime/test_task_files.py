@@ -21,7 +21,7 @@ def files(tmp_path: Path) -> TaskFiles:
 
 def test_they_are_laid_and_laid_again_and_removed(files: TaskFiles) -> None:
     for _ in range(2):
-        laid = files.lay("t1", FILES)
+        laid = files.write("t1", FILES)
     assert [(file.path.read_bytes(), file.target) for file in laid] == [
         (b"one", "/run/secrets/a"),
         (b"x" * 1_000_000, "/b"),
@@ -30,7 +30,7 @@ def test_they_are_laid_and_laid_again_and_removed(files: TaskFiles) -> None:
     directory = laid[0].path.parent
     assert directory.stat().st_mode & 0o777 == 0o700
     assert directory.parent.stat().st_mode & 0o777 == 0o711
-    other = files.lay("t2", FILES)
+    other = files.write("t2", FILES)
     files.remove("t1")
     assert not directory.exists()
     assert other[0].path.exists()
@@ -39,13 +39,13 @@ def test_they_are_laid_and_laid_again_and_removed(files: TaskFiles) -> None:
 
 
 def test_a_directory_that_was_there_before_is_not_trusted(files: TaskFiles, tmp_path: Path) -> None:
-    node = files.lay("t1", FILES)[0].path.parent.parent
+    node = files.write("t1", FILES)[0].path.parent.parent
     files.remove("t1")
     (tmp_path / "elsewhere").mkdir()
     node.symlink_to(tmp_path / "elsewhere")
     try:
         with pytest.raises(RuntimeRefused, match="belongs to another user"):
-            files.lay("t1", FILES)
+            files.write("t1", FILES)
     finally:
         node.unlink()
     assert list((tmp_path / "elsewhere").iterdir()) == []
@@ -57,14 +57,14 @@ def test_without_root_a_file_is_nobody_elses(files: TaskFiles) -> None:
         os.seteuid(_NOBODY)
     try:
         with pytest.raises(RuntimeRefused, match="because swarmd is not running as root"):
-            files.lay("t1", (TaskFile("/run/secrets/a", b"", uid=os.geteuid() + 1),))
+            files.write("t1", (TaskFile("/run/secrets/a", b"", uid=os.geteuid() + 1),))
     finally:
         os.seteuid(own)
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root may give files away")
 def test_owners_are_honoured(files: TaskFiles) -> None:
-    (laid,) = files.lay("t1", (TaskFile("/run/secrets/a", b"", uid=5, gid=6),))
+    (laid,) = files.write("t1", (TaskFile("/run/secrets/a", b"", uid=5, gid=6),))
     found = laid.path.stat()
     files.remove("t1")
     assert (found.st_uid, found.st_gid) == (5, 6)

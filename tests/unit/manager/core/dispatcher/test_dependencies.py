@@ -2,21 +2,7 @@
 
 import pytest
 
-from swarm.api.v1.cluster_pb2 import Cluster
-from swarm.api.v1.config_pb2 import Config
-from swarm.api.v1.dispatcher_pb2 import SessionHello
-from swarm.api.v1.node_pb2 import Node, NodeStatus
-from swarm.api.v1.secret_pb2 import Secret
-from swarm.api.v1.service_pb2 import Service, ServiceRevision, ServiceSpec
-from swarm.api.v1.store_pb2 import Change, LogPayload, TaskStatusChange, Transaction
-from swarm.api.v1.task_pb2 import (
-    TASK_STATE_ASSIGNED,
-    TASK_STATE_COMPLETE,
-    TASK_STATE_RUNNING,
-    TASK_STATE_SHUTDOWN,
-    Task,
-    TaskStatus,
-)
+from swarm import api
 from swarm.manager.core.dispatcher.sessions import Sessions
 from swarm.manager.core.store import Draft, Store
 
@@ -27,14 +13,14 @@ class Manager:
     def __init__(self):
         self.store, self.sessions = Store(check_mutation=True), Sessions()
         self.index, self.now = 0, 10.0
-        self.create(Cluster(id="c", incarnation=1))
+        self.create(api.Cluster(id="c", incarnation=1))
         for name in "ab":
-            self.create(Node(id=name, status=NodeStatus(state=2)))
+            self.create(api.Node(id=name, status=api.NodeStatus(state=2)))
         for key in ("k1", "k2"):
-            row = Secret(id=key)
+            row = api.Secret(id=key)
             row.spec.annotations.name, row.spec.data = key, f"bytes of {key}".encode()
             self.create(row)
-        row = Config(id="c1")
+        row = api.Config(id="c1")
         row.spec.annotations.name, row.spec.data = "c1", b"x" * 700_000
         self.create(row)
         self.serve("one", ["k1"], ["c1"])
@@ -42,24 +28,24 @@ class Manager:
         self.serve("none", [], [])
 
     def serve(self, name, secrets, configs):
-        spec = ServiceSpec()
+        spec = api.ServiceSpec()
         for key in secrets:
             spec.task.container.secrets.add(secret_id=key)
         for key in configs:
             spec.task.container.configs.add(config_id=key)
-        self.create(Service(id=name, name=name, revision=1, task_revision=1))
-        self.create(ServiceRevision(id=f"{name}.1", service_id=name, revision=1, spec=spec))
+        self.create(api.Service(id=name, name=name, revision=1, task_revision=1))
+        self.create(api.ServiceRevision(id=f"{name}.1", service_id=name, revision=1, spec=spec))
 
     def log_in(self, service, login):
-        row = Service()
+        row = api.Service()
         row.CopyFrom(self.store.service(service))
         row.registry_auth = login
         self.write(lambda draft: draft.replace(row))
 
     def apply(self, transactions):
         self.index += 1
-        applied = self.store.apply(self.index, 1, LogPayload(transactions=transactions))
-        self.sessions.changed(applied.changes, self.store, self.now)
+        applied = self.store.apply(self.index, 1, api.LogPayload(transactions=transactions))
+        self.sessions.apply_changes(applied.changes, self.store, self.now)
 
     def write(self, change):
         draft = Draft(self.store)
@@ -70,28 +56,30 @@ class Manager:
         self.write(lambda draft: draft.create(row))
 
     def task(self, key, service, node="a"):
-        task = Task(id=key, service_id=service, slot=1, node_id=node, revision=1)
-        task.desired_state, task.status.state = TASK_STATE_RUNNING, TASK_STATE_ASSIGNED
+        task = api.Task(id=key, service_id=service, slot=1, node_id=node, revision=1)
+        task.desired_state, task.status.state = api.TASK_STATE_RUNNING, api.TASK_STATE_ASSIGNED
         self.create(task)
 
     def ends(self, key):
-        status = TaskStatus(state=TASK_STATE_COMPLETE, timestamp_ns=9)
+        status = api.TaskStatus(state=api.TASK_STATE_COMPLETE, timestamp_ns=9)
         self.apply(
             [
-                Transaction(
-                    changes=[Change(task_status=TaskStatusChange(task_id=key, status=status))]
+                api.Transaction(
+                    changes=[
+                        api.Change(task_status=api.TaskStatusChange(task_id=key, status=status))
+                    ]
                 )
             ]
         )
 
     def stop(self, key):
-        task = Task()
+        task = api.Task()
         task.CopyFrom(self.store.task(key))
-        task.desired_state = TASK_STATE_SHUTDOWN
+        task.desired_state = api.TASK_STATE_SHUTDOWN
         self.write(lambda draft: draft.replace(task))
 
     def open(self, node="a"):
-        self.sessions.opened(f"s-{node}", node, SessionHello(), self.now)
+        self.sessions.open_session(f"s-{node}", node, api.SessionHello(), self.now)
 
     def flush(self, node="a"):
         """What one node is told: ids that it is given, and ids that it is to forget."""
@@ -100,7 +88,7 @@ class Manager:
         for sent in self.sessions.flush(self.store, self.now).messages:
             if sent.session_id != f"s-{node}":
                 continue
-            message = sent.whole()
+            message = sent.full_message()
             if message.HasField("dependencies"):
                 assert not gone, "before the assignments"
                 given += [s.id for s in message.dependencies.secrets]
@@ -160,7 +148,7 @@ def test_another_session_is_given_all_of_it_again(manager):
 
 
 def test_what_is_large_goes_in_several_messages(manager):
-    row = Config(id="c2")
+    row = api.Config(id="c2")
     row.spec.annotations.name, row.spec.data = "c2", b"x" * 700_000
     manager.create(row)
     manager.serve("large", [], ["c1", "c2"])
@@ -174,7 +162,7 @@ def test_what_is_large_goes_in_several_messages(manager):
     assert not [sent for sent in flushed if len(sent.written()) > 2 << 20]
 
 
-def test_a_login_goes_to_the_nodes_of_its_service_and_a_new_one_with_the_next_task(manager):
+def test_login_reaches_its_nodes_and_updates_with_next_task(manager):
     manager.log_in("none", "old login")
     manager.task("t1", "none")
     manager.task("t2", "both", node="b")

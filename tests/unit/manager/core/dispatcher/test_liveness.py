@@ -2,16 +2,8 @@
 
 import pytest
 
-from swarm.api.v1.cluster_pb2 import Cluster, ClusterSpec
-from swarm.api.v1.node_pb2 import (
-    NODE_STATE_DOWN,
-    NODE_STATE_READY,
-    NODE_STATE_UNKNOWN,
-    Node,
-    NodeStatus,
-)
-from swarm.api.v1.store_pb2 import LogPayload
-from swarm.manager.core.dispatcher.liveness import SAID_GOODBYE, SILENT, Liveness
+from swarm import api
+from swarm.manager.core.dispatcher.liveness import DEREGISTERED, SILENT, Liveness
 from swarm.manager.core.store import Draft, Store
 
 NAMES = "abcde"
@@ -20,13 +12,13 @@ NAMES = "abcde"
 class Leader:
     """A store with nodes, and the liveness that follows it."""
 
-    def __init__(self, state=NODE_STATE_READY, names=NAMES):
+    def __init__(self, state=api.NODE_STATE_READY, names=NAMES):
         self.store = Store(check_mutation=True)
         self.liveness = Liveness()
         self.index = 0
-        self.write(lambda d: d.create(Cluster(id="c", spec=ClusterSpec())), 0.0)
+        self.write(lambda d: d.create(api.Cluster(id="c", spec=api.ClusterSpec())), 0.0)
         for name in names:
-            node = Node(id=name, status=NodeStatus(state=state))
+            node = api.Node(id=name, status=api.NodeStatus(state=state))
             self.write(lambda d, node=node: d.create(node), 0.0)
         self.liveness.start(self.store, 100.0)
 
@@ -34,23 +26,23 @@ class Leader:
         draft = Draft(self.store)
         change(draft)
         self.index += 1
-        payload = LogPayload(transactions=draft.transactions())
+        payload = api.LogPayload(transactions=draft.transactions())
         applied = self.store.apply(self.index, 1, payload)
-        self.liveness.changed(applied.changes, self.store, now)
+        self.liveness.apply_changes(applied.changes, self.store, now)
 
     def set_state(self, name, state, now):
-        node = Node()
+        node = api.Node()
         node.CopyFrom(self.store.node(name))
         node.status.state = state
         self.write(lambda d: d.replace(node), now)
 
     def due(self, now):
-        report = self.liveness.due(now)
+        report = self.liveness.due_transitions(now)
         return {t.node_id: (t.state, t.message) for t in report.transitions}
 
     def hear(self, names, at):
         for name in names:
-            self.liveness.heard(name, at)
+            self.liveness.record_heartbeat(name, at)
 
 
 @pytest.fixture
@@ -58,11 +50,11 @@ def leader():
     return Leader()
 
 
-def test_down_after_four_and_a_half_seconds_of_silence_and_not_before(leader):
+def test_node_is_down_exactly_at_heartbeat_timeout(leader):
     leader.hear(NAMES, 101.0)
     leader.hear("abcd", 105.0)
     assert leader.due(105.4) == {}
-    assert leader.due(105.5) == {"e": (NODE_STATE_DOWN, SILENT)}
+    assert leader.due(105.5) == {"e": (api.NODE_STATE_DOWN, SILENT)}
 
 
 def test_a_new_leader_gives_every_node_the_whole_time(leader):
@@ -75,20 +67,20 @@ def test_said_again_until_the_store_has_it(leader):
     leader.hear("abcd", 104.0)
     assert "e" in leader.due(105.0)
     assert "e" in leader.due(105.1)
-    leader.set_state("e", NODE_STATE_DOWN, 105.2)
+    leader.set_state("e", api.NODE_STATE_DOWN, 105.2)
     assert leader.due(105.2) == {}
 
 
 def test_ready_as_soon_as_heard_again(leader):
     leader.hear("abcd", 104.0)
     leader.due(105.0)
-    leader.set_state("e", NODE_STATE_DOWN, 105.1)
+    leader.set_state("e", api.NODE_STATE_DOWN, 105.1)
     leader.hear("e", 107.0)
-    assert leader.due(107.0) == {"e": (NODE_STATE_READY, "")}
-    leader.set_state("e", NODE_STATE_READY, 107.1)
+    assert leader.due(107.0) == {"e": (api.NODE_STATE_READY, "")}
+    leader.set_state("e", api.NODE_STATE_READY, 107.1)
     leader.hear("abcd", 111.0)
     assert leader.due(111.4) == {}
-    assert leader.due(111.5) == {"e": (NODE_STATE_DOWN, SILENT)}
+    assert leader.due(111.5) == {"e": (api.NODE_STATE_DOWN, SILENT)}
 
 
 def test_heard_while_going_down_cancels_it(leader):
@@ -99,11 +91,11 @@ def test_heard_while_going_down_cancels_it(leader):
 
 
 def test_a_node_that_joined_is_ready_when_heard_of():
-    leader = Leader(state=NODE_STATE_UNKNOWN)
+    leader = Leader(state=api.NODE_STATE_UNKNOWN)
     assert leader.due(100.1) == {}
     leader.hear("a", 100.2)
-    assert leader.due(100.2) == {"a": (NODE_STATE_READY, "")}
-    leader.write(lambda d: d.create(Node(id="new")), 101.0)
+    assert leader.due(100.2) == {"a": (api.NODE_STATE_READY, "")}
+    leader.write(lambda d: d.create(api.Node(id="new")), 101.0)
     leader.hear(["new"], 101.5)
     assert "new" in leader.due(101.5)
 
@@ -111,9 +103,9 @@ def test_a_node_that_joined_is_ready_when_heard_of():
 def test_goodbye_is_down_at_once_and_older_news_do_not_revive(leader):
     leader.hear("a", 101.0)
     leader.liveness.goodbye("a", 102.0)
-    assert leader.due(102.0) == {"a": (NODE_STATE_DOWN, SAID_GOODBYE)}
+    assert leader.due(102.0) == {"a": (api.NODE_STATE_DOWN, DEREGISTERED)}
     leader.hear("a", 101.5)
-    assert leader.due(102.1) == {"a": (NODE_STATE_DOWN, SAID_GOODBYE)}
+    assert leader.due(102.1) == {"a": (api.NODE_STATE_DOWN, DEREGISTERED)}
     leader.hear("a", 103.0)
     assert leader.due(103.0) == {}
 
@@ -166,13 +158,13 @@ def test_nodes_that_fall_silent_a_moment_apart_count_together(leader):
 
 
 def test_the_period_is_the_clusters(leader):
-    cluster = Cluster()
+    cluster = api.Cluster()
     cluster.CopyFrom(leader.store.cluster())
     cluster.spec.heartbeat_period_ns = 200_000_000
     leader.write(lambda d: d.replace(cluster), 100.0)
     leader.hear("abcd", 100.9)
     assert leader.due(100.89) == {}
-    assert leader.due(100.9) == {"e": (NODE_STATE_DOWN, SILENT)}
+    assert leader.due(100.9) == {"e": (api.NODE_STATE_DOWN, SILENT)}
 
 
 def test_a_removed_node_is_forgotten(leader):

@@ -2,34 +2,9 @@
 
 import pytest
 
-from swarm.api.v1.cluster_pb2 import Cluster, ClusterSpec
-from swarm.api.v1.dispatcher_pb2 import Assignments, SessionHello, TaskStatusUpdate
-from swarm.api.v1.image_pb2 import Image
-from swarm.api.v1.node_pb2 import NODE_ROLE_MANAGER, NODE_STATE_DOWN, Node, NodeStatus, NodeVolume
-from swarm.api.v1.service_pb2 import ReplicatedService, Service, ServiceRevision, ServiceSpec
-from swarm.api.v1.store_pb2 import (
-    TABLE_IMAGE,
-    TABLE_NODE,
-    TABLE_SERVICE,
-    TABLE_TASK,
-    Change,
-    LogPayload,
-    TaskStatusChange,
-    Transaction,
-)
-from swarm.api.v1.task_pb2 import (
-    TASK_STATE_ASSIGNED,
-    TASK_STATE_FAILED,
-    TASK_STATE_PENDING,
-    TASK_STATE_RUNNING,
-    TASK_STATE_SHUTDOWN,
-    PortEndpoint,
-    Task,
-    TaskStatus,
-)
-from swarm.api.v1.types_pb2 import PortConfig
+from swarm import api
 from swarm.manager.core.dispatcher import sessions
-from swarm.manager.core.dispatcher.sessions import UNKNOWN_S, Sessions
+from swarm.manager.core.dispatcher.sessions import UNKNOWN_IMAGE_GRACE_S, Sessions
 from swarm.manager.core.store import Draft, Store
 
 
@@ -41,21 +16,23 @@ class Manager:
         self.sessions = Sessions()
         self.index = 0
         self.now = 10.0
-        self.create(Cluster(id="c", incarnation=3, root_certificate_pem=b"root"))
+        self.create(api.Cluster(id="c", incarnation=3, root_certificate_pem=b"root"))
         for name in "ab":
-            self.create(Node(id=name, status=NodeStatus(state=2)))
-        spec = ServiceSpec(replicated=ReplicatedService(replicas=2))
+            self.create(api.Node(id=name, status=api.NodeStatus(state=2)))
+        spec = api.ServiceSpec(replicated=api.ReplicatedService(replicas=2))
         for service in ("web", "db"):
-            ports = [PortConfig(target_port=80, published_port=8080)] if service == "web" else []
-            self.create(Service(id=service, name=service, revision=1, ports=ports))
+            ports = (
+                [api.PortConfig(target_port=80, published_port=8080)] if service == "web" else []
+            )
+            self.create(api.Service(id=service, name=service, revision=1, ports=ports))
             self.create(
-                ServiceRevision(id=f"{service}.1", service_id=service, revision=1, spec=spec)
+                api.ServiceRevision(id=f"{service}.1", service_id=service, revision=1, spec=spec)
             )
 
     def apply(self, transactions):
         self.index += 1
-        applied = self.store.apply(self.index, 1, LogPayload(transactions=transactions))
-        self.sessions.changed(applied.changes, self.store, self.now)
+        applied = self.store.apply(self.index, 1, api.LogPayload(transactions=transactions))
+        self.sessions.apply_changes(applied.changes, self.store, self.now)
 
     def write(self, change):
         draft = Draft(self.store)
@@ -72,26 +49,26 @@ class Manager:
             setattr(new, field, value)
         self.write(lambda draft: draft.replace(new))
 
-    def task(self, key, node="a", service="web", state=TASK_STATE_ASSIGNED):
-        task = Task(
+    def task(self, key, node="a", service="web", state=api.TASK_STATE_ASSIGNED):
+        task = api.Task(
             id=key,
             service_id=service,
             slot=1,
             node_id=node,
             revision=1,
-            desired_state=TASK_STATE_RUNNING,
-            status=TaskStatus(state=state),
+            desired_state=api.TASK_STATE_RUNNING,
+            status=api.TaskStatus(state=state),
         )
         self.create(task)
 
     def status(self, key, state, at=1, **fields):
-        status = TaskStatus(state=state, timestamp_ns=at, **fields)
-        change = TaskStatusChange(task_id=key, status=status)
-        self.apply([Transaction(changes=[Change(task_status=change)])])
+        status = api.TaskStatus(state=state, timestamp_ns=at, **fields)
+        change = api.TaskStatusChange(task_id=key, status=status)
+        self.apply([api.Transaction(changes=[api.Change(task_status=change)])])
 
     def open(self, node="a", session="s", incarnation=0, revision=0):
-        hello = SessionHello(incarnation=incarnation, revision=revision)
-        return self.sessions.opened(session, node, hello, self.now)
+        hello = api.SessionHello(incarnation=incarnation, revision=revision)
+        return self.sessions.open_session(session, node, hello, self.now)
 
     def flush(self, session="s"):
         """Messages to one session that are due, by kind."""
@@ -104,7 +81,7 @@ class Manager:
     def flush_all(self):
         """Messages that are due, as agents read them, each with its session."""
         flushed = self.sessions.flush(self.store, self.now)
-        return [(sent.session_id, sent.whole()) for sent in flushed.messages]
+        return [(sent.session_id, sent.full_message()) for sent in flushed.messages]
 
     def later(self, session="s"):
         self.now += 0.1
@@ -125,14 +102,16 @@ def opened(manager):
 
 
 def update(key, state, at=1, **fields):
-    return TaskStatusUpdate(task_id=key, status=TaskStatus(state=state, timestamp_ns=at, **fields))
+    return api.TaskStatusUpdate(
+        task_id=key, status=api.TaskStatus(state=state, timestamp_ns=at, **fields)
+    )
 
 
 def test_first_the_info_then_everything(manager):
     manager.task("t1")
     manager.task("t2", service="db")
     manager.task("other", node="b")
-    manager.task("waits", state=TASK_STATE_PENDING)
+    manager.task("waits", state=api.TASK_STATE_PENDING)
     manager.open()
     messages = manager.flush()
     assert list(messages) == ["info", "assignments"]
@@ -150,18 +129,18 @@ def test_first_the_info_then_everything(manager):
 
 def test_then_only_what_changed(opened):
     opened.task("t2", service="db")
-    opened.change(opened.store.task("t1"), desired_state=TASK_STATE_SHUTDOWN)
+    opened.change(opened.store.task("t1"), desired_state=api.TASK_STATE_SHUTDOWN)
     assignments = opened.later()["assignments"]
     assert not assignments.complete
     assert [task.id for task in assignments.tasks] == ["t2", "t1"]
     assert [row.id for row in assignments.revisions] == ["db.1"], "web.1 was sent before"
-    opened.write(lambda draft: draft.delete(TABLE_TASK, "t1"))
+    opened.write(lambda draft: draft.delete(api.TABLE_TASK, "t1"))
     assignments = opened.later()["assignments"]
     assert (list(assignments.tasks), list(assignments.removed_task_ids)) == ([], ["t1"])
 
 
 def test_a_status_is_no_news_to_its_agent(opened):
-    opened.status("t1", TASK_STATE_FAILED)
+    opened.status("t1", api.TASK_STATE_FAILED)
     assert opened.sessions.next_flush() is None
     assert opened.later() == {}
 
@@ -177,7 +156,7 @@ def test_changes_are_collected_but_the_first_goes_at_once(opened):
     assert [task.id for task in opened.later()["assignments"].tasks] == ["t3", "t4"]
 
 
-def test_a_manager_that_lags_waits_until_it_has_what_the_agent_has_seen(manager):
+def test_lagging_manager_waits_to_catch_up_with_agent(manager):
     manager.open(incarnation=3, revision=manager.store.revision + 2)
     assert manager.flush() == {}
     assert manager.sessions.next_flush() is None
@@ -187,7 +166,7 @@ def test_a_manager_that_lags_waits_until_it_has_what_the_agent_has_seen(manager)
     assert [task.id for task in manager.flush()["assignments"].tasks] == ["t1", "t2"]
 
 
-def test_an_older_incarnations_revision_means_nothing_and_a_newer_one_is_waited_for(manager):
+def test_older_incarnation_is_ignored_and_newer_is_awaited(manager):
     manager.open(incarnation=2, revision=10_000)
     assert "assignments" in manager.flush()
     manager.open(node="b", session="s2", incarnation=4)
@@ -208,35 +187,35 @@ def test_a_second_session_of_a_node_replaces_the_first(opened):
 
 
 def test_info_again_when_something_in_it_changes(opened):
-    node = Node()
+    node = api.Node()
     node.CopyFrom(opened.store.node("a"))
     node.spec.annotations.labels["zone"] = "north"
     opened.write(lambda draft: draft.replace(node))
     assert opened.later()["info"].node.spec.annotations.labels["zone"] == "north"
-    opened.change(opened.store.node("a"), role=NODE_ROLE_MANAGER)
-    assert opened.later()["info"].node.role == NODE_ROLE_MANAGER
-    opened.change(opened.store.node("b"), role=NODE_ROLE_MANAGER)
+    opened.change(opened.store.node("a"), role=api.NODE_ROLE_MANAGER)
+    assert opened.later()["info"].node.role == api.NODE_ROLE_MANAGER
+    opened.change(opened.store.node("b"), role=api.NODE_ROLE_MANAGER)
     assert opened.later() == {}, "another node's row is none of its business"
     opened.change(opened.store.cluster(), root_certificate_pem=b"root2")
     assert opened.later()["info"].root_certificate_pem == b"root2"
-    cluster = Cluster()
+    cluster = api.Cluster()
     cluster.CopyFrom(opened.store.cluster())
-    cluster.spec.CopyFrom(ClusterSpec(heartbeat_period_ns=7))
+    cluster.spec.CopyFrom(api.ClusterSpec(heartbeat_period_ns=7))
     opened.write(lambda draft: draft.replace(cluster))
     assert opened.later()["info"].heartbeat_period_ns == 7
 
 
 def test_a_removed_nodes_session_is_to_be_closed(opened):
     opened.now += 1
-    opened.write(lambda draft: draft.delete(TABLE_NODE, "a"))
+    opened.write(lambda draft: draft.delete(api.TABLE_NODE, "a"))
     assert opened.sessions.flush(opened.store, opened.now).close == ["s"]
 
 
 def test_the_ingress_table_follows_tasks_and_is_sent_to_all(opened):
     opened.open(node="b", session="s2")
     opened.flush("s2")
-    endpoint = PortEndpoint(target_port=80, host="10.0.0.1", port=31000)
-    opened.status("t1", TASK_STATE_RUNNING, endpoints=[endpoint])
+    endpoint = api.PortEndpoint(target_port=80, host="10.0.0.1", port=31000)
+    opened.status("t1", api.TASK_STATE_RUNNING, endpoints=[endpoint])
     opened.now += 0.1
     flushed = opened.flush_all()
     assert [session for session, _ in flushed] == ["s", "s2"]
@@ -244,17 +223,17 @@ def test_the_ingress_table_follows_tasks_and_is_sent_to_all(opened):
         (entry,) = message.assignments.ingress
         assert (entry.service_id, entry.ports[0].published_port) == ("web", 8080)
         assert [(b.task_id, b.endpoints[0].port) for b in entry.backends] == [("t1", 31000)]
-    opened.change(opened.store.task("t1"), desired_state=TASK_STATE_SHUTDOWN)
+    opened.change(opened.store.task("t1"), desired_state=api.TASK_STATE_SHUTDOWN)
     (entry,) = opened.later("s2")["assignments"].ingress
     assert list(entry.backends) == []
 
 
-def test_backends_on_a_node_that_is_down_are_left_out_and_come_back(opened):
-    opened.status("t1", TASK_STATE_RUNNING)
+def test_backends_on_down_node_are_dropped_until_it_returns(opened):
+    opened.status("t1", api.TASK_STATE_RUNNING)
     opened.later()
-    node = Node()
+    node = api.Node()
     node.CopyFrom(opened.store.node("a"))
-    node.status.state = NODE_STATE_DOWN
+    node.status.state = api.NODE_STATE_DOWN
     opened.write(lambda draft: draft.replace(node))
     assert len(opened.later()["assignments"].ingress[0].backends) == 0
     node.CopyFrom(opened.store.node("a"))
@@ -263,48 +242,48 @@ def test_backends_on_a_node_that_is_down_are_left_out_and_come_back(opened):
     assert len(opened.later()["assignments"].ingress[0].backends) == 1
 
 
-def test_a_service_that_publishes_nothing_any_more_is_said_so_once(opened):
-    opened.write(lambda draft: draft.delete(TABLE_SERVICE, "web"))
+def test_unpublished_service_is_announced_once(opened):
+    opened.write(lambda draft: draft.delete(api.TABLE_SERVICE, "web"))
     (entry,) = opened.later()["assignments"].ingress
     assert (entry.service_id, len(entry.ports)) == ("web", 0)
     opened.open(session="s2")
     assert list(opened.flush("s2")["assignments"].ingress) == []
 
 
-def test_a_status_is_relayed_until_the_store_has_it_and_then_acknowledged(opened):
-    first = update("t1", TASK_STATE_RUNNING)
+def test_status_is_relayed_until_stored_then_acknowledged(opened):
+    first = update("t1", api.TASK_STATE_RUNNING)
     reported = opened.sessions.reported("s", [first], opened.store, opened.now)
     assert reported.relay == [first]
     assert opened.sessions.outstanding() == [first]
     assert opened.later() == {}
-    opened.status("t1", TASK_STATE_RUNNING)
+    opened.status("t1", api.TASK_STATE_RUNNING)
     assert list(opened.later()["acknowledged"].updates) == [first]
     assert opened.sessions.outstanding() == []
 
 
 def test_only_the_latest_status_of_a_task_is_outstanding(opened):
-    opened.sessions.reported("s", [update("t1", TASK_STATE_RUNNING)], opened.store, opened.now)
-    last = update("t1", TASK_STATE_FAILED, at=2)
+    opened.sessions.reported("s", [update("t1", api.TASK_STATE_RUNNING)], opened.store, opened.now)
+    last = update("t1", api.TASK_STATE_FAILED, at=2)
     opened.sessions.reported("s", [last], opened.store, opened.now)
     assert opened.sessions.outstanding() == [last]
-    opened.status("t1", TASK_STATE_RUNNING)
+    opened.status("t1", api.TASK_STATE_RUNNING)
     assert "acknowledged" not in opened.later()
 
 
-def test_what_the_store_has_already_is_acknowledged_and_not_relayed(opened):
-    opened.status("t1", TASK_STATE_FAILED, at=9)
-    for known in (update("t1", TASK_STATE_FAILED, at=9), update("t1", TASK_STATE_RUNNING)):
+def test_stored_status_is_acknowledged_without_relay(opened):
+    opened.status("t1", api.TASK_STATE_FAILED, at=9)
+    for known in (update("t1", api.TASK_STATE_FAILED, at=9), update("t1", api.TASK_STATE_RUNNING)):
         reported = opened.sessions.reported("s", [known], opened.store, opened.now)
         assert reported.relay == []
         assert list(opened.later()["acknowledged"].updates) == [known]
 
 
 def test_statuses_of_tasks_that_are_gone_are_acknowledged(opened):
-    waiting = update("t1", TASK_STATE_RUNNING)
+    waiting = update("t1", api.TASK_STATE_RUNNING)
     opened.sessions.reported("s", [waiting], opened.store, opened.now)
-    opened.write(lambda draft: draft.delete(TABLE_TASK, "t1"))
+    opened.write(lambda draft: draft.delete(api.TABLE_TASK, "t1"))
     assert list(opened.later()["acknowledged"].updates) == [waiting]
-    gone = update("nobody", TASK_STATE_RUNNING)
+    gone = update("nobody", api.TASK_STATE_RUNNING)
     assert opened.sessions.reported("s", [gone], opened.store, opened.now).relay == []
     assert list(opened.later()["acknowledged"].updates) == [gone]
 
@@ -312,22 +291,22 @@ def test_statuses_of_tasks_that_are_gone_are_acknowledged(opened):
 def test_a_node_can_speak_for_itself_alone(opened):
     opened.task("foreign", node="b")
     reported = opened.sessions.reported(
-        "s", [update("foreign", TASK_STATE_FAILED)], opened.store, opened.now
+        "s", [update("foreign", api.TASK_STATE_FAILED)], opened.store, opened.now
     )
     assert (reported.relay, reported.refused) == ([], ["foreign"])
     assert opened.sessions.outstanding() == []
 
 
 def test_new_endpoints_of_a_running_task_are_news(opened):
-    opened.status("t1", TASK_STATE_RUNNING, at=1)
-    moved = update("t1", TASK_STATE_RUNNING, at=2, endpoints=[PortEndpoint(port=5)])
+    opened.status("t1", api.TASK_STATE_RUNNING, at=1)
+    moved = update("t1", api.TASK_STATE_RUNNING, at=2, endpoints=[api.PortEndpoint(port=5)])
     assert opened.sessions.reported("s", [moved], opened.store, opened.now).relay == [moved]
-    opened.status("t1", TASK_STATE_RUNNING, at=2, endpoints=[PortEndpoint(port=5)])
+    opened.status("t1", api.TASK_STATE_RUNNING, at=2, endpoints=[api.PortEndpoint(port=5)])
     assert list(opened.later()["acknowledged"].updates) == [moved]
 
 
 def test_another_store_makes_everything_complete_again(opened):
-    opened.sessions.reported("s", [update("t1", TASK_STATE_RUNNING)], opened.store, opened.now)
+    opened.sessions.reported("s", [update("t1", api.TASK_STATE_RUNNING)], opened.store, opened.now)
     other = Manager()
     other.task("t9")
     opened.store = other.store
@@ -343,28 +322,28 @@ def test_another_store_makes_everything_complete_again(opened):
 
 def takes_in(manager, digest):
     """The agent of node a says that it has the image."""
-    node = Node()
+    node = api.Node()
     node.CopyFrom(manager.store.node("a"))
     node.description.images.digests.append(digest)
     manager.write(lambda draft: draft.replace(node))
 
 
-def test_an_image_that_is_made_known_in_a_moment_is_not_forgotten(opened):
+def test_image_registered_within_grace_period_is_kept(opened):
     takes_in(opened, "sha256:1")
     assert "image_duties" not in opened.later()
-    opened.now += UNKNOWN_S / 2
+    opened.now += UNKNOWN_IMAGE_GRACE_S / 2
     assert "image_duties" not in opened.flush()
-    opened.create(Image(id="sha256:1", keeper_node_ids=["a"]))
+    opened.create(api.Image(id="sha256:1", keeper_node_ids=["a"]))
     duties = opened.later()["image_duties"]
     assert (duties.keep, duties.forget) == (["sha256:1"], [])
-    opened.now += UNKNOWN_S
+    opened.now += UNKNOWN_IMAGE_GRACE_S
     assert "image_duties" not in opened.flush()
 
 
-def test_an_image_that_is_never_made_known_is_forgotten_in_the_end(opened):
+def test_unregistered_image_is_eventually_dropped(opened):
     takes_in(opened, "sha256:1")
     opened.later()
-    opened.status("t1", TASK_STATE_RUNNING)  # what is owed at once is not kept back by it
+    opened.status("t1", api.TASK_STATE_RUNNING)  # what is owed at once is not kept back by it
     assert opened.sessions.next_flush() <= opened.now + 0.1
     opened.later()
     opened.now = opened.sessions.next_flush()
@@ -373,20 +352,20 @@ def test_an_image_that_is_never_made_known_is_forgotten_in_the_end(opened):
 
 
 def test_an_image_that_is_removed_is_forgotten_at_once(opened):
-    opened.create(Image(id="sha256:1", keeper_node_ids=["b"]))
+    opened.create(api.Image(id="sha256:1", keeper_node_ids=["b"]))
     takes_in(opened, "sha256:1")
     opened.later()
-    opened.write(lambda draft: draft.delete(TABLE_IMAGE, "sha256:1"))
+    opened.write(lambda draft: draft.delete(api.TABLE_IMAGE, "sha256:1"))
     assert opened.later()["image_duties"].forget == ["sha256:1"]
 
 
-def test_agents_that_come_at_once_are_told_the_ingress_table_as_it_was_written_once(manager):
+def test_ingress_table_is_serialized_once_for_many_agents(manager):
     """For 100,000 tasks that takes a tenth of a second: of five hundred agents, a minute."""
     for number in range(50):
         manager.task(f"t{number}", node="b")
-        manager.status(f"t{number}", TASK_STATE_RUNNING)
+        manager.status(f"t{number}", api.TASK_STATE_RUNNING)
     for number in range(3):
-        manager.create(Node(id=f"n{number}", status=NodeStatus(state=2)))
+        manager.create(api.Node(id=f"n{number}", status=api.NodeStatus(state=2)))
         manager.open(node=f"n{number}", session=f"s{number}")
     sent = [
         one for one in manager.sessions.flush(manager.store, manager.now).messages if one.shared
@@ -402,7 +381,7 @@ def test_agents_that_come_at_once_leave_other_events_their_turn(manager, monkeyp
     monkeypatch.setattr(sessions, "_SHARED_PER_TURN", 10)
     manager.task("t1")
     for number in range(3):
-        manager.create(Node(id=f"n{number}", status=NodeStatus(state=2)))
+        manager.create(api.Node(id=f"n{number}", status=api.NodeStatus(state=2)))
         manager.open(node=f"n{number}", session=f"s{number}")
     turns = [manager.sessions.flush(manager.store, manager.now) for _ in range(4)]
     assert [{one.session_id for one in turn.messages} for turn in turns] == [
@@ -415,43 +394,45 @@ def test_agents_that_come_at_once_leave_other_events_their_turn(manager, monkeyp
 
 
 def report_volumes(manager, *service_ids):
-    volumes = [NodeVolume(name=key, service_id=key, slot=1) for key in service_ids]
+    volumes = [api.NodeVolume(name=key, service_id=key, slot=1) for key in service_ids]
     node = manager.store.node("a")
-    changed = Node()
+    changed = api.Node()
     changed.CopyFrom(node)
     changed.description.ClearField("volumes")
     changed.description.volumes.extend(volumes)
     manager.write(lambda draft: draft.replace(changed))
 
 
-def test_removed_service_is_told_to_nodes_with_its_anonymous_volumes(opened):
+def test_service_removal_reaches_nodes_with_its_volumes(opened):
     opened.open(node="b", session="other")
     opened.flush("other")
     report_volumes(opened, "web", "db")
     opened.later()
-    opened.write(lambda draft: draft.delete(TABLE_SERVICE, "web"))
+    opened.write(lambda draft: draft.delete(api.TABLE_SERVICE, "web"))
     assert opened.later()["assignments"].removed_service_ids == ["web"]
-    opened.write(lambda draft: draft.delete(TABLE_TASK, "t1"))
+    opened.write(lambda draft: draft.delete(api.TABLE_TASK, "t1"))
     assert opened.later()["assignments"].removed_service_ids == ["web"], "once its task is gone"
     report_volumes(opened, "db")
-    opened.write(lambda draft: draft.delete(TABLE_SERVICE, "db"))
-    assert not opened.later("other").get("assignments", Assignments()).removed_service_ids
+    opened.write(lambda draft: draft.delete(api.TABLE_SERVICE, "db"))
+    assert not opened.later("other").get("assignments", api.Assignments()).removed_service_ids
 
 
 def test_status_is_kept_while_the_store_may_lack_its_task(manager):
     manager.open(incarnation=3, revision=manager.store.revision + 1)
-    reported = manager.sessions.reported("s", [update("t1", TASK_STATE_RUNNING)], manager.store, 10)
+    reported = manager.sessions.reported(
+        "s", [update("t1", api.TASK_STATE_RUNNING)], manager.store, 10
+    )
     assert [told.task_id for told in reported.relay] == ["t1"]
     assert manager.flush() == {}
     manager.task("t1")
     assert "acknowledged" not in manager.later()
-    manager.status("t1", TASK_STATE_RUNNING)
+    manager.status("t1", api.TASK_STATE_RUNNING)
     assert [done.task_id for done in manager.later()["acknowledged"].updates] == ["t1"]
 
 
-def test_status_of_a_removed_task_is_acknowledged_once_the_store_has_caught_up(manager):
+def test_status_of_removed_task_is_acked_after_catch_up(manager):
     manager.open(incarnation=3, revision=manager.store.revision + 1)
-    manager.sessions.reported("s", [update("gone", TASK_STATE_RUNNING)], manager.store, 10)
+    manager.sessions.reported("s", [update("gone", api.TASK_STATE_RUNNING)], manager.store, 10)
     assert manager.flush() == {}
     manager.task("t1")
     assert [done.task_id for done in manager.later()["acknowledged"].updates] == ["gone"]

@@ -2,13 +2,7 @@
 
 import pytest
 
-from swarm.api.v1.node_pb2 import NODE_ROLE_MANAGER, NODE_ROLE_WORKER, Member, Node, NodeSpec
-from swarm.api.v1.raft_pb2 import (
-    CONF_CHANGE_ADD_NODE,
-    CONF_CHANGE_REMOVE_NODE,
-    ConfState,
-)
-from swarm.api.v1.store_pb2 import MemberChange
+from swarm import api
 from swarm.manager.core.membership.decide import (
     Membership,
     ProposeConfChange,
@@ -17,15 +11,15 @@ from swarm.manager.core.membership.decide import (
 )
 from swarm.manager.core.raft import PeerStatus, ProgressState, Role, Status
 
-MANAGER, WORKER = NODE_ROLE_MANAGER, NODE_ROLE_WORKER
+MANAGER, WORKER = api.NODE_ROLE_MANAGER, api.NODE_ROLE_WORKER
 
 
 class Group:
     """Nodes and members of a Raft group, and what its leader (member 1) sees of it."""
 
     def __init__(self, voters: int = 3) -> None:
-        self.rows: dict[str, Node] = {}
-        self.all_members: dict[int, Member] = {}
+        self.rows: dict[str, api.Node] = {}
+        self.all_members: dict[int, api.Member] = {}
         self.away: set[int] = set()
         self.match: dict[int, int] = {}
         self.now = 0.0
@@ -38,7 +32,7 @@ class Group:
 
     def node(self, name, spec=None, role=None):
         if spec is not None:
-            self.rows[name] = Node(id=name, spec=NodeSpec(role=spec), role=role)
+            self.rows[name] = api.Node(id=name, spec=api.NodeSpec(role=spec), role=role)
             self.membership.node_changed(name, self.rows[name])
         return self.rows.get(name)
 
@@ -46,7 +40,7 @@ class Group:
         return list(self.all_members.values())
 
     def member(self, raft_id, node_id, learner=False):
-        self.all_members[raft_id] = Member(
+        self.all_members[raft_id] = api.Member(
             id=str(raft_id), raft_id=raft_id, node_id=node_id, learner=learner, address="h:2378"
         )
         self.match[raft_id] = 1_000
@@ -69,7 +63,7 @@ class Group:
             )
             for m in there
         }
-        conf_state = ConfState(voters=voters, learners=learners)
+        conf_state = api.ConfState(voters=voters, learners=learners)
         return Status(1, Role.LEADER, 2, 1, 1, 0, 1_000, 1_000, 1_000, conf_state, progress)
 
     def decide(self):
@@ -81,14 +75,14 @@ class Group:
         for change in decision.roles:
             self.node(change.node_id, self.rows[change.node_id].spec.role, change.role)
         if isinstance(decision.raft, ProposeConfChange):
-            member = Member()
-            context = MemberChange.FromString(decision.raft.conf_change.context)
+            member = api.Member()
+            context = api.MemberChange.FromString(decision.raft.conf_change.context)
             member.CopyFrom(context.member)
             (change,) = decision.raft.conf_change.changes
             assert change.node_id == member.raft_id
-            assert member.removed == (change.type == CONF_CHANGE_REMOVE_NODE)
+            assert member.removed == (change.type == api.CONF_CHANGE_REMOVE_NODE)
             self.all_members[member.raft_id] = member
-            self.membership.settled()
+            self.membership.conf_change_done()
         return decision
 
     def rest(self):
@@ -120,7 +114,7 @@ def test_promotion_role_first_vote_when_caught_up(group):
     assert decision.again_at == group.now + 1, "its progress is no store change"
     group.match[9] = 900
     decision = group.step()
-    assert kind(decision) == CONF_CHANGE_ADD_NODE
+    assert kind(decision) == api.CONF_CHANGE_ADD_NODE
     assert not group.all_members[9].learner
     assert group.all_members[9].address == "h:2378"
     assert group.decide().raft is None
@@ -130,7 +124,7 @@ def test_demotion_vote_first_role_last(group):
     group.want("m2", WORKER)
     decision = group.step()
     assert decision.roles == []
-    assert kind(decision) == CONF_CHANGE_REMOVE_NODE
+    assert kind(decision) == api.CONF_CHANGE_REMOVE_NODE
     assert group.step().roles == [SetRole("m2", WORKER)]
     assert group.rest() == ["m1", "m3"]
 
@@ -149,14 +143,14 @@ def test_several_demotions_go_one_by_one_the_leader_last():
     group = Group(voters=5)
     for name in ("m1", "m4", "m5"):
         group.want(name, WORKER)
-    assert kind(group.step()) == CONF_CHANGE_REMOVE_NODE
+    assert kind(group.step()) == api.CONF_CHANGE_REMOVE_NODE
     assert group.rest() == ["m1", "m2", "m3", "m5"]
     group.step()
     assert group.rest() == ["m1", "m2", "m3"]
     assert isinstance(group.decide().raft, TransferLeadership)
 
 
-def test_a_removal_that_would_leave_no_quorum_is_held_back_and_said_once(group):
+def test_removal_without_quorum_waits_and_is_logged_once(group):
     group.away = {3}
     group.want("m2", WORKER)
     assert group.decide().raft is None
@@ -167,7 +161,7 @@ def test_a_removal_that_would_leave_no_quorum_is_held_back_and_said_once(group):
     group.now = 20.0
     assert group.decide().notices == []
     group.away = set()
-    assert kind(group.decide()) == CONF_CHANGE_REMOVE_NODE
+    assert kind(group.decide()) == api.CONF_CHANGE_REMOVE_NODE
 
 
 def test_a_dead_manager_can_be_demoted(group):
@@ -192,13 +186,13 @@ def test_a_removed_nodes_member_is_removed(group):
     assert group.rest() == ["m1", "m2"]
 
 
-def test_a_node_that_came_back_under_another_id_loses_the_old_one_first(group):
+def test_rejoined_node_loses_its_old_raft_id_first(group):
     group.away = {3}
     group.member(8, "m3", learner=True)
     decision = group.step()
-    assert kind(decision) == CONF_CHANGE_REMOVE_NODE
+    assert kind(decision) == api.CONF_CHANGE_REMOVE_NODE
     assert group.all_members[3].removed
-    assert kind(group.step()) == CONF_CHANGE_ADD_NODE
+    assert kind(group.step()) == api.CONF_CHANGE_ADD_NODE
     assert not group.all_members[8].learner
 
 

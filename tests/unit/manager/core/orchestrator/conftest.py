@@ -6,42 +6,7 @@ from collections.abc import Callable
 
 import pytest
 
-from swarm.api.v1.cluster_pb2 import Cluster, ClusterSpec
-from swarm.api.v1.managers_pb2 import NodeHeartbeat
-from swarm.api.v1.node_pb2 import (
-    NODE_AVAILABILITY_ACTIVE,
-    NODE_STATE_READY,
-    Node,
-    NodeDescription,
-    NodeSpec,
-)
-from swarm.api.v1.raft_pb2 import ConfState
-from swarm.api.v1.service_pb2 import (
-    ContainerSpec,
-    GlobalService,
-    ReplicatedService,
-    Service,
-    ServiceRevision,
-    ServiceSpec,
-    TaskSpec,
-)
-from swarm.api.v1.store_pb2 import (
-    TABLE_NODE,
-    TABLE_SERVICE,
-    VERDICT_OK,
-    Change,
-    LogPayload,
-    TaskStatusChange,
-    Transaction,
-)
-from swarm.api.v1.task_pb2 import (
-    TASK_STATE_ASSIGNED,
-    TASK_STATE_RUNNING,
-    TASK_STATE_SHUTDOWN,
-    Task,
-    TaskStatus,
-)
-from swarm.api.v1.types_pb2 import Annotations, Resources
+from swarm import api
 from swarm.manager.core.allocator.revision import next_revision
 from swarm.manager.core.quarantine import Failure
 from swarm.manager.core.raft import Role, Status
@@ -72,10 +37,10 @@ class SmallCluster:
         self.largest_proposal = 0
         # A slow Raft: proposals are in flight until `deliver` or `drop`.
         self.slow = False
-        self.in_flight: list[list[Transaction]] = []
+        self.in_flight: list[list[api.Transaction]] = []
         self.propose(
             lambda draft: draft.create(
-                Cluster(id="cluster", spec=ClusterSpec(task_history_limit=5))
+                api.Cluster(id="cluster", spec=api.ClusterSpec(task_history_limit=5))
             )
         )
         self.fail_over()
@@ -94,11 +59,11 @@ class SmallCluster:
         self.reconciler.start(self.store, self.term, self.now)
 
     def _raft_status(self) -> Status:
-        return Status(1, Role.LEADER, self.term, 1, 1, 0, 9, 9, 9, ConfState(voters=[1]), {})
+        return Status(1, Role.LEADER, self.term, 1, 1, 0, 9, 9, 9, api.ConfState(voters=[1]), {})
 
-    def apply(self, transactions: list[Transaction], only_in_term: int = 0):
+    def apply(self, transactions: list[api.Transaction], only_in_term: int = 0):
         self.index += 1
-        payload = LogPayload(
+        payload = api.LogPayload(
             proposed_at_ns=self.now_ns, only_in_term=only_in_term, transactions=transactions
         )
         return self.store.apply(self.index, self.term, payload)
@@ -108,7 +73,7 @@ class SmallCluster:
         draft = Draft(self.store)
         write(draft)
         applied = self.apply(draft.transactions("user"))
-        assert [v.code for v in applied.verdicts] == [VERDICT_OK] * len(applied.verdicts)
+        assert [v.code for v in applied.verdicts] == [api.VERDICT_OK] * len(applied.verdicts)
         if hasattr(self, "reconciler"):
             self.commit(self.handle(applied.changes))
 
@@ -132,7 +97,7 @@ class SmallCluster:
                 changes = sum(len(t.changes) for t in transactions)
                 self.largest_proposal = max(self.largest_proposal, changes)
                 applied = self.apply(transactions, self.term)
-                self.reconciler.settled(transactions, applied.verdicts, self.store)
+                self.reconciler.proposal_done(transactions, applied.verdicts, self.store)
                 output = self.handle(applied.changes)
             if not entries:
                 output = self.handle()
@@ -147,7 +112,7 @@ class SmallCluster:
         entries, self.in_flight = self.in_flight, []
         for transactions in entries:
             applied = self.apply(transactions, self.term)
-            self.reconciler.settled(transactions, applied.verdicts, self.store)
+            self.reconciler.proposal_done(transactions, applied.verdicts, self.store)
             self.commit(self.handle(applied.changes))
         self.run()
 
@@ -156,7 +121,7 @@ class SmallCluster:
         self.slow = False
         entries, self.in_flight = self.in_flight, []
         for transactions in entries:
-            self.reconciler.settled(transactions, None, self.store)
+            self.reconciler.proposal_done(transactions, None, self.store)
         self.run()
 
     def run(self) -> int:
@@ -169,7 +134,7 @@ class SmallCluster:
         while self.now < end:
             for node in self.store.nodes():
                 if node.id not in self.silent:
-                    self.reconciler.heard(NodeHeartbeat(node_id=node.id), self.now)
+                    self.reconciler.record_heartbeat(api.NodeHeartbeat(node_id=node.id), self.now)
             self.obey()
             self.now = min(end, self.now + 0.5)
         self.obey()
@@ -177,28 +142,28 @@ class SmallCluster:
     # Nodes
 
     def add_node(self, name: str, cpus: float = 4, memory: int = 8 * GIB, **labels: str) -> None:
-        spec = NodeSpec(
-            annotations=Annotations(labels=labels), availability=NODE_AVAILABILITY_ACTIVE
+        spec = api.NodeSpec(
+            annotations=api.Annotations(labels=labels), availability=api.NODE_AVAILABILITY_ACTIVE
         )
-        resources = Resources(nano_cpus=int(cpus * CPU), memory_bytes=memory)
-        description = NodeDescription(hostname=name, resources=resources)
-        node = Node(id=name, spec=spec, description=description)
+        resources = api.Resources(nano_cpus=int(cpus * CPU), memory_bytes=memory)
+        description = api.NodeDescription(hostname=name, resources=resources)
+        node = api.Node(id=name, spec=spec, description=description)
         self.propose(lambda draft: draft.create(node))
         self.revive(name)
 
     def revive(self, name: str) -> None:
         self.silent.discard(name)
-        self.reconciler.heard(NodeHeartbeat(node_id=name), self.now)
+        self.reconciler.record_heartbeat(api.NodeHeartbeat(node_id=name), self.now)
         self.run()
-        assert self.slow or self.store.node(name).status.state == NODE_STATE_READY
+        assert self.slow or self.store.node(name).status.state == api.NODE_STATE_READY
 
     def say_goodbye(self, name: str) -> None:
         self.silent.add(name)
-        self.reconciler.heard(NodeHeartbeat(node_id=name, goodbye=True), self.now)
+        self.reconciler.record_heartbeat(api.NodeHeartbeat(node_id=name, goodbye=True), self.now)
         self.run()
 
-    def change_node(self, name: str, change: Callable[[Node], None]) -> None:
-        node = Node()
+    def change_node(self, name: str, change: Callable[[api.Node], None]) -> None:
+        node = api.Node()
         node.CopyFrom(self.store.node(name))
         change(node)
         self.propose(lambda draft: draft.replace(node))
@@ -208,37 +173,37 @@ class SmallCluster:
 
     def remove_node(self, name: str) -> None:
         self.silent.discard(name)
-        self.propose(lambda draft: draft.delete(TABLE_NODE, name))
+        self.propose(lambda draft: draft.delete(api.TABLE_NODE, name))
 
     # Services
 
     @staticmethod
-    def spec(replicas: int | None = 1, image: str = "nginx", **task) -> ServiceSpec:
+    def spec(replicas: int | None = 1, image: str = "nginx", **task) -> api.ServiceSpec:
         """With replicas=None a global one."""
-        spec = ServiceSpec(task=TaskSpec(container=ContainerSpec(image=image), **task))
+        spec = api.ServiceSpec(task=api.TaskSpec(container=api.ContainerSpec(image=image), **task))
         if replicas is None:
-            spec.__getattribute__("global").CopyFrom(GlobalService())
+            spec.__getattribute__("global").CopyFrom(api.GlobalService())
         else:
-            spec.replicated.CopyFrom(ReplicatedService(replicas=replicas))
+            spec.replicated.CopyFrom(api.ReplicatedService(replicas=replicas))
         return spec
 
-    def create_service(self, key: str, spec: ServiceSpec, ports=(), name: str = "") -> None:
+    def create_service(self, key: str, spec: api.ServiceSpec, ports=(), name: str = "") -> None:
         def write(draft: Draft) -> None:
             with draft.group("service"):
                 draft.create(
-                    Service(id=key, name=name or key, revision=1, task_revision=1, ports=ports)
+                    api.Service(id=key, name=name or key, revision=1, task_revision=1, ports=ports)
                 )
                 draft.create(_revision(key, 1, spec))
 
         self.propose(write)
 
-    def update_service(self, name: str, spec: ServiceSpec) -> None:
+    def update_service(self, name: str, spec: api.ServiceSpec) -> None:
         service, row = next_revision(self.store, self.store.service(name), spec, "user")
         self._write_service(service, row)
 
     def keep_tasks(self, limit: int) -> None:
         """So many of each slot; negative: all."""
-        cluster = Cluster()
+        cluster = api.Cluster()
         cluster.CopyFrom(self.store.cluster())
         cluster.spec.task_history_limit = limit
         self.propose(lambda draft: draft.replace(cluster))
@@ -248,17 +213,17 @@ class SmallCluster:
         version = self.store.service(name).meta.version
         (transaction,) = [validate.rollback(self.store, name, version, self.now_ns, "user")]
         applied = self.apply([transaction])
-        assert applied.verdicts[0].code == VERDICT_OK
+        assert applied.verdicts[0].code == api.VERDICT_OK
         self.commit(self.handle(applied.changes))
 
     def resume(self, name: str) -> None:
         """An update with nothing new in it."""
-        service = Service()
+        service = api.Service()
         service.CopyFrom(self.store.service(name))
         service.ClearField("update")
         self._write_service(service)
 
-    def _write_service(self, service: Service, row: ServiceRevision | None = None) -> None:
+    def _write_service(self, service: api.Service, row: api.ServiceRevision | None = None) -> None:
         def write(draft: Draft) -> None:
             with draft.group("service"):
                 draft.replace(service)
@@ -268,20 +233,20 @@ class SmallCluster:
         self.propose(write)
 
     def scale(self, name: str, replicas: int) -> None:
-        spec = ServiceSpec()
+        spec = api.ServiceSpec()
         spec.CopyFrom(self.store.spec(name, self.store.service(name).revision))
         spec.replicated.replicas = replicas
         self.update_service(name, spec)
 
     def remove_service(self, name: str) -> None:
-        self.propose(lambda draft: draft.delete(TABLE_SERVICE, name))
+        self.propose(lambda draft: draft.delete(api.TABLE_SERVICE, name))
 
     # Workers
 
-    def report(self, task: Task, state: int, at_ns: int | None = None) -> None:
-        status = TaskStatus(state=state, timestamp_ns=at_ns or self.now_ns)
-        change = TaskStatusChange(task_id=task.id, status=status)
-        applied = self.apply([Transaction(changes=[Change(task_status=change)])])
+    def report(self, task: api.Task, state: int, at_ns: int | None = None) -> None:
+        status = api.TaskStatus(state=state, timestamp_ns=at_ns or self.now_ns)
+        change = api.TaskStatusChange(task_id=task.id, status=status)
+        applied = self.apply([api.Transaction(changes=[api.Change(task_status=change)])])
         self.commit(self.handle(applied.changes))
 
     def obey(self, most: int = 10_000) -> int:
@@ -300,24 +265,27 @@ class SmallCluster:
                 done += 1
         return done
 
-    def _next_state(self, task: Task) -> int | None:
-        on_worker = task.status.state >= TASK_STATE_ASSIGNED and not is_terminal(task)
+    def _next_state(self, task: api.Task) -> int | None:
+        on_worker = task.status.state >= api.TASK_STATE_ASSIGNED and not is_terminal(task)
         if not on_worker or task.node_id in self.silent or not self.store.node(task.node_id):
             return None
-        if task.desired_state == TASK_STATE_RUNNING and task.status.state < TASK_STATE_RUNNING:
-            return TASK_STATE_RUNNING
-        return TASK_STATE_SHUTDOWN if task.desired_state >= TASK_STATE_SHUTDOWN else None
+        if (
+            task.desired_state == api.TASK_STATE_RUNNING
+            and task.status.state < api.TASK_STATE_RUNNING
+        ):
+            return api.TASK_STATE_RUNNING
+        return api.TASK_STATE_SHUTDOWN if task.desired_state >= api.TASK_STATE_SHUTDOWN else None
 
     # What is seen
 
-    def tasks(self, service: str) -> list[Task]:
+    def tasks(self, service: str) -> list[api.Task]:
         return list(self.store.tasks_of_service(service))
 
-    def live(self, service: str) -> list[Task]:
+    def live(self, service: str) -> list[api.Task]:
         return [task for task in self.tasks(service) if is_desired_running(task)]
 
-    def running(self, service: str) -> list[Task]:
-        return [t for t in self.live(service) if t.status.state == TASK_STATE_RUNNING]
+    def running(self, service: str) -> list[api.Task]:
+        return [t for t in self.live(service) if t.status.state == api.TASK_STATE_RUNNING]
 
     def spread(self, service: str) -> dict[str, int]:
         return dict(sorted(Counter(task.node_id for task in self.live(service)).items()))
@@ -326,8 +294,8 @@ class SmallCluster:
         return self.store.service(service).pending.message
 
 
-def _revision(service_id: str, number: int, spec: ServiceSpec) -> ServiceRevision:
-    return ServiceRevision(
+def _revision(service_id: str, number: int, spec: api.ServiceSpec) -> api.ServiceRevision:
+    return api.ServiceRevision(
         id=f"{service_id}.{number}", service_id=service_id, revision=number, spec=spec, who="user"
     )
 

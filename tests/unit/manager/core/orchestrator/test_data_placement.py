@@ -4,28 +4,21 @@ from collections.abc import Iterable
 
 import pytest
 
-from swarm.api.v1.node_pb2 import (
-    NODE_AVAILABILITY_ACTIVE,
-    NODE_AVAILABILITY_DRAIN,
-    Node,
-    NodeVolume,
-)
-from swarm.api.v1.service_pb2 import MOUNT_TYPE_VOLUME, Placement, ServiceSpec
-from swarm.api.v1.task_pb2 import TASK_STATE_FAILED, TASK_STATE_RUNNING, TASK_STATE_SHUTDOWN
+from swarm import api
 
 ANONYMOUS = "3f" * 32
 
 
-def with_volume(cluster, source: str = "data", replicas: int | None = 1, **task) -> ServiceSpec:
+def with_volume(cluster, source: str = "data", replicas: int | None = 1, **task) -> api.ServiceSpec:
     spec = cluster.spec(replicas, **task)
-    spec.task.container.mounts.add(type=MOUNT_TYPE_VOLUME, source=source, target="/data")
+    spec.task.container.mounts.add(type=api.MOUNT_TYPE_VOLUME, source=source, target="/data")
     return spec
 
 
-def report(cluster, node: str, volumes: Iterable[NodeVolume]) -> None:
+def report(cluster, node: str, volumes: Iterable[api.NodeVolume]) -> None:
     """The node says which volumes it has."""
 
-    def change(row: Node) -> None:
+    def change(row: api.Node) -> None:
         row.description.ClearField("volumes")
         row.description.volumes.extend(volumes)
 
@@ -34,7 +27,7 @@ def report(cluster, node: str, volumes: Iterable[NodeVolume]) -> None:
 
 def have(cluster, nodes: str, name: str = "data") -> None:
     for node in nodes:
-        report(cluster, node, [NodeVolume(name=name)])
+        report(cluster, node, [api.NodeVolume(name=name)])
 
 
 def abandon(cluster, node: str, name: str) -> None:
@@ -47,7 +40,7 @@ def node_of(cluster, service: str) -> str:
     return task.node_id
 
 
-def start(cluster, name: str, spec: ServiceSpec) -> str:
+def start(cluster, name: str, spec: api.ServiceSpec) -> str:
     cluster.create_service(name, spec)
     cluster.obey()
     return node_of(cluster, name)
@@ -55,13 +48,13 @@ def start(cluster, name: str, spec: ServiceSpec) -> str:
 
 def crash(cluster, service: str) -> None:
     for task in cluster.running(service):
-        cluster.report(task, TASK_STATE_FAILED)
+        cluster.report(task, api.TASK_STATE_FAILED)
     cluster.pass_time(6)
 
 
 def others_on(cluster, node: str, count: int) -> None:
     """Make a node the last choice of the scheduler."""
-    constraint = Placement(constraints=[f"node.hostname=={node}"])
+    constraint = api.Placement(constraints=[f"node.hostname=={node}"])
     cluster.create_service(f"others-{node}", cluster.spec(count, placement=constraint))
     cluster.obey()
 
@@ -108,7 +101,7 @@ def test_task_waits_for_the_node_with_its_volume(cluster) -> None:
     assert cluster.pending("db") == ""
 
 
-def test_returning_node_stops_the_old_task_before_the_new_one_starts(cluster) -> None:
+def test_returning_node_stops_old_task_before_new_starts(cluster) -> None:
     home = start(cluster, "db", with_volume(cluster))
     have(cluster, home)
     (old,) = cluster.running("db")
@@ -118,7 +111,7 @@ def test_returning_node_stops_the_old_task_before_the_new_one_starts(cluster) ->
     assert new.node_id == ""
     assert "still stopping" in cluster.pending("db")
     assert "abandon" not in cluster.pending("db"), "it starts in a moment, with its data"
-    cluster.report(old, TASK_STATE_SHUTDOWN)
+    cluster.report(old, api.TASK_STATE_SHUTDOWN)
     cluster.obey()
     assert node_of(cluster, "db") == home
 
@@ -143,11 +136,11 @@ def test_removed_node_frees_its_tasks(cluster) -> None:
 def test_drained_node_keeps_its_data_and_says_so(cluster) -> None:
     home = start(cluster, "db", with_volume(cluster))
     have(cluster, home)
-    cluster.set_availability(home, NODE_AVAILABILITY_DRAIN)
+    cluster.set_availability(home, api.NODE_AVAILABILITY_DRAIN)
     cluster.obey()
     assert cluster.running("db") == []
     assert f"volume data is on {home}, which is drained." in cluster.pending("db")
-    cluster.set_availability(home, NODE_AVAILABILITY_ACTIVE)
+    cluster.set_availability(home, api.NODE_AVAILABILITY_ACTIVE)
     cluster.obey()
     assert node_of(cluster, "db") == home
 
@@ -170,8 +163,8 @@ def test_added_replica_joins_the_volume(cluster) -> None:
     assert cluster.spread("web") == {home: 3}
 
 
-def test_added_replica_gets_its_own_volume_if_one_per_node_is_allowed(cluster) -> None:
-    one_each = Placement(max_replicas_per_node=1)
+def test_added_replica_gets_own_volume_if_one_per_node(cluster) -> None:
+    one_each = api.Placement(max_replicas_per_node=1)
     home = start(cluster, "web", with_volume(cluster, placement=one_each))
     have(cluster, home)
     cluster.scale("web", 3)
@@ -190,7 +183,7 @@ def test_volumes_on_different_nodes_are_named(cluster) -> None:
     have(cluster, "a", "one")
     have(cluster, "b", "two")
     spec = with_volume(cluster, "one")
-    spec.task.container.mounts.add(type=MOUNT_TYPE_VOLUME, source="two", target="/two")
+    spec.task.container.mounts.add(type=api.MOUNT_TYPE_VOLUME, source="two", target="/two")
     cluster.create_service("db", spec)
     cluster.obey()
     assert cluster.running("db") == []
@@ -230,7 +223,7 @@ def test_volume_on_a_file_server_binds_no_task(cluster) -> None:
 
 def test_anonymous_volume_stays_with_its_slot(cluster) -> None:
     home = start(cluster, "db", cluster.spec(1))
-    report(cluster, home, [NodeVolume(name=ANONYMOUS, service_id="db", slot=1)])
+    report(cluster, home, [api.NodeVolume(name=ANONYMOUS, service_id="db", slot=1)])
     others_on(cluster, home, 5)
     crash(cluster, "db")
     assert node_of(cluster, "db") == home
@@ -259,4 +252,4 @@ def test_new_leader_knows_where_volumes_are(cluster) -> None:
     cluster.fail_over()
     crash(cluster, "db")
     assert node_of(cluster, "db") == home
-    assert cluster.running("db")[0].status.state == TASK_STATE_RUNNING
+    assert cluster.running("db")[0].status.state == api.TASK_STATE_RUNNING

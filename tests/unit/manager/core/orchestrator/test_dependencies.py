@@ -4,37 +4,27 @@ import random
 
 import pytest
 
-from swarm.api.v1.control_pb2 import ExplainRequest
-from swarm.api.v1.node_pb2 import NODE_AVAILABILITY_DRAIN
-from swarm.api.v1.service_pb2 import (
-    DEPENDENCY_CONDITION_COMPLETED,
-    DEPENDENCY_CONDITION_HEALTHY,
-    DEPENDENCY_CONDITION_STARTED,
-    RESTART_CONDITION_NONE,
-    GlobalJob,
-    ReplicatedJob,
-    RestartPolicy,
-    Service,
-    ServiceDependency,
-    ServiceRevision,
-)
-from swarm.api.v1.task_pb2 import TASK_STATE_COMPLETE, TASK_STATE_FAILED, TASK_STATE_RUNNING
-from swarm.manager.core.orchestrator.dependencies import unmet, waited_for
+from swarm import api
+from swarm.manager.core.orchestrator.dependencies import unmet_dependencies, waited_for
 from swarm.manager.core.planning.explanation import explain
 
 
-def create_held(cluster, name, needs, condition=DEPENDENCY_CONDITION_STARTED, spec=None):
+def create_held(cluster, name, needs, condition=api.DEPENDENCY_CONDITION_STARTED, spec=None):
     """As a deployment does it: held from its first row on."""
     spec = spec or cluster.spec()
     spec.depends_on.extend(
-        ServiceDependency(service_name=other, condition=condition) for other in needs
+        api.ServiceDependency(service_name=other, condition=condition) for other in needs
     )
 
     def write(draft):
         with draft.group("service"):
-            draft.create(Service(id=name, name=name, revision=1, task_revision=1, held=bool(needs)))
             draft.create(
-                ServiceRevision(id=f"{name}.1", service_id=name, revision=1, spec=spec, who="user")
+                api.Service(id=name, name=name, revision=1, task_revision=1, held=bool(needs))
+            )
+            draft.create(
+                api.ServiceRevision(
+                    id=f"{name}.1", service_id=name, revision=1, spec=spec, who="user"
+                )
             )
 
     cluster.propose(write)
@@ -45,9 +35,9 @@ def test_no_task_before_all_of_the_other_run(cluster):
     create_held(cluster, "web", ["db"])
     first, second = cluster.tasks("db")
     assert not cluster.tasks("web")
-    cluster.report(first, TASK_STATE_RUNNING)
+    cluster.report(first, api.TASK_STATE_RUNNING)
     assert not cluster.tasks("web")
-    cluster.report(second, TASK_STATE_RUNNING)
+    cluster.report(second, api.TASK_STATE_RUNNING)
     assert len(cluster.live("web")) == 1
     assert not cluster.store.service("web").held
 
@@ -57,17 +47,17 @@ def test_it_is_waited_for_once(cluster):
     create_held(cluster, "web", ["db"])
     cluster.obey()
     assert len(cluster.running("web")) == 1
-    cluster.report(cluster.running("db")[0], TASK_STATE_FAILED)
+    cluster.report(cluster.running("db")[0], api.TASK_STATE_FAILED)
     cluster.scale("web", 3)
     assert len(cluster.live("web")) == 3
 
 
 def test_a_chain_starts_from_its_end(cluster):
     create_held(cluster, "db", [])
-    create_held(cluster, "api", ["db"], DEPENDENCY_CONDITION_HEALTHY)
-    create_held(cluster, "web", ["api"], DEPENDENCY_CONDITION_HEALTHY)
+    create_held(cluster, "api", ["db"], api.DEPENDENCY_CONDITION_HEALTHY)
+    create_held(cluster, "web", ["api"], api.DEPENDENCY_CONDITION_HEALTHY)
     assert [len(cluster.tasks(n)) for n in ("db", "api", "web")] == [1, 0, 0]
-    cluster.report(cluster.tasks("db")[0], TASK_STATE_RUNNING)
+    cluster.report(cluster.tasks("db")[0], api.TASK_STATE_RUNNING)
     assert [len(cluster.tasks(n)) for n in ("db", "api", "web")] == [1, 1, 0]
     cluster.obey()
     assert len(cluster.running("web")) == 1
@@ -75,39 +65,41 @@ def test_a_chain_starts_from_its_end(cluster):
 
 @pytest.mark.parametrize("kind", ["job", "service"])
 def test_completion_is_waited_for(cluster, kind):
-    spec = cluster.spec(restart=RestartPolicy(condition=RESTART_CONDITION_NONE))
+    spec = cluster.spec(restart=api.RestartPolicy(condition=api.RESTART_CONDITION_NONE))
     if kind == "job":
-        spec.replicated_job.CopyFrom(ReplicatedJob(max_concurrent=1, total_completions=1))
+        spec.replicated_job.CopyFrom(api.ReplicatedJob(max_concurrent=1, total_completions=1))
     create_held(cluster, "migrate", [], spec=spec)
-    create_held(cluster, "web", ["migrate"], DEPENDENCY_CONDITION_COMPLETED)
+    create_held(cluster, "web", ["migrate"], api.DEPENDENCY_CONDITION_COMPLETED)
     (task,) = cluster.tasks("migrate")
-    cluster.report(task, TASK_STATE_RUNNING)
+    cluster.report(task, api.TASK_STATE_RUNNING)
     assert not cluster.tasks("web")
-    cluster.report(cluster.store.task(task.id), TASK_STATE_COMPLETE)
+    cluster.report(cluster.store.task(task.id), api.TASK_STATE_COMPLETE)
     assert len(cluster.live("web")) == 1
 
 
 def test_a_global_job_has_to_complete_on_every_node(cluster):
     spec = cluster.spec()
-    spec.global_job.CopyFrom(GlobalJob())
+    spec.global_job.CopyFrom(api.GlobalJob())
     create_held(cluster, "migrate", [], spec=spec)
-    create_held(cluster, "web", ["migrate"], DEPENDENCY_CONDITION_COMPLETED)
+    create_held(cluster, "web", ["migrate"], api.DEPENDENCY_CONDITION_COMPLETED)
     for task in cluster.tasks("migrate"):
         assert not cluster.tasks("web")
-        cluster.report(task, TASK_STATE_COMPLETE)
+        cluster.report(task, api.TASK_STATE_COMPLETE)
     assert cluster.tasks("web")
 
 
 def test_a_failure_is_no_completion(cluster):
-    spec = cluster.spec(restart=RestartPolicy(condition=RESTART_CONDITION_NONE))
+    spec = cluster.spec(restart=api.RestartPolicy(condition=api.RESTART_CONDITION_NONE))
     create_held(cluster, "migrate", [], spec=spec)
-    create_held(cluster, "web", ["migrate"], DEPENDENCY_CONDITION_COMPLETED)
-    cluster.report(cluster.tasks("migrate")[0], TASK_STATE_FAILED)
+    create_held(cluster, "web", ["migrate"], api.DEPENDENCY_CONDITION_COMPLETED)
+    cluster.report(cluster.tasks("migrate")[0], api.TASK_STATE_FAILED)
     assert not cluster.tasks("web")
     assert waited_for(cluster.store, cluster.store.service("web")) == ["migrate to complete"]
-    answer = explain(cluster.store, ExplainRequest(service="web"), cluster.now_ns)
+    answer = explain(cluster.store, api.ExplainRequest(service="web"), cluster.now_ns)
     assert answer.waits_for == ["migrate to complete"]
-    assert not explain(cluster.store, ExplainRequest(service="migrate"), cluster.now_ns).waits_for
+    assert not explain(
+        cluster.store, api.ExplainRequest(service="migrate"), cluster.now_ns
+    ).waits_for
 
 
 def test_a_global_service_is_held_on_every_node(cluster):
@@ -115,7 +107,7 @@ def test_a_global_service_is_held_on_every_node(cluster):
     create_held(cluster, "agent", ["db"], spec=cluster.spec(None))
     cluster.add_node("d")
     assert not cluster.tasks("agent")
-    cluster.report(cluster.tasks("db")[0], TASK_STATE_RUNNING)
+    cluster.report(cluster.tasks("db")[0], api.TASK_STATE_RUNNING)
     assert len(cluster.live("agent")) == 4
 
 
@@ -126,7 +118,7 @@ def test_another_leader_goes_on_waiting(cluster):
     cluster.fail_over()
     cluster.run()
     assert cluster.store.service("www").held
-    cluster.report(cluster.tasks("db")[0], TASK_STATE_RUNNING)
+    cluster.report(cluster.tasks("db")[0], api.TASK_STATE_RUNNING)
     assert len(cluster.live("www")) == 1
     assert not cluster.store.service("web").held
 
@@ -135,7 +127,7 @@ def test_what_came_between_two_leaders_is_seen(cluster):
     create_held(cluster, "db", [])
     create_held(cluster, "web", ["db"])
     cluster.slow = True
-    cluster.report(cluster.tasks("db")[0], TASK_STATE_RUNNING)
+    cluster.report(cluster.tasks("db")[0], api.TASK_STATE_RUNNING)
     cluster.fail_over()
     cluster.run()
     assert len(cluster.live("web")) == 1
@@ -161,10 +153,10 @@ def test_a_node_that_goes_is_waited_for_no_longer(cluster, goes):
     create_held(cluster, "web", ["db"])
     for task in cluster.tasks("db"):
         if task.node_id != "c":
-            cluster.report(task, TASK_STATE_RUNNING)
+            cluster.report(task, api.TASK_STATE_RUNNING)
     assert cluster.store.service("web").held
     if goes == "drain":
-        cluster.set_availability("c", NODE_AVAILABILITY_DRAIN)
+        cluster.set_availability("c", api.NODE_AVAILABILITY_DRAIN)
     else:
         cluster.remove_node("c")
     assert len(cluster.live("web")) == 1
@@ -184,7 +176,9 @@ def test_by_chance(new_cluster, seed):
         create_held(cluster, name, needs, spec=cluster.spec(rng.choice([0, 1, 3, None])))
     for _ in range(40):
         held = {n for n in names if (s := cluster.store.service(n)) is not None and s.held}
-        unready = {n for n in held if any(unmet(cluster.store, cluster.store.spec(n, 1)))}
+        unready = {
+            n for n in held if any(unmet_dependencies(cluster.store, cluster.store.spec(n, 1)))
+        }
         assert not [n for n in held if cluster.tasks(n)]
         assert held == unready, "who can start is let go at once"
         tasks = [task for name in names for task in cluster.live(name) if task.node_id]
@@ -193,13 +187,13 @@ def test_by_chance(new_cluster, seed):
                 cluster.fail_over()
                 cluster.run()
             case 1 if tasks:
-                cluster.report(rng.choice(tasks), TASK_STATE_FAILED)
+                cluster.report(rng.choice(tasks), api.TASK_STATE_FAILED)
             case 2:
                 cluster.pass_time(6)
             case _ if tasks:
                 task = rng.choice(tasks)
-                if task.status.state < TASK_STATE_RUNNING:
-                    cluster.report(task, TASK_STATE_RUNNING)
+                if task.status.state < api.TASK_STATE_RUNNING:
+                    cluster.report(task, api.TASK_STATE_RUNNING)
     cluster.pass_time(30)
     cluster.pass_time(30)
     assert not [name for name in names if cluster.store.service(name).held]

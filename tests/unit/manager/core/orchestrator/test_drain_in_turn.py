@@ -5,29 +5,7 @@ import random
 
 import pytest
 
-from swarm.api.v1.managers_pb2 import NodeHeartbeat
-from swarm.api.v1.node_pb2 import (
-    NODE_AVAILABILITY_ACTIVE,
-    NODE_AVAILABILITY_DRAIN,
-    NODE_AVAILABILITY_PAUSE,
-)
-from swarm.api.v1.service_pb2 import (
-    RESTART_CONDITION_NONE,
-    UPDATE_STATE_PAUSED,
-    Placement,
-    ReplicatedJob,
-    ResourceRequirements,
-    RestartPolicy,
-    Service,
-)
-from swarm.api.v1.task_pb2 import (
-    TASK_STATE_COMPLETE,
-    TASK_STATE_FAILED,
-    TASK_STATE_PREPARING,
-    TASK_STATE_RUNNING,
-    TASK_STATE_SHUTDOWN,
-)
-from swarm.api.v1.types_pb2 import Resources
+from swarm import api
 
 CPU = 1_000_000_000
 SECOND = 1_000_000_000
@@ -35,7 +13,7 @@ SECOND = 1_000_000_000
 
 def drain(cluster, name: str, most: int = 1) -> None:
     def change(node) -> None:
-        node.spec.availability = NODE_AVAILABILITY_DRAIN
+        node.spec.availability = api.NODE_AVAILABILITY_DRAIN
         node.spec.drain.max_unavailable = most
 
     cluster.change_node(name, change)
@@ -46,7 +24,9 @@ def running_on(cluster, service: str) -> list[str]:
 
 
 def moving(cluster, service: str) -> list:
-    return [t for t in cluster.live(service) if t.replaces and t.status.state < TASK_STATE_RUNNING]
+    return [
+        t for t in cluster.live(service) if t.replaces and t.status.state < api.TASK_STATE_RUNNING
+    ]
 
 
 def test_the_replacement_runs_before_the_old_one_stops(cluster) -> None:
@@ -56,36 +36,36 @@ def test_the_replacement_runs_before_the_old_one_stops(cluster) -> None:
     (new,) = moving(cluster, "web")
     assert new.node_id in ("b", "c")
     assert running_on(cluster, "web") == ["a", "b", "c"]
-    assert all(task.desired_state == TASK_STATE_RUNNING for task in cluster.live("web"))
-    cluster.report(new, TASK_STATE_RUNNING)
+    assert all(task.desired_state == api.TASK_STATE_RUNNING for task in cluster.live("web"))
+    cluster.report(new, api.TASK_STATE_RUNNING)
     (old,) = [t for t in cluster.tasks("web") if t.node_id == "a"]
-    assert (old.id, old.desired_state) == (new.replaces, TASK_STATE_SHUTDOWN)
+    assert (old.id, old.desired_state) == (new.replaces, api.TASK_STATE_SHUTDOWN)
     cluster.obey()
     assert len(running_on(cluster, "web")) == 3
     assert "a" not in running_on(cluster, "web")
 
 
-def test_a_replacement_that_fails_while_the_stop_is_under_way_takes_nothing_away(cluster) -> None:
+def test_replacement_failing_during_stop_keeps_old_task(cluster) -> None:
     cluster.create_service("web", cluster.spec(1))
     cluster.obey()
     (old,) = cluster.running("web")
     drain(cluster, old.node_id)
     (new,) = moving(cluster, "web")
     cluster.slow = True
-    cluster.report(new, TASK_STATE_RUNNING)
+    cluster.report(new, api.TASK_STATE_RUNNING)
     assert cluster.in_flight
-    cluster.report(new, TASK_STATE_FAILED)
+    cluster.report(new, api.TASK_STATE_FAILED)
     cluster.deliver()
     assert [task.id for task in cluster.running("web")] == [old.id]
 
 
-def test_a_replacement_that_ends_well_and_is_to_run_again_takes_nothing_away(cluster) -> None:
+def test_replacement_that_exits_and_restarts_keeps_old_task(cluster) -> None:
     """So quickly that nobody saw it run."""
     cluster.create_service("web", cluster.spec(1))
     cluster.obey()
     (old,) = cluster.running("web")
     drain(cluster, old.node_id)
-    cluster.report(*moving(cluster, "web"), TASK_STATE_COMPLETE)
+    cluster.report(*moving(cluster, "web"), api.TASK_STATE_COMPLETE)
     assert [task.id for task in cluster.live("web")] == [old.id]
 
 
@@ -103,7 +83,7 @@ def test_so_many_move_at_once(new_cluster, most: int, at_once: int) -> None:
         assert len(tasks) <= at_once
         assert len(cluster.running("web")) >= 4
         moves += 1
-        cluster.report(tasks[0], TASK_STATE_RUNNING)
+        cluster.report(tasks[0], api.TASK_STATE_RUNNING)
     assert moves == 4
     cluster.obey()
     assert running_on(cluster, "web") == ["b"] * 4
@@ -120,7 +100,7 @@ def test_two_nodes_share_a_services_limit(new_cluster) -> None:
     drain(cluster, "b")
     while tasks := moving(cluster, "web"):
         assert len(tasks) == 1
-        cluster.report(tasks[0], TASK_STATE_RUNNING)
+        cluster.report(tasks[0], api.TASK_STATE_RUNNING)
     cluster.obey()
     assert running_on(cluster, "web") == ["c"] * 6
 
@@ -149,7 +129,7 @@ def test_without_room_it_waits_and_the_old_one_runs_on(new_cluster) -> None:
     cluster = new_cluster()
     cluster.add_node("a")
     cluster.add_node("b", cpus=1)
-    reserved = ResourceRequirements(reservations=Resources(nano_cpus=2 * CPU))
+    reserved = api.ResourceRequirements(reservations=api.Resources(nano_cpus=2 * CPU))
     cluster.create_service("web", cluster.spec(2, resources=reserved))
     cluster.obey()
     drain(cluster, "a")
@@ -161,16 +141,16 @@ def test_without_room_it_waits_and_the_old_one_runs_on(new_cluster) -> None:
     assert running_on(cluster, "web") == ["c", "c"]
 
 
-def test_a_replacement_that_fails_costs_nothing_and_is_tried_again_in_time(new_cluster) -> None:
+def test_failed_replacement_is_retried_after_delay(new_cluster) -> None:
     cluster = new_cluster()
     cluster.add_node("a")
-    policy = RestartPolicy(delay_ns=7 * SECOND)
+    policy = api.RestartPolicy(delay_ns=7 * SECOND)
     cluster.create_service("web", cluster.spec(1, restart=policy))
     cluster.obey()
     cluster.add_node("b")
     drain(cluster, "a")
     (new,) = moving(cluster, "web")
-    cluster.report(new, TASK_STATE_FAILED)
+    cluster.report(new, api.TASK_STATE_FAILED)
     assert running_on(cluster, "web") == ["a"]
     assert not moving(cluster, "web")
     cluster.pass_time(6)
@@ -201,7 +181,7 @@ def test_an_immediate_drain_overtakes_it_and_active_ends_it(cluster) -> None:
     drain(cluster, old.node_id)
     assert moving(cluster, "web")
     cluster.change_node(old.node_id, lambda node: node.spec.ClearField("drain"))
-    assert cluster.store.task(old.id).desired_state == TASK_STATE_SHUTDOWN
+    assert cluster.store.task(old.id).desired_state == api.TASK_STATE_SHUTDOWN
     cluster.obey()
     (now,) = cluster.running("web")
     cluster.create_service("late", cluster.spec(1))
@@ -221,7 +201,7 @@ def test_what_does_not_run_leaves_at_once(cluster) -> None:
 def test_a_global_services_task_stops_and_a_jobs_runs_to_its_end(cluster) -> None:
     cluster.create_service("agent", cluster.spec(None))
     spec = cluster.spec()
-    spec.replicated_job.CopyFrom(ReplicatedJob(max_concurrent=3, total_completions=3))
+    spec.replicated_job.CopyFrom(api.ReplicatedJob(max_concurrent=3, total_completions=3))
     cluster.create_service("job", spec)
     cluster.obey()
     drain(cluster, "a")
@@ -242,9 +222,9 @@ def test_a_paused_update_does_not_keep_a_node_full(cluster) -> None:
     cluster.drop()
 
     def pause(draft) -> None:
-        service = Service()
+        service = api.Service()
         service.CopyFrom(cluster.store.service("web"))
-        service.update.state = UPDATE_STATE_PAUSED
+        service.update.state = api.UPDATE_STATE_PAUSED
         draft.replace(service)
 
     cluster.propose(pause)
@@ -257,7 +237,7 @@ def test_a_paused_update_does_not_keep_a_node_full(cluster) -> None:
 def test_a_label_that_goes_moves_at_once(cluster) -> None:
     cluster.change_node("a", lambda node: node.spec.annotations.labels.update(zone="x"))
     cluster.change_node("b", lambda node: node.spec.annotations.labels.update(zone="x"))
-    placement = Placement(constraints=["node.labels.zone==x"])
+    placement = api.Placement(constraints=["node.labels.zone==x"])
     cluster.create_service("web", cluster.spec(2, placement=placement))
     cluster.obey()
     drain(cluster, "a")
@@ -293,13 +273,13 @@ def test_by_chance(new_cluster, seed: int) -> None:
             case 1:
                 tasks = [t for s in ("web", "db") for t in moving(cluster, s) if t.node_id]
                 if tasks:
-                    cluster.report(chance.choice(tasks), TASK_STATE_FAILED)
+                    cluster.report(chance.choice(tasks), api.TASK_STATE_FAILED)
             case _:
                 cluster.obey(most=1)
         if chance.random() < 0.2:
             cluster.now += 3
             for name in "abcd":
-                cluster.reconciler.heard(NodeHeartbeat(node_id=name), cluster.now)
+                cluster.reconciler.heard(api.NodeHeartbeat(node_id=name), cluster.now)
     cluster.pass_time(60)
     for name in drained:
         assert not [t for t in cluster.store.tasks_of_node(name) if t.status.state <= 512]
@@ -328,19 +308,19 @@ def test_what_an_update_left_behind_when_it_paused_moves_too(new_cluster) -> Non
     cluster.obey()
     cluster.add_node("b")
     spec = cluster.spec(
-        3, image="nginx:broken", restart=RestartPolicy(condition=RESTART_CONDITION_NONE)
+        3, image="nginx:broken", restart=api.RestartPolicy(condition=api.RESTART_CONDITION_NONE)
     )
     spec.update.parallelism = 1
     cluster.update_service("web", spec)
     drain(cluster, "a")
     (new,) = [task for task in cluster.live("web") if task.revision == 2]
-    cluster.report(new, TASK_STATE_FAILED)
-    assert cluster.store.service("web").update.state == UPDATE_STATE_PAUSED
+    cluster.report(new, api.TASK_STATE_FAILED)
+    assert cluster.store.service("web").update.state == api.UPDATE_STATE_PAUSED
     cluster.obey()
     assert running_on(cluster, "web") == ["b", "b"]
 
 
-def test_a_node_whose_tasks_an_update_was_to_replace_until_it_was_taken_back(cluster):
+def test_drain_continues_after_update_is_rolled_back(cluster):
     cluster.create_service("web", cluster.spec(3))
     cluster.obey()
     cluster.update_service("web", cluster.spec(3, "nginx:2"))
@@ -352,11 +332,11 @@ def test_a_node_whose_tasks_an_update_was_to_replace_until_it_was_taken_back(clu
     assert waiting.node_id not in cluster.spread("web")
 
 
-def test_a_replacement_that_there_is_no_room_for_any_more_stops_nothing(new_cluster) -> None:
+def test_replacement_that_loses_its_room_stops_nothing(new_cluster) -> None:
     """Its node says that it has less in the same moment in which the replacement runs."""
     cluster = new_cluster()
     cluster.add_node("a")
-    reserved = ResourceRequirements(reservations=Resources(nano_cpus=2 * CPU))
+    reserved = api.ResourceRequirements(reservations=api.Resources(nano_cpus=2 * CPU))
     cluster.create_service("web", cluster.spec(1, resources=reserved))
     cluster.obey()
     cluster.add_node("b")
@@ -368,23 +348,23 @@ def test_a_replacement_that_there_is_no_room_for_any_more_stops_nothing(new_clus
     cluster.create_service("late", cluster.spec(0))
     cluster.create_service("later", cluster.spec(1))
     assert cluster.in_flight
-    cluster.report(new, TASK_STATE_RUNNING)
+    cluster.report(new, api.TASK_STATE_RUNNING)
     cluster.change_node("b", lambda node: setattr(node.description.resources, "nano_cpus", CPU))
     cluster.deliver()
     assert running_on(cluster, "web") == ["a"]
 
 
-def test_a_replacement_that_fails_is_remembered_where_no_history_is_kept(new_cluster) -> None:
+def test_failed_replacement_is_remembered_without_history(new_cluster) -> None:
     cluster = new_cluster()
     cluster.add_node("a")
-    policy = RestartPolicy(condition=RESTART_CONDITION_NONE, delay_ns=7 * SECOND)
+    policy = api.RestartPolicy(condition=api.RESTART_CONDITION_NONE, delay_ns=7 * SECOND)
     cluster.create_service("web", cluster.spec(1, restart=policy))
     cluster.obey()
     cluster.add_node("b")
     cluster.keep_tasks(0)
     drain(cluster, "a")
     (new,) = moving(cluster, "web")
-    cluster.report(new, TASK_STATE_FAILED)
+    cluster.report(new, api.TASK_STATE_FAILED)
     assert not moving(cluster, "web")
     cluster.pass_time(6)
     assert not moving(cluster, "web")
@@ -395,32 +375,32 @@ def test_a_replacement_that_fails_is_remembered_where_no_history_is_kept(new_clu
 def test_a_replacement_that_waits_is_called_off_with_the_drain(new_cluster) -> None:
     cluster = new_cluster()
     cluster.add_node("a")
-    reserved = ResourceRequirements(reservations=Resources(nano_cpus=3 * CPU))
+    reserved = api.ResourceRequirements(reservations=api.Resources(nano_cpus=3 * CPU))
     cluster.create_service("web", cluster.spec(1, resources=reserved))
     cluster.obey()
     (old,) = cluster.running("web")
     drain(cluster, "a")
     assert moving(cluster, "web")
-    cluster.set_availability("a", NODE_AVAILABILITY_ACTIVE)
+    cluster.set_availability("a", api.NODE_AVAILABILITY_ACTIVE)
     assert [task.id for task in cluster.live("web")] == [old.id]
     assert not cluster.pending("web")
 
 
 @pytest.mark.parametrize("begun", [False, True])
 def test_what_runs_once_and_ends_meanwhile_is_not_run_again(cluster, begun: bool) -> None:
-    policy = RestartPolicy(condition=RESTART_CONDITION_NONE)
+    policy = api.RestartPolicy(condition=api.RESTART_CONDITION_NONE)
     cluster.create_service("web", cluster.spec(1, restart=policy))
     cluster.obey()
     (old,) = cluster.running("web")
     if not begun:
         for name in "abc":
-            cluster.set_availability(name, NODE_AVAILABILITY_PAUSE)
+            cluster.set_availability(name, api.NODE_AVAILABILITY_PAUSE)
     drain(cluster, old.node_id)
     if begun:
-        cluster.report(*moving(cluster, "web"), TASK_STATE_PREPARING)
-    cluster.report(old, TASK_STATE_COMPLETE)
+        cluster.report(*moving(cluster, "web"), api.TASK_STATE_PREPARING)
+    cluster.report(old, api.TASK_STATE_COMPLETE)
     cluster.fail_over()
     for name in "abc":
-        cluster.set_availability(name, NODE_AVAILABILITY_ACTIVE)
+        cluster.set_availability(name, api.NODE_AVAILABILITY_ACTIVE)
     cluster.pass_time(10)
     assert [task.id for task in cluster.tasks("web")] == [old.id]

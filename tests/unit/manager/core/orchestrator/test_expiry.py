@@ -2,13 +2,7 @@
 
 import pytest
 
-from swarm.api.v1.service_pb2 import RESTART_CONDITION_NONE, RestartPolicy
-from swarm.api.v1.task_pb2 import (
-    TASK_STATE_COMPLETE,
-    TASK_STATE_FAILED,
-    TASK_STATE_REJECTED,
-    TASK_STATE_RUNNING,
-)
+from swarm import api
 from swarm.manager.core.validate import InvalidRequest
 from swarm.manager.core.validate import service as validate
 
@@ -16,13 +10,15 @@ SECOND = 1_000_000_000
 
 
 def run(cluster, name="run", after_ns=0):
-    spec = cluster.spec(restart=RestartPolicy(condition=RESTART_CONDITION_NONE))
+    spec = cluster.spec(restart=api.RestartPolicy(condition=api.RESTART_CONDITION_NONE))
     spec.remove_after_ns = after_ns
     cluster.create_service(name, spec)
     return cluster.tasks(name)[0]
 
 
-@pytest.mark.parametrize("state", [TASK_STATE_COMPLETE, TASK_STATE_FAILED, TASK_STATE_REJECTED])
+@pytest.mark.parametrize(
+    "state", [api.TASK_STATE_COMPLETE, api.TASK_STATE_FAILED, api.TASK_STATE_REJECTED]
+)
 def test_it_is_gone_with_its_task_however_that_ended(cluster, state):
     task = run(cluster)
     cluster.report(task, state)
@@ -34,7 +30,7 @@ def test_it_is_gone_with_its_task_however_that_ended(cluster, state):
 
 def test_it_stays_while_its_task_runs(cluster):
     task = run(cluster)
-    cluster.report(task, TASK_STATE_RUNNING)
+    cluster.report(task, api.TASK_STATE_RUNNING)
     cluster.pass_time(60)
     cluster.fail_over()
     cluster.pass_time(60)
@@ -44,7 +40,7 @@ def test_it_stays_while_its_task_runs(cluster):
 
 def test_stopped_it_goes_once_nothing_runs(cluster):
     task = run(cluster)
-    cluster.report(task, TASK_STATE_RUNNING)
+    cluster.report(task, api.TASK_STATE_RUNNING)
     cluster.scale("run", 0)
     assert cluster.store.service("run") is not None
     cluster.obey()
@@ -60,10 +56,10 @@ def test_stopped_before_it_ever_had_a_task(new_cluster):
 
 
 def test_a_time_is_left_for_who_still_looks(cluster):
-    cluster.report(run(cluster, after_ns=30 * SECOND), TASK_STATE_COMPLETE)
+    cluster.report(run(cluster, after_ns=30 * SECOND), api.TASK_STATE_COMPLETE)
     cluster.pass_time(29)
     assert cluster.store.service("run") is not None
-    assert cluster.tasks("run")[0].status.state == TASK_STATE_COMPLETE
+    assert cluster.tasks("run")[0].status.state == api.TASK_STATE_COMPLETE
     cluster.pass_time(2)
     assert cluster.store.service("run") is None
 
@@ -71,17 +67,17 @@ def test_a_time_is_left_for_who_still_looks(cluster):
 @pytest.mark.parametrize("after_s", [0, 30])
 def test_the_next_leader_sees_to_it(cluster, after_s):
     task = run(cluster, after_ns=after_s * SECOND)
-    cluster.report(task, TASK_STATE_RUNNING)
+    cluster.report(task, api.TASK_STATE_RUNNING)
     cluster.slow = True
-    cluster.report(task, TASK_STATE_COMPLETE)
+    cluster.report(task, api.TASK_STATE_COMPLETE)
     cluster.fail_over()
     cluster.pass_time(after_s + 2)
     assert cluster.store.service("run") is None
 
 
-def test_a_leader_whose_clock_is_behind_does_not_wait_for_the_last_ones(cluster):
+def test_leader_with_earlier_clock_does_not_delay_removal(cluster):
     task = run(cluster, after_ns=30 * SECOND)
-    cluster.report(task, TASK_STATE_COMPLETE)
+    cluster.report(task, api.TASK_STATE_COMPLETE)
     cluster.clock_set_s = -3600.0
     cluster.fail_over()
     cluster.pass_time(31)
@@ -90,19 +86,19 @@ def test_a_leader_whose_clock_is_behind_does_not_wait_for_the_last_ones(cluster)
 
 def test_a_task_lost_with_its_node_is_run_again(cluster):
     task = run(cluster)
-    cluster.report(task, TASK_STATE_RUNNING)
+    cluster.report(task, api.TASK_STATE_RUNNING)
     cluster.say_goodbye(task.node_id)
     cluster.obey()
     (again,) = cluster.running("run")
     assert again.id != task.id
-    cluster.report(again, TASK_STATE_COMPLETE)
+    cluster.report(again, api.TASK_STATE_COMPLETE)
     cluster.obey()
     assert cluster.store.service("run") is None
 
 
 def test_one_that_is_to_stay_stays(cluster):
-    cluster.create_service("web", cluster.spec(restart=RestartPolicy(condition=1)))
-    cluster.report(cluster.tasks("web")[0], TASK_STATE_COMPLETE)
+    cluster.create_service("web", cluster.spec(restart=api.RestartPolicy(condition=1)))
+    cluster.report(cluster.tasks("web")[0], api.TASK_STATE_COMPLETE)
     cluster.scale("web", 0)
     cluster.pass_time(60)
     assert cluster.store.service("web") is not None
@@ -120,7 +116,7 @@ def test_only_of_one_replica(cluster):
 
 def test_what_has_run_stays_known_until_the_removal_is_stored(cluster):
     task = run(cluster, after_ns=30 * SECOND)
-    cluster.report(task, TASK_STATE_COMPLETE)
+    cluster.report(task, api.TASK_STATE_COMPLETE)
     cluster.now += 31
     cluster.fail_over()
     while not cluster.in_flight:

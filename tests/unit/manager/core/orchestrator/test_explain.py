@@ -2,25 +2,7 @@
 
 import pytest
 
-from swarm.api.v1.control_pb2 import ExplainRequest
-from swarm.api.v1.node_pb2 import NODE_AVAILABILITY_DRAIN
-from swarm.api.v1.raft_pb2 import ConfState
-from swarm.api.v1.service_pb2 import (
-    RESTART_CONDITION_ON_FAILURE,
-    UPDATE_ORDER_START_FIRST,
-    Placement,
-    ResourceRequirements,
-    RestartPolicy,
-    UpdateConfig,
-)
-from swarm.api.v1.task_pb2 import TASK_STATE_FAILED
-from swarm.api.v1.types_pb2 import (
-    PUBLISH_MODE_HOST,
-    GenericResource,
-    Platform,
-    PortConfig,
-    Resources,
-)
+from swarm import api
 from swarm.manager.core.planning.explanation import explain
 from swarm.manager.core.store import Store
 from swarm.manager.core.validate import InvalidRequest
@@ -30,7 +12,7 @@ GIB = 1 << 30
 SECOND = 1_000_000_000
 
 
-def test_task_that_is_held_back_names_the_node_that_still_stops_the_one_before(cluster):
+def test_waiting_task_names_node_of_stopping_predecessor(cluster):
     cluster.create_service("web", cluster.spec(1))
     cluster.obey()
     (old,) = cluster.running("web")
@@ -40,17 +22,17 @@ def test_task_that_is_held_back_names_the_node_that_still_stops_the_one_before(c
 
 
 def ask(cluster, **reference: str):
-    copy = Store.from_image(cluster.store.snapshot(0, 0, ConfState()))
-    return explain(copy, ExplainRequest(**reference), cluster.now_ns)
+    copy = Store.from_image(cluster.store.snapshot(0, 0, api.ConfState()))
+    return explain(copy, api.ExplainRequest(**reference), cluster.now_ns)
 
 
-def reserving(**amounts) -> ResourceRequirements:
-    return ResourceRequirements(reservations=Resources(**amounts))
+def reserving(**amounts) -> api.ResourceRequirements:
+    return api.ResourceRequirements(reservations=api.Resources(**amounts))
 
 
 def fill(cluster, node: str, **amounts) -> None:
     """A task that takes so much of one node."""
-    placement = Placement(constraints=[f"node.hostname=={node}"])
+    placement = api.Placement(constraints=[f"node.hostname=={node}"])
     name = f"filler{len(list(cluster.store.services()))}"
     cluster.create_service(
         name, cluster.spec(1, resources=reserving(**amounts), placement=placement)
@@ -60,7 +42,7 @@ def fill(cluster, node: str, **amounts) -> None:
 
 def publishing(cluster, replicas: int):
     spec = cluster.spec(replicas)
-    port = PortConfig(target_port=80, published_port=80, publish_mode=PUBLISH_MODE_HOST)
+    port = api.PortConfig(target_port=80, published_port=80, publish_mode=api.PUBLISH_MODE_HOST)
     spec.endpoint.ports.append(port)
     return spec
 
@@ -73,14 +55,16 @@ def free_cpu(cluster) -> None:
 def set_platform(cluster) -> None:
     cluster.change_node(
         "a",
-        lambda node: node.description.platform.CopyFrom(Platform(os="linux", architecture="arm64")),
+        lambda node: node.description.platform.CopyFrom(
+            api.Platform(os="linux", architecture="arm64")
+        ),
     )
 
 
 # Each filter: how it is come by, what it says of node a, and what the task waits for.
 FILTERS = {
     "drained": (
-        lambda c: c.set_availability("a", NODE_AVAILABILITY_DRAIN),
+        lambda c: c.set_availability("a", api.NODE_AVAILABILITY_DRAIN),
         lambda c: c.spec(1),
         "is drained",
         lambda c: c.set_availability("a", 0),
@@ -111,7 +95,9 @@ FILTERS = {
     ),
     "generic": (
         lambda c: None,
-        lambda c: c.spec(1, resources=reserving(generic=[GenericResource(kind="gpu", count=2)])),
+        lambda c: c.spec(
+            1, resources=reserving(generic=[api.GenericResource(kind="gpu", count=2)])
+        ),
         "needs 2 gpu, 0 free",
         lambda c: c.change_node(
             "a",
@@ -122,7 +108,7 @@ FILTERS = {
         lambda c: c.change_node(
             "a", lambda node: node.spec.annotations.labels.update(zone="south")
         ),
-        lambda c: c.spec(1, placement=Placement(constraints=["node.labels.zone == north"])),
+        lambda c: c.spec(1, placement=api.Placement(constraints=["node.labels.zone == north"])),
         "doesn't meet node.labels.zone==north (node.labels.zone is south)",
         lambda c: c.change_node(
             "a", lambda node: node.spec.annotations.labels.update(zone="north")
@@ -130,7 +116,7 @@ FILTERS = {
     ),
     "no label": (
         lambda c: None,
-        lambda c: c.spec(1, placement=Placement(constraints=["engine.labels.disk==ssd"])),
+        lambda c: c.spec(1, placement=api.Placement(constraints=["engine.labels.disk==ssd"])),
         "doesn't meet engine.labels.disk==ssd (the node has no engine.labels.disk)",
         lambda c: c.change_node(
             "a", lambda node: node.description.engine.labels.update(disk="ssd")
@@ -140,11 +126,11 @@ FILTERS = {
         lambda c: c.change_node(
             "a",
             lambda node: node.description.platform.CopyFrom(
-                Platform(os="linux", architecture="x86_64")
+                api.Platform(os="linux", architecture="x86_64")
             ),
         ),
         lambda c: c.spec(
-            1, placement=Placement(platforms=[Platform(os="linux", architecture="arm64")])
+            1, placement=api.Placement(platforms=[api.Platform(os="linux", architecture="arm64")])
         ),
         "is linux/x86_64, but the image is for linux/aarch64",
         set_platform,
@@ -157,7 +143,7 @@ FILTERS = {
     ),
     "max replicas": (
         lambda c: None,
-        lambda c: c.spec(2, placement=Placement(max_replicas_per_node=1)),
+        lambda c: c.spec(2, placement=api.Placement(max_replicas_per_node=1)),
         "already has 1 of at most 1 tasks of the service",
         lambda c: c.add_node("b"),
     ),
@@ -210,7 +196,7 @@ def test_why_there(cluster) -> None:
 
 def test_a_global_service_and_an_only_node(cluster) -> None:
     cluster.create_service("agent", cluster.spec(None))
-    only = Placement(constraints=["node.hostname==b"])
+    only = api.Placement(constraints=["node.hostname==b"])
     cluster.create_service("web", cluster.spec(1, placement=only))
     cluster.obey()
     assert {p.reason for p in ask(cluster, service="agent").placed} == {
@@ -222,12 +208,12 @@ def test_a_global_service_and_an_only_node(cluster) -> None:
 
 
 def test_a_failing_slot_says_when_it_tries_next(cluster) -> None:
-    policy = RestartPolicy(
-        condition=RESTART_CONDITION_ON_FAILURE, delay_ns=7 * SECOND, max_attempts=2
+    policy = api.RestartPolicy(
+        condition=api.RESTART_CONDITION_ON_FAILURE, delay_ns=7 * SECOND, max_attempts=2
     )
     cluster.create_service("web", cluster.spec(1, restart=policy))
     cluster.obey()
-    cluster.report(cluster.running("web")[0], TASK_STATE_FAILED)
+    cluster.report(cluster.running("web")[0], api.TASK_STATE_FAILED)
     (failing,) = ask(cluster, service="web").failing
     assert (failing.slot, len(failing.attempts)) == (1, 1)
     assert failing.next_attempt_at_ns == cluster.now_ns + 7 * SECOND
@@ -235,11 +221,11 @@ def test_a_failing_slot_says_when_it_tries_next(cluster) -> None:
     (failing,) = ask(cluster, service="web").failing
     assert (failing.outlook, failing.next_attempt_at_ns) == ("It is running again.", 0)
     for _ in range(2):
-        cluster.report(cluster.running("web")[0], TASK_STATE_FAILED)
+        cluster.report(cluster.running("web")[0], api.TASK_STATE_FAILED)
         cluster.pass_time(8)
     (failing,) = ask(cluster, service="web").failing
     assert failing.outlook == "It isn't restarted again, because only 2 restarts are allowed."
-    assert [attempt.status.state for attempt in failing.attempts] == [TASK_STATE_FAILED] * 3
+    assert [attempt.status.state for attempt in failing.attempts] == [api.TASK_STATE_FAILED] * 3
 
 
 def test_what_a_node_has(cluster) -> None:
@@ -252,18 +238,18 @@ def test_what_a_node_has(cluster) -> None:
     (placed,) = answer.placed
     assert placed.reason == "reserves 1 CPU, 2GiB of memory"
     assert not answer.node.refusal
-    cluster.set_availability("b", NODE_AVAILABILITY_DRAIN)
+    cluster.set_availability("b", api.NODE_AVAILABILITY_DRAIN)
     assert ask(cluster, node="b").node.refusal == "is drained"
     with pytest.raises(InvalidRequest, match="node z not found"):
         ask(cluster, node="z")
 
 
-def test_what_a_start_first_update_waits_for_are_the_services_own_tasks(cluster):
+def test_start_first_update_is_blocked_by_own_tasks(cluster):
     cluster.create_service("web", publishing(cluster, 3))
     cluster.obey()
     spec = publishing(cluster, 3)
     spec.task.force_update = 1
-    spec.update.CopyFrom(UpdateConfig(parallelism=1, order=UPDATE_ORDER_START_FIRST))
+    spec.update.CopyFrom(api.UpdateConfig(parallelism=1, order=api.UPDATE_ORDER_START_FIRST))
     cluster.update_service("web", spec)
     cluster.obey()
     (waiting,) = ask(cluster, service="web").waiting

@@ -2,20 +2,7 @@
 
 import pytest
 
-from swarm.api.v1.node_pb2 import (
-    NODE_AVAILABILITY_ACTIVE,
-    NODE_AVAILABILITY_DRAIN,
-    NODE_AVAILABILITY_PAUSE,
-)
-from swarm.api.v1.service_pb2 import (
-    RESTART_CONDITION_ON_FAILURE,
-    UPDATE_STATE_COMPLETED,
-    Placement,
-    ResourceRequirements,
-    RestartPolicy,
-)
-from swarm.api.v1.task_pb2 import TASK_STATE_COMPLETE, TASK_STATE_FAILED, TASK_STATE_RUNNING
-from swarm.api.v1.types_pb2 import Platform, Resources
+from swarm import api
 
 
 def test_every_node_gets_a_task_and_so_does_one_that_joins(cluster):
@@ -30,7 +17,7 @@ def test_every_node_gets_a_task_and_so_does_one_that_joins(cluster):
 
 def test_constraints_choose_the_nodes(cluster):
     cluster.change_node("b", lambda node: node.spec.annotations.labels.update(zone="north"))
-    placement = Placement(constraints=["node.labels.zone==north"])
+    placement = api.Placement(constraints=["node.labels.zone==north"])
     cluster.create_service("agent", cluster.spec(None, placement=placement))
     assert cluster.spread("agent") == {"b": 1}
     cluster.change_node("c", lambda node: node.spec.annotations.labels.update(zone="north"))
@@ -41,10 +28,10 @@ def test_constraints_choose_the_nodes(cluster):
 def test_drain_stops_and_activity_starts_again(cluster):
     cluster.create_service("agent", cluster.spec(None))
     cluster.obey()
-    cluster.set_availability("a", NODE_AVAILABILITY_DRAIN)
+    cluster.set_availability("a", api.NODE_AVAILABILITY_DRAIN)
     cluster.obey()
     assert cluster.spread("agent") == {"b": 1, "c": 1}
-    cluster.set_availability("a", NODE_AVAILABILITY_ACTIVE)
+    cluster.set_availability("a", api.NODE_AVAILABILITY_ACTIVE)
     cluster.obey()
     assert len(cluster.running("agent")) == 3
 
@@ -52,13 +39,13 @@ def test_drain_stops_and_activity_starts_again(cluster):
 def test_a_paused_node_keeps_its_task_but_starts_none(cluster):
     cluster.create_service("agent", cluster.spec(None))
     cluster.obey()
-    cluster.set_availability("a", NODE_AVAILABILITY_PAUSE)
+    cluster.set_availability("a", api.NODE_AVAILABILITY_PAUSE)
     assert cluster.spread("agent") == {"a": 1, "b": 1, "c": 1}
     (task,) = [t for t in cluster.live("agent") if t.node_id == "a"]
-    cluster.report(task, TASK_STATE_FAILED)
+    cluster.report(task, api.TASK_STATE_FAILED)
     cluster.pass_time(6)
     assert cluster.spread("agent") == {"b": 1, "c": 1}
-    cluster.set_availability("a", NODE_AVAILABILITY_ACTIVE)
+    cluster.set_availability("a", api.NODE_AVAILABILITY_ACTIVE)
     cluster.obey()
     assert len(cluster.running("agent")) == 3
 
@@ -85,24 +72,24 @@ def test_a_removed_nodes_slot_goes_with_it(cluster):
 
 
 def test_restarts_follow_the_policy(cluster):
-    policy = RestartPolicy(max_attempts=1, delay_ns=0)
+    policy = api.RestartPolicy(max_attempts=1, delay_ns=0)
     cluster.create_service("agent", cluster.spec(None, restart=policy))
     cluster.obey()
     for left in (3, 2):
         (task,) = [t for t in cluster.running("agent") if t.node_id == "a"]
-        cluster.report(task, TASK_STATE_FAILED)
+        cluster.report(task, api.TASK_STATE_FAILED)
         cluster.obey()
         assert len(cluster.running("agent")) == left
     assert cluster.run() == 0
 
 
 def test_it_waits_for_room_on_its_own_node(cluster):
-    whole = ResourceRequirements(reservations=Resources(nano_cpus=4_000_000_000))
+    whole = api.ResourceRequirements(reservations=api.Resources(nano_cpus=4_000_000_000))
     cluster.create_service("big", cluster.spec(1, resources=whole))
     (big,) = cluster.live("big")
     cluster.create_service("agent", cluster.spec(None, resources=whole))
     states = {t.node_id: t.status.state for t in cluster.live("agent")}
-    assert states[big.node_id] < TASK_STATE_RUNNING
+    assert states[big.node_id] < api.TASK_STATE_RUNNING
     assert cluster.pending("agent") == "no suitable node (insufficient resources on 1 node)"
     cluster.obey()
     cluster.remove_service("big")
@@ -111,27 +98,31 @@ def test_it_waits_for_room_on_its_own_node(cluster):
     assert cluster.pending("agent") == ""
 
 
-def test_an_update_leaves_out_a_node_where_the_service_has_run_and_does_not_go_any_more(cluster):
+def test_update_skips_node_that_is_no_longer_eligible(cluster):
     def wish(image, *constraints):
-        restart = RestartPolicy(condition=RESTART_CONDITION_ON_FAILURE)
-        placement = Placement(constraints=constraints)
+        restart = api.RestartPolicy(condition=api.RESTART_CONDITION_ON_FAILURE)
+        placement = api.Placement(constraints=constraints)
         return cluster.spec(None, image=image, restart=restart, placement=placement)
 
     cluster.create_service("web", wish("one"))
     cluster.obey()
     for task in cluster.running("web"):
-        cluster.report(task, TASK_STATE_COMPLETE)
+        cluster.report(task, api.TASK_STATE_COMPLETE)
     cluster.update_service("web", wish("two", "node.id!=c"))
     cluster.pass_time(10)
     assert cluster.spread("web") == {"a": 1, "b": 1}
-    assert cluster.store.service("web").update.state == UPDATE_STATE_COMPLETED
+    assert cluster.store.service("web").update.state == api.UPDATE_STATE_COMPLETED
 
 
 @pytest.mark.parametrize(
     "task",
     [
-        {"placement": Placement(platforms=[Platform(os="linux", architecture="arm64")])},
-        {"resources": ResourceRequirements(reservations=Resources(nano_cpus=64_000_000_000))},
+        {"placement": api.Placement(platforms=[api.Platform(os="linux", architecture="arm64")])},
+        {
+            "resources": api.ResourceRequirements(
+                reservations=api.Resources(nano_cpus=64_000_000_000)
+            )
+        },
     ],
     ids=["platform", "resources"],
 )
@@ -140,41 +131,41 @@ def test_no_task_waits_on_a_node_that_could_never_run_it(cluster, task):
     assert cluster.tasks("agent") == []
 
     def grow(node):
-        node.description.platform.CopyFrom(Platform(os="linux", architecture="arm64"))
+        node.description.platform.CopyFrom(api.Platform(os="linux", architecture="arm64"))
         node.description.resources.nano_cpus = 64_000_000_000
 
     cluster.change_node("a", grow)
     assert cluster.spread("agent") == {"a": 1}
 
 
-def test_update_that_no_node_can_run_leaves_all_tasks_as_they_are(cluster):
+def test_update_that_fits_no_node_keeps_all_tasks(cluster):
     cluster.create_service("agent", cluster.spec(None))
     cluster.obey()
     before = {task.id for task in cluster.running("agent")}
-    reserved = Resources(memory_bytes=1 << 50)
-    too_much = cluster.spec(None, resources=ResourceRequirements(reservations=reserved))
+    reserved = api.Resources(memory_bytes=1 << 50)
+    too_much = cluster.spec(None, resources=api.ResourceRequirements(reservations=reserved))
     cluster.update_service("agent", too_much)
     cluster.pass_time(60)
     assert {task.id for task in cluster.running("agent")} == before
 
 
 def test_task_that_waits_for_room_goes_when_its_node_is_paused(cluster):
-    whole = ResourceRequirements(reservations=Resources(nano_cpus=4_000_000_000))
+    whole = api.ResourceRequirements(reservations=api.Resources(nano_cpus=4_000_000_000))
     cluster.create_service("big", cluster.spec(3, resources=whole))
     cluster.create_service("agent", cluster.spec(None, resources=whole))
     assert cluster.spread("agent") == {"a": 1, "b": 1, "c": 1}
-    cluster.set_availability("a", NODE_AVAILABILITY_PAUSE)
+    cluster.set_availability("a", api.NODE_AVAILABILITY_PAUSE)
     assert cluster.spread("agent") == {"b": 1, "c": 1}
-    cluster.set_availability("a", NODE_AVAILABILITY_ACTIVE)
+    cluster.set_availability("a", api.NODE_AVAILABILITY_ACTIVE)
     assert cluster.spread("agent") == {"a": 1, "b": 1, "c": 1}
 
 
 def pause(cluster):
-    cluster.set_availability("b", NODE_AVAILABILITY_PAUSE)
+    cluster.set_availability("b", api.NODE_AVAILABILITY_PAUSE)
 
 
 def drain(cluster):
-    cluster.set_availability("b", NODE_AVAILABILITY_DRAIN)
+    cluster.set_availability("b", api.NODE_AVAILABILITY_DRAIN)
 
 
 def shut_down(cluster):
@@ -198,19 +189,19 @@ def test_update_ends_when_all_nodes_that_can_run_it_do(cluster, leave, is_early)
         leave(cluster)
     cluster.pass_time(60)
     service = cluster.store.service("agent")
-    assert service.update.state == UPDATE_STATE_COMPLETED
+    assert service.update.state == api.UPDATE_STATE_COMPLETED
     newest = {t.node_id for t in cluster.running("agent") if t.revision == service.task_revision}
     assert newest >= {"a", "c"}
 
 
-def test_paused_node_that_becomes_active_during_an_update_gets_it_too(cluster):
+def test_node_activated_during_update_is_updated_too(cluster):
     cluster.create_service("agent", cluster.spec(None))
     cluster.obey()
     pause(cluster)
     cluster.update_service("agent", cluster.spec(None, image="two"))
-    cluster.set_availability("b", NODE_AVAILABILITY_ACTIVE)
+    cluster.set_availability("b", api.NODE_AVAILABILITY_ACTIVE)
     cluster.pass_time(60)
     service = cluster.store.service("agent")
-    assert service.update.state == UPDATE_STATE_COMPLETED
+    assert service.update.state == api.UPDATE_STATE_COMPLETED
     assert {t.revision for t in cluster.running("agent")} == {service.task_revision}
     assert len(cluster.running("agent")) == 3

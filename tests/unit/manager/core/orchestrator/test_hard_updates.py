@@ -1,18 +1,10 @@
 """What the simulator found: updates that overtake each other, clocks that differ, refusals."""
 
-from swarm.api.v1.node_pb2 import NODE_AVAILABILITY_DRAIN, Node
-from swarm.api.v1.service_pb2 import RestartPolicy, Service, UpdateConfig
-from swarm.api.v1.task_pb2 import (
-    TASK_STATE_FAILED,
-    TASK_STATE_PREPARING,
-    TASK_STATE_READY,
-    TASK_STATE_RUNNING,
-    TASK_STATE_SHUTDOWN,
-)
+from swarm import api
 
 SECOND = 1_000_000_000
 HOUR = 3600 * SECOND
-START_FIRST = UpdateConfig(parallelism=1, order=1)
+START_FIRST = api.UpdateConfig(parallelism=1, order=1)
 
 
 def update(cluster, image, replicas=1):
@@ -33,7 +25,7 @@ def test_a_start_first_update_taken_back_keeps_the_old_task(cluster):
     (old,) = cluster.running("web")
     update(cluster, "nginx:2")
     assert [task.revision for task in cluster.live("web")] == [1, 2]
-    service = Service()
+    service = api.Service()
     service.CopyFrom(cluster.store.service("web"))
     service.revision = service.task_revision = 1
     cluster.propose(lambda draft: draft.replace(service))
@@ -47,7 +39,7 @@ def test_start_first_updates_in_a_row_keep_one_old_task(cluster):
     (first,) = cluster.running("web")
     update(cluster, "nginx:2")
     (second,) = [task for task in cluster.live("web") if task.revision == 2]
-    cluster.report(second, TASK_STATE_PREPARING)
+    cluster.report(second, api.TASK_STATE_PREPARING)
     update(cluster, "nginx:3")
     live = cluster.live("web")
     assert [task.revision for task in live] == [1, 3], "of the two old ones, the one that runs"
@@ -57,27 +49,29 @@ def test_start_first_updates_in_a_row_keep_one_old_task(cluster):
 def test_an_update_does_not_wait_for_a_workers_clock(cluster):
     start(cluster, replicas=2)
     spec = cluster.spec(replicas=2, image="nginx:2")
-    spec.update.CopyFrom(UpdateConfig(parallelism=1, delay_ns=SECOND))
+    spec.update.CopyFrom(api.UpdateConfig(parallelism=1, delay_ns=SECOND))
     cluster.update_service("web", spec)
-    (old,) = [task for task in cluster.tasks("web") if task.desired_state == TASK_STATE_SHUTDOWN]
-    cluster.report(old, TASK_STATE_SHUTDOWN)
+    (old,) = [
+        task for task in cluster.tasks("web") if task.desired_state == api.TASK_STATE_SHUTDOWN
+    ]
+    cluster.report(old, api.TASK_STATE_SHUTDOWN)
     (new,) = [task for task in cluster.live("web") if task.revision == 2]
-    cluster.report(new, TASK_STATE_RUNNING, at_ns=cluster.now_ns + HOUR)
+    cluster.report(new, api.TASK_STATE_RUNNING, at_ns=cluster.now_ns + HOUR)
     cluster.pass_time(10)
     assert [task.revision for task in cluster.running("web")] == [2, 2]
 
 
-def test_a_restart_does_not_wait_for_the_clock_of_an_earlier_leader(cluster):
-    spec = cluster.spec(replicas=1, restart=RestartPolicy(delay_ns=SECOND))
+def test_restart_ignores_clock_of_earlier_leader(cluster):
+    spec = cluster.spec(replicas=1, restart=api.RestartPolicy(delay_ns=SECOND))
     cluster.create_service("web", spec)
     cluster.obey()
     cluster.now += 3600
     for name in "abc":
         cluster.revive(name)
     (task,) = cluster.running("web")
-    cluster.report(task, TASK_STATE_FAILED)
+    cluster.report(task, api.TASK_STATE_FAILED)
     (waiting,) = cluster.live("web")
-    assert waiting.desired_state == TASK_STATE_READY
+    assert waiting.desired_state == api.TASK_STATE_READY
     cluster.now -= 3600
     cluster.fail_over()
     cluster.pass_time(10)
@@ -96,7 +90,7 @@ def test_a_slots_removal_outlives_two_refusals(cluster):
             for change in transaction.changes
         }
         task = cluster.store.task(victim)
-        cluster.report(task, TASK_STATE_RUNNING, at_ns=task.status.timestamp_ns + 1)
+        cluster.report(task, api.TASK_STATE_RUNNING, at_ns=task.status.timestamp_ns + 1)
         entries, cluster.in_flight = cluster.in_flight, []
         for transactions in entries:
             applied = cluster.apply(transactions, cluster.term)
@@ -108,21 +102,21 @@ def test_a_slots_removal_outlives_two_refusals(cluster):
     assert len(cluster.running("web")) == 1
 
 
-def test_a_node_that_goes_while_an_update_is_taken_back_makes_no_second_task(cluster):
+def test_node_loss_during_rollback_adds_no_second_task(cluster):
     start(cluster)
     (old,) = cluster.running("web")
     update(cluster, "nginx:2")
     (new,) = [task for task in cluster.live("web") if task.revision == 2]
     assert new.node_id != old.node_id
-    service = Service()
+    service = api.Service()
     service.CopyFrom(cluster.store.service("web"))
     service.revision = service.task_revision = 1
 
     def both(draft):
         draft.replace(service)
-        node = Node()
+        node = api.Node()
         node.CopyFrom(draft.node(new.node_id))
-        node.spec.availability = NODE_AVAILABILITY_DRAIN
+        node.spec.availability = api.NODE_AVAILABILITY_DRAIN
         draft.replace(node)
 
     cluster.propose(both)
@@ -131,17 +125,17 @@ def test_a_node_that_goes_while_an_update_is_taken_back_makes_no_second_task(clu
     assert [task.id for task in cluster.live("web")] == [old.id]
 
 
-def test_what_a_start_first_update_still_needs_leaves_a_drained_node_all_the_same(cluster):
+def test_drain_evicts_old_task_of_start_first_update(cluster):
     start(cluster)
     (old,) = cluster.running("web")
     update(cluster, "nginx:2")
     (new,) = [task for task in cluster.live("web") if task.revision == 2]
-    cluster.report(new, TASK_STATE_PREPARING)
-    cluster.set_availability(old.node_id, NODE_AVAILABILITY_DRAIN)
+    cluster.report(new, api.TASK_STATE_PREPARING)
+    cluster.set_availability(old.node_id, api.NODE_AVAILABILITY_DRAIN)
     assert [task.id for task in cluster.live("web")] == [new.id]
 
 
-def test_a_start_first_update_stops_nothing_for_a_task_whose_node_is_drained(cluster):
+def test_start_first_keeps_old_task_if_new_node_drains(cluster):
     start(cluster)
     (old,) = cluster.running("web")
     update(cluster, "nginx:2")
@@ -149,20 +143,20 @@ def test_a_start_first_update_stops_nothing_for_a_task_whose_node_is_drained(clu
     cluster.slow = True
     cluster.create_service("other", cluster.spec())
     assert cluster.in_flight
-    cluster.report(new, TASK_STATE_RUNNING)
-    cluster.set_availability(new.node_id, NODE_AVAILABILITY_DRAIN)
+    cluster.report(new, api.TASK_STATE_RUNNING)
+    cluster.set_availability(new.node_id, api.NODE_AVAILABILITY_DRAIN)
     cluster.deliver()
     assert [task.id for task in cluster.running("web")] == [old.id]
 
 
-def test_a_start_first_task_that_fails_while_the_old_one_is_told_to_stop(cluster):
+def test_start_first_task_fails_while_stop_is_in_flight(cluster):
     start(cluster)
     (old,) = cluster.running("web")
     update(cluster, "nginx:2")
     (new,) = [task for task in cluster.live("web") if task.id != old.id]
     cluster.slow = True
-    cluster.report(new, TASK_STATE_RUNNING)
+    cluster.report(new, api.TASK_STATE_RUNNING)
     assert cluster.in_flight
-    cluster.report(new, TASK_STATE_FAILED)
+    cluster.report(new, api.TASK_STATE_FAILED)
     cluster.deliver()
     assert [task.id for task in cluster.running("web")] == [old.id]

@@ -2,20 +2,7 @@
 
 import pytest
 
-from swarm.api.v1.cluster_pb2 import Cluster
-from swarm.api.v1.node_pb2 import NODE_AVAILABILITY_DRAIN
-from swarm.api.v1.service_pb2 import (
-    RESTART_CONDITION_NONE,
-    GlobalJob,
-    ReplicatedJob,
-    RestartPolicy,
-)
-from swarm.api.v1.task_pb2 import (
-    TASK_STATE_COMPLETE,
-    TASK_STATE_FAILED,
-    TASK_STATE_RUNNING,
-    TASK_STATE_SHUTDOWN,
-)
+from swarm import api
 from swarm.manager.core.orchestrator.jobs import is_complete
 from swarm.manager.core.store import is_desired_running, is_terminal
 
@@ -24,14 +11,16 @@ SECOND = 1_000_000_000
 
 def job(cluster, total=6, concurrent=2, image="work", **restart):
     restart.setdefault("delay_ns", SECOND)
-    made = cluster.spec(image=image, restart=RestartPolicy(**restart))
-    made.replicated_job.CopyFrom(ReplicatedJob(max_concurrent=concurrent, total_completions=total))
+    made = cluster.spec(image=image, restart=api.RestartPolicy(**restart))
+    made.replicated_job.CopyFrom(
+        api.ReplicatedJob(max_concurrent=concurrent, total_completions=total)
+    )
     return made
 
 
 def on_every_node(cluster):
-    made = cluster.spec(image="work", restart=RestartPolicy(delay_ns=SECOND))
-    made.global_job.CopyFrom(GlobalJob())
+    made = cluster.spec(image="work", restart=api.RestartPolicy(delay_ns=SECOND))
+    made.global_job.CopyFrom(api.GlobalJob())
     return made
 
 
@@ -51,7 +40,7 @@ def completed(cluster):
     )
 
 
-def finish(cluster, task, state=TASK_STATE_COMPLETE):
+def finish(cluster, task, state=api.TASK_STATE_COMPLETE):
     cluster.report(cluster.store.task(task.id), state)
 
 
@@ -79,7 +68,7 @@ def test_a_failure_is_run_again_in_its_slot(cluster):
     cluster.create_service("web", job(cluster, total=2, concurrent=1))
     cluster.obey()
     (first,) = active(cluster)
-    finish(cluster, first, TASK_STATE_FAILED)
+    finish(cluster, first, api.TASK_STATE_FAILED)
     (again,) = active(cluster)
     assert again.slot == first.slot
     assert again.start_after_ns >= cluster.now_ns + SECOND
@@ -90,10 +79,10 @@ def test_a_failure_is_run_again_in_its_slot(cluster):
 
 
 def test_a_slot_that_gave_up_stays_quiet_and_others_go_on(cluster):
-    spec = job(cluster, total=2, concurrent=1, condition=RESTART_CONDITION_NONE)
+    spec = job(cluster, total=2, concurrent=1, condition=api.RESTART_CONDITION_NONE)
     cluster.create_service("web", spec)
     cluster.obey()
-    finish(cluster, active(cluster)[0], TASK_STATE_FAILED)
+    finish(cluster, active(cluster)[0], api.TASK_STATE_FAILED)
     cluster.obey()
     (second,) = active(cluster)
     finish(cluster, second)
@@ -109,7 +98,7 @@ def test_an_update_runs_the_job_anew(cluster):
     finish(cluster, active(cluster)[0])
     (left,) = active(cluster)
     cluster.update_service("web", job(cluster, total=2, concurrent=2))
-    assert cluster.store.task(left.id).desired_state == TASK_STATE_SHUTDOWN
+    assert cluster.store.task(left.id).desired_state == api.TASK_STATE_SHUTDOWN
     cluster.obey()
     assert completed(cluster) == []
     assert sorted(task.slot for task in active(cluster)) == [1, 2]
@@ -119,7 +108,7 @@ def test_an_update_runs_the_job_anew(cluster):
     assert not cluster.store.service("web").HasField("update")
 
 
-def test_a_task_whose_node_is_lost_runs_elsewhere_and_counts_once(cluster):
+def test_task_of_lost_node_runs_elsewhere_and_counts_once(cluster):
     cluster.create_service("web", job(cluster, total=1, concurrent=1))
     cluster.obey()
     (first,) = active(cluster)
@@ -162,7 +151,7 @@ def test_the_history_of_a_slot_is_bounded(cluster):
     cluster.create_service("web", job(cluster, total=1, concurrent=1))
     for _ in range(8):
         cluster.obey()
-        finish(cluster, active(cluster)[0], TASK_STATE_FAILED)
+        finish(cluster, active(cluster)[0], api.TASK_STATE_FAILED)
         cluster.pass_time(2)
     assert len(cluster.tasks("web")) <= 5
     finish(cluster, active(cluster)[0])
@@ -172,7 +161,7 @@ def test_the_history_of_a_slot_is_bounded(cluster):
 
 def test_a_completion_is_never_reaped(cluster):
     """The simulator's seed 94053: tasks on a node that is down are kept, and the newest went."""
-    change = Cluster()
+    change = api.Cluster()
     change.CopyFrom(cluster.store.cluster())
     change.spec.task_history_limit = 1
     cluster.propose(lambda draft: draft.replace(change))
@@ -187,7 +176,7 @@ def test_a_completion_is_never_reaped(cluster):
     assert not active(cluster)
 
 
-def test_a_global_job_runs_once_on_every_node_and_on_those_that_come(cluster):
+def test_global_job_runs_once_on_current_and_new_nodes(cluster):
     cluster.create_service("web", on_every_node(cluster))
     cluster.obey()
     assert sorted(task.node_id for task in active(cluster)) == ["a", "b", "c"]
@@ -207,7 +196,7 @@ def test_a_global_job_runs_once_on_every_node_and_on_those_that_come(cluster):
 def test_a_global_job_leaves_a_drained_node_and_comes_back(cluster):
     cluster.create_service("web", on_every_node(cluster))
     cluster.obey()
-    cluster.set_availability("b", NODE_AVAILABILITY_DRAIN)
+    cluster.set_availability("b", api.NODE_AVAILABILITY_DRAIN)
     cluster.obey()
     assert sorted(task.node_id for task in active(cluster)) == ["a", "c"]
     cluster.set_availability("b", 0)
@@ -223,6 +212,6 @@ def test_removed_jobs_leave_nothing(cluster):
     cluster.obey()
     assert not cluster.tasks("web")
     assert not any(
-        is_desired_running(t) and t.status.state == TASK_STATE_RUNNING
+        is_desired_running(t) and t.status.state == api.TASK_STATE_RUNNING
         for t in cluster.store.tasks()
     )

@@ -2,42 +2,32 @@
 
 import pytest
 
-from swarm.api.v1.node_pb2 import NODE_AVAILABILITY_PAUSE
-from swarm.api.v1.service_pb2 import (
-    RESTART_CONDITION_NONE,
-    GlobalJob,
-    ResourceRequirements,
-    RestartPolicy,
-    ServiceSpec,
-    UpdateConfig,
-)
-from swarm.api.v1.task_pb2 import TASK_STATE_SHUTDOWN
-from swarm.api.v1.types_pb2 import GenericResource, Resources
+from swarm import api
 from swarm.manager.core.reconciler import ReconcilerOutput
 
 GIB = 1 << 30
 CPU = 1_000_000_000
-GPUS = [GenericResource(kind="gpu", names=["g0", "g1"])]
+GPUS = [api.GenericResource(kind="gpu", names=["g0", "g1"])]
 
 
-def reserving(cluster, replicas=2, **resources) -> ServiceSpec:
-    needs = ResourceRequirements(reservations=Resources(**resources))
+def reserving(cluster, replicas=2, **resources) -> api.ServiceSpec:
+    needs = api.ResourceRequirements(reservations=api.Resources(**resources))
     spec = cluster.spec(replicas, resources=needs)
-    spec.update.CopyFrom(UpdateConfig(parallelism=0))
+    spec.update.CopyFrom(api.UpdateConfig(parallelism=0))
     return spec
 
 
 def report(cluster, name, **resources):
     """What the node's agent says of it from now on."""
     cluster.change_node(
-        name, lambda node: node.description.resources.CopyFrom(Resources(**resources))
+        name, lambda node: node.description.resources.CopyFrom(api.Resources(**resources))
     )
 
 
 def only_on_a(cluster, spec):
     """All of it is on the node a, and others could take it."""
     for name in "bc":
-        cluster.set_availability(name, NODE_AVAILABILITY_PAUSE)
+        cluster.set_availability(name, api.NODE_AVAILABILITY_PAUSE)
     cluster.create_service("web", spec)
     cluster.obey()
     for name in "bc":
@@ -58,7 +48,7 @@ def test_a_node_with_less_than_is_reserved_keeps_what_fits(cluster, less):
     assert len(kept) == 1
     assert set(kept) < set(ids)
     gone = [task for task in cluster.tasks("web") if task.id in ids and task.id not in kept]
-    assert {task.status.state for task in gone} == {TASK_STATE_SHUTDOWN}
+    assert {task.status.state for task in gone} == {api.TASK_STATE_SHUTDOWN}
     assert {task.evicted for task in gone} == {"assigned node no longer has room for it"}
     assert cluster.run() == 0
 
@@ -66,8 +56,8 @@ def test_a_node_with_less_than_is_reserved_keeps_what_fits(cluster, less):
 def test_the_oldest_stay(cluster):
     first = only_on_a(cluster, reserving(cluster, 1, nano_cpus=CPU))
     cluster.pass_time(1)
-    cluster.set_availability("b", NODE_AVAILABILITY_PAUSE)
-    cluster.set_availability("c", NODE_AVAILABILITY_PAUSE)
+    cluster.set_availability("b", api.NODE_AVAILABILITY_PAUSE)
+    cluster.set_availability("c", api.NODE_AVAILABILITY_PAUSE)
     cluster.scale("web", 3)
     cluster.obey()
     report(cluster, "a", nano_cpus=CPU)
@@ -83,7 +73,7 @@ def test_what_reserves_nothing_stays(cluster):
 
 def test_a_paused_node_is_not_touched(cluster):
     ids = only_on_a(cluster, reserving(cluster, nano_cpus=CPU))
-    cluster.set_availability("a", NODE_AVAILABILITY_PAUSE)
+    cluster.set_availability("a", api.NODE_AVAILABILITY_PAUSE)
     report(cluster, "a", nano_cpus=CPU)
     assert [task.id for task in cluster.live("web")] == ids
 
@@ -91,10 +81,10 @@ def test_a_paused_node_is_not_touched(cluster):
 def test_named_resources_that_are_gone(cluster):
     for name in "abc":
         cluster.change_node(name, lambda n: n.description.resources.generic.extend(GPUS))
-    wish = reserving(cluster, generic=[GenericResource(kind="gpu", count=1)])
+    wish = reserving(cluster, generic=[api.GenericResource(kind="gpu", count=1)])
     ids = only_on_a(cluster, wish)
     held = {task.id: task.assigned_generic[0].names[0] for task in cluster.tasks("web")}
-    generic = [GenericResource(kind="gpu", names=["g1", "g2"])]
+    generic = [api.GenericResource(kind="gpu", names=["g1", "g2"])]
     report(cluster, "a", nano_cpus=4 * CPU, generic=generic)
     cluster.obey()
     (kept,) = [task for task in cluster.running("web") if task.id in ids]
@@ -104,7 +94,7 @@ def test_named_resources_that_are_gone(cluster):
 
 def test_whatever_the_restart_condition(cluster):
     wish = reserving(cluster, 1, nano_cpus=CPU)
-    wish.task.restart.CopyFrom(RestartPolicy(condition=RESTART_CONDITION_NONE))
+    wish.task.restart.CopyFrom(api.RestartPolicy(condition=api.RESTART_CONDITION_NONE))
     only_on_a(cluster, wish)
     report(cluster, "a")
     cluster.obey()
@@ -112,7 +102,7 @@ def test_whatever_the_restart_condition(cluster):
     assert len(cluster.running("web")) == 1
 
 
-def test_global_service_leaves_a_node_that_is_too_small_until_it_has_grown(cluster):
+def test_global_service_leaves_small_node_until_it_grows(cluster):
     cluster.create_service("web", reserving(cluster, None, nano_cpus=CPU))
     cluster.obey()
     report(cluster, "a", nano_cpus=CPU // 2)
@@ -126,7 +116,7 @@ def test_global_service_leaves_a_node_that_is_too_small_until_it_has_grown(clust
 
 def test_global_job_leaves_a_node_that_is_too_small(cluster):
     wish = reserving(cluster, None, nano_cpus=CPU)
-    wish.global_job.CopyFrom(GlobalJob())
+    wish.global_job.CopyFrom(api.GlobalJob())
     cluster.create_service("job", wish)
     cluster.obey()
     report(cluster, "a")

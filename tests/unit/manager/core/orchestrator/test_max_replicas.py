@@ -2,13 +2,12 @@
 
 from collections import Counter
 
-from swarm.api.v1.service_pb2 import Placement, UpdateConfig
-from swarm.api.v1.task_pb2 import TASK_STATE_RUNNING
+from swarm import api
 
 
 def spec(cluster, image="nginx", replicas=3, most=1):
-    made = cluster.spec(replicas, image, placement=Placement(max_replicas_per_node=most))
-    made.update.CopyFrom(UpdateConfig(parallelism=0))
+    made = cluster.spec(replicas, image, placement=api.Placement(max_replicas_per_node=most))
+    made.update.CopyFrom(api.UpdateConfig(parallelism=0))
     return made
 
 
@@ -31,11 +30,11 @@ def test_a_task_that_makes_room_but_is_not_stopped_after_all(cluster):
     old = cluster.tasks("web")
     assert [task.node_id for task in old] == ["a", "b", "c"]
     # So that the new ones would go to other nodes than those which they replace.
-    only_a = Placement(constraints=["node.id==a"])
+    only_a = api.Placement(constraints=["node.id==a"])
     cluster.create_service("other", cluster.spec(2, placement=only_a))
     cluster.slow = True
     cluster.update_service("web", spec(cluster, "nginx:2"))
-    cluster.report(old[0], TASK_STATE_RUNNING)
+    cluster.report(old[0], api.TASK_STATE_RUNNING)
     for transactions in cluster.in_flight:
         cluster.apply(transactions, cluster.term)
         assert max(Counter(task.node_id for task in cluster.live("web")).values()) == 1

@@ -2,19 +2,7 @@
 
 import pytest
 
-from swarm.api.v1.node_pb2 import (
-    NODE_AVAILABILITY_ACTIVE,
-    NODE_AVAILABILITY_DRAIN,
-    NODE_AVAILABILITY_PAUSE,
-    NODE_STATE_DOWN,
-)
-from swarm.api.v1.service_pb2 import Placement, RestartPolicy
-from swarm.api.v1.task_pb2 import (
-    TASK_STATE_ORPHANED,
-    TASK_STATE_READY,
-    TASK_STATE_RUNNING,
-    TASK_STATE_SHUTDOWN,
-)
+from swarm import api
 from swarm.manager.core.reconciler import ReconcilerOutput
 
 SECOND = 1_000_000_000
@@ -29,10 +17,10 @@ def test_tasks_of_a_node_that_is_down_are_replaced_at_once(cluster):
     cluster.obey()
     cluster.silent.add("a")
     cluster.pass_time(7)
-    assert cluster.store.node("a").status.state == NODE_STATE_DOWN
+    assert cluster.store.node("a").status.state == api.NODE_STATE_DOWN
     assert cluster.spread("web") == {"b": 3, "c": 3}
     assert len(cluster.running("web")) == 6
-    assert {t.desired_state for t in on(cluster, "web", "a")} == {TASK_STATE_SHUTDOWN}
+    assert {t.desired_state for t in on(cluster, "web", "a")} == {api.TASK_STATE_SHUTDOWN}
 
 
 def test_a_node_that_comes_back_stops_what_was_replaced(cluster):
@@ -42,14 +30,14 @@ def test_a_node_that_comes_back_stops_what_was_replaced(cluster):
     cluster.obey()
     cluster.revive("a")
     cluster.obey()
-    assert {t.status.state for t in on(cluster, "web", "a")} == {TASK_STATE_SHUTDOWN}
+    assert {t.status.state for t in on(cluster, "web", "a")} == {api.TASK_STATE_SHUTDOWN}
     assert cluster.spread("web") in ({"b": 2, "c": 1}, {"b": 1, "c": 2})
     assert cluster.run() == 0
 
 
 def test_no_restart_policy_keeps_a_lost_task_from_being_replaced(cluster):
     """It did not end: its node did."""
-    cluster.create_service("web", cluster.spec(replicas=3, restart=RestartPolicy(condition=2)))
+    cluster.create_service("web", cluster.spec(replicas=3, restart=api.RestartPolicy(condition=2)))
     cluster.obey()
     cluster.say_goodbye("a")
     cluster.obey()
@@ -59,11 +47,11 @@ def test_no_restart_policy_keeps_a_lost_task_from_being_replaced(cluster):
 def test_drain_evicts_and_waits_for_the_old_task_to_stop(cluster):
     cluster.create_service("web", cluster.spec(replicas=3))
     cluster.obey()
-    cluster.set_availability("a", NODE_AVAILABILITY_DRAIN)
+    cluster.set_availability("a", api.NODE_AVAILABILITY_DRAIN)
     (old,) = on(cluster, "web", "a")
     new = next(t for t in cluster.live("web") if t.slot == old.slot)
-    assert old.desired_state == TASK_STATE_SHUTDOWN
-    assert (new.desired_state, new.start_after_ns) == (TASK_STATE_READY, 0)
+    assert old.desired_state == api.TASK_STATE_SHUTDOWN
+    assert (new.desired_state, new.start_after_ns) == (api.TASK_STATE_READY, 0)
     cluster.obey()
     assert len(cluster.running("web")) == 3
     assert "a" not in cluster.spread("web")
@@ -87,7 +75,7 @@ def force(cluster, task):
 
 
 def drain(cluster, task):
-    cluster.set_availability(task.node_id, NODE_AVAILABILITY_DRAIN)
+    cluster.set_availability(task.node_id, api.NODE_AVAILABILITY_DRAIN)
 
 
 def relabel(cluster, task):
@@ -96,7 +84,7 @@ def relabel(cluster, task):
 
 @pytest.mark.parametrize("replace", [update, force, drain, relabel])
 def test_replacement_waits_until_the_old_task_has_stopped(cluster, replace):
-    placement = Placement(constraints=["node.labels.old!=1"])
+    placement = api.Placement(constraints=["node.labels.old!=1"])
     cluster.create_service("web", cluster.spec(replicas=1, placement=placement))
     cluster.obey()
     (old,) = cluster.running("web")
@@ -104,8 +92,8 @@ def test_replacement_waits_until_the_old_task_has_stopped(cluster, replace):
     replace(cluster, old)
     cluster.pass_time(600)
     assert cluster.running("web") == []
-    assert [task.desired_state for task in cluster.live("web")] == [TASK_STATE_READY]
-    cluster.report(old, TASK_STATE_SHUTDOWN)
+    assert [task.desired_state for task in cluster.live("web")] == [api.TASK_STATE_READY]
+    cluster.report(old, api.TASK_STATE_SHUTDOWN)
     cluster.obey()
     assert len(cluster.running("web")) == 1
 
@@ -123,7 +111,7 @@ def test_replacement_starts_once_the_old_tasks_node_is_down(cluster):
     assert len(cluster.running("web")) == 1
 
 
-def test_task_that_never_started_is_awaited_a_minute_and_its_grace_period(cluster):
+def test_unstarted_task_is_awaited_a_minute_plus_grace(cluster):
     spec = cluster.spec(replicas=1)
     spec.task.container.stop_grace_period_ns = 100 * SECOND
     cluster.create_service("web", spec)
@@ -155,7 +143,7 @@ def test_new_leader_with_a_fast_clock_waits_for_old_task(cluster):
 def test_pause_keeps_what_runs_and_takes_nothing_new(cluster):
     cluster.create_service("web", cluster.spec(replicas=3))
     cluster.obey()
-    cluster.set_availability("a", NODE_AVAILABILITY_PAUSE)
+    cluster.set_availability("a", api.NODE_AVAILABILITY_PAUSE)
     cluster.scale("web", 9)
     assert cluster.spread("web") == {"a": 1, "b": 4, "c": 4}
 
@@ -163,7 +151,7 @@ def test_pause_keeps_what_runs_and_takes_nothing_new(cluster):
 def test_a_changed_label_evicts_at_once(cluster):
     cluster.change_node("a", lambda node: node.spec.annotations.labels.update(disk="ssd"))
     cluster.change_node("b", lambda node: node.spec.annotations.labels.update(disk="ssd"))
-    placement = Placement(constraints=["node.labels.disk==ssd"])
+    placement = api.Placement(constraints=["node.labels.disk==ssd"])
     cluster.create_service("db", cluster.spec(replicas=2, placement=placement))
     cluster.obey()
     assert cluster.spread("db") == {"a": 1, "b": 1}
@@ -175,12 +163,12 @@ def test_a_changed_label_evicts_at_once(cluster):
 
 
 def test_an_eviction_is_found_by_the_next_leader(cluster):
-    placement = Placement(constraints=["node.labels.out!=yes"])
+    placement = api.Placement(constraints=["node.labels.out!=yes"])
     cluster.create_service("web", cluster.spec(replicas=3, placement=placement))
     cluster.obey()
     cluster.reconciler.handle = lambda *_: ReconcilerOutput()
     cluster.change_node("a", lambda n: n.spec.annotations.labels.update(out="yes"))
-    cluster.change_node("b", lambda n: setattr(n.spec, "availability", NODE_AVAILABILITY_DRAIN))
+    cluster.change_node("b", lambda n: setattr(n.spec, "availability", api.NODE_AVAILABILITY_DRAIN))
     cluster.fail_over()
     cluster.obey()
     assert cluster.spread("web") == {"c": 3}
@@ -193,7 +181,10 @@ def test_a_removed_nodes_tasks_are_orphaned_and_replaced(cluster):
     cluster.obey()
     cluster.remove_node("a")
     (old,) = on(cluster, "web", "a")
-    assert (old.status.state, old.desired_state) == (TASK_STATE_ORPHANED, TASK_STATE_SHUTDOWN)
+    assert (old.status.state, old.desired_state) == (
+        api.TASK_STATE_ORPHANED,
+        api.TASK_STATE_SHUTDOWN,
+    )
     assert len(cluster.running("web")) == 3
 
 
@@ -215,10 +206,10 @@ def test_after_a_day_the_tasks_of_a_lost_node_are_orphaned(cluster):
     cluster.now += 24 * 3600 - 60
     for name in "bc":
         cluster.revive(name)
-    assert {t.status.state for t in on(cluster, "web", "a")} == {TASK_STATE_RUNNING}
+    assert {t.status.state for t in on(cluster, "web", "a")} == {api.TASK_STATE_RUNNING}
     cluster.fail_over()
     cluster.pass_time(61)
-    assert {t.status.state for t in on(cluster, "web", "a")} == {TASK_STATE_ORPHANED}
+    assert {t.status.state for t in on(cluster, "web", "a")} == {api.TASK_STATE_ORPHANED}
     assert cluster.run() == 0
 
 
@@ -237,24 +228,24 @@ def test_nothing_moves_when_most_nodes_fall_silent_for_a_moment(cluster):
 def test_a_node_that_becomes_active_again_takes_new_tasks_only(cluster):
     cluster.create_service("web", cluster.spec(replicas=4))
     cluster.obey()
-    cluster.set_availability("a", NODE_AVAILABILITY_DRAIN)
+    cluster.set_availability("a", api.NODE_AVAILABILITY_DRAIN)
     cluster.obey()
-    cluster.set_availability("a", NODE_AVAILABILITY_ACTIVE)
+    cluster.set_availability("a", api.NODE_AVAILABILITY_ACTIVE)
     cluster.obey()
     assert "a" not in cluster.spread("web"), "Swarm does not move running tasks back"
     cluster.scale("web", 6)
     assert cluster.spread("web") == {"a": 2, "b": 2, "c": 2}
 
 
-def test_a_node_that_is_removed_while_a_task_that_waited_is_placed_there(cluster):
+def test_node_is_removed_while_placement_is_in_flight(cluster):
     for name in "abc":
-        cluster.set_availability(name, NODE_AVAILABILITY_PAUSE)
+        cluster.set_availability(name, api.NODE_AVAILABILITY_PAUSE)
     cluster.create_service("web", cluster.spec(1))
     assert cluster.spread("web") == {"": 1}
     cluster.slow = True
-    cluster.set_availability("a", NODE_AVAILABILITY_ACTIVE)
+    cluster.set_availability("a", api.NODE_AVAILABILITY_ACTIVE)
     cluster.remove_node("a")
     cluster.deliver()
-    cluster.set_availability("b", NODE_AVAILABILITY_ACTIVE)
+    cluster.set_availability("b", api.NODE_AVAILABILITY_ACTIVE)
     cluster.obey()
     assert [task.node_id for task in cluster.running("web")] == ["b"]

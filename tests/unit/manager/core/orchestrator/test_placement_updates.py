@@ -2,22 +2,13 @@
 
 import pytest
 
-from swarm.api.v1.node_pb2 import NODE_AVAILABILITY_PAUSE
-from swarm.api.v1.service_pb2 import (
-    UPDATE_ORDER_START_FIRST,
-    UPDATE_STATE_NONE,
-    UPDATE_STATE_ROLLBACK_COMPLETED,
-    Placement,
-    PlacementPreference,
-    UpdateConfig,
-)
-from swarm.api.v1.task_pb2 import TASK_STATE_ASSIGNED, TASK_STATE_RUNNING
+from swarm import api
 from swarm.manager.core.reconciler import ReconcilerOutput
 
 
 def spec(cluster, replicas=3, image="nginx", parallelism=1, **placement):
-    made = cluster.spec(replicas, image, placement=Placement(**placement))
-    made.update.CopyFrom(UpdateConfig(parallelism=parallelism))
+    made = cluster.spec(replicas, image, placement=api.Placement(**placement))
+    made.update.CopyFrom(api.UpdateConfig(parallelism=parallelism))
     return made
 
 
@@ -44,8 +35,8 @@ def test_a_constraint_that_holds_everywhere_replaces_nothing(cluster, replicas):
     cluster.update_service("web", spec(cluster, replicas, constraints=["node.labels.zone!=east"]))
     assert ids_on(cluster) == before
     assert revisions(cluster) == [2, 2, 2]
-    assert all(task.status.state == TASK_STATE_RUNNING for task in cluster.tasks("web"))
-    assert cluster.store.service("web").update.state == UPDATE_STATE_NONE, "nothing to wait for"
+    assert all(task.status.state == api.TASK_STATE_RUNNING for task in cluster.tasks("web"))
+    assert cluster.store.service("web").update.state == api.UPDATE_STATE_NONE, "nothing to wait for"
     assert cluster.run() == 0
 
 
@@ -95,7 +86,7 @@ def test_a_new_image_besides_replaces_all(cluster):
 
 def test_preferences_replace_nothing(cluster):
     before = start(cluster)
-    preference = PlacementPreference(spread_descriptor="node.labels.zone")
+    preference = api.PlacementPreference(spread_descriptor="node.labels.zone")
     cluster.update_service("web", spec(cluster, preferences=[preference]))
     cluster.obey()
     assert ids_on(cluster) == before
@@ -119,7 +110,7 @@ def test_a_rollback_replaces_nothing_either(cluster):
     cluster.obey()
     assert ids_on(cluster) == before
     assert revisions(cluster) == [1, 1, 1]
-    assert cluster.store.service("web").update.state == UPDATE_STATE_ROLLBACK_COMPLETED
+    assert cluster.store.service("web").update.state == api.UPDATE_STATE_ROLLBACK_COMPLETED
 
 
 def test_an_update_under_way_is_not_overtaken(cluster):
@@ -136,16 +127,16 @@ def test_an_update_under_way_is_not_overtaken(cluster):
     assert revisions(cluster) == [3, 3, 3]
 
 
-def test_the_task_that_runs_is_not_given_up_for_one_that_does_not_yet(cluster):
+def test_running_task_is_preferred_to_starting_task(cluster):
     """Start-first to another zone and back at once: the old task is what is wanted again."""
     wish = spec(cluster, replicas=1, constraints=["node.labels.zone==north"])
     before = start(cluster, replicas=1, constraints=["node.labels.zone==south"])
-    wish.update.order = UPDATE_ORDER_START_FIRST
+    wish.update.order = api.UPDATE_ORDER_START_FIRST
     cluster.update_service("web", wish)
     assert sorted(ids_on(cluster)) != list(before)
     assert [task.status.state for task in cluster.live("web")] == [
-        TASK_STATE_RUNNING,
-        TASK_STATE_ASSIGNED,
+        api.TASK_STATE_RUNNING,
+        api.TASK_STATE_ASSIGNED,
     ]
     cluster.roll_back("web")
     cluster.obey()
@@ -154,7 +145,7 @@ def test_the_task_that_runs_is_not_given_up_for_one_that_does_not_yet(cluster):
 
 def test_a_paused_node_keeps_its_task(cluster):
     before = start(cluster)
-    cluster.set_availability("a", NODE_AVAILABILITY_PAUSE)
+    cluster.set_availability("a", api.NODE_AVAILABILITY_PAUSE)
     cluster.update_service("web", spec(cluster, constraints=["node.labels.zone!=east"]))
     cluster.obey()
     assert ids_on(cluster) == before

@@ -5,24 +5,7 @@ from collections import Counter
 
 import pytest
 
-from swarm.api.v1 import control_pb2 as pb
-from swarm.api.v1.node_pb2 import NODE_AVAILABILITY_DRAIN
-from swarm.api.v1.raft_pb2 import ConfState
-from swarm.api.v1.service_pb2 import (
-    UPDATE_ORDER_START_FIRST,
-    Placement,
-    ResourceRequirements,
-    ServiceSpec,
-    UpdateConfig,
-)
-from swarm.api.v1.store_pb2 import VERDICT_OK, Transaction
-from swarm.api.v1.task_pb2 import (
-    TASK_STATE_ASSIGNED,
-    TASK_STATE_FAILED,
-    TASK_STATE_RUNNING,
-    Task,
-)
-from swarm.api.v1.types_pb2 import Resources
+from swarm import api
 from swarm.manager.core.planning.plan import plan
 from swarm.manager.core.store import RandomIds, Store, is_desired_running
 from swarm.manager.core.validate import InvalidRequest
@@ -33,50 +16,50 @@ from swarm.manager.core.validate.service_spec import with_defaults
 CPU = 1_000_000_000
 
 
-def plan_of(cluster, *changes: pb.PlannedChange) -> pb.PlanResponse:
+def plan_of(cluster, *changes: api.PlannedChange) -> api.PlanResponse:
     """And nothing is changed by it."""
-    digest = cluster.store.snapshot(0, 0, ConfState()).rows
+    digest = cluster.store.snapshot(0, 0, api.ConfState()).rows
     before = [[row.SerializeToString() for row in rows] for rows in digest]
-    copy = Store.from_image(cluster.store.snapshot(0, 0, ConfState()))
+    copy = Store.from_image(cluster.store.snapshot(0, 0, api.ConfState()))
     answer = plan(copy, changes, RandomIds(random.Random("plan").getrandbits), cluster.now_ns)
-    after = cluster.store.snapshot(0, 0, ConfState()).rows
+    after = cluster.store.snapshot(0, 0, api.ConfState()).rows
     assert [[row.SerializeToString() for row in rows] for rows in after] == before
     cluster.store.check()
     return answer
 
 
-def new(name: str, spec: ServiceSpec) -> pb.PlannedChange:
+def new(name: str, spec: api.ServiceSpec) -> api.PlannedChange:
     spec.annotations.name = name
-    return pb.PlannedChange(create_service=pb.CreateServiceRequest(spec=spec))
+    return api.PlannedChange(create_service=api.CreateServiceRequest(spec=spec))
 
 
-def make(cluster, name: str, spec: ServiceSpec) -> None:
+def make(cluster, name: str, spec: api.ServiceSpec) -> None:
     """A service as a user's request makes it, with Docker's defaults."""
     spec.annotations.name = name
     cluster.create_service(name, with_defaults(spec))
 
 
-def changed(cluster, name: str, **fields) -> pb.PlannedChange:
+def changed(cluster, name: str, **fields) -> api.PlannedChange:
     service = cluster.store.service(name)
-    spec = ServiceSpec()
+    spec = api.ServiceSpec()
     spec.CopyFrom(cluster.store.spec(name, service.revision))
     spec.annotations.name = service.name
     if "replicas" in fields:
         spec.replicated.replicas = fields["replicas"]
     if "image" in fields:
         spec.task.container.image = fields["image"]
-    return pb.PlannedChange(
-        update_service=pb.UpdateServiceRequest(
+    return api.PlannedChange(
+        update_service=api.UpdateServiceRequest(
             service_id=name, version=service.meta.version, spec=spec
         )
     )
 
 
-def drained(cluster, name: str) -> pb.PlannedChange:
+def drained(cluster, name: str) -> api.PlannedChange:
     node = cluster.store.node(name)
-    request = pb.UpdateNodeRequest(node_id=name, version=node.meta.version, spec=node.spec)
-    request.spec.availability = NODE_AVAILABILITY_DRAIN
-    return pb.PlannedChange(update_node=request)
+    request = api.UpdateNodeRequest(node_id=name, version=node.meta.version, spec=node.spec)
+    request.spec.availability = api.NODE_AVAILABILITY_DRAIN
+    return api.PlannedChange(update_node=request)
 
 
 def places(tasks) -> Counter:
@@ -84,10 +67,10 @@ def places(tasks) -> Counter:
 
 
 def needing(cpus: float, **placement) -> dict:
-    reserved = Resources(nano_cpus=int(cpus * CPU))
+    reserved = api.Resources(nano_cpus=int(cpus * CPU))
     return {
-        "resources": ResourceRequirements(reservations=reserved),
-        "placement": Placement(**placement),
+        "resources": api.ResourceRequirements(reservations=reserved),
+        "placement": api.Placement(**placement),
     }
 
 
@@ -151,7 +134,7 @@ def test_what_a_change_frees_goes_to_those_that_wait(cluster) -> None:
     answer = plan_of(cluster, changed(cluster, "big", replicas=2))
     assert places(answer.stopped) == Counter([("big", 3, "c")])
     assert places(answer.started) == Counter([("late", 1, "c")])
-    remove = pb.PlannedChange(remove_service=pb.RemoveServiceRequest(reference="big"))
+    remove = api.PlannedChange(remove_service=api.RemoveServiceRequest(reference="big"))
     answer = plan_of(cluster, remove)
     assert answer.tasks_stopped == 3
     assert not answer.objects[0].HasField("new_service")
@@ -164,7 +147,7 @@ def test_what_is_under_way_is_no_part_of_it(cluster) -> None:
     make(cluster, "flaky", cluster.spec(1))
     cluster.obey(1)
     for task in cluster.tasks("flaky"):
-        cluster.report(task, TASK_STATE_FAILED)
+        cluster.report(task, api.TASK_STATE_FAILED)
     answer = plan_of(cluster, new("web", cluster.spec(1)))
     assert {task.service_name for task in answer.started} == {"web"}
     assert not answer.stopped
@@ -212,8 +195,8 @@ def test_plans_come_true(new_cluster, seed: int) -> None:
     for name in ("web", "db", "log"):
         replicas = chance.choice([1, 2, 4, 6]) if name != "log" else None
         spec = cluster.spec(replicas, **needing(chance.choice([0, 0.5, 1])))
-        order = chance.choice([0, UPDATE_ORDER_START_FIRST])
-        spec.update.CopyFrom(UpdateConfig(parallelism=1, order=order))
+        order = chance.choice([0, api.UPDATE_ORDER_START_FIRST])
+        spec.update.CopyFrom(api.UpdateConfig(parallelism=1, order=order))
         make(cluster, name, spec)
     cluster.pass_time(10)
     match chance.randrange(4):
@@ -243,7 +226,7 @@ def test_plans_come_true(new_cluster, seed: int) -> None:
     stopped = Counter(
         (t.service_name, t.slot, t.node_id)
         for key, t in before.items()
-        if key not in live and is_desired_running(t) and t.status.state == TASK_STATE_RUNNING
+        if key not in live and is_desired_running(t) and t.status.state == api.TASK_STATE_RUNNING
     )
     assert places(answer.stopped) == stopped
     waiting: Counter = Counter()
@@ -256,11 +239,11 @@ def test_plans_come_true(new_cluster, seed: int) -> None:
     )
 
 
-def is_placed(task: Task) -> bool:
-    return task.status.state >= TASK_STATE_ASSIGNED
+def is_placed(task: api.Task) -> bool:
+    return task.status.state >= api.TASK_STATE_ASSIGNED
 
 
-def commit(cluster, change: pb.PlannedChange) -> None:
+def commit(cluster, change: api.PlannedChange) -> None:
     store = cluster.store
     match change.WhichOneof("kind"):
         case "create_service":
@@ -277,7 +260,7 @@ def commit(cluster, change: pb.PlannedChange) -> None:
             transaction = validate_node.update(
                 store, asked.node_id, asked.version, asked.spec, (), cluster.now_ns, "user"
             )
-    assert isinstance(transaction, Transaction)
+    assert isinstance(transaction, api.Transaction)
     applied = cluster.apply([transaction])
-    assert applied.verdicts[0].code == VERDICT_OK
+    assert applied.verdicts[0].code == api.VERDICT_OK
     cluster.commit(cluster.handle(applied.changes))

@@ -2,13 +2,11 @@
 
 import pytest
 
-from swarm.api.v1.node_pb2 import NODE_STATE_DOWN, NODE_STATE_READY, NodeVolume
-from swarm.api.v1.service_pb2 import MOUNT_TYPE_VOLUME, RestartPolicy
-from swarm.api.v1.task_pb2 import TASK_STATE_FAILED, Task
+from swarm import api
 from swarm.manager.core.orchestrator import restart, update_status
 from swarm.manager.core.orchestrator import slot as slots
 from swarm.manager.core.quarantine import REASON_CHARS_MAX
-from swarm.manager.core.scheduler.attributes import Attributes
+from swarm.manager.core.scheduler.attributes import AttributeIndex
 from swarm.manager.core.scheduler.nodes import NodeSet
 from swarm.manager.core.scheduler.place import Ranking
 from swarm.manager.core.scheduler.scheduler import Scheduler
@@ -39,7 +37,7 @@ def in_restart_policy(plant):
 
 
 def in_scheduler(plant):
-    plant(Scheduler, "_choose", lambda _, __, key, *___: key.service_id == "bad")
+    plant(Scheduler, "_choose_nodes", lambda _, __, key, *___: key.service_id == "bad")
 
 
 def in_scheduler_after_placement(plant):
@@ -49,7 +47,7 @@ def in_scheduler_after_placement(plant):
 
 
 def in_ranking(plant):
-    plant(Ranking, "_count", lambda ranking, *_: ranking._key[0] == "bad")
+    plant(Ranking, "_count_node", lambda ranking, *_: ranking._key[0] == "bad")
 
 
 def in_updater(plant):
@@ -105,7 +103,7 @@ def test_quarantine_is_said_once_and_lifted_by_a_change(cluster, in_restart_poli
     cluster.obey()
     assert not cluster.store.service("bad").HasField("quarantine")
     revision = cluster.store.revision
-    cluster.report(cluster.running("bad")[0], TASK_STATE_FAILED)
+    cluster.report(cluster.running("bad")[0], api.TASK_STATE_FAILED)
     assert cluster.store.service("bad").HasField("quarantine")
     assert [failure.row[1] for failure in cluster.failures] == ["bad"]
     cluster.pass_time(600)
@@ -141,7 +139,7 @@ def test_new_leader_tries_a_service_in_quarantine_once(cluster, plant, monkeypat
     assert not cluster.store.service("bad").HasField("quarantine")
 
 
-def test_tasks_of_a_removed_service_go_though_removing_them_fails(cluster, plant):
+def test_removed_service_is_cleared_despite_exception(cluster, plant):
     cluster.create_service("bad", cluster.spec(replicas=3))
     cluster.obey()
     plant(slots, "empty", lambda _, tasks: any(task.service_id == "bad" for task in tasks))
@@ -153,7 +151,7 @@ def test_tasks_of_a_removed_service_go_though_removing_them_fails(cluster, plant
 def test_many_services_fail_at_once_and_others_are_updated(new_cluster, plant):
     cluster = new_cluster()
     cluster.add_node("a")
-    plant(Scheduler, "_choose", lambda _, __, key, *___: key.service_id.startswith("bad"))
+    plant(Scheduler, "_choose_nodes", lambda _, __, key, *___: key.service_id.startswith("bad"))
     for number in range(60):
         cluster.create_service(f"bad{number}", cluster.spec(replicas=1))
     cluster.create_service("web", cluster.spec(replicas=2))
@@ -170,21 +168,21 @@ def test_node_in_quarantine_gets_no_tasks_and_is_watched(cluster, plant):
     cluster.create_service("web", cluster.spec(replicas=8))
     cluster.obey()
     assert set(cluster.spread("web")) == {"a", "b", "c"}
-    assert cluster.store.node("x").status.state == NODE_STATE_READY
+    assert cluster.store.node("x").status.state == api.NODE_STATE_READY
     cluster.say_goodbye("x")
-    assert cluster.store.node("x").status.state == NODE_STATE_DOWN
+    assert cluster.store.node("x").status.state == api.NODE_STATE_DOWN
     cluster.remove_node("x")
     assert cluster.run() == 0
 
 
 def test_volume_on_node_in_quarantine_keeps_its_tasks_waiting(cluster, plant):
-    volume = NodeVolume(name="data")
+    volume = api.NodeVolume(name="data")
     cluster.change_node("c", lambda row: row.description.volumes.append(volume))
-    plant(Attributes, "put", lambda _, __, node: node.id == "c")
+    plant(AttributeIndex, "put_node", lambda _, __, node: node.id == "c")
     cluster.change_node("c", lambda row: row.spec.annotations.labels.update(disk="ssd"))
     assert cluster.store.node("c").HasField("quarantine")
     spec = cluster.spec(replicas=1)
-    spec.task.container.mounts.add(type=MOUNT_TYPE_VOLUME, source="data", target="/data")
+    spec.task.container.mounts.add(type=api.MOUNT_TYPE_VOLUME, source="data", target="/data")
     cluster.create_service("db", spec)
     cluster.obey()
     assert cluster.running("db") == []
@@ -195,24 +193,26 @@ def test_reason_is_short_and_can_be_stored(cluster, monkeypatch):
     def choose(*_):
         raise RuntimeError("\udc80 " + "x" * 10_000_000)
 
-    monkeypatch.setattr(Scheduler, "_choose", choose)
+    monkeypatch.setattr(Scheduler, "_choose_nodes", choose)
     cluster.create_service("bad", cluster.spec())
     assert len(cluster.store.service("bad").quarantine.reason) < 2 * REASON_CHARS_MAX
 
 
 def test_task_of_an_unknown_service_is_no_reason_to_fail(cluster):
-    cluster.propose(lambda draft: draft.create(Task(id="t", service_id="gone", node_id="nowhere")))
+    cluster.propose(
+        lambda draft: draft.create(api.Task(id="t", service_id="gone", node_id="nowhere"))
+    )
     cluster.obey()
     assert cluster.tasks("gone") == []
 
 
 def test_restart_delay_beyond_all_time_stops_no_other_service(cluster):
-    policy = RestartPolicy(delay_ns=(1 << 63) - 1)
+    policy = api.RestartPolicy(delay_ns=(1 << 63) - 1)
     cluster.create_service("forever", cluster.spec(replicas=1, restart=policy))
     cluster.create_service("web", cluster.spec(replicas=1))
     cluster.obey()
     for name in ("forever", "web"):
-        cluster.report(cluster.running(name)[0], TASK_STATE_FAILED)
+        cluster.report(cluster.running(name)[0], api.TASK_STATE_FAILED)
     cluster.pass_time(10)
     assert len(cluster.running("web")) == 1
     cluster.remove_service("forever")

@@ -1,22 +1,16 @@
 """History is bounded: tasks per slot, revisions per service."""
 
-from swarm.api.v1.service_pb2 import (
-    UPDATE_FAILURE_ACTION_ROLLBACK,
-    UPDATE_STATE_ROLLBACK_STARTED,
-    RestartPolicy,
-    UpdateConfig,
-)
-from swarm.api.v1.task_pb2 import TASK_STATE_FAILED, TASK_STATE_SHUTDOWN
+from swarm import api
 
 
 def fail(cluster, times):
     for _ in range(times):
-        cluster.report(cluster.running("web")[0], TASK_STATE_FAILED)
+        cluster.report(cluster.running("web")[0], api.TASK_STATE_FAILED)
         cluster.obey()
 
 
 def test_five_tasks_are_kept_per_slot_the_live_one_included(cluster):
-    cluster.create_service("web", cluster.spec(1, restart=RestartPolicy(delay_ns=0)))
+    cluster.create_service("web", cluster.spec(1, restart=api.RestartPolicy(delay_ns=0)))
     cluster.obey()
     fail(cluster, 8)
     assert len(cluster.tasks("web")) == 5
@@ -24,9 +18,9 @@ def test_five_tasks_are_kept_per_slot_the_live_one_included(cluster):
     assert cluster.run() == 0
 
 
-def test_a_lower_limit_works_at_once_and_a_negative_one_keeps_all(cluster):
+def test_lower_limit_applies_now_and_negative_keeps_all(cluster):
     cluster.keep_tasks(-1)
-    cluster.create_service("web", cluster.spec(1, restart=RestartPolicy(delay_ns=0)))
+    cluster.create_service("web", cluster.spec(1, restart=api.RestartPolicy(delay_ns=0)))
     cluster.obey()
     fail(cluster, 8)
     assert len(cluster.tasks("web")) == 9
@@ -38,14 +32,14 @@ def test_a_lower_limit_works_at_once_and_a_negative_one_keeps_all(cluster):
 
 
 def test_attempts_that_are_counted_are_kept(cluster):
-    policy = RestartPolicy(delay_ns=0, max_attempts=7)
+    policy = api.RestartPolicy(delay_ns=0, max_attempts=7)
     cluster.create_service("web", cluster.spec(1, restart=policy))
     cluster.obey()
     fail(cluster, 7)
     assert len(cluster.tasks("web")) == 8
 
 
-def test_revisions_beyond_the_last_20_go_unless_a_task_names_them(cluster):
+def test_unused_revisions_beyond_last_20_are_pruned(cluster):
     cluster.create_service("web", cluster.spec(1))
     cluster.obey()
     for number in range(30):
@@ -70,7 +64,7 @@ def test_a_rollback_names_no_revision_that_is_being_deleted(cluster):
     def update(image, number=0):
         spec = cluster.spec(2, image=image)
         spec.annotations.labels["n"] = str(number)
-        config = UpdateConfig(parallelism=0, failure_action=UPDATE_FAILURE_ACTION_ROLLBACK)
+        config = api.UpdateConfig(parallelism=0, failure_action=api.UPDATE_FAILURE_ACTION_ROLLBACK)
         spec.update.CopyFrom(config)
         cluster.update_service("web", spec)
 
@@ -80,13 +74,13 @@ def test_a_rollback_names_no_revision_that_is_being_deleted(cluster):
     for number in range(25):
         update("one", number)
     update("two")
-    first, second = (t for t in cluster.tasks("web") if t.desired_state == TASK_STATE_SHUTDOWN)
-    cluster.report(first, TASK_STATE_SHUTDOWN)
+    first, second = (t for t in cluster.tasks("web") if t.desired_state == api.TASK_STATE_SHUTDOWN)
+    cluster.report(first, api.TASK_STATE_SHUTDOWN)
     cluster.slow = True
-    cluster.report(second, TASK_STATE_SHUTDOWN)
+    cluster.report(second, api.TASK_STATE_SHUTDOWN)
     (new,) = (task for task in cluster.live("web") if task.slot == first.slot)
-    cluster.report(new, TASK_STATE_FAILED)
+    cluster.report(new, api.TASK_STATE_FAILED)
     cluster.deliver()
     service = cluster.store.service("web")
-    assert service.update.state == UPDATE_STATE_ROLLBACK_STARTED
+    assert service.update.state == api.UPDATE_STATE_ROLLBACK_STARTED
     assert cluster.store.spec("web", service.task_revision) is not None

@@ -5,22 +5,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-from swarm.api.v1.managers_pb2 import NodeHeartbeat
-from swarm.api.v1.node_pb2 import (
-    NODE_ROLE_MANAGER,
-    NODE_ROLE_WORKER,
-    NODE_STATE_DOWN,
-    Member,
-    NodeDescription,
-)
-from swarm.api.v1.raft_pb2 import (
-    CONF_CHANGE_REMOVE_NODE,
-    ConfChange,
-    ConfChangeSingle,
-    ConfState,
-)
-from swarm.api.v1.store_pb2 import MemberChange
-from swarm.api.v1.types_pb2 import Resources
+from swarm import api
 from swarm.manager.core.raft import PeerStatus, ProgressState, Role, Status
 from swarm.manager.core.reconciler import Reconciler
 from swarm.manager.core.store import RandomIds, Store
@@ -36,8 +21,8 @@ def test_without_a_cluster_there_is_nothing_to_do():
 
 
 def test_a_description_that_was_heard_is_stored_once(cluster):
-    description = NodeDescription(hostname="new", resources=Resources(nano_cpus=8))
-    heard = NodeHeartbeat(node_id="a", description=description, address="10.0.0.7")
+    description = api.NodeDescription(hostname="new", resources=api.Resources(nano_cpus=8))
+    heard = api.NodeHeartbeat(node_id="a", description=description, address="10.0.0.7")
     cluster.reconciler.heard(heard, cluster.now)
     assert cluster.run() == 1
     node = cluster.store.node("a")
@@ -56,10 +41,10 @@ def test_a_relay_that_was_late_marks_nobody_down(cluster):
     cluster.now += 6
     cluster.reconciler.late(6.0)
     assert cluster.run() == 0
-    cluster.reconciler.heard(NodeHeartbeat(node_id="a", age_ns=1_000_000_000), cluster.now)
+    cluster.reconciler.heard(api.NodeHeartbeat(node_id="a", age_ns=1_000_000_000), cluster.now)
     cluster.now += 4.5
     cluster.run()
-    assert cluster.store.node("a").status.state != NODE_STATE_DOWN
+    assert cluster.store.node("a").status.state != api.NODE_STATE_DOWN
 
 
 def test_nothing_is_proposed_while_a_proposal_is_in_flight(cluster):
@@ -74,20 +59,20 @@ def test_nothing_is_proposed_while_a_proposal_is_in_flight(cluster):
 
 
 def test_a_promotion_and_a_demotion_go_through_the_reconciler(cluster):
-    conf_state = ConfState(voters=[1, 2, 3])
+    conf_state = api.ConfState(voters=[1, 2, 3])
     peer = PeerStatus(9, 10, ProgressState.REPLICATE, True, False, False)
     progress = dict.fromkeys((1, 2, 3), peer)
     status = Status(1, Role.LEADER, 2, 1, 1, 0, 9, 9, 9, conf_state, progress)
     cluster._raft_status = lambda: status
     cluster.fail_over()
     for number, name in enumerate("abc", 1):
-        cluster.change_node(name, lambda node: setattr(node.spec, "role", NODE_ROLE_MANAGER))
-        assert cluster.store.node(name).role == NODE_ROLE_MANAGER
-        member = Member(id=str(number), raft_id=number, node_id=name, address=f"{name}:2378")
-        context = MemberChange(member=member).SerializeToString()
+        cluster.change_node(name, lambda node: setattr(node.spec, "role", api.NODE_ROLE_MANAGER))
+        assert cluster.store.node(name).role == api.NODE_ROLE_MANAGER
+        member = api.Member(id=str(number), raft_id=number, node_id=name, address=f"{name}:2378")
+        context = api.MemberChange(member=member).SerializeToString()
         cluster.index += 1
-        change = ConfChange(changes=[ConfChangeSingle(node_id=number)], context=context)
-        state = ConfState(voters=range(1, number + 1))
+        change = api.ConfChange(changes=[api.ConfChangeSingle(node_id=number)], context=context)
+        state = api.ConfState(voters=range(1, number + 1))
         applied = cluster.store.apply_member_change(cluster.index, change, state)
         cluster.commit(cluster.handle(applied.changes))
     decided = []
@@ -99,16 +84,16 @@ def test_a_promotion_and_a_demotion_go_through_the_reconciler(cluster):
         return output
 
     cluster.reconciler.handle = spy
-    cluster.change_node("b", lambda node: setattr(node.spec, "role", NODE_ROLE_WORKER))
+    cluster.change_node("b", lambda node: setattr(node.spec, "role", api.NODE_ROLE_WORKER))
     (proposed,) = [decision for decision in decided if decision is not None]
-    assert proposed.conf_change.changes[0].type == CONF_CHANGE_REMOVE_NODE
-    assert cluster.store.node("b").role == NODE_ROLE_MANAGER, "the role goes last"
+    assert proposed.conf_change.changes[0].type == api.CONF_CHANGE_REMOVE_NODE
+    assert cluster.store.node("b").role == api.NODE_ROLE_MANAGER, "the role goes last"
     cluster.index += 1
     applied = cluster.store.apply_member_change(
-        cluster.index, proposed.conf_change, ConfState(voters=[1, 3])
+        cluster.index, proposed.conf_change, api.ConfState(voters=[1, 3])
     )
     cluster.commit(cluster.handle(applied.changes))
-    assert cluster.store.node("b").role == NODE_ROLE_WORKER
+    assert cluster.store.node("b").role == api.NODE_ROLE_WORKER
 
 
 STORY = """
@@ -130,7 +115,7 @@ for task in cluster.store.tasks():
 """
 
 
-def test_the_same_events_give_the_same_tasks_whatever_the_hash_seed():
+def test_decisions_do_not_depend_on_hash_seed():
     harness = str(Path(__file__).with_name("conftest.py"))
     told = [
         subprocess.run(

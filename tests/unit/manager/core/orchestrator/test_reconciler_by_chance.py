@@ -5,21 +5,7 @@ from hypothesis import HealthCheck, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, precondition, rule
 
-from swarm.api.v1.service_pb2 import (
-    UPDATE_STATE_PAUSED,
-    UPDATE_STATE_ROLLBACK_PAUSED,
-    Placement,
-    RestartPolicy,
-    UpdateConfig,
-)
-from swarm.api.v1.task_pb2 import (
-    TASK_STATE_COMPLETE,
-    TASK_STATE_FAILED,
-    TASK_STATE_PREPARING,
-    TASK_STATE_REJECTED,
-    TASK_STATE_RUNNING,
-    TASK_STATE_SHUTDOWN,
-)
+from swarm import api
 from swarm.manager.core.orchestrator import replicated, work
 from swarm.manager.core.store import SlotKey, is_desired_running, is_terminal, slot_key
 
@@ -28,12 +14,12 @@ NODE_NAMES = "abcd"
 RAFT = st.sampled_from(["applied", "applied", "in flight", "dropped"])
 STATES = st.sampled_from(
     [
-        TASK_STATE_PREPARING,
-        TASK_STATE_RUNNING,
-        TASK_STATE_COMPLETE,
-        TASK_STATE_FAILED,
-        TASK_STATE_REJECTED,
-        TASK_STATE_SHUTDOWN,
+        api.TASK_STATE_PREPARING,
+        api.TASK_STATE_RUNNING,
+        api.TASK_STATE_COMPLETE,
+        api.TASK_STATE_FAILED,
+        api.TASK_STATE_REJECTED,
+        api.TASK_STATE_SHUTDOWN,
     ]
 )
 
@@ -58,10 +44,10 @@ def machine(new_cluster):
             spec = self.cluster.spec(
                 None if replicas is None else replicas,
                 image=image,
-                restart=RestartPolicy(delay_ns=1_000_000_000),
-                placement=Placement(constraints=constraints),
+                restart=api.RestartPolicy(delay_ns=1_000_000_000),
+                placement=api.Placement(constraints=constraints),
             )
-            spec.update.CopyFrom(UpdateConfig(parallelism=2, order=order))
+            spec.update.CopyFrom(api.UpdateConfig(parallelism=2, order=order))
             return spec
 
         @rule(
@@ -188,7 +174,10 @@ def machine(new_cluster):
             live = cluster.live(service.id)
             constrained = bool(spec.task.placement.constraints)
             # A paused update leaves the tasks of earlier revisions where they are.
-            paused = service.update.state in (UPDATE_STATE_PAUSED, UPDATE_STATE_ROLLBACK_PAUSED)
+            paused = service.update.state in (
+                api.UPDATE_STATE_PAUSED,
+                api.UPDATE_STATE_ROLLBACK_PAUSED,
+            )
             fit = [
                 node.id
                 for node in up

@@ -4,23 +4,12 @@ from __future__ import annotations
 
 import pytest
 
-from swarm.api.v1.cluster_pb2 import Cluster
-from swarm.api.v1.managers_pb2 import NodeHeartbeat
-from swarm.api.v1.store_pb2 import (
-    TABLE_CONFIG,
-    TABLE_IMAGE,
-    TABLE_NODE,
-    TABLE_SECRET,
-    TABLE_SERVICE,
-    Change,
-    Deletion,
-    Transaction,
-)
+from swarm import api
 from swarm.manager.core.dispatcher.sessions import Sessions
 from swarm.manager.core.store import wrap
 from tests.extreme_messages import Transactions
 
-REMOVED = (TABLE_SERVICE, TABLE_NODE, TABLE_SECRET, TABLE_CONFIG, TABLE_IMAGE)
+REMOVED = (api.TABLE_SERVICE, api.TABLE_NODE, api.TABLE_SECRET, api.TABLE_CONFIG, api.TABLE_IMAGE)
 
 
 def think(cluster, changes=(), turns=15):
@@ -43,20 +32,20 @@ def test_anything_stored_is_thought_of_and_can_be_removed(new_cluster, seed):
     some, sessions = Transactions(seed, cluster.store), Sessions()
     for _ in range(25):
         applied = cluster.apply([some.transaction()])
-        sessions.changed(applied.changes, cluster.store, cluster.now)
+        sessions.apply_changes(applied.changes, cluster.store, cluster.now)
         sessions.flush(cluster.store, cluster.now)
         think(cluster, applied.changes, turns=2)
     for node in list(cluster.store.nodes()):
-        cluster.reconciler.heard(NodeHeartbeat(node_id=node.id), cluster.now)
+        cluster.reconciler.heard(api.NodeHeartbeat(node_id=node.id), cluster.now)
     if cluster.store.cluster() is None:
-        cluster.apply([Transaction(changes=[Change(create=wrap(Cluster(id="c")))])])
+        cluster.apply([api.Transaction(changes=[api.Change(create=wrap(api.Cluster(id="c")))])])
     cluster.fail_over()
     think(cluster)
 
     for table in REMOVED:
         for key in list(cluster.store._rows[table]):
-            changes = [Change(delete=Deletion(table=table, id=key))]
-            applied = cluster.apply([Transaction(changes=changes)])
+            changes = [api.Change(delete=api.Deletion(table=table, id=key))]
+            applied = cluster.apply([api.Transaction(changes=changes)])
             think(cluster, applied.changes, turns=1)
     think(cluster, turns=200)
     left = {table: len(cluster.store._rows[table]) for table in REMOVED}

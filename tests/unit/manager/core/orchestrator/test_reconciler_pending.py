@@ -2,21 +2,18 @@
 
 import pytest
 
-from swarm.api.v1.node_pb2 import NODE_AVAILABILITY_ACTIVE, NODE_AVAILABILITY_DRAIN
-from swarm.api.v1.service_pb2 import Placement, ResourceRequirements, UpdateConfig
-from swarm.api.v1.task_pb2 import TASK_STATE_FAILED, TASK_STATE_PENDING
-from swarm.api.v1.types_pb2 import Resources
+from swarm import api
 from swarm.manager.core.scheduler import filters, scheduler
 
 CPU = 1_000_000_000
 
 
-def needing(cpus: float) -> ResourceRequirements:
-    return ResourceRequirements(reservations=Resources(nano_cpus=int(cpus * CPU)))
+def needing(cpus: float) -> api.ResourceRequirements:
+    return api.ResourceRequirements(reservations=api.Resources(nano_cpus=int(cpus * CPU)))
 
 
 def waiting(cluster, service: str) -> int:
-    return sum(t.status.state == TASK_STATE_PENDING for t in cluster.live(service))
+    return sum(t.status.state == api.TASK_STATE_PENDING for t in cluster.live(service))
 
 
 def test_as_many_as_fit_are_placed_and_the_reason_is_stored_once(cluster):
@@ -56,7 +53,7 @@ def test_a_task_that_ends_frees_room_for_another_service(cluster):
 
 
 def test_a_label_that_appears_is_what_they_waited_for(cluster):
-    placement = Placement(constraints=["node.labels.gpu==yes"])
+    placement = api.Placement(constraints=["node.labels.gpu==yes"])
     cluster.create_service("ml", cluster.spec(2, placement=placement))
     assert cluster.pending("ml") == (
         "no suitable node (scheduling constraints not satisfied on 3 nodes)"
@@ -73,7 +70,7 @@ def test_a_host_port_is_waited_for_node_by_node(cluster):
     assert cluster.spread("web") == {"": 1, "a": 1, "b": 1, "c": 1}
     assert cluster.pending("web") == "no suitable node (host-mode port already in use on 3 nodes)"
     victim = next(task for task in cluster.running("web") if task.node_id == "b")
-    cluster.report(victim, TASK_STATE_FAILED)
+    cluster.report(victim, api.TASK_STATE_FAILED)
     assert cluster.spread("web") == {"": 1, "a": 1, "b": 1, "c": 1}
     cluster.pass_time(6)
     assert len(cluster.running("web")) == 3
@@ -83,11 +80,11 @@ def publishing(cluster, image: str, *, cpus: float = 0, start_first: bool = True
     """On a port of each of the three nodes."""
     spec = cluster.spec(3, image, resources=needing(cpus))
     spec.endpoint.ports.add(target_port=80, published_port=8080, publish_mode=1)
-    spec.update.CopyFrom(UpdateConfig(parallelism=1, order=1 if start_first else 0))
+    spec.update.CopyFrom(api.UpdateConfig(parallelism=1, order=1 if start_first else 0))
     return spec
 
 
-def test_what_a_start_first_update_waits_for_are_its_own_tasks_and_stop_first_ends_that(cluster):
+def test_stop_first_unblocks_update_blocked_by_own_tasks(cluster):
     cluster.create_service("web", publishing(cluster, "nginx:1"))
     cluster.obey()
     cluster.update_service("web", publishing(cluster, "nginx:2"))
@@ -104,7 +101,7 @@ def test_what_a_start_first_update_waits_for_are_its_own_tasks_and_stop_first_en
     assert cluster.pending("web") == ""
 
 
-def test_stop_first_is_no_way_out_for_what_fits_on_no_node_at_all(cluster):
+def test_stop_first_is_not_advised_if_no_node_fits(cluster):
     cluster.create_service("web", publishing(cluster, "nginx:1"))
     cluster.obey()
     cluster.update_service("web", publishing(cluster, "nginx:2", cpus=64))
@@ -113,7 +110,7 @@ def test_stop_first_is_no_way_out_for_what_fits_on_no_node_at_all(cluster):
 
 
 def test_replicas_per_node_are_limited(cluster):
-    placement = Placement(max_replicas_per_node=1)
+    placement = api.Placement(max_replicas_per_node=1)
     cluster.create_service("web", cluster.spec(5, placement=placement))
     assert cluster.spread("web") == {"": 2, "a": 1, "b": 1, "c": 1}
     assert cluster.pending("web") == "no suitable node (max replicas per node limit exceed)"
@@ -126,9 +123,9 @@ def test_the_stored_reason_changes_with_its_kind_only(cluster):
     assert cluster.reconciler.rejections("big") == {"resources": 2}
     assert cluster.store.service("big").meta.version == version
     for name in "ab":
-        cluster.set_availability(name, NODE_AVAILABILITY_DRAIN)
+        cluster.set_availability(name, api.NODE_AVAILABILITY_DRAIN)
     assert cluster.pending("big") == "no suitable node (2 nodes not available for new tasks)"
-    cluster.set_availability("a", NODE_AVAILABILITY_ACTIVE)
+    cluster.set_availability("a", api.NODE_AVAILABILITY_ACTIVE)
     assert "insufficient resources on 1 node" in cluster.pending("big")
 
 
@@ -143,7 +140,7 @@ def test_a_new_leader_knows_what_waits_and_why(cluster):
     assert cluster.pending("big") == ""
 
 
-def test_a_reason_that_is_out_of_date_is_cleared_by_the_next_leader(cluster):
+def test_next_leader_clears_stale_pending_reason(cluster):
     cluster.create_service("big", cluster.spec(1, resources=needing(64)))
     cluster.slow = True
     cluster.scale("big", 0)
@@ -158,7 +155,7 @@ def test_what_waits_costs_a_look_at_the_nodes_that_changed(cluster, monkeypatch)
     cluster.create_service("web", cluster.spec(replicas=3, resources=needing(4)))
     assert cluster.spread("web") == {"": 3}
     looked_at = []
-    look = filters.rejection
+    look = filters.first_rejection
 
     def counted(info, *of_what):
         looked_at.append(info.node.id)

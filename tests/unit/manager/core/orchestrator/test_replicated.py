@@ -1,25 +1,16 @@
 """Replicated services: slots are filled, spread, scaled and emptied."""
 
-from swarm.api.v1.node_pb2 import NODE_AVAILABILITY_PAUSE
-from swarm.api.v1.service_pb2 import RESTART_CONDITION_NONE, ResourceRequirements, RestartPolicy
-from swarm.api.v1.task_pb2 import (
-    TASK_STATE_ASSIGNED,
-    TASK_STATE_FAILED,
-    TASK_STATE_REMOVE,
-    TASK_STATE_RUNNING,
-    TASK_STATE_SHUTDOWN,
-)
-from swarm.api.v1.types_pb2 import Resources
+from swarm import api
 from swarm.manager.core.orchestrator import replicated, work
 from swarm.manager.core.orchestrator.work_queue import WorkQueue
 
 
-def test_a_new_service_gets_its_tasks_made_and_placed_in_one_proposal(cluster):
+def test_tasks_are_created_and_placed_in_one_proposal(cluster):
     cluster.create_service("web", cluster.spec(replicas=6))
     tasks = cluster.tasks("web")
     assert [task.slot for task in tasks] == [1, 2, 3, 4, 5, 6]
-    assert {task.status.state for task in tasks} == {TASK_STATE_ASSIGNED}
-    assert {task.desired_state for task in tasks} == {TASK_STATE_RUNNING}
+    assert {task.status.state for task in tasks} == {api.TASK_STATE_ASSIGNED}
+    assert {task.desired_state for task in tasks} == {api.TASK_STATE_RUNNING}
     assert cluster.spread("web") == {"a": 2, "b": 2, "c": 2}
     assert len({task.meta.updated_at_ns for task in tasks}) == 1
 
@@ -57,7 +48,7 @@ def test_scaling_down_prefers_tasks_that_do_not_run(cluster):
     cluster.create_service("web", cluster.spec(replicas=6))
     for task in cluster.tasks("web"):
         if task.slot > 3:
-            cluster.report(task, TASK_STATE_RUNNING)
+            cluster.report(task, api.TASK_STATE_RUNNING)
     cluster.scale("web", 3)
     assert {task.slot for task in cluster.live("web")} == {4, 5, 6}
 
@@ -65,20 +56,20 @@ def test_scaling_down_prefers_tasks_that_do_not_run(cluster):
 def test_removed_tasks_go_once_their_agent_confirms(cluster):
     cluster.create_service("web", cluster.spec(replicas=2))
     for task in cluster.tasks("web"):
-        cluster.report(task, TASK_STATE_RUNNING)
+        cluster.report(task, api.TASK_STATE_RUNNING)
     cluster.remove_service("web")
-    assert {task.desired_state for task in cluster.tasks("web")} == {TASK_STATE_REMOVE}
+    assert {task.desired_state for task in cluster.tasks("web")} == {api.TASK_STATE_REMOVE}
     first, second = cluster.tasks("web")
-    cluster.report(first, TASK_STATE_SHUTDOWN)
+    cluster.report(first, api.TASK_STATE_SHUTDOWN)
     assert [task.id for task in cluster.tasks("web")] == [second.id]
     assert cluster.store.revision_row("web", 1) is not None
-    cluster.report(second, TASK_STATE_SHUTDOWN)
+    cluster.report(second, api.TASK_STATE_SHUTDOWN)
     assert cluster.tasks("web") == []
     assert cluster.store.revision_row("web", 1) is None, "nothing names it any more"
 
 
 def test_tasks_that_no_agent_ever_had_are_removed_at_once(cluster):
-    needs = ResourceRequirements(reservations=Resources(nano_cpus=99_000_000_000))
+    needs = api.ResourceRequirements(reservations=api.Resources(nano_cpus=99_000_000_000))
     cluster.create_service("big", cluster.spec(replicas=3, resources=needs))
     assert len(cluster.tasks("big")) == 3
     cluster.scale("big", 1)
@@ -101,7 +92,7 @@ def test_a_large_service_is_compared_with_its_spec_in_slices(cluster, monkeypatc
     looked_at = []
     monkeypatch.setattr(work, "SLICE", 10)
     monkeypatch.setattr(replicated, "SLICE", 10)
-    monkeypatch.setattr(WorkQueue, "go_on", go_on_counted(looked_at))
+    monkeypatch.setattr(WorkQueue, "step_plan", go_on_counted(looked_at))
     cluster.create_service("web", cluster.spec(replicas=30))
     assert sum(looked_at) == 30
     cluster.scale("web", 12)
@@ -112,7 +103,7 @@ def test_a_large_service_is_compared_with_its_spec_in_slices(cluster, monkeypatc
 
 
 def go_on_counted(looked_at):
-    go_on = WorkQueue.go_on
+    go_on = WorkQueue.step_plan
 
     def counted(work_queue, at):
         count = go_on(work_queue, at)
@@ -122,7 +113,7 @@ def go_on_counted(looked_at):
     return counted
 
 
-def test_an_update_of_the_service_meanwhile_drops_the_slots_of_the_old_one(cluster):
+def test_concurrent_update_drops_stale_slot_changes(cluster):
     """The proposal was computed from 5 replicas, but 2 are wanted when it is applied."""
     cluster.slow = True
     cluster.create_service("web", cluster.spec(replicas=5))
@@ -141,16 +132,16 @@ def test_a_dropped_proposal_is_made_again(cluster):
     assert cluster.spread("web") == {"a": 2, "b": 2, "c": 1}
 
 
-def test_a_service_scaled_to_none_runs_nothing_again_though_its_leader_was_lost(cluster):
+def test_service_scaled_to_zero_stays_empty_after_failover(cluster):
     """Its only task had given up, so nothing was wanted before either."""
-    never = RestartPolicy(condition=RESTART_CONDITION_NONE)
+    never = api.RestartPolicy(condition=api.RESTART_CONDITION_NONE)
     cluster.create_service("web", cluster.spec(replicas=1, restart=never))
     (task,) = cluster.tasks("web")
-    cluster.report(task, TASK_STATE_FAILED)
+    cluster.report(task, api.TASK_STATE_FAILED)
     cluster.slow = True
     cluster.update_service("web", cluster.spec(replicas=0, image="nginx:2", restart=never))
     cluster.fail_over()
     cluster.run()
-    cluster.set_availability(task.node_id, NODE_AVAILABILITY_PAUSE)
+    cluster.set_availability(task.node_id, api.NODE_AVAILABILITY_PAUSE)
     cluster.obey()
     assert cluster.tasks("web") == []

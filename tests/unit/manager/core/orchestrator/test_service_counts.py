@@ -3,15 +3,7 @@ paused, or can't run it."""
 
 import pytest
 
-from swarm.api.v1.control_pb2 import ExplainRequest
-from swarm.api.v1.node_pb2 import (
-    NODE_AVAILABILITY_ACTIVE,
-    NODE_AVAILABILITY_DRAIN,
-    NODE_AVAILABILITY_PAUSE,
-)
-from swarm.api.v1.service_pb2 import GlobalJob, Placement, ResourceRequirements
-from swarm.api.v1.task_pb2 import TASK_STATE_COMPLETE
-from swarm.api.v1.types_pb2 import Platform, Resources
+from swarm import api
 from swarm.cli.service.wait import progress_of
 from swarm.manager.api.views import service_view, task_view
 from swarm.manager.core.planning.explanation import explain
@@ -22,7 +14,7 @@ from swarm.manager.core.scheduler.fit import why_no_node
 def shown(cluster, name):
     """As `service ls` has it; `explain` must say the same."""
     view = service_view(cluster.store.service(name), cluster.store)
-    explained = explain(cluster.store, ExplainRequest(service=name), cluster.now_ns)
+    explained = explain(cluster.store, api.ExplainRequest(service=name), cluster.now_ns)
     assert (explained.running, explained.wanted) == (view.running_tasks, view.desired_tasks)
     return f"{view.running_tasks}/{view.desired_tasks}"
 
@@ -36,7 +28,7 @@ def seen(cluster, name):
 
 def test_tasks_on_a_node_that_is_down_do_not_count(cluster):
     cluster.create_service("agent", cluster.spec(None))
-    placement = Placement(constraints=["node.hostname==a"])
+    placement = api.Placement(constraints=["node.hostname==a"])
     cluster.create_service("web", cluster.spec(2, placement=placement))
     cluster.obey()
     assert (shown(cluster, "agent"), shown(cluster, "web")) == ("3/3", "2/2")
@@ -61,8 +53,8 @@ def remove(cluster):
 @pytest.mark.parametrize(
     ("change", "count"),
     [
-        (lambda c: c.set_availability("a", NODE_AVAILABILITY_PAUSE), "3/3"),
-        (lambda c: c.set_availability("a", NODE_AVAILABILITY_DRAIN), "2/2"),
+        (lambda c: c.set_availability("a", api.NODE_AVAILABILITY_PAUSE), "3/3"),
+        (lambda c: c.set_availability("a", api.NODE_AVAILABILITY_DRAIN), "2/2"),
         (lambda c: c.say_goodbye("a"), "2/2"),
         (leave_and_join, "3/3"),
         (remove, "2/2"),
@@ -87,15 +79,19 @@ def test_update_of_a_global_service_converges_without_a_node(cluster, change, co
 NO_SSD = "(scheduling constraints not satisfied on 3 nodes): no node meets node.labels.disk==ssd"
 NOWHERE = {
     "label": (
-        {"placement": Placement(constraints=["node.labels.disk==ssd", "node.role==worker"])},
+        {"placement": api.Placement(constraints=["node.labels.disk==ssd", "node.role==worker"])},
         f"no suitable node {NO_SSD}",
     ),
     "platform": (
-        {"placement": Placement(platforms=[Platform(os="linux", architecture="arm64")])},
+        {"placement": api.Placement(platforms=[api.Platform(os="linux", architecture="arm64")])},
         "no suitable node (unsupported platform on 3 nodes): the image is for linux/aarch64",
     ),
     "resources": (
-        {"resources": ResourceRequirements(reservations=Resources(nano_cpus=64_000_000_000))},
+        {
+            "resources": api.ResourceRequirements(
+                reservations=api.Resources(nano_cpus=64_000_000_000)
+            )
+        },
         "no suitable node (insufficient resources on 3 nodes): a task needs 64 CPUs",
     ),
 }
@@ -103,12 +99,12 @@ NOWHERE = {
 
 @pytest.mark.parametrize("is_job", [False, True], ids=["service", "job"])
 @pytest.mark.parametrize("reason", NOWHERE)
-def test_global_service_that_fits_no_node_converges_with_the_reason(cluster, reason, is_job):
+def test_global_service_without_node_converges_with_reason(cluster, reason, is_job):
     task, message = NOWHERE[reason]
     for image in ("one", "two"):
         spec = cluster.spec(None, image=image, **task)
         if is_job:
-            spec.global_job.CopyFrom(GlobalJob())
+            spec.global_job.CopyFrom(api.GlobalJob())
         if image == "one":
             cluster.create_service("agent", spec)
         else:
@@ -117,12 +113,12 @@ def test_global_service_that_fits_no_node_converges_with_the_reason(cluster, rea
         found = seen(cluster, "agent")
         assert (found.converged, found.view.message) == (True, message)
     assert shown(cluster, "agent") == "0/0"
-    (group,) = explain(cluster.store, ExplainRequest(service="agent"), cluster.now_ns).waiting
+    (group,) = explain(cluster.store, api.ExplainRequest(service="agent"), cluster.now_ns).waiting
     assert [refusal.hostname for refusal in group.refusals] == ["a", "b", "c"]
 
 
 def test_label_that_appears_later_brings_the_task(cluster):
-    placement = Placement(constraints=["node.labels.disk==ssd"])
+    placement = api.Placement(constraints=["node.labels.disk==ssd"])
     cluster.create_service("agent", cluster.spec(None, placement=placement))
     assert seen(cluster, "agent").converged
     cluster.change_node("b", lambda node: node.spec.annotations.labels.update(disk="ssd"))
@@ -133,29 +129,29 @@ def test_label_that_appears_later_brings_the_task(cluster):
     assert shown(cluster, "agent") == "1/1"
 
 
-def test_updated_global_job_converges_on_the_nodes_that_can_run_it(cluster):
+def test_updated_global_job_converges_on_eligible_nodes(cluster):
     spec = cluster.spec(None)
-    spec.global_job.CopyFrom(GlobalJob())
+    spec.global_job.CopyFrom(api.GlobalJob())
     cluster.create_service("job", spec)
     for pause in (False, True):
         if pause:
-            cluster.set_availability("a", NODE_AVAILABILITY_PAUSE)
+            cluster.set_availability("a", api.NODE_AVAILABILITY_PAUSE)
             spec.task.force_update = 1
             cluster.update_service("job", spec)
         cluster.obey()
         assert not seen(cluster, "job").converged
         for task in cluster.running("job"):
-            cluster.report(task, TASK_STATE_COMPLETE)
+            cluster.report(task, api.TASK_STATE_COMPLETE)
         cluster.obey()
         found = seen(cluster, "job")
         assert (found.converged, found.view.total) == (True, 2 if pause else 3)
-    cluster.set_availability("a", NODE_AVAILABILITY_ACTIVE)
+    cluster.set_availability("a", api.NODE_AVAILABILITY_ACTIVE)
     cluster.obey()
     assert not seen(cluster, "job").converged
 
 
 def test_update_with_more_replicas_than_nodes_may_have_converges(cluster):
-    placement = Placement(max_replicas_per_node=1)
+    placement = api.Placement(max_replicas_per_node=1)
     cluster.create_service("web", cluster.spec(4, placement=placement))
     cluster.obey()
     assert not seen(cluster, "web").converged

@@ -2,18 +2,7 @@
 
 import pytest
 
-from swarm.api.v1.service_pb2 import (
-    UPDATE_STATE_COMPLETED,
-    Placement,
-    RestartPolicy,
-    UpdateConfig,
-)
-from swarm.api.v1.task_pb2 import (
-    TASK_STATE_FAILED,
-    TASK_STATE_READY,
-    TASK_STATE_RUNNING,
-    TASK_STATE_SHUTDOWN,
-)
+from swarm import api
 
 SECOND = 1_000_000_000
 
@@ -21,7 +10,7 @@ SECOND = 1_000_000_000
 def update(cluster, image="nginx:2", replicas=4, **config):
     spec = cluster.spec(replicas=replicas, image=image)
     if config:
-        spec.update.CopyFrom(UpdateConfig(**config))
+        spec.update.CopyFrom(api.UpdateConfig(**config))
     cluster.update_service("web", spec)
 
 
@@ -40,12 +29,12 @@ def test_one_slot_at_a_time_stop_first(cluster):
     assert revisions(cluster) == [1, 1, 1, 2]
     (new,) = [task for task in cluster.live("web") if task.revision == 2]
     (old,) = [t for t in cluster.tasks("web") if t.slot == new.slot and t.id != new.id]
-    assert old.desired_state == TASK_STATE_SHUTDOWN
-    assert new.desired_state == TASK_STATE_READY
-    cluster.report(old, TASK_STATE_SHUTDOWN)
-    assert cluster.store.task(new.id).desired_state == TASK_STATE_RUNNING
+    assert old.desired_state == api.TASK_STATE_SHUTDOWN
+    assert new.desired_state == api.TASK_STATE_READY
+    cluster.report(old, api.TASK_STATE_SHUTDOWN)
+    assert cluster.store.task(new.id).desired_state == api.TASK_STATE_RUNNING
     assert revisions(cluster) == [1, 1, 1, 2], "the next one waits until this one runs"
-    cluster.report(new, TASK_STATE_RUNNING)
+    cluster.report(new, api.TASK_STATE_RUNNING)
     assert revisions(cluster) == [1, 1, 2, 2]
     cluster.obey()
     assert revisions(cluster) == [2, 2, 2, 2]
@@ -73,9 +62,9 @@ def test_start_first_keeps_the_old_one_until_the_new_one_runs(cluster):
     update(cluster, replicas=1, parallelism=1, order=1)
     assert revisions(cluster) == [1, 2]
     (new,) = [task for task in cluster.live("web") if task.revision == 2]
-    assert new.desired_state == TASK_STATE_RUNNING
-    cluster.report(new, TASK_STATE_RUNNING)
-    assert cluster.store.task(old.id).desired_state == TASK_STATE_SHUTDOWN
+    assert new.desired_state == api.TASK_STATE_RUNNING
+    cluster.report(new, api.TASK_STATE_RUNNING)
+    assert cluster.store.task(old.id).desired_state == api.TASK_STATE_SHUTDOWN
     cluster.obey()
     assert cluster.run() == 0
 
@@ -98,7 +87,7 @@ def test_update_of_labels_alone_keeps_the_delay(cluster):
     update(cluster, parallelism=1, delay_ns=10 * SECOND)
     cluster.obey()
     spec = cluster.spec(replicas=4, image="nginx:2")
-    spec.update.CopyFrom(UpdateConfig(parallelism=1, delay_ns=10 * SECOND))
+    spec.update.CopyFrom(api.UpdateConfig(parallelism=1, delay_ns=10 * SECOND))
     spec.annotations.labels["owner"] = "somebody"
     cluster.update_service("web", spec)
     assert revisions(cluster) == [1, 1, 1, 2]
@@ -106,16 +95,16 @@ def test_update_of_labels_alone_keeps_the_delay(cluster):
     assert revisions(cluster) == [1, 1, 2, 2]
 
 
-def test_a_new_revision_that_does_not_come_up_holds_the_rest_back(cluster):
+def test_task_that_never_starts_blocks_rest_of_update(cluster):
     start(cluster)
     update(cluster)
     for _ in range(8):
         cluster.run()
         (new,) = [task for task in cluster.live("web") if task.revision == 2]
-        cluster.report(new, TASK_STATE_FAILED)
+        cluster.report(new, api.TASK_STATE_FAILED)
         for task in cluster.tasks("web"):
-            if cluster._next_state(task) == TASK_STATE_SHUTDOWN:
-                cluster.report(task, TASK_STATE_SHUTDOWN)
+            if cluster._next_state(task) == api.TASK_STATE_SHUTDOWN:
+                cluster.report(task, api.TASK_STATE_SHUTDOWN)
         cluster.now += 5.1
         for name in "abc":
             cluster.revive(name)
@@ -126,10 +115,10 @@ def test_a_new_revision_that_does_not_come_up_holds_the_rest_back(cluster):
 
 
 @pytest.mark.parametrize("lacks", ["a node", "memory"])
-def test_a_task_that_there_is_no_room_for_does_not_hold_the_others_up(cluster, lacks):
+def test_task_without_room_does_not_block_update(cluster, lacks):
     def wish(image):
         made = cluster.spec(3 if lacks == "a node" else 4, image)
-        made.update.CopyFrom(UpdateConfig(parallelism=1))
+        made.update.CopyFrom(api.UpdateConfig(parallelism=1))
         if lacks == "a node":
             made.task.placement.max_replicas_per_node = 1
         else:
@@ -148,17 +137,17 @@ def test_a_task_that_there_is_no_room_for_does_not_hold_the_others_up(cluster, l
         cluster.pass_time(20)
         running = {task.node_id: task.revision for task in cluster.running("web")}
         assert running == dict.fromkeys(before, revision)
-        assert cluster.store.service("web").update.state == UPDATE_STATE_COMPLETED
+        assert cluster.store.service("web").update.state == api.UPDATE_STATE_COMPLETED
     cluster.roll_back("web")
     cluster.pass_time(20)
     assert {task.revision for task in cluster.running("web")} == {2}
 
 
-def test_a_node_that_goes_down_while_an_update_is_at_it_does_not_hold_the_next_one_up(cluster):
+def test_node_lost_during_update_does_not_block_next_one(cluster):
     def wish(image):
         made = cluster.spec(3, image)
         made.task.placement.max_replicas_per_node = 1
-        made.update.CopyFrom(UpdateConfig(parallelism=1))
+        made.update.CopyFrom(api.UpdateConfig(parallelism=1))
         return made
 
     cluster.create_service("web", wish("one"))
@@ -171,14 +160,14 @@ def test_a_node_that_goes_down_while_an_update_is_at_it_does_not_hold_the_next_o
     cluster.update_service("web", wish("three"))
     cluster.pass_time(20)
     assert [task.revision for task in cluster.running("web")] == [3, 3]
-    assert cluster.store.service("web").update.state == UPDATE_STATE_COMPLETED
+    assert cluster.store.service("web").update.state == api.UPDATE_STATE_COMPLETED
 
 
-def test_an_update_that_fits_nowhere_costs_no_more_tasks_when_it_is_made_again(cluster):
+def test_repeating_unplaceable_update_stops_no_more_tasks(cluster):
     start(cluster)
     for image in ("two", "three"):
-        wish = cluster.spec(4, image, placement=Placement(constraints=["node.hostname==typo"]))
-        wish.update.CopyFrom(UpdateConfig(parallelism=1))
+        wish = cluster.spec(4, image, placement=api.Placement(constraints=["node.hostname==typo"]))
+        wish.update.CopyFrom(api.UpdateConfig(parallelism=1))
         cluster.update_service("web", wish)
         cluster.pass_time(10)
         assert len(cluster.running("web")) == 3
@@ -206,17 +195,17 @@ def test_a_new_leader_finishes_the_update(cluster):
 
 
 def test_a_slot_that_gave_up_is_updated_too(cluster):
-    none = RestartPolicy(condition=2)
+    none = api.RestartPolicy(condition=2)
     cluster.create_service("web", cluster.spec(replicas=2, restart=none))
     cluster.obey()
-    cluster.report(cluster.running("web")[0], TASK_STATE_FAILED)
+    cluster.report(cluster.running("web")[0], api.TASK_STATE_FAILED)
     assert len(cluster.live("web")) == 1
     cluster.update_service("web", cluster.spec(replicas=2, image="nginx:2", restart=none))
     cluster.obey()
     assert [task.revision for task in cluster.running("web")] == [2, 2]
 
 
-def test_global_services_are_updated_and_skip_nodes_that_are_down(cluster):
+def test_global_update_skips_nodes_that_are_down(cluster):
     cluster.create_service("web", cluster.spec(None))
     cluster.obey()
     cluster.say_goodbye("b")

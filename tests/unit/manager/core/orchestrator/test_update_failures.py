@@ -2,41 +2,19 @@
 
 import pytest
 
-from swarm.api.v1.node_pb2 import NODE_AVAILABILITY_PAUSE
-from swarm.api.v1.service_pb2 import (
-    RESTART_CONDITION_NONE,
-    RESTART_CONDITION_ON_FAILURE,
-    UPDATE_FAILURE_ACTION_CONTINUE,
-    UPDATE_FAILURE_ACTION_ROLLBACK,
-    UPDATE_STATE_COMPLETED,
-    UPDATE_STATE_NONE,
-    UPDATE_STATE_PAUSED,
-    UPDATE_STATE_ROLLBACK_COMPLETED,
-    UPDATE_STATE_ROLLBACK_PAUSED,
-    UPDATE_STATE_ROLLBACK_STARTED,
-    UPDATE_STATE_UPDATING,
-    RestartPolicy,
-    UpdateConfig,
-)
-from swarm.api.v1.task_pb2 import (
-    TASK_STATE_COMPLETE,
-    TASK_STATE_FAILED,
-    TASK_STATE_PREPARING,
-    TASK_STATE_RUNNING,
-    TASK_STATE_SHUTDOWN,
-)
+from swarm import api
 
 SECOND = 1_000_000_000
-BACK = UPDATE_FAILURE_ACTION_ROLLBACK
+BACK = api.UPDATE_FAILURE_ACTION_ROLLBACK
 
 
 def spec(cluster, image, replicas=4, rollback=None, restart_s=1, **config):
     made = cluster.spec(
-        replicas=replicas, image=image, restart=RestartPolicy(delay_ns=restart_s * SECOND)
+        replicas=replicas, image=image, restart=api.RestartPolicy(delay_ns=restart_s * SECOND)
     )
     config.setdefault("parallelism", 1)
     config.setdefault("monitor_ns", 5 * SECOND)
-    made.update.CopyFrom(UpdateConfig(**config))
+    made.update.CopyFrom(api.UpdateConfig(**config))
     if rollback is not None:
         made.rollback.CopyFrom(rollback)
     return made
@@ -45,7 +23,7 @@ def spec(cluster, image, replicas=4, rollback=None, restart_s=1, **config):
 def once(cluster, image, **config):
     """One task that is not started again when it exits with 0."""
     made = spec(cluster, image, 1, **config)
-    made.task.restart.condition = RESTART_CONDITION_ON_FAILURE
+    made.task.restart.condition = api.RESTART_CONDITION_ON_FAILURE
     return made
 
 
@@ -74,11 +52,13 @@ def new_ones(cluster):
 
 def fail_the_new_one(cluster):
     """Its predecessor stops, and it fails before it runs."""
-    (new,) = [t for t in new_ones(cluster) if t.by_update and t.status.state < TASK_STATE_FAILED]
+    (new,) = [
+        t for t in new_ones(cluster) if t.by_update and t.status.state < api.TASK_STATE_FAILED
+    ]
     for old in cluster.tasks("web"):
-        if old.slot == new.slot and old.desired_state == TASK_STATE_SHUTDOWN:
-            cluster.report(old, TASK_STATE_SHUTDOWN)
-    cluster.report(cluster.store.task(new.id), TASK_STATE_FAILED)
+        if old.slot == new.slot and old.desired_state == api.TASK_STATE_SHUTDOWN:
+            cluster.report(old, api.TASK_STATE_SHUTDOWN)
+    cluster.report(cluster.store.task(new.id), api.TASK_STATE_FAILED)
     return new
 
 
@@ -88,17 +68,17 @@ def revisions(cluster):
 
 def test_an_update_says_when_it_began_and_when_it_was_complete(cluster):
     start(cluster, replicas=2)
-    assert status(cluster).state == UPDATE_STATE_NONE
+    assert status(cluster).state == api.UPDATE_STATE_NONE
     update(cluster, replicas=2)
-    assert status(cluster).state == UPDATE_STATE_UPDATING
+    assert status(cluster).state == api.UPDATE_STATE_UPDATING
     assert status(cluster).message == "update in progress"
     began = status(cluster).started_at_ns
     assert began == cluster.now_ns
     cluster.obey()
     assert revisions(cluster) == [2, 2]
-    assert status(cluster).state == UPDATE_STATE_UPDATING, "the last tasks are watched a little"
+    assert status(cluster).state == api.UPDATE_STATE_UPDATING, "the last tasks are watched a little"
     cluster.pass_time(5.5)
-    assert status(cluster).state == UPDATE_STATE_COMPLETED
+    assert status(cluster).state == api.UPDATE_STATE_COMPLETED
     assert status(cluster).message == "update completed"
     assert status(cluster).started_at_ns == began
     assert status(cluster).completed_at_ns >= began + 5 * SECOND
@@ -109,14 +89,14 @@ def test_scaling_is_no_update(cluster):
     start(cluster)
     cluster.scale("web", 6)
     cluster.obey()
-    assert status(cluster).state == UPDATE_STATE_NONE
+    assert status(cluster).state == api.UPDATE_STATE_NONE
 
 
 def test_a_failure_pauses_the_update(cluster):
     start(cluster)
     update(cluster)
     failed = fail_the_new_one(cluster)
-    assert status(cluster).state == UPDATE_STATE_PAUSED
+    assert status(cluster).state == api.UPDATE_STATE_PAUSED
     assert status(cluster).message == (
         f"update paused due to failure or early termination of task {failed.id}"
     )
@@ -130,11 +110,13 @@ def test_a_task_that_ends_while_it_is_watched_is_a_failure(cluster):
     update(cluster, replicas=1)
     cluster.obey()
     cluster.pass_time(4)
-    cluster.report(cluster.running("web")[0], TASK_STATE_FAILED)
-    assert status(cluster).state == UPDATE_STATE_PAUSED
+    cluster.report(cluster.running("web")[0], api.TASK_STATE_FAILED)
+    assert status(cluster).state == api.UPDATE_STATE_PAUSED
 
 
-@pytest.mark.parametrize("condition", [RESTART_CONDITION_NONE, RESTART_CONDITION_ON_FAILURE])
+@pytest.mark.parametrize(
+    "condition", [api.RESTART_CONDITION_NONE, api.RESTART_CONDITION_ON_FAILURE]
+)
 def test_a_task_that_is_to_run_once_and_does_is_no_failure(cluster, condition):
     """A stack's migration, say: it was rolled back, and the old one ran again."""
 
@@ -145,66 +127,66 @@ def test_a_task_that_is_to_run_once_and_does_is_no_failure(cluster, condition):
 
     cluster.create_service("web", wish("one"))
     cluster.obey()
-    cluster.report(*cluster.running("web"), TASK_STATE_COMPLETE)
+    cluster.report(*cluster.running("web"), api.TASK_STATE_COMPLETE)
     cluster.update_service("web", wish("two"))
     cluster.obey()
-    cluster.report(*cluster.running("web"), TASK_STATE_COMPLETE)
+    cluster.report(*cluster.running("web"), api.TASK_STATE_COMPLETE)
     cluster.pass_time(10)
-    assert (status(cluster).state, image(cluster)) == (UPDATE_STATE_COMPLETED, "two")
+    assert (status(cluster).state, image(cluster)) == (api.UPDATE_STATE_COMPLETED, "two")
     assert cluster.live("web") == []
 
 
 @pytest.mark.parametrize("limit", [0, 2])
-def test_what_runs_once_is_known_also_where_hardly_any_history_is_kept(cluster, limit):
+def test_one_shot_task_is_recognised_with_short_history(cluster, limit):
     cluster.keep_tasks(limit)
     cluster.create_service("web", once(cluster, "one", failure_action=BACK))
     cluster.obey()
-    cluster.report(*cluster.running("web"), TASK_STATE_COMPLETE)
+    cluster.report(*cluster.running("web"), api.TASK_STATE_COMPLETE)
     for wanted in ("two", "three"):
         cluster.update_service("web", once(cluster, wanted, failure_action=BACK))
         cluster.obey()
-        cluster.report(*cluster.running("web"), TASK_STATE_COMPLETE)
+        cluster.report(*cluster.running("web"), api.TASK_STATE_COMPLETE)
         cluster.pass_time(10)
-        assert (status(cluster).state, image(cluster)) == (UPDATE_STATE_COMPLETED, wanted)
+        assert (status(cluster).state, image(cluster)) == (api.UPDATE_STATE_COMPLETED, wanted)
         assert len(cluster.tasks("web")) == max(limit, 1)
 
 
-def test_what_runs_once_is_known_also_where_an_update_was_overtaken_by_the_next(cluster):
+def test_one_shot_task_is_recognised_after_overtaken_update(cluster):
     cluster.create_service("web", once(cluster, "one", failure_action=BACK))
     cluster.obey()
-    cluster.report(*cluster.running("web"), TASK_STATE_COMPLETE)
+    cluster.report(*cluster.running("web"), api.TASK_STATE_COMPLETE)
     cluster.update_service("web", once(cluster, "two", failure_action=BACK))
-    cluster.report(*new_ones(cluster), TASK_STATE_PREPARING)
+    cluster.report(*new_ones(cluster), api.TASK_STATE_PREPARING)
     cluster.update_service("web", once(cluster, "three", failure_action=BACK))
     cluster.obey()
-    cluster.report(*cluster.running("web"), TASK_STATE_COMPLETE)
+    cluster.report(*cluster.running("web"), api.TASK_STATE_COMPLETE)
     cluster.pass_time(10)
-    assert (status(cluster).state, image(cluster)) == (UPDATE_STATE_COMPLETED, "three")
+    assert (status(cluster).state, image(cluster)) == (api.UPDATE_STATE_COMPLETED, "three")
 
 
-def test_what_ran_on_before_an_update_that_failed_is_to_run_on_after_the_next(cluster):
+def test_service_stays_long_running_after_failed_update(cluster):
     cluster.create_service("web", once(cluster, "one"))
     cluster.obey()
     cluster.update_service("web", once(cluster, "two"))
     fail_the_new_one(cluster)
     cluster.update_service("web", once(cluster, "three"))
     cluster.obey()
-    cluster.report(*cluster.running("web"), TASK_STATE_COMPLETE)
-    assert status(cluster).state == UPDATE_STATE_PAUSED
+    cluster.report(*cluster.running("web"), api.TASK_STATE_COMPLETE)
+    assert status(cluster).state == api.UPDATE_STATE_PAUSED
 
 
-def test_a_task_that_ends_well_where_the_old_one_ran_on_is_a_failure(cluster):
+def test_early_exit_fails_update_of_long_running_service(cluster):
     def wish(image):
         made = spec(cluster, image, 2)
-        made.task.restart.condition = RESTART_CONDITION_ON_FAILURE
+        made.task.restart.condition = api.RESTART_CONDITION_ON_FAILURE
         return made
 
     cluster.create_service("web", wish("one"))
     cluster.obey()
     cluster.update_service("web", wish("two"))
     cluster.obey(2)
-    cluster.report(next(t for t in new_ones(cluster) if t.by_update), TASK_STATE_COMPLETE)
-    assert status(cluster).state == UPDATE_STATE_PAUSED
+    cluster.report(next(t for t in new_ones(cluster) if t.by_update), api.TASK_STATE_COMPLETE)
+    assert status(cluster).state == api.UPDATE_STATE_PAUSED
 
 
 def test_a_task_that_ends_after_it_was_watched_is_none(cluster):
@@ -212,8 +194,8 @@ def test_a_task_that_ends_after_it_was_watched_is_none(cluster):
     update(cluster, delay_ns=4 * SECOND)
     cluster.pass_time(7)
     first = min(new_ones(cluster), key=lambda task: task.running_at_ns)
-    cluster.report(first, TASK_STATE_FAILED)
-    assert status(cluster).state == UPDATE_STATE_UPDATING
+    cluster.report(first, api.TASK_STATE_FAILED)
+    assert status(cluster).state == api.UPDATE_STATE_UPDATING
     assert status(cluster).failures == 0
 
 
@@ -222,8 +204,8 @@ def test_a_delay_as_long_as_the_watch_prolongs_the_watch(cluster):
     update(cluster, delay_ns=6 * SECOND)
     cluster.pass_time(6.4)
     first = min(new_ones(cluster), key=lambda task: task.running_at_ns)
-    cluster.report(first, TASK_STATE_FAILED)
-    assert status(cluster).state == UPDATE_STATE_PAUSED
+    cluster.report(first, api.TASK_STATE_FAILED)
+    assert status(cluster).state == api.UPDATE_STATE_PAUSED
 
 
 def test_an_old_task_that_fails_is_no_failure_of_the_update(cluster):
@@ -231,8 +213,8 @@ def test_an_old_task_that_fails_is_no_failure_of_the_update(cluster):
     update(cluster, delay_ns=60 * SECOND)
     cluster.obey()
     old = next(task for task in cluster.running("web") if task.revision == 1)
-    cluster.report(old, TASK_STATE_FAILED)
-    assert status(cluster).state == UPDATE_STATE_UPDATING
+    cluster.report(old, api.TASK_STATE_FAILED)
+    assert status(cluster).state == api.UPDATE_STATE_UPDATING
     assert status(cluster).failures == 0
 
 
@@ -241,10 +223,10 @@ def test_a_restart_of_a_failed_task_is_not_counted_again(cluster):
     update(cluster, max_failure_ratio=0.25)
     fail_the_new_one(cluster)
     assert status(cluster).failures == 1
-    assert status(cluster).state == UPDATE_STATE_UPDATING, "one of four is tolerated"
+    assert status(cluster).state == api.UPDATE_STATE_UPDATING, "one of four is tolerated"
     cluster.pass_time(1.5)
     again = [task for task in new_ones(cluster) if not task.by_update]
-    cluster.report(again[0], TASK_STATE_FAILED)
+    cluster.report(again[0], api.TASK_STATE_FAILED)
     assert status(cluster).failures == 1
 
 
@@ -254,7 +236,7 @@ def test_more_failures_than_the_ratio_pause(cluster):
     fail_the_new_one(cluster)
     fail_the_new_one(cluster)
     assert status(cluster).failures == 2
-    assert status(cluster).state == UPDATE_STATE_PAUSED
+    assert status(cluster).state == api.UPDATE_STATE_PAUSED
 
 
 def test_as_many_failures_as_the_ratio_are_tolerated(cluster):
@@ -262,59 +244,59 @@ def test_as_many_failures_as_the_ratio_are_tolerated(cluster):
     update(cluster, replicas=25, max_failure_ratio=0.04)
     fail_the_new_one(cluster)
     assert (status(cluster).slots, status(cluster).failures) == (25, 1)
-    assert status(cluster).state == UPDATE_STATE_UPDATING
+    assert status(cluster).state == api.UPDATE_STATE_UPDATING
 
 
 def test_continue_goes_on_whatever_fails(cluster):
     start(cluster)
-    update(cluster, failure_action=UPDATE_FAILURE_ACTION_CONTINUE)
+    update(cluster, failure_action=api.UPDATE_FAILURE_ACTION_CONTINUE)
     for _ in range(4):
         fail_the_new_one(cluster)
     assert revisions(cluster) == [2, 2, 2, 2]
     cluster.pass_time(8)
-    assert status(cluster).state == UPDATE_STATE_COMPLETED
+    assert status(cluster).state == api.UPDATE_STATE_COMPLETED
 
 
 def test_a_new_task_that_gives_up_leaves_its_slot_to_the_old_one(cluster):
     """Start-first, and once per update: not again and again."""
 
     def wish(image):
-        made = spec(cluster, image, 1, order=1, failure_action=UPDATE_FAILURE_ACTION_CONTINUE)
-        made.task.restart.condition = RESTART_CONDITION_NONE
+        made = spec(cluster, image, 1, order=1, failure_action=api.UPDATE_FAILURE_ACTION_CONTINUE)
+        made.task.restart.condition = api.RESTART_CONDITION_NONE
         return made
 
     cluster.create_service("web", wish("one"))
     cluster.obey()
     cluster.update_service("web", wish("two"))
-    cluster.report(*new_ones(cluster), TASK_STATE_FAILED)
+    cluster.report(*new_ones(cluster), api.TASK_STATE_FAILED)
     for _ in range(2):
         assert revisions(cluster) == [1]
         cluster.pass_time(10)
-        assert status(cluster).state == UPDATE_STATE_COMPLETED
+        assert status(cluster).state == api.UPDATE_STATE_COMPLETED
         cluster.fail_over()
     cluster.resume("web")
     assert revisions(cluster) == [1, 2]
 
 
-def test_a_new_task_that_has_run_to_its_end_takes_the_old_ones_place(cluster):
+def test_completed_new_task_replaces_old_task(cluster):
     """So quickly that nobody saw it run."""
 
     def wish(image):
         made = spec(cluster, image, 1, order=1)
-        made.task.restart.condition = RESTART_CONDITION_ON_FAILURE
+        made.task.restart.condition = api.RESTART_CONDITION_ON_FAILURE
         return made
 
     cluster.create_service("web", wish("one"))
     cluster.obey()
     cluster.update_service("web", wish("two"))
-    cluster.report(*new_ones(cluster), TASK_STATE_COMPLETE)
+    cluster.report(*new_ones(cluster), api.TASK_STATE_COMPLETE)
     assert cluster.live("web") == []
 
 
-def test_a_new_task_that_ends_well_and_is_to_run_again_keeps_the_old_one_until_then(cluster):
+def test_new_task_that_exits_and_restarts_keeps_old_task(cluster):
     start(cluster, replicas=1)
-    update(cluster, replicas=1, order=1, failure_action=UPDATE_FAILURE_ACTION_CONTINUE)
-    cluster.report(*new_ones(cluster), TASK_STATE_COMPLETE)
+    update(cluster, replicas=1, order=1, failure_action=api.UPDATE_FAILURE_ACTION_CONTINUE)
+    cluster.report(*new_ones(cluster), api.TASK_STATE_COMPLETE)
     assert [task.revision for task in cluster.running("web")] == [1]
 
 
@@ -324,8 +306,8 @@ def test_a_failure_counts_on_a_paused_node_too(cluster):
     update(cluster, replicas=None)
     (new,) = new_ones(cluster)
     cluster.slow = True
-    cluster.set_availability(new.node_id, NODE_AVAILABILITY_PAUSE)
-    cluster.report(new, TASK_STATE_FAILED)
+    cluster.set_availability(new.node_id, api.NODE_AVAILABILITY_PAUSE)
+    cluster.report(new, api.TASK_STATE_FAILED)
     cluster.deliver()
     assert status(cluster).failures == 1
 
@@ -334,14 +316,14 @@ def test_what_was_stopped_before_it_ran_holds_no_update_up(cluster):
     """On a node that is down, while all that came after it is forgotten."""
     start(cluster, replicas=1)
     cluster.keep_tasks(1)
-    update(cluster, replicas=1, failure_action=UPDATE_FAILURE_ACTION_CONTINUE)
+    update(cluster, replicas=1, failure_action=api.UPDATE_FAILURE_ACTION_CONTINUE)
     (new,) = new_ones(cluster)
-    cluster.report(new, TASK_STATE_PREPARING)
+    cluster.report(new, api.TASK_STATE_PREPARING)
     cluster.say_goodbye(new.node_id)
-    cluster.report(*new_ones(cluster), TASK_STATE_FAILED)
+    cluster.report(*new_ones(cluster), api.TASK_STATE_FAILED)
     cluster.pass_time(20)
     assert len(cluster.running("web")) == 1
-    assert status(cluster).state == UPDATE_STATE_COMPLETED
+    assert status(cluster).state == api.UPDATE_STATE_COMPLETED
 
 
 @pytest.mark.parametrize("kept", [1, 5])
@@ -349,7 +331,7 @@ def test_the_delay_is_kept_after_a_failure_too(cluster, kept):
     """By the next leader, and where no history is kept."""
     start(cluster)
     cluster.keep_tasks(kept)
-    update(cluster, delay_ns=60 * SECOND, failure_action=UPDATE_FAILURE_ACTION_CONTINUE)
+    update(cluster, delay_ns=60 * SECOND, failure_action=api.UPDATE_FAILURE_ACTION_CONTINUE)
     fail_the_new_one(cluster)
     cluster.pass_time(25)
     cluster.fail_over()
@@ -366,7 +348,7 @@ def test_an_update_with_nothing_new_goes_on_with_a_paused_one(cluster):
     cluster.resume("web")
     cluster.pass_time(10)
     assert revisions(cluster) == [2, 2, 2, 2]
-    assert status(cluster).state == UPDATE_STATE_COMPLETED
+    assert status(cluster).state == api.UPDATE_STATE_COMPLETED
 
 
 def test_rollback_ends_at_the_old_spec(cluster):
@@ -375,13 +357,13 @@ def test_rollback_ends_at_the_old_spec(cluster):
     update(cluster, failure_action=BACK)
     failed = fail_the_new_one(cluster)
     assert image(cluster) == "one"
-    assert status(cluster).state == UPDATE_STATE_ROLLBACK_STARTED
+    assert status(cluster).state == api.UPDATE_STATE_ROLLBACK_STARTED
     assert status(cluster).message == (
         f"update rolled back due to failure or early termination of task {failed.id}"
     )
     assert cluster.store.service("web").previous_revision == 0
     cluster.pass_time(10)
-    assert status(cluster).state == UPDATE_STATE_ROLLBACK_COMPLETED
+    assert status(cluster).state == api.UPDATE_STATE_ROLLBACK_COMPLETED
     assert status(cluster).message == "rollback completed"
     assert revisions(cluster) == [1, 1, 1, 1]
     assert len(kept & {task.id for task in cluster.live("web")}) == 3
@@ -389,22 +371,20 @@ def test_rollback_ends_at_the_old_spec(cluster):
 
 
 @pytest.mark.parametrize("paused", [False, True])
-def test_a_service_that_is_scaled_meanwhile_is_rolled_back_to_what_was_before_the_update(
-    cluster, paused
-):
+def test_rollback_after_scaling_restores_pre_update_spec(cluster, paused):
     start(cluster)
     update(cluster, failure_action=0 if paused else BACK)
     if paused:
         fail_the_new_one(cluster)
-        assert status(cluster).state == UPDATE_STATE_PAUSED
+        assert status(cluster).state == api.UPDATE_STATE_PAUSED
     cluster.scale("web", 5)
     if paused:
         cluster.roll_back("web")
     else:
         cluster.obey()
-        cluster.report(next(t for t in new_ones(cluster) if t.by_update), TASK_STATE_FAILED)
+        cluster.report(next(t for t in new_ones(cluster) if t.by_update), api.TASK_STATE_FAILED)
     cluster.pass_time(10)
-    assert status(cluster).state == UPDATE_STATE_ROLLBACK_COMPLETED
+    assert status(cluster).state == api.UPDATE_STATE_ROLLBACK_COMPLETED
     assert (image(cluster), revisions(cluster)) == ("one", [1, 1, 1, 1])
 
 
@@ -412,35 +392,35 @@ def test_no_rollback_ends_at_a_spec_that_failed_before(cluster):
     start(cluster)
     update(cluster)
     fail_the_new_one(cluster)
-    assert status(cluster).state == UPDATE_STATE_PAUSED
+    assert status(cluster).state == api.UPDATE_STATE_PAUSED
     update(cluster, "three", failure_action=BACK)
     fail_the_new_one(cluster)
     cluster.pass_time(10)
-    assert status(cluster).state == UPDATE_STATE_ROLLBACK_COMPLETED
+    assert status(cluster).state == api.UPDATE_STATE_ROLLBACK_COMPLETED
     assert (image(cluster), revisions(cluster)) == ("one", [1, 1, 1, 1])
 
 
-def test_what_runs_everywhere_by_now_is_a_way_back_though_its_update_was_paused(cluster):
+def test_paused_but_fully_deployed_spec_is_rollback_target(cluster):
     """It failed once, as what it needs was not up yet, and has run well since."""
     start(cluster, replicas=1)
     update(cluster, replicas=1)
     fail_the_new_one(cluster)
     cluster.pass_time(3600)
-    assert status(cluster).state == UPDATE_STATE_PAUSED
+    assert status(cluster).state == api.UPDATE_STATE_PAUSED
     update(cluster, "three", replicas=1, failure_action=BACK)
     fail_the_new_one(cluster)
     cluster.pass_time(10)
-    assert (status(cluster).state, image(cluster)) == (UPDATE_STATE_ROLLBACK_COMPLETED, "two")
+    assert (status(cluster).state, image(cluster)) == (api.UPDATE_STATE_ROLLBACK_COMPLETED, "two")
 
 
 def test_a_rollback_is_never_rolled_back(cluster):
     start(cluster)
     update(cluster, failure_action=BACK, parallelism=2, monitor_ns=60 * SECOND)
     cluster.obey()
-    cluster.report(new_ones(cluster)[0], TASK_STATE_FAILED)
-    assert status(cluster).state == UPDATE_STATE_ROLLBACK_STARTED
+    cluster.report(new_ones(cluster)[0], api.TASK_STATE_FAILED)
+    assert status(cluster).state == api.UPDATE_STATE_ROLLBACK_STARTED
     fail_the_new_one(cluster)
-    assert status(cluster).state == UPDATE_STATE_ROLLBACK_PAUSED
+    assert status(cluster).state == api.UPDATE_STATE_ROLLBACK_PAUSED
     assert status(cluster).message.startswith("rollback paused due to failure")
     assert image(cluster) == "one"
 
@@ -457,15 +437,15 @@ def test_without_a_previous_spec_it_pauses_and_says_so(cluster):
     assert image(cluster) == "one", "one previous spec is always there after an update"
 
 
-def test_start_first_keeps_the_old_task_of_a_slot_whose_new_one_fails(cluster):
+def test_start_first_keeps_old_task_if_new_one_fails(cluster):
     start(cluster)
     before = {task.id for task in cluster.live("web")}
-    update(cluster, order=1, failure_action=BACK, rollback=UpdateConfig(parallelism=1, order=1))
+    update(cluster, order=1, failure_action=BACK, rollback=api.UpdateConfig(parallelism=1, order=1))
     (new,) = [task for task in new_ones(cluster) if task.by_update]
-    cluster.report(new, TASK_STATE_FAILED)
+    cluster.report(new, api.TASK_STATE_FAILED)
     assert before <= {task.id for task in cluster.running("web")}
     cluster.pass_time(10)
-    assert status(cluster).state == UPDATE_STATE_ROLLBACK_COMPLETED
+    assert status(cluster).state == api.UPDATE_STATE_ROLLBACK_COMPLETED
     assert {task.id for task in cluster.live("web")} == before
 
 
@@ -477,7 +457,7 @@ def test_two_that_fail_at_once_leave_their_old_tasks_alone(cluster):
     update(cluster, order=1, parallelism=2, failure_action=BACK)
     cluster.slow = True
     for new in [task for task in new_ones(cluster) if task.by_update]:
-        cluster.report(new, TASK_STATE_FAILED)
+        cluster.report(new, api.TASK_STATE_FAILED)
     cluster.drop()
     assert image(cluster) == "one"
     cluster.pass_time(10)
@@ -490,11 +470,11 @@ def test_start_first_and_paused_the_old_task_runs_on(cluster):
     update(cluster, order=1)
     for _ in range(3):
         (new,) = new_ones(cluster)
-        cluster.report(new, TASK_STATE_FAILED)
+        cluster.report(new, api.TASK_STATE_FAILED)
         cluster.now += 1.1
         for name in "abc":
             cluster.revive(name)
-    assert status(cluster).state == UPDATE_STATE_PAUSED
+    assert status(cluster).state == api.UPDATE_STATE_PAUSED
     assert before <= {task.id for task in cluster.running("web")}
 
 
@@ -503,11 +483,11 @@ def test_a_rollback_by_hand_and_back_again(cluster):
     update(cluster)
     cluster.pass_time(10)
     cluster.roll_back("web")
-    assert status(cluster).state == UPDATE_STATE_ROLLBACK_STARTED
+    assert status(cluster).state == api.UPDATE_STATE_ROLLBACK_STARTED
     assert status(cluster).message == "manually requested rollback"
     assert image(cluster) == "one"
     cluster.pass_time(10)
-    assert status(cluster).state == UPDATE_STATE_ROLLBACK_COMPLETED
+    assert status(cluster).state == api.UPDATE_STATE_ROLLBACK_COMPLETED
     assert revisions(cluster) == [1, 1, 1, 1]
     cluster.roll_back("web")
     cluster.pass_time(10)
@@ -521,12 +501,12 @@ def test_a_rollback_with_nothing_to_replace_is_complete_at_once(cluster):
     cluster.obey()
     cluster.roll_back("web")
     cluster.obey()
-    assert status(cluster).state == UPDATE_STATE_ROLLBACK_COMPLETED
+    assert status(cluster).state == api.UPDATE_STATE_ROLLBACK_COMPLETED
     assert len(cluster.running("web")) == 4
 
 
 def test_a_rollback_goes_by_its_own_configuration(cluster):
-    quick = UpdateConfig(parallelism=3, monitor_ns=SECOND)
+    quick = api.UpdateConfig(parallelism=3, monitor_ns=SECOND)
     start(cluster, rollback=quick)
     update(cluster, rollback=quick)
     cluster.pass_time(10)
@@ -543,7 +523,7 @@ def test_a_new_leader_counts_on(cluster, seconds):
     cluster.run()
     assert status(cluster).failures == 1
     fail_the_new_one(cluster)
-    assert status(cluster).state == UPDATE_STATE_PAUSED
+    assert status(cluster).state == api.UPDATE_STATE_PAUSED
     cluster.fail_over()
     cluster.pass_time(seconds)
     assert revisions(cluster) == [1, 1, 2, 2]
@@ -557,9 +537,9 @@ def test_a_new_leader_watches_and_completes(cluster):
     assert revisions(cluster) == [2, 2, 2, 2]
     cluster.fail_over()
     cluster.pass_time(1)
-    assert status(cluster).state == UPDATE_STATE_UPDATING
+    assert status(cluster).state == api.UPDATE_STATE_UPDATING
     cluster.pass_time(5)
-    assert status(cluster).state == UPDATE_STATE_COMPLETED
+    assert status(cluster).state == api.UPDATE_STATE_COMPLETED
 
 
 def test_a_new_leader_keeps_to_the_delay(cluster):
@@ -579,7 +559,7 @@ def test_the_slot_that_does_not_run_is_rolled_back_first(cluster):
     update(cluster, failure_action=BACK, parallelism=2)
     cluster.obey()
     broken = new_ones(cluster)[1]
-    cluster.report(broken, TASK_STATE_FAILED)
+    cluster.report(broken, api.TASK_STATE_FAILED)
     (first,) = [task for task in new_ones(cluster) if task.by_update]
     assert first.slot == broken.slot
 
@@ -590,25 +570,25 @@ def test_a_node_that_goes_down_is_no_failure_and_keeps_the_turn(cluster):
     (new,) = new_ones(cluster)
     for old in cluster.tasks("web"):
         if old.slot == new.slot and old.id != new.id:
-            cluster.report(old, TASK_STATE_SHUTDOWN)
+            cluster.report(old, api.TASK_STATE_SHUTDOWN)
     cluster.say_goodbye(new.node_id)
     assert status(cluster).failures == 0
     outdated_and_up = [t for t in cluster.running("web") if t.revision == 1]
     assert len(outdated_and_up) + len(new_ones(cluster)) >= 3
     (successor,) = [task for task in new_ones(cluster) if task.slot == new.slot]
     assert successor.by_update
-    assert successor.status.state < TASK_STATE_RUNNING
+    assert successor.status.state < api.TASK_STATE_RUNNING
 
 
 @pytest.mark.parametrize("by_s", [-3600.0, 3600.0])
-def test_a_clock_that_is_set_neither_holds_an_update_up_nor_ends_it_early(cluster, by_s):
+def test_clock_step_does_not_change_update_duration(cluster, by_s):
     start(cluster, replicas=1)
     update(cluster, replicas=1)
     cluster.obey()
     cluster.run()
-    assert status(cluster).state == UPDATE_STATE_UPDATING, "its last task is watched"
+    assert status(cluster).state == api.UPDATE_STATE_UPDATING, "its last task is watched"
     cluster.clock_set_s = by_s
     cluster.pass_time(3)
-    assert status(cluster).state == UPDATE_STATE_UPDATING
+    assert status(cluster).state == api.UPDATE_STATE_UPDATING
     cluster.pass_time(4)
-    assert status(cluster).state == UPDATE_STATE_COMPLETED
+    assert status(cluster).state == api.UPDATE_STATE_COMPLETED

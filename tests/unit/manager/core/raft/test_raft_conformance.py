@@ -294,7 +294,7 @@ def test_a_leader_that_removes_itself(steps_down):
     assert net.nodes[3].log == ["1/3 ", "1/4 change", "1/5 before", "1/6 after", "2/7 "]
 
 
-def test_leadership_goes_to_a_node_that_joins_while_the_leader_goes():
+def test_leaving_leader_transfers_to_joining_node():
     net = Network(3, voters=[1, 2, 3])
     net.elect(1)
     net.add(1)
@@ -351,7 +351,7 @@ def test_a_learner_votes_for_who_knows_that_it_was_promoted():
     assert net.nodes[3].log == ["1/3 ", "1/4 change", "2/5 "]
 
 
-def test_a_window_that_is_full_and_lost_is_found_by_the_next_heartbeat():
+def test_heartbeat_recovers_from_lost_full_window():
     net = Network(3, voters=[1, 2, 3], max_inflight_msgs=3)
     net.elect(1)
     net.propose(1, "a", "b", "c", "d")
@@ -371,7 +371,7 @@ def test_a_window_that_is_full_and_lost_is_found_by_the_next_heartbeat():
     assert net.nodes[3].log == net.nodes[1].log
 
 
-def test_an_unreachable_node_that_lacks_nothing_is_replicated_to_again():
+def test_caught_up_unreachable_node_returns_to_replicate():
     net = Network(3, voters=[1, 2, 3])
     net.elect(1)
     net[1].report_unreachable(2)
@@ -405,7 +405,7 @@ def test_a_snapshot_that_reaches_the_end_brings_replication_back():
     assert net.nodes[3].config == "123"
 
 
-def test_a_follower_that_missed_a_commit_has_it_after_a_heartbeat():
+def test_heartbeat_delivers_missed_commit():
     net = Network(3, voters=[1, 2, 3])
     net.elect(1)
     net.propose(1, "a", "b")
@@ -421,7 +421,7 @@ def test_a_follower_that_missed_a_commit_has_it_after_a_heartbeat():
     assert [node.raw.status().applied for node in net.nodes.values()] == [5, 5, 5]
 
 
-def test_a_commit_that_was_lost_is_told_again_when_the_entries_are_acknowledged_late():
+def test_late_ack_resends_lost_commit():
     net = Network(3, voters=[1, 2, 3])
     net.elect(1)
     net.propose(1, "a")
@@ -456,7 +456,7 @@ def test_a_leader_without_answers_steps_down_and_another_wins():
     assert [node.hard_state for node in net.nodes.values()] == [(3, 2, 4), (3, 2, 4), (3, 0, 4)]
 
 
-def test_a_pre_vote_is_lost_without_a_trace_by_who_lacks_an_entry():
+def test_stale_node_loses_pre_vote_without_side_effects():
     net = Network(3, voters=[1, 2, 3], pre_vote=True)
     net.elect(1)
     net.propose(1, "a")

@@ -15,7 +15,7 @@ from swarm.manager.core.raft import (
     SnapshotOutOfDate,
     Unavailable,
 )
-from swarm.manager.core.raft.entries import NO_LIMIT, entry_size, fitting
+from swarm.manager.core.raft.entries import NO_LIMIT, count_fitting, entry_size
 from swarm.manager.core.raft.log import RaftLog
 from swarm.manager.core.raft.unstable import Unstable
 
@@ -116,11 +116,11 @@ class TestUnstable:
         for number, start in ((1, 5), (2, 6), (3, 7)):
             unstable.append(entries(1, start=start))
             unstable.hand_out(number)
-        unstable.written(2)
+        unstable.mark_durable(2)
         assert (unstable.offset, len(unstable.entries)) == (7, 1)
-        unstable.written(3)
+        unstable.mark_durable(3)
         assert (unstable.offset, unstable.entries) == (8, [])
-        unstable.written(3)
+        unstable.mark_durable(3)
         assert unstable.offset == 8
 
     def test_a_late_write_of_a_replaced_tail_says_nothing(self):
@@ -132,12 +132,12 @@ class TestUnstable:
         unstable.hand_out(2)
         unstable.append(entries(1, 1, start=5))
         unstable.hand_out(3)
-        unstable.written(1)
+        unstable.mark_durable(1)
         assert unstable.offset == 5
-        unstable.written(2)
+        unstable.mark_durable(2)
         assert unstable.offset == 5
         assert unstable.term(5) == 1
-        unstable.written(3)
+        unstable.mark_durable(3)
         assert unstable.offset == 7
 
     def test_a_write_still_counts_below_what_was_replaced(self):
@@ -146,7 +146,7 @@ class TestUnstable:
         unstable.hand_out(1)
         unstable.append(entries(2, start=7))
         assert terms(unstable.next_entries()) == [2]
-        unstable.written(1)
+        unstable.mark_durable(1)
         assert unstable.offset == 7
         assert terms(unstable.entries) == [2]
 
@@ -155,13 +155,13 @@ class TestUnstable:
         unstable.append(entries(3, 3, start=3))
         assert (unstable.offset, terms(unstable.next_entries())) == (3, [3, 3])
 
-    def test_a_late_write_from_before_a_snapshot_says_nothing_of_what_came_after_it(self):
+    def test_late_write_from_before_snapshot_is_ignored(self):
         unstable = Unstable(5)
         unstable.append(entries(1, 1, 1, 1, start=5))
         unstable.hand_out(1)
         unstable.restore(Snapshot(index=6, term=2))
         unstable.append(entries(2, start=7))
-        unstable.written(1)
+        unstable.mark_durable(1)
         assert (unstable.offset, terms(unstable.next_entries())) == (7, [2])
 
     def test_a_snapshot_replaces_all_and_is_written_once(self):
@@ -170,16 +170,16 @@ class TestUnstable:
         unstable.hand_out(1)
         unstable.restore(Snapshot(index=9, term=2))
         assert (unstable.last_index(), unstable.term(9), unstable.offset) == (9, 2, 10)
-        unstable.written(1)
+        unstable.mark_durable(1)
         assert unstable.snapshot is not None
         assert unstable.offset == 10
         unstable.hand_out(2)
         assert unstable.next_snapshot() is None
         unstable.restore(Snapshot(index=12, term=2))
-        unstable.written(2)
+        unstable.mark_durable(2)
         assert unstable.next_snapshot() == Snapshot(index=12, term=2)
         unstable.hand_out(3)
-        unstable.written(3)
+        unstable.mark_durable(3)
         assert unstable.snapshot is None
 
     def test_a_gap_is_an_error(self):
@@ -300,7 +300,7 @@ class TestRaftLog:
         assert log.has_next_committed(allow_unstable=True)
         log.applied_to(2)
         log.unstable.hand_out(1)
-        log.unstable.written(1)
+        log.unstable.mark_durable(1)
         log.storage.append(entries(1, 1, start=3))
         assert [e.index for e in log.next_committed(allow_unstable=False)] == [3, 4]
 
@@ -345,7 +345,7 @@ class TestRaftLog:
         assert not log.has_next_committed(allow_unstable=True)
         log.accept_snapshot(7)
         log.unstable.hand_out(1)
-        log.unstable.written(1)
+        log.unstable.mark_durable(1)
         log.storage.apply_snapshot(Snapshot(index=7, term=3))
         log.storage.append(entries(3, start=8))
         assert not log.has_next_committed(allow_unstable=True)
@@ -362,5 +362,5 @@ def test_the_size_of_an_entry_is_what_it_takes_on_the_wire(kind, number, length)
 
 
 def test_one_entry_always_fits():
-    assert fitting(entries(1, 1, size=500), 10) == 1
-    assert fitting([], 10) == 0
+    assert count_fitting(entries(1, 1, size=500), 10) == 1
+    assert count_fitting([], 10) == 0

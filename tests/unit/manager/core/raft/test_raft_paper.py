@@ -113,7 +113,7 @@ class TestElections:
         assert [(m.type, m.to) for m in drain(node)] == [(HEARTBEAT, 2), (HEARTBEAT, 3)]
 
     @pytest.mark.parametrize("candidate", [False, True])
-    def test_an_election_starts_after_the_timeout_with_a_new_term_and_the_own_vote(self, candidate):
+    def test_timeout_starts_election_with_new_term_and_own_vote(self, candidate):
         node = node_with(hard_state=HardState(term=1))
         if candidate:
             node.campaign()
@@ -211,13 +211,13 @@ class TestElections:
         node.tick()
         assert node.raft.role is Role.CANDIDATE
 
-    def test_who_follows_the_leader_of_a_term_votes_for_nobody_else_in_it(self):
+    def test_follower_with_leader_grants_no_vote_in_that_term(self):
         node = node_with(1)
         node.step(Message(type=HEARTBEAT, from_=2, to=1, term=2))
         node.step(Message(type=VOTE, from_=3, to=1, term=2, index=5, log_term=1))
         assert [m.reject for m in drain(node) if m.type == VOTE_RESP] == [True]
 
-    def test_a_candidate_that_learns_of_a_change_of_the_voters_gives_up(self):
+    def test_candidate_steps_down_on_learning_of_conf_change(self):
         change = ConfChange(
             changes=[ConfChangeSingle(type=CONF_CHANGE_REMOVE_NODE, node_id=2)],
         )
@@ -246,7 +246,7 @@ class TestElections:
         (answer,) = drain(node)
         assert (answer.type, answer.to, answer.term) == (APP_RESP, 2, 3)
 
-    def test_a_vote_waits_for_the_disk_an_answer_to_a_heartbeat_does_not(self):
+    def test_vote_waits_for_disk_but_heartbeat_reply_does_not(self):
         node = node_with(async_storage_writes=True)
         node.step(Message(type=VOTE, from_=2, to=1, term=1))
         ready = node.ready()
@@ -302,7 +302,7 @@ class TestReplication:
         ]
         assert sent[0].entries[0] == Entry(term=2, index=3, data=b"data")
 
-    def test_an_entry_is_committed_and_applied_once_a_majority_has_it(self):
+    def test_entry_on_majority_is_committed_and_applied(self):
         node = node_with()
         lead(node)
         node.propose(b"x")

@@ -18,7 +18,7 @@ def test_a_window_is_full_by_count_and_freed_in_order():
     window.free_le(9)
 
 
-def test_a_window_is_full_by_bytes_after_the_message_that_crosses_the_limit():
+def test_window_is_full_after_crossing_byte_limit():
     window = Inflights(10, max_bytes=100)
     window.add(1, 99)
     assert not window.full()

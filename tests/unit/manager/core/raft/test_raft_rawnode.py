@@ -141,7 +141,7 @@ class TestStep:
 
     @pytest.mark.parametrize("name", ["APP", "HEARTBEAT", "SNAP", "VOTE", "PRE_VOTE"])
     @pytest.mark.parametrize("sender", [{"from_": 1, "term": 9}, {"from_": 2}, {"term": 9}])
-    def test_what_leaders_and_candidates_send_has_a_sender_and_a_term(self, name, sender):
+    def test_requests_need_a_sender_and_a_term(self, name, sender):
         node = RawNode(Config(id=1, storage=MemoryStorage(), rng=random.Random(1)))
         with pytest.raises(StepLocalMessage, match="must come from a peer in a term"):
             node.step(Message(type=MessageType.Value("MSG_" + name), to=1, **sender))
@@ -538,7 +538,7 @@ class TestReads:
         group.settle()
         assert [read.request_ctx for read in leader.read_states] == [b"r"]
 
-    def test_a_deposed_leader_answers_nothing_from_before_when_it_leads_again(self, make_group):
+    def test_reelected_leader_drops_reads_of_earlier_term(self, make_group):
         """It may have been asked after another had committed more."""
         group = make_group([1, 2, 3])
         old = group.elect(1)
@@ -639,7 +639,7 @@ class TestSnapshots:
         node.step(Message(type=MessageType.MSG_SNAP, from_=1, to=2, term=2, snapshot=old))
         assert [m.index for m in node.ready().messages] == [1]
 
-    def test_an_append_from_below_one_is_answered_with_what_is_committed(self):
+    def test_append_below_snapshot_returns_commit_index(self):
         storage = MemoryStorage()
         state = ConfState(voters=[1, 2])
         storage.apply_snapshot(Snapshot(index=5, term=2, conf_state=state))

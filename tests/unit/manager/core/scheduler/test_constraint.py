@@ -2,7 +2,7 @@
 
 import pytest
 
-from swarm.api.v1.node_pb2 import NODE_ROLE_MANAGER, Node
+from swarm import api
 from swarm.manager.core.scheduler.constraint import (
     InvalidConstraint,
     check_spread,
@@ -12,8 +12,8 @@ from swarm.manager.core.scheduler.constraint import (
 )
 
 
-def node() -> Node:
-    found = Node(id="abc", role=NODE_ROLE_MANAGER)
+def node() -> api.Node:
+    found = api.Node(id="abc", role=api.NODE_ROLE_MANAGER)
     found.spec.annotations.labels["Zone"] = "North"
     found.description.engine.labels["disk"] = "ssd"
     found.description.hostname = "host-1"

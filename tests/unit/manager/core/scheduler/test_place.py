@@ -7,41 +7,11 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from swarm.api.v1.node_pb2 import (
-    NODE_AVAILABILITY_ACTIVE,
-    NODE_AVAILABILITY_DRAIN,
-    NODE_STATE_DOWN,
-    NODE_STATE_READY,
-    Node,
-    NodeDescription,
-    NodeSpec,
-    NodeStatus,
-)
-from swarm.api.v1.service_pb2 import (
-    Placement,
-    PlacementPreference,
-    ResourceRequirements,
-    ServiceSpec,
-    TaskSpec,
-)
-from swarm.api.v1.task_pb2 import (
-    TASK_STATE_ASSIGNED,
-    TASK_STATE_FAILED,
-    TASK_STATE_RUNNING,
-    Task,
-    TaskStatus,
-)
-from swarm.api.v1.types_pb2 import (
-    PUBLISH_MODE_HOST,
-    Annotations,
-    GenericResource,
-    Platform,
-    Resources,
-)
+from swarm import api
 from swarm.manager.core.scheduler import place
 from swarm.manager.core.scheduler.demand import demand_of, spread_value
-from swarm.manager.core.scheduler.explain import count_reasons, explain, same_kinds
-from swarm.manager.core.scheduler.filters import Reason, rejection
+from swarm.manager.core.scheduler.explain import count_reasons, explain_counts, same_kinds
+from swarm.manager.core.scheduler.filters import Reason, first_rejection
 from swarm.manager.core.scheduler.nodes import NodeSet
 from swarm.manager.core.scheduler.place import Ranking, Rankings
 from swarm.model.generic_resources import parse_generic_resources
@@ -53,64 +23,68 @@ MINUTE = 60 * 1_000_000_000
 class Specs:
     """All of a View that a NodeSet asks for."""
 
-    def __init__(self, **specs: ServiceSpec) -> None:
+    def __init__(self, **specs: api.ServiceSpec) -> None:
         self.specs = specs
 
-    def spec(self, service_id: str, revision: int) -> ServiceSpec | None:
+    def spec(self, service_id: str, revision: int) -> api.ServiceSpec | None:
         return self.specs.get(service_id)
 
 
 def spec_of(
     cpus=0, ports=(), constraints=(), most=0, spread=(), platforms=(), memory=0, generic=()
-) -> ServiceSpec:
-    reservations = Resources(
+) -> api.ServiceSpec:
+    reservations = api.Resources(
         nano_cpus=int(cpus * CPU),
         memory_bytes=memory,
-        generic=[GenericResource(kind=kind, count=count) for kind, count in generic],
+        generic=[api.GenericResource(kind=kind, count=count) for kind, count in generic],
     )
-    placement = Placement(
+    placement = api.Placement(
         constraints=constraints,
-        preferences=[PlacementPreference(spread_descriptor=label) for label in spread],
+        preferences=[api.PlacementPreference(spread_descriptor=label) for label in spread],
         max_replicas_per_node=most,
         platforms=platforms,
     )
-    spec = ServiceSpec(
-        task=TaskSpec(
-            resources=ResourceRequirements(reservations=reservations), placement=placement
+    spec = api.ServiceSpec(
+        task=api.TaskSpec(
+            resources=api.ResourceRequirements(reservations=reservations), placement=placement
         )
     )
     for port in ports:
-        spec.endpoint.ports.add(target_port=80, published_port=port, publish_mode=PUBLISH_MODE_HOST)
+        spec.endpoint.ports.add(
+            target_port=80, published_port=port, publish_mode=api.PUBLISH_MODE_HOST
+        )
     return spec
 
 
 def node_of(
     name, cpus=4, ready=True, drained=False, labels=None, architecture="x86_64", generic=()
-) -> Node:
-    availability = NODE_AVAILABILITY_DRAIN if drained else NODE_AVAILABILITY_ACTIVE
-    return Node(
+) -> api.Node:
+    availability = api.NODE_AVAILABILITY_DRAIN if drained else api.NODE_AVAILABILITY_ACTIVE
+    return api.Node(
         id=name,
-        spec=NodeSpec(annotations=Annotations(labels=labels or {}), availability=availability),
-        description=NodeDescription(
-            resources=Resources(
+        spec=api.NodeSpec(
+            annotations=api.Annotations(labels=labels or {}), availability=availability
+        ),
+        description=api.NodeDescription(
+            resources=api.Resources(
                 nano_cpus=cpus * CPU,
                 memory_bytes=1 << 30,
                 generic=parse_generic_resources(generic),
             ),
-            platform=Platform(os="linux", architecture=architecture),
+            platform=api.Platform(os="linux", architecture=architecture),
         ),
-        status=NodeStatus(state=NODE_STATE_READY if ready else NODE_STATE_DOWN),
+        status=api.NodeStatus(state=api.NODE_STATE_READY if ready else api.NODE_STATE_DOWN),
     )
 
 
-def task_on(node_id, number, service="web", state=TASK_STATE_RUNNING) -> Task:
-    return Task(
+def task_on(node_id, number, service="web", state=api.TASK_STATE_RUNNING) -> api.Task:
+    return api.Task(
         id=f"{service}-{number}",
         service_id=service,
         revision=1,
         node_id=node_id,
-        desired_state=TASK_STATE_RUNNING,
-        status=TaskStatus(state=state),
+        desired_state=api.TASK_STATE_RUNNING,
+        status=api.TaskStatus(state=state),
     )
 
 
@@ -129,7 +103,7 @@ def take(node_set, view, task_ids, service="web", now_ns=0, rankings=None) -> li
         ranking = Ranking(node_set, (service, 1), demand, now_ns)
     else:
         ranking = rankings.of((service, 1), demand, now_ns)
-    return ranking.take(task_ids, claim)
+    return ranking.place_tasks(task_ids, claim)
 
 
 def place_group(node_set, view, count, service="web", now_ns=0) -> list[str]:
@@ -141,7 +115,7 @@ def best_nodes(node_set, view, service) -> list[str]:
     """Slow and obvious: those that pass all filters now; of these the ones in the best branches,
     level by level; of these the one with the best rank. More than one where branches are equal."""
     demand = node_set.demand(view, service, 1)
-    fitting = [info for info in node_set if rejection(info, service, demand) is None]
+    fitting = [info for info in node_set if first_rejection(info, service, demand) is None]
     return _best_below(node_set, fitting, service, demand.preferences)
 
 
@@ -178,7 +152,7 @@ def place_slowly(node_set, view, count, service="web") -> list[str]:
         if not best:
             break
         placed.append(best[0])
-        new = task_on(best[0], f"new{number}", service, TASK_STATE_ASSIGNED)
+        new = task_on(best[0], f"new{number}", service, api.TASK_STATE_ASSIGNED)
         node_set.put(new, view)
     return placed
 
@@ -230,7 +204,7 @@ def test_filters_hold_and_reservations_are_never_exceeded(nodes, web, count):
     for node_id in place_group(node_set, view, count):
         info = node_set.get(node_id)
         assert info.available
-        assert demand.suits(info.node)
+        assert demand.allows_node(info.node)
         assert info.free_nano_cpus >= 0
         assert all(free >= 0 for free in info.free_generic.values())
         assert all(held == 1 for held in info.ports.values())
@@ -275,12 +249,12 @@ def test_a_ranking_that_is_kept_places_like_the_slow_scheduler(nodes, web, other
             for task, node_id in zip(tasks, chosen, strict=False):
                 assert node_id in best_nodes(slow, view, what)
                 task.node_id = on[task.id] = node_id
-                slow.put(task, view)
+                slow.put_task(task, view)
             assert len(chosen) == more or not best_nodes(slow, view, what)
         elif kind == "end" and on:
             task_id = list(on)[what % len(on)]
             for node_set in (fast, slow):
-                node_set.forget(Task(id=task_id, node_id=on[task_id]))
+                node_set.remove_task(api.Task(id=task_id, node_id=on[task_id]))
             del on[task_id]
         elif kind == "node":
             for node_set in (fast, slow):
@@ -340,62 +314,62 @@ def test_fewer_tasks_in_all_decide_between_equals():
     assert place_group(node_set, view, 1) == ["b"]
 
 
-def test_a_node_where_the_revision_keeps_failing_goes_last_for_five_minutes():
+def test_failing_node_ranks_last_for_five_minutes():
     node_set, view = build([node_of("a"), node_of("b")], web=spec_of())
     for number in range(5):
-        failed = task_on("a", number, state=TASK_STATE_FAILED)
+        failed = task_on("a", number, state=api.TASK_STATE_FAILED)
         failed.meta.updated_at_ns = MINUTE
-        node_set.failed(failed)
+        node_set.record_failure(failed)
     busy = [task_on("b", number) for number in range(3)]
     for task in busy:
-        node_set.put(task, view)
+        node_set.put_task(task, view)
     assert place_group(node_set, view, 2, now_ns=2 * MINUTE) == ["b", "b"]
     assert place_group(node_set, view, 2, now_ns=7 * MINUTE) == ["a", "a"]
 
 
 def test_platforms():
     rows = [node_of("arm", architecture="aarch64"), node_of("pc", architecture="x86_64")]
-    web = spec_of(platforms=[Platform(os="linux", architecture="arm64")])
+    web = spec_of(platforms=[api.Platform(os="linux", architecture="arm64")])
     assert set(place_group(*build(rows, web=web), 3)) == {"arm"}
 
 
 def test_what_a_task_holds_is_counted_once_and_given_back():
     node_set, view = build([node_of("a", cpus=2)], web=spec_of(cpus=1, ports=(80,)))
     info = node_set.get("a")
-    task = task_on("a", 1, state=TASK_STATE_ASSIGNED)
+    task = task_on("a", 1, state=api.TASK_STATE_ASSIGNED)
     for _ in range(2):
-        node_set.put(task, view)
+        node_set.put_task(task, view)
     assert (info.free_nano_cpus, info.total, info.ports) == (CPU, 1, {(0, 80): 1})
-    task.status.state = TASK_STATE_FAILED
-    assert node_set.put(task, view), "room is given back"
-    assert not node_set.put(task, view)
+    task.status.state = api.TASK_STATE_FAILED
+    assert node_set.put_task(task, view), "room is given back"
+    assert not node_set.put_task(task, view)
     assert (info.free_nano_cpus, info.total, info.ports) == (2 * CPU, 0, {})
 
 
-def test_named_generic_resources_are_given_one_by_one_and_taken_back():
+def test_named_generic_resources_are_assigned_and_released():
     node_set, view = build([node_of("a", generic=("gpu=x,gpu=y,gpu=z", "disk=4"))], web=GPUS)
     info = node_set.get("a")
     assert take(node_set, view, ["one", "two"]) == ["a"]
-    assert names_in(info.assign("one", demand_of(GPUS))) == {"gpu": ["x", "y"], "disk": 3}
-    first = task_on("a", "one", state=TASK_STATE_RUNNING)
+    assert names_in(info.assign_generic("one", demand_of(GPUS))) == {"gpu": ["x", "y"], "disk": 3}
+    first = task_on("a", "one", state=api.TASK_STATE_RUNNING)
     first.id = "one"
-    node_set.forget(first)
+    node_set.remove_task(first)
     first.assigned_generic.add(kind="gpu", names=["x", "z"])
-    node_set.put(first, view)
+    node_set.put_task(first, view)
     assert not take(node_set, view, ["two"])
-    node_set.forget(first)
+    node_set.remove_task(first)
     assert take(node_set, view, ["two"]) == ["a"]
-    assert names_in(info.assign("two", demand_of(GPUS))) == {"gpu": ["x", "y"], "disk": 3}
+    assert names_in(info.assign_generic("two", demand_of(GPUS))) == {"gpu": ["x", "y"], "disk": 3}
 
 
 def test_a_name_that_a_task_holds_is_not_given_again():
     node_set, view = build([node_of("a", generic=("gpu=x,gpu=y,gpu=z",))], web=GPU)
     held = task_on("a", 1)
     held.assigned_generic.add(kind="gpu", names=["y"])
-    node_set.put(held, view)
+    node_set.put_task(held, view)
     info = node_set.get("a")
     assert take(node_set, view, ["two", "three", "four"]) == ["a", "a"]
-    given = [info.assign(task, demand_of(GPU))[0].names for task in ("two", "three")]
+    given = [info.assign_generic(task, demand_of(GPU))[0].names for task in ("two", "three")]
     assert given == [["x"], ["z"]]
 
 
@@ -408,14 +382,14 @@ def names_in(assigned):
 
 
 def test_explanations_are_swarms():
-    assert explain({}) == "no suitable node"
+    assert explain_counts({}) == "no suitable node"
     counts = count_reasons([Reason.CONSTRAINTS, Reason.RESOURCES, Reason.RESOURCES])
-    assert explain(counts) == (
+    assert explain_counts(counts) == (
         "no suitable node (insufficient resources on 2 nodes; "
         "scheduling constraints not satisfied on 1 node)"
     )
     equal = count_reasons([Reason.HOST_PORT, Reason.NOT_AVAILABLE])
-    assert explain(equal) == (
+    assert explain_counts(equal) == (
         "no suitable node (1 node not available for new tasks; "
         "host-mode port already in use on 1 node)"
     )
@@ -436,17 +410,17 @@ def test_explanations_are_swarms():
     ],
 )
 def test_kinds_of_reasons_are_compared_without_numbers(one, other, same):
-    assert same_kinds(explain(one), explain(other)) == same
+    assert same_kinds(explain_counts(one), explain_counts(other)) == same
 
 
-def test_one_more_task_costs_what_changed_and_not_a_look_at_every_node(monkeypatch):
+def test_placing_one_task_checks_only_changed_nodes(monkeypatch):
     node_set, view = build([node_of(f"n{number}") for number in range(1_000)], web=spec_of())
     rankings = Rankings(node_set)
     ids = [f"t{number}" for number in range(1_000)]
     chosen = take(node_set, view, ids, rankings=rankings)
     looked_at = []
     monkeypatch.setattr(place, "has_room", lambda info, *_: looked_at.append(info) or True)
-    node_set.forget(Task(id="t7", node_id=chosen[7]))
+    node_set.remove_task(api.Task(id="t7", node_id=chosen[7]))
     assert take(node_set, view, ["again"], rankings=rankings) == [chosen[7]]
     # That it has room, and that it has for one more.
     assert {info.node.id for info in looked_at} == {"n7"}

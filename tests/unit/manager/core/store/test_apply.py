@@ -2,32 +2,7 @@
 
 import pytest
 
-from swarm.api.v1.cluster_pb2 import Cluster
-from swarm.api.v1.node_pb2 import Member, Node
-from swarm.api.v1.raft_pb2 import ConfChange, ConfState
-from swarm.api.v1.service_pb2 import Service, ServiceRevision
-from swarm.api.v1.store_pb2 import (
-    TABLE_NODE,
-    TABLE_SERVICE,
-    TABLE_TASK,
-    VERDICT_EXISTS,
-    VERDICT_NAME_TAKEN,
-    VERDICT_NOT_FOUND,
-    VERDICT_OK,
-    VERDICT_PORT_TAKEN,
-    VERDICT_PRECONDITION,
-    VERDICT_STALE_TERM,
-    VERDICT_VERSION,
-    Change,
-    Deletion,
-    LogPayload,
-    MemberChange,
-    Object,
-    TaskStatusChange,
-    Transaction,
-)
-from swarm.api.v1.task_pb2 import Task, TaskStatus
-from swarm.api.v1.types_pb2 import PUBLISH_MODE_HOST, PortConfig
+from swarm import api
 from swarm.cli.client.client import DEADLINE_S
 from swarm.manager.core.store import (
     FEATURE_LEVEL,
@@ -35,10 +10,10 @@ from swarm.manager.core.store import (
     Store,
     StoreObject,
     UnknownOperation,
-    check_room,
+    check_capacity,
     wrap,
 )
-from swarm.manager.core.store.changes import REVISIONS_KEPT_MAX
+from swarm.manager.core.store.changes import VERSIONS_KEPT_MAX
 from swarm.manager.core.store.verdicts import REMEMBERED_MAX, REMEMBERED_NS, STEP_NS_MAX
 from swarm.model.limits import TRANSACTION_BYTES_MAX
 
@@ -48,17 +23,17 @@ NEWER_FIELD = b"\xf2\x7f\x00"
 NOW = 10**18
 
 
-def create(*objects: StoreObject, request_id: str = "") -> Transaction:
-    changes = [Change(create=wrap(obj)) for obj in objects]
-    return Transaction(request_id=request_id, changes=changes)
+def create(*objects: StoreObject, request_id: str = "") -> api.Transaction:
+    changes = [api.Change(create=wrap(obj)) for obj in objects]
+    return api.Transaction(request_id=request_id, changes=changes)
 
 
-def replace(obj: StoreObject, version: int) -> Transaction:
-    return Transaction(changes=[Change(replace=wrap(obj), expected_version=version)])
+def replace(obj: StoreObject, version: int) -> api.Transaction:
+    return api.Transaction(changes=[api.Change(replace=wrap(obj), expected_version=version)])
 
 
-def apply(store: Store, *transactions: Transaction, at_ns: int = NOW, only: int = 0) -> Applied:
-    payload = LogPayload(proposed_at_ns=at_ns, only_in_term=only, transactions=transactions)
+def apply(store: Store, *transactions: api.Transaction, at_ns: int = NOW, only: int = 0) -> Applied:
+    payload = api.LogPayload(proposed_at_ns=at_ns, only_in_term=only, transactions=transactions)
     return store.apply(store.applied_index + 1, 7, payload)
 
 
@@ -66,68 +41,73 @@ def codes(applied: Applied) -> list[int]:
     return [verdict.code for verdict in applied.verdicts]
 
 
-def service(key: str, name: str, *ports: PortConfig) -> Service:
-    return Service(id=key, name=name, revision=1, task_revision=1, ports=ports)
+def service(key: str, name: str, *ports: api.PortConfig) -> api.Service:
+    return api.Service(id=key, name=name, revision=1, task_revision=1, ports=ports)
 
 
 def test_what_was_computed_in_another_term_does_nothing() -> None:
     store = Store()
-    applied = apply(store, create(Node(id="n1"), request_id="r"), create(Node(id="n2")), only=6)
-    assert codes(applied) == [VERDICT_STALE_TERM] * 2
-    assert (applied.changes, store.revision, store.verdict("r")) == ((), 0, None)
-    assert codes(apply(store, create(Node(id="n1")), only=7)) == [VERDICT_OK]
+    applied = apply(
+        store, create(api.Node(id="n1"), request_id="r"), create(api.Node(id="n2")), only=6
+    )
+    assert codes(applied) == [api.VERDICT_STALE_TERM] * 2
+    assert (applied.changes, store.store_version, store.request_result("r")) == ((), 0, None)
+    assert codes(apply(store, create(api.Node(id="n1")), only=7)) == [api.VERDICT_OK]
 
 
-def test_a_repeated_request_gets_the_first_verdict_and_does_nothing() -> None:
+def test_repeated_request_gets_first_result_without_effect() -> None:
     store = Store()
-    first = apply(store, create(Node(id="n1"), request_id="r"), create(Node(id="n2")))
-    again = apply(store, create(Node(id="n3"), request_id="r"))
-    assert list(again.verdicts) == [first.verdicts[0]] == [store.verdict("r")]
+    first = apply(store, create(api.Node(id="n1"), request_id="r"), create(api.Node(id="n2")))
+    again = apply(store, create(api.Node(id="n3"), request_id="r"))
+    assert list(again.verdicts) == [first.verdicts[0]] == [store.request_result("r")]
     assert again.verdicts[0].revision == 1
     assert (list(again.changes), store.node("n3")) == ([], None)
 
 
 def test_a_refused_request_stays_refused() -> None:
     store = Store()
-    apply(store, create(Node(id="n1")))
-    assert codes(apply(store, create(Node(id="n1"), request_id="r"))) == [VERDICT_EXISTS]
-    apply(store, Transaction(changes=[Change(delete=Deletion(table=TABLE_NODE, id="n1"))]))
-    assert codes(apply(store, create(Node(id="n1"), request_id="r"))) == [VERDICT_EXISTS]
+    apply(store, create(api.Node(id="n1")))
+    assert codes(apply(store, create(api.Node(id="n1"), request_id="r"))) == [api.VERDICT_EXISTS]
+    apply(
+        store,
+        api.Transaction(changes=[api.Change(delete=api.Deletion(table=api.TABLE_NODE, id="n1"))]),
+    )
+    assert codes(apply(store, create(api.Node(id="n1"), request_id="r"))) == [api.VERDICT_EXISTS]
     assert store.node("n1") is None
 
 
 def test_a_request_twice_in_one_entry_is_done_once() -> None:
     store = Store()
     applied = apply(
-        store, create(Node(id="n1"), request_id="r"), create(Node(id="n2"), request_id="r")
+        store, create(api.Node(id="n1"), request_id="r"), create(api.Node(id="n2"), request_id="r")
     )
-    assert codes(applied) == [VERDICT_OK, VERDICT_OK]
+    assert codes(applied) == [api.VERDICT_OK, api.VERDICT_OK]
     assert [node.id for node in store.nodes()] == ["n1"]
 
 
 def test_requests_are_forgotten_by_age() -> None:
     store = Store()
-    apply(store, create(Node(id="n1"), request_id="r"))
+    apply(store, create(api.Node(id="n1"), request_id="r"))
     _requests_over(store, REMEMBERED_NS)
-    assert store.verdict("r") is not None
+    assert store.request_result("r") is not None
     apply(store, at_ns=NOW + REMEMBERED_NS + 1)
-    assert store.verdict("r") is None
+    assert store.request_result("r") is None
 
 
 def test_a_leader_whose_clock_is_ahead_forgets_nothing() -> None:
     store = Store()
-    apply(store, create(Node(id="n1"), request_id="r"))
-    apply(store, Transaction(request_id="s"), at_ns=NOW + 10 * REMEMBERED_NS)
-    assert store.verdict("r") is not None
+    apply(store, create(api.Node(id="n1"), request_id="r"))
+    apply(store, api.Transaction(request_id="s"), at_ns=NOW + 10 * REMEMBERED_NS)
+    assert store.request_result("r") is not None
 
 
 def _requests_over(store: Store, duration_ns: int) -> None:
     """One a second: faster than that, no time passes for the memory."""
     for after_ns in range(STEP_NS_MAX, duration_ns + 1, STEP_NS_MAX):
-        apply(store, Transaction(request_id=f"+{after_ns}"), at_ns=NOW + after_ns)
+        apply(store, api.Transaction(request_id=f"+{after_ns}"), at_ns=NOW + after_ns)
 
 
-def test_requests_are_remembered_for_as_long_as_clients_repeat_them() -> None:
+def test_requests_are_remembered_while_clients_retry() -> None:
     """Else one that took effect is answered with "already exists", or "not found"."""
     writes_a_second = 1_600
     assert writes_a_second * DEADLINE_S < REMEMBERED_MAX
@@ -135,24 +115,24 @@ def test_requests_are_remembered_for_as_long_as_clients_repeat_them() -> None:
 
 def test_requests_are_forgotten_by_number() -> None:
     store = Store()
-    requests = [Transaction(request_id=f"r{n}") for n in range(REMEMBERED_MAX + 1)]
+    requests = [api.Transaction(request_id=f"r{n}") for n in range(REMEMBERED_MAX + 1)]
     apply(store, *requests)
-    assert store.verdict("r0") is None
-    assert store.verdict("r1") is not None
-    assert store.verdict(f"r{REMEMBERED_MAX}") is not None
+    assert store.request_result("r0") is None
+    assert store.request_result("r1") is not None
+    assert store.request_result(f"r{REMEMBERED_MAX}") is not None
 
 
-def test_clocks_that_differ_leave_restored_and_running_stores_the_same() -> None:
+def test_clock_skew_keeps_restored_and_running_stores_equal() -> None:
     store = Store()
-    apply(store, Transaction(request_id="a"))
+    apply(store, api.Transaction(request_id="a"))
     apply(store, at_ns=NOW + 10)
-    restored = Store.restore(store.snapshot(2, 7, ConfState()).pieces())
+    restored = Store.restore(store.snapshot(2, 7, api.ConfState()).pieces())
     for each in (store, restored):
-        apply(each, Transaction(request_id="b"), at_ns=NOW - 5)
+        apply(each, api.Transaction(request_id="b"), at_ns=NOW - 5)
         _requests_over(each, REMEMBERED_NS)
         apply(each, at_ns=NOW + REMEMBERED_NS + 1)
     pieces = [
-        [p.SerializeToString() for p in s.snapshot(1, 1, ConfState()).pieces()]
+        [p.SerializeToString() for p in s.snapshot(1, 1, api.ConfState()).pieces()]
         for s in (store, restored)
     ]
     assert pieces[0] == pieces[1]
@@ -163,91 +143,93 @@ def test_all_or_nothing() -> None:
     apply(store, create(service("s1", "web")))
     applied = apply(
         store,
-        create(Node(id="n1"), Task(id="t1", service_id="s1"), service("s2", "web")),
-        create(Node(id="n2")),
+        create(api.Node(id="n1"), api.Task(id="t1", service_id="s1"), service("s2", "web")),
+        create(api.Node(id="n2")),
     )
-    assert codes(applied) == [VERDICT_NAME_TAKEN, VERDICT_OK]
+    assert codes(applied) == [api.VERDICT_NAME_TAKEN, api.VERDICT_OK]
     assert [change.new and change.new.id for change in applied.changes] == ["n2"]
-    assert (list(store.tasks()), store.revision) == ([], 2)
+    assert (list(store.tasks()), store.store_version) == ([], 2)
     store.check()
 
 
 def test_refused_deletion_keeps_the_order_of_tasks() -> None:
     store = Store()
-    apply(store, *[create(Task(id=key, service_id="s", slot=1)) for key in ("old", "new")])
-    deletion = Change(delete=Deletion(table=TABLE_TASK, id="old"))
+    apply(store, *[create(api.Task(id=key, service_id="s", slot=1)) for key in ("old", "new")])
+    deletion = api.Change(delete=api.Deletion(table=api.TABLE_TASK, id="old"))
     missing = [
-        Change(replace=wrap(Task(id="new")), expected_version=99),
-        Change(delete=Deletion(table=TABLE_NODE, id="n9")),
-        Change(delete=Deletion(table=TABLE_TASK, id="t9")),
+        api.Change(replace=wrap(api.Task(id="new")), expected_version=99),
+        api.Change(delete=api.Deletion(table=api.TABLE_NODE, id="n9")),
+        api.Change(delete=api.Deletion(table=api.TABLE_TASK, id="t9")),
     ]
     for refused in missing:
-        (verdict,) = apply(store, Transaction(changes=[deletion, refused])).verdicts
-        assert verdict.code in (VERDICT_VERSION, VERDICT_NOT_FOUND)
+        (verdict,) = apply(store, api.Transaction(changes=[deletion, refused])).verdicts
+        assert verdict.code in (api.VERDICT_VERSION, api.VERDICT_NOT_FOUND)
         assert [task.id for task in store.tasks_of_slot("s", 1)] == ["old", "new"]
         assert [task.id for task in store.tasks()] == ["old", "new"]
 
 
 def test_versions_and_times_are_of_the_entry() -> None:
     store = Store()
-    apply(store, create(Node(id="n1")))
-    apply(store, replace(Node(id="n1"), 1), at_ns=NOW + 5)
+    apply(store, create(api.Node(id="n1")))
+    apply(store, replace(api.Node(id="n1"), 1), at_ns=NOW + 5)
     node = store.node("n1")
     assert node is not None
     assert (node.meta.version, node.meta.created_at_ns) == (2, NOW)
     assert node.meta.updated_at_ns == NOW + 5
-    stale = apply(store, replace(Node(id="n1"), 1))
-    assert codes(stale) == [VERDICT_VERSION]
+    stale = apply(store, replace(api.Node(id="n1"), 1))
+    assert codes(stale) == [api.VERDICT_VERSION]
     assert "update out of sequence" in stale.verdicts[0].message
-    assert codes(apply(store, replace(Node(id="n1"), 0))) == [VERDICT_VERSION]
-    assert codes(apply(store, create(Node(id="n1")))) == [VERDICT_EXISTS]
+    assert codes(apply(store, replace(api.Node(id="n1"), 0))) == [api.VERDICT_VERSION]
+    assert codes(apply(store, create(api.Node(id="n1")))) == [api.VERDICT_EXISTS]
 
 
 def test_a_deletion_without_a_version_takes_any() -> None:
     store = Store()
     apply(store, create(service("s1", "web")))
-    deletion = Deletion(table=TABLE_SERVICE, id="s1")
-    wrong = Transaction(changes=[Change(delete=deletion, expected_version=9)])
-    right = Transaction(changes=[Change(delete=deletion)])
-    assert codes(apply(store, wrong, right)) == [VERDICT_VERSION, VERDICT_OK]
+    deletion = api.Deletion(table=api.TABLE_SERVICE, id="s1")
+    wrong = api.Transaction(changes=[api.Change(delete=deletion, expected_version=9)])
+    right = api.Transaction(changes=[api.Change(delete=deletion)])
+    assert codes(apply(store, wrong, right)) == [api.VERDICT_VERSION, api.VERDICT_OK]
 
 
 def test_ports_are_unique_per_protocol_in_ingress_mode() -> None:
     store = Store()
-    tcp, udp = PortConfig(published_port=80), PortConfig(published_port=80, protocol=1)
+    tcp, udp = api.PortConfig(published_port=80), api.PortConfig(published_port=80, protocol=1)
     applied = apply(
         store,
         create(service("s1", "web", tcp)),
         create(service("s2", "dns", udp)),
         create(service("s3", "other", tcp)),
     )
-    assert codes(applied) == [VERDICT_OK, VERDICT_OK, VERDICT_PORT_TAKEN]
+    assert codes(applied) == [api.VERDICT_OK, api.VERDICT_OK, api.VERDICT_PORT_TAKEN]
     assert applied.verdicts[2].message.startswith(
         "port '80' is already in use by service 'web' (s1) as an ingress port"
     )
-    assert codes(apply(store, replace(service("s1", "web"), 1))) == [VERDICT_OK]
-    assert codes(apply(store, create(service("s3", "other", tcp)))) == [VERDICT_OK]
+    assert codes(apply(store, replace(service("s1", "web"), 1))) == [api.VERDICT_OK]
+    assert codes(apply(store, create(service("s3", "other", tcp)))) == [api.VERDICT_OK]
 
 
-def test_a_port_in_host_mode_is_several_services_but_none_in_ingress_mode() -> None:
+def test_host_port_is_shared_but_ingress_port_is_exclusive() -> None:
     store = Store()
-    ingress = PortConfig(published_port=80)
-    host = PortConfig(published_port=80, publish_mode=PUBLISH_MODE_HOST)
+    ingress = api.PortConfig(published_port=80)
+    host = api.PortConfig(published_port=80, publish_mode=api.PUBLISH_MODE_HOST)
     applied = apply(
         store,
         create(service("s1", "web", host)),
         create(service("s2", "other", host)),
         create(service("s3", "everywhere", ingress)),
     )
-    assert codes(applied) == [VERDICT_OK, VERDICT_OK, VERDICT_PORT_TAKEN]
+    assert codes(applied) == [api.VERDICT_OK, api.VERDICT_OK, api.VERDICT_PORT_TAKEN]
     assert applied.verdicts[2].message.startswith(
         "port '80' is already in use by service 'web' (s1) as a host-published port"
     )
-    assert codes(apply(store, replace(service("s1", "web"), 1))) == [VERDICT_OK]
-    assert codes(apply(store, create(service("s3", "everywhere", ingress)))) == [VERDICT_PORT_TAKEN]
-    assert codes(apply(store, replace(service("s2", "other"), 2))) == [VERDICT_OK]
-    assert codes(apply(store, create(service("s3", "everywhere", ingress)))) == [VERDICT_OK]
-    assert codes(apply(store, replace(service("s1", "web", host), 3))) == [VERDICT_PORT_TAKEN]
+    assert codes(apply(store, replace(service("s1", "web"), 1))) == [api.VERDICT_OK]
+    assert codes(apply(store, create(service("s3", "everywhere", ingress)))) == [
+        api.VERDICT_PORT_TAKEN
+    ]
+    assert codes(apply(store, replace(service("s2", "other"), 2))) == [api.VERDICT_OK]
+    assert codes(apply(store, create(service("s3", "everywhere", ingress)))) == [api.VERDICT_OK]
+    assert codes(apply(store, replace(service("s1", "web", host), 3))) == [api.VERDICT_PORT_TAKEN]
 
 
 @pytest.mark.parametrize(
@@ -262,13 +244,13 @@ def test_a_port_in_host_mode_is_several_services_but_none_in_ingress_mode() -> N
 )
 def test_a_status_never_goes_back(old: tuple[int, int], new: tuple[int, int], taken: bool) -> None:
     store = Store()
-    before = Task(id="t1", status=TaskStatus(state=old[0], timestamp_ns=old[1]))
+    before = api.Task(id="t1", status=api.TaskStatus(state=old[0], timestamp_ns=old[1]))
     apply(store, create(before))
-    status = TaskStatus(state=new[0], timestamp_ns=new[1])
-    change = Change(task_status=TaskStatusChange(task_id="t1", status=status))
-    applied = apply(store, Transaction(changes=[change]))
-    assert codes(applied) == [VERDICT_OK]
-    assert (len(applied.changes), store.revision) == ((1, 2) if taken else (0, 1))
+    status = api.TaskStatus(state=new[0], timestamp_ns=new[1])
+    change = api.Change(task_status=api.TaskStatusChange(task_id="t1", status=status))
+    applied = apply(store, api.Transaction(changes=[change]))
+    assert codes(applied) == [api.VERDICT_OK]
+    assert (len(applied.changes), store.store_version) == ((1, 2) if taken else (0, 1))
     task = store.task("t1")
     assert task is not None
     assert task.status == (status if taken else before.status)
@@ -276,79 +258,81 @@ def test_a_status_never_goes_back(old: tuple[int, int], new: tuple[int, int], ta
 
 def test_a_status_of_a_task_that_is_gone_is_dropped() -> None:
     store = Store()
-    gone = Change(task_status=TaskStatusChange(task_id="t1", status=TaskStatus(state=512)))
-    applied = apply(store, Transaction(changes=[gone]))
-    assert (codes(applied), store.revision) == ([VERDICT_OK], 0)
+    gone = api.Change(
+        task_status=api.TaskStatusChange(task_id="t1", status=api.TaskStatus(state=512))
+    )
+    applied = apply(store, api.Transaction(changes=[gone]))
+    assert (codes(applied), store.store_version) == ([api.VERDICT_OK], 0)
 
 
 @pytest.mark.parametrize(
     "change",
     [
-        Change(),
-        Change(create=Object()),
-        Change(delete=Deletion(table=99, id="x")),  # type: ignore[arg-type]
-        Change(create=wrap(ServiceRevision(id="x", service_id="web", revision=1))),
-        Change(create=wrap(Member(id="x", raft_id=1))),
+        api.Change(),
+        api.Change(create=api.Object()),
+        api.Change(delete=api.Deletion(table=99, id="x")),  # type: ignore[arg-type]
+        api.Change(create=wrap(api.ServiceRevision(id="x", service_id="web", revision=1))),
+        api.Change(create=wrap(api.Member(id="x", raft_id=1))),
     ],
 )
-def test_what_no_version_knows_is_refused(change: Change) -> None:
+def test_what_no_version_knows_is_refused(change: api.Change) -> None:
     store = Store(check_mutation=True)
-    known = Change(create=wrap(Node(id="n1")))
-    applied = apply(store, Transaction(changes=[known, change]))
-    assert codes(applied)[0] in (VERDICT_PRECONDITION, VERDICT_NOT_FOUND)
+    known = api.Change(create=wrap(api.Node(id="n1")))
+    applied = apply(store, api.Transaction(changes=[known, change]))
+    assert codes(applied)[0] in (api.VERDICT_PRECONDITION, api.VERDICT_NOT_FOUND)
     assert store.node("n1") is None
 
 
 @pytest.mark.parametrize(
     "change",
     [
-        Change.FromString(NEWER_FIELD),
-        Change(create=Object.FromString(NEWER_FIELD)),
-        Change(create=wrap(Cluster(id="c", feature_level=FEATURE_LEVEL + 1))),
+        api.Change.FromString(NEWER_FIELD),
+        api.Change(create=api.Object.FromString(NEWER_FIELD)),
+        api.Change(create=wrap(api.Cluster(id="c", feature_level=FEATURE_LEVEL + 1))),
     ],
 )
-def test_what_a_newer_version_wrote_stops_the_manager(change: Change) -> None:
+def test_what_a_newer_version_wrote_stops_the_manager(change: api.Change) -> None:
     store = Store(check_mutation=True)
-    known = Change(create=wrap(Node(id="n1")))
+    known = api.Change(create=wrap(api.Node(id="n1")))
     with pytest.raises(UnknownOperation, match=r"log entry 1: .* Upgrade swarmd on this node"):
-        apply(store, Transaction(changes=[known, change]))
+        apply(store, api.Transaction(changes=[known, change]))
     assert store.node("n1") is None
 
 
 def test_a_mutated_message_is_found() -> None:
     store = Store(check_mutation=True)
-    apply(store, create(Node(id="n1")))
+    apply(store, create(api.Node(id="n1")))
     node = store.node("n1")
     assert node is not None
     node.description.hostname = "changed"
     with pytest.raises(AssertionError, match="Node n1 was mutated"):
         store.check()
     with pytest.raises(AssertionError, match="Node n1 was mutated"):
-        apply(store, replace(Node(id="n1"), 1))
+        apply(store, replace(api.Node(id="n1"), 1))
 
 
 def test_members_follow_the_configuration() -> None:
     store = Store(check_mutation=True)
 
-    def change(member: Member | None, request_id: str = "", **state: list[int]) -> Applied:
-        context = MemberChange(member=member, request_id=request_id, proposed_at_ns=NOW)
-        conf_change = ConfChange(context=context.SerializeToString() if member else b"")
+    def change(member: api.Member | None, request_id: str = "", **state: list[int]) -> Applied:
+        context = api.MemberChange(member=member, request_id=request_id, proposed_at_ns=NOW)
+        conf_change = api.ConfChange(context=context.SerializeToString() if member else b"")
         applied = store.apply_member_change(
-            store.applied_index + 1, conf_change, ConfState(**state)
+            store.applied_index + 1, conf_change, api.ConfState(**state)
         )
         store.check()
         return applied
 
-    one = Member(raft_id=1, node_id="n1", address="a:1")
+    one = api.Member(raft_id=1, node_id="n1", address="a:1")
     change(one, voters=[1])
-    two = Member(raft_id=2, node_id="n2", address="b:1")
+    two = api.Member(raft_id=2, node_id="n2", address="b:1")
     joined = change(two, "r", voters=[1], learners=[2])
-    assert codes(joined) == [VERDICT_OK]
+    assert codes(joined) == [api.VERDICT_OK]
     assert [(m.id, m.learner, m.removed) for m in store.members()] == [
         ("1", False, False),
         ("2", True, False),
     ]
-    assert codes(change(two, "r", voters=[1, 2])) == [VERDICT_OK]
+    assert codes(change(two, "r", voters=[1, 2])) == [api.VERDICT_OK]
     assert store.member(2) is not None
     assert not store.member(2).learner  # type: ignore[union-attr]
     left = change(None, voters=[2])
@@ -360,31 +344,34 @@ def test_members_follow_the_configuration() -> None:
 def test_a_watch_resumes_from_a_kept_revision_or_lists_anew() -> None:
     store = Store()
     for n in range(3):
-        apply(store, create(Node(id=f"n{n}")))
+        apply(store, create(api.Node(id=f"n{n}")))
     missed = store.changes_since(1)
     assert missed is not None
     assert [(c.revision, c.new and c.new.id) for c in missed] == [(2, "n1"), (3, "n2")]
     assert store.changes_since(3) == []
     assert store.changes_since(4) is None
-    apply(store, *(create(Task(id=f"t{n}")) for n in range(REVISIONS_KEPT_MAX)))
+    apply(store, *(create(api.Task(id=f"t{n}")) for n in range(VERSIONS_KEPT_MAX)))
     assert store.changes_since(2) is None
-    assert len(store.changes_since(3) or ()) == REVISIONS_KEPT_MAX
-    restored = Store.restore(store.snapshot(1, 1, ConfState()).pieces())
-    assert restored.changes_since(store.revision) == []
-    assert restored.changes_since(store.revision - 1) is None
+    assert len(store.changes_since(3) or ()) == VERSIONS_KEPT_MAX
+    restored = Store.restore(store.snapshot(1, 1, api.ConfState()).pieces())
+    assert restored.changes_since(store.store_version) == []
+    assert restored.changes_since(store.store_version - 1) is None
 
 
 def test_a_request_that_is_too_large_is_refused_in_a_line() -> None:
-    small = create(Task(id="t", service_name="x" * (TRANSACTION_BYTES_MAX - 100)))
-    large = create(Task(id="t", service_name="x" * (TRANSACTION_BYTES_MAX + 1)))
-    assert check_room(Store(), small) is None
-    assert "at most 1.5 MiB" in (check_room(Store(), large) or "")
+    small = create(api.Task(id="t", service_name="x" * (TRANSACTION_BYTES_MAX - 100)))
+    large = create(api.Task(id="t", service_name="x" * (TRANSACTION_BYTES_MAX + 1)))
+    assert check_capacity(Store(), small) is None
+    assert "at most 1.5 MiB" in (check_capacity(Store(), large) or "")
 
 
 def test_digests_do_not_depend_on_the_order() -> None:
     one, two = Store(), Store()
-    apply(one, create(Task(id="a"), Task(id="b")))
-    apply(two, create(Task(id="b"), Task(id="a")))
-    assert one.digest(TABLE_TASK) == two.digest(TABLE_TASK) != 0
-    apply(two, Transaction(changes=[Change(delete=Deletion(table=TABLE_TASK, id="a"))]))
-    assert one.digest(TABLE_TASK) != two.digest(TABLE_TASK)
+    apply(one, create(api.Task(id="a"), api.Task(id="b")))
+    apply(two, create(api.Task(id="b"), api.Task(id="a")))
+    assert one.digest(api.TABLE_TASK) == two.digest(api.TABLE_TASK) != 0
+    apply(
+        two,
+        api.Transaction(changes=[api.Change(delete=api.Deletion(table=api.TABLE_TASK, id="a"))]),
+    )
+    assert one.digest(api.TABLE_TASK) != two.digest(api.TABLE_TASK)

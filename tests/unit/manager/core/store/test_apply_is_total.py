@@ -7,17 +7,7 @@ from random import Random
 import pytest
 from google.protobuf.message import Message
 
-from swarm.api.v1.raft_pb2 import ConfChange, ConfState
-from swarm.api.v1.service_pb2 import Service
-from swarm.api.v1.store_pb2 import (
-    VERDICT_OK,
-    VERDICT_PORT_TAKEN,
-    Change,
-    LogPayload,
-    MemberChange,
-    Transaction,
-)
-from swarm.api.v1.types_pb2 import PortConfig
+from swarm import api
 from swarm.manager.core.store import Store, wrap
 from swarm.manager.core.store.objects import TABLES
 from tests.extreme_messages import ExtremeMessages, Transactions
@@ -49,7 +39,7 @@ def test_any_transaction_gets_a_verdict(seed: int) -> None:
         if not applied.changes:
             assert contents(store) == before, "what is refused has no effect"
         store.check()
-        restored = Store.restore(store.snapshot(index, 1, ConfState()).pieces())
+        restored = Store.restore(store.snapshot(index, 1, api.ConfState()).pieces())
         assert contents(restored) == contents(store)
     assert accepted > TRANSACTIONS / 5, "a test of refusals alone says little"
 
@@ -58,22 +48,22 @@ def test_any_transaction_gets_a_verdict(seed: int) -> None:
 def test_any_change_of_members_can_be_applied(seed: int) -> None:
     store, messages = Store(check_mutation=True), ExtremeMessages(Random(seed))
     for index in range(1, 40):
-        change, state = messages.fill(ConfChange()), messages.fill(ConfState())
+        change, state = messages.fill(api.ConfChange()), messages.fill(api.ConfState())
         if index % 2:
-            change.context = serialised(messages.fill(MemberChange()))
+            change.context = serialised(messages.fill(api.MemberChange()))
         store.apply_member_change(index, change, state)
         store.check()
 
 
 def test_verdict_of_an_accepted_transaction_is_ok() -> None:
     store = Store()
-    applied = store.apply(1, 1, LogPayload(transactions=[Transaction()]))
-    assert [verdict.code for verdict in applied.verdicts] == [VERDICT_OK]
+    applied = store.apply(1, 1, api.LogPayload(transactions=[api.Transaction()]))
+    assert [verdict.code for verdict in applied.verdicts] == [api.VERDICT_OK]
 
 
 def test_port_of_an_unknown_protocol_can_be_taken() -> None:
-    store, port = Store(), PortConfig(published_port=80, protocol=99)  # type: ignore[arg-type]
-    rows = [Service(id=name, name=name, ports=[port]) for name in "ab"]
-    changes = [Change(create=wrap(row)) for row in rows]
-    applied = store.apply(1, 1, LogPayload(transactions=[Transaction(changes=changes)]))
-    assert applied.verdicts[0].code == VERDICT_PORT_TAKEN
+    store, port = Store(), api.PortConfig(published_port=80, protocol=99)  # type: ignore[arg-type]
+    rows = [api.Service(id=name, name=name, ports=[port]) for name in "ab"]
+    changes = [api.Change(create=wrap(row)) for row in rows]
+    applied = store.apply(1, 1, api.LogPayload(transactions=[api.Transaction(changes=changes)]))
+    assert applied.verdicts[0].code == api.VERDICT_PORT_TAKEN

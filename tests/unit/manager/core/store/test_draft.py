@@ -5,21 +5,8 @@ from typing import Any
 
 import pytest
 
-from swarm.api.v1.node_pb2 import Node
-from swarm.api.v1.service_pb2 import Service, ServiceRevision
-from swarm.api.v1.store_pb2 import (
-    TABLE_NODE,
-    TABLE_SERVICE,
-    TABLE_SERVICE_REVISION,
-    TABLE_TASK,
-    VERDICT_OK,
-    VERDICT_VERSION,
-    LogPayload,
-    Transaction,
-)
-from swarm.api.v1.task_pb2 import Task
-from swarm.api.v1.types_pb2 import PortConfig
-from swarm.manager.core.store import Draft, Store, StoreObject, guard, slot_key, table_of
+from swarm import api
+from swarm.manager.core.store import Draft, Store, StoreObject, precondition, slot_key, table_of
 
 BUCKETS = (
     "tasks_unassigned",
@@ -30,8 +17,8 @@ BUCKETS = (
 )
 
 
-def commit(store: Store, *transactions: Transaction) -> list[int]:
-    payload = LogPayload(proposed_at_ns=10**18, transactions=transactions)
+def commit(store: Store, *transactions: api.Transaction) -> list[int]:
+    payload = api.LogPayload(proposed_at_ns=10**18, transactions=transactions)
     verdicts = store.apply(store.applied_index + 1, 1, payload).verdicts
     store.check()
     return [verdict.code for verdict in verdicts]
@@ -42,12 +29,12 @@ def store_with(*objects: StoreObject) -> Store:
     draft = Draft(store)
     for obj in objects:
         draft.create(obj)
-    assert set(commit(store, *draft.transactions())) <= {VERDICT_OK}
+    assert set(commit(store, *draft.transactions())) <= {api.VERDICT_OK}
     return store
 
 
-def task(task_id: str, **fields: Any) -> Task:
-    return Task(id=task_id, service_id="s", revision=1, desired_state=512, **fields)
+def task(task_id: str, **fields: Any) -> api.Task:
+    return api.Task(id=task_id, service_id="s", revision=1, desired_state=512, **fields)
 
 
 def some_change(draft: Draft, rng: Random) -> None:
@@ -55,7 +42,7 @@ def some_change(draft: Draft, rng: Random) -> None:
     obj: StoreObject
     match rng.choice("tttnsr"):
         case "t":
-            obj = Task(
+            obj = api.Task(
                 id=f"t{rng.randrange(10)}",
                 service_id=f"s{n}",
                 slot=rng.randrange(3),
@@ -66,17 +53,17 @@ def some_change(draft: Draft, rng: Random) -> None:
             obj.status.state = rng.choice((0, 192, 512, 704))
             present = draft.task(obj.id)
         case "n":
-            obj = Node(id=f"n{n}")
+            obj = api.Node(id=f"n{n}")
             obj.description.hostname = rng.choice("ab")
             obj.status.state = rng.randrange(4)
             present = draft.node(obj.id)
         case "s":
-            ports = [PortConfig(published_port=80 + n)] if rng.random() < 0.5 else []
-            obj = Service(id=f"s{n}", name=f"name{n}", revision=1, task_revision=1, ports=ports)
+            ports = [api.PortConfig(published_port=80 + n)] if rng.random() < 0.5 else []
+            obj = api.Service(id=f"s{n}", name=f"name{n}", revision=1, task_revision=1, ports=ports)
             present = draft.service(obj.id)
         case _:
             number = rng.randint(1, 25)
-            obj = ServiceRevision(id=f"s{n}.{number}", service_id=f"s{n}", revision=number)
+            obj = api.ServiceRevision(id=f"s{n}.{number}", service_id=f"s{n}", revision=number)
             present = draft.revision_row(f"s{n}", number)
     if present is None:
         draft.create(obj)
@@ -121,10 +108,10 @@ def shown(view: Any) -> dict[str, Any]:
         "ids": [
             view.ids_with_prefix(table, prefix, limit)
             for table, prefix in (
-                (TABLE_TASK, "t"),
-                (TABLE_NODE, "n"),
-                (TABLE_SERVICE, "s"),
-                (TABLE_SERVICE_REVISION, "s1."),
+                (api.TABLE_TASK, "t"),
+                (api.TABLE_NODE, "n"),
+                (api.TABLE_SERVICE, "s"),
+                (api.TABLE_SERVICE_REVISION, "s1."),
             )
             for limit in (2, 99)
         ],
@@ -142,10 +129,10 @@ def test_a_draft_shows_what_the_store_holds_once_it_is_applied(seed: int) -> Non
         before = shown(draft)
         over_draft = Draft(draft)
         assert shown(over_draft) == before
-        assert set(commit(store, *draft.transactions())) <= {VERDICT_OK}
+        assert set(commit(store, *draft.transactions())) <= {api.VERDICT_OK}
         assert shown(store) == before
         # Nothing in the draft was missed or doubled: it has nothing left to say.
-        assert Draft(store).empty
+        assert Draft(store).is_empty
 
 
 def test_changes_of_one_object_are_one_change() -> None:
@@ -165,15 +152,15 @@ def test_changes_of_one_object_are_one_change() -> None:
 def test_created_and_deleted_is_nothing() -> None:
     draft = Draft(Store())
     draft.create(task("t1", slot=1))
-    assert not draft.empty
-    draft.delete(TABLE_TASK, "t1")
-    assert draft.empty
+    assert not draft.is_empty
+    draft.delete(api.TABLE_TASK, "t1")
+    assert draft.is_empty
     assert draft.transactions() == []
 
 
 def test_deleted_and_created_again_is_a_replacement() -> None:
     draft = Draft(store_with(task("t1", slot=1)))
-    draft.delete(TABLE_TASK, "t1")
+    draft.delete(api.TABLE_TASK, "t1")
     draft.create(task("t1", slot=2))
     (transaction,) = draft.transactions()
     assert [c.WhichOneof("operation") for c in transaction.changes] == ["replace"]
@@ -186,45 +173,45 @@ def test_impossible_changes_are_refused_at_once() -> None:
     with pytest.raises(ValueError, match="task t2 doesn't exist"):
         draft.replace(task("t2"))
     with pytest.raises(ValueError, match="node n doesn't exist"):
-        draft.delete(TABLE_NODE, "n")
+        draft.delete(api.TABLE_NODE, "n")
 
 
 def test_a_group_is_one_transaction_with_its_guards() -> None:
-    service = Service(id="s", name="web", revision=1, task_revision=1)
+    service = api.Service(id="s", name="web", revision=1, task_revision=1)
     store = store_with(service, task("t1", slot=1), task("t2", slot=2))
     stored = store.service("s")
     assert stored is not None
     draft = Draft(store)
     for old, new in (("t1", "t3"), ("t2", "t4")):
         replaced = task(new, slot=int(old[1]))
-        with draft.group(slot_key(replaced), [guard(stored)]):
-            draft.delete(TABLE_TASK, old)
+        with draft.group(slot_key(replaced), [precondition(stored)]):
+            draft.delete(api.TABLE_TASK, old)
             draft.create(replaced)
     one, two = draft.transactions(who="reconciler")
     assert [len(tx.changes) for tx in (one, two)] == [2, 2]
-    assert all(guard(stored) in tx.guards for tx in (one, two))
+    assert all(precondition(stored) in tx.guards for tx in (one, two))
 
     # The service is updated meanwhile: both slots stay as they were, whole.
     update = Draft(store)
-    update.replace(Service(id="s", name="web", revision=2, task_revision=2))
-    assert commit(store, *update.transactions()) == [VERDICT_OK]
-    assert commit(store, one, two) == [VERDICT_VERSION, VERDICT_VERSION]
+    update.replace(api.Service(id="s", name="web", revision=2, task_revision=2))
+    assert commit(store, *update.transactions()) == [api.VERDICT_OK]
+    assert commit(store, one, two) == [api.VERDICT_VERSION, api.VERDICT_VERSION]
     assert sorted(t.id for t in store.tasks()) == ["t1", "t2"]
 
 
-def test_what_is_refused_leaves_the_tasks_of_a_slot_in_their_order() -> None:
+def test_rejected_transaction_keeps_task_order_of_slot() -> None:
     """Oldest first: the last one says whether the slot gave up."""
     for changed in ("t2", "t3"):
         store = store_with(*(task(f"t{number}", slot=1) for number in (1, 2, 3)))
         draft = Draft(store)
         with draft.group("slot"):
-            draft.delete(TABLE_TASK, "t1")
-            draft.delete(TABLE_TASK, "t2")
+            draft.delete(api.TABLE_TASK, "t1")
+            draft.delete(api.TABLE_TASK, "t2")
             draft.replace(task("t3", slot=1, node_id="n"))
         meanwhile = Draft(store)
         meanwhile.replace(task(changed, slot=1, node_id="m"))
         commit(store, *meanwhile.transactions())
-        assert commit(store, *draft.transactions()) == [VERDICT_VERSION]
+        assert commit(store, *draft.transactions()) == [api.VERDICT_VERSION]
         assert [t.id for t in store.tasks_of_slot("s", 1)] == ["t1", "t2", "t3"]
 
 
@@ -243,14 +230,14 @@ def test_groups_that_change_the_same_object_become_one() -> None:
 
 
 def test_a_change_of_what_others_guard_comes_last() -> None:
-    store = store_with(Service(id="s", name="web", revision=1, task_revision=1))
+    store = store_with(api.Service(id="s", name="web", revision=1, task_revision=1))
     stored = store.service("s")
     assert stored is not None
     draft = Draft(store)
-    draft.replace(Service(id="s", name="web", revision=2, task_revision=1))
-    with draft.group("slot", [guard(stored)]):
+    draft.replace(api.Service(id="s", name="web", revision=2, task_revision=1))
+    with draft.group("slot", [precondition(stored)]):
         draft.create(task("t1", slot=1))
-    assert commit(store, *draft.transactions()) == [VERDICT_OK, VERDICT_OK]
+    assert commit(store, *draft.transactions()) == [api.VERDICT_OK, api.VERDICT_OK]
     assert store.task("t1") is not None
 
 
@@ -269,14 +256,16 @@ def test_pieces_hold_whole_groups_within_the_limits() -> None:
     assert len(draft.split()) == 1
 
 
-def test_a_port_and_a_name_that_change_hands_stay_with_the_new_holder() -> None:
-    port = PortConfig(published_port=80)
-    store = store_with(Service(id="s1", name="web", ports=[port]), Service(id="s2", name="b"))
+def test_transferred_port_and_name_stay_with_new_owner() -> None:
+    port = api.PortConfig(published_port=80)
+    store = store_with(
+        api.Service(id="s1", name="web", ports=[port]), api.Service(id="s2", name="b")
+    )
     draft = Draft(store)
-    draft.replace(Service(id="s2", name="web", ports=[port]))
-    draft.replace(Service(id="s1", name="old"))
+    draft.replace(api.Service(id="s2", name="web", ports=[port]))
+    draft.replace(api.Service(id="s1", name="old"))
     named = draft.service_by_name("web")
     assert named is not None
     assert (list(draft.port_holders(0, 0, 80)), named.id) == (["s2"], "s2")
-    draft.delete(TABLE_SERVICE, "s2")
+    draft.delete(api.TABLE_SERVICE, "s2")
     assert (list(draft.port_holders(0, 0, 80)), draft.service_by_name("web")) == ([], None)

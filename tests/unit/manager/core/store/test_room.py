@@ -4,25 +4,23 @@ import random
 
 import pytest
 
-from swarm.api.v1.config_pb2 import Config
-from swarm.api.v1.service_pb2 import ServiceSpec
-from swarm.api.v1.store_pb2 import Change, LogPayload, Transaction
-from swarm.manager.core.store import RandomIds, Store, check_room, room, wrap
+from swarm import api
+from swarm.manager.core.store import RandomIds, Store, check_capacity, room, wrap
 from swarm.manager.core.validate import service
 from swarm.model.limits import TASKS_PER_NODE_MAX
 
 IDS = RandomIds(random.Random(1).getrandbits)
 
 
-def apply(store: Store, transaction: Transaction) -> None:
+def apply(store: Store, transaction: api.Transaction) -> None:
     (verdict,) = store.apply(
-        store.applied_index + 1, 1, LogPayload(transactions=[transaction])
+        store.applied_index + 1, 1, api.LogPayload(transactions=[transaction])
     ).verdicts
     assert not verdict.message
 
 
-def wanting(store: Store, name: str, replicas: int = 0, completions: int = 0) -> Transaction:
-    spec = ServiceSpec()
+def wanting(store: Store, name: str, replicas: int = 0, completions: int = 0) -> api.Transaction:
+    spec = api.ServiceSpec()
     spec.annotations.name = name
     spec.task.container.image = "nginx"
     if completions:
@@ -35,30 +33,32 @@ def wanting(store: Store, name: str, replicas: int = 0, completions: int = 0) ->
 def test_tasks_of_all_services_have_a_limit_together() -> None:
     store = Store()
     apply(store, wanting(store, "a", replicas=TASKS_PER_NODE_MAX - 10))
-    assert check_room(store, wanting(store, "b", replicas=10)) is None
-    assert "Ask for fewer replicas" in (check_room(store, wanting(store, "b", replicas=11)) or "")
+    assert check_capacity(store, wanting(store, "b", replicas=10)) is None
+    assert "Ask for fewer replicas" in (
+        check_capacity(store, wanting(store, "b", replicas=11)) or ""
+    )
     job = wanting(store, "c", completions=11)
-    assert "Ask for fewer replicas" in (check_room(store, job) or "")
+    assert "Ask for fewer replicas" in (check_capacity(store, job) or "")
     found = store.service_by_name("a")
     assert found is not None
     apply(store, service.remove(store, found.id, ""))
     assert store.tasks_of_specs == 0
-    assert check_room(store, job) is None
+    assert check_capacity(store, job) is None
 
 
 def test_full_store_takes_removals_alone(monkeypatch: pytest.MonkeyPatch) -> None:
     store = Store()
-    row = Config(id="c1")
+    row = api.Config(id="c1")
     row.spec.annotations.name, row.spec.data = "one", bytes(100_000)
-    create = Transaction(changes=[Change(create=wrap(row))])
+    create = api.Transaction(changes=[api.Change(create=wrap(row))])
     monkeypatch.setattr(room, "STORE_BYTES_MAX", 150_000)
-    assert check_room(store, create) is None
+    assert check_capacity(store, create) is None
     apply(store, create)
-    other = Config(id="c2")
+    other = api.Config(id="c2")
     other.CopyFrom(row)
     other.id, other.spec.annotations.name = "c2", "two"
-    said = check_room(store, Transaction(changes=[Change(create=wrap(other))]))
+    said = check_capacity(store, api.Transaction(changes=[api.Change(create=wrap(other))]))
     assert "Remove services, secrets or configs first" in (said or "")
-    removal = Transaction()
+    removal = api.Transaction()
     removal.changes.add().delete.id = "c1"
-    assert check_room(store, removal) is None
+    assert check_capacity(store, removal) is None

@@ -8,40 +8,7 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
 
-from swarm.api.v1.cluster_pb2 import Cluster
-from swarm.api.v1.node_pb2 import NODE_STATE_DOWN, Node
-from swarm.api.v1.raft_pb2 import ConfState
-from swarm.api.v1.secret_pb2 import Secret
-from swarm.api.v1.service_pb2 import (
-    UPDATE_STATE_PAUSED,
-    UPDATE_STATE_ROLLBACK_STARTED,
-    UPDATE_STATE_UPDATING,
-    Service,
-    ServiceRevision,
-)
-from swarm.api.v1.store_pb2 import (
-    TABLE_CLUSTER,
-    TABLE_NODE,
-    TABLE_SECRET,
-    TABLE_SERVICE,
-    TABLE_SERVICE_REVISION,
-    TABLE_TASK,
-    VERDICT_EXISTS,
-    VERDICT_IN_USE,
-    VERDICT_NAME_TAKEN,
-    VERDICT_NOT_FOUND,
-    VERDICT_OK,
-    VERDICT_PORT_TAKEN,
-    VERDICT_VERSION,
-    Change,
-    Deletion,
-    Guard,
-    LogPayload,
-    TaskStatusChange,
-    Transaction,
-)
-from swarm.api.v1.task_pb2 import TASK_STATE_RUNNING, Task, TaskStatus
-from swarm.api.v1.types_pb2 import PUBLISH_MODE_HOST, PUBLISH_MODE_INGRESS, PortConfig
+from swarm import api
 from swarm.manager.core.store import (
     Store,
     is_desired_running,
@@ -59,11 +26,11 @@ def some_object(rng: Random) -> Any:
     n = rng.randrange(4)
     match rng.choice("cttttnssrrkk"):
         case "c":
-            cluster = Cluster(id="c", incarnation=n)
+            cluster = api.Cluster(id="c", incarnation=n)
             cluster.spec.task_history_limit = rng.randint(-1, 3)
             return cluster
         case "t":
-            task = Task(
+            task = api.Task(
                 id=f"t{rng.randrange(12)}",
                 service_id=f"s{n}",
                 slot=rng.randrange(3),
@@ -74,27 +41,29 @@ def some_object(rng: Random) -> Any:
             task.status.state = rng.choice(STATES)
             return task
         case "n":
-            node = Node(id=f"n{n}")
+            node = api.Node(id=f"n{n}")
             node.description.hostname = rng.choice("ab")
             node.status.state = rng.randrange(4)
             return node
         case "s":
             numbers = rng.sample(range(80, 84), rng.randrange(3))
-            ports = [PortConfig(published_port=p, publish_mode=rng.randrange(2)) for p in numbers]
+            ports = [
+                api.PortConfig(published_port=p, publish_mode=rng.randrange(2)) for p in numbers
+            ]
             name = f"name{rng.choice((n, n, rng.randrange(4)))}"
-            service = Service(
+            service = api.Service(
                 id=f"s{n}", name=name, revision=rng.randint(1, 2), task_revision=1, ports=ports
             )
             service.previous_revision = rng.randint(0, 2)
             service.update.state = rng.choice((0, 0, 0, 1, 2, 3, 4))
             return service
         case "k":
-            secret = Secret(id=f"k{n}")
+            secret = api.Secret(id=f"k{n}")
             secret.spec.annotations.name = f"key{rng.choice((n, n, rng.randrange(4)))}"
             return secret
         case _:
             number = rng.choice((1, 2, rng.randint(1, 25)))
-            row = ServiceRevision(id=f"s{n}.{number}", service_id=f"s{n}", revision=number)
+            row = api.ServiceRevision(id=f"s{n}.{number}", service_id=f"s{n}", revision=number)
             row.spec.replicated.replicas = rng.randrange(3)
             for secret in rng.sample(range(4), rng.randrange(3)):
                 row.spec.task.container.secrets.add(secret_id=f"k{secret}")
@@ -106,23 +75,23 @@ class Model:
         self.rows: dict[int, dict[str, Any]] = {
             t: {}
             for t in (
-                TABLE_CLUSTER,
-                TABLE_NODE,
-                TABLE_SERVICE,
-                TABLE_SERVICE_REVISION,
-                TABLE_TASK,
-                TABLE_SECRET,
+                api.TABLE_CLUSTER,
+                api.TABLE_NODE,
+                api.TABLE_SERVICE,
+                api.TABLE_SERVICE_REVISION,
+                api.TABLE_TASK,
+                api.TABLE_SECRET,
             )
         }
         self.revision = 0
         self.verdicts: dict[str, tuple[int, int]] = {}
 
-    def apply(self, tx: Transaction, at_ns: int) -> tuple[int, int]:
+    def apply(self, tx: api.Transaction, at_ns: int) -> tuple[int, int]:
         if tx.request_id in self.verdicts:
             return self.verdicts[tx.request_id]
         before = copy.deepcopy(self.rows)
         code, changed = self.perform(tx, at_ns)
-        if code != VERDICT_OK:
+        if code != api.VERDICT_OK:
             self.rows = before
         elif changed:
             self.revision += 1
@@ -130,102 +99,102 @@ class Model:
             self.verdicts[tx.request_id] = code, self.revision
         return code, self.revision
 
-    def perform(self, tx: Transaction, at_ns: int) -> tuple[int, bool]:
+    def perform(self, tx: api.Transaction, at_ns: int) -> tuple[int, bool]:
         for guard in tx.guards:
             row = self.rows[guard.table].get(guard.id)
             if row is None:
-                return VERDICT_NOT_FOUND, False
+                return api.VERDICT_NOT_FOUND, False
             if row.meta.version != guard.version:
-                return VERDICT_VERSION, False
+                return api.VERDICT_VERSION, False
         changed = False
         for change in tx.changes:
             code, effect = self.change(change, at_ns)
-            if code != VERDICT_OK:
+            if code != api.VERDICT_OK:
                 return code, False
             changed = changed or effect
-        services = self.rows[TABLE_SERVICE].values()
+        services = self.rows[api.TABLE_SERVICE].values()
         if any(port_clash(one, other) for one in services for other in services if one != other):
-            return VERDICT_PORT_TAKEN, False
-        return VERDICT_OK, changed
+            return api.VERDICT_PORT_TAKEN, False
+        return api.VERDICT_OK, changed
 
-    def change(self, change: Change, at_ns: int) -> tuple[int, bool]:
+    def change(self, change: api.Change, at_ns: int) -> tuple[int, bool]:
         match change.WhichOneof("operation"):
             case "delete":
                 row = self.rows[change.delete.table].get(change.delete.id)
                 if row is None:
-                    return VERDICT_NOT_FOUND, False
+                    return api.VERDICT_NOT_FOUND, False
                 if change.expected_version not in (0, row.meta.version):
-                    return VERDICT_VERSION, False
-                if isinstance(row, Secret) and self.users(row.id):
-                    return VERDICT_IN_USE, False
+                    return api.VERDICT_VERSION, False
+                if isinstance(row, api.Secret) and self.users(row.id):
+                    return api.VERDICT_IN_USE, False
                 del self.rows[change.delete.table][change.delete.id]
-                return VERDICT_OK, True
+                return api.VERDICT_OK, True
             case "task_status":
-                row = self.rows[TABLE_TASK].get(change.task_status.task_id)
+                row = self.rows[api.TABLE_TASK].get(change.task_status.task_id)
                 new = change.task_status.status
                 if row is None or (new.state, new.timestamp_ns) < (
                     row.status.state,
                     row.status.timestamp_ns if new.state == row.status.state else -1,
                 ):
-                    return VERDICT_OK, False
+                    return api.VERDICT_OK, False
                 if new == row.status:
-                    return VERDICT_OK, False
+                    return api.VERDICT_OK, False
                 row = copy.deepcopy(row)
                 row.status.CopyFrom(new)
-                if new.state == TASK_STATE_RUNNING:
+                if new.state == api.TASK_STATE_RUNNING:
                     row.running_at_ns = row.running_at_ns or at_ns
                 return self.put(row, row.meta.created_at_ns, at_ns)
             case "create":
                 obj = inner(change.create)
                 if obj.id in self.rows[table_of(obj)]:
-                    return VERDICT_EXISTS, False
+                    return api.VERDICT_EXISTS, False
                 return self.put(obj, at_ns, at_ns)
             case _:
                 obj = inner(change.replace)
                 row = self.rows[table_of(obj)].get(obj.id)
                 if row is None:
-                    return VERDICT_NOT_FOUND, False
+                    return api.VERDICT_NOT_FOUND, False
                 if change.expected_version != row.meta.version:
-                    return VERDICT_VERSION, False
+                    return api.VERDICT_VERSION, False
                 return self.put(obj, row.meta.created_at_ns, at_ns)
 
     def put(self, obj: Any, created: int, updated: int) -> tuple[int, bool]:
-        if isinstance(obj, Service):
-            for other in self.rows[TABLE_SERVICE].values():
+        if isinstance(obj, api.Service):
+            for other in self.rows[api.TABLE_SERVICE].values():
                 if other.id != obj.id and other.name == obj.name:
-                    return VERDICT_NAME_TAKEN, False
-        if isinstance(obj, Secret):
-            for other in self.rows[TABLE_SECRET].values():
+                    return api.VERDICT_NAME_TAKEN, False
+        if isinstance(obj, api.Secret):
+            for other in self.rows[api.TABLE_SECRET].values():
                 if other.id != obj.id and name_of(other) == name_of(obj):
-                    return VERDICT_NAME_TAKEN, False
+                    return api.VERDICT_NAME_TAKEN, False
         obj.meta.version = self.revision + 1
         obj.meta.created_at_ns, obj.meta.updated_at_ns = created, updated
-        if table_of(obj) in (TABLE_NODE, TABLE_CLUSTER):
+        if table_of(obj) in (api.TABLE_NODE, api.TABLE_CLUSTER):
             old = self.rows[table_of(obj)].get(obj.id)
             is_same = old is not None and old.spec == obj.spec
             obj.meta.spec_version = old.meta.spec_version if is_same else obj.meta.version
         self.rows[table_of(obj)][obj.id] = obj
-        return VERDICT_OK, True
+        return api.VERDICT_OK, True
 
     def users(self, secret_id: str) -> list[str]:
         """The services that a secret can't be taken from."""
         found: set[str] = set()
-        for service in self.rows[TABLE_SERVICE].values():
+        for service in self.rows[api.TABLE_SERVICE].values():
             used = {service.revision}
-            if service.update.state in (UPDATE_STATE_UPDATING, UPDATE_STATE_PAUSED):
+            if service.update.state in (api.UPDATE_STATE_UPDATING, api.UPDATE_STATE_PAUSED):
                 used.add(service.previous_revision)
-            for task in self.rows[TABLE_TASK].values():
+            for task in self.rows[api.TABLE_TASK].values():
                 if task.service_id == service.id and is_desired_running(task):
                     used.add(task.revision)
             for number in used:
-                row = self.rows[TABLE_SERVICE_REVISION].get(f"{service.id}.{number}")
+                row = self.rows[api.TABLE_SERVICE_REVISION].get(f"{service.id}.{number}")
                 secrets = row.spec.task.container.secrets if row is not None else ()
                 if secret_id in [secret.secret_id for secret in secrets]:
                     found.add(service.name)
         return sorted(found)
 
 
-def name_of(secret: Secret) -> str:
+def name_of(secret: api.Secret) -> str:
     return secret.spec.annotations.name
 
 
@@ -233,14 +202,14 @@ def inner(wrapped: Any) -> Any:
     return copy.deepcopy(getattr(wrapped, wrapped.WhichOneof("kind")))
 
 
-def published(service: Service, mode: int = PUBLISH_MODE_INGRESS) -> set[int]:
+def published(service: api.Service, mode: int = api.PUBLISH_MODE_INGRESS) -> set[int]:
     return {p.published_port for p in service.ports if p.publish_mode == mode}
 
 
-def port_clash(one: Service, other: Service) -> bool:
+def port_clash(one: api.Service, other: api.Service) -> bool:
     """One service's ingress port is published by nobody else, in whatever mode."""
     mine, theirs = published(one), published(other)
-    host, their_host = (published(s, PUBLISH_MODE_HOST) for s in (one, other))
+    host, their_host = (published(s, api.PUBLISH_MODE_HOST) for s in (one, other))
     return bool(mine & (theirs | their_host) or theirs & host)
 
 
@@ -252,9 +221,9 @@ class StoreMachine(RuleBasedStateMachine):
         self.index = 0
         self.now_ns = 10**18
 
-    def transaction(self, rng: Random) -> Transaction:
+    def transaction(self, rng: Random) -> api.Transaction:
         """Mostly one that takes effect, or that fails at its last change."""
-        tx = Transaction(request_id=f"r{rng.randrange(40)}" if rng.random() < 0.2 else "")
+        tx = api.Transaction(request_id=f"r{rng.randrange(40)}" if rng.random() < 0.2 else "")
         for _ in range(rng.randint(1, 4)):
             obj = some_object(rng)
             table = table_of(obj)
@@ -267,33 +236,33 @@ class StoreMachine(RuleBasedStateMachine):
                 kind = "create"
             tx.changes.append(self.change(kind, obj, version, rng))
             if rng.random() < 0.1:
-                tx.guards.append(Guard(table=table, id=obj.id, version=version))
+                tx.guards.append(api.Guard(table=table, id=obj.id, version=version))
         return tx
 
-    def change(self, kind: str, obj: Any, version: int, rng: Random) -> Change:
+    def change(self, kind: str, obj: Any, version: int, rng: Random) -> api.Change:
         match kind:
             case "create":
-                return Change(create=wrap(obj))
+                return api.Change(create=wrap(obj))
             case "replace":
-                return Change(replace=wrap(obj), expected_version=version)
+                return api.Change(replace=wrap(obj), expected_version=version)
             case "delete":
-                deletion = Deletion(table=table_of(obj), id=obj.id)
-                return Change(delete=deletion, expected_version=version)
+                deletion = api.Deletion(table=table_of(obj), id=obj.id)
+                return api.Change(delete=deletion, expected_version=version)
             case _:
-                status = TaskStatus(state=rng.choice(STATES), timestamp_ns=rng.randrange(4))
+                status = api.TaskStatus(state=rng.choice(STATES), timestamp_ns=rng.randrange(4))
                 task_id = f"t{rng.randrange(12)}"
-                return Change(task_status=TaskStatusChange(task_id=task_id, status=status))
+                return api.Change(task_status=api.TaskStatusChange(task_id=task_id, status=status))
 
     @rule(seed=st.integers(0, 2**32))
     def apply(self, seed: int) -> None:
         rng = Random(seed)
         self.index += 1
         self.now_ns += 1
-        payload = LogPayload(
+        payload = api.LogPayload(
             proposed_at_ns=self.now_ns,
             transactions=[self.transaction(rng) for _ in range(rng.randint(1, 4))],
         )
-        before = self.store.revision
+        before = self.store.store_version
         applied = self.store.apply(self.index, 1, payload)
         expected = [self.model.apply(tx, self.now_ns) for tx in payload.transactions]
         assert [(v.code, v.revision) for v in applied.verdicts] == expected
@@ -301,7 +270,7 @@ class StoreMachine(RuleBasedStateMachine):
 
     @rule()
     def through_a_snapshot(self) -> None:
-        pieces = list(self.store.snapshot(self.index, 1, ConfState()).pieces())
+        pieces = list(self.store.snapshot(self.index, 1, api.ConfState()).pieces())
         restored = Store.restore(pieces, check_mutation=True)
         for table in self.model.rows:
             assert restored.digest(table) == self.store.digest(table)
@@ -310,12 +279,12 @@ class StoreMachine(RuleBasedStateMachine):
     @invariant()
     def same_rows(self) -> None:
         rows, store = self.model.rows, self.store
-        assert store.revision == self.model.revision
-        assert by_id(store.nodes()) == rows[TABLE_NODE]
-        assert by_id(store.services()) == rows[TABLE_SERVICE]
-        assert by_id(store.tasks()) == rows[TABLE_TASK]
-        assert by_id(store.secrets()) == rows[TABLE_SECRET]
-        assert store.cluster() == rows[TABLE_CLUSTER].get("c")
+        assert store.store_version == self.model.revision
+        assert by_id(store.nodes()) == rows[api.TABLE_NODE]
+        assert by_id(store.services()) == rows[api.TABLE_SERVICE]
+        assert by_id(store.tasks()) == rows[api.TABLE_TASK]
+        assert by_id(store.secrets()) == rows[api.TABLE_SECRET]
+        assert store.cluster() == rows[api.TABLE_CLUSTER].get("c")
         store.check()
 
     @invariant()
@@ -323,7 +292,7 @@ class StoreMachine(RuleBasedStateMachine):
         check_indexes(self.store)
         for n in range(4):
             key = f"k{n}"
-            assert self.store.services_using(TABLE_SECRET, key) == self.model.users(key)
+            assert self.store.services_using(api.TABLE_SECRET, key) == self.model.users(key)
         check_counts(self.store)
 
 
@@ -358,7 +327,7 @@ def check_indexes(view: Any) -> None:
         assert view.secret_by_name(f"key{n}") == (secrets[0] if secrets else None)
         named = [s for s in services.values() if s.name == f"name{n}"]
         assert view.service_by_name(f"name{n}") == (named[0] if named else None)
-        for mode in (PUBLISH_MODE_INGRESS, PUBLISH_MODE_HOST):
+        for mode in (api.PUBLISH_MODE_INGRESS, api.PUBLISH_MODE_HOST):
             holders = [s.id for s in services.values() if 80 + n in published(s, mode)]
             assert sorted(view.port_holders(mode, 0, 80 + n)) == sorted(holders)
         assert list(view.revisions_of_service(service)) == [
@@ -369,30 +338,30 @@ def check_indexes(view: Any) -> None:
             node for node in nodes if node.description.hostname == hostname
         )
     assert ids(view.nodes_not_ready()) == ids(node for node in nodes if node.status.state != 2)
-    assert view.ids_with_prefix(TABLE_TASK, "t", 99) == sorted(t.id for t in tasks)
-    assert view.ids_with_prefix(TABLE_TASK, "t", 1) == sorted(t.id for t in tasks)[:1]
+    assert view.ids_with_prefix(api.TABLE_TASK, "t", 99) == sorted(t.id for t in tasks)
+    assert view.ids_with_prefix(api.TABLE_TASK, "t", 1) == sorted(t.id for t in tasks)[:1]
     check_unsettled(view, tasks, services)
 
 
 def check_counts(store: Store) -> None:
-    up = {"", *(node.id for node in store.nodes() if node.status.state != NODE_STATE_DOWN)}
+    up = {"", *(node.id for node in store.nodes() if node.status.state != api.NODE_STATE_DOWN)}
     for n in range(4):
         tasks = store.tasks_of_service(f"s{n}")
         live = [task for task in tasks if is_desired_running(task) and task.node_id in up]
-        running = [task for task in live if task.status.state == TASK_STATE_RUNNING]
+        running = [task for task in live if task.status.state == api.TASK_STATE_RUNNING]
         count = store.task_count(f"s{n}")
         assert (count.wanted, count.running) == (len(live), len(running))
         done = {slot_key(t) for t in tasks if t.status.state == 576 and t.revision == 1}
-        assert store.completions(f"s{n}", 1) == len(done)
+        assert store.completed_slots(f"s{n}", 1) == len(done)
 
 
-def check_unsettled(view: Any, tasks: list[Task], services: dict[str, Service]) -> None:
+def check_unsettled(view: Any, tasks: list[api.Task], services: dict[str, api.Service]) -> None:
     def bucket(belongs: Any) -> set[str]:
         return {t.id for t in tasks if belongs(t.status.state, t.desired_state)}
 
     assert ids(view.tasks_unassigned()) == bucket(lambda s, d: s < 192 and d <= 512)
     assert ids(view.tasks_delayed()) == bucket(lambda s, d: d == 384 and s <= 512)
-    assert ids(view.tasks_ended_wanted()) == bucket(lambda s, d: s > 512 and d <= 512)
+    assert ids(view.tasks_to_restart()) == bucket(lambda s, d: s > 512 and d <= 512)
     assert ids(view.tasks_to_reap()) == bucket(
         lambda s, d: (d == 800 and s > 512) or (d >= 640 and s < 192)
     )
@@ -409,13 +378,13 @@ def check_unsettled(view: Any, tasks: list[Task], services: dict[str, Service]) 
         assert not any(view.revision_uses(service_id, number) for number in pruned)
     unsettled = {f"s{n}" for n in range(4) if is_unsettled(view, f"s{n}", tasks, services)}
     if isinstance(view, Store):
-        assert set(view.unsettled_services()) == unsettled
+        assert set(view.dirty_services()) == unsettled
     else:
-        assert set(view.unsettled_services()) >= unsettled
+        assert set(view.dirty_services()) >= unsettled
 
 
 def is_unsettled(
-    view: Any, service_id: str, tasks: list[Task], services: dict[str, Service]
+    view: Any, service_id: str, tasks: list[api.Task], services: dict[str, api.Service]
 ) -> bool:
     mine = [t for t in tasks if t.service_id == service_id]
     service = services.get(service_id)
@@ -423,8 +392,8 @@ def is_unsettled(
         return any(t.desired_state < 800 for t in mine)
     spec = view.spec(service_id, service.revision)
     if spec is None or service.update.state in (
-        UPDATE_STATE_UPDATING,
-        UPDATE_STATE_ROLLBACK_STARTED,
+        api.UPDATE_STATE_UPDATING,
+        api.UPDATE_STATE_ROLLBACK_STARTED,
     ):
         return True
     if not spec.replicated.replicas:

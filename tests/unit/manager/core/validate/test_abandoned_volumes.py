@@ -2,8 +2,7 @@
 
 import pytest
 
-from swarm.api.v1.node_pb2 import Node, NodeDescription, NodeVolume
-from swarm.api.v1.store_pb2 import LogPayload
+from swarm import api
 from swarm.manager.core.store import Draft, Store
 from swarm.manager.core.validate import InvalidRequest, abandoned_volumes
 
@@ -16,14 +15,14 @@ def store() -> Store:
     draft = Draft(store)
     for name in "ab":
         volumes = [
-            NodeVolume(name="data"),
-            NodeVolume(name=f"{name}-only"),
-            NodeVolume(name=ANONYMOUS, service_id="db", slot=1),
+            api.NodeVolume(name="data"),
+            api.NodeVolume(name=f"{name}-only"),
+            api.NodeVolume(name=ANONYMOUS, service_id="db", slot=1),
         ]
-        volumes.append(NodeVolume(name="spare"))
-        description = NodeDescription(hostname=name, volumes=volumes)
-        draft.create(Node(id=name, description=description, abandoned_volumes=["spare"]))
-    store.apply(1, 1, LogPayload(transactions=draft.transactions()))
+        volumes.append(api.NodeVolume(name="spare"))
+        description = api.NodeDescription(hostname=name, volumes=volumes)
+        draft.create(api.Node(id=name, description=description, abandoned_volumes=["spare"]))
+    store.apply(1, 1, api.LogPayload(transactions=draft.transactions()))
     return store
 
 
@@ -31,7 +30,7 @@ def abandon(store: Store, reference: str, *nodes: str, undo: bool = False) -> di
     """Return what each node's row says after the request."""
     name, found = abandoned_volumes.find(store, reference, nodes)
     transaction = abandoned_volumes.abandon(store, name, found, "user", undo=undo)
-    store.apply(store.applied_index + 1, 1, LogPayload(transactions=[transaction]))
+    store.apply(store.applied_index + 1, 1, api.LogPayload(transactions=[transaction]))
     return {node.id: list(node.abandoned_volumes) for node in store.nodes()}
 
 

@@ -4,27 +4,7 @@ from random import Random
 
 import pytest
 
-from swarm.api.v1.config_pb2 import ConfigSpec
-from swarm.api.v1.raft_pb2 import ConfState
-from swarm.api.v1.secret_pb2 import Secret, SecretSpec
-from swarm.api.v1.service_pb2 import (
-    UPDATE_STATE_COMPLETED,
-    UPDATE_STATE_PAUSED,
-    UPDATE_STATE_UPDATING,
-    Service,
-    ServiceSpec,
-    UpdateState,
-)
-from swarm.api.v1.store_pb2 import (
-    TABLE_SECRET,
-    VERDICT_IN_USE,
-    VERDICT_NAME_TAKEN,
-    VERDICT_NOT_FOUND,
-    LogPayload,
-    Transaction,
-    Verdict,
-)
-from swarm.api.v1.task_pb2 import TASK_STATE_RUNNING, TASK_STATE_SHUTDOWN, Task
+from swarm import api
 from swarm.manager.core.store import Draft, RandomIds, Store
 from swarm.manager.core.validate import ErrorCode, InvalidRequest, files, service
 
@@ -38,17 +18,17 @@ class Swarm:
         self.store = Store(check_mutation=True)
         self.ids = RandomIds(Random(1).getrandbits)
 
-    def apply(self, transaction: Transaction) -> Verdict:
-        payload = LogPayload(proposed_at_ns=10**18, transactions=[transaction])
+    def apply(self, transaction: api.Transaction) -> api.Verdict:
+        payload = api.LogPayload(proposed_at_ns=10**18, transactions=[transaction])
         (verdict,) = self.store.apply(self.store.applied_index + 1, 1, payload).verdicts
         self.store.check()
         return verdict
 
-    def commit(self, transaction: Transaction) -> None:
+    def commit(self, transaction: api.Transaction) -> None:
         verdict = self.apply(transaction)
         assert not verdict.code, verdict.message
 
-    def secret(self, name: str, data: bytes = b"data") -> Secret:
+    def secret(self, name: str, data: bytes = b"data") -> api.Secret:
         self.commit(files.create_secret(self.store, secret(name, data), self.ids, WHO))
         found = self.store.secret_by_name(name)
         assert found is not None
@@ -60,31 +40,31 @@ class Swarm:
         assert found is not None
         return found.id
 
-    def update(self, spec: ServiceSpec) -> None:
+    def update(self, spec: api.ServiceSpec) -> None:
         found = self.store.service_by_name("web")
         assert found is not None
         self.commit(service.update(self.store, found.id, found.meta.version, spec, 0, WHO))
 
-    def remove(self, name: str) -> Transaction:
+    def remove(self, name: str) -> api.Transaction:
         found = self.store.secret_by_name(name)
         assert found is not None
         return files.remove_secret(self.store, found.id, WHO)
 
 
-def secret(name: str, data: bytes = b"data", **fields: str) -> SecretSpec:
-    spec = SecretSpec(data=data, **fields)
+def secret(name: str, data: bytes = b"data", **fields: str) -> api.SecretSpec:
+    spec = api.SecretSpec(data=data, **fields)
     spec.annotations.name = name
     return spec
 
 
-def config(name: str, data: bytes = b"data") -> ConfigSpec:
-    spec = ConfigSpec(data=data)
+def config(name: str, data: bytes = b"data") -> api.ConfigSpec:
+    spec = api.ConfigSpec(data=data)
     spec.annotations.name = name
     return spec
 
 
-def web(*secrets: str) -> ServiceSpec:
-    spec = ServiceSpec()
+def web(*secrets: str) -> api.ServiceSpec:
+    spec = api.ServiceSpec()
     spec.annotations.name = "web"
     spec.task.container.image = "nginx"
     for name in secrets:
@@ -136,14 +116,14 @@ def test_a_name_is_taken_once_for_each_noun(swarm: Swarm) -> None:
     with pytest.raises(InvalidRequest, match="secret key already exists") as refused:
         files.create_secret(swarm.store, secret("key"), swarm.ids, WHO)
     assert refused.value.code is ErrorCode.ALREADY_EXISTS
-    assert swarm.apply(racing).code == VERDICT_NAME_TAKEN
+    assert swarm.apply(racing).code == api.VERDICT_NAME_TAKEN
     swarm.commit(swarm.remove("key"))
     swarm.secret("key")
 
 
 def test_labels_alone_are_changed(swarm: Swarm) -> None:
     made = swarm.secret("key")
-    spec = SecretSpec()
+    spec = api.SecretSpec()
     spec.annotations.labels["a"] = "b"
     swarm.commit(files.update_secret(swarm.store, made.id, made.meta.version, spec, WHO))
     found = swarm.store.secret(made.id)
@@ -191,7 +171,7 @@ def test_what_a_service_uses_stays(swarm: Swarm) -> None:
         swarm.remove("key")
     assert refused.value.code is ErrorCode.FAILED_PRECONDITION
     verdict = swarm.apply(racing)
-    assert verdict.code == VERDICT_IN_USE
+    assert verdict.code == api.VERDICT_IN_USE
     assert "secret 'key' is in use by the following service: web" in verdict.message
     swarm.update(web())
     swarm.commit(swarm.remove("key"))
@@ -200,7 +180,7 @@ def test_what_a_service_uses_stays(swarm: Swarm) -> None:
 def test_tasks_of_the_spec_before_hold_it_while_they_are_wanted(swarm: Swarm) -> None:
     swarm.secret("key")
     service_id = swarm.serve("key")
-    task = Task(id="t", service_id=service_id, revision=1, desired_state=TASK_STATE_RUNNING)
+    task = api.Task(id="t", service_id=service_id, revision=1, desired_state=api.TASK_STATE_RUNNING)
     draft = Draft(swarm.store)
     draft.create(task)
     swarm.commit(draft.transactions()[0])
@@ -209,24 +189,24 @@ def test_tasks_of_the_spec_before_hold_it_while_they_are_wanted(swarm: Swarm) ->
         swarm.remove("key")
     stored = swarm.store.task("t")
     assert stored is not None
-    stopped = Task()
+    stopped = api.Task()
     stopped.CopyFrom(stored)
-    stopped.desired_state = TASK_STATE_SHUTDOWN
+    stopped.desired_state = api.TASK_STATE_SHUTDOWN
     draft = Draft(swarm.store)
     draft.replace(stopped)
     swarm.commit(draft.transactions()[0])
     swarm.commit(swarm.remove("key"))
 
 
-def test_an_update_that_may_be_rolled_back_holds_what_the_spec_before_names(swarm: Swarm) -> None:
+def test_previous_spec_keeps_secret_in_use_during_update(swarm: Swarm) -> None:
     swarm.secret("key")
     service_id = swarm.serve("key")
     swarm.update(web())
-    for state in (UPDATE_STATE_UPDATING, UPDATE_STATE_PAUSED):
+    for state in (api.UPDATE_STATE_UPDATING, api.UPDATE_STATE_PAUSED):
         set_update(swarm, service_id, state)
         with pytest.raises(InvalidRequest, match="in use by the following service: web"):
             swarm.remove("key")
-    set_update(swarm, service_id, UPDATE_STATE_COMPLETED)
+    set_update(swarm, service_id, api.UPDATE_STATE_COMPLETED)
     swarm.commit(swarm.remove("key"))
 
 
@@ -241,10 +221,10 @@ def test_what_is_gone_cannot_be_rolled_back_to(swarm: Swarm) -> None:
         service.rollback(swarm.store, service_id, found.meta.version, 0, WHO)
 
 
-def set_update(swarm: Swarm, service_id: str, state: UpdateState.ValueType) -> None:
+def set_update(swarm: Swarm, service_id: str, state: api.UpdateState.ValueType) -> None:
     found = swarm.store.service(service_id)
     assert found is not None
-    changed = Service()
+    changed = api.Service()
     changed.CopyFrom(found)
     changed.update.state = state
     draft = Draft(swarm.store)
@@ -256,12 +236,12 @@ def test_a_service_loses_to_a_removal_that_came_first(swarm: Swarm) -> None:
     swarm.secret("key")
     racing = service.create(swarm.store, web("key"), swarm.ids, 0, WHO)
     swarm.commit(swarm.remove("key"))
-    assert swarm.apply(racing).code == VERDICT_NOT_FOUND
+    assert swarm.apply(racing).code == api.VERDICT_NOT_FOUND
 
 
 def test_a_snapshot_has_them_and_what_is_known_of_them(swarm: Swarm) -> None:
     made = swarm.secret("key")
     swarm.serve("key")
-    restored = Store.restore(swarm.store.snapshot(1, 1, ConfState()).pieces())
+    restored = Store.restore(swarm.store.snapshot(1, 1, api.ConfState()).pieces())
     assert restored.secret_by_name("key") == made
-    assert restored.services_using(TABLE_SECRET, made.id) == ["web"]
+    assert restored.services_using(api.TABLE_SECRET, made.id) == ["web"]

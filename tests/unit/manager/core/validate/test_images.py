@@ -6,19 +6,7 @@ from random import Random
 
 import pytest
 
-from swarm.api.v1.image_pb2 import Image, ImageBlob
-from swarm.api.v1.raft_pb2 import ConfState
-from swarm.api.v1.service_pb2 import ContainerSpec, Service, ServiceRevision, ServiceSpec
-from swarm.api.v1.store_pb2 import (
-    TABLE_IMAGE,
-    VERDICT_IN_USE,
-    VERDICT_NAME_TAKEN,
-    VERDICT_NOT_FOUND,
-    VERDICT_OK,
-    Change,
-    LogPayload,
-    Transaction,
-)
+from swarm import api
 from swarm.manager.core.store import RandomIds, Store, wrap
 from swarm.manager.core.validate import InvalidRequest, images, service
 
@@ -27,12 +15,15 @@ CONFIG = "sha256:" + "c" * 64
 IDS = RandomIds(Random(1).getrandbits)
 
 
-def image(digest: str, *names: str) -> Image:
-    return Image(
+def image(digest: str, *names: str) -> api.Image:
+    return api.Image(
         id=digest,
         names=names,
         config_digest=CONFIG,
-        blobs=[ImageBlob(digest=digest, size_bytes=10), ImageBlob(digest=CONFIG, size_bytes=5)],
+        blobs=[
+            api.ImageBlob(digest=digest, size_bytes=10),
+            api.ImageBlob(digest=CONFIG, size_bytes=5),
+        ],
     )
 
 
@@ -41,9 +32,9 @@ def store() -> Store:
     return Store(check_mutation=True)
 
 
-def commit(store: Store, transaction: Transaction) -> None:
-    applied = store.apply(store.revision + 1, 1, LogPayload(transactions=[transaction]))
-    assert [verdict.code for verdict in applied.verdicts] == [VERDICT_OK]
+def commit(store: Store, transaction: api.Transaction) -> None:
+    applied = store.apply(store.store_version + 1, 1, api.LogPayload(transactions=[transaction]))
+    assert [verdict.code for verdict in applied.verdicts] == [api.VERDICT_OK]
     store.check()
 
 
@@ -83,9 +74,9 @@ def test_the_same_image_twice_is_one(store: Store) -> None:
 
 def test_two_clients_can_not_both_have_a_name(store: Store) -> None:
     commit(store, images.register(store, [image(A, "web:1")], "me"))
-    rival = Transaction(changes=[Change(create=wrap(image(B, "web:1")))])
-    applied = store.apply(store.revision + 1, 1, LogPayload(transactions=[rival]))
-    assert applied.verdicts[0].code == VERDICT_NAME_TAKEN
+    rival = api.Transaction(changes=[api.Change(create=wrap(image(B, "web:1")))])
+    applied = store.apply(store.store_version + 1, 1, api.LogPayload(transactions=[rival]))
+    assert applied.verdicts[0].code == api.VERDICT_NAME_TAKEN
     store.check()
 
 
@@ -99,15 +90,15 @@ def test_a_tag_is_taken_from_whichever_had_it(store: Store) -> None:
         images.tag(store, "nope", "web", "me")
 
 
-def test_removal_untags_first_and_is_refused_while_a_service_uses_it(store: Store) -> None:
+def test_removal_untags_first_and_rejects_image_in_use(store: Store) -> None:
     commit(store, images.register(store, [image(A, "web:1", "web:2")], "me"))
     with pytest.raises(InvalidRequest, match="must be forced"):
         images.remove(store, A, False, "me")
     removal = images.remove(store, "web:1", False, "me")
     assert (removal.untagged, removal.deleted) == (["web:1"], [])
     commit(store, removal.transaction)
-    container = ContainerSpec(image="web:2")
-    images.pin(store, container)
+    container = api.ContainerSpec(image="web:2")
+    images.pin_digest(store, container)
     assert container.image == f"web:2@{A}"
     use(store, container)
     with pytest.raises(InvalidRequest, match=r"web:2.*used by the following service: front"):
@@ -115,7 +106,7 @@ def test_removal_untags_first_and_is_refused_while_a_service_uses_it(store: Stor
     assert images.prune(store, True, "me").deleted == []
 
 
-def test_whichever_the_log_has_first_a_service_or_the_removal_of_its_image(store: Store) -> None:
+def test_first_of_service_create_and_image_removal_wins(store: Store) -> None:
     """Both were computed from a store in which the other had not happened yet."""
     commit(store, images.register(store, [image(A, "web:1")], "me"))
     create = service.create(store, a_spec("front", "web:1"), IDS, 0, "me")
@@ -125,15 +116,15 @@ def test_whichever_the_log_has_first_a_service_or_the_removal_of_its_image(store
     for store_ in (first, second):
         commit(store_, images.register(store_, [image(A, "web:1")], "me"))
     assert verdicts(first, create, removal, pruning) == [
-        VERDICT_OK,
-        VERDICT_IN_USE,
-        VERDICT_IN_USE,
+        api.VERDICT_OK,
+        api.VERDICT_IN_USE,
+        api.VERDICT_IN_USE,
     ]
-    assert verdicts(second, removal, create) == [VERDICT_OK, VERDICT_NOT_FOUND]
+    assert verdicts(second, removal, create) == [api.VERDICT_OK, api.VERDICT_NOT_FOUND]
     assert not second.services()
 
 
-def test_an_image_is_held_for_the_next_rollback_and_an_older_one_is_missed(store: Store) -> None:
+def test_image_is_kept_only_for_the_next_rollback(store: Store) -> None:
     commit(store, images.register(store, [image(A, "web:1"), image(B, "web:2")], "me"))
     spec = a_spec("front", "web:1")
     commit(store, service.create(store, spec, IDS, 0, "me"))
@@ -151,11 +142,11 @@ def test_an_image_is_held_for_the_next_rollback_and_an_older_one_is_missed(store
         service.rollback(store, front.id, 0, 0, "me", to=1)
     commit(store, images.register(store, [image(A, "web:1")], "me"))
     commit(store, service.rollback(store, front.id, 0, 0, "me", to=1))
-    restored = Store.restore(store.snapshot(0, 0, ConfState()).pieces())
-    assert restored.services_using(TABLE_IMAGE, A) == ["front"]
+    restored = Store.restore(store.snapshot(0, 0, api.ConfState()).pieces())
+    assert restored.services_using(api.TABLE_IMAGE, A) == ["front"]
 
 
-def test_a_rollback_to_what_a_registry_has_does_not_ask_for_it_here(store: Store) -> None:
+def test_rollback_to_registry_image_needs_no_local_copy(store: Store) -> None:
     spec = a_spec("front", f"nginx:1@{A}")
     commit(store, service.create(store, spec, IDS, 0, "me"))
     (front,) = store.services()
@@ -164,26 +155,26 @@ def test_a_rollback_to_what_a_registry_has_does_not_ask_for_it_here(store: Store
     commit(store, service.rollback(store, front.id, 0, 0, "me"))
 
 
-def a_spec(name: str, image_: str) -> ServiceSpec:
-    spec = ServiceSpec()
+def a_spec(name: str, image_: str) -> api.ServiceSpec:
+    spec = api.ServiceSpec()
     spec.annotations.name = name
     spec.task.container.image = image_
     return spec
 
 
-def verdicts(store: Store, *transactions: Transaction) -> list[int]:
-    payload = LogPayload(transactions=transactions)
-    applied = store.apply(store.revision + 1, 1, payload)
+def verdicts(store: Store, *transactions: api.Transaction) -> list[int]:
+    payload = api.LogPayload(transactions=transactions)
+    applied = store.apply(store.store_version + 1, 1, payload)
     store.check()
     return [verdict.code for verdict in applied.verdicts]
 
 
-def use(store: Store, container: ContainerSpec) -> None:
-    row = ServiceRevision(id="s.1", service_id="s", revision=1)
+def use(store: Store, container: api.ContainerSpec) -> None:
+    row = api.ServiceRevision(id="s.1", service_id="s", revision=1)
     row.spec.task.container.CopyFrom(container)
-    front = Service(id="s", name="front", revision=1)
-    changes = [Change(create=wrap(front)), Change(create=wrap(row))]
-    commit(store, Transaction(changes=changes))
+    front = api.Service(id="s", name="front", revision=1)
+    changes = [api.Change(create=wrap(front)), api.Change(create=wrap(row))]
+    commit(store, api.Transaction(changes=changes))
 
 
 def test_prune_takes_what_has_no_name_or_no_user(store: Store) -> None:
@@ -199,8 +190,8 @@ def test_prune_takes_what_has_no_name_or_no_user(store: Store) -> None:
 
 def test_names_that_are_no_image_of_the_cluster_stay_as_they_are(store: Store) -> None:
     for text in ("nginx", "nginx@" + B, "NOT A NAME"):
-        container = ContainerSpec(image=text)
-        images.pin(store, container)
+        container = api.ContainerSpec(image=text)
+        images.pin_digest(store, container)
         assert container.image == text
 
 
@@ -210,7 +201,7 @@ def test_an_archive_that_gives_a_name_twice(store: Store) -> None:
     assert names(store) == {A: ["web:1"]}
     commit(store, images.remove(store, "web:1", False, "me").transaction)
 
-    twice = Transaction(changes=[Change(create=wrap(image(B, "db:1", "db:1")))])
+    twice = api.Transaction(changes=[api.Change(create=wrap(image(B, "db:1", "db:1")))])
     commit(store, twice)
     commit(store, images.remove(store, B, True, "me").transaction)
     assert names(store) == {}

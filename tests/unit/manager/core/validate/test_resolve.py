@@ -4,9 +4,7 @@ from collections.abc import Callable
 
 import pytest
 
-from swarm.api.v1.node_pb2 import Node, NodeDescription
-from swarm.api.v1.service_pb2 import Service
-from swarm.api.v1.task_pb2 import Task
+from swarm import api
 from swarm.manager.core.store import Draft, Store
 from swarm.manager.core.validate import ErrorCode, InvalidRequest, resolve
 
@@ -15,9 +13,9 @@ from swarm.manager.core.validate import ErrorCode, InvalidRequest, resolve
 def view() -> Draft:
     draft = Draft(Store())
     for key, hostname in (("abc1", "one"), ("abd2", "twin"), ("xyz3", "twin"), ("twin0", "b")):
-        draft.create(Node(id=key, description=NodeDescription(hostname=hostname)))
-    draft.create(Service(id="s1", name="web.app"))
-    draft.create(Service(id="s2", name="s1x"))
+        draft.create(api.Node(id=key, description=api.NodeDescription(hostname=hostname)))
+    draft.create(api.Service(id="s1", name="web.app"))
+    draft.create(api.Service(id="s2", name="s1x"))
     for key, slot, node, desired in (
         ("t1", 1, "", 640),
         ("t2", 1, "", 512),
@@ -26,7 +24,7 @@ def view() -> Draft:
         ("t5", 0, "abc1", 512),
     ):
         draft.create(
-            Task(
+            api.Task(
                 id=key,
                 service_id="s1",
                 service_name="web.app",

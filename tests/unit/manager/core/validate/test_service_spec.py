@@ -5,16 +5,16 @@ from collections.abc import Callable
 import pytest
 from google.protobuf.text_format import Parse
 
-from swarm.api.v1.service_pb2 import ServiceSpec
+from swarm import api
 from swarm.manager.core.validate import InvalidRequest
 from swarm.manager.core.validate.service_spec import check, warnings_about, with_defaults
 
 GOOD = 'annotations { name: "web" } task { container { image: "nginx" } }'
 
 
-def spec(text: str = "") -> ServiceSpec:
-    merged = Parse(GOOD, ServiceSpec())
-    merged.MergeFrom(Parse(text, ServiceSpec()))
+def spec(text: str = "") -> api.ServiceSpec:
+    merged = Parse(GOOD, api.ServiceSpec())
+    merged.MergeFrom(Parse(text, api.ServiceSpec()))
     return with_defaults(merged)
 
 
@@ -204,7 +204,7 @@ def test_an_image_must_be_given() -> None:
         check(without)
 
 
-def test_a_secret_in_the_environment_is_not_repeated_in_the_error() -> None:
+def test_error_does_not_leak_environment_value() -> None:
     with pytest.raises(InvalidRequest) as refused:
         check(spec(container('env: "=hunter2"')))
     assert "hunter2" not in refused.value.message

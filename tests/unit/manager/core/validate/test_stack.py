@@ -5,18 +5,7 @@ import random
 
 import pytest
 
-from swarm.api.v1 import control_pb2 as pb
-from swarm.api.v1.config_pb2 import ConfigSpec
-from swarm.api.v1.secret_pb2 import SecretSpec
-from swarm.api.v1.service_pb2 import (
-    ContainerSpec,
-    SecretReference,
-    ServiceDependency,
-    ServiceSpec,
-    TaskSpec,
-)
-from swarm.api.v1.store_pb2 import VERDICT_OK, LogPayload
-from swarm.api.v1.types_pb2 import PUBLISH_MODE_HOST, PUBLISH_MODE_INGRESS, Annotations
+from swarm import api
 from swarm.manager.core.store import RandomIds, Store
 from swarm.manager.core.validate import InvalidRequest, service, stack
 from swarm.manager.core.validate.registry_login import without_login
@@ -31,13 +20,17 @@ class Cluster:
 
     def apply(self, transaction) -> None:
         self.index += 1
-        applied = self.store.apply(self.index, 1, LogPayload(transactions=[transaction]))
-        assert [v.code for v in applied.verdicts] == [VERDICT_OK], applied.verdicts
+        applied = self.store.apply(self.index, 1, api.LogPayload(transactions=[transaction]))
+        assert [v.code for v in applied.verdicts] == [api.VERDICT_OK], applied.verdicts
 
     def deploy(self, *parts, name="s", prune=False):
-        request = pb.DeployStackRequest(name=name, prune=prune, registry_auths=self.logins)
+        request = api.DeployStackRequest(name=name, prune=prune, registry_auths=self.logins)
         for part in parts:
-            kinds = {ServiceSpec: "services", SecretSpec: "secrets", ConfigSpec: "configs"}
+            kinds = {
+                api.ServiceSpec: "services",
+                api.SecretSpec: "secrets",
+                api.ConfigSpec: "configs",
+            }
             getattr(request, kinds[type(part)]).append(part)
         transaction, changes = stack.deploy(self.store, request, self.ids, 0, "me")
         self.apply(transaction)
@@ -55,22 +48,22 @@ def cluster() -> Cluster:
 
 
 def spec(name, *, image="x", secrets=(), needs=()):
-    references = [SecretReference(secret_name=secret) for secret in secrets]
-    made = ServiceSpec(
-        annotations=Annotations(name=name),
-        task=TaskSpec(container=ContainerSpec(image=image, secrets=references)),
-        depends_on=[ServiceDependency(service_name=other) for other in needs],
+    references = [api.SecretReference(secret_name=secret) for secret in secrets]
+    made = api.ServiceSpec(
+        annotations=api.Annotations(name=name),
+        task=api.TaskSpec(container=api.ContainerSpec(image=image, secrets=references)),
+        depends_on=[api.ServiceDependency(service_name=other) for other in needs],
     )
     made.replicated.replicas = 1
     return made
 
 
 def secret(name, data=b"hush"):
-    return SecretSpec(annotations=Annotations(name=name), data=data)
+    return api.SecretSpec(annotations=api.Annotations(name=name), data=data)
 
 
-CREATED, UPDATED = pb.STACK_ACTION_CREATED, pb.STACK_ACTION_UPDATED
-UNCHANGED, REMOVED = pb.STACK_ACTION_UNCHANGED, pb.STACK_ACTION_REMOVED
+CREATED, UPDATED = api.STACK_ACTION_CREATED, api.STACK_ACTION_UPDATED
+UNCHANGED, REMOVED = api.STACK_ACTION_UNCHANGED, api.STACK_ACTION_REMOVED
 
 
 def test_services_use_secrets_of_the_same_deployment(cluster):
@@ -90,7 +83,7 @@ def test_the_same_again_changes_nothing(cluster):
     assert cluster.store.revision <= revision + 1
 
 
-def test_what_differs_is_updated_and_the_rest_stays_unless_pruned(cluster):
+def test_deploy_updates_changes_and_prunes_on_request(cluster):
     cluster.deploy(spec("s_web"), spec("s_db"))
     assert cluster.deploy(spec("s_web", image="y")) == [("s_web", UPDATED)]
     assert cluster.store.service_by_name("s_db") is not None
@@ -101,7 +94,7 @@ def test_what_differs_is_updated_and_the_rest_stays_unless_pruned(cluster):
     assert cluster.store.service_by_name("s_db") is None
 
 
-def test_a_service_with_another_name_takes_over_the_port_of_the_one_that_is_pruned(cluster):
+def test_renamed_service_gets_port_of_pruned_service(cluster):
     old, new = spec("s_web"), spec("s_front")
     for made in (old, new):
         made.endpoint.ports.add(target_port=80, published_port=8080)
@@ -132,7 +125,7 @@ def test_ports_move_up_from_one_service_to_the_next(cluster, order):
     assert cluster.store.service_by_name("s_a").ports[0].published_port == 8081
 
 
-@pytest.mark.parametrize("mode", [PUBLISH_MODE_INGRESS, PUBLISH_MODE_HOST])
+@pytest.mark.parametrize("mode", [api.PUBLISH_MODE_INGRESS, api.PUBLISH_MODE_HOST])
 def test_services_swap_their_ports(cluster, mode):
     def publishing(numbers):
         made = [spec(f"s_{name}") for name in "abc"]
@@ -173,7 +166,7 @@ def test_what_can_never_start(cluster, parts, said):
         cluster.deploy(*parts)
 
 
-def test_no_ring_is_closed_with_a_service_of_an_earlier_deployment(cluster):
+def test_cycle_with_earlier_deployment_is_rejected(cluster):
     cluster.deploy(spec("s_db"), spec("s_a", needs=["s_db"]), spec("s_b", needs=["s_a"]))
     with pytest.raises(
         InvalidRequest, match="services depend on each other in a circle: s_a -> s_b -> s_a"
@@ -201,7 +194,7 @@ def test_other_content_is_another_secret_and_the_services_follow(cluster):
     ]
 
 
-def test_secrets_that_no_service_has_any_more_go_with_the_next_one(cluster):
+def test_unused_secret_versions_go_with_next_version(cluster):
     web = spec("s_web", secrets=["s_key"])
     for data in (b"1", b"2", b"3"):
         cluster.deploy(secret("s_key", data), web)
@@ -276,7 +269,7 @@ def test_what_somebody_changed_meanwhile(cluster):
     cluster.deploy(spec("s_web"))
     index = cluster.store.revision
     cluster.deploy(spec("s_web", image="y"))
-    request = pb.DeployStackRequest(name="s", services=[spec("s_web")], check_index=index)
+    request = api.DeployStackRequest(name="s", services=[spec("s_web")], check_index=index)
     with pytest.raises(InvalidRequest, match=f"since --check-index {index}"):
         stack.deploy(cluster.store, request, cluster.ids, 0, "me")
     request.check_index = cluster.store.revision
@@ -288,12 +281,12 @@ def test_a_login_is_the_services_and_of_no_spec(cluster) -> None:
     cluster.deploy(spec("a"), spec("b"))
     first, other = (cluster.store.service_by_name(name) for name in "ab")
     assert (first.registry_auth, other.registry_auth) == ("login", "")
-    unchanged = [("a", pb.STACK_ACTION_UNCHANGED)]
+    unchanged = [("a", api.STACK_ACTION_UNCHANGED)]
     assert cluster.deploy(spec("a")) == unchanged
     cluster.logins = {}
     assert cluster.deploy(spec("a")) == unchanged
     cluster.logins = {"a": "another"}
-    assert cluster.deploy(spec("a")) == [("a", pb.STACK_ACTION_UPDATED)]
+    assert cluster.deploy(spec("a")) == [("a", api.STACK_ACTION_UPDATED)]
     again = cluster.store.service_by_name("a")
     assert (again.registry_auth, again.revision) == ("another", first.revision)
     assert without_login(again).registry_auth == ""
@@ -303,7 +296,7 @@ def test_a_login_is_the_services_and_of_no_spec(cluster) -> None:
 
 
 @pytest.mark.parametrize(("revision", "name"), [(1, "s_key"), (2, "s_key_v2")])
-def test_a_rollback_names_the_secret_that_is_gone_and_its_newest_version(cluster, revision, name):
+def test_rollback_error_names_removed_and_newest_secret(cluster, revision, name):
     for data in (b"1", b"2", b"3", b"4"):
         cluster.deploy(secret("s_key", data), spec("s_web", secrets=["s_key"]))
     web = cluster.store.service_by_name("s_web")

@@ -2,17 +2,15 @@
 
 import pytest
 
-from swarm.api.v1.cluster_pb2 import ClusterSecrets, ClusterSpec
-from swarm.api.v1.node_pb2 import NODE_ROLE_MANAGER, Member, NodeDescription
-from swarm.api.v1.store_pb2 import LogPayload, Transaction
+from swarm import api
 from swarm.manager.core.store import Store
 from swarm.manager.core.validate import ErrorCode, InvalidRequest, cluster
 
 HOUR_NS = 3600 * 10**9
 
 
-def commit(store: Store, transaction: Transaction) -> None:
-    payload = LogPayload(proposed_at_ns=10**18, transactions=[transaction])
+def commit(store: Store, transaction: api.Transaction) -> None:
+    payload = api.LogPayload(proposed_at_ns=10**18, transactions=[transaction])
     (verdict,) = store.apply(store.applied_index + 1, 1, payload).verdicts
     assert not verdict.code, verdict.message
 
@@ -24,12 +22,12 @@ def store() -> Store:
         cluster_id="c",
         spec=cluster.spec_with_defaults(heartbeat_period_ns=2 * 10**9),
         root_certificate_pem=b"root",
-        secrets=ClusterSecrets(worker_token="w", manager_token="m"),
+        secrets=api.ClusterSecrets(worker_token="w", manager_token="m"),
         node_id="n1",
-        description=NodeDescription(hostname="h"),
+        description=api.NodeDescription(hostname="h"),
         availability=0,  # type: ignore[arg-type]
         address="10.0.0.1",
-        member=Member(id="7", raft_id=7, node_id="n1"),
+        member=api.Member(id="7", raft_id=7, node_id="n1"),
         now_ns=5,
     )
     commit(store, transaction)
@@ -45,11 +43,11 @@ def test_a_cluster_begins_with_one_manager(store: Store) -> None:
     assert (made.spec.task_history_limit, made.spec.snapshot_interval) == (5, 10_000)
     assert made.spec.heartbeat_period_ns == 2 * 10**9
     assert made.spec.certificate_expiry_ns == 90 * 24 * HOUR_NS
-    assert node.role == node.spec.role == NODE_ROLE_MANAGER
+    assert node.role == node.spec.role == api.NODE_ROLE_MANAGER
 
 
 def test_settings_are_updated_and_the_rest_stays(store: Store) -> None:
-    spec = ClusterSpec(task_history_limit=0, certificate_expiry_ns=HOUR_NS)
+    spec = api.ClusterSpec(task_history_limit=0, certificate_expiry_ns=HOUR_NS)
     commit(store, cluster.update(store, 0, spec, 0, "x"))
     changed = store.cluster()
     assert changed is not None
@@ -63,12 +61,12 @@ def test_settings_are_updated_and_the_rest_stays(store: Store) -> None:
 @pytest.mark.parametrize(
     ("spec", "why"),
     [
-        (ClusterSpec(heartbeat_period_ns=10**8 - 1), "at least 100ms"),
-        (ClusterSpec(heartbeat_period_ns=-1), "at least 100ms"),
-        (ClusterSpec(certificate_expiry_ns=HOUR_NS - 1), "at least 1h"),
+        (api.ClusterSpec(heartbeat_period_ns=10**8 - 1), "at least 100ms"),
+        (api.ClusterSpec(heartbeat_period_ns=-1), "at least 100ms"),
+        (api.ClusterSpec(certificate_expiry_ns=HOUR_NS - 1), "at least 1h"),
     ],
 )
-def test_settings_that_can_not_be(store: Store, spec: ClusterSpec, why: str) -> None:
+def test_settings_that_can_not_be(store: Store, spec: api.ClusterSpec, why: str) -> None:
     with pytest.raises(InvalidRequest, match=why):
         cluster.update(store, 0, spec, 0, "x")
     with pytest.raises(InvalidRequest, match=why):
@@ -92,7 +90,7 @@ def test_without_a_cluster() -> None:
 
 def test_an_unlock_key_is_there_while_managers_are_to_be_locked(store):
     def change(auto_lock: bool, unlock_key: str) -> str:
-        spec = ClusterSpec()
+        spec = api.ClusterSpec()
         spec.CopyFrom(store.cluster().spec)
         spec.auto_lock = auto_lock
         commit(store, cluster.update(store, 0, spec, 0, "x", unlock_key))

@@ -2,86 +2,60 @@
 
 import pytest
 
-from swarm.api.v1.node_pb2 import (
-    NODE_AVAILABILITY_DRAIN,
-    NODE_ROLE_MANAGER,
-    NODE_ROLE_WORKER,
-    NODE_STATE_DOWN,
-    NODE_STATE_READY,
-    Member,
-    Node,
-    NodeDescription,
-    NodeSpec,
-)
-from swarm.api.v1.service_pb2 import (
-    MOUNT_TYPE_VOLUME,
-    ReplicatedService,
-    Service,
-    ServiceRevision,
-    ServiceSpec,
-)
-from swarm.api.v1.store_pb2 import (
-    VERDICT_OK,
-    VERDICT_VERSION,
-    Change,
-    LogPayload,
-    Object,
-    Transaction,
-)
-from swarm.api.v1.task_pb2 import Task
+from swarm import api
 from swarm.manager.core.store import Draft, Store
 from swarm.manager.core.validate import ErrorCode, InvalidRequest, node
 
 
-def commit(store: Store, *transactions: Transaction) -> list[int]:
-    payload = LogPayload(proposed_at_ns=10**18, transactions=transactions)
+def commit(store: Store, *transactions: api.Transaction) -> list[int]:
+    payload = api.LogPayload(proposed_at_ns=10**18, transactions=transactions)
     return [v.code for v in store.apply(store.applied_index + 1, 1, payload).verdicts]
 
 
-def swarm(managers: int, workers: int = 1, state: int = NODE_STATE_READY) -> Store:
+def swarm(managers: int, workers: int = 1, state: int = api.NODE_STATE_READY) -> Store:
     store = Store(check_mutation=True)
     draft = Draft(store)
     for n in range(1, managers + workers + 1):
-        role = NODE_ROLE_MANAGER if n <= managers else NODE_ROLE_WORKER
-        made = Node(id=f"n{n}", role=role, spec=NodeSpec(role=role))
+        role = api.NODE_ROLE_MANAGER if n <= managers else api.NODE_ROLE_WORKER
+        made = api.Node(id=f"n{n}", role=role, spec=api.NodeSpec(role=role))
         made.description.hostname = f"host{n}"
         made.status.state = state  # type: ignore[assignment]
         draft.create(made)
         if n <= managers:
-            draft.create(Member(id=str(n), raft_id=n, node_id=f"n{n}"))
+            draft.create(api.Member(id=str(n), raft_id=n, node_id=f"n{n}"))
     commit(store, *draft.transactions())
     return store
 
 
-def update(store: Store, node_id: str, spec: NodeSpec, reachable: set[int]) -> Transaction:
+def update(store: Store, node_id: str, spec: api.NodeSpec, reachable: set[int]) -> api.Transaction:
     found = store.node(node_id)
     assert found is not None
     return node.update(store, node_id, found.meta.version, spec, reachable, 0, "uid 0")
 
 
-def demote(store: Store, node_id: str, reachable: set[int]) -> Transaction:
-    return update(store, node_id, NodeSpec(role=NODE_ROLE_WORKER), reachable)
+def demote(store: Store, node_id: str, reachable: set[int]) -> api.Transaction:
+    return update(store, node_id, api.NodeSpec(role=api.NODE_ROLE_WORKER), reachable)
 
 
 def test_a_node_joins_with_the_role_of_its_token_once() -> None:
     store = Store(check_mutation=True)
-    description = NodeDescription(hostname="h")
-    args = ("n1", NODE_ROLE_MANAGER, description, NODE_AVAILABILITY_DRAIN, "10.0.0.1", 5)
-    assert commit(store, node.join(store, *args)) == [VERDICT_OK]
+    description = api.NodeDescription(hostname="h")
+    args = ("n1", api.NODE_ROLE_MANAGER, description, api.NODE_AVAILABILITY_DRAIN, "10.0.0.1", 5)
+    assert commit(store, node.join(store, *args)) == [api.VERDICT_OK]
     joined = store.node("n1")
     assert joined is not None
-    assert joined.role == joined.spec.role == NODE_ROLE_MANAGER
-    assert joined.spec.availability == NODE_AVAILABILITY_DRAIN
+    assert joined.role == joined.spec.role == api.NODE_ROLE_MANAGER
+    assert joined.spec.availability == api.NODE_AVAILABILITY_DRAIN
     assert (joined.status.address, joined.status.changed_at_ns) == ("10.0.0.1", 5)
-    assert commit(store, node.join(store, *args)) == [VERDICT_OK]
-    assert store.revision == 1
+    assert commit(store, node.join(store, *args)) == [api.VERDICT_OK]
+    assert store.store_version == 1
 
 
 def test_update_changes_what_a_user_may_set() -> None:
     store = swarm(1)
-    spec = NodeSpec(role=NODE_ROLE_WORKER, availability=NODE_AVAILABILITY_DRAIN)
+    spec = api.NodeSpec(role=api.NODE_ROLE_WORKER, availability=api.NODE_AVAILABILITY_DRAIN)
     spec.annotations.labels["zone"] = "north"
-    assert commit(store, update(store, "n2", spec, set())) == [VERDICT_OK]
+    assert commit(store, update(store, "n2", spec, set())) == [api.VERDICT_OK]
     changed = store.node("n2")
     assert changed is not None
     assert (changed.spec, changed.description.hostname) == (spec, "host2")
@@ -89,35 +63,35 @@ def test_update_changes_what_a_user_may_set() -> None:
 
 def test_a_promotion_is_wanted_first_and_takes_effect_later() -> None:
     store = swarm(1)
-    promoted = update(store, "n2", NodeSpec(role=NODE_ROLE_MANAGER), set())
-    assert commit(store, promoted) == [VERDICT_OK]
+    promoted = update(store, "n2", api.NodeSpec(role=api.NODE_ROLE_MANAGER), set())
+    assert commit(store, promoted) == [api.VERDICT_OK]
     changed = store.node("n2")
     assert changed is not None
-    assert (changed.spec.role, changed.role) == (NODE_ROLE_MANAGER, NODE_ROLE_WORKER)
+    assert (changed.spec.role, changed.role) == (api.NODE_ROLE_MANAGER, api.NODE_ROLE_WORKER)
 
 
 def test_an_update_of_an_older_version_is_refused() -> None:
     with pytest.raises(InvalidRequest, match="update out of sequence") as refused:
-        node.update(swarm(1), "n2", 99, NodeSpec(), set(), 0, "x")
+        node.update(swarm(1), "n2", 99, api.NodeSpec(), set(), 0, "x")
     assert refused.value.code is ErrorCode.CONFLICT
     with pytest.raises(InvalidRequest, match="a label has no key"):
-        update(swarm(1), "n2", NodeSpec(annotations={"labels": {"": "x"}}), set())  # type: ignore[arg-type]
+        update(swarm(1), "n2", api.NodeSpec(annotations={"labels": {"": "x"}}), set())  # type: ignore[arg-type]
 
 
-def test_report_between_read_and_update_does_not_refuse_the_update() -> None:
+def test_node_report_does_not_conflict_with_update() -> None:
     store = swarm(1)
     read = store.node("n2")
     assert read is not None
-    reported = Node()
+    reported = api.Node()
     reported.CopyFrom(read)
     reported.description.engine.engine_version = "2"
-    change = Change(replace=Object(node=reported), expected_version=read.meta.version)
-    assert commit(store, Transaction(changes=[change])) == [VERDICT_OK]
-    drained = NodeSpec(role=NODE_ROLE_WORKER, availability=NODE_AVAILABILITY_DRAIN)
+    change = api.Change(replace=api.Object(node=reported), expected_version=read.meta.version)
+    assert commit(store, api.Transaction(changes=[change])) == [api.VERDICT_OK]
+    drained = api.NodeSpec(role=api.NODE_ROLE_WORKER, availability=api.NODE_AVAILABILITY_DRAIN)
     answer = node.update(store, "n2", read.meta.version, drained, set(), 0, "x")
-    assert commit(store, answer) == [VERDICT_OK]
+    assert commit(store, answer) == [api.VERDICT_OK]
     with pytest.raises(InvalidRequest, match="update out of sequence"):
-        node.update(store, "n2", read.meta.version, NodeSpec(), set(), 0, "x")
+        node.update(store, "n2", read.meta.version, api.NodeSpec(), set(), 0, "x")
 
 
 def test_the_last_manager_stays() -> None:
@@ -126,17 +100,17 @@ def test_the_last_manager_stays() -> None:
     assert refused.value.code is ErrorCode.FAILED_PRECONDITION
 
 
-def test_of_two_managers_one_stays_though_both_are_demoted_at_once() -> None:
+def test_demoting_both_managers_keeps_one() -> None:
     store = swarm(2)
-    assert commit(store, demote(store, "n1", {1, 2})) == [VERDICT_OK]
+    assert commit(store, demote(store, "n1", {1, 2})) == [api.VERDICT_OK]
     with pytest.raises(InvalidRequest, match="the last manager of the swarm"):
         demote(store, "n2", {1, 2})
 
 
-def test_two_who_demote_one_manager_each_at_the_same_moment_leave_one() -> None:
+def test_concurrent_demotions_keep_one_manager() -> None:
     store = swarm(2)
     both = [demote(store, node_id, {1, 2}) for node_id in ("n1", "n2")]
-    assert commit(store, *both) == [VERDICT_OK, VERDICT_VERSION]
+    assert commit(store, *both) == [api.VERDICT_OK, api.VERDICT_VERSION]
 
 
 @pytest.mark.parametrize(
@@ -156,7 +130,7 @@ def test_a_demotion_keeps_the_quorum(
 ) -> None:
     store = swarm(managers)
     if good:
-        assert commit(store, demote(store, demoted, reachable)) == [VERDICT_OK]
+        assert commit(store, demote(store, demoted, reachable)) == [api.VERDICT_OK]
     else:
         with pytest.raises(InvalidRequest, match="loss of quorum") as refused:
             demote(store, demoted, reachable)
@@ -166,7 +140,7 @@ def test_a_demotion_keeps_the_quorum(
 def test_a_member_must_be_demoted_before_it_is_removed() -> None:
     for force in (False, True):
         with pytest.raises(InvalidRequest, match="must be demoted to worker") as refused:
-            node.remove(swarm(2, state=NODE_STATE_DOWN), "n1", force, "x")
+            node.remove(swarm(2, state=api.NODE_STATE_DOWN), "n1", force, "x")
         assert refused.value.code is ErrorCode.FAILED_PRECONDITION
 
 
@@ -174,43 +148,43 @@ def test_a_node_that_is_ready_is_removed_by_force_alone() -> None:
     store = swarm(1)
     with pytest.raises(InvalidRequest, match="host2 is not down and can't be removed"):
         node.remove(store, "n2", False, "x")
-    assert commit(store, node.remove(store, "n2", True, "x")) == [VERDICT_OK]
+    assert commit(store, node.remove(store, "n2", True, "x")) == [api.VERDICT_OK]
     assert store.node("n2") is None
     with pytest.raises(InvalidRequest, match="node n2 not found"):
         node.remove(store, "n2", True, "x")
 
 
 def test_a_node_that_comes_back_meanwhile_is_not_removed() -> None:
-    store = swarm(1, state=NODE_STATE_DOWN)
+    store = swarm(1, state=api.NODE_STATE_DOWN)
     removal = node.remove(store, "n2", False, "x")
     back = Draft(store)
-    returned = Node()
+    returned = api.Node()
     found = store.node("n2")
     assert found is not None
     returned.CopyFrom(found)
-    returned.status.state = NODE_STATE_READY
+    returned.status.state = api.NODE_STATE_READY
     back.replace(returned)
-    assert commit(store, *back.transactions(), removal) == [VERDICT_OK, VERDICT_VERSION]
+    assert commit(store, *back.transactions(), removal) == [api.VERDICT_OK, api.VERDICT_VERSION]
 
 
 def test_drain_names_services_whose_data_is_on_the_node() -> None:
     store = swarm(managers=1)
     draft = Draft(store)
-    spec = ServiceSpec(replicated=ReplicatedService(replicas=1))
+    spec = api.ServiceSpec(replicated=api.ReplicatedService(replicas=1))
     spec.task.container.mounts.add(
-        type=MOUNT_TYPE_VOLUME, source="data-{{.Task.Slot}}", target="/data"
+        type=api.MOUNT_TYPE_VOLUME, source="data-{{.Task.Slot}}", target="/data"
     )
-    for name, service_spec in (("db", spec), ("web", ServiceSpec())):
-        draft.create(Service(id=name, name=name, revision=1, task_revision=1))
+    for name, service_spec in (("db", spec), ("web", api.ServiceSpec())):
+        draft.create(api.Service(id=name, name=name, revision=1, task_revision=1))
         draft.create(
-            ServiceRevision(id=f"{name}.1", service_id=name, revision=1, spec=service_spec)
+            api.ServiceRevision(id=f"{name}.1", service_id=name, revision=1, spec=service_spec)
         )
         draft.create(
-            Task(id=name, service_id=name, service_name=name, slot=1, node_id="n1", revision=1)
+            api.Task(id=name, service_id=name, service_name=name, slot=1, node_id="n1", revision=1)
         )
     commit(store, *draft.transactions())
     assert node.drain_warnings(store, store.node("n1")) == []
-    drained = NodeSpec(role=NODE_ROLE_MANAGER, availability=NODE_AVAILABILITY_DRAIN)
+    drained = api.NodeSpec(role=api.NODE_ROLE_MANAGER, availability=api.NODE_AVAILABILITY_DRAIN)
     commit(store, update(store, "n1", drained, {1}))
     (warning,) = node.drain_warnings(store, store.node("n1"))
     assert "Service db waits for node host1, where its volume data-1 is." in warning

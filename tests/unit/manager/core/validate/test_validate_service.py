@@ -5,30 +5,14 @@ from random import Random
 import pytest
 from google.protobuf.text_format import Parse
 
-from swarm.api.v1.config_pb2 import ConfigSpec
-from swarm.api.v1.secret_pb2 import SecretSpec
-from swarm.api.v1.service_pb2 import Service, ServiceSpec
-from swarm.api.v1.store_pb2 import (
-    TABLE_SERVICE_REVISION,
-    TABLE_TASK,
-    VERDICT_NAME_TAKEN,
-    VERDICT_NOT_FOUND,
-    VERDICT_PORT_TAKEN,
-    Change,
-    LogPayload,
-    Object,
-    Transaction,
-    Verdict,
-)
-from swarm.api.v1.task_pb2 import Task
-from swarm.api.v1.types_pb2 import PUBLISH_MODE_HOST, PUBLISH_MODE_INGRESS, Annotations, PortConfig
+from swarm import api
 from swarm.manager.core.store import Draft, RandomIds, Store
 from swarm.manager.core.store.retention import KEPT_REVISIONS
-from swarm.manager.core.validate import ErrorCode, InvalidRequest, files, refusal, service
+from swarm.manager.core.validate import ErrorCode, InvalidRequest, files, rejection_error, service
 
 
-def web(name: str = "web", image: str = "nginx") -> ServiceSpec:
-    spec = ServiceSpec()
+def web(name: str = "web", image: str = "nginx") -> api.ServiceSpec:
+    spec = api.ServiceSpec()
     spec.annotations.name = name
     spec.task.container.image = image
     return spec
@@ -41,34 +25,34 @@ class Swarm:
         self.store = Store(check_mutation=True)
         self.ids = RandomIds(Random(1).getrandbits)
 
-    def apply(self, transaction: Transaction) -> Verdict:
-        payload = LogPayload(proposed_at_ns=10**18, transactions=[transaction])
+    def apply(self, transaction: api.Transaction) -> api.Verdict:
+        payload = api.LogPayload(proposed_at_ns=10**18, transactions=[transaction])
         (verdict,) = self.store.apply(self.store.applied_index + 1, 1, payload).verdicts
         self.store.check()
         return verdict
 
-    def commit(self, transaction: Transaction) -> None:
+    def commit(self, transaction: api.Transaction) -> None:
         verdict = self.apply(transaction)
         assert not verdict.code, verdict.message
 
-    def create(self, spec: ServiceSpec) -> Service:
+    def create(self, spec: api.ServiceSpec) -> api.Service:
         self.commit(service.create(self.store, spec, self.ids, 0, "uid 0"))
         return self.named(spec.annotations.name)
 
-    def update(self, spec: ServiceSpec) -> Service:
+    def update(self, spec: api.ServiceSpec) -> api.Service:
         found = self.named(spec.annotations.name)
         self.commit(service.update(self.store, found.id, found.meta.version, spec, 0, "uid 1"))
         return self.named(found.name)
 
-    def named(self, name: str) -> Service:
+    def named(self, name: str) -> api.Service:
         found = self.store.service_by_name(name)
         assert found is not None
         return found
 
-    def spec(self, name: str = "web") -> ServiceSpec:
+    def spec(self, name: str = "web") -> api.ServiceSpec:
         """A copy to change, as a client has it."""
         found = self.named(name)
-        spec = ServiceSpec()
+        spec = api.ServiceSpec()
         stored = self.store.spec(found.id, found.revision)
         assert stored is not None
         spec.CopyFrom(stored)
@@ -124,11 +108,11 @@ def test_a_name_is_had_once(swarm: Swarm) -> None:
     assert taken.message.startswith("service web already exists")
 
 
-def test_two_creates_at_once_are_told_apart_where_they_are_applied(swarm: Swarm) -> None:
+def test_concurrent_creates_conflict_when_applied(swarm: Swarm) -> None:
     both = [service.create(swarm.store, web(), swarm.ids, 0, "x") for _ in range(2)]
-    verdicts = swarm.store.apply(1, 1, LogPayload(transactions=both)).verdicts
-    assert [v.code for v in verdicts] == [0, VERDICT_NAME_TAKEN]
-    assert refusal(verdicts[1]).code is ErrorCode.ALREADY_EXISTS
+    verdicts = swarm.store.apply(1, 1, api.LogPayload(transactions=both)).verdicts
+    assert [v.code for v in verdicts] == [0, api.VERDICT_NAME_TAKEN]
+    assert rejection_error(verdicts[1]).code is ErrorCode.ALREADY_EXISTS
 
 
 def test_scaling_keeps_the_tasks_and_an_image_replaces_them(swarm: Swarm) -> None:
@@ -156,25 +140,25 @@ def test_going_back_names_the_tasks_that_were(swarm: Swarm) -> None:
     assert (back.revision, back.task_revision, back.previous_revision) == (3, 1, 2)
 
 
-def test_going_back_to_what_was_forgotten_at_that_moment_is_asked_again(swarm: Swarm) -> None:
+def test_return_to_just_pruned_revision_is_retried(swarm: Swarm) -> None:
     created = swarm.create(web(image="one"))
-    old = Task(id="old", service_id=created.id, slot=1, revision=1)
-    swarm.commit(Transaction(changes=[Change(create=Object(task=old))]))
+    old = api.Task(id="old", service_id=created.id, slot=1, revision=1)
+    swarm.commit(api.Transaction(changes=[api.Change(create=api.Object(task=old))]))
     for number in range(KEPT_REVISIONS + 1):
         swarm.update(web(image=f"other{number}"))
     found = swarm.named("web")
 
-    def back() -> Transaction:
+    def back() -> api.Transaction:
         return service.update(swarm.store, created.id, 0, web(image="one"), 0, "uid 1")
 
     late = back()
     assert late.changes[0].replace.service.task_revision == 1
     draft = Draft(swarm.store)
-    draft.delete(TABLE_TASK, "old")
-    draft.delete(TABLE_SERVICE_REVISION, f"{found.id}.1")
+    draft.delete(api.TABLE_TASK, "old")
+    draft.delete(api.TABLE_SERVICE_REVISION, f"{found.id}.1")
     for transaction in draft.transactions():
         swarm.commit(transaction)
-    assert swarm.apply(late).code == VERDICT_NOT_FOUND
+    assert swarm.apply(late).code == api.VERDICT_NOT_FOUND
     swarm.commit(back())
     assert swarm.store.spec(created.id, swarm.named("web").task_revision) == swarm.spec()
 
@@ -204,11 +188,11 @@ def test_the_same_again_is_a_version_but_no_revision(swarm: Swarm) -> None:
     assert list(swarm.store.revisions_of_service(created.id)) == [1]
 
 
-def with_parts(*parts: str) -> ServiceSpec:
+def with_parts(*parts: str) -> api.ServiceSpec:
     """`web` with these parts merged into it: entries of lists come in the order of the parts."""
     spec = web()
     for part in parts:
-        spec.MergeFrom(Parse(part, ServiceSpec()))
+        spec.MergeFrom(Parse(part, api.ServiceSpec()))
     return spec
 
 
@@ -251,10 +235,10 @@ def container(text: str) -> str:
 )
 def test_list_in_other_order_makes_no_revision(swarm: Swarm, one: str, other: str) -> None:
     for name in ("s1", "s2"):
-        secret = SecretSpec(annotations=Annotations(name=name), data=b"x")
+        secret = api.SecretSpec(annotations=api.Annotations(name=name), data=b"x")
         swarm.commit(files.create_secret(swarm.store, secret, swarm.ids, "x"))
     for name in ("c1", "c2"):
-        config = ConfigSpec(annotations=Annotations(name=name), data=b"x")
+        config = api.ConfigSpec(annotations=api.Annotations(name=name), data=b"x")
         swarm.commit(files.create_config(swarm.store, config, swarm.ids, "x"))
     swarm.create(with_parts(one, other))
     before = swarm.spec()
@@ -306,7 +290,7 @@ def test_an_ingress_number_can_change_under_running_tasks(swarm: Swarm) -> None:
     swarm.create(spec)
     port.published_port = 8081
     assert swarm.update(spec).task_revision == 1
-    port.publish_mode = PUBLISH_MODE_HOST
+    port.publish_mode = api.PUBLISH_MODE_HOST
     assert swarm.update(spec).task_revision == 3
     port.published_port = 8082
     assert swarm.update(spec).task_revision == 4
@@ -326,7 +310,7 @@ def test_a_port_of_another_service_is_refused_with_its_name(swarm: Swarm) -> Non
 
 def test_an_ingress_port_is_nobody_elses_in_host_mode_either(swarm: Swarm) -> None:
     spec = web()
-    spec.endpoint.ports.add(target_port=80, published_port=8080, publish_mode=PUBLISH_MODE_HOST)
+    spec.endpoint.ports.add(target_port=80, published_port=8080, publish_mode=api.PUBLISH_MODE_HOST)
     created = swarm.create(spec)
     held = f"'8080' is already in use by service 'web' ({created.id}) as a host-published port"
     ingress = web("other")
@@ -338,18 +322,20 @@ def test_an_ingress_port_is_nobody_elses_in_host_mode_either(swarm: Swarm) -> No
     clash = refused(service.update, swarm.store, other.id, other.meta.version, ingress, 0, "x")
     assert held in clash.message
     # Its own port may change its mode.
-    spec.endpoint.ports[0].publish_mode = PUBLISH_MODE_INGRESS
+    spec.endpoint.ports[0].publish_mode = api.PUBLISH_MODE_INGRESS
     assert swarm.update(spec).ports[0].published_port == 8080
 
 
 def test_of_two_at_once_one_gets_the_port(swarm: Swarm) -> None:
     on_hosts, everywhere = web("hosts"), web("everywhere")
-    on_hosts.endpoint.ports.add(target_port=80, published_port=8080, publish_mode=PUBLISH_MODE_HOST)
+    on_hosts.endpoint.ports.add(
+        target_port=80, published_port=8080, publish_mode=api.PUBLISH_MODE_HOST
+    )
     everywhere.endpoint.ports.add(target_port=80, published_port=8080)
     made = [service.create(swarm.store, spec, swarm.ids, 0, "x") for spec in (on_hosts, everywhere)]
     swarm.commit(made[0])
     verdict = swarm.apply(made[1])
-    assert verdict.code == VERDICT_PORT_TAKEN
+    assert verdict.code == api.VERDICT_PORT_TAKEN
     assert "in use by service 'hosts'" in verdict.message
 
 
@@ -372,13 +358,13 @@ def test_an_update_of_an_older_version_is_refused(swarm: Swarm) -> None:
     assert "update out of sequence" in stale.message
 
 
-def test_a_reason_that_managers_note_meanwhile_does_not_refuse_an_update(swarm: Swarm) -> None:
+def test_pending_reason_does_not_conflict_with_update(swarm: Swarm) -> None:
     created = swarm.create(web())
-    waiting = Service()
+    waiting = api.Service()
     waiting.CopyFrom(created)
     waiting.pending.message = "no suitable node"
-    replace = Change(replace=Object(service=waiting), expected_version=created.meta.version)
-    swarm.commit(Transaction(changes=[replace]))
+    replace = api.Change(replace=api.Object(service=waiting), expected_version=created.meta.version)
+    swarm.commit(api.Transaction(changes=[replace]))
     spec = web(image="nginx:2")
     version = created.meta.version
     swarm.commit(service.update(swarm.store, created.id, version, spec, 0, "x"))
@@ -403,7 +389,7 @@ def test_two_services_created_at_once_rarely_pick_one_port(swarm: Swarm) -> None
     picked: set[int] = set()
     for n in range(20):
         spec = web(f"web{n}")
-        spec.endpoint.ports.append(PortConfig(target_port=80))
+        spec.endpoint.ports.append(api.PortConfig(target_port=80))
         made = service.create(swarm.store, spec, swarm.ids, 0, "x")
         picked.add(made.changes[0].create.service.ports[0].published_port)
     assert len(picked) >= 19
@@ -429,7 +415,7 @@ def test_going_back_to_any_revision_that_is_kept(swarm: Swarm) -> None:
 
 
 def test_a_revision_whose_config_is_gone_does_not_come_back(swarm: Swarm) -> None:
-    of_the_day = ConfigSpec(annotations=Annotations(name="motd"), data=b"hello")
+    of_the_day = api.ConfigSpec(annotations=api.Annotations(name="motd"), data=b"hello")
     swarm.commit(files.create_config(swarm.store, of_the_day, swarm.ids, "x"))
     spec = web(image="one")
     spec.task.container.configs.add(config_name="motd")
@@ -438,7 +424,7 @@ def test_a_revision_whose_config_is_gone_does_not_come_back(swarm: Swarm) -> Non
         swarm.update(web(image=image))
     motd = swarm.store.config_by_name("motd")
     assert motd is not None
-    swarm.commit(files.deletion(motd, "x"))
+    swarm.commit(files.delete_row(motd, "x"))
     found = swarm.named("web")
     with pytest.raises(InvalidRequest, match="Service web can't return to revision") as refused:
         service.rollback(swarm.store, found.id, found.meta.version, 5, "x", to=1)
@@ -447,7 +433,7 @@ def test_a_revision_whose_config_is_gone_does_not_come_back(swarm: Swarm) -> Non
 
 def test_check_index_refuses_what_was_changed_after_it(swarm: Swarm) -> None:
     swarm.create(web(image="one"))
-    seen = swarm.store.revision
+    seen = swarm.store.store_version
     found = swarm.named("web")
     version = found.meta.version
     swarm.commit(service.update(swarm.store, found.id, version, web(image="two"), 0, "uid 1", seen))

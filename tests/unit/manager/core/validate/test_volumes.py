@@ -4,26 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from swarm.api.v1.control_pb2 import VolumePlace
-from swarm.api.v1.node_pb2 import Node, NodeDescription, NodeVolume
-from swarm.api.v1.service_pb2 import (
-    MOUNT_TYPE_BIND,
-    MOUNT_TYPE_VOLUME,
-    Mount,
-    Service,
-    ServiceRevision,
-    ServiceSpec,
-)
-from swarm.api.v1.store_pb2 import TABLE_SERVICE
-from swarm.api.v1.task_pb2 import (
-    TASK_STATE_FAILED,
-    TASK_STATE_PENDING,
-    TASK_STATE_RUNNING,
-    TASK_STATE_SHUTDOWN,
-    Task,
-    TaskState,
-    TaskStatus,
-)
+from swarm import api
 from swarm.manager.core.store import Draft, Store
 from swarm.manager.core.validate import InvalidRequest, volumes
 
@@ -34,11 +15,11 @@ class Cluster:
     def __init__(self, *sources: str) -> None:
         self.view = Draft(Store())
         last = len(sources)
-        self.service = Service(id="s", name="db", revision=last, task_revision=last)
+        self.service = api.Service(id="s", name="db", revision=last, task_revision=last)
         self.service.previous_revision = max(last - 1, 0)
         self.view.create(self.service)
         for number, source in enumerate(sources, 1):
-            row = ServiceRevision(id=f"s.{number}", service_id="s", revision=number)
+            row = api.ServiceRevision(id=f"s.{number}", service_id="s", revision=number)
             row.spec.CopyFrom(spec(source))
             self.view.create(row)
 
@@ -47,26 +28,28 @@ class Cluster:
         task_id: str,
         node_id: str,
         revision: int = 1,
-        state: TaskState = TASK_STATE_RUNNING,
-        desired: TaskState = TASK_STATE_RUNNING,
+        state: api.TaskState = api.TASK_STATE_RUNNING,
+        desired: api.TaskState = api.TASK_STATE_RUNNING,
     ) -> None:
-        task = Task(id=task_id, service_id="s", slot=1, node_id=node_id, revision=revision)
+        task = api.Task(id=task_id, service_id="s", slot=1, node_id=node_id, revision=revision)
         task.desired_state = desired
-        task.status.CopyFrom(TaskStatus(state=state))
+        task.status.CopyFrom(api.TaskStatus(state=state))
         self.view.create(task)
 
     def users(self, name: str, node_id: str) -> str:
         """Between the brackets of Docker's message; empty: it may go."""
         try:
-            volumes.check_free(self.view, [VolumePlace(name=name, node_id=node_id)])
+            volumes.check_free(self.view, [api.VolumePlace(name=name, node_id=node_id)])
         except InvalidRequest as error:
             return error.message.removeprefix(f"remove {name}: volume is in use - [").rstrip("]")
         return ""
 
 
-def spec(source: str) -> ServiceSpec:
-    made = ServiceSpec()
-    made.task.container.mounts.append(Mount(type=MOUNT_TYPE_VOLUME, source=source, target="/v"))
+def spec(source: str) -> api.ServiceSpec:
+    made = api.ServiceSpec()
+    made.task.container.mounts.append(
+        api.Mount(type=api.MOUNT_TYPE_VOLUME, source=source, target="/v")
+    )
     return made
 
 
@@ -82,25 +65,25 @@ def test_a_placeholder_in_a_name_may_be_anything() -> None:
 
 def test_a_folder_or_a_volume_without_a_name_is_none() -> None:
     bind = spec("data")
-    bind.task.container.mounts[0].type = MOUNT_TYPE_BIND
+    bind.task.container.mounts[0].type = api.MOUNT_TYPE_BIND
     named = volumes.VolumeNames([bind, spec(""), None])
     assert "data" not in named
     assert "" not in named
 
 
-def test_a_stopped_service_and_what_it_may_go_back_to_name_their_volumes() -> None:
+def test_stopped_service_and_previous_spec_keep_volumes() -> None:
     cluster = Cluster("long-ago", "before", "now")
-    named = volumes.named(cluster.view)
+    named = volumes.referenced_names(cluster.view)
     assert [name in named for name in ("long-ago", "before", "now")] == [False, True, True]
     cluster.run("t1", "n1", revision=1)
-    assert "long-ago" in volumes.named(cluster.view)
+    assert "long-ago" in volumes.referenced_names(cluster.view)
 
 
-def test_tasks_of_a_service_that_was_removed_have_their_volumes_until_they_are_gone() -> None:
+def test_tasks_of_removed_service_keep_their_volumes() -> None:
     cluster = Cluster("data")
-    cluster.run("t1", "n1", desired=TASK_STATE_SHUTDOWN)
-    cluster.view.delete(TABLE_SERVICE, "s")
-    assert "data" in volumes.named(cluster.view)
+    cluster.run("t1", "n1", desired=api.TASK_STATE_SHUTDOWN)
+    cluster.view.delete(api.TABLE_SERVICE, "s")
+    assert "data" in volumes.referenced_names(cluster.view)
     assert cluster.users("data", "n1") == "t1"
 
 
@@ -114,39 +97,39 @@ def test_a_volume_is_in_use_on_the_node_of_its_task_alone() -> None:
 
 def test_a_stopped_services_volume_is_in_use_wherever_it_is() -> None:
     cluster = Cluster("data")
-    cluster.run("t1", "n1", state=TASK_STATE_SHUTDOWN, desired=TASK_STATE_SHUTDOWN)
+    cluster.run("t1", "n1", state=api.TASK_STATE_SHUTDOWN, desired=api.TASK_STATE_SHUTDOWN)
     assert [cluster.users("data", node) for node in ("n1", "n2")] == ["service db"] * 2
 
 
 @pytest.mark.parametrize(
-    ("node_id", "state"), [("", TASK_STATE_PENDING), ("n1", TASK_STATE_FAILED)]
+    ("node_id", "state"), [("", api.TASK_STATE_PENDING), ("n1", api.TASK_STATE_FAILED)]
 )
-def test_a_task_that_is_about_to_come_has_its_volume(node_id: str, state: TaskState) -> None:
+def test_a_task_that_is_about_to_come_has_its_volume(node_id: str, state: api.TaskState) -> None:
     """It waits for a node; or one has failed, and nothing has taken its place yet."""
     cluster = Cluster("data")
     cluster.run("t1", node_id, state=state)
     assert cluster.users("data", "n1") == "t1"
 
 
-def test_an_anonymous_volume_is_needed_as_long_as_its_service_is_there() -> None:
+def test_anonymous_volume_is_needed_while_service_exists() -> None:
     """Also while that is scaled to none: `volume prune` may not take its data."""
     cluster = Cluster("data")
-    volume = NodeVolume(name="cafe", service_id="s", slot=1)
-    cluster.view.create(Node(id="n1", description=NodeDescription(volumes=[volume])))
+    volume = api.NodeVolume(name="cafe", service_id="s", slot=1)
+    cluster.view.create(api.Node(id="n1", description=api.NodeDescription(volumes=[volume])))
     needed = volumes.NeededVolumes(cluster.view)
     places = [("n1", "cafe"), ("n2", "cafe"), ("n1", "data"), ("n1", "other")]
     assert [needed.has(*place) for place in places] == [True, False, True, False]
     assert cluster.users("cafe", "n1") == "service db"
     cluster.run("t1", "n1")
     assert cluster.users("cafe", "n1") == "t1"
-    cluster.view.delete(TABLE_SERVICE, "s")
+    cluster.view.delete(api.TABLE_SERVICE, "s")
     assert not volumes.NeededVolumes(cluster.view).has("n1", "cafe")
     assert cluster.users("cafe", "n1") == "t1", "it is still to stop"
 
 
-def test_an_anonymous_volume_of_a_slot_that_is_elsewhere_or_gone_may_go() -> None:
+def test_anonymous_volume_of_moved_slot_can_be_removed() -> None:
     cluster = Cluster("data")
-    described = [NodeVolume(name=f"cafe{slot}", service_id="s", slot=slot) for slot in (1, 2)]
-    cluster.view.create(Node(id="n1", description=NodeDescription(volumes=described)))
+    described = [api.NodeVolume(name=f"cafe{slot}", service_id="s", slot=slot) for slot in (1, 2)]
+    cluster.view.create(api.Node(id="n1", description=api.NodeDescription(volumes=described)))
     cluster.run("t1", "n2")
     assert [cluster.users(name, "n1") for name in ("cafe1", "cafe2")] == ["", ""]

@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 
 from swarm.worker.runtime.oci import bundle, root
-from swarm.worker.runtime.oci.bundle import Surroundings, assemble
+from swarm.worker.runtime.oci.bundle import BundleInputs, write_bundle
 from swarm.worker.runtime.port import Mount, TaskRun
 
 IMAGE: Mapping[str, Any] = {"Cmd": ["/run"]}
@@ -33,12 +33,12 @@ def _no_mounts(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(os, "chown", lambda *_, **__: None)
 
 
-def surroundings(folder: Path, name: str) -> Surroundings:
+def surroundings(folder: Path, name: str) -> BundleInputs:
     layer = folder / "layer"
     (layer / "data").mkdir(parents=True, exist_ok=True)
     for file in ("a", "b", "c"):
         (layer / "data" / file).write_text(file)
-    return Surroundings(
+    return BundleInputs(
         directory=folder / name,
         volumes=folder / "volumes",
         layers=[layer],
@@ -55,7 +55,7 @@ def names(folder: Path) -> list[str]:
     return sorted(path.name for path in folder.iterdir())
 
 
-def test_a_volume_that_the_disk_had_no_room_for_is_filled_by_the_next_task(
+def test_next_task_fills_volume_after_disk_was_full(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     copy = root._copy_file  # pyright: ignore[reportPrivateUsage]
@@ -68,15 +68,13 @@ def test_a_volume_that_the_disk_had_no_room_for_is_filled_by_the_next_task(
     with monkeypatch.context() as patched:
         patched.setattr(root, "_copy_file", full)
         with pytest.raises(OSError, match="No space left"):
-            assemble(RUN, surroundings(tmp_path, "t1"))
+            write_bundle(RUN, surroundings(tmp_path, "t1"))
     assert names(tmp_path / "volumes") == []
-    assemble(RUN, surroundings(tmp_path, "t2"))
+    write_bundle(RUN, surroundings(tmp_path, "t2"))
     assert names(tmp_path / "volumes" / "things") == ["a", "b", "c"]
 
 
-def test_a_volume_has_its_name_only_when_its_files_are_on_the_disk(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_volume_is_renamed_only_after_sync(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Else a database could find its folder after a power cut, with all files empty."""
     synced: list[list[str]] = []
 
@@ -86,7 +84,7 @@ def test_a_volume_has_its_name_only_when_its_files_are_on_the_disk(
 
     monkeypatch.setattr(bundle, "sync_file_system", sync)
     for task in ("t1", "t2"):
-        assemble(RUN, surroundings(tmp_path, task))
+        write_bundle(RUN, surroundings(tmp_path, task))
     assert synced == [["a", "b", "c"]]
 
 
@@ -104,9 +102,9 @@ def test_two_tasks_that_begin_at_once_both_find_a_volume_filled(
     monkeypatch.setattr(root, "_copy_file", slow)
     around = [surroundings(tmp_path, name) for name in ("t1", "t2")]
     with ThreadPoolExecutor(2) as threads:
-        first = threads.submit(assemble, RUN, around[0])
+        first = threads.submit(write_bundle, RUN, around[0])
         assert begun.wait(10)
-        second = threads.submit(assemble, RUN, around[1])
+        second = threads.submit(write_bundle, RUN, around[1])
         threading.Timer(0.2, go_on.set).start()
         second.result(10)
         found = names(tmp_path / "volumes" / "things")
@@ -115,7 +113,7 @@ def test_two_tasks_that_begin_at_once_both_find_a_volume_filled(
 
 
 def test_a_container_knows_itself_by_the_short_form_of_its_name(tmp_path: Path) -> None:
-    assemble(TaskRun("t1", "t1", "image", hostname="db.example"), surroundings(tmp_path, "t1"))
-    assemble(TaskRun("t2", "t2", "image", hostname="db"), surroundings(tmp_path, "t2"))
+    write_bundle(TaskRun("t1", "t1", "image", hostname="db.example"), surroundings(tmp_path, "t1"))
+    write_bundle(TaskRun("t2", "t2", "image", hostname="db"), surroundings(tmp_path, "t2"))
     last = [(tmp_path / name / "hosts").read_text().splitlines()[-1] for name in ("t1", "t2")]
     assert last == ["10.0.0.2\tdb.example db", "10.0.0.2\tdb"]

@@ -18,8 +18,8 @@ def test_what_a_killed_oci_runtime_left_is_removed(
     for root in roots:
         (root / "swarm-a-t1").mkdir(parents=True)
         (root / "swarm-a-t2").mkdir()
-    cgroup.remove("/swarm-a-t1")
-    cgroup.remove("/swarm-a-t1")
+    cgroup.remove_group("/swarm-a-t1")
+    cgroup.remove_group("/swarm-a-t1")
     assert [[path.name for path in root.iterdir()] for root in roots] == [["swarm-a-t2"]] * len(
         roots
     )

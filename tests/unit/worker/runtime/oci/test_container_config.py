@@ -11,13 +11,13 @@ from swarm.model import registry_reference as references
 from swarm.worker.runtime.oci.bundle import resolv_conf
 from swarm.worker.runtime.oci.container import (
     BindMount,
-    Place,
+    HostSetup,
     capabilities_of,
     command_line,
-    environment,
+    container_env,
     runtime_config,
 )
-from swarm.worker.runtime.oci.user import ContainerUser, resolve
+from swarm.worker.runtime.oci.user import ContainerUser, resolve_user
 from swarm.worker.runtime.port import Limits, Mount, RuntimeRefused, TaskRun, Ulimit
 
 ROOT = ContainerUser(0, 0, (), "/root")
@@ -31,7 +31,7 @@ def run(**fields: Any) -> TaskRun:
 
 
 def config(task: TaskRun, user: ContainerUser = ROOT, **image: Any) -> dict[str, Any]:
-    place = Place("/r", "/swarm-x", "/run/netns/x", "host", [BindMount("/src", "/a/b")])
+    place = HostSetup("/r", "/swarm-x", "/run/netns/x", "host", [BindMount("/src", "/a/b")])
     return runtime_config(task, {"Cmd": ["serve"], **image}, user, place)
 
 
@@ -65,7 +65,7 @@ def test_nothing_to_run_is_refused():
 
 
 def test_environment_is_layered_and_a_bare_name_takes_away():
-    env = environment(
+    env = container_env(
         run(env=("B=task", "C", "D=a=b")), {"Env": ["A=image", "B=image", "C=image"]}, "h", "/root"
     )
     assert env[1:] == ["HOSTNAME=h", "A=image", "B=task", "D=a=b", "HOME=/root"]
@@ -100,7 +100,7 @@ def test_capabilities_added_and_dropped():
 def test_no_capability_is_given_that_swarmd_lacks():
     # As its systemd unit leaves them: without SYS_MODULE, bit 16.
     ours = capabilities_of("Name:\tpython\nCapPrm:\t000001fffffeffff\nCapEff:\t0\n")
-    place = Place("/r", "/swarm-x", "", "host", [], ours)
+    place = HostSetup("/r", "/swarm-x", "", "host", [], ours)
 
     def bounding(task: TaskRun) -> list[str]:
         made = runtime_config(task, {"Cmd": ["serve"]}, ROOT, place)
@@ -129,7 +129,7 @@ def test_calls_are_denied_unless_their_capability_is_given():
 
 
 def test_whoever_is_not_root_may_ping_where_that_can_be_allowed():
-    place = Place("/r", "/swarm-x", "", "host", [], all_groups=True)
+    place = HostSetup("/r", "/swarm-x", "", "host", [], all_groups=True)
     made = runtime_config(run(sysctls={"a": "1"}), {"Cmd": ["serve"]}, ROOT, place)
     port = {"net.ipv4.ip_unprivileged_port_start": "0"}
     ping = {"net.ipv4.ping_group_range": "0 2147483647"}
@@ -167,7 +167,7 @@ def test_limits():
 
 def test_swap_is_limited_with_the_memory_where_it_can_be():
     def memory(limits: Limits, limits_swap: bool) -> dict[str, int]:
-        place = Place("/r", "/swarm-x", "", "host", [], limits_swap=limits_swap)
+        place = HostSetup("/r", "/swarm-x", "", "host", [], limits_swap=limits_swap)
         made = runtime_config(run(limits=limits), {"Cmd": ["serve"]}, ROOT, place)
         return made["linux"]["resources"].get("memory", {})
 
@@ -191,7 +191,7 @@ def test_namespaces_and_protected_paths():
     assert {entry["type"] for entry in linux["namespaces"]} == {
         "pid", "ipc", "uts", "mount", "network",
     }  # fmt: skip
-    place = Place("/r", "/swarm-x", "", "host", [], unified=True)
+    place = HostSetup("/r", "/swarm-x", "", "host", [], unified=True)
     unified = runtime_config(run(), {"Cmd": ["serve"]}, ROOT, place)
     assert {"type": "cgroup"} in unified["linux"]["namespaces"]
     assert "/proc/kcore" in linux["maskedPaths"]
@@ -210,17 +210,17 @@ def test_namespaces_and_protected_paths():
     ],
 )
 def test_users(text: str, user: ContainerUser):
-    assert resolve(text, (), PASSWD, GROUP) == user
+    assert resolve_user(text, (), PASSWD, GROUP) == user
 
 
 def test_groups_are_added_once():
-    assert resolve("web", ("log", "77", "www"), PASSWD, GROUP).groups == (4, 9, 77)
+    assert resolve_user("web", ("log", "77", "www"), PASSWD, GROUP).groups == (4, 9, 77)
 
 
 @pytest.mark.parametrize(("text", "groups"), [("nobody", ()), ("web:none", ()), ("", ("none",))])
 def test_unknown_users_and_groups_are_refused(text: str, groups: tuple[str, ...]):
     with pytest.raises(RuntimeRefused, match="not in the image"):
-        resolve(text, groups, PASSWD, GROUP)
+        resolve_user(text, groups, PASSWD, GROUP)
 
 
 @pytest.mark.parametrize(

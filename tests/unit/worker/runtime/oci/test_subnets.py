@@ -39,7 +39,7 @@ async def test_a_route_to_a_large_network_leaves_room_for_containers(routes: lis
         await NodeNetwork(Identity("cluster", "third"), nat=False).attach("t1")
 
 
-async def test_containers_reach_others_again_after_a_firewall_was_loaded_anew(
+async def test_nat_is_restored_after_firewall_reload(
     routes: list[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """`systemctl restart nftables` flushes all tables."""

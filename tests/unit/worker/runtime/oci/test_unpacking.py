@@ -37,7 +37,9 @@ async def test_who_gives_up_leaves_no_program_that_goes_on_unpacking(
     )
     monkeypatch.setattr(driver, "unpack", SimpleNamespace(__file__=str(program)))
     layout = Layout(tmp_path / "images")
-    unpacking = asyncio.create_task(OciImages(tmp_path, set, layout).layers(an_image(layout)))
+    unpacking = asyncio.create_task(
+        OciImages(tmp_path, set, layout).unpack_layers(an_image(layout))
+    )
     pid = int(await asyncio.to_thread(fifo.read_text))
     running = ProcessId(pid, start_time(pid))
     unpacking.cancel()
@@ -63,7 +65,7 @@ async def test_a_full_disk_is_no_fault_of_the_image(
     monkeypatch.setattr(unpack, "__file__", str(program))
     layout = Layout(tmp_path / "images")
     with pytest.raises(RuntimeFailed, match="cannot unpack image layer"):
-        await OciImages(tmp_path, set, layout).layers(an_image(layout))
+        await OciImages(tmp_path, set, layout).unpack_layers(an_image(layout))
 
 
 async def test_a_layer_that_a_power_cut_left_half_is_unpacked_again(
@@ -84,7 +86,7 @@ async def test_a_layer_that_a_power_cut_left_half_is_unpacked_again(
     async def after_a_power_cut(boot: str) -> bytes:
         """What a task finds."""
         monkeypatch.setattr(driver, "boot", lambda: boot)
-        (layer,) = await images.layers(image)
+        (layer,) = await images.unpack_layers(image)
         found = (layer / "file").read_bytes()
         (layer / "file").write_bytes(b"")
         return found

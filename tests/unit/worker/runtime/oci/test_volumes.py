@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from swarm.api.v1.node_pb2 import NodeVolume
+from swarm import api
 from swarm.node.state import StateFolder
 from swarm.worker.runtime.oci.volumes import OciVolumes
 from swarm.worker.runtime.port import Mount, RuntimeRefused
@@ -62,7 +62,7 @@ async def test_a_volume_that_a_task_has_or_is_about_to_have_stays(tmp_path: Path
     users = {"db": ["t1"]}
     volumes = OciVolumes(tmp_path, "c", lambda: {name: list(ids) for name, ids in users.items()})
     made(volumes, mount("db"), mount("logs"))
-    with volumes.coming("t2", [mount("logs"), Mount("bind", "/etc", "/etc")]):
+    with volumes.reserve_for("t2", [mount("logs"), Mount("bind", "/etc", "/etc")]):
         assert [volume.in_use for volume in await volumes.list()] == [True, True]
         for name, user in (("db", "t1"), ("logs", "t2")):
             with pytest.raises(RuntimeRefused) as refused:
@@ -131,10 +131,10 @@ async def test_a_node_that_joins_its_swarm_again_has_its_volumes(tmp_path: Path)
         found = await OciVolumes(state.volumes, cluster, dict).on_disk()
         assert [volume.name for volume in found] == names
     (cafe,) = await before.on_disk(["cafe", "no-such"])
-    assert cafe == NodeVolume(name="cafe", service_id="s", slot=2)
+    assert cafe == api.NodeVolume(name="cafe", service_id="s", slot=2)
 
 
-async def test_a_record_whose_volume_was_never_made_says_nothing_of_the_next(
+async def test_record_without_volume_is_ignored(
     tmp_path: Path,
 ) -> None:
     """The record comes first. The node lost power before the volume was there."""

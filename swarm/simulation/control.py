@@ -8,14 +8,13 @@ from collections.abc import Callable, Generator
 from dataclasses import dataclass
 from typing import Any
 
-from swarm.api.v1.node_pb2 import NodeSpec
-from swarm.api.v1.store_pb2 import Transaction
+from swarm import api
 from swarm.manager.core import events as ev
 from swarm.manager.core import requests
-from swarm.manager.core.requests import LOOK_AGAIN_S, AskLeader, Here, Route
+from swarm.manager.core.requests import LEADER_POLL_S, ForwardToLeader, HandleLocally, Route
 from swarm.manager.core.store import Ids, View
 from swarm.manager.core.validate import ErrorCode, InvalidRequest
-from swarm.simulation.loop import Loop, Signal, Wait, either
+from swarm.simulation.loop import Loop, Signal, Wait, first_of
 from swarm.simulation.manager_host import ManagerHost
 
 # As of callers without a deadline of their own.
@@ -23,9 +22,9 @@ DEADLINE_S = 15.0
 _READ_S = 5.0
 
 Steps = Generator["float | Wait", Any, Any]
-Look = Callable[[View], Any]
-ChangeSpec = Callable[[NodeSpec], None]
-Build = Callable[[View, Ids, int], Transaction]
+Query = Callable[[View], Any]
+ChangeSpec = Callable[[api.NodeSpec], None]
+Build = Callable[[View, Ids, int], api.Transaction]
 
 
 class Unavailable(Exception):  # noqa: N818
@@ -65,47 +64,47 @@ class Change:
     removes: bool = False
 
 
-def change(host: ManagerHost, request: Change, *, forwarded: bool) -> Steps:
+def serve_write(host: ManagerHost, request: Change, *, forwarded: bool) -> Steps:
     """Forwarding.on_leader, for changes."""
     loop = host.cluster.loop
     route = Route(forwarded, loop.now + DEADLINE_S)
     while True:
         try:
             assert host.core is not None, "its processes end with it"
-            step = route.next(
+            step = route.next_step(
                 leads=host.core.is_leader_ready,
                 leader=host.core.leader,
                 myself=host.raft_id,
                 now=loop.now,
             )
-            if isinstance(step, Here):
-                return (yield from _commit(host, request))
-            if isinstance(step, AskLeader):
-                return (yield from _forward(host, request, step))
+            if isinstance(step, HandleLocally):
+                return (yield from _commit_locally(host, request))
+            if isinstance(step, ForwardToLeader):
+                return (yield from _forward_to_leader(host, request, step))
             raise Unavailable("no leader here")
         except InvalidRequest as invalid:
             return Refused(invalid.message, invalid.code is ErrorCode.INVALID)
         except Unavailable as unavailable:
-            if not route.ask_again(loop.now):
+            if not route.should_retry(loop.now):
                 return NotKnown(str(unavailable))
-        yield Wait(host.role_change, LOOK_AGAIN_S)
+        yield Wait(host.role_change, LEADER_POLL_S)
 
 
-def read(host: ManagerHost, look: Look) -> Steps:
+def serve_read(host: ManagerHost, look: Query) -> Steps:
     """ControlRequests.read, then what the caller wants of the store."""
-    answer = yield Wait(host.promise(ev.Read), _READ_S)
+    answer = yield Wait(host.submit_request(ev.Read), _READ_S)
     if answer is None:
         return NotKnown("no leader")
-    return Done(host.store.revision, look(host.store))
+    return Done(host.store.store_version, look(host.store))
 
 
-def _commit(host: ManagerHost, request: Change) -> Steps:
+def _commit_locally(host: ManagerHost, request: Change) -> Steps:
     """ControlRequests.commit."""
-    done = requests.effect_of(host.store, request.request_id) if request.removes else None
+    done = requests.earlier_success(host.store, request.request_id) if request.removes else None
     if done is not None:
         return Done(done.revision)
 
-    def build() -> Transaction:
+    def build() -> api.Transaction:
         ids = requests.RequestIds(request.request_id)
         return request.build(host.store, ids, host.now_ns())
 
@@ -113,29 +112,29 @@ def _commit(host: ManagerHost, request: Change) -> Steps:
     try:
         transaction = next(attempts)
         while True:
-            transaction = attempts.send((yield from _propose(host, transaction)))
+            transaction = attempts.send((yield from _propose_attempt(host, transaction)))
     except StopIteration as done:
         return Done(done.value.revision)
 
 
-def _propose(host: ManagerHost, transaction: Transaction) -> Steps:
-    answer = yield Wait(host.promise(lambda token: ev.Propose(token, transaction)))
+def _propose_attempt(host: ManagerHost, transaction: api.Transaction) -> Steps:
+    answer = yield Wait(host.submit_request(lambda token: ev.Propose(token, transaction)))
     if answer.verdict is None:
         raise Unavailable(answer.refused or "leadership changed while it was under way")
     return answer.verdict
 
 
-def _forward(host: ManagerHost, request: Change, leader: AskLeader) -> Steps:
+def _forward_to_leader(host: ManagerHost, request: Change, leader: ForwardToLeader) -> Steps:
     name = host.peers.get(leader.raft_id)
     if name is None:
         raise Unavailable("no leader")
     loop = host.cluster.loop
     deadline = loop.now + leader.timeout_s
-    answer = call(host, name, lambda other: change(other, request, forwarded=True))
+    answer = call(host, name, lambda other: serve_write(other, request, forwarded=True))
     while not answer.is_set and loop.now < deadline:
-        yield Wait(either(loop, answer, host.role_change), deadline - loop.now)
+        yield Wait(first_of(loop, answer, host.role_change), deadline - loop.now)
         assert host.core is not None, "its processes end with it"
-        if requests.is_given_up(leader.raft_id, host.core.leader):
+        if requests.is_leader_replaced(leader.raft_id, host.core.leader):
             break
     outcome = answer.value
     if outcome is None or isinstance(outcome, NotKnown):
@@ -170,7 +169,7 @@ def call_from(
     return answered
 
 
-def ask(
+def call_any_manager(
     cluster: Any,
     source: str,
     rng: random.Random,
