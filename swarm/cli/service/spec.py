@@ -237,6 +237,6 @@ def apply_health(container: api.ContainerSpec, flags: Flags) -> None:
 
 def _member(words: Any, word: str) -> Any:
     try:
-        return words.member(word)
+        return words.value_of(word)
     except ApiError as error:
         raise SpecError(str(error)) from None

@@ -20,7 +20,7 @@ def test_a_dockerfile_from_stdin(tmp_path, manager, swarmctl, monkeypatch):
             sent.update(dict.fromkeys(names, b""), dockerfile=dockerfile.read())
         return api.Image(config_digest="sha256:1")
 
-    monkeypatch.setattr("swarm.cli.image.build._converse", converse)
+    monkeypatch.setattr("swarm.cli.image.build._run_build", converse)
     monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(b"FROM scratch\nCOPY a /\n")))
     done = swarmctl(
         "build", "--rm", "--progress=plain", "--load", "-q", "-t", "x", "-f", "-", str(tmp_path)
@@ -43,7 +43,7 @@ def sent(monkeypatch) -> dict[str, bytes]:
                 files[key] = file.read() if file is not None else b""
         return api.Image(config_digest="sha256:1")
 
-    monkeypatch.setattr("swarm.cli.image.build._converse", converse)
+    monkeypatch.setattr("swarm.cli.image.build._run_build", converse)
     return files
 
 

@@ -315,7 +315,7 @@ def test_up_that_waits_does_not_stay(folder, manager, swarmctl, monkeypatch):
         lambda *_, timeout, **__: not waited.append(timeout),
     )
     monkeypatch.setattr(
-        "swarm.cli.compose.group._show", lambda _, names, **__: followed.append(names)
+        "swarm.cli.compose.group._show_logs", lambda _, names, **__: followed.append(names)
     )
     assert swarmctl("compose", "up", "--wait", "--wait-timeout", "60", "web").code == 0
     assert waited == [60_000_000_000]
@@ -441,7 +441,7 @@ def test_build_takes_what_docker_compose_takes(folder, manager, swarmctl, monkey
     def converse(_client, settings, *_, quiet):
         asked.append((dict(settings.build_args), settings.no_cache, quiet))
 
-    monkeypatch.setattr("swarm.cli.image.build._converse", converse)
+    monkeypatch.setattr("swarm.cli.image.build._run_build", converse)
     done = swarmctl("compose", "build", "-q", "--no-cache", "--build-arg", "A=typed")
     assert (done.code, done.err) == (0, "")
     assert asked == [({"A": "typed", "B": "file"}, True, True)]

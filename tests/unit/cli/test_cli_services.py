@@ -359,7 +359,7 @@ def test_ctrl_c_ends_the_waiting_for_all(manager, cluster, swarmctl, monkeypatch
     def interrupted(*_: object) -> None:
         raise KeyboardInterrupt
 
-    monkeypatch.setattr("swarm.cli.service.wait._wait", interrupted)
+    monkeypatch.setattr("swarm.cli.service.wait._poll_service", interrupted)
     result = swarmctl("service", "scale", "a=2", "b=2")
     assert result.code == 0
     assert result.out.count("Operation continuing in background.") == 1

@@ -38,7 +38,7 @@ def test_the_terminal_is_put_back_on_every_way_out(ending: signal.Signals | None
     before = termios.tcgetattr(theirs)
     script = (
         "import os, sys; from swarm.cli.output import terminal\n"
-        "with terminal.raw(0):\n    os.write(1, b'raw'); os.read(0, 1); 1 / 0"
+        "with terminal.raw_mode(0):\n    os.write(1, b'raw'); os.read(0, 1); 1 / 0"
     )
     with subprocess.Popen(
         [sys.executable, "-c", script], stdin=theirs, stdout=theirs, stderr=subprocess.DEVNULL

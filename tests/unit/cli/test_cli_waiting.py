@@ -160,7 +160,7 @@ def test_ctrl_c_ends_the_waiting_and_says_that_the_work_goes_on(
     def interrupted(*_: object) -> None:
         raise KeyboardInterrupt
 
-    monkeypatch.setattr(waiting, "_wait", interrupted)
+    monkeypatch.setattr(waiting, "_poll_service", interrupted)
     result = swarmctl("service", "create", "--name", "web", "nginx")
     (service_id,) = cluster.services
     assert result.code == 0

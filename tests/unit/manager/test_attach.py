@@ -33,7 +33,7 @@ class Broker:
 async def test_a_task_that_was_rejected_ends_the_call_with_its_reason(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(attach, "", 0.01)
+    monkeypatch.setattr(attach, "_OUTPUT_GRACE_S", 0.01)
     task = api.Task(
         id="t1", status=api.TaskStatus(state=api.TASK_STATE_REJECTED, err="no such image")
     )
@@ -42,7 +42,7 @@ async def test_a_task_that_was_rejected_ends_the_call_with_its_reason(
     broker = Broker()
     methods = AttachMethods(cast("Any", manager), cast("Any", None), cast("Any", broker))
     monkeypatch.setattr(methods, "read", lambda _: asyncio.sleep(0))
-    monkeypatch.setattr(methods, "_placed", lambda _: task)
+    monkeypatch.setattr(methods, "_placed_task", lambda _: task)
 
     async def inputs() -> AsyncIterator[api.AttachInput]:
         yield api.AttachInput(start=api.AttachStart(reference="t1"))

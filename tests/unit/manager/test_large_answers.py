@@ -23,7 +23,7 @@ TASKS = [api.Task(id=f"t{number}") for number in range(2000)]
 @pytest.fixture
 def manager() -> Any:
     store = SimpleNamespace(
-        revision=7,
+        store_version=7,
         tasks=lambda: iter(TASKS),
         services=lambda: (),
         spec=lambda *_: None,

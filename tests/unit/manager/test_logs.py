@@ -210,7 +210,7 @@ async def test_a_reader_who_goes_away_is_waited_for_by_nobody(
         finally:
             ended.append(address)
 
-    monkeypatch.setattr(broker, "_remote", endless)
+    monkeypatch.setattr(broker, "_read_remote", endless)
     begun = api.Task(id="t1", status=api.TaskStatus(state=api.TASK_STATE_ACCEPTED))
     placed = api.Task(id="t2", status=api.TaskStatus(state=api.TASK_STATE_ASSIGNED))
     batches = broker.read_logs([begun, placed], api.LogOptions())
@@ -224,7 +224,7 @@ async def test_a_reader_who_goes_away_is_waited_for_by_nobody(
 async def test_follow_finds_new_tasks_without_lookup_per_line(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    store = SimpleNamespace(revision=7, members=lambda: [api.Member(raft_id=1, address="m1")])
+    store = SimpleNamespace(store_version=7, members=lambda: [api.Member(raft_id=1, address="m1")])
     manager = SimpleNamespace(core=SimpleNamespace(raft_id=0), store=store)
     broker = LogBroker(cast("Manager", manager), grpc.aio.insecure_channel)
     tasks = [api.Task(id="t1", status=api.TaskStatus(state=api.TASK_STATE_ACCEPTED))]
@@ -245,19 +245,19 @@ async def test_follow_finds_new_tasks_without_lookup_per_line(
                     lines=[api.LogLine(task_id=task_id, timestamp_ns=time.time_ns())]
                 )
 
-    monkeypatch.setattr(broker, "_remote", endless)
+    monkeypatch.setattr(broker, "_read_remote", endless)
     batches = broker.follow_logs(tasks_now, api.LogOptions(), lambda: False)
     async with asyncio.timeout(5):
         for _ in range(100):
             await anext(batches)
         assert looked == 1
         tasks.append(api.Task(id="t2", status=api.TaskStatus(state=api.TASK_STATE_ASSIGNED)))
-        store.revision += 1
+        store.store_version += 1
         for _ in range(10):
             await anext(batches)
         assert asked == ["t1"], "its agent may not have heard of the new one"
         tasks[1].status.state = api.TASK_STATE_ACCEPTED
-        store.revision += 1
+        store.store_version += 1
         while (await anext(batches)).lines[0].task_id != "t2":
             pass
         assert asked == ["t1", "t2"]
@@ -265,7 +265,7 @@ async def test_follow_finds_new_tasks_without_lookup_per_line(
 
 
 async def test_who_follows_reads_all_before_the_end(monkeypatch: pytest.MonkeyPatch) -> None:
-    store = SimpleNamespace(revision=7, members=lambda: [api.Member(raft_id=1, address="m1")])
+    store = SimpleNamespace(store_version=7, members=lambda: [api.Member(raft_id=1, address="m1")])
     manager = SimpleNamespace(core=SimpleNamespace(raft_id=0), store=store)
     broker = LogBroker(cast("Manager", manager), grpc.aio.insecure_channel)
     task = api.Task(id="t1", status=api.TaskStatus(state=api.TASK_STATE_RUNNING))
@@ -275,7 +275,7 @@ async def test_who_follows_reads_all_before_the_end(monkeypatch: pytest.MonkeyPa
             yield api.LogBatch(lines=[api.LogLine(task_id="t1", timestamp_ns=number)])
             task.status.state = api.TASK_STATE_COMPLETE
 
-    monkeypatch.setattr(broker, "_remote", last_lines)
+    monkeypatch.setattr(broker, "_read_remote", last_lines)
     options = api.LogOptions(follow=True, tail=-1)
     async with asyncio.timeout(5):
         batches = broker.follow_logs(lambda: [task], options, lambda: is_terminal(task))
@@ -286,7 +286,7 @@ async def test_follow_from_now_shows_no_old_lines_after_failover(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(logs, "_ROUND_S", 0.01)
-    store = SimpleNamespace(revision=7, members=lambda: [api.Member(raft_id=1, address="m1")])
+    store = SimpleNamespace(store_version=7, members=lambda: [api.Member(raft_id=1, address="m1")])
     manager = SimpleNamespace(core=SimpleNamespace(raft_id=0), store=store)
     broker = LogBroker(cast("Manager", manager), grpc.aio.insecure_channel)
     asked: asyncio.Queue[api.LogOptions] = asyncio.Queue()
@@ -295,7 +295,7 @@ async def test_follow_from_now_shows_no_old_lines_after_failover(
         asked.put_nowait(options)
         yield api.LogBatch(error="the connection to node n1 was lost")
 
-    monkeypatch.setattr(broker, "_remote", lost)
+    monkeypatch.setattr(broker, "_read_remote", lost)
     began_ns = time.time_ns()
     quiet = api.Task(id="quiet", status=api.TaskStatus(state=api.TASK_STATE_ACCEPTED))
     batches = broker.follow_logs(
@@ -314,7 +314,7 @@ async def test_silent_task_does_not_make_busy_task_resend(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(logs, "_ROUND_S", 0.01)
-    store = SimpleNamespace(revision=7, members=lambda: [api.Member(raft_id=1, address="m1")])
+    store = SimpleNamespace(store_version=7, members=lambda: [api.Member(raft_id=1, address="m1")])
     manager = SimpleNamespace(core=SimpleNamespace(raft_id=0), store=store)
     broker = LogBroker(cast("Manager", manager), grpc.aio.insecure_channel)
     now_ns = time.time_ns()
@@ -326,7 +326,7 @@ async def test_silent_task_does_not_make_busy_task_resend(
         yield api.LogBatch(lines=[api.LogLine(task_id=i, timestamp_ns=wrote[i]) for i in ids])
         yield api.LogBatch(error="the connection to node n1 was lost")
 
-    monkeypatch.setattr(broker, "_remote", lost)
+    monkeypatch.setattr(broker, "_read_remote", lost)
     accepted = api.TaskStatus(state=api.TASK_STATE_ACCEPTED)
     tasks = [api.Task(id=task_id, status=accepted) for task_id in wrote]
     batches = broker.follow_logs(lambda: tasks, api.LogOptions(follow=True, tail=-1), lambda: False)

@@ -113,8 +113,8 @@ def test_a_bridge_of_containers_is_no_way_to_other_machines(port: str, found: st
         ip link add task type veth peer name eth9
         ip link add link eth9 name wire type macvlan mode passthru
         ip link set {port} master br9; ip link set br9 up
-        exec {sys.executable} -c 'from swarm.node.addresses import resolve
-print(resolve("0.0.0.0:2377", "").advertise_host)'
+        exec {sys.executable} -c 'from swarm.node.addresses import resolve_addresses
+print(resolve_addresses("0.0.0.0:2377", "").advertise_host)'
     """
     done = subprocess.run(
         ["unshare", "--net", "--mount", "sh", "-c", script], capture_output=True, text=True

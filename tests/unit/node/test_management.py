@@ -31,7 +31,7 @@ class Role:
     def manager_addresses(self) -> list[str]:
         return ["127.0.0.1:2378", "127.0.0.2:2378"]
 
-    async def renew_addresses(self, now: object, *, is_given: bool) -> None:
+    async def update_addresses(self, now: object, *, is_given: bool) -> None:
         pass
 
     async def stop(self, *, resign: bool) -> None:

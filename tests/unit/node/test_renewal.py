@@ -51,7 +51,7 @@ def worker(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Node:
     return node
 
 
-async def renewed(node: Node, monkeypatch: pytest.MonkeyPatch, role: Role) -> None:
+async def reconnect_peers(node: Node, monkeypatch: pytest.MonkeyPatch, role: Role) -> None:
     """Returns once the node has asked, and been given a certificate with this role."""
     asked = asyncio.Event()
 
@@ -116,7 +116,7 @@ async def test_renewal_works_while_interface_has_no_address(
     def gone(*_: object) -> Addresses:
         raise AddressError("'eth1' is not an IP address, a network interface or a known host name")
 
-    monkeypatch.setattr("swarm.node.identity.resolve", gone)
+    monkeypatch.setattr("swarm.node.identity.resolve_addresses", gone)
     monkeypatch.setattr(module, "renewal_time", lambda *_: datetime.now(UTC))
     await renewed(worker, monkeypatch, Role.WORKER)
     info = await DaemonApi(worker).Info(api.InfoRequest(), cast("Any", None))
@@ -168,7 +168,7 @@ async def test_late_network_gives_node_its_address(
     outgoing = ["127.0.0.1"]
     lost: list[str] = []
     bridge = "172.17.0.1"
-    monkeypatch.setattr("swarm.node.identity.is_here", lambda host: host not in lost)
+    monkeypatch.setattr("swarm.node.identity.is_local_address", lambda host: host not in lost)
     monkeypatch.setattr(
         "swarm.node.identity.address_towards",
         lambda _: outgoing[-1] if outgoing[-1] != bridge else "",
@@ -232,7 +232,7 @@ async def test_leave_waits_for_demoted_manager_to_stop(
         def manager_addresses(self) -> list[str]:
             return ["127.0.0.1:2378", "127.0.0.2:2378"]
 
-        def renewed(self) -> None:
+        def reconnect_peers(self) -> None:
             pass
 
         async def stop(self, *, resign: bool) -> None:

@@ -104,10 +104,10 @@ async def test_it_says_how_long_a_task_may_take_to_end(tmp_path: Path) -> None:
 @pytest.mark.parametrize("damaged", [True, False])
 async def test_locally_damaged_image_does_not_reject_task(tmp_path: Path, damaged: bool) -> None:
     class Images:
-        async def provide(self, run: TaskRun) -> TaskRun:
+        async def provide_image(self, run: TaskRun) -> TaskRun:
             return replace(run, image="here@digest")
 
-        async def mend(self, reference: str) -> bool:
+        async def evict_if_damaged(self, reference: str) -> bool:
             assert reference == "here@digest"
             return damaged
 

@@ -177,7 +177,7 @@ async def test_no_task_waits_for_a_manager_that_is_gone(
             raise UnknownImage("No such image", "image")
         return here
 
-    monkeypatch.setattr(images, "_ask", ask)
+    monkeypatch.setattr(images, "_ask_manager", ask)
     async with asyncio.timeout(5):
         assert await images._find_image(api.FindImageRequest(digest=NOBODYS)) == here
         with pytest.raises(UnknownImage):
@@ -201,7 +201,7 @@ async def test_a_node_without_room_does_not_fill_its_log_instead(
         if sum(pauses) > 24 * 3600:
             raise asyncio.CancelledError
 
-    monkeypatch.setattr(images._fetcher, "ensure", ensure)
+    monkeypatch.setattr(images._fetcher, "ensure_image", ensure)
     monkeypatch.setattr(asyncio, "sleep", sleep)
     with pytest.raises(asyncio.CancelledError):
         await images._fetch_replica(NOBODYS)

@@ -247,7 +247,7 @@ async def test_a_thousand_connections_at_once(nodes, monkeypatch):
     """However long this machine takes for them."""
     for module, name in (
         (forwarding, "CONNECT_TIMEOUT_S"),
-        (forwarding, "PATIENCE_S"),
+        (forwarding, "WAIT_FOR_TASK_S"),
         (task_ports, "CONNECT_TIMEOUT_S"),
     ):
         monkeypatch.setattr(module, name, 60.0)

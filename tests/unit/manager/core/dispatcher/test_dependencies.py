@@ -159,7 +159,7 @@ def test_what_is_large_goes_in_several_messages(manager):
     flushed = manager.sessions.flush(manager.store, manager.now + 1).messages
     kinds = [sent.message.WhichOneof("kind") for sent in flushed]
     assert kinds == ["info", "dependencies", "dependencies", "assignments"]
-    assert not [sent for sent in flushed if len(sent.written()) > 2 << 20]
+    assert not [sent for sent in flushed if len(sent.to_bytes()) > 2 << 20]
 
 
 def test_login_reaches_its_nodes_and_updates_with_next_task(manager):

@@ -102,7 +102,7 @@ def test_a_node_that_joined_is_ready_when_heard_of():
 
 def test_goodbye_is_down_at_once_and_older_news_do_not_revive(leader):
     leader.hear("a", 101.0)
-    leader.liveness.goodbye("a", 102.0)
+    leader.liveness.deregister_node("a", 102.0)
     assert leader.due(102.0) == {"a": (api.NODE_STATE_DOWN, DEREGISTERED)}
     leader.hear("a", 101.5)
     assert leader.due(102.1) == {"a": (api.NODE_STATE_DOWN, DEREGISTERED)}
@@ -112,13 +112,13 @@ def test_goodbye_is_down_at_once_and_older_news_do_not_revive(leader):
 
 def test_an_old_goodbye_that_comes_late_changes_nothing(leader):
     leader.hear("a", 103.0)
-    leader.liveness.goodbye("a", 102.0)
+    leader.liveness.deregister_node("a", 102.0)
     assert leader.due(103.0) == {}
 
 
 def test_lateness_of_this_manager_moves_all_deadlines(leader):
     leader.hear("abcd", 104.0)
-    leader.liveness.late(3.0)
+    leader.liveness.extend_deadlines(3.0)
     assert leader.due(107.4) == {}
     leader.hear("abcd", 107.4)
     assert sorted(leader.due(107.5)) == ["e"]
@@ -130,7 +130,7 @@ def test_lateness_of_this_manager_moves_all_deadlines(leader):
 def test_most_nodes_at_once_are_given_two_periods_more(leader):
     leader.hear("ab", 104.0)
     leader.hear("cde", 100.5)
-    report = leader.liveness.due(105.0)
+    report = leader.liveness.due_transitions(105.0)
     assert report.transitions == []
     (notice,) = report.notices
     assert notice.startswith("3 of 5 nodes stopped answering at the same time")

@@ -120,7 +120,7 @@ def test_first_the_info_then_everything(manager):
     assert info.root_certificate_pem == b"root"
     assignments = messages["assignments"]
     assert assignments.complete
-    assert (assignments.incarnation, assignments.revision) == (3, manager.store.revision)
+    assert (assignments.incarnation, assignments.revision) == (3, manager.store.store_version)
     assert [task.id for task in assignments.tasks] == ["t1", "t2"]
     assert [row.id for row in assignments.revisions] == ["web.1", "db.1"]
     assert [entry.service_id for entry in assignments.ingress] == ["web"]
@@ -157,7 +157,7 @@ def test_changes_are_collected_but_the_first_goes_at_once(opened):
 
 
 def test_lagging_manager_waits_to_catch_up_with_agent(manager):
-    manager.open(incarnation=3, revision=manager.store.revision + 2)
+    manager.open(incarnation=3, revision=manager.store.store_version + 2)
     assert manager.flush() == {}
     assert manager.sessions.next_flush() is None
     manager.task("t1")
@@ -177,7 +177,7 @@ def test_older_incarnation_is_ignored_and_newer_is_awaited(manager):
 
 def test_a_second_session_of_a_node_replaces_the_first(opened):
     assert opened.open(session="s2") == "s"
-    opened.sessions.closed("s")
+    opened.sessions.close_session("s")
     opened.task("t2")
     flushed = opened.flush_all()
     assert {session for session, _ in flushed} == {"s2"}
@@ -252,7 +252,7 @@ def test_unpublished_service_is_announced_once(opened):
 
 def test_status_is_relayed_until_stored_then_acknowledged(opened):
     first = update("t1", api.TASK_STATE_RUNNING)
-    reported = opened.sessions.reported("s", [first], opened.store, opened.now)
+    reported = opened.sessions.ingest_statuses("s", [first], opened.store, opened.now)
     assert reported.relay == [first]
     assert opened.sessions.outstanding() == [first]
     assert opened.later() == {}
@@ -262,9 +262,11 @@ def test_status_is_relayed_until_stored_then_acknowledged(opened):
 
 
 def test_only_the_latest_status_of_a_task_is_outstanding(opened):
-    opened.sessions.reported("s", [update("t1", api.TASK_STATE_RUNNING)], opened.store, opened.now)
+    opened.sessions.ingest_statuses(
+        "s", [update("t1", api.TASK_STATE_RUNNING)], opened.store, opened.now
+    )
     last = update("t1", api.TASK_STATE_FAILED, at=2)
-    opened.sessions.reported("s", [last], opened.store, opened.now)
+    opened.sessions.ingest_statuses("s", [last], opened.store, opened.now)
     assert opened.sessions.outstanding() == [last]
     opened.status("t1", api.TASK_STATE_RUNNING)
     assert "acknowledged" not in opened.later()
@@ -273,24 +275,24 @@ def test_only_the_latest_status_of_a_task_is_outstanding(opened):
 def test_stored_status_is_acknowledged_without_relay(opened):
     opened.status("t1", api.TASK_STATE_FAILED, at=9)
     for known in (update("t1", api.TASK_STATE_FAILED, at=9), update("t1", api.TASK_STATE_RUNNING)):
-        reported = opened.sessions.reported("s", [known], opened.store, opened.now)
+        reported = opened.sessions.ingest_statuses("s", [known], opened.store, opened.now)
         assert reported.relay == []
         assert list(opened.later()["acknowledged"].updates) == [known]
 
 
 def test_statuses_of_tasks_that_are_gone_are_acknowledged(opened):
     waiting = update("t1", api.TASK_STATE_RUNNING)
-    opened.sessions.reported("s", [waiting], opened.store, opened.now)
+    opened.sessions.ingest_statuses("s", [waiting], opened.store, opened.now)
     opened.write(lambda draft: draft.delete(api.TABLE_TASK, "t1"))
     assert list(opened.later()["acknowledged"].updates) == [waiting]
     gone = update("nobody", api.TASK_STATE_RUNNING)
-    assert opened.sessions.reported("s", [gone], opened.store, opened.now).relay == []
+    assert opened.sessions.ingest_statuses("s", [gone], opened.store, opened.now).relay == []
     assert list(opened.later()["acknowledged"].updates) == [gone]
 
 
 def test_a_node_can_speak_for_itself_alone(opened):
     opened.task("foreign", node="b")
-    reported = opened.sessions.reported(
+    reported = opened.sessions.ingest_statuses(
         "s", [update("foreign", api.TASK_STATE_FAILED)], opened.store, opened.now
     )
     assert (reported.relay, reported.refused) == ([], ["foreign"])
@@ -300,17 +302,19 @@ def test_a_node_can_speak_for_itself_alone(opened):
 def test_new_endpoints_of_a_running_task_are_news(opened):
     opened.status("t1", api.TASK_STATE_RUNNING, at=1)
     moved = update("t1", api.TASK_STATE_RUNNING, at=2, endpoints=[api.PortEndpoint(port=5)])
-    assert opened.sessions.reported("s", [moved], opened.store, opened.now).relay == [moved]
+    assert opened.sessions.ingest_statuses("s", [moved], opened.store, opened.now).relay == [moved]
     opened.status("t1", api.TASK_STATE_RUNNING, at=2, endpoints=[api.PortEndpoint(port=5)])
     assert list(opened.later()["acknowledged"].updates) == [moved]
 
 
 def test_another_store_makes_everything_complete_again(opened):
-    opened.sessions.reported("s", [update("t1", api.TASK_STATE_RUNNING)], opened.store, opened.now)
+    opened.sessions.ingest_statuses(
+        "s", [update("t1", api.TASK_STATE_RUNNING)], opened.store, opened.now
+    )
     other = Manager()
     other.task("t9")
     opened.store = other.store
-    opened.sessions.restored(opened.store, opened.now)
+    opened.sessions.store_restored(opened.store, opened.now)
     messages = opened.later()
     assignments = messages["assignments"]
     assert assignments.complete
@@ -373,8 +377,8 @@ def test_ingress_table_is_serialized_once_for_many_agents(manager):
     assert len(sent) == 3
     assert all(one.shared is sent[0].shared for one in sent)
     for one in sent:
-        assert one.whole().assignments.complete
-        assert len(one.whole().assignments.ingress[0].backends) == 50
+        assert one.full_message().assignments.complete
+        assert len(one.full_message().assignments.ingress[0].backends) == 50
 
 
 def test_agents_that_come_at_once_leave_other_events_their_turn(manager, monkeypatch):
@@ -418,8 +422,8 @@ def test_service_removal_reaches_nodes_with_its_volumes(opened):
 
 
 def test_status_is_kept_while_the_store_may_lack_its_task(manager):
-    manager.open(incarnation=3, revision=manager.store.revision + 1)
-    reported = manager.sessions.reported(
+    manager.open(incarnation=3, revision=manager.store.store_version + 1)
+    reported = manager.sessions.ingest_statuses(
         "s", [update("t1", api.TASK_STATE_RUNNING)], manager.store, 10
     )
     assert [told.task_id for told in reported.relay] == ["t1"]
@@ -431,8 +435,10 @@ def test_status_is_kept_while_the_store_may_lack_its_task(manager):
 
 
 def test_status_of_removed_task_is_acked_after_catch_up(manager):
-    manager.open(incarnation=3, revision=manager.store.revision + 1)
-    manager.sessions.reported("s", [update("gone", api.TASK_STATE_RUNNING)], manager.store, 10)
+    manager.open(incarnation=3, revision=manager.store.store_version + 1)
+    manager.sessions.ingest_statuses(
+        "s", [update("gone", api.TASK_STATE_RUNNING)], manager.store, 10
+    )
     assert manager.flush() == {}
     manager.task("t1")
     assert [done.task_id for done in manager.later()["acknowledged"].updates] == ["gone"]

@@ -279,7 +279,7 @@ def test_by_chance(new_cluster, seed: int) -> None:
         if chance.random() < 0.2:
             cluster.now += 3
             for name in "abcd":
-                cluster.reconciler.heard(api.NodeHeartbeat(node_id=name), cluster.now)
+                cluster.reconciler.record_heartbeat(api.NodeHeartbeat(node_id=name), cluster.now)
     cluster.pass_time(60)
     for name in drained:
         assert not [t for t in cluster.store.tasks_of_node(name) if t.status.state <= 512]

@@ -95,7 +95,7 @@ def test_a_slots_removal_outlives_two_refusals(cluster):
         for transactions in entries:
             applied = cluster.apply(transactions, cluster.term)
             assert all(verdict.code for verdict in applied.verdicts), "its task has changed"
-            cluster.reconciler.settled(transactions, applied.verdicts, cluster.store)
+            cluster.reconciler.proposal_done(transactions, applied.verdicts, cluster.store)
             cluster.commit(cluster.handle(applied.changes))
     cluster.deliver()
     cluster.obey()

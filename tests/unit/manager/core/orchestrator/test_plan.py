@@ -76,7 +76,7 @@ def needing(cpus: float, **placement) -> dict:
 
 def test_a_new_service(cluster) -> None:
     answer = plan_of(cluster, new("web", cluster.spec(3)))
-    assert answer.index == cluster.store.revision
+    assert answer.index == cluster.store.store_version
     assert places(answer.started) == Counter([("web", 1, "a"), ("web", 2, "b"), ("web", 3, "c")])
     (planned,) = answer.objects
     assert (planned.id, planned.name, planned.HasField("old_service")) == ("", "web", False)
@@ -164,7 +164,7 @@ def test_a_job_is_planned_to_its_last_completion(cluster) -> None:
 def test_a_read_that_is_out_of_date_is_refused(cluster) -> None:
     make(cluster, "web", cluster.spec(1))
     change = changed(cluster, "web", replicas=2)
-    seen = cluster.store.revision
+    seen = cluster.store.store_version
     cluster.scale("web", 3)
     with pytest.raises(InvalidRequest, match="somebody else has changed service web"):
         plan_of(cluster, change)

@@ -102,12 +102,12 @@ def test_quarantine_is_said_once_and_lifted_by_a_change(cluster, in_restart_poli
     cluster.create_service("bad", cluster.spec(replicas=1))
     cluster.obey()
     assert not cluster.store.service("bad").HasField("quarantine")
-    revision = cluster.store.revision
+    revision = cluster.store.store_version
     cluster.report(cluster.running("bad")[0], api.TASK_STATE_FAILED)
     assert cluster.store.service("bad").HasField("quarantine")
     assert [failure.row[1] for failure in cluster.failures] == ["bad"]
     cluster.pass_time(600)
-    assert cluster.store.revision == revision + 2, (
+    assert cluster.store.store_version == revision + 2, (
         "the failure and the mark are all that is written"
     )
 
@@ -128,10 +128,10 @@ def test_new_leader_tries_a_service_in_quarantine_once(cluster, plant, monkeypat
     in_scheduler(plant)
     cluster.create_service("bad", cluster.spec(replicas=2))
     cluster.obey()
-    revision = cluster.store.revision
+    revision = cluster.store.store_version
     cluster.fail_over()
     cluster.pass_time(5)
-    assert cluster.store.revision == revision, "it fails as before, and nothing new is stored"
+    assert cluster.store.store_version == revision, "it fails as before, and nothing new is stored"
     monkeypatch.undo()  # a version without the fault
     cluster.fail_over()
     cluster.pass_time(5)

@@ -23,25 +23,27 @@ def test_without_a_cluster_there_is_nothing_to_do():
 def test_a_description_that_was_heard_is_stored_once(cluster):
     description = api.NodeDescription(hostname="new", resources=api.Resources(nano_cpus=8))
     heard = api.NodeHeartbeat(node_id="a", description=description, address="10.0.0.7")
-    cluster.reconciler.heard(heard, cluster.now)
+    cluster.reconciler.record_heartbeat(heard, cluster.now)
     assert cluster.run() == 1
     node = cluster.store.node("a")
     assert (node.description, node.status.address) == (description, "10.0.0.7")
-    cluster.reconciler.heard(heard, cluster.now)
+    cluster.reconciler.record_heartbeat(heard, cluster.now)
     assert cluster.run() == 0
 
 
 def test_heartbeats_are_never_stored(cluster):
-    revision = cluster.store.revision
+    revision = cluster.store.store_version
     cluster.pass_time(30)
-    assert cluster.store.revision == revision
+    assert cluster.store.store_version == revision
 
 
 def test_a_relay_that_was_late_marks_nobody_down(cluster):
     cluster.now += 6
-    cluster.reconciler.late(6.0)
+    cluster.reconciler.extend_deadlines(6.0)
     assert cluster.run() == 0
-    cluster.reconciler.heard(api.NodeHeartbeat(node_id="a", age_ns=1_000_000_000), cluster.now)
+    cluster.reconciler.record_heartbeat(
+        api.NodeHeartbeat(node_id="a", age_ns=1_000_000_000), cluster.now
+    )
     cluster.now += 4.5
     cluster.run()
     assert cluster.store.node("a").status.state != api.NODE_STATE_DOWN

@@ -19,7 +19,7 @@ def think(cluster, changes=(), turns=15):
         changes = []
         for transactions in output.proposals:
             applied = cluster.apply(transactions, cluster.term)
-            cluster.reconciler.settled(transactions, applied.verdicts, cluster.store)
+            cluster.reconciler.proposal_done(transactions, applied.verdicts, cluster.store)
             changes += applied.changes
         if not changes and output.next_wakeup != cluster.now:
             cluster.now += 1
@@ -36,7 +36,7 @@ def test_anything_stored_is_thought_of_and_can_be_removed(new_cluster, seed):
         sessions.flush(cluster.store, cluster.now)
         think(cluster, applied.changes, turns=2)
     for node in list(cluster.store.nodes()):
-        cluster.reconciler.heard(api.NodeHeartbeat(node_id=node.id), cluster.now)
+        cluster.reconciler.record_heartbeat(api.NodeHeartbeat(node_id=node.id), cluster.now)
     if cluster.store.cluster() is None:
         cluster.apply([api.Transaction(changes=[api.Change(create=wrap(api.Cluster(id="c")))])])
     cluster.fail_over()

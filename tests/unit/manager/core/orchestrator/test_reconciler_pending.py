@@ -28,7 +28,7 @@ def test_as_many_as_fit_are_placed_and_the_reason_is_stored_once(cluster):
     assert waiting(cluster, "big") == 5
     assert cluster.run() == 0
     assert cluster.store.service("big").meta.version > version
-    assert cluster.reconciler.rejections("big") == {"not_available": 1, "resources": 2}
+    assert cluster.reconciler.rejection_counts("big") == {"not_available": 1, "resources": 2}
 
 
 def test_a_node_that_joins_takes_them_at_once(cluster):
@@ -120,7 +120,7 @@ def test_the_stored_reason_changes_with_its_kind_only(cluster):
     cluster.create_service("big", cluster.spec(1, resources=needing(64)))
     version = cluster.store.service("big").meta.version
     cluster.remove_node("c")
-    assert cluster.reconciler.rejections("big") == {"resources": 2}
+    assert cluster.reconciler.rejection_counts("big") == {"resources": 2}
     assert cluster.store.service("big").meta.version == version
     for name in "ab":
         cluster.set_availability(name, api.NODE_AVAILABILITY_DRAIN)
@@ -162,7 +162,7 @@ def test_what_waits_costs_a_look_at_the_nodes_that_changed(cluster, monkeypatch)
         return look(info, *of_what)
 
     for module in (filters, scheduler):
-        monkeypatch.setattr(module, "rejection", counted)
+        monkeypatch.setattr(module, "first_rejection", counted)
     cluster.scale("old", 2)
     cluster.obey()
     assert len(set(cluster.spread("web"))) == 2

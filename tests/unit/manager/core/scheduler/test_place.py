@@ -98,11 +98,11 @@ def build(nodes, tasks=(), **specs) -> tuple[NodeSet, Specs]:
 
 def take(node_set, view, task_ids, service="web", now_ns=0, rankings=None) -> list[str]:
     demand = node_set.demand(view, service, 1)
-    claim = node_set.claim(view, service, 1, active=True)
+    claim = node_set.claim_for(view, service, 1, active=True)
     if rankings is None:
         ranking = Ranking(node_set, (service, 1), demand, now_ns)
     else:
-        ranking = rankings.of((service, 1), demand, now_ns)
+        ranking = rankings.ranking_for((service, 1), demand, now_ns)
     return ranking.place_tasks(task_ids, claim)
 
 
@@ -153,7 +153,7 @@ def place_slowly(node_set, view, count, service="web") -> list[str]:
             break
         placed.append(best[0])
         new = task_on(best[0], f"new{number}", service, api.TASK_STATE_ASSIGNED)
-        node_set.put(new, view)
+        node_set.put_task(new, view)
     return placed
 
 

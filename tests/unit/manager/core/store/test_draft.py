@@ -12,7 +12,7 @@ BUCKETS = (
     "tasks_unassigned",
     "tasks_delayed",
     "tasks_to_reap",
-    "tasks_ended_wanted",
+    "tasks_to_restart",
     "nodes_not_ready",
 )
 

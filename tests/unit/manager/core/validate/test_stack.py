@@ -77,10 +77,10 @@ def test_services_use_secrets_of_the_same_deployment(cluster):
 def test_the_same_again_changes_nothing(cluster):
     parts = [secret("s_key"), spec("s_web", secrets=["s_key"])]
     cluster.deploy(*parts)
-    revision = cluster.store.revision
+    revision = cluster.store.store_version
     assert cluster.deploy(*parts) == [("s_key", UNCHANGED), ("s_web", UNCHANGED)]
     assert cluster.store.service_by_name("s_web").revision == 1
-    assert cluster.store.revision <= revision + 1
+    assert cluster.store.store_version <= revision + 1
 
 
 def test_deploy_updates_changes_and_prunes_on_request(cluster):
@@ -267,12 +267,12 @@ def test_a_service_that_depends_on_others_begins_held(cluster):
 
 def test_what_somebody_changed_meanwhile(cluster):
     cluster.deploy(spec("s_web"))
-    index = cluster.store.revision
+    index = cluster.store.store_version
     cluster.deploy(spec("s_web", image="y"))
     request = api.DeployStackRequest(name="s", services=[spec("s_web")], check_index=index)
     with pytest.raises(InvalidRequest, match=f"since --check-index {index}"):
         stack.deploy(cluster.store, request, cluster.ids, 0, "me")
-    request.check_index = cluster.store.revision
+    request.check_index = cluster.store.store_version
     stack.deploy(cluster.store, request, cluster.ids, 0, "me")
 
 

@@ -85,7 +85,7 @@ async def test_a_layer_that_a_power_cut_left_half_is_unpacked_again(
 
     async def after_a_power_cut(boot: str) -> bytes:
         """What a task finds."""
-        monkeypatch.setattr(driver, "boot", lambda: boot)
+        monkeypatch.setattr(driver, "boot_id", lambda: boot)
         (layer,) = await images.unpack_layers(image)
         found = (layer / "file").read_bytes()
         (layer / "file").write_bytes(b"")
@@ -96,6 +96,6 @@ async def test_a_layer_that_a_power_cut_left_half_is_unpacked_again(
     assert await after_a_power_cut("2") == b"", "the machine has run on"
     await images.prune(every=False)
     assert await after_a_power_cut("3") == b"a layer"
-    monkeypatch.setattr(driver, "SETTLE_S", -1)
+    monkeypatch.setattr(driver, "SYNC_AFTER_S", -1)
     await images.prune(every=False)
     assert await after_a_power_cut("4") == b"", "it was on the disk"
