@@ -1,5 +1,8 @@
-"""In CI nothing is skipped for a missing part: a skip there is a failure. How busy the machine is
-fails no test of properties."""
+"""Settings for all tests.
+
+In CI, a skipped test counts as a failure. Property tests have no deadlines, so a busy machine can't
+fail them.
+"""
 
 from __future__ import annotations
 
@@ -14,11 +17,13 @@ from hypothesis import HealthCheck, settings
 settings.register_profile("swarm", deadline=None, suppress_health_check=[HealthCheck.too_slow])
 settings.load_profile("swarm")
 
-# Ignored by what a shell runs in the background, and by its children, which tests interrupt.
+# A shell's background jobs ignore SIGINT and their children inherit this, but tests need to
+# interrupt their children.
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
     signal.signal(signal.SIGINT, signal.default_int_handler)
 
-# The tests start a thousand Pythons; each would compile all of swarm for itself.
+# The tests start about a thousand Python processes. Without cached bytecode, each would compile the
+# whole package again.
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
 sys.dont_write_bytecode = False
 

@@ -33,8 +33,11 @@ T = TypeVar("T")
 
 
 def until(what: Callable[[], T], timeout_s: float = 45.0, saying: str = "") -> T:
-    """The first answer that counts as true; errors of calls count as none. What takes longer is
-    asked less often: most questions are linearizable reads, which keep all managers at work."""
+    """Call `what` until it returns a true value, and return that value.
+
+    Failed gRPC calls are retried. The pause between calls grows, because each linearizable read
+    keeps all managers busy.
+    """
     deadline = time.monotonic() + timeout_s
     pause_s = 0.01
     last: object = None
@@ -52,7 +55,7 @@ def until(what: Callable[[], T], timeout_s: float = 45.0, saying: str = "") -> T
 
 
 class Daemon:
-    """One node. `start` returns when its socket answers."""
+    """One swarmd process that a test controls."""
 
     def __init__(self, folder: Path, address: str, name: str, runtime: str = "process") -> None:
         self.name, self.address, self.runtime = name, address, runtime
@@ -63,10 +66,10 @@ class Daemon:
         self._channel: grpc.Channel | None = None
         self._raw: socket.socket | None = None
 
-    # The process
+    # Starting and stopping the process
 
     def launch(self, *flags: str) -> subprocess.Popen[bytes]:
-        """Start it and do not wait."""
+        """Start swarmd without waiting for its socket."""
         command = [sys.executable, "-m", "swarm.node.main"]
         command += ["--state-dir", str(self.state_dir), "--socket", str(self.socket)]
         command += ["--listen-addr", self.address, "--hostname", self.name]
@@ -82,7 +85,7 @@ class Daemon:
         return self.ready()
 
     def ready(self) -> Daemon:
-        """Once it is launched."""
+        """Wait until the launched daemon answers on its socket."""
         process = self.process
         assert process is not None
 
@@ -94,7 +97,7 @@ class Daemon:
         return self
 
     def refuses_to_start(self, *flags: str) -> str:
-        """Its one line, after an exit that says failure."""
+        """Start swarmd, assert that it exits with an error, and return the error message."""
         before = len(self.log())
         process = self.launch(*flags)
         code = process.wait(READY_TIMEOUT_S)
@@ -104,12 +107,12 @@ class Daemon:
         return said
 
     def kill(self) -> None:
-        """SIGKILL: the daemon alone; its agent ends by itself, its tasks go on."""
+        """Send SIGKILL to swarmd only. Its agent exits by itself, and its tasks keep running."""
         self._signal(signal.SIGKILL)
         self._reap()
 
     def terminate(self, timeout_s: float = 10.0) -> tuple[int, float]:
-        """SIGTERM; the exit code and how many seconds it took."""
+        """Send SIGTERM, and return the exit code and the seconds that the shutdown took."""
         began = time.monotonic()
         self._signal(signal.SIGTERM)
         assert self.process is not None
@@ -118,13 +121,13 @@ class Daemon:
         return code, time.monotonic() - began
 
     def family(self) -> list[int]:
-        """The daemon and its agent."""
+        """Return the process ids of the daemon and its agent."""
         assert self.process is not None
         children = Path(f"/proc/{self.process.pid}/task/{self.process.pid}/children")
         return [self.process.pid, *map(int, children.read_text().split())]
 
     def pause(self) -> list[int]:
-        """SIGSTOP for daemon and agent; give what is returned to `resume`."""
+        """Send SIGSTOP to the daemon and its agent, and return their pids for `resume`."""
         family = self.family()
         for pid in family:
             os.kill(pid, signal.SIGSTOP)
@@ -145,7 +148,7 @@ class Daemon:
             self.process = None
 
     def stop_hard(self) -> None:
-        """Nothing of it is left: daemon, agent, tasks."""
+        """Kill the daemon, its agent and all its tasks."""
         if self.process is not None and self.process.poll() is None:
             family = self.family()
             for pid in family:
@@ -157,7 +160,7 @@ class Daemon:
     def log(self) -> str:
         return self.log_path.read_text(errors="replace") if self.log_path.exists() else ""
 
-    # What users ask
+    # Calls to the daemon's API
 
     def channel(self) -> grpc.Channel:
         if self._channel is None:
@@ -204,7 +207,7 @@ class Daemon:
         return self.control.JoinTokens(request, timeout=CALL_TIMEOUT_S)
 
     def nodes(self) -> dict[str, api.NodeView]:
-        """By hostname; of several with one name, the last."""
+        """Return the nodes by hostname. If two nodes share a hostname, the last one wins."""
         found = self.control.ListNodes(api.ListNodesRequest(), timeout=CALL_TIMEOUT_S).nodes
         return {view.node.description.hostname: view for view in found}
 
@@ -236,7 +239,7 @@ class Daemon:
         )
 
     def create_service(self, name: str, replicas: int, timeout: float = CALL_TIMEOUT_S) -> str:
-        """The id of a service whose tasks sleep."""
+        """Create a service whose tasks only sleep, and return its id."""
         spec = api.ServiceSpec()
         spec.annotations.name = name
         spec.task.container.image = "swarm/demo"
@@ -249,7 +252,7 @@ class Daemon:
         return [view.task for view in answer.tasks]
 
     def running(self) -> set[str]:
-        """Ids of tasks that run and are wanted."""
+        """Return the ids of tasks whose observed and desired states are both RUNNING."""
         return {
             task.id
             for task in self.tasks()
@@ -258,7 +261,7 @@ class Daemon:
         }
 
     def task_processes(self) -> dict[str, list[int]]:
-        """Live processes of tasks on this node, by task id."""
+        """Return the pids of this node's running tasks, by task id."""
         from swarm.worker.runtime.processes import is_alive
         from swarm.worker.runtime.task_dir import TaskDir
 
@@ -272,14 +275,13 @@ class Daemon:
 
 
 class Daemons:
-    """The daemons of one test, and their end: nothing is left of them, and their logs are fit
-    to be read by others."""
+    """The daemons of one test. Closing it kills them all and checks their logs."""
 
     def __init__(self) -> None:
         self.folder = Path(tempfile.mkdtemp(prefix="swd"))
         self._block = f"127.{secrets.randbelow(200) + 20}.{secrets.randbelow(250) + 1}"
         self.all: list[Daemon] = []
-        # A test that makes a bug show itself may say which tracebacks it means.
+        # A test that provokes a traceback on purpose sets this to False.
         self.check_logs = True
 
     def new(
@@ -292,7 +294,7 @@ class Daemons:
         return one
 
     def cluster(self, managers: int, workers: int = 0) -> list[Daemon]:
-        """Started and joined, managers first, all of them ready and voting."""
+        """Start a cluster, wait until it is ready, and return its daemons, managers first."""
         found = [self.new() for _ in range(managers + workers)]
         for one in found:
             one.launch()
@@ -309,7 +311,7 @@ class Daemons:
     def close(self) -> None:
         for one in self.all:
             one.stop_hard()
-        # With secrets, which are in memory outside of the folder.
+        # This also removes the tasks' secrets, which are on a tmpfs outside the state folder.
         remove_all({one.state_dir / "worker" / "runtime": None for one in self.all}, "")
         logs = {one.name: one.log() for one in self.all}
         shutil.rmtree(self.folder, ignore_errors=True)
@@ -319,7 +321,7 @@ class Daemons:
 
 
 def settled(manager: Daemon, managers: int, nodes: int) -> bool:
-    """All nodes ready, so many managers that vote and are reachable."""
+    """Return True if all nodes are ready and `managers` of them are reachable voters."""
     views = list(manager.nodes().values())
     voting = [v for v in views if v.HasField("manager") and not v.manager.learner]
     reachable = [v for v in voting if v.manager.reachability == api.REACHABILITY_REACHABLE]
@@ -328,7 +330,7 @@ def settled(manager: Daemon, managers: int, nodes: int) -> bool:
 
 
 def leader_of(daemons: Iterable[Daemon], timeout_s: float = 10.0) -> Daemon:
-    """The one that leads, and is known to by all."""
+    """Wait until all daemons agree on a leader, and return it."""
 
     def agreed() -> Daemon | None:
         running = [one for one in daemons if one.process is not None]

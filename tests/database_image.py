@@ -1,4 +1,4 @@
-"""An image as databases have it: it declares a volume, and whoever runs it gives it none."""
+"""A test image that declares an anonymous volume, as database images do."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from pathlib import Path
 from swarm.worker.runtime.image_archive import Entry, write_archive
 
 DATABASE = "database:1"
-# Each task of it adds a row, and stops at once when it is told to.
+# Each task appends one row to the volume, and exits immediately on SIGTERM.
 SCRIPT = "echo row >> /data/rows; trap exit TERM; sleep 1000 & wait"
 
 

@@ -1,4 +1,4 @@
-"""A Docker Engine of the tests' own: its files, socket, bridge and processes are nobody else's."""
+"""A private Docker Engine for tests, with its own files, socket, bridge and processes."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ STOP_TIMEOUT_S = 30.0
 
 
 def missing_for_engine() -> str:
-    """Why no engine can be run here, "" where one can."""
+    """Return why no Docker Engine can run on this machine, or "" if one can."""
     if os.geteuid() != 0:
         return "an engine needs root"
     for program in ("dockerd", "containerd", "runc", "ip"):
@@ -30,7 +30,7 @@ def missing_for_engine() -> str:
 
 
 class Engine:
-    """`start` and `stop`; between them `socket_path` answers the Engine API."""
+    """A dockerd process that serves the Engine API on `socket_path` while it runs."""
 
     def __init__(self) -> None:
         self.directory = Path(tempfile.mkdtemp(prefix="engine"))
@@ -90,7 +90,7 @@ class Engine:
         _run("ip", "link", "set", self._bridge, "up")
 
     def stop(self) -> None:
-        """Ends it and leaves nothing: processes, mounts, bridge, files."""
+        """Stop the engine and remove its processes, mounts, bridge and files."""
         if self._process is not None:
             with contextlib.suppress(ProcessLookupError):
                 self._process.send_signal(signal.SIGTERM)
@@ -110,7 +110,7 @@ class Engine:
         return [point for point in points if point.startswith(f"{self.directory}/")]
 
     def _end_processes(self) -> None:
-        """containerd and shims name our directory in their arguments."""
+        """Kill containerd and its shims, which have this engine's folder in their arguments."""
         mark = f"{self.directory}/".encode()
         for entry in Path("/proc").iterdir():
             if entry.name.isdigit() and int(entry.name) != os.getpid():

@@ -1,4 +1,4 @@
-"""Random protobuf messages out of extreme values, and transactions of them for a store."""
+"""Generate random protobuf messages and store transactions with extreme values."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ _BITS = {
     FieldDescriptor.CPPTYPE_UINT32: (0, (1 << 32) - 1),
     FieldDescriptor.CPPTYPE_UINT64: (0, (1 << 64) - 1),
 }
-# Few, so that objects meet each other.
+# The list is short on purpose, so that ids and names of random objects collide.
 _TEXTS = ("", "a", "b", "c", "a.1", "b.2", ".", "a.x", "1", "2", "ä\x00", "sha256:a", "x@sha256:a")
 _FLOATS = (0.0, -1.0, 0.5, float("inf"), float("-inf"), float("nan"), 3e38)
 
@@ -30,7 +30,7 @@ class ExtremeMessages:
         self._rng = rng
 
     def fill(self, message: _M, depth: int = 0) -> _M:
-        """Set some fields of the message, and of those in it."""
+        """Set a random subset of the message's fields, including those of nested messages."""
         chance = 0.6 if depth < 2 else 0.3
         for field in cast("list[FieldDescriptor]", message.DESCRIPTOR.fields):
             if self._rng.random() < chance and depth < 7:
@@ -77,7 +77,7 @@ class ExtremeMessages:
 
 
 class Transactions:
-    """Random ones, of which many are accepted: they know what is stored."""
+    """Generates random transactions that refer to stored rows, so that many are accepted."""
 
     def __init__(self, seed: int, store: Store) -> None:
         self.rng = Random(seed)
@@ -99,7 +99,8 @@ class Transactions:
         for change in made.changes:
             for wrapped in (change.create, change.replace):
                 if wrapped.HasField("cluster"):
-                    # A higher one stops a manager on purpose.
+                    # A higher feature level would make the manager stop, which is intended
+                    # behaviour.
                     wrapped.cluster.feature_level = FEATURE_LEVEL
         return made
 
@@ -127,7 +128,7 @@ class Transactions:
         return change
 
     def name(self, row: Any) -> None:
-        """Give a row the id by which it is looked up, mostly."""
+        """Give the row the id that the store expects for it, in most cases."""
         if isinstance(row, api.ServiceRevision) and self.rng.random() < 0.9:
             row.id = revision_id(row.service_id, row.revision)
         elif isinstance(row, api.Member) and self.rng.random() < 0.9:

@@ -1,7 +1,7 @@
-"""Machines, as far as namespaces make them: each with a root, a network address, processes, a name
-and an init of its own, on one switch. Cutting the power of one ends all of it at once.
+"""Test machines built from Linux namespaces and connected by one virtual switch.
 
-Linux, as root. A host's / is this machine's, with what the host writes in a layer of its own.
+Each has its own file system, address, processes, hostname and init. Cutting a machine's power kills
+all its processes. Its file system is a writable overlay on the real one. This needs root.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from pathlib import Path
 _NEEDED = shlex.join(
     sorted({str(Path(__file__).resolve().parents[1]), sys.prefix, sys.base_prefix})
 )
-# Nothing is left of a host without its init; and init goes with whoever made it.
+# The host's init dies with the test process, and takes all the host's processes with it.
 _UNSHARE = ("setpriv", "--pdeathsig", "KILL", "--", "unshare", "--mount", "--net", "--uts", "--pid")
 _INIT = """
 set -e
@@ -83,7 +83,7 @@ class Host:
         self.init = int(children.read_text().split()[0])
 
     def command(self, *words: str) -> list[str]:
-        """What runs a command there."""
+        """Return the command line that runs `words` on this host."""
         names = ("--mount", "--net", "--uts", "--pid")
         return ["nsenter", "--target", str(self.init), *names, "--root", "--wd", "--", *words]
 
@@ -107,7 +107,7 @@ class Host:
 
 
 class Hosts:
-    """Hosts on a switch, 10.77.0.1 and so on; the switch is in a network namespace, too."""
+    """Hosts with addresses from 10.77.0.1 up, on a switch in its own network namespace."""
 
     def __init__(self, names: Sequence[str]) -> None:
         self._scratch = tempfile.TemporaryDirectory(prefix="swarm-hosts-", dir="/var/tmp")
@@ -145,7 +145,7 @@ class Hosts:
             subprocess.run(shlex.split(command), check=True)
 
     def reach(self) -> Path:
-        """A program for deploy/demo-failover.sh."""
+        """Write the script through which deploy/demo-failover.sh controls the hosts."""
         cases = "".join(
             f'    on:{host.name}) shift 2; exec {shlex.join(host.command())} "$@" ;;\n'
             f"    halt:{host.name}) exec kill -KILL {host.init} ;;\n"

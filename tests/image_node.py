@@ -1,5 +1,6 @@
-"""A node's store and port for images, and nothing else of it: what the test of image peers runs in
-network namespaces. Talks in lines of JSON: its settings, then what to take, on stdin.
+"""Run only a node's image store and image server, for tests of copying between nodes.
+
+The process reads JSON lines from stdin: first its settings, then the images to fetch.
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ def say(**line: object) -> None:
 
 
 def lie() -> None:
-    """Whatever is read is sent with one bit that is another."""
+    """Make this node flip one bit in every piece of an image that it serves."""
     right = serving.piece_to_send
 
     def wrong(store: ImageStore, blob: str, number: int) -> bytes:

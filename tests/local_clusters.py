@@ -21,8 +21,10 @@ UP_TIMEOUT_S = 120.0
 
 
 def until(what: Callable[[], T], timeout_s: float = 30.0, saying: str = "") -> T:
-    """The first answer that counts as true. What takes longer is asked less often: most questions
-    are runs of swarmctl."""
+    """Call `what` until it returns a true value, and return that value.
+
+    The pause between calls grows, because most calls start a swarmctl process.
+    """
     deadline = time.monotonic() + timeout_s
     pause_s = 0.02
     while not (answer := what()):
@@ -33,13 +35,13 @@ def until(what: Callable[[], T], timeout_s: float = 30.0, saying: str = "") -> T
 
 
 class Local:
-    """A folder for one cluster, and swarmctl for it."""
+    """Runs swarmctl against the local cluster in one folder."""
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
 
     def environment(self) -> dict[str, str]:
-        """In which swarmctl talks to this cluster, once there is one."""
+        """Return the environment variables that point swarmctl at this cluster."""
         environment = {**os.environ, "SWARM_LOCAL_DIR": str(self.folder)}
         environment.pop("SWARM_HOST", None)
         if (self.folder / "cluster.json").exists():
@@ -58,7 +60,7 @@ class Local:
         )
 
     def do(self, *words: str, timeout_s: float = UP_TIMEOUT_S) -> str:
-        """What it prints; an assertion when it fails."""
+        """Run swarmctl, assert that it succeeds, and return its output."""
         done = self.run(*words, timeout_s=timeout_s)
         assert done.returncode == 0, f"swarmctl {' '.join(words)}: {done.stdout}{done.stderr}"
         return done.stdout
@@ -80,7 +82,7 @@ class Local:
         return until(look, saying="a leader")[0]
 
     def running(self, service: str) -> dict[str, str]:
-        """Node of each task that is to run and does, by task id."""
+        """Return the node of each running task of the service, by task id."""
         rows = self.rows(
             "service", "ps", "--no-trunc", "--filter", "desired-state=running", service
         )
@@ -101,7 +103,7 @@ class Local:
         return self.nodes()[node]["Address"]
 
     def answer(self, node: str, port: int) -> dict[str, str]:
-        """Of the demo service: which task it is."""
+        """Return the demo service's HTTP response, which names the task that answered."""
 
         def get() -> dict[str, str] | None:
             opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
@@ -117,7 +119,7 @@ class Local:
 
 
 class Locals:
-    """Makes clusters; `close` removes them and sees that nothing is left."""
+    """Creates local clusters. `close` removes them and checks that nothing is left behind."""
 
     def __init__(self) -> None:
         self._root = Path(tempfile.mkdtemp(prefix="local"))
@@ -144,7 +146,7 @@ class Locals:
 
 
 def processes_of(folder: Path) -> list[str]:
-    """Command lines of live processes that name the folder, or have a file in it open."""
+    """Return the command lines of processes that name the folder or have a file in it open."""
     mark = os.fsencode(folder)
     found: list[str] = []
     for entry in Path("/proc").iterdir():

@@ -22,8 +22,10 @@ TOKEN = "a-token"
 
 
 class Registry(BaseHTTPRequestHandler):
-    """What pulling needs of the distribution API. `private/` asks for a login: `LOGIN`, or
-    (`tokens`) a token that /token gives for it."""
+    """Serves the part of the registry API that pulling needs.
+
+    Repositories under `private/` require `LOGIN`, or a bearer token from /token if `tokens` is set.
+    """
 
     tokens = False
 
@@ -34,7 +36,7 @@ class Registry(BaseHTTPRequestHandler):
     def do_GET(self) -> None:
         path = self.path.removeprefix("/v2/")
         self.asked.append(path)
-        # At its root a registry says how it wants to be logged in to.
+        # A registry announces its authentication scheme in the response for its root path.
         asks = not path or "private/" in path
         if path.startswith("/token?"):
             if self.headers.get("Authorization") == LOGIN:

@@ -1,4 +1,4 @@
-"""Fixtures with real parts."""
+"""Fixtures that start real programs for the end-to-end tests."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from engine import Engine, missing_for_engine
 
 @pytest.fixture(scope="session")
 def dockerd() -> Iterator[Path]:
-    """The socket of a Docker Engine that only this session uses."""
+    """Start a private Docker Engine for this test session and yield its socket."""
     missing = missing_for_engine()
     if missing:
         pytest.skip(missing)

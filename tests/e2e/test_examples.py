@@ -12,7 +12,7 @@ from hosts import Hosts
 SCRIPT = ROOT / "swarm" / "cli" / "framework" / "examples.sh"
 _PLACE = re.compile(r"# On (n\d)")
 
-# Does `systemctl restart swarmd` on machines without systemd.
+# This script stands in for `systemctl restart swarmd` on machines without systemd.
 _SYSTEMCTL = """\
 #!/bin/sh
 if pid=$(swarmctl info --format '{{.Pid}}' 2>/dev/null); then
@@ -23,7 +23,7 @@ setsid swarmd </dev/null >>/var/log/swarmd.log 2>&1 &
 until swarmctl info >/dev/null 2>&1; do sleep 0.1; done
 """
 
-# Serves HTTPS with a certificate that Docker's and skopeo's folder for it makes trusted.
+# The registry serves HTTPS. Docker and skopeo trust its certificate through certs.d.
 _REGISTRY = "registry.example.com"
 _REGISTRY_FOLDER = f"/etc/docker/certs.d/{_REGISTRY}"
 _START_REGISTRY = f"""\

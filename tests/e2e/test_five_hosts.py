@@ -1,4 +1,4 @@
-"""Five machines, installed by deploy/install.sh and joined by tokens; then the leader's is lost."""
+"""Install five machines, join them with tokens, and cut the power of the leader."""
 
 from __future__ import annotations
 

@@ -25,7 +25,7 @@ ROOT = Path(__file__).resolve().parents[2]
 DOCS = ROOT / "docs"
 PAGES = [ROOT / "README.md", *(p for p in sorted(DOCS.rglob("*.md")) if "decisions" not in p.parts)]
 BLOCK_TIMEOUT_S = 90.0
-# One block in so many may be left out.
+# At most one in this many command blocks may be marked as not tested.
 BLOCKS_PER_LEFT_OUT = 8
 _FENCE = re.compile(r"^```(\S*)[^\n]*\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 _PLACE = re.compile(r"On \*\*(n\d)\*\*")
@@ -56,7 +56,7 @@ def blocks_of(page: Path) -> list[Block]:
 
 
 class Shell:
-    """One root's shell on a machine, for all of a page's blocks there."""
+    """A root shell that runs all of a page's command blocks for one machine."""
 
     def __init__(self, host: Host) -> None:
         self._host = host
@@ -72,7 +72,7 @@ class Shell:
         self.run("cd /root/swarm", "")
 
     def run(self, block: str, token: str) -> str:
-        """What it printed. Any command's failure is the block's."""
+        """Run a block and return its output. The test fails if any command in it fails."""
         self._host.run("tee", "/tmp/block", stdin=block)
         stdin, stdout = self._process.stdin, self._process.stdout
         assert stdin is not None
@@ -80,12 +80,12 @@ class Shell:
         given = f"TOKEN={shlex.quote(token)}"
         stdin.write(f"{given}; set -eo pipefail; . /tmp/block </dev/null; echo '<end>'\n")
         stdin.flush()
-        # Nothing less ends all that may still write to the pipe.
+        # Only cutting the power kills every process that might keep the pipe open.
         timer = threading.Timer(BLOCK_TIMEOUT_S, self._host.cut_power)
         timer.start()
         said = ""
         try:
-            # What a command prints last may have no newline.
+            # A command's last line of output may lack a newline.
             while not (line := stdout.readline()).endswith("<end>\n"):
                 assert line, f"{block}\nfailed, or took {BLOCK_TIMEOUT_S:g} s:\n{said}"
                 said += line

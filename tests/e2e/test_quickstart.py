@@ -1,4 +1,4 @@
-"""The first command and the demonstration, on each runtime, as a newcomer sees them."""
+"""Run the quickstart and the failover demo on each runtime, as a newcomer would."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from local_clusters import Local, Locals, processes_of, until
 pytestmark = pytest.mark.timeout(240)
 
 DOCKER = pytest.param("docker", marks=pytest.mark.long)
-# That a service in containers outlives its leader, the demonstration shows.
+# The demo's test already covers failover on oci in the default suite.
 OCI = pytest.param("oci", marks=pytest.mark.long)
 
 
@@ -50,7 +50,7 @@ def quickstart(local: Local, *words: str) -> subprocess.CompletedProcess[str]:
 
 
 def ended(local: Local, number: signal.Signals) -> int:
-    """The exit code of a quickstart that gets this signal while its nodes start."""
+    """Send a signal to the quickstart while its nodes start, and return its exit code."""
     words = ["-m", "swarm.local.quickstart", "--dir", str(local.folder), "--runtime", "process"]
     with subprocess.Popen([sys.executable, *words], stdout=subprocess.DEVNULL) as process:
         until(lambda: (local.folder / "worker-1" / "swarmd.pid").exists())
@@ -64,7 +64,7 @@ def test_the_quickstart_ends_with_a_cluster_that_lost_its_leader(
 ) -> None:
     local = locals_.folder()
     if runtime == "process":
-        # It starts over: after one that was killed, and after one that came to its end.
+        # The quickstart must work again after a killed run and after a complete run.
         ended(local, signal.SIGKILL)
         assert quickstart(local, "--runtime", runtime).returncode == 0
     done = quickstart(local, "--runtime", runtime)
@@ -120,7 +120,7 @@ def test_the_demonstration_leaves_an_existing_cluster_as_it_was(locals_: Locals)
 @pytest.mark.parametrize("runtime", ["oci", DOCKER], indirect=True)
 def test_containers_survive_daemons_but_not_power_loss(locals_: Locals, runtime: str) -> None:
     local = locals_.up(3, 1, runtime)
-    # Agents that start again on a busy machine are not to be given up meanwhile.
+    # A long heartbeat keeps nodes from being marked down while their agents restart.
     local.do("swarm", "update", "--dispatcher-heartbeat", "30s")
     local.do(
         "service", "create", "--name", "web", "--replicas", "4", "-p", "8088:8000", "swarm/demo"
@@ -142,7 +142,7 @@ def test_containers_survive_daemons_but_not_power_loss(locals_: Locals, runtime:
 
 
 def processes_with(task: str) -> set[str]:
-    """The processes of a task's container, by pid and start time."""
+    """Return the pid and start time of each process in the task's container."""
     mark = f"SWARM_TASK_ID={task}".encode()
     found: set[str] = set()
     for entry in Path("/proc").iterdir():

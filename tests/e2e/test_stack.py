@@ -1,7 +1,6 @@
-"""The textbook example, from its files to two services: a front end and an API, each with a
-Dockerfile, in one compose file, on five nodes that can reach no registry.
+"""Build and deploy a Compose file with a front end and an API on five nodes.
 
-The front end answers on its published port, and calls the API by its name, wherever that runs.
+No registry is reachable. The front end answers on its published port and calls the API by name.
 """
 
 from __future__ import annotations
@@ -101,7 +100,7 @@ def from_its_files(local: Local, folder: Path) -> None:
     for node, row in local.nodes().items():
         answers = {until(lambda a=row["Address"]: page(a, 8080), saying=node) for _ in range(4)}
         assert all(answer.startswith("shop\napi of production on ") for answer in answers)
-        # Both tasks of the API are called, in turn.
+        # Requests are balanced across both tasks of the API.
         assert len(answers) == 2
     assert page(local.address("worker-1"), 5000).startswith("api of production on ")
     assert "Removing service shop_web" in local.do("stack", "rm", "shop")

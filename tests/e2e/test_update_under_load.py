@@ -1,5 +1,4 @@
-"""An HTTP service with a health check is updated, rolled back and moved off a node that drains,
-under a client's load: not one request fails."""
+"""No request fails while an HTTP service is updated, rolled back and drained off a node."""
 
 from __future__ import annotations
 
@@ -34,7 +33,7 @@ def locals_() -> Iterator[Locals]:
 
 @dataclass
 class Load:
-    """What clients saw that ask again soon after they are answered, on a new connection."""
+    """The results of clients that send requests in a loop, each on a new connection."""
 
     answered_by: dict[str, int] = field(default_factory=dict[str, int])
     failures: list[str] = field(default_factory=list[str])

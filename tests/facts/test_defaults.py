@@ -1,4 +1,4 @@
-"""Docker Swarm's numbers, where they are ours."""
+"""Check that our default values equal Docker Swarm's."""
 
 from swarm import api
 from swarm.manager.core.allocator import ports

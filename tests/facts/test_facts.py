@@ -1,7 +1,7 @@
-"""What Docker Swarm does, line by line, and the test that shows it here, or the difference.
+"""Link each known behaviour of Docker Swarm to a test or to a documented difference.
 
-The lines are those of a reading of moby/swarmkit and docker/cli. A line whose test goes, or whose
-difference is no longer in docs/reference/differences.md, fails.
+The list comes from reading moby/swarmkit and docker/cli. An entry fails if its test is deleted, or
+if its difference disappears from docs/reference/differences.md.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ import pytest
 TESTS = Path(__file__).parents[1]
 DIFFERENCES = TESTS.parent / "docs" / "reference" / "differences.md"
 
-# The tests of each line, by their names.
+# Maps each behaviour of Docker Swarm to the names of the tests that cover it.
 SHOWN: dict[str, tuple[str, ...]] = {
     # The cluster, managers, Raft
     "cluster: create": ("test_init", "test_a_cluster_begins_with_one_manager"),
@@ -256,7 +256,7 @@ SHOWN: dict[str, tuple[str, ...]] = {
     "watch": ("test_a_watch_resumes_from_a_kept_revision_or_lists_anew",),
 }
 
-# What of docs/reference/differences.md answers for each line.
+# Maps each behaviour that differs here to a phrase in docs/reference/differences.md.
 DIFFERENT: dict[str, str] = {
     "cluster: data path, address pools": "networks",
     "raft: ticks": "| Electing a new leader |",

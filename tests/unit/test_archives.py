@@ -1,4 +1,4 @@
-"""Archives that are damaged are said to be."""
+"""Test that damaged archives are detected."""
 
 from __future__ import annotations
 
@@ -28,5 +28,5 @@ def test_a_damaged_archive_is_a_verdict(pack: Callable[[bytes], bytes], tmp_path
     unpack(io.BytesIO(whole), tmp_path / "whole")
     half = len(whole) // 2
     for damaged in (whole[:half], whole[:half] + bytes(1000) + whole[half + 1000 :]):
-        with pytest.raises((UnusableArchive, OSError)):  # bz2 has no word of its own
+        with pytest.raises((UnusableArchive, OSError)):  # bz2 has no exception type of its own.
             unpack(io.BytesIO(damaged), tmp_path / "damaged")

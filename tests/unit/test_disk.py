@@ -1,4 +1,4 @@
-"""Files that a crash leaves whole."""
+"""Test that a crash never leaves a file half written."""
 
 import errno
 import os

@@ -1,4 +1,4 @@
-"""What a Dockerfile builds on, and which line is which."""
+"""Test finding the base images and line numbers in a Dockerfile."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""Which files of a context are sent."""
+"""Test which files .dockerignore excludes from a build context."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""Files of variables whose values stand as they are."""
+"""Test env files whose values are read literally."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""KIND=COUNT and KIND=NAME, as swarmd and services are given them."""
+"""Test parsing generic resources in the forms KIND=COUNT and KIND=NAME."""
 
 import pytest
 

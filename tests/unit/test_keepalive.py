@@ -1,4 +1,4 @@
-"""Both ends of a quiet connection notice that nothing comes through any more."""
+"""Test that both ends of an idle connection notice when it is broken."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ async def test_who_hangs_or_is_behind_a_proxy_that_does_is_noticed() -> None:
     async def pass_on(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         try:
             while data := await reader.read(1 << 16):
-                if not hangs.is_set():  # taken all the same, as kernels do
+                if not hangs.is_set():  # A hung peer's kernel still accepts the data.
                     writer.write(data)
         finally:
             writer.transport.abort()

@@ -1,4 +1,4 @@
-"""A listener that closes while the process has no descriptor left for those who wait."""
+"""Test closing a listener while the process is out of file descriptors."""
 
 from __future__ import annotations
 
@@ -24,6 +24,6 @@ async def test_a_closed_listener_does_not_listen_again(monkeypatch: pytest.Monke
     asyncio.get_running_loop().set_exception_handler(lambda _, what: complaints.append(what))
     bound = bind("127.0.0.1", 0)
     Listener(Exhausted(fileno=bound.detach()), lambda _: None).close()
-    for _ in range(3):  # turns of the loop, in which it would
+    for _ in range(3):  # Give the event loop a few turns to report an error.
         await asyncio.sleep(0)
     assert complaints == []

@@ -1,4 +1,4 @@
-"""A daemon's session goes before other work; one that it shares is left as it is."""
+"""Test that a daemon raises its session's CPU priority only if it owns the session."""
 
 import subprocess
 import sys
@@ -13,7 +13,7 @@ _MAY = "import os; os.setpriority(os.PRIO_PROCESS, 0, -10)"
 
 
 def _session(*, own: bool) -> str:
-    """`/autogroup-23 nice 0`, or nothing where Linux weighs the session with all that have none."""
+    """Return a child's scheduler autogroup, such as `/autogroup-23 nice 0`, or "" if none."""
     done = subprocess.run(
         [sys.executable, "-c", _PRINT],
         start_new_session=own,

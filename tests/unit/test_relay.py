@@ -1,4 +1,4 @@
-"""What becomes of a connection whose other end is gone without a word."""
+"""Test relayed connections whose peer disappears without closing them."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from swarm.daemon.sockets.relay import Relay, connect
 
 
 async def test_the_kernel_asks_both_ends_whether_they_are_still_there() -> None:
-    """Else each that was switched off would leave two sockets behind, for good."""
+    """Without TCP keepalive, each peer that loses power would leak two sockets forever."""
     joined: list[socket.socket] = []
     with bind("127.0.0.1", 0) as listening:
         host, port = listening.getsockname()

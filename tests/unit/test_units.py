@@ -1,4 +1,4 @@
-"""Durations, sizes, CPUs: the words and numbers of Go and docker/go-units."""
+"""Test that durations, sizes and CPU counts are parsed and printed as Docker does."""
 
 from __future__ import annotations
 

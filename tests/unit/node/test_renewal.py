@@ -51,7 +51,7 @@ def worker(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Node:
     return node
 
 
-async def reconnect_peers(node: Node, monkeypatch: pytest.MonkeyPatch, role: Role) -> None:
+async def renewed(node: Node, monkeypatch: pytest.MonkeyPatch, role: Role) -> None:
     """Returns once the node has asked, and been given a certificate with this role."""
     asked = asyncio.Event()
 

@@ -51,11 +51,11 @@ def in_ranking(plant):
 
 
 def in_updater(plant):
-    plant(update_status, "begin", lambda _, service, __: service.id == "bad")
+    plant(update_status, "start_update", lambda _, service, __: service.id == "bad")
 
 
 def in_half_of_a_slot(plant):
-    plant(slots, "stop", lambda _, task: task.service_id == "bad")
+    plant(slots, "stop_task", lambda _, task: task.service_id == "bad")
 
 
 PLACES = (in_scheduler, in_scheduler_after_placement, in_ranking, in_updater, in_half_of_a_slot)
@@ -142,7 +142,7 @@ def test_new_leader_tries_a_service_in_quarantine_once(cluster, plant, monkeypat
 def test_removed_service_is_cleared_despite_exception(cluster, plant):
     cluster.create_service("bad", cluster.spec(replicas=3))
     cluster.obey()
-    plant(slots, "empty", lambda _, tasks: any(task.service_id == "bad" for task in tasks))
+    plant(slots, "remove_tasks", lambda _, tasks: any(task.service_id == "bad" for task in tasks))
     cluster.remove_service("bad")
     cluster.obey()
     assert cluster.tasks("bad") == []
