@@ -1,4 +1,4 @@
-"""`swarmctl attach`, and what `run -it` does alike: this terminal is the container's."""
+"""Connect the local terminal to a container, for `swarmctl attach`, `exec` and `run -it`."""
 
 from __future__ import annotations
 
@@ -24,9 +24,9 @@ from swarm.cli.output import terminal
 from swarm.cli.output.terminal import DetachKeys
 
 _READ_BYTES = 32 * 1024
-# Frames typed and not sent yet: then nothing more is read of stdin.
+# Reading from stdin pauses when this many input frames are waiting to be sent.
 _WAITING_MAX = 4
-# How agents say that a task ended by itself.
+# Agents report an error with this prefix when a task's process exits with a non-zero code.
 _NONZERO_EXIT = "task: non-zero exit"
 
 
@@ -61,21 +61,26 @@ def attach(session: Session, reference: str, detach_keys: str, no_stdin: bool) -
 
 
 def check_terminal() -> None:
-    """Who types into a terminal must be at one. Raises CliError."""
+    """Raise CliError if stdin is not a terminal."""
     if not sys.stdin.isatty():
         raise CliError("the input device is not a TTY")
 
 
 @dataclass(frozen=True, slots=True)
 class ExitStatus:
-    """The container's end. `reason` without a code: it never ran, or nobody saw how it ended."""
+    """The result of running a container.
+
+    `exit_code` is None if the container never ran or its exit wasn't observed.
+    """
 
     exit_code: int | None
     reason: str = ""
 
     def report(self) -> int:
-        """The exit code, with the reason on stderr where it is not its own. Raises CliError where
-        there is no code."""
+        """Return the exit code, or raise CliError if there is none.
+
+        Print the reason on stderr if the container didn't exit by itself.
+        """
         if self.exit_code is None:
             raise CliError(f"swarmctl: {self.reason}", EXIT_USAGE)
         if self.exit_code and self.reason and not self.reason.startswith(_NONZERO_EXIT):
@@ -86,18 +91,20 @@ class ExitStatus:
 def attach_to(
     client: Client, reference: str, name: str, *, stdin: bool, keys: DetachKeys
 ) -> Attachment:
-    """To a container's own process. `name` is what the user calls it."""
-    where_lost = (
+    """Return an Attachment to a container's main process. `name` is used in error messages."""
+    disconnect_hint = (
         "If its node is up, the container keeps running. Attach again with `swarmctl attach "
         f"{name}`."
     )
     start = api.AttachStart(reference=reference)
-    return Attachment(client, start, stdin=stdin, keys=keys, where_lost=where_lost)
+    return Attachment(client, start, stdin=stdin, keys=keys, disconnect_hint=disconnect_hint)
 
 
 class Attachment:
-    """Of this process's streams to those of what `start` names. `where_lost`: what the user is told
-    of it when the connection is."""
+    """Connects this process's standard streams to a process in a container.
+
+    `disconnect_hint` is appended to the error message if the connection is lost.
+    """
 
     def __init__(
         self,
@@ -106,22 +113,23 @@ class Attachment:
         *,
         stdin: bool,
         keys: DetachKeys | None = None,
-        where_lost: str,
+        disconnect_hint: str,
     ) -> None:
         self._client = client
         self._start = start
         self._stdin = stdin
         self._keys = keys
-        self._where_lost = where_lost
+        self._disconnect_hint = disconnect_hint
         self._input: queue.Queue[api.AttachInput | None] = queue.Queue(_WAITING_MAX)
         self._tty = False
         self._attached = False
         self._detached = False
 
     def run(self) -> ExitStatus | None:
-        """Until the container has ended; None: it was left, and goes on.
+        """Relay input and output until the container exits.
 
-        Raises CliError: it could not be attached to, or the connection to it is lost.
+        Return None if the user detaches. Raise CliError if attaching fails or the connection is
+        lost.
         """
         with ExitStack() as afterwards:
             try:
@@ -168,7 +176,7 @@ class Attachment:
         threading.Thread(target=self._forward_input, args=(stdin, resized), daemon=True).start()
 
     def _forward_input(self, stdin: bool, resized: int) -> None:
-        """What is typed, and the terminal's sizes, to the end of both."""
+        """Forward stdin and terminal size changes until both sources are closed."""
         typing = sys.stdin.fileno() if stdin else -1
         watched = [descriptor for descriptor in (typing, resized) if descriptor >= 0]
         while watched:
@@ -181,7 +189,7 @@ class Attachment:
                 watched.remove(typing)
 
     def _forward_stdin(self, typing: int) -> bool:
-        """Whether there may be more."""
+        """Forward one chunk of stdin. Return False at end of input or if the user detached."""
         try:
             data = os.read(typing, _READ_BYTES)
         except OSError:
@@ -198,14 +206,17 @@ class Attachment:
         return not self._detached
 
     def _send_size(self) -> None:
-        """Without a terminal too: a command begins when it has heard."""
+        """Send the terminal size, or 0x0 without a terminal.
+
+        The remote command waits for this message before it starts.
+        """
         rows, columns = (terminal.get_size() if self._tty else None) or (0, 0)
         self._input.put(api.AttachInput(size=api.TerminalSize(rows=rows, columns=columns)))
 
     def _disconnect_error(self, reason: str) -> CliError:
         reason = reason.removeprefix("Error response from daemon: ").rstrip(".")
         return CliError(
-            f"swarmctl: The connection to the container was lost ({reason}). {self._where_lost}"
+            f"swarmctl: The connection to the container was lost ({reason}). {self._disconnect_hint}"
         )
 
 

@@ -1,4 +1,4 @@
-"""`swarmctl exec`: a command in a container, on whichever node that is."""
+"""The `swarmctl exec` command, which runs a command in a container on any node."""
 
 from __future__ import annotations
 
@@ -49,14 +49,14 @@ def exec_(session: Session, reference: str, command: tuple[str, ...], **flags: A
 
 
 def container_task(client: Client, reference: str) -> api.Task:
-    """The container that is meant, as it runs. Raises CliError."""
+    """Return the running task that `reference` names, or raise CliError."""
     return _single_task(_find_tasks(client, reference), reference)
 
 
 def exec_in_task(
     client: Client, task: api.Task, command: Sequence[str], flags: dict[str, Any]
 ) -> int:
-    """The command's exit code. Raises CliError where there is none."""
+    """Run a command in a task and return its exit code. Raise CliError if it has none."""
     stdin = flags["interactive"] and not flags["detach"]
     if stdin and flags["tty"]:
         check_terminal()
@@ -72,14 +72,14 @@ def exec_in_task(
             detach=flags["detach"],
         ),
     )
-    ended = Attachment(client, start, stdin=stdin, where_lost=_DISCONNECT_HINT).run()
+    ended = Attachment(client, start, stdin=stdin, disconnect_hint=_DISCONNECT_HINT).run()
     if ended is None or ended.exit_code is None:
         raise CliError(ended.reason if ended is not None else "")
     return ended.report()
 
 
 def running_tasks(client: Client, service_id: str) -> list[api.Task]:
-    """That a command can be run in: also before they are healthy. The newest last."""
+    """Return a service's running tasks, oldest first, including those not yet healthy."""
     request = api.ListTasksRequest(service_ids=[service_id])
     tasks = client.ask(lambda s: s.control.ListTasks, request).tasks
     running = [view.task for view in tasks if _is_running(view)]
@@ -102,7 +102,10 @@ def _find_tasks(client: Client, reference: str) -> list[api.Task]:
 
 
 def _single_task(tasks: Sequence[api.Task], reference: str) -> api.Task:
-    """In an update a slot has two for a moment: the newest is meant."""
+    """Return the newest task, or raise CliError unless the tasks fill exactly one slot.
+
+    A slot briefly has two tasks during an update.
+    """
     if not tasks:
         raise CliError(f"container {reference} is not running")
     if len({(task.slot, task.node_id if not task.slot else "") for task in tasks}) > 1:

@@ -1,4 +1,4 @@
-"""`swarmctl container`: the verbs at the top that are of containers, under their noun."""
+"""The `swarmctl container` command group."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What `swarmctl run` made, as Docker users ask for it: `ps`, `rm`, `prune`."""
+"""The `ps`, `rm` and `prune` commands for containers created by `swarmctl run`."""
 
 from __future__ import annotations
 
@@ -54,10 +54,10 @@ _COLUMNS = (
 
 
 def watch_tasks(client: Client, service_id: str) -> Iterator[api.Task]:
-    """Those that there are, and then each that changes. Where none can begin for want of a node,
-    stderr says so after a while.
+    """Yield a service's current tasks, and then each task that changes.
 
-    Raises CliError.
+    If a task still has no node after a few seconds, print the reason on stderr. Raise CliError if
+    the container is removed.
     """
     request = api.WatchRequest(tables=[api.TABLE_TASK], service_id=service_id)
     reason = threading.Timer(_PENDING_NOTICE_S, _print_pending_reason, (client.clone(), service_id))
@@ -75,7 +75,10 @@ def watch_tasks(client: Client, service_id: str) -> Iterator[api.Task]:
 
 
 def _print_pending_reason(client: Client, service_id: str) -> None:
-    """Only the answer to a request has the reason; the task as it is stored has not."""
+    """Print why a task has no node yet.
+
+    Watch events don't carry the reason, so the task is fetched again.
+    """
     with contextlib.suppress(CliError, ValueError), contextlib.closing(client):
         task = newest_task(client, service_id)
         if task is not None and task.task.status.state == api.TASK_STATE_PENDING:
@@ -133,7 +136,7 @@ def ps(
 
 
 def _list_containers(client: Client) -> list[tuple[api.ServiceView, api.TaskView | None]]:
-    """Each with its newest task, the newest container first."""
+    """Return each container with its newest task, newest container first."""
     services = client.ask(lambda s: s.control.ListServices, api.ListServicesRequest()).services
     ran = [view for view in services if RUN_LABEL in view.spec.annotations.labels]
     newest: dict[str, api.TaskView] = {}
@@ -153,7 +156,7 @@ def _passes_filters(
     fits: dict[str, Callable[[str], bool]] = {
         "ancestor": lambda text: display_image(text) == display_image(container.image),
         "id": lambda text: any(known.startswith(text) for known in ids),
-        # Docker's names begin with a slash, and scripts that want the whole name say "^/web$".
+        # Docker's container names start with a slash, so scripts match them with "^/web$".
         "name": lambda text: matches_name(name, text) or matches_name(f"/{name}", text),
         "status": lambda text: text.lower() == state_of(view, task),
     }
@@ -161,14 +164,15 @@ def _passes_filters(
 
 
 def state_of(view: api.ServiceView, task: api.TaskView | None) -> str:
-    """Docker's word for a container's. Of one that was stopped long ago no task is kept; of one
-    that was made just now there is none yet."""
+    """Return the container's state as Docker names it, such as "running" or "exited".
+
+    `task` is None if the container was just created or was stopped long ago.
+    """
     if has_ended(task.task) if task is not None else not view.spec.replicated.replicas:
         return "exited"
     if is_up(task) or health_of(task) == "starting":
         return "running"
-    # Only a task that follows one that has ended is held back, until the restart policy's delay
-    # is over.
+    # A task's desired state is READY only while it waits out the restart delay.
     waits = task is not None and task.task.desired_state == api.TASK_STATE_READY
     return "restarting" if waits else "created"
 
@@ -195,7 +199,7 @@ def rm(session: Session, references: tuple[str, ...], force: bool, volumes: bool
         except IsServiceError:
             raise
         except NotFoundError as error:
-            # Scripts remove by force what may be there, and go on.
+            # Scripts rely on `rm --force` succeeding even if the container doesn't exist.
             raise CliError(error.message, 0 if force else EXIT_ERROR) from None
         state = state_of(view, newest_task(session.client, view.service.id))
         if not force and state in _ALIVE:
@@ -227,11 +231,11 @@ def prune(session: Session, filter: tuple[str, ...], force: bool) -> None:  # no
 
 
 class IsServiceError(NotFoundError):
-    """The reference names a service or a task of one, not a container."""
+    """Raised when a container command is given a service or one of its tasks."""
 
 
 def find_container(client: Client, reference: str) -> api.ServiceView:
-    """By the container's name, its service's id, or its task's. Raises CliError."""
+    """Look up a container by name, service ID or task ID, or raise CliError."""
     request = api.GetServiceRequest(reference=reference)
     try:
         found = client.ask(lambda stubs: stubs.control.GetService, request).service
@@ -267,7 +271,7 @@ def remove_if_exists(client: Client, service_id: str) -> None:
     try:
         _remove_service(client, service_id)
     except NotFoundError:
-        pass  # it was removed as soon as it was stopped
+        pass  # With --rm, the cluster may have removed the container already.
 
 
 def _container_row(
@@ -316,7 +320,7 @@ def _status_text(task: api.TaskView, state: str) -> str:
 
 
 def exit_code(task: api.TaskView) -> int:
-    """0 while it runs, and 125 where it never did."""
+    """Return the task's exit code. It is 0 while the task runs, and 125 if it never started."""
     status = task.task.status
     if status.container.HasField("exit_code"):
         return status.container.exit_code
@@ -324,8 +328,11 @@ def exit_code(task: api.TaskView) -> int:
 
 
 def health_of(task: api.TaskView | None) -> str:
-    """Docker's word. A task is "starting" until its first check has passed, and for a moment where
-    there is none; then it runs, and ends when it is healthy no more."""
+    """Return the task's health as Docker names it.
+
+    A task is "starting" until its first health check passes. A running task is always healthy,
+    because unhealthy tasks are stopped.
+    """
     if task is not None and task.task.status.state == api.TASK_STATE_STARTING:
         return "starting"
     return "healthy" if is_up(task) else "unhealthy"

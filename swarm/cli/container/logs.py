@@ -1,4 +1,4 @@
-"""`swarmctl logs`, and what `run` shows: what a container writes, to its end."""
+"""Print a container's output, for `swarmctl logs` and `swarmctl run`."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ def logs(session: Session, reference: str, follow: bool, timestamps: bool, **fla
     try:
         reference, is_container = find_container(session.client, reference).service.id, True
     except IsServiceError:
-        is_container = False  # a service or one of its tasks, which may be many
+        is_container = False  # The reference names a service or a task, so lines need a prefix.
     print_logs(
         session.client, [reference], raw=is_container, details=False, no_resolve=False,
         no_task_ids=True, no_trunc=False, follow=follow, until_stopped=is_container,
@@ -62,8 +62,7 @@ def logs(session: Session, reference: str, follow: bool, timestamps: bool, **fla
 
 
 class LogFollower:
-    """What a container writes, on this process's stdout and stderr, each line once: where it is
-    asked for again, what had been shown before is passed over."""
+    """Copies a container's output to stdout and stderr, skipping repeats after a reconnect."""
 
     def __init__(self, client: Client, service_id: str) -> None:
         self._client = client
@@ -76,7 +75,10 @@ class LogFollower:
         self._thread.start()
 
     def wait_for_exit(self) -> api.Task:
-        """The task that has ended. Raises CliError, and BrokenPipeError where nobody reads."""
+        """Wait for the task to end, print its remaining output and return the task.
+
+        Raise CliError if the watch fails, and BrokenPipeError if the output pipe is closed.
+        """
         tasks = watch_tasks(self._client, self._service_id)
         try:
             ended = next(filter(has_ended, tasks))
@@ -95,9 +97,9 @@ class LogFollower:
                 self._print_lines(answer.lines)
         except BrokenPipeError:
             self._pipe_closed = True
-            self._client.close()  # who waits for the task's end need not
+            self._client.close()  # Closing the client interrupts `wait_for_exit`.
         except (CliError, grpc.RpcError, ValueError):
-            pass  # closed: the rest is asked for by `_finish`
+            pass  # The stream was closed. `_print_rest` fetches the remaining lines.
 
     def _next_request(self, *, follow: bool) -> api.ServiceLogsRequest:
         self._shown_ns = self._newest_ns
@@ -113,7 +115,7 @@ class LogFollower:
         self._writer.write(fresh)
 
     def _print_rest(self) -> None:
-        """The task has ended: what it wrote last."""
+        """Stop following the log and print the last lines of the finished task."""
         self._following.close()
         self._thread.join()
         for answer in self._client.follow(

@@ -1,6 +1,6 @@
-"""`swarmctl run`: one task, anywhere with room, as Docker users type it.
+"""The `swarmctl run` command, which starts one container on any suitable node.
 
-It is a service of one replica that is not restarted, named as the container is.
+The container is stored as a service with one replica that isn't restarted by default.
 """
 
 from __future__ import annotations
@@ -42,13 +42,13 @@ from swarm.cli.service.values import effective_capabilities, merge_env, to_map
 from swarm.model.docker.restart import parse_restart
 from swarm.model.units import NS_PER_SECOND
 
-# Attached, `run --rm` removes it when it has read all of its output; where it can't any more, the
-# swarm does after that time.
+# An attached `run --rm` removes the container after reading all its output. If the client dies
+# first, the cluster removes the container this long after it exits.
 _REMOVE_AFTER_NS = 30_000_000_000
 TMPFS = Value("list", parse_tmpfs)
 RESTART = Value("string", parse_restart)
 _NO_RESTART = api.RestartPolicy(condition=api.RESTART_CONDITION_NONE)
-# The last three mean something on Docker Desktop only.
+# "cached", "consistent" and "delegated" only have an effect on Docker Desktop.
 _VOLUME_OPTIONS = {"ro", "rw", "cached", "consistent", "delegated"}
 _PROPAGATIONS = {"private", "rprivate", "shared", "rshared", "slave", "rslave"}
 
@@ -249,7 +249,7 @@ def _limit(task: api.TaskSpec, flags: Mapping[str, Any]) -> None:
 
 
 def _mount(text: str) -> api.Mount:
-    """SOURCE:TARGET[:ro], or TARGET alone; "./x" is in this folder. Raises CliError."""
+    """Parse the [SOURCE:]TARGET[:ro] value of --volume, or raise CliError."""
     parts = text.split(":")
     source, target = ("", parts[0]) if len(parts) == 1 else (parts[0], parts[1])
     options = set(parts[2].split(",") if len(parts) > 2 else ())
@@ -270,9 +270,9 @@ def _mount(text: str) -> api.Mount:
 
 
 def _follow_until_exit(client: Client, service_id: str) -> ExitStatus:
-    """Without -i and -t it is read by its log, which outlives the loss of a manager."""
+    """Print the container's log until it exits. Unlike attaching, this survives a failover."""
     status = LogFollower(client, service_id).wait_for_exit().status
     code = status.container.exit_code if status.container.HasField("exit_code") else None
-    # A start that failed has a reason beside its code; nothing of it ran.
+    # An error together with exit code 0 means that the container failed to start.
     never_ran = code == 0 and bool(status.err)
     return ExitStatus(None if never_ran else code, status.err or ("" if code else status.message))

@@ -1,4 +1,4 @@
-"""`swarmctl start`, `restart`, `wait` and `port`: containers that `run` has made."""
+"""The `swarmctl start`, `restart`, `wait` and `port` commands."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ from swarm.model.docker.engine import published_ports
 @click.argument("references", metavar="CONTAINER", nargs=-1, required=True)
 @click.pass_obj
 def start(session: Session, references: tuple[str, ...]) -> None:
-    act_on_each(references, lambda reference: _start_task(session.client, reference, anew=False))
+    act_on_each(references, lambda reference: _start_task(session.client, reference, force=False))
 
 
 @click.command(
@@ -46,14 +46,17 @@ def start(session: Session, references: tuple[str, ...]) -> None:
 @click.argument("references", metavar="CONTAINER", nargs=-1, required=True)
 @click.pass_obj
 def restart(session: Session, references: tuple[str, ...]) -> None:
-    act_on_each(references, lambda reference: _start_task(session.client, reference, anew=True))
+    act_on_each(references, lambda reference: _start_task(session.client, reference, force=True))
 
 
-def _start_task(client: Client, reference: str, *, anew: bool) -> None:
-    """Returns when it runs. `anew`: also one that runs already. Raises CliError."""
+def _start_task(client: Client, reference: str, *, force: bool) -> None:
+    """Start a container and wait until it runs, or raise CliError.
+
+    With `force`, restart the container if it is already running.
+    """
     view = find_container(client, reference)
     before = newest_task(client, view.service.id)
-    if state_of(view, before) == "running" and not anew:
+    if state_of(view, before) == "running" and not force:
         return
     before_id = before.task.id if before is not None else ""
     created_ns = before.task.meta.created_at_ns if before is not None else 0
@@ -92,7 +95,7 @@ def wait(session: Session, references: tuple[str, ...]) -> None:
 
 
 def _exit_code(client: Client, reference: str) -> int:
-    """Once it has ended. Raises CliError where nobody knows it."""
+    """Wait for a container to exit and return its exit code. Raise CliError if it is unknown."""
     view = find_container(client, reference)
     newest = newest_task(client, view.service.id)
     if newest is None and state_of(view, newest) == "exited":
@@ -105,7 +108,7 @@ def _exit_code(client: Client, reference: str) -> int:
 
 
 def _wait_for_exit(client: Client, service_id: str, task_id: str) -> api.Task:
-    """Of this task, or of the first one."""
+    """Wait for a task to end. An empty `task_id` matches any task of the service."""
     tasks = watch_tasks(client, service_id)
     return next(task for task in tasks if has_ended(task) and task_id in ("", task.id))
 

@@ -1,4 +1,4 @@
-"""`swarmctl stats`: what the containers of the whole swarm use."""
+"""The `swarmctl stats` command, which shows the resource usage of containers on all nodes."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from swarm.cli.output.names import hostnames, natural_key
 from swarm.cli.output.tables import Column, print_list
 from swarm.model.units import bytes_size, truncate_id
 
-# More names than these are asked for at once, with those of all tasks.
+# If more task names than this are unknown, list all tasks instead of fetching each one.
 _ONE_BY_ONE_MAX = 10
 _CLEAR = "\033[H\033[J"
 _COLUMNS = (
@@ -55,7 +55,7 @@ def stats(
     before: dict[str, api.TaskUsage] = {}
     answers = client.follow(lambda stubs: stubs.control.Stats, lambda: request)
     for number, answer in enumerate(answers):
-        if not (no_stream and number == 0):  # a share of the CPU takes two moments
+        if not (no_stream and number == 0):  # Computing CPU usage takes two samples.
             if sys.stdout.isatty() and not no_stream:
                 sys.stdout.write(_CLEAR)
             rows = names.build_rows(answer.tasks, before)
@@ -67,7 +67,7 @@ def stats(
 
 
 class _NameCache:
-    """Of tasks and nodes, each asked for once."""
+    """Caches task and node names, so that each is fetched only once."""
 
     def __init__(self, client: Client) -> None:
         self._client = client
@@ -113,12 +113,12 @@ class _NameCache:
 
 
 def _name_of(task: api.Task) -> str:
-    """As `service ps` has it."""
+    """Return the task's name as `service ps` shows it."""
     return f"{task.service_name}.{task.slot or task.node_id}"
 
 
 def _cpu_share(usage: api.TaskUsage, before: api.TaskUsage | None) -> str:
-    """Of one CPU, as Docker has it: 200% are two."""
+    """Format the CPU usage between two samples. As in Docker, 200% means two full CPUs."""
     past_ns = usage.measured_at_ns - before.measured_at_ns if before is not None else 0
     if before is None or past_ns <= 0:
         return "--"

@@ -1,4 +1,4 @@
-"""`swarmctl stop` and `kill`: how containers end, or are told something by a signal."""
+"""The `swarmctl stop` and `kill` commands."""
 
 from __future__ import annotations
 
@@ -57,9 +57,9 @@ def stop(
     def stop_one(reference: str) -> None:
         view = find_container(client, reference)
         tasks = running_tasks(client, view.service.id)
-        told = bool(tasks) and _stop_task(client, tasks[-1], view.spec, signal or "", timeout)
-        with suppress(NotFoundError):  # --rm: it was removed as soon as it had ended
-            if not told or view.spec.task.restart.condition != api.RESTART_CONDITION_NONE:
+        stopped = bool(tasks) and _stop_task(client, tasks[-1], view.spec, signal or "", timeout)
+        with suppress(NotFoundError):  # With --rm, the container is removed as soon as it exits.
+            if not stopped or view.spec.task.restart.condition != api.RESTART_CONDITION_NONE:
                 scale_to_zero(client, view.service.id)
             _wait_until_ended(client, view.service.id)
 
@@ -69,8 +69,10 @@ def stop(
 def _stop_task(
     client: Client, task: api.Task, spec: api.ServiceSpec, signal: str, timeout_s: int | None
 ) -> bool:
-    """Whether it has ended by it. So its log and exit code are kept; a service without replicas has
-    none."""
+    """Stop a task with a signal, and return True on success.
+
+    Unlike scaling to zero, this keeps the task's log and exit code.
+    """
     grace_ns = grace_of(spec.task.container, timeout_s)
     try:
         send_signal(client, task, api.TaskSignal(name=signal, kill_after_ns=grace_ns))
@@ -80,7 +82,10 @@ def _stop_task(
 
 
 def grace_of(container: api.ContainerSpec, timeout_s: int | None) -> int:
-    """Nanoseconds until it is killed. None: its own, below 0: for ever."""
+    """Return how many nanoseconds to wait before killing a container.
+
+    If `timeout_s` is None, use the container's own grace period. A negative value means forever.
+    """
     grace_ns = _GRACE_NS if timeout_s is None else timeout_s * NS_PER_SECOND
     if timeout_s is None and container.HasField("stop_grace_period_ns"):
         grace_ns = container.stop_grace_period_ns
@@ -110,15 +115,15 @@ def kill(session: Session, references: tuple[str, ...], signal: str) -> None:
 
 
 def send_signal(client: Client, task: api.Task, signal: api.TaskSignal) -> None:
-    """Raises CliError."""
+    """Send a signal to a task's main process, or raise CliError."""
     start = api.AttachStart(reference=task.id, exec=api.ExecCommand(signal=signal))
-    ended = Attachment(client, start, stdin=False, where_lost=_DISCONNECT_HINT).run()
+    ended = Attachment(client, start, stdin=False, disconnect_hint=_DISCONNECT_HINT).run()
     if ended is None or ended.exit_code is None:
         raise CliError(ended.reason if ended is not None else "")
 
 
 def _parse_signal(signal: str) -> int:
-    """Its number. Raises CliError."""
+    """Return the number of a signal, or raise CliError if the name is unknown."""
     try:
         return signal_number(signal)
     except ValueError:
@@ -126,10 +131,13 @@ def _parse_signal(signal: str) -> int:
 
 
 def _prevent_restart(client: Client, task: api.Task, number: int) -> None:
-    """What `run --restart` made would come again after a signal that ends it; a service's tasks are
-    to. As in Docker, only SIGKILL ends it by force: who has not ended in time goes on."""
+    """Keep a killed `run --restart` container from being restarted.
+
+    Tasks of ordinary services still restart. As in Docker, a container that ignores its stop signal
+    keeps running.
+    """
     request = api.GetServiceRequest(reference=task.service_id)
-    with suppress(NotFoundError):  # --rm
+    with suppress(NotFoundError):  # With --rm, the container may be gone already.
         spec = client.ask(lambda stubs: stubs.control.GetService, request).service.spec
         is_end = number in (SIGKILL, signal_number(spec.task.container.stop_signal or "SIGTERM"))
         is_restarted = spec.task.restart.condition != api.RESTART_CONDITION_NONE
@@ -150,21 +158,21 @@ def _prevent_restart(client: Client, task: api.Task, number: int) -> None:
 
 def _has_ended_within(client: Client, task: api.Task, most_ns: int) -> bool:
     watching = client.clone()
-    patience = threading.Timer(min(most_ns, _FOREVER_NS) / NS_PER_SECOND, watching.close)
-    patience.daemon = True
-    patience.start()
+    timer = threading.Timer(min(most_ns, _FOREVER_NS) / NS_PER_SECOND, watching.close)
+    timer.daemon = True
+    timer.start()
     try:
         tasks = watch_tasks(watching, task.service_id)
         return any(found.id == task.id and has_ended(found) for found in tasks)
     except (CliError, ValueError):
         return False
     finally:
-        patience.cancel()
+        timer.cancel()
         watching.close()
 
 
 def _wait_until_ended(client: Client, service_id: str) -> None:
-    """Returns when none of its tasks runs any more."""
+    """Block until all tasks of the service have ended."""
     seen = _RunningTasks()
 
     def request() -> api.WatchRequest:
@@ -176,7 +184,7 @@ def _wait_until_ended(client: Client, service_id: str) -> None:
 
 
 class _RunningTasks:
-    """Which tasks run, by what a watch answers."""
+    """Tracks which tasks are running, based on watch events."""
 
     def __init__(self) -> None:
         self.reset()
@@ -186,7 +194,7 @@ class _RunningTasks:
         self._is_known = False
 
     def all_ended(self, answer: api.WatchResponse) -> bool:
-        """Is it known after this answer that none runs?"""
+        """Apply a watch response, and return True once all tasks are known to have ended."""
         tasks = ((e.object.task, e.deleted) for e in answer.events if e.object.HasField("task"))
         for task, deleted in tasks:
             if deleted or has_ended(task):

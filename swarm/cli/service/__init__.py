@@ -1,1 +1,1 @@
-"""`swarmctl service` and `swarmctl task`."""
+"""The `swarmctl service` and `swarmctl task` commands."""

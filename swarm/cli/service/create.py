@@ -1,4 +1,4 @@
-"""`swarmctl service create`."""
+"""The `swarmctl service create` command."""
 
 from __future__ import annotations
 
@@ -113,7 +113,7 @@ def create(session: Session, image: str, command: tuple[str, ...], **flags: Any)
 
     request = api.CreateServiceRequest(request_id=new_request_id(), spec=spec)
     if flags["plan"]:
-        # --check-index has nothing to add: a service of that name is refused anyway.
+        # --check-index isn't sent, because managers reject a duplicate service name anyway.
         change = api.PlannedChange(create_service=request)
         return show_plan(session.client, [change], flags["format"])
     if flags["with_registry_auth"]:
@@ -135,7 +135,10 @@ def create(session: Session, image: str, command: tuple[str, ...], **flags: Any)
 
 
 def read_env_flags(flags: Mapping[str, Any], environment: Mapping[str, str]) -> list[str]:
-    """Variables of the files, then those of the command line. Raises CliError."""
+    """Return the variables from --env-file, followed by those from --env.
+
+    Raise CliError if a file can't be read or parsed.
+    """
     variables: list[str] = []
     for name in flags["env_file"]:
         try:

@@ -1,6 +1,6 @@
-"""`--secret` and `--config`: Docker's syntax for a secret or a config of a service. Pure.
+"""Parsers for the `--secret` and `--config` flags.
 
-Source: docker/cli opts/swarmopts/secret.go and config.go, whose words the errors have.
+Syntax and error messages follow opts/swarmopts/secret.go and config.go in docker/cli.
 """
 
 from __future__ import annotations
@@ -12,13 +12,13 @@ _DEFAULT_MODE = 0o444
 
 
 def parse_secret(text: str) -> api.SecretReference:
-    """ "NAME" or "source=NAME,target=FILE,uid=1,gid=1,mode=0400". Raises ValueError."""
+    """Parse "NAME" or "source=NAME,target=FILE,uid=1,gid=1,mode=0400", or raise ValueError."""
     name, file = _parse_reference("secret", text)
     return api.SecretReference(secret_name=name, file=file)
 
 
 def parse_config(text: str) -> api.ConfigReference:
-    """ "NAME" or "source=NAME,target=/FILE,uid=1,gid=1,mode=0400". Raises ValueError."""
+    """Parse "NAME" or "source=NAME,target=/FILE,uid=1,gid=1,mode=0400", or raise ValueError."""
     name, file = _parse_reference("config", text)
     return api.ConfigReference(config_name=name, file=file)
 

@@ -1,4 +1,4 @@
-"""`swarmctl service`: the noun. Each verb is in a module beside this one."""
+"""The `swarmctl service` command group, which imports each subcommand on first use."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`swarmctl service ls|ps|inspect`."""
+"""The `swarmctl service ls`, `ps` and `inspect` commands."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ def print_services(
     format: str | None,  # noqa: A002 - the flag's name
     quiet: bool,
 ) -> None:
-    """Those that the filters let through, by name."""
+    """Print the services that match the filters, sorted by name."""
     chosen = [view for view in services if matches_filters(view, filters)]
     chosen.sort(key=lambda view: natural_key(view.service.name))
     print_list([_service_row(view) for view in chosen], _COLUMNS, format=format, quiet=quiet)
@@ -70,7 +70,7 @@ def print_services(
 
 
 def _warn_of_quarantine(services: Iterable[api.ServiceView]) -> None:
-    """Say beside the table, for which it is too long, why services are left alone."""
+    """Print on stderr why services are quarantined. The reason is too long for the table."""
     for view in services:
         if view.service.HasField("quarantine"):
             reason = view.service.quarantine.reason
@@ -108,7 +108,7 @@ def _format_replicas(view: api.ServiceView) -> str:
 
 
 def matches_filters(view: api.ServiceView, filters: Mapping[str, Sequence[str]]) -> bool:
-    """Do all filters of `ls` let it through?"""
+    """Return True if the service matches all `service ls` filters."""
     ids, names = filters.get("id", ()), filters.get("name", ())
     if ids and not view.service.id.startswith(tuple(ids)):
         return False
@@ -166,7 +166,7 @@ def inspect(session: Session, services: tuple[str, ...], format: str | None, pre
 def _find_services(
     session: Session, references: Sequence[str]
 ) -> tuple[list[api.ServiceView], list[str]]:
-    """Each service once, and a line for each that is not there."""
+    """Return the named services without duplicates, and an error for each unknown name."""
 
     def get(reference: str) -> api.ServiceView:
         request = api.GetServiceRequest(reference=reference)

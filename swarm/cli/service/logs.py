@@ -1,4 +1,4 @@
-"""`swarmctl service logs`: lines of tasks anywhere, stdout and stderr kept apart."""
+"""The `swarmctl service logs` command, which prints the output of tasks on any node."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ _LINES_MAX = 2**31 - 1
 
 @dataclass(frozen=True)
 class _PrefixOptions:
-    """How a line begins."""
+    """Options that control the prefix of each log line."""
 
     raw: bool
     timestamps: bool
@@ -67,7 +67,7 @@ _FLAGS = (
 
 
 def log_flags(command: Callable[..., Any]) -> Callable[..., Any]:
-    """Those of `service logs`, for other commands that show logs."""
+    """Add the flags of `service logs` to a command."""
     for flag in reversed(_FLAGS):
         command = flag(command)
     return command
@@ -102,8 +102,11 @@ def print_logs(
     timestamps: bool,
     until_stopped: bool = False,
 ) -> None:
-    """Print lines of services and tasks. With `follow` it goes on until all of them have ended for
-    good, or `until_stopped` are scaled to 0. Raises CliError."""
+    """Print the logs of services and tasks.
+
+    With `follow`, keep printing until all of them have ended and won't restart. With
+    `until_stopped`, also return when they are scaled to 0. Raise CliError on failure.
+    """
     options = log_options(since, until, tail)
     options.follow, options.until_stopped = follow, until_stopped
     prefix = _PrefixOptions(raw, timestamps, details, not no_task_ids, no_trunc, no_resolve)
@@ -116,7 +119,7 @@ def print_logs(
 
 
 def log_options(since: str | None, until: str | None, tail: str) -> api.LogOptions:
-    """Raises CliError."""
+    """Convert --since, --until and --tail to LogOptions. Raise CliError if one is invalid."""
     now_ns = time.time_ns()
     return api.LogOptions(
         tail=_parse_tail(tail),
@@ -128,9 +131,9 @@ def log_options(since: str | None, until: str | None, tail: str) -> api.LogOptio
 
 
 class LogWriter:
-    """Writes each line on its own stream, in their order if both go to one place.
+    """Writes log lines to stdout or stderr, preserving their order across both streams.
 
-    A line that comes in pieces is one again, unless another line comes between them.
+    The pieces of a split line are joined unless another line arrives between them.
     """
 
     def __init__(self, prefix: Callable[[api.LogLine], bytes], *, raw: bool) -> None:
@@ -153,7 +156,7 @@ class LogWriter:
             output.flush()
 
     def close(self) -> None:
-        """End the last line. Raw output is left as it is."""
+        """End an unfinished last line with a newline, unless the output is raw."""
         if self._unfinished is not None and not self._raw:
             _output_for(self._unfinished.stream).buffer.write(b"\n")
             _output_for(self._unfinished.stream).flush()
@@ -164,7 +167,7 @@ def _output_for(stream: api.LogStream.ValueType) -> TextIO:
 
 
 def _parse_tail(text: str) -> int:
-    """-1 for all. Raises CliError."""
+    """Parse the value of --tail, returning -1 for "all". Raise CliError if it is invalid."""
     if text == "all" or not text:
         return -1
     if not (text.isascii() and text.isdigit()):
@@ -177,7 +180,10 @@ def follow_logs(
     references: Sequence[str],
     options: api.LogOptions,
 ) -> Iterator[api.ServiceLogsResponse]:
-    """Lines as they come. Where a manager is lost the next is asked for what is not here yet."""
+    """Yield log lines as they arrive.
+
+    If the connection is lost, resume on another manager without repeating lines.
+    """
     newest: dict[str, int] = {}
     seen: dict[str, int] = {}
     warned: dict[str, None] = {}
@@ -201,7 +207,7 @@ def follow_logs(
 
 @dataclass
 class _Prefixer:
-    """Prefixes of lines, made once a task."""
+    """Builds the prefixes of log lines and caches them per task."""
 
     client: Client
     references: Sequence[str]
@@ -224,7 +230,10 @@ class _Prefixer:
         return (text + (" " if self.options.details else "")).encode()
 
     def _slot_width(self, reference: str) -> int:
-        """Digits of the highest slot. Raises CliError when there is no such service or task."""
+        """Return the number of digits in the highest slot number.
+
+        Raise CliError if there is no such service or task.
+        """
         request = api.GetServiceRequest(reference=reference)
         try:
             service = self.client.ask(lambda s: s.control.GetService, request).service

@@ -1,6 +1,6 @@
-"""`--mount`: Docker's syntax for mounts. Pure but for what "." means.
+"""Parsers for the flags that describe mounts, such as `--mount` and `--tmpfs`.
 
-Source: docker/cli opts/mount.go, whose words the errors have.
+Syntax and error messages follow opts/mount.go in docker/cli.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ _UNSUPPORTED_KEYS = (
     "tmpfs-opt",
 )
 _BOOL_KEYS = ("readonly", "ro", "volume-nocopy")
-# Whether they are named or not.
+# A tmpfs mount always has these options, so naming them changes nothing.
 _TMPFS_DEFAULTS = ("rw", "noexec", "nosuid", "nodev")
 _MODE_MAX = 0o7777
 _PREFIXES = {
@@ -34,7 +34,7 @@ _PREFIXES = {
 
 
 def parse_mount(text: str) -> api.Mount:
-    """One mount: "type=bind,source=/a,target=/b,readonly". Raises ValueError."""
+    """Parse a mount such as "type=bind,source=/a,target=/b,readonly", or raise ValueError."""
     mount = api.Mount(type=api.MOUNT_TYPE_VOLUME)
     prefixes: list[str] = []
     for field in comma_separated(text):
@@ -60,7 +60,7 @@ def parse_mount(text: str) -> api.Mount:
 
 
 def parse_tmpfs(text: str) -> api.Mount:
-    """TARGET[:OPTION,...], as `docker run --tmpfs` has it. Raises ValueError."""
+    """Parse the TARGET[:OPTION,...] value of `run --tmpfs`, or raise ValueError."""
     target, _, options = text.partition(":")
     mount = api.Mount(type=api.MOUNT_TYPE_TMPFS, target=target)
     for option in filter(None, options.split(",")):

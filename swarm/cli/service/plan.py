@@ -1,4 +1,4 @@
-"""What `--plan` shows."""
+"""The output of `--plan`, which previews a change without applying it."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ _LINES_MAX = 50
 
 
 def show_plan(client: Client, changes: Sequence[api.PlannedChange], format: str | None) -> int:  # noqa: A002
-    """Print what the changes would lead to. Returns the exit code."""
+    """Print the effects that the changes would have, and return the exit code."""
     answer = client.ask(lambda stubs: stubs.control.Plan, api.PlanRequest(changes=changes))
     diffs = [_diff_specs(planned) for planned in answer.objects]
     has_changes = bool(any(diffs) or answer.tasks_started or answer.tasks_stopped or answer.cut_off)
@@ -115,12 +115,12 @@ def _plan_lines(
 
 
 def _omit_defaults(found: list[Difference]) -> list[Difference]:
-    """Of a new service, without what every service has that nobody gave another value."""
+    """Remove the fields that have their default value from the diff of a new service."""
     from swarm.manager.core.validate.service_spec import with_defaults
 
-    nobodys = api.ServiceSpec()
-    nobodys.task.container.init = False
-    by_default = diff_specs({}, service_spec_to_json(with_defaults(nobodys)))
+    empty = api.ServiceSpec()
+    empty.task.container.init = False
+    by_default = diff_specs({}, service_spec_to_json(with_defaults(empty)))
     return [difference for difference in found if difference not in by_default]
 
 
@@ -137,7 +137,7 @@ def _task_lines(sign: str, verb: str, tasks: Sequence[api.PlannedTask], total: i
 
 
 def waiting_lines(groups: Iterable[api.WaitingTasks], margin: str) -> list[str]:
-    """Tasks without a node, and why each node refuses them."""
+    """Format the tasks that can't be scheduled, with each node's reason for rejecting them."""
     lines: list[str] = []
     for group in groups:
         shown = ", ".join(_task_name(group.service_name, slot) for slot in group.slots[:5])

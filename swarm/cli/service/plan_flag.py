@@ -1,4 +1,4 @@
-"""`--plan` and `--check-index` of the verbs that change services and nodes; see plan.py."""
+"""The `--plan` and `--check-index` flags of commands that change services and nodes."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ Command = Callable[..., Any]
 
 
 def plan_flags(command: Command) -> Command:
-    """--plan, --check-index and the plan's --format."""
+    """Add --plan, --check-index and --format to a command."""
     for decorate in (
         docker_bool_option(
             "--plan",
@@ -32,7 +32,7 @@ def plan_flags(command: Command) -> Command:
 
 
 def check_format(plan: bool, format: str | None) -> None:  # noqa: A002 - the flag's name
-    """Raises CliError."""
+    """Raise CliError if --format is given without --plan or isn't "json"."""
     if format is not None and not plan:
         raise CliError("--format goes with --plan", EXIT_USAGE)
     if format not in (None, "json"):

@@ -1,6 +1,6 @@
-"""`--publish`: Docker's short and long syntax for ports. Pure.
+"""Parser for the short and long syntax of `--publish`.
 
-Source: docker/cli opts/port.go and docker/go-connections nat, whose words the errors have.
+Syntax and error messages follow opts/port.go in docker/cli and nat in docker/go-connections.
 """
 
 from __future__ import annotations
@@ -17,9 +17,9 @@ _LONG_SYNTAX = re.compile(r"\w+=\w+(,\w+=\w+)*")
 
 
 def parse_publish(text: str) -> list[api.PortConfig]:
-    """The ports of one flag: "8080:80/tcp", "8000-8002:80-82", "target=80,mode=host".
+    """Parse one --publish value into a list of ports, or raise ValueError.
 
-    Raises ValueError.
+    Examples: "8080:80/tcp", "8000-8002:80-82", "target=80,mode=host".
     """
     return [_parse_long(text)] if _LONG_SYNTAX.search(text) else _parse_short(text)
 

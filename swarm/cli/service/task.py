@@ -1,4 +1,4 @@
-"""`swarmctl task`: tasks of all services."""
+"""The `swarmctl task` commands, which list and inspect the tasks of all services."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Tasks as every `ps` lists them: with names, history, and filters."""
+"""The task table and its filters, shared by `service ps`, `node ps` and `stack ps`."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ COLUMNS = (
 
 
 def task_flags(command: Callable[..., Any]) -> Callable[..., Any]:
-    """Those of every `ps`, for `list_tasks`."""
+    """Add the flags that `list_tasks` expects to a command."""
     for flag in reversed(_FLAGS):
         command = flag(command)
     return command
@@ -69,14 +69,14 @@ def list_tasks(
 ) -> None:
     filters = parse_filters(filter, FILTERS)
     if "node" in filters:
-        # One that is not there is an error, as in Docker: it might be a slip of the hand.
+        # As in Docker, an unknown node is an error, because it may be a typo.
         filters["node"] = [node_id(client, reference) for reference in filters["node"]]
     tasks = client.ask(lambda stubs: stubs.control.ListTasks, request).tasks
     print_tasks(tasks, hostnames(client), filters=filters, **flags)
 
 
 def node_id(client: Client, reference: str) -> str:
-    """Of a node's name, id or its beginning, and of "self". Raises CliError."""
+    """Resolve a node's name, ID, ID prefix or "self" to its ID, or raise CliError."""
     request = api.GetNodeRequest(reference=reference)
     return client.ask(lambda stubs: stubs.control.GetNode, request).node.node.id
 
@@ -91,7 +91,10 @@ def print_tasks(
     no_trunc: bool,
     no_resolve: bool,
 ) -> None:
-    """`nodes`: their hostnames, by id. Raises CliError for a filter or a format that is wrong."""
+    """Print a table of the tasks that match the filters.
+
+    `nodes` maps node IDs to hostnames. Raise CliError if a filter or the format is invalid.
+    """
     chosen = filter_tasks(tasks, filters)
     named = [(_task_name(view.task, no_resolve), view) for view in chosen]
     named.sort(key=lambda pair: pair[1].task.meta.created_at_ns, reverse=True)
@@ -136,7 +139,7 @@ def _task_name(task: api.Task, no_resolve: bool) -> str:
 
 
 def filter_tasks(tasks: Iterable[api.TaskView], filters: Filters) -> list[api.TaskView]:
-    """Those that all filters of `ps` let through; of nodes by their ids."""
+    """Return the tasks that match all `ps` filters. The node filter must contain node IDs."""
     states = filter_choices(filters, "desired-state", TASK_STATE.all)
     nodes = filters.get("node", ())
     return [
@@ -146,7 +149,7 @@ def filter_tasks(tasks: Iterable[api.TaskView], filters: Filters) -> list[api.Ta
         and _has_prefix(f"{_task_name(view.task, False)}.{view.task.id}", filters.get("name", ()))
         and (not states or desired_state(view) in states)
         and (not nodes or view.task.node_id in nodes)
-        # A task has no labels of its own: Docker looks at those of its service.
+        # Tasks have no labels, so the filter matches the service's labels, as in Docker.
         and all(has_label(view.spec.annotations.labels, t) for t in filters.get("label", ()))
     ]
 

@@ -1,4 +1,4 @@
-"""`swarmctl service update|rollback|scale|rm`: changes of a service that is there."""
+"""The `swarmctl service update`, `rollback`, `scale` and `rm` commands."""
 
 from __future__ import annotations
 
@@ -62,12 +62,10 @@ def change_service(
     check_index: int | None = None,
     login: Callable[[str], str] | None = None,
 ) -> api.UpdateServiceResponse:
-    """Read the spec, change it and write it. Do it again if somebody else wrote in between.
+    """Read, change and write a service's spec, retrying on a version conflict.
 
-    Without a `change`, the service returns to revision `rollback_to`, or to its previous spec if
-    that is 0. `login` returns the registry login to send along for an image.
-
-    Raises CliError; so may `change`.
+    If `change` is None, roll back to revision `rollback_to`, or to the previous spec if that is 0.
+    `login` returns the registry credentials to send for an image. Raise CliError on failure.
     """
 
     def try_update() -> api.UpdateServiceResponse:
@@ -82,7 +80,7 @@ def change_service(
 def _build_request(
     client: Client, reference: str, change: Change | None, rollback_to: int, check_index: int | None
 ) -> api.UpdateServiceRequest:
-    """From the spec as it is now."""
+    """Fetch the service's current spec and build the update request from it."""
     found = client.ask(
         lambda stubs: stubs.control.GetService, api.GetServiceRequest(reference=reference)
     ).service
@@ -261,7 +259,7 @@ def _report_update(
     *,
     rollback_requested: bool = False,
 ) -> None:
-    """What a manager said of the change, and, as the flags say, how far it is."""
+    """Print the manager's warnings, then wait for the service unless --detach is given."""
     for warning in answer.warnings:
         click.echo(f"warning: {warning}", err=True)
     click.echo(service)
@@ -288,7 +286,7 @@ _ROLLBACK_FLAGS = (
 
 
 def _check_rollback_flags(ctx: click.Context) -> None:
-    """Raises CliError."""
+    """Raise CliError if --rollback is combined with flags that change the spec."""
     typed = {name for name in ctx.params if was_given(ctx, name)}
     if typed - {*_ROLLBACK_FLAGS, "service"}:
         raise CliError("other flags may not be combined with --rollback")
@@ -382,7 +380,7 @@ def scale(
 
 
 def _parse_scales(texts: tuple[str, ...]) -> list[tuple[str, int]]:
-    """All are read before any is done. Raises CliError."""
+    """Parse all SERVICE=REPLICAS arguments. Raise CliError if one is invalid."""
     wanted: list[tuple[str, int]] = []
     for text in texts:
         name, equals, number = text.partition("=")
@@ -400,7 +398,10 @@ def _parse_scales(texts: tuple[str, ...]) -> list[tuple[str, int]]:
 
 
 def scale_to(replicas: int, refusal: str = _NOT_SCALABLE) -> Change:
-    """`refusal`: what is said of a service that has no replicas, with {} for its name."""
+    """Return a function that sets the number of replicas in a spec.
+
+    `refusal` is the error message for a global service, with {} in place of its name.
+    """
 
     def change(spec: api.ServiceSpec) -> api.ServiceSpec:
         try:

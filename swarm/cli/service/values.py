@@ -1,6 +1,6 @@
-"""Small values of `docker service`'s flags: labels, variables, hosts, limits, capabilities. Pure.
+"""Parsers for simple flag values: labels, variables, hosts, limits and capabilities.
 
-Parsers raise ValueError with the words of docker/cli's `opts` package.
+They raise ValueError with the same messages as the `opts` package of docker/cli.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ RESET_CAPABILITIES = "RESET"
 
 
 def comma_separated(text: str) -> list[str]:
-    """The fields of a flag such as --mount; one with a comma in it is in double quotes."""
+    """Split the value of a flag such as --mount at commas outside double quotes."""
     try:
         return next(csv.reader([text]), list[str]())
     except csv.Error:
@@ -46,7 +46,7 @@ def comma_separated(text: str) -> list[str]:
 
 
 def parse_env(text: str) -> str:
-    """NAME=value, or NAME alone: then its value is the client's own, see `resolve_env`."""
+    """Validate NAME=value, or a bare NAME whose value `resolve_env` fills in later."""
     if not text or text.startswith("="):
         raise ValueError(f"invalid environment variable: {text}")
     return text
@@ -59,7 +59,7 @@ def parse_label(text: str) -> str:
 
 
 def parse_command(text: str) -> list[str]:
-    """Words as a shell splits them."""
+    """Split a command into words as a shell does."""
     try:
         return shlex.split(text)
     except ValueError:
@@ -67,7 +67,7 @@ def parse_command(text: str) -> list[str]:
 
 
 def parse_spread(text: str) -> str:
-    """The descriptor of "spread=node.labels.zone"."""
+    """Parse a placement preference such as "spread=node.labels.zone"."""
     fields = text.split("=")
     if len(fields) != 2:
         raise ValueError('placement preference must be of the format "<strategy>=<arg>"')
@@ -77,7 +77,7 @@ def parse_spread(text: str) -> str:
 
 
 def parse_ulimit(text: str) -> api.Ulimit:
-    """NAME=SOFT[:HARD]."""
+    """Parse a ulimit written as NAME=SOFT[:HARD]."""
     name, equals, limits = text.partition("=")
     if not equals:
         raise ValueError(f"invalid ulimit argument: {text}")
@@ -97,7 +97,7 @@ def parse_ulimit(text: str) -> api.Ulimit:
 
 
 def parse_host(text: str) -> str:
-    """HOST:IP or HOST=IP, as a line of /etc/hosts: "IP HOST"."""
+    """Convert HOST:IP or HOST=IP to the /etc/hosts line "IP HOST"."""
     name, address = re.split("[:=]", text, maxsplit=1) if re.search("[:=]", text) else (text, "")
     if not name or not address:
         raise ValueError(f'bad format for add-host: "{text}"')
@@ -108,7 +108,7 @@ def parse_host(text: str) -> str:
 
 
 def parse_host_removal(text: str) -> tuple[str, str]:
-    """HOST, of any address (""), or HOST:IP, for `--host-rm`."""
+    """Split the HOST[:IP] value of --host-rm. An empty address matches any address."""
     name, _, address = text.replace("=", ":", 1).partition(":")
     return name, address.removeprefix("[").removesuffix("]")
 
@@ -127,7 +127,7 @@ def parse_domain(text: str) -> str:
 
 
 def parse_capability(text: str) -> str:
-    """CAP_NET_ADMIN of "net_admin"; ALL and RESET as they are."""
+    """Normalize a name such as "net_admin" to CAP_NET_ADMIN. ALL and RESET get no prefix."""
     name = text.strip().upper()
     if name in (ALL_CAPABILITIES, RESET_CAPABILITIES) or name.startswith("CAP_"):
         return name
@@ -135,12 +135,12 @@ def parse_capability(text: str) -> str:
 
 
 def to_map(pairs: Iterable[str]) -> dict[str, str]:
-    """KEY=VALUE texts; a KEY alone has the empty value."""
+    """Convert KEY=VALUE strings to a dict. A bare KEY gets an empty value."""
     return {pair.partition("=")[0]: pair.partition("=")[2] for pair in pairs}
 
 
 def merge_env(variables: Iterable[str]) -> list[str]:
-    """The last of each name, in the order in which those were given."""
+    """Remove duplicate environment variables, keeping the last value of each."""
     merged: dict[str, str] = {}
     for variable in variables:
         name = variable.partition("=")[0]
@@ -151,7 +151,7 @@ def merge_env(variables: Iterable[str]) -> list[str]:
 
 
 def resolve_env(variables: Iterable[str], environment: Mapping[str, str]) -> list[str]:
-    """Names without a value take the client's own, if it has one."""
+    """Fill in variables that have no value from the client's environment, if set there."""
     return [
         f"{variable}={environment[variable]}"
         if "=" not in variable and variable in environment
@@ -161,7 +161,10 @@ def resolve_env(variables: Iterable[str], environment: Mapping[str, str]) -> lis
 
 
 def effective_capabilities(add: Iterable[str], drop: Iterable[str]) -> tuple[list[str], list[str]]:
-    """What to add and to drop; adding wins, ALL stands for every other."""
+    """Return the sorted capabilities to add and to drop.
+
+    A capability in both lists is added. ALL replaces the other entries of its list.
+    """
     added, dropped = _normalize_caps(add), _normalize_caps(drop)
     return sorted(added), sorted(dropped - added)
 
@@ -169,10 +172,10 @@ def effective_capabilities(add: Iterable[str], drop: Iterable[str]) -> tuple[lis
 def updated_capabilities(
     old_add: Iterable[str], old_drop: Iterable[str], add: Iterable[str], drop: Iterable[str]
 ) -> tuple[list[str], list[str]]:
-    """The lists after `--cap-add` and `--cap-drop` of an update.
+    """Return the capabilities to add and to drop after a `service update`.
 
-    Adding what was dropped takes it off that list only, and the other way round; RESET empties a
-    list (docker/cli, updateCapabilities).
+    Adding a dropped capability only removes it from the drop list, and vice versa. RESET empties a
+    list. See updateCapabilities in docker/cli.
     """
     adding, dropping = set(add), set(drop)
     added = set[str]() if RESET_CAPABILITIES in adding else set(old_add)

@@ -1,7 +1,7 @@
-"""Waiting for a service to become what its spec says, while showing how far it is.
+"""Wait for a service to converge, and show its progress.
 
-A watch says that something changed, and what is then read is shown. Where the watch is silent
-the state is read anyway, so that a manager that hangs costs two seconds.
+The service is read again whenever a watch reports a change. It is also polled every two seconds, in
+case the watch is connected to a manager that hangs.
 """
 
 from __future__ import annotations
@@ -40,15 +40,15 @@ _COMPLETED = (api.UPDATE_STATE_COMPLETED, api.UPDATE_STATE_ROLLBACK_COMPLETED)
 _STILL_STOPPING = "waiting for the previous task to stop"
 _EXITED_ZERO = "its command ended with exit code 0, so it is restarted"
 _DEBOUNCE_S = 0.05
-"""Between two reads, however many changes there are."""
+"""Minimum time between two reads of the service, so that bursts of changes are batched."""
 
 
 @dataclass(frozen=True)
 class Convergence:
-    """What a service's tasks amount to.
+    """The progress of a service towards its desired state.
 
-    `failure`: how the last task ended in a slot that does not run, "" where none did.
-    `ended`: why waiting is in vain, as the update was paused or rolled back; "" otherwise.
+    `failure` is the latest error in a slot that has no running task. `ended` says why the service
+    will never converge, for example because its update was paused. Both may be empty.
     """
 
     view: ServiceView
@@ -64,12 +64,12 @@ def check_convergence(
     left_as_is: Collection[str] = (),
     rollback_requested: bool = False,
 ) -> Convergence:
-    """Return how far the service is. `tasks` are those on nodes that are not down.
+    """Compute a service's progress from its tasks on nodes that aren't down.
 
-    It has converged when an update is over and every wanted task runs what the spec says. A task
-    that was to run once may have done so. A task that an update has `left_as_is` (ids) may run an
-    older spec. A task that finds no node is only waited for if no update has come past it.
-    `rollback_requested`: a rollback was asked for. Pure.
+    A service has converged when no update is in progress and every desired task runs the current
+    spec. A one-off task that has completed counts too. `left_as_is` holds the IDs of tasks that may
+    keep an older spec. Unschedulable tasks are ignored once an update has completed. With
+    `rollback_requested`, a completed rollback counts as success.
     """
     all_tasks = list(tasks)
     if is_job(service.spec):
@@ -92,10 +92,10 @@ def check_convergence(
     )
     update = service.service.update
     pending = service.service.pending.message
-    homeless = _count_unplaced(current) if pending and update.state in _COMPLETED else 0
-    all_run = running + homeless == len(wanted)
+    unplaced = _count_unplaced(current) if pending and update.state in _COMPLETED else 0
+    all_run = running + unplaced == len(wanted)
     is_to_come = is_global and not total and not service.no_node
-    settled = all_run and running + homeless + len(done) == total and not is_to_come
+    settled = all_run and running + unplaced + len(done) == total and not is_to_come
     view = ServiceView(
         running=running + len(done),
         total=total,
@@ -128,7 +128,7 @@ def check_convergence(
 def progress_of(
     service: api.ServiceView, tasks: Iterable[api.TaskView], *, rollback_requested: bool = False
 ) -> Convergence:
-    """Return how far the service is, from what a manager says of it and of all its tasks."""
+    """Compute a service's progress from the service and task views that a manager returned."""
     views = list(tasks)
     left_as_is = {view.task.id for view in views if view.left_as_is}
     return check_convergence(
@@ -137,7 +137,7 @@ def progress_of(
 
 
 def known_tasks(tasks: Iterable[api.TaskView]) -> list[api.Task]:
-    """Leave out the tasks that a node which is down may run still."""
+    """Return the tasks whose state is known, omitting unfinished tasks on down nodes."""
     return [
         v.task for v in tasks if not v.node_down or v.task.status.state > api.TASK_STATE_RUNNING
     ]
@@ -146,7 +146,7 @@ def known_tasks(tasks: Iterable[api.TaskView]) -> list[api.Task]:
 def _not_restarted(
     service: api.ServiceView, tasks: Iterable[api.Task], current: Iterable[api.Task]
 ) -> list[api.Task]:
-    """The last tasks of slots that get no other one, as the restart policy says."""
+    """Return the last task of each slot that the restart policy won't restart."""
     filled = {_slot_key(task) for task in current}
     ended = [
         task
@@ -163,7 +163,7 @@ def _ran_once(service: api.ServiceView, task: api.Task) -> bool:
 
 
 def _check_job(service: api.ServiceView, tasks: Iterable[api.Task]) -> Convergence:
-    """Converged: every slot ran to completion, since the last update of the job."""
+    """Compute a job's progress. It converges when every slot of its latest run is complete."""
     of_iteration = [task for task in tasks if task.revision == service.service.task_revision]
     per_node = service.spec.HasField("global_job")
     current = furthest_per_slot(of_iteration)
@@ -203,9 +203,9 @@ def _update_failure(
     *,
     rollback_requested: bool,
 ) -> str:
-    """Return why an update has failed, or "" if it hasn't. It begins with Docker's own words.
+    """Return why an update failed, or "" if it didn't.
 
-    `old_running`: how many tasks still run an older version.
+    The message starts like Docker's. `old_running` counts the tasks that still run an older spec.
     """
     name, update = service.service.name, service.service.update
     why = _why_update_failed(update, tasks)
@@ -225,7 +225,7 @@ def _update_failure(
 
 
 def _why_update_failed(update: api.UpdateStatus, tasks: Iterable[api.Task]) -> str:
-    """Return the error of the task that the update's message names, or else that message."""
+    """Return the error of the task that failed the update, or else the update's message."""
     for task in filter(lambda task: task.id, tasks):
         _, named, rest = update.message.partition(task.id)
         if named and (error := _why_ended(task)):
@@ -234,12 +234,12 @@ def _why_update_failed(update: api.UpdateStatus, tasks: Iterable[api.Task]) -> s
 
 
 def _dependency_note(service: api.ServiceView) -> str:
-    """What a service whose tasks are held back waits for."""
+    """Return a note naming the dependencies that the service is waiting for, if any."""
     return f"waits for {' and '.join(service.waits_for)}" if service.waits_for else ""
 
 
 def _last_failure(tasks: Iterable[api.Task], current: Iterable[api.Task]) -> str:
-    """Of tasks in slots whose current one does not run."""
+    """Return the most recent error among the slots that have no running task."""
     running = {_slot_key(task) for task in current if task.status.state == api.TASK_STATE_RUNNING}
     failed = [task for task in tasks if _why_ended(task) and _slot_key(task) not in running]
     last = max(failed, key=lambda task: task.status.timestamp_ns, default=None)
@@ -247,19 +247,19 @@ def _last_failure(tasks: Iterable[api.Task], current: Iterable[api.Task]) -> str
 
 
 def _why_ended(task: api.Task) -> str:
-    """Also of one that did not fail: whoever waits for it to run wonders why it does not."""
+    """Return the task's error, or a note that it exited with code 0 and will be restarted."""
     return task.status.err or (_EXITED_ZERO if task.status.state == api.TASK_STATE_COMPLETE else "")
 
 
 def _exit_reasons(tasks: Iterable[api.Task]) -> dict[tuple[int, str], str]:
-    """Of each slot, why its last task that has ended did."""
+    """Map each slot to the reason why its most recent terminal task ended."""
     ended = (task for task in tasks if task.status.state > api.TASK_STATE_RUNNING)
     by_time = sorted(ended, key=lambda task: task.status.timestamp_ns)
     return {_slot_key(task): _why_ended(task) for task in by_time}
 
 
 def _stopping_slots(tasks: Iterable[api.Task]) -> dict[tuple[int, str], str]:
-    """Slots with a task that was told to stop, and runs still."""
+    """Return a progress note for each slot whose old task is still shutting down."""
     return {
         _slot_key(task): _STILL_STOPPING
         for task in tasks
@@ -277,12 +277,12 @@ def _count_unplaced(tasks: Iterable[api.Task]) -> int:
 
 
 def _slot_key(task: api.Task) -> tuple[int, str]:
-    """Of a global service the node is the slot."""
+    """Return the key of a task's slot. A global service has one slot per node."""
     return (task.slot, "" if task.slot else task.node_id)
 
 
 def _one_per_slot(tasks: Iterable[api.Task], is_global: bool) -> list[api.Task]:
-    """The newest of each slot, in the slots' order."""
+    """Return the newest task of each slot, sorted by slot."""
     slots: dict[object, api.Task] = {}
     for task in sorted(tasks, key=lambda task: (task.meta.created_at_ns, task.id)):
         slots[task.node_id if is_global else task.slot] = task
@@ -295,8 +295,11 @@ def _slot_views(
     is_global: bool,
     ends: Mapping[tuple[int, str], str] = MappingProxyType({}),
 ) -> list[SlotView]:
-    """One line a slot; slots of a replicated service are counted from 1, whatever their number.
-    While a task waits for the restart delay, it is shown how the one before it ended: `ends`."""
+    """Build one progress line per slot, numbering replicas from 1.
+
+    While a task waits out its restart delay, its line shows the previous task's exit reason from
+    `ends`.
+    """
     shown: list[SlotView] = []
     for number, task in enumerate(tasks, start=1):
         name = truncate_id(task.node_id) if is_global else f"{number}/{total}"
@@ -318,12 +321,12 @@ def wait_for_service(
     timeout_s: float | None = None,
     rollback_requested: bool = False,
 ) -> bool:
-    """Show progress until the service has converged. False: Ctrl-C has ended the waiting, not the
-    work.
+    """Show progress until the service converges.
 
-    Without a terminal, or with `timeout_s`, it ends after a while with a CliError; so it does where
-    the service is removed meanwhile, and where its update is paused, or rolled back without having
-    been `rollback_requested`.
+    Return False if the user presses Ctrl-C, which doesn't cancel the change.
+
+    Raise CliError if the service is removed, its update is paused, it rolls back without
+    `rollback_requested`, or `timeout_s` expires. Outside a terminal, a default timeout applies.
     """
     tty = sys.stdout.isatty()
     if timeout_s is None and not tty:
@@ -331,11 +334,11 @@ def wait_for_service(
     width = shutil.get_terminal_size().columns if tty else 80
     progress = ServiceProgress(sys.stdout, tty=tty, quiet=quiet, width=width)
     try:
-        with _watch_changes(client, service_id) as bell:
+        with _watch_changes(client, service_id) as changes:
             read = functools.partial(
                 _read_progress, client, service_id, name, rollback_requested=rollback_requested
             )
-            seen = _poll_service(read, name, progress, bell, timeout_s)
+            seen = _poll_service(read, name, progress, changes, timeout_s)
     except KeyboardInterrupt:
         click.echo("Operation continuing in background.")
         click.echo(f"Use `swarmctl service ps {name}` to check progress.")
@@ -350,7 +353,7 @@ def _poll_service(
     read: Callable[[], Convergence],
     name: str,
     progress: ServiceProgress,
-    bell: queue.Queue[None],
+    changes: queue.Queue[None],
     timeout_s: float | None,
 ) -> Convergence:
     started = time.monotonic()
@@ -365,16 +368,16 @@ def _poll_service(
         if timeout_s is not None and waited >= timeout_s:
             raise CliError(_timeout_message(name, seen, timeout_s))
         left = _POLL_S if timeout_s is None else min(_POLL_S, timeout_s - waited)
-        _await_change(bell, left)
+        _await_change(changes, left)
 
 
-def _await_change(bell: queue.Queue[None], most_s: float) -> None:
-    """A change, and those that come with it; or `most_s` in silence."""
+def _await_change(changes: queue.Queue[None], most_s: float) -> None:
+    """Wait up to `most_s` seconds for a change, then drain the queued notifications."""
     with contextlib.suppress(queue.Empty):
-        bell.get(timeout=most_s)
+        changes.get(timeout=most_s)
         time.sleep(_DEBOUNCE_S)
         while True:
-            bell.get_nowait()
+            changes.get_nowait()
 
 
 def _read_progress(
@@ -413,19 +416,19 @@ def _timeout_message(name: str, seen: Convergence, timeout_s: float) -> str:
 
 @contextlib.contextmanager
 def _watch_changes(client: Client, service_id: str) -> Generator[queue.Queue[None]]:
-    """A queue that gets an item for each change of the service and its tasks, while it lasts."""
-    bell: queue.Queue[None] = queue.Queue()
+    """Yield a queue that receives an item whenever the service or one of its tasks changes."""
+    changes: queue.Queue[None] = queue.Queue()
     watcher = client.clone()
     request = api.WatchRequest(tables=[api.TABLE_SERVICE, api.TABLE_TASK], service_id=service_id)
 
     def watch() -> None:
-        # A watch that can't be had only makes the display slower.
+        # If the watch fails, polling still updates the display, only more slowly.
         with contextlib.suppress(CliError, ValueError):
             for _ in watcher.follow(lambda stubs: stubs.control.Watch, lambda: request):
-                bell.put(None)
+                changes.put(None)
 
     threading.Thread(target=watch, name="watch", daemon=True).start()
     try:
-        yield bell
+        yield changes
     finally:
         watcher.close()
