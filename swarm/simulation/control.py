@@ -163,9 +163,9 @@ def call_from(
             running.done.when_set(lambda: reply(running.done.value))
 
     def reply(outcome: Outcome) -> None:
-        network.datagram(target, source, lambda: answered.set(outcome))
+        network.send_datagram(target, source, lambda: answered.set(outcome))
 
-    network.datagram(source, target, arrive)
+    network.send_datagram(source, target, arrive)
     return answered
 
 

@@ -44,8 +44,8 @@ class Poison:
             return
         planted: tuple[tuple[Any, str, Callable[..., Any]], ...] = (
             (Scheduler, "_assign", self._in_scheduler),
-            (update_status, "begin", self._in_updater),
-            (slot, "follow_ended", self._in_restart_policy),
+            (update_status, "start_update", self._in_updater),
+            (slot, "restart_task", self._in_restart_policy),
         )
         originals = [(owner, name, getattr(owner, name)) for owner, name, _ in planted]
         for (owner, name, wrap), (_, _, original) in zip(planted, originals, strict=True):

@@ -31,7 +31,7 @@ def _times_overflow() -> list[Patch]:
     def later(at_ns: int, by_ns: int) -> int:
         return at_ns + by_ns
 
-    return [(hostile, "check_request", accepted), *everywhere(limits.time_after, later)]
+    return [(hostile, "accepted", accepted), *everywhere(limits.time_after, later)]
 
 
 def _log_counted_in_entries() -> list[Patch]:

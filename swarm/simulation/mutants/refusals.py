@@ -74,7 +74,7 @@ def _deleted_then_refused() -> list[Patch]:
         found = hold(self, row)
         if found is not None and isinstance(row, api.Secret):
             table = next(t for t, rows in self._rows.items() if rows.get(row.id) is row)
-            self._swap(table, row.id, row, None)
+            self._swap_row(table, row.id, row, None)
         return found
 
     return [(Tables, "_in_use_by", late)]

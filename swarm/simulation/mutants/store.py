@@ -72,7 +72,7 @@ def _reconciler_outlives_term() -> list[Patch]:
                 self._leadership = Leadership(self.consensus, self._ids, now, self._budget)
         elif self.is_leader_ready:
             self._leadership.term = 0
-            self._leadership.think(now, now_ns, out)
+            self._leadership.run_reconciler(now, now_ns, out)
 
     return [(ManagerCore, "_update_leadership", follow)]
 

@@ -83,7 +83,7 @@ def stop_awaited_a_minute() -> list[Patch]:
 
     def within_a_minute(work: Any, task: Any) -> float:
         at_ns = stopped_at_ns(work, task)
-        told_at_ns = work.now_ns if work.draft.touches(task) else task.meta.updated_at_ns
+        told_at_ns = work.now_ns if work.draft.has_changed(task) else task.meta.updated_at_ns
         return min(at_ns, told_at_ns + slot.STOP_WAIT_NS)
 
     return [(slot, "_stopped_at_ns", within_a_minute)]
