@@ -6,9 +6,8 @@ Both moments are this machine's, so that no two clocks are compared. Used by dem
 import sys
 import time
 
-from swarm import api
-from swarm.cli.framework.errors import CliError
 from swarm.cli.framework.session import Session
+from swarm.client import SwarmError
 
 PAUSE_S = 0.005
 TIMEOUT_S = 60.0
@@ -18,7 +17,7 @@ def main() -> int:
     client = Session().client
 
     def leader_id() -> int:
-        info = client.ask(lambda stubs: stubs.daemon.Info, api.InfoRequest())
+        info = client.daemon.info()
         return info.leader_raft_id
 
     old = leader_id()
@@ -31,7 +30,7 @@ def main() -> int:
             return 1
         time.sleep(PAUSE_S)
     took_ms = (time.monotonic() - moment) * 1000
-    nodes = client.ask(lambda stubs: stubs.control.ListNodes, api.ListNodesRequest()).nodes
+    nodes = client.nodes.list()
     name = next(view.node.description.hostname for view in nodes if view.manager.leader)
     print(f"{name} {took_ms:.0f}", flush=True)
     return 0
@@ -40,5 +39,5 @@ def main() -> int:
 if __name__ == "__main__":
     try:
         sys.exit(main())
-    except CliError as error:
+    except SwarmError as error:
         sys.exit(error.message)

@@ -9,12 +9,12 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 import click
 
 from swarm import api
-from swarm.cli.client.client import Client
 from swarm.cli.framework.command import DockerCommand
 from swarm.cli.framework.errors import EXIT_TEMPLATE, CliError
 from swarm.cli.framework.flags import STRING, filter_option, parse_filters
 from swarm.cli.framework.session import Session
 from swarm.cli.output.moment import fixed_nano, parse_time
+from swarm.client import Client
 from swarm.gotemplate import Template, TemplateError, to_json
 from swarm.gotemplate.values import TextMap
 from swarm.manager.core.cluster_events import KINDS
@@ -85,16 +85,10 @@ def kinds_of(filters: Mapping[str, Sequence[str]]) -> Sequence[str]:
 
 def follow_events(client: Client, request: api.EventsRequest) -> Iterator[api.ClusterEvent]:
     """Where a manager is lost the next one goes on after the last event."""
-
-    def again() -> api.EventsRequest:
-        return request
-
-    for answer in client.follow(lambda stubs: stubs.control.Events, again):
+    for answer in client.cluster.events(request):
         if answer.missed:
             click.echo("Warning: some earlier events are no longer stored.", err=True)
         yield from answer.events
-        if answer.revision:
-            request.after_revision = answer.revision
 
 
 def matches_filters(event: api.ClusterEvent, filters: Mapping[str, Sequence[str]]) -> bool:

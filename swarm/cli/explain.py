@@ -8,11 +8,10 @@ from collections.abc import Iterable
 import click
 
 from swarm import api
-from swarm.cli.client.client import Client
 from swarm.cli.framework.command import DockerGroup
-from swarm.cli.framework.errors import CliError
 from swarm.cli.framework.session import Session
 from swarm.cli.service.plan import waiting_lines
+from swarm.client import Client, SwarmError
 from swarm.model.docker.words import AVAILABILITY, NODE_STATE, TASK_STATE
 from swarm.model.units import (
     NS_PER_SECOND,
@@ -41,7 +40,7 @@ def explain() -> None:
 @click.argument("reference", metavar="SERVICE")
 @click.pass_obj
 def service(session: Session, reference: str) -> None:
-    answer = _ask(session.client, api.ExplainRequest(service=reference))
+    answer = session.client.cluster.explain(api.ExplainRequest(service=reference))
     head = f"service {answer.name}: {answer.running} of {answer.wanted} tasks run"
     _show_tasks(session.client, answer, head)
 
@@ -54,7 +53,7 @@ def service(session: Session, reference: str) -> None:
 @click.argument("reference", metavar="TASK")
 @click.pass_obj
 def task(session: Session, reference: str) -> None:
-    answer = _ask(session.client, api.ExplainRequest(task=reference))
+    answer = session.client.cluster.explain(api.ExplainRequest(task=reference))
     _show_tasks(session.client, answer, f"task {answer.name}")
 
 
@@ -68,9 +67,8 @@ def task(session: Session, reference: str) -> None:
 def node(session: Session, reference: str) -> None:
     client = session.client
     if reference == "self":
-        request = api.GetNodeRequest(reference=reference)
-        reference = client.ask(lambda stubs: stubs.control.GetNode, request).node.node.id
-    answer = _ask(client, api.ExplainRequest(node=reference))
+        reference = client.nodes.get(reference).node.id
+    answer = client.cluster.explain(api.ExplainRequest(node=reference))
     found = answer.node.node
     state = NODE_STATE.name_of(found.status.state)
     availability = AVAILABILITY.name_of(found.spec.availability)
@@ -91,10 +89,6 @@ def node(session: Session, reference: str) -> None:
             reason = group.refusals[0].reason
             lines.append(f"  {group.tasks} of {group.service_name} {waits}: {reason}")
     click.echo("\n".join(lines))
-
-
-def _ask(client: Client, request: api.ExplainRequest) -> api.ExplainResponse:
-    return client.ask(lambda stubs: stubs.control.Explain, request)
 
 
 def _show_tasks(client: Client, answer: api.ExplainResponse, head: str) -> None:
@@ -151,11 +145,11 @@ def _last_lines(client: Client, task_id: str) -> list[str]:
     )
     lines: list[str] = []
     try:
-        for answer in client.follow(lambda stubs: stubs.control.ServiceLogs, lambda: request):
+        for answer in client.services.logs(request):
             texts = [line.data.decode(errors="replace") for line in answer.lines]
             lines += [f"        {text[:_LOG_LINE_LETTERS_MAX]}" for text in texts]
             lines += [f"        ({warning})" for warning in answer.warnings]
-    except CliError as error:
+    except SwarmError as error:
         lines.append(f"        ({error.message})")
     return ["    The last lines of its log:", *lines] if lines else []
 

@@ -12,9 +12,8 @@ from typing import Any
 import click
 
 from swarm import api
-from swarm.cli.client.client import Client, find_each
 from swarm.cli.framework.command import DockerGroup
-from swarm.cli.framework.errors import CliError, act_on_each
+from swarm.cli.framework.errors import CliError, act_on_each, find_each
 from swarm.cli.framework.flags import (
     LIST,
     STRING,
@@ -31,6 +30,7 @@ from swarm.cli.output.inspect import print_inspect
 from swarm.cli.output.names import has_label, natural_key
 from swarm.cli.output.tables import Column, print_list
 from swarm.cli.service.values import to_map
+from swarm.client import Client
 from swarm.model.units import human_duration
 
 FILTERS = ("id", "label", "name")

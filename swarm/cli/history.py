@@ -53,8 +53,7 @@ def service(
     no_trunc: bool,
     quiet: bool,
 ) -> None:
-    request = api.ServiceHistoryRequest(reference=reference)
-    answer = session.client.ask(lambda stubs: stubs.control.ServiceHistory, request)
+    answer = session.client.services.history(reference)
     rows = _revision_rows(answer, time.time_ns())
     if not quiet and format in (None, "table"):
         format = _TABLE  # noqa: A001

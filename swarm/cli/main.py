@@ -7,12 +7,12 @@ from collections.abc import Sequence
 
 import click
 
-from swarm.cli.client.endpoints import CA_FILE, CERT_FILE, KEY_FILE
 from swarm.cli.framework.command import DockerGroup, LazyCommand
 from swarm.cli.framework.errors import CliError
 from swarm.cli.framework.flags import LIST, STRING, docker_bool_option
 from swarm.cli.framework.run import run
 from swarm.cli.framework.session import Session
+from swarm.client.endpoints import CA_FILE, CERT_FILE, KEY_FILE
 
 _VERBS = (
     ("init", "Initialize a swarm"),

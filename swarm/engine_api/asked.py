@@ -8,7 +8,7 @@ from collections.abc import Callable, Collection, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any, cast
 
-from swarm.cli.client.client import Client
+from swarm.client import Client
 from swarm.model.docker.json_values import ApiError, Json
 
 Filters = dict[str, list[str]]

@@ -15,9 +15,9 @@ from collections.abc import Iterator
 from contextlib import suppress
 
 from swarm import api
-from swarm.cli.client.client import Client, NotFoundError
 from swarm.cli.container.exec import container_task
 from swarm.cli.framework.errors import CliError
+from swarm.client import Client, NotFoundError, SwarmError
 from swarm.engine_api.asked import Hijack, Request, Response, Route
 from swarm.engine_api.containers import plain_reference
 from swarm.engine_api.frames import MULTIPLEXED, RAW, STDERR, STDOUT, frame
@@ -74,7 +74,7 @@ class ExecInstance:
         typing.start()
         try:
             self.run(client, connection)
-        except CliError as error:
+        except SwarmError as error:
             self.exit_code = _CANNOT_RUN
             connection.sendall(self._encode_output(_error_output(error.message)))
         finally:
@@ -86,9 +86,7 @@ class ExecInstance:
         """Raises CliError."""
         self.is_running = True
         try:
-            for output in client.converse(
-                lambda stubs: stubs.control.Attach, self._input_messages()
-            ):
+            for output in client.tasks.attach(self._input_messages()):
                 if output.HasField("exit"):
                     self._handle_exit(output.exit, connection)
                     return

@@ -6,11 +6,11 @@ import time
 from collections.abc import Callable
 
 from swarm import api
-from swarm.cli.client.client import Client, NotFoundError
 from swarm.cli.container.exec import container_task
 from swarm.cli.container.list import FILTERS
 from swarm.cli.container.stop import grace_of, send_signal
 from swarm.cli.output.names import display_image, hostnames, matches_name, passes_filters
+from swarm.client import Client, NotFoundError
 from swarm.engine_api.asked import Filters, Request, Response, Route
 from swarm.model.docker.engine import engine_json
 from swarm.model.docker.json_values import Json, map_to_json, rfc3339_nano
@@ -24,7 +24,7 @@ _NEVER = "0001-01-01T00:00:00Z"
 def _list_containers(asked: Request) -> list[Json]:
     filters = asked.get_filters(FILTERS)
     nodes = hostnames(asked.client)
-    tasks = asked.client.ask(lambda s: s.control.ListTasks, api.ListTasksRequest()).tasks
+    tasks = asked.client.tasks.list()
     every = asked.get_bool("all") or "status" in filters
     begun = [view for view in tasks if view.task.status.state >= api.TASK_STATE_RUNNING]
     newest_first = sorted(begun, key=lambda view: -view.task.meta.created_at_ns)
@@ -112,9 +112,8 @@ def plain_reference(text: str) -> str:
 
 def get_task(client: Client, reference: str) -> api.TaskView:
     """Raises CliError."""
-    request = api.GetTaskRequest(reference=plain_reference(reference))
     try:
-        return client.ask(lambda stubs: stubs.control.GetTask, request).task
+        return client.tasks.get(plain_reference(reference))
     except NotFoundError:
         raise NotFoundError(f"No such container: {reference}") from None
 

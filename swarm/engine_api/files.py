@@ -6,7 +6,6 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 from swarm import api
-from swarm.cli.client.client import new_request_id
 from swarm.cli.config import CONFIG
 from swarm.cli.file_commands import FILTERS, FileNoun, matches_filters
 from swarm.cli.secret import SECRET
@@ -16,23 +15,19 @@ from swarm.model.docker.json_values import Json
 
 
 def _update_secret(asked: Request) -> None:
-    request = api.UpdateSecretRequest(
-        request_id=new_request_id(),
-        secret_id=SECRET.get(asked.client, asked.path["id"]).id,
-        version=asked.get_int("version"),
-        spec=secret_spec_from_json(asked.body),
+    asked.client.secrets.update(
+        SECRET.get(asked.client, asked.path["id"]).id,
+        asked.get_int("version"),
+        secret_spec_from_json(asked.body),
     )
-    asked.client.ask(lambda stubs: stubs.control.UpdateSecret, request)
 
 
 def _update_config(asked: Request) -> None:
-    request = api.UpdateConfigRequest(
-        request_id=new_request_id(),
-        config_id=CONFIG.get(asked.client, asked.path["id"]).id,
-        version=asked.get_int("version"),
-        spec=config_spec_from_json(asked.body),
+    asked.client.configs.update(
+        CONFIG.get(asked.client, asked.path["id"]).id,
+        asked.get_int("version"),
+        config_spec_from_json(asked.body),
     )
-    asked.client.ask(lambda stubs: stubs.control.UpdateConfig, request)
 
 
 def _routes(

@@ -17,8 +17,8 @@ _MANIFEST = "application/vnd.oci.image.manifest.v1+json"
 
 def _list_images(asked: Request) -> list[Json]:
     filters = asked.get_filters(FILTERS)
-    answer = asked.client.ask(lambda stubs: stubs.control.ListImages, api.ListImagesRequest())
-    named = groupby(filter_images(answer.images, filters), key=lambda pair: pair[0].id)
+    images = asked.client.images.list()
+    named = groupby(filter_images(images, filters), key=lambda pair: pair[0].id)
     return [_to_summary([*pairs]) for _, pairs in named]
 
 
@@ -39,8 +39,7 @@ def _to_summary(pairs: list[tuple[api.Image, str]]) -> Json:
 
 
 def _get(asked: Request) -> api.GetImageResponse:
-    request = api.GetImageRequest(reference=asked.path["id"])
-    return asked.client.ask(lambda stubs: stubs.control.GetImage, request)
+    return asked.client.images.get(asked.path["id"])
 
 
 def _inspect_image(asked: Request) -> Any:

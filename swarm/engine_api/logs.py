@@ -8,19 +8,18 @@ from collections.abc import Iterator
 from urllib.parse import quote_plus
 
 from swarm import api
-from swarm.cli.client.client import Client
 from swarm.cli.events import FILTERS, event_to_json, follow_events, kinds_of, matches_filters
 from swarm.cli.output.moment import fixed_nano, parse_time
 from swarm.cli.service.logs import follow_logs, log_options
+from swarm.client import Client
 from swarm.engine_api.asked import Request, Route, Stream
 from swarm.engine_api.containers import get_task
 from swarm.engine_api.frames import ERROR, MULTIPLEXED, RAW, STDERR, STDOUT, frame
-from swarm.engine_api.services import get_service
 from swarm.model.docker.json_values import ApiError
 
 
 def _service_logs(asked: Request) -> Stream:
-    view = get_service(asked.client, asked.path["id"])
+    view = asked.client.services.get(asked.path["id"])
     return _stream_logs(asked, view.service.id, view.service.id, view.spec)
 
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from swarm.cli.client.client import NotFoundError
+from swarm.client import NotFoundError
 from swarm.engine_api.asked import Request, Response, Route
 from swarm.model.docker.json_values import (
     ApiError,

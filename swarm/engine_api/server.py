@@ -14,8 +14,7 @@ from typing import Any, cast
 import grpc
 from aiohttp import web
 
-from swarm.cli.client.client import Client, NotFoundError
-from swarm.cli.framework.errors import CliError
+from swarm.client import Client, NotFoundError, SwarmError
 from swarm.engine_api import (
     commands,
     containers,
@@ -99,7 +98,7 @@ class Server:
                 if isinstance(answer, Hijack):
                     return await self._hijack_connection(request, answer)
                 return _to_response(answer)
-            except (CliError, ApiError) as error:
+            except (SwarmError, ApiError) as error:
                 return _error_response(error)
             except ValueError as error:
                 # A number that its field has no room for, or text that is no Unicode.
@@ -119,7 +118,7 @@ class Server:
             while (piece := await next_piece) is not None:
                 await response.write(piece)
                 next_piece = _in_thread(self._followers, next, answer.pieces, None)
-        except CliError as error:
+        except SwarmError as error:
             if not response.prepared:
                 raise
             # Cut off: with a proper end it would look as if that were all.
@@ -150,7 +149,7 @@ class Server:
 
         try:
             await _in_thread(self._followers, talk)
-        except (CliError, OSError) as error:
+        except (SwarmError, OSError) as error:
             log.debug("a conversation ended: %s", error)
         finally:
             answer.client.close()
@@ -236,13 +235,13 @@ def _json_response(content: Any, status: int) -> web.Response:
     return web.Response(body=body, status=status, content_type="application/json")
 
 
-def _error_response(error: CliError | ApiError) -> web.Response:
+def _error_response(error: SwarmError | ApiError) -> web.Response:
     """Without what swarmctl puts before it: Docker's client does that, too."""
     cause = error.__cause__
     message, status = str(error), 400
     if isinstance(error, UnsupportedError):
         status = 501
-    elif isinstance(error, CliError):
+    elif isinstance(error, SwarmError):
         message = error.message.removeprefix("Error response from daemon: ")
         message = message.removeprefix("Error: ")
         if isinstance(error, NotFoundError):

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from swarm import api
-from swarm.cli.client.client import Client, new_request_id
 from swarm.cli.output.names import random_name
 from swarm.cli.service.list import FILTERS, matches_filters
 from swarm.engine_api.asked import Request, Response, Route
@@ -17,8 +16,7 @@ _LOGIN = "X-Registry-Auth"
 
 def _list_services(asked: Request) -> list[Json]:
     filters, with_status = asked.get_filters(FILTERS), asked.get_bool("status")
-    request = api.ListServicesRequest()
-    services = asked.client.ask(lambda stubs: stubs.control.ListServices, request).services
+    services = asked.client.services.list()
     return [
         service_to_json(view, with_status=with_status)
         for view in services
@@ -26,38 +24,26 @@ def _list_services(asked: Request) -> list[Json]:
     ]
 
 
-def get_service(client: Client, reference: str) -> api.ServiceView:
-    """Raises CliError."""
-    request = api.GetServiceRequest(reference=reference)
-    return client.ask(lambda stubs: stubs.control.GetService, request).service
-
-
 def _inspect_service(asked: Request) -> Json:
-    return service_to_json(get_service(asked.client, asked.path["id"]))
+    return service_to_json(asked.client.services.get(asked.path["id"]))
 
 
 def _create_service(asked: Request) -> Response:
     spec = _parse_spec(asked.body)
     # Docker's client leaves it to the daemon to think of one.
     spec.annotations.name = spec.annotations.name or random_name()
-    request = api.CreateServiceRequest(
-        request_id=new_request_id(),
-        spec=spec,
-        registry_auth=asked.headers.get(_LOGIN, ""),
-    )
-    answer = asked.client.ask(lambda stubs: stubs.control.CreateService, request)
+    answer = asked.client.services.create(spec, registry_auth=asked.headers.get(_LOGIN, ""))
     return Response(
         201, {"ID": answer.service.service.id, "Warnings": list(answer.warnings) or None}
     )
 
 
 def _update_service(asked: Request) -> Json:
-    current = get_service(asked.client, asked.path["id"])
+    current = asked.client.services.get(asked.path["id"])
     rollback = asked.query.get("rollback", "")
     if rollback not in ("", "none", "previous"):
         raise ApiError(f"unrecognized rollback option {rollback}")
     request = api.UpdateServiceRequest(
-        request_id=new_request_id(),
         service_id=current.service.id,
         version=asked.get_int("version"),
         registry_auth=asked.headers.get(_LOGIN, ""),
@@ -66,7 +52,7 @@ def _update_service(asked: Request) -> Json:
         request.rollback = True
     else:
         request.spec.CopyFrom(updated_spec(asked.body, current.spec))
-    answer = asked.client.ask(lambda stubs: stubs.control.UpdateService, request)
+    answer = asked.client.services.update(request)
     return {"Warnings": list(answer.warnings) or None}
 
 
@@ -91,8 +77,7 @@ def _parse_spec(body: Json) -> api.ServiceSpec:
 
 
 def _remove_service(asked: Request) -> None:
-    request = api.RemoveServiceRequest(request_id=new_request_id(), reference=asked.path["id"])
-    asked.client.ask(lambda stubs: stubs.control.RemoveService, request)
+    asked.client.services.remove(asked.path["id"])
 
 
 ROUTES: tuple[Route, ...] = (

@@ -5,9 +5,8 @@ from __future__ import annotations
 import platform
 from typing import Any
 
-from swarm import api
-from swarm.cli.client.client import NotFoundError, new_request_id
 from swarm.cli.cluster.system import program_version, system_info
+from swarm.client import NotFoundError
 from swarm.engine_api.asked import Request, Route, UnsupportedError
 from swarm.model.docker.cluster import cluster_spec_from_json, cluster_to_json
 from swarm.model.docker.json_values import Json
@@ -73,35 +72,28 @@ def _get_version(asked: Request) -> Json:
 
 
 def _inspect_swarm(asked: Request) -> Json:
-    request = api.GetClusterRequest()
-    view = asked.client.ask(lambda stubs: stubs.control.GetCluster, request).cluster
-    tokens = asked.client.ask(lambda stubs: stubs.control.JoinTokens, api.JoinTokensRequest())
+    view = asked.client.cluster.get()
+    tokens = asked.client.cluster.join_tokens()
     shown = cluster_to_json(view.cluster, tls_info_to_json(view.cluster.root_certificate_pem))
     return shown | {"JoinTokens": {"Worker": tokens.worker, "Manager": tokens.manager}}
 
 
 def _update_swarm(asked: Request) -> None:
     client, version = asked.client, asked.get_int("version")
-    current = client.ask(lambda stubs: stubs.control.GetCluster, api.GetClusterRequest()).cluster
+    current = client.cluster.get()
     spec = cluster_spec_from_json(preserve_cluster_fields(asked.body, current.cluster.spec))
-    rotated = api.JoinTokensRequest(
-        request_id=new_request_id(),
-        rotate_worker=asked.get_bool("rotateWorkerToken"),
-        rotate_manager=asked.get_bool("rotateManagerToken"),
-    )
-    if rotated.rotate_worker or rotated.rotate_manager:
-        client.ask(lambda stubs: stubs.control.JoinTokens, rotated)
+    worker, manager = asked.get_bool("rotateWorkerToken"), asked.get_bool("rotateManagerToken")
+    if worker or manager:
+        client.cluster.join_tokens(rotate_worker=worker, rotate_manager=manager)
     elif asked.get_bool("rotateManagerUnlockKey"):
-        new_key = api.UnlockKeyRequest(request_id=new_request_id(), rotate=True)
-        client.ask(lambda stubs: stubs.control.UnlockKey, new_key)
+        client.cluster.unlock_key(rotate=True)
     else:
-        request = api.UpdateClusterRequest(request_id=new_request_id(), version=version, spec=spec)
-        client.ask(lambda stubs: stubs.control.UpdateCluster, request)
+        client.cluster.update(version, spec)
 
 
 def _unlock_key(asked: Request) -> Json:
-    answer = asked.client.ask(lambda stubs: stubs.control.UnlockKey, api.UnlockKeyRequest())
-    return {"UnlockKey": answer.unlock_key}
+    unlock_key = asked.client.cluster.unlock_key()
+    return {"UnlockKey": unlock_key}
 
 
 def _reject_membership_change(asked: Request) -> None:

@@ -5,10 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 
 from swarm import api
-from swarm.cli.client.client import NotFoundError
 from swarm.cli.service.tasks import FILTERS, filter_tasks, node_id
+from swarm.client import NotFoundError
 from swarm.engine_api.asked import Request, Route
-from swarm.engine_api.services import get_service
 from swarm.model.docker.json_values import Json
 from swarm.model.docker.task import task_to_json
 
@@ -16,12 +15,11 @@ from swarm.model.docker.task import task_to_json
 def _list_tasks(asked: Request) -> list[Json]:
     client, filters = asked.client, asked.get_filters((*FILTERS, "service", "_up-to-date"))
     services, nodes = filters.get("service", ()), filters.get("node", ())
-    of_services = _resolve_ids(services, lambda name: get_service(client, name).service.id)
+    of_services = _resolve_ids(services, lambda name: client.services.get(name).service.id)
     of_nodes = _resolve_ids(nodes, lambda name: node_id(client, name))
     if of_services == [] or of_nodes == []:
         return []
-    request = api.ListTasksRequest(service_ids=of_services, node_ids=of_nodes)
-    tasks = asked.client.ask(lambda stubs: stubs.control.ListTasks, request).tasks
+    tasks = asked.client.tasks.list(service_ids=of_services, node_ids=of_nodes)
     if "true" in filters.get("_up-to-date", ()):
         newest = _newest_revisions(asked)
         tasks = [t for t in tasks if t.task.revision == newest.get(t.task.service_id)]
@@ -55,14 +53,12 @@ def _resolve_ids(references: Iterable[str], find: Callable[[str], str]) -> list[
 
 
 def _newest_revisions(asked: Request) -> dict[str, int]:
-    request = api.ListServicesRequest()
-    services = asked.client.ask(lambda stubs: stubs.control.ListServices, request).services
+    services = asked.client.services.list()
     return {view.service.id: view.service.task_revision for view in services}
 
 
 def _inspect_task(asked: Request) -> Json:
-    request = api.GetTaskRequest(reference=asked.path["id"])
-    return task_for_clients(asked.client.ask(lambda stubs: stubs.control.GetTask, request).task)
+    return task_for_clients(asked.client.tasks.get(asked.path["id"]))
 
 
 ROUTES = (

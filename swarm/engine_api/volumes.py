@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from swarm import api
-from swarm.cli.client.client import NotFoundError
 from swarm.cli.volume.group import FILTERS, all_volumes, matches_filters, remove_volumes
+from swarm.client import NotFoundError
 from swarm.engine_api.asked import Request, Response, Route
 from swarm.model.docker.json_values import Json
 from swarm.model.docker.volume import volume_to_json

@@ -7,8 +7,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 
-from swarm import api
-from swarm.cli.client.client import Client, NotFoundError, new_request_id
+from swarm.client import Client, NotFoundError
 from swarm.local import cluster as clusters
 from swarm.local import members, processes, record
 from swarm.local.errors import LocalError
@@ -63,9 +62,8 @@ def _check_cluster(cluster: LocalCluster) -> None:
 
 def _remove_services(client: Client) -> None:
     remove_all(client, _WRITERS)
-    request = api.RemoveServiceRequest(request_id=new_request_id(), reference=SERVICE)
     with suppress(NotFoundError):
-        client.ask(lambda stubs: stubs.control.RemoveService, request)
+        client.services.remove(SERVICE)
 
 
 class _Failover:

@@ -8,9 +8,8 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 
 from swarm import api
-from swarm.cli.client.client import Client
-from swarm.cli.client.endpoints import parse_endpoints
-from swarm.cli.framework.errors import CliError
+from swarm.client import Client, SwarmError
+from swarm.client.endpoints import parse_endpoints
 from swarm.local import processes
 from swarm.local.errors import LocalError
 from swarm.local.record import MANAGER, LocalCluster, LocalNode
@@ -34,10 +33,8 @@ def get_info(node: LocalNode, timeout_s: float = _INFO_TIMEOUT_S) -> api.InfoRes
         return None
     with Client(parse_endpoints([f"unix://{node.socket}"])) as client:
         try:
-            return client.ask_local(
-                lambda stubs: stubs.daemon.Info, api.InfoRequest(), timeout_s=timeout_s
-            )
-        except CliError:
+            return client.daemon.probe(timeout_s=timeout_s)
+        except SwarmError:
             return None
 
 
@@ -64,7 +61,7 @@ def form_cluster(cluster: LocalCluster) -> None:
     LocalError where the reason is a daemon that ended."""
     try:
         _init_and_join(cluster)
-    except CliError:
+    except SwarmError:
         # A process that dies closes its connections a moment before it is gone.
         deadline = time.monotonic() + _ENDING_S
         while time.monotonic() < deadline:
@@ -76,9 +73,7 @@ def form_cluster(cluster: LocalCluster) -> None:
 def _init_and_join(cluster: LocalCluster) -> None:
     first, *others = cluster.nodes
     with Client(parse_endpoints([f"unix://{first.socket}"])) as client:
-        made = client.ask_local(
-            lambda stubs: stubs.daemon.Init, api.InitRequest(), timeout_s=_JOIN_TIMEOUT_S
-        )
+        made = client.daemon.init(api.InitRequest(), timeout_s=_JOIN_TIMEOUT_S)
     tokens = {MANAGER: made.manager_token}
 
     def join(node: LocalNode) -> None:
@@ -87,7 +82,7 @@ def _init_and_join(cluster: LocalCluster) -> None:
             remote_addresses=[made.join_address],
         )
         with Client(parse_endpoints([f"unix://{node.socket}"])) as client:
-            client.ask_local(lambda stubs: stubs.daemon.Join, request, timeout_s=_JOIN_TIMEOUT_S)
+            client.daemon.join(request, timeout_s=_JOIN_TIMEOUT_S)
 
     with ThreadPoolExecutor(max(1, len(others))) as threads:
         list(threads.map(join, others))
@@ -102,10 +97,8 @@ def wait_ready(cluster: LocalCluster, names: Collection[str], timeout_s: float) 
         while time.monotonic() < deadline:
             _check_running([cluster.node(name) for name in names])
             try:
-                nodes = client.ask(
-                    lambda stubs: stubs.control.ListNodes, api.ListNodesRequest(), deadline_s=5.0
-                ).nodes
-            except CliError as error:
+                nodes = client.nodes.list(deadline_s=5.0)
+            except SwarmError as error:
                 problem = str(error.message)
             else:
                 problem = _why_not_ready(cluster, names, nodes)
@@ -117,7 +110,7 @@ def wait_ready(cluster: LocalCluster, names: Collection[str], timeout_s: float) 
 
 def find_leader(cluster: LocalCluster, client: Client) -> LocalNode | None:
     """The node that leads, as far as the managers know. CliError without a quorum."""
-    nodes = client.ask(lambda stubs: stubs.control.ListNodes, api.ListNodesRequest()).nodes
+    nodes = client.nodes.list()
     for view in nodes:
         if view.manager.leader:
             return cluster.node(view.node.description.hostname)

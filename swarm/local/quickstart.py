@@ -15,7 +15,7 @@ from pathlib import Path
 from types import FrameType
 from typing import NoReturn
 
-from swarm.cli.framework.errors import CliError
+from swarm.client import SwarmError
 from swarm.local import cluster as clusters
 from swarm.local import members, packages
 from swarm.local.errors import LocalError
@@ -41,8 +41,8 @@ def main() -> int:
     except KeyboardInterrupt:
         _say("Interrupted. The unfinished cluster was removed.")
         return 130
-    except (LocalError, CliError, RuntimeFailed, OSError) as error:
-        message = error.message if isinstance(error, CliError) else str(error)
+    except (LocalError, SwarmError, RuntimeFailed, OSError) as error:
+        message = error.message if isinstance(error, SwarmError) else str(error)
         sys.stderr.write(f"quickstart: {message}\n")
         return 1
     return 0

@@ -14,8 +14,7 @@ from contextlib import suppress
 from typing import TypeVar
 
 from swarm import api
-from swarm.cli.client.client import Client
-from swarm.cli.framework.errors import CliError
+from swarm.client import Client, SwarmError
 from swarm.local import members
 from swarm.local.errors import LocalError
 from swarm.local.record import LocalCluster, LocalNode
@@ -68,14 +67,9 @@ class Stage:
 
     def running_on(self, service: str) -> list[str]:
         """The node of each running task. CliError."""
-        answer = self.client.ask(
-            lambda stubs: stubs.control.GetService, api.GetServiceRequest(reference=service)
-        )
-        tasks = self.client.ask(
-            lambda stubs: stubs.control.ListTasks,
-            api.ListTasksRequest(service_ids=[answer.service.service.id]),
-        ).tasks
-        nodes = self.client.ask(lambda stubs: stubs.control.ListNodes, api.ListNodesRequest()).nodes
+        service_id = self.client.services.get(service).service.id
+        tasks = self.client.tasks.list(service_ids=[service_id])
+        nodes = self.client.nodes.list()
         names = {view.node.id: view.node.description.hostname for view in nodes}
         return [
             names.get(view.task.node_id, "")
@@ -109,10 +103,8 @@ class Stage:
 
     def published_port(self, service: str) -> int:
         """CliError where there is no such service."""
-        answer = self.client.ask(
-            lambda stubs: stubs.control.GetService, api.GetServiceRequest(reference=service)
-        )
-        return answer.service.service.ports[0].published_port
+        view = self.client.services.get(service)
+        return view.service.ports[0].published_port
 
     def _poll_until(
         self,
@@ -123,7 +115,7 @@ class Stage:
     ) -> T:
         deadline = time.monotonic() + timeout_s
         while True:
-            with suppress(CliError, OSError):
+            with suppress(SwarmError, OSError):
                 found = look()
                 if found:
                     return found

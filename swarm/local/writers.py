@@ -7,8 +7,7 @@ import time
 from dataclasses import dataclass
 
 from swarm import api
-from swarm.cli.client.client import Client, new_request_id
-from swarm.cli.framework.errors import CliError
+from swarm.client import Client, SwarmError
 
 # Each client; after a write that took longer, as one that waited for a leader, it goes on at once.
 _INTERVAL_S = 0.2
@@ -67,8 +66,8 @@ class Writers:
                 name = f"{self._prefix}-{number}-{count}"
                 began = time.monotonic()
                 try:
-                    client.ask(lambda stubs: stubs.control.CreateService, self._request(name))
-                except CliError:
+                    client.services.create(self._make_spec(name))
+                except SwarmError:
                     continue  # not acknowledged, so nothing was promised
                 ended = time.monotonic()
                 with self._changed:
@@ -76,26 +75,23 @@ class Writers:
                     self._changed.notify_all()
                 self._stopping.wait(began + _INTERVAL_S - ended)
 
-    def _request(self, name: str) -> api.CreateServiceRequest:
+    def _make_spec(self, name: str) -> api.ServiceSpec:
         spec = api.ServiceSpec(annotations=api.Annotations(name=name))
         spec.task.container.image = self._image
         spec.replicated.replicas = 0
-        return api.CreateServiceRequest(request_id=new_request_id(), spec=spec)
+        return spec
 
 
 def find_lost(client: Client, writes: list[Write]) -> list[str]:
     """Names of acknowledged writes that the cluster does not know. CliError."""
-    services = client.ask(lambda stubs: stubs.control.ListServices, api.ListServicesRequest())
-    known = {view.service.name for view in services.services}
+    services = client.services.list()
+    known = {view.service.name for view in services}
     return [write.name for write in writes if write.name not in known]
 
 
 def remove_all(client: Client, prefix: str) -> None:
     """The services of writers with this prefix. CliError."""
-    services = client.ask(lambda stubs: stubs.control.ListServices, api.ListServicesRequest())
-    for view in services.services:
+    services = client.services.list()
+    for view in services:
         if view.service.name.startswith(f"{prefix}-"):
-            request = api.RemoveServiceRequest(
-                request_id=new_request_id(), reference=view.service.id
-            )
-            client.ask(lambda stubs: stubs.control.RemoveService, request)
+            client.services.remove(view.service.id)

@@ -14,7 +14,7 @@ import pytest
 from registry import Registry, serve_registry
 
 from swarm import api
-from swarm.cli.client.registry_logins import Login
+from swarm.client.registry_logins import Login
 from swarm.security.certificates import (
     create_request,
     create_root,

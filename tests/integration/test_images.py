@@ -15,7 +15,7 @@ import pytest
 from local_clusters import Local, Locals, until
 from registry import serve_registry
 
-from swarm.cli.client.registry_logins import registry_auth
+from swarm.client.registry_logins import registry_auth
 from swarm.worker.runtime.demo import write_demo_image
 
 pytestmark = pytest.mark.skipif(

@@ -12,8 +12,8 @@ from pathlib import Path
 import pytest
 from registry import Registry, serve_registry
 
-from swarm.cli.client.registry_logins import RegistryLogins, registry_auth
 from swarm.cli.main import main
+from swarm.client.registry_logins import RegistryLogins, registry_auth
 from swarm.model.registry_reference import server_of
 
 # As docker's own helpers are; it keeps a login in a file beside it, and notes its arguments.

@@ -19,9 +19,8 @@ from types import TracebackType
 import grpc
 
 from swarm import api
-from swarm.cli.client.client import Client, NotFoundError, new_request_id
-from swarm.cli.client.endpoints import Endpoint, parse_endpoints
-from swarm.cli.framework.errors import CliError
+from swarm.client import Client, NotFoundError, SwarmError
+from swarm.client.endpoints import Endpoint, parse_endpoints
 from swarm.simulation.linearizability import Op, Operation, Result
 
 REGISTERS = tuple(f"register-{number}" for number in range(12))
@@ -168,11 +167,10 @@ class Session:
         view: api.ServiceView | None = None
         outcome = Result.OK
         try:
-            request = api.GetServiceRequest(reference=key)
-            view = self._client.ask(lambda stubs: stubs.control.GetService, request).service
+            view = self._client.services.get(key)
         except NotFoundError:
             pass
-        except CliError:
+        except SwarmError:
             outcome = Result.FAIL
         self._add(Op.READ, key, _value_of(view), called_at, outcome)
         return outcome is Result.OK, view
@@ -190,7 +188,6 @@ class Session:
             self._write(key, None, spec)
             return
         request = api.UpdateServiceRequest(
-            request_id=new_request_id(),
             service_id=view.service.id,
             version=view.service.meta.version,
             spec=spec,
@@ -198,8 +195,8 @@ class Session:
         called_at = time.monotonic()
         outcome = Result.OK
         try:
-            self._client.ask(lambda stubs: stubs.control.UpdateService, request)
-        except CliError as error:
+            self._client.services.update(request)
+        except SwarmError as error:
             outcome = _outcome(error)
         self._add(Op.CAS, key, labels[_VALUE], called_at, outcome, _value_of(view))
 
@@ -213,8 +210,7 @@ class Session:
     def read_all(self, keys: Sequence[str]) -> None:
         """In one listing. CliError where there is no answer."""
         called_at = time.monotonic()
-        request = api.ListServicesRequest()
-        views = self._client.ask(lambda stubs: stubs.control.ListServices, request).services
+        views = self._client.services.list()
         values = {view.service.name: _value_of(view) for view in views}
         for key in keys:
             self._add(Op.READ, key, values.get(key), called_at, Result.OK)
@@ -223,9 +219,8 @@ class Session:
         called_at = time.monotonic()
         outcome = Result.OK
         try:
-            request = api.CreateServiceRequest(request_id=new_request_id(), spec=spec)
-            self._client.ask(lambda stubs: stubs.control.CreateService, request)
-        except CliError as error:
+            self._client.services.create(spec)
+        except SwarmError as error:
             outcome = _outcome(error)
         self._add(Op.CAS, key, spec.annotations.labels[_VALUE], called_at, outcome, expected)
 
@@ -248,7 +243,7 @@ class Session:
         )
 
 
-def _outcome(error: CliError) -> Result:
+def _outcome(error: SwarmError) -> Result:
     """Only a manager's verdict is one; of all else nobody knows what an earlier attempt did."""
     cause = error.__cause__
     refused = isinstance(cause, grpc.RpcError) and cause.code() in _REFUSED

@@ -13,7 +13,7 @@ from pathlib import Path
 from benchmarks.cluster import Cluster
 from benchmarks.network import Network
 from swarm import api
-from swarm.cli.framework.errors import CliError
+from swarm.client import SwarmError
 from tests.torture import replicas
 from tests.torture.clients import LAST_READER, Clients, History, Session
 from tests.torture.disks import Disk
@@ -121,7 +121,7 @@ def _read_all(session: Session, keys: Sequence[str]) -> str:
     """Why there is no answer, or nothing."""
     try:
         session.read_all(keys)
-    except CliError as error:
+    except SwarmError as error:
         return str(error)
     return ""
 

@@ -20,7 +20,6 @@ from swarm.cli.framework.flags import STRING
 from swarm.cli.framework.session import Session
 from swarm.daemon.disk import FatalDiskError, fsync_folder, sync_file
 
-_RESTORE_TIMEOUT_S = 600.0
 _CHUNK_BYTES = 256 << 10
 _PASSPHRASE_FILE = click.option(
     "--passphrase-file",
@@ -43,8 +42,7 @@ def cluster() -> None:
 @click.argument("file", metavar="FILE|-")
 @click.pass_obj
 def backup(session: Session, file: str, passphrase_file: str | None) -> None:
-    request = api.BackupRequest(passphrase=_read_passphrase(passphrase_file, confirm=True))
-    answers = session.client.follow(lambda stubs: stubs.control.Backup, lambda: request)
+    answers = session.client.cluster.backup(_read_passphrase(passphrase_file, confirm=True))
     if file == "-":
         _to_stdout(answers)
         return
@@ -128,11 +126,7 @@ def restore(
             listen_address=listen_addr or "",
             passphrase=_read_passphrase(passphrase_file, confirm=False),
         )
-        answer = session.client.upload_local(
-            lambda stubs: stubs.daemon.Restore,
-            _restore_requests(source, settings),
-            timeout_s=_RESTORE_TIMEOUT_S,
-        )
+        answer = session.client.daemon.restore(_restore_requests(source, settings))
     click.echo(
         f"Restored swarm {answer.cluster_id} from revision {answer.revision}: "
         f"{answer.services} services, {answer.nodes} nodes.\nThis node ({answer.node_id}) is "

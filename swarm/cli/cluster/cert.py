@@ -10,8 +10,6 @@ from pathlib import Path
 import click
 
 from swarm import api
-from swarm.cli.client.client import new_request_id
-from swarm.cli.client.endpoints import CA_FILE, CERT_FILE, KEY_FILE, user_config_dir
 from swarm.cli.framework.command import DockerGroup
 from swarm.cli.framework.errors import CliError
 from swarm.cli.framework.flags import (
@@ -24,6 +22,7 @@ from swarm.cli.framework.flags import (
 from swarm.cli.framework.session import Session
 from swarm.cli.output.tables import Column, print_list
 from swarm.cli.regular_file import write_atomically
+from swarm.client.endpoints import CA_FILE, CERT_FILE, KEY_FILE, user_config_dir
 from swarm.model.units import NS_PER_SECOND
 
 _COLUMNS = (
@@ -70,12 +69,11 @@ def create(
         raise CliError("a certificate's expiry must be at least 1h")
     keys = create_request()
     request = api.CreateAdminCertificateRequest(
-        request_id=new_request_id(),
         csr_pem=keys.csr_pem,
         name=_user_name() if name is None else name,
         lifetime_ns=expiry or 0,
     )
-    answer = session.client.ask(lambda stubs: stubs.control.CreateAdminCertificate, request)
+    answer = session.client.cluster.create_certificate(request)
     write_atomically(folder / CA_FILE, answer.root_certificate_pem, 0o644)
     write_atomically(folder / CERT_FILE, answer.certificate_pem, 0o644)
     write_atomically(folder / KEY_FILE, keys.key_pem, 0o600)
@@ -95,7 +93,7 @@ def create(
 @quiet_option()
 @click.pass_obj
 def ls(session: Session, format: str | None, quiet: bool) -> None:  # noqa: A002 - the flag's name
-    answer = session.client.ask(lambda stubs: stubs.control.GetCluster, api.GetClusterRequest())
+    view = session.client.cluster.get()
     now_ns = datetime.now(UTC).timestamp() * NS_PER_SECOND
     rows = [
         {
@@ -105,7 +103,7 @@ def ls(session: Session, format: str | None, quiet: bool) -> None:  # noqa: A002
             "ExpiresAt": _format_time(made.expires_at_ns),
             "Who": made.who,
         }
-        for made in answer.cluster.cluster.admin_certificates
+        for made in view.cluster.admin_certificates
         if made.expires_at_ns > now_ns
     ]
     print_list(rows, _COLUMNS, format=format, quiet=quiet)

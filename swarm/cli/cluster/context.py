@@ -2,22 +2,28 @@
 
 from __future__ import annotations
 
+import json
+import shutil
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+
 import click
 
-from swarm.cli.client import contexts
-from swarm.cli.client.endpoints import (
+from swarm.cli.framework.command import DockerGroup
+from swarm.cli.framework.errors import EXIT_USAGE, CliError, act_on_each
+from swarm.cli.framework.flags import STRING, docker_bool_option, format_option, quiet_option
+from swarm.cli.framework.session import Session
+from swarm.cli.output.tables import Column, print_list
+from swarm.cli.regular_file import write_atomically
+from swarm.cli.service.values import comma_separated
+from swarm.client import contexts
+from swarm.client.endpoints import (
     CA_FILE,
     CERT_FILE,
     KEY_FILE,
     default_endpoint,
     parse_endpoints,
 )
-from swarm.cli.framework.command import DockerGroup
-from swarm.cli.framework.errors import EXIT_USAGE, CliError, act_on_each
-from swarm.cli.framework.flags import STRING, docker_bool_option, format_option, quiet_option
-from swarm.cli.framework.session import Session
-from swarm.cli.output.tables import Column, print_list
-from swarm.cli.service.values import comma_separated
 
 _FILES = {"ca": CA_FILE, "cert": CERT_FILE, "key": KEY_FILE}
 _TABLE = (
@@ -66,7 +72,7 @@ def create(session: Session, name: str, description: str | None, endpoint: str |
             )
     if not parse_endpoints(hosts):
         raise CliError('No manager is given. Add --docker "host=HOST:PORT".', EXIT_USAGE)
-    contexts.create(session.environment, name, description or "", hosts, files)
+    _create_context(session.environment, name, description or "", hosts, files)
     click.echo(name)
     click.echo(f'Successfully created context "{name}"', err=True)
 
@@ -102,7 +108,7 @@ def ls(session: Session, format: str | None, quiet: bool) -> None:  # noqa: A002
 @click.argument("names", metavar="CONTEXT", nargs=-1, required=True)
 @click.pass_obj
 def rm(session: Session, names: tuple[str, ...], force: bool) -> None:
-    act_on_each(names, lambda name: contexts.remove(session.environment, name, force=force))
+    act_on_each(names, lambda name: _remove_context(session.environment, name, force=force))
 
 
 @context.command("show", help="Print the name of the current context")
@@ -115,7 +121,7 @@ def show(session: Session) -> None:
 @click.argument("name", metavar="CONTEXT")
 @click.pass_obj
 def use(session: Session, name: str) -> None:
-    contexts.use(session.environment, name)
+    _use_context(session.environment, name)
     click.echo(name)
     click.echo(f'Current context is now "{name}"', err=True)
     for variable in ("SWARM_HOST", "SWARM_CONTEXT"):
@@ -125,3 +131,54 @@ def use(session: Session, name: str) -> None:
                 err=True,
             )
             break
+
+
+def _create_context(
+    environment: Mapping[str, str],
+    name: str,
+    description: str,
+    hosts: Sequence[str],
+    files: Mapping[str, str],
+) -> None:
+    """Save a new context with copies of its certificate files."""
+    if name == contexts.DEFAULT:
+        raise CliError('"default" is a reserved context name')
+    if not contexts.NAME_PATTERN.fullmatch(name):
+        raise CliError(
+            f'context name "{name}" is invalid, names are validated against regexp '
+            f'"^{contexts.NAME_PATTERN.pattern}$"'
+        )
+    if name in contexts.list_names(environment):
+        raise CliError(f'context "{name}" already exists')
+    try:
+        contents = {file: Path(path).read_bytes() for file, path in files.items()}
+        folder = contexts.contexts_dir(environment) / name
+        folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+    except OSError as error:
+        raise CliError(f"{error.filename}: {error.strerror}") from error
+    for file, content in contents.items():
+        write_atomically(folder / file, content, 0o600)
+    meta = {"description": description, "hosts": list(hosts)}
+    write_atomically(folder / contexts.META_FILE, json.dumps(meta).encode(), 0o600)
+
+
+def _use_context(environment: Mapping[str, str], name: str) -> None:
+    """Make `name` the current context. Raise SwarmError if it doesn't exist."""
+    if name == contexts.DEFAULT:
+        contexts.current_file(environment).unlink(missing_ok=True)
+        return
+    contexts.load(environment, name)
+    write_atomically(contexts.current_file(environment), name.encode(), 0o600)
+
+
+def _remove_context(environment: Mapping[str, str], name: str, *, force: bool) -> None:
+    """Delete a saved context. Deleting the current context requires `force`."""
+    if name == contexts.DEFAULT:
+        raise CliError('context "default" cannot be removed')
+    if name not in contexts.list_names(environment):
+        raise CliError(f'context "{name}" does not exist', 0 if force else 1)
+    if name == contexts.current_name(environment):
+        if not force:
+            raise CliError(f'context "{name}" is in use, set -f flag to force remove')
+        _use_context(environment, contexts.DEFAULT)
+    shutil.rmtree(contexts.contexts_dir(environment) / name)

@@ -26,6 +26,7 @@ from swarm.cli.framework.command import DockerCommand
 from swarm.cli.framework.errors import CliError
 from swarm.cli.framework.flags import STRING
 from swarm.cli.framework.session import Session
+from swarm.client import SwarmError
 
 _TIMEOUT_S = 5.0
 _CHECK_TIMEOUT_S = 90
@@ -75,7 +76,7 @@ def _collect_files(session: Session, log: str | None) -> dict[str, str]:
     for name, collect in parts.items():
         try:
             texts[name] = collect()
-        except CliError as error:
+        except SwarmError as error:
             errors.append(f"{name}: {error.message}")
         except (OSError, subprocess.SubprocessError) as error:
             errors.append(f"{name}: {error}")
@@ -108,7 +109,7 @@ def _describe_self(session: Session) -> dict[str, Any]:
     """This node, and Raft as it sees it."""
     from swarm import api
 
-    info = session.client.ask(lambda s: s.daemon.Info, api.InfoRequest(), deadline_s=_TIMEOUT_S)
+    info = session.client.daemon.info(deadline_s=_TIMEOUT_S)
     return {
         "id": info.node_id,
         "cluster": info.cluster_id,
@@ -127,10 +128,9 @@ def _describe_self(session: Session) -> dict[str, Any]:
 def _describe_nodes(session: Session) -> list[dict[str, Any]]:
     from swarm import api
 
-    ask = session.client.ask
-    answer = ask(lambda s: s.control.ListNodes, api.ListNodesRequest(), deadline_s=_TIMEOUT_S)
+    nodes = session.client.nodes.list(deadline_s=_TIMEOUT_S)
     found: list[dict[str, Any]] = []
-    for view in answer.nodes:
+    for view in nodes:
         node, manager = view.node, view.manager
         shown: dict[str, Any] = {
             "id": node.id,
@@ -157,10 +157,8 @@ def _describe_nodes(session: Session) -> list[dict[str, Any]]:
 
 
 def _describe_services(session: Session) -> list[dict[str, Any]]:
-    from swarm import api
 
-    ask = session.client.ask
-    answer = ask(lambda s: s.control.ListServices, api.ListServicesRequest(), deadline_s=_TIMEOUT_S)
+    services = session.client.services.list(deadline_s=_TIMEOUT_S)
     return [
         {
             "id": view.service.id,
@@ -171,15 +169,14 @@ def _describe_services(session: Session) -> list[dict[str, Any]]:
             "running": view.running_tasks,
             "desired": view.desired_tasks,
         }
-        for view in answer.services
+        for view in services
     ]
 
 
 def _describe_tasks(session: Session) -> list[dict[str, Any]]:
     from swarm import api
 
-    ask = session.client.ask
-    answer = ask(lambda s: s.control.ListTasks, api.ListTasksRequest(), deadline_s=_TIMEOUT_S)
+    tasks = session.client.tasks.list(deadline_s=_TIMEOUT_S)
     return [
         {
             "id": view.task.id,
@@ -189,7 +186,7 @@ def _describe_tasks(session: Session) -> list[dict[str, Any]]:
             "desired": api.TaskState.Name(view.task.desired_state),
             "state": api.TaskState.Name(view.task.status.state),
         }
-        for view in answer.tasks
+        for view in tasks
     ]
 
 

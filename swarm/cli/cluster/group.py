@@ -8,12 +8,13 @@ from typing import Any
 import click
 
 from swarm import api
-from swarm.cli.client.client import Client, new_request_id, retry_on_conflict
-from swarm.cli.cluster.unlock import ask_unlock_key, print_unlock_key, unlock, unlock_key
+from swarm.cli.cluster.unlock import print_unlock_key, unlock, unlock_key
 from swarm.cli.framework.command import DockerGroup, was_given
 from swarm.cli.framework.errors import CliError
 from swarm.cli.framework.flags import DURATION, INT, STRING, UINT, Value, docker_bool_option
 from swarm.cli.framework.session import Session
+from swarm.client import Client
+from swarm.client.connection import retry_on_conflict
 from swarm.model.docker.json_values import ApiError
 from swarm.model.docker.words import AVAILABILITY
 from swarm.model.units import NS_PER_SECOND
@@ -22,10 +23,6 @@ _HEARTBEAT_NS = NS_PER_SECOND
 _CERTIFICATE_EXPIRY_NS = 90 * 24 * 3600 * NS_PER_SECOND
 _TASK_HISTORY_LIMIT = 5
 _SNAPSHOT_INTERVAL = 10_000
-_JOIN_TIMEOUT_S = 120.0
-"""A manager's join ends when it has caught up with the log."""
-# Tasks are given their --stop-grace-period.
-_LEAVE_TIMEOUT_S = 24 * 3600.0
 
 _UNITS = "(ns|us|ms|s|m|h)"
 advertise_addr_option = click.option(
@@ -156,9 +153,7 @@ def init(
         force_new_cluster=force_new_cluster,
         auto_lock=bool(autolock),
     )
-    answer = session.client.ask_local(
-        lambda stubs: stubs.daemon.Init, request, timeout_s=_JOIN_TIMEOUT_S
-    )
+    answer = session.client.daemon.init(request)
     click.echo(f"Swarm initialized: current node ({answer.node_id}) is now a manager.\n")
     _print_join_line("worker", answer.worker_token, answer.join_address)
     click.echo(
@@ -219,9 +214,7 @@ def join(
         listen_address=listen_addr or "",
         availability=_parse_availability(availability),
     )
-    answer = session.client.ask_local(
-        lambda stubs: stubs.daemon.Join, request, timeout_s=_JOIN_TIMEOUT_S
-    )
+    answer = session.client.daemon.join(request)
     role = "manager" if answer.role == api.NODE_ROLE_MANAGER else "worker"
     click.echo(f"This node joined a swarm as a {role}.")
 
@@ -243,12 +236,9 @@ def _parse_availability(word: str | None) -> api.NodeAvailability.ValueType:
 def join_token(session: Session, role: str, quiet: bool, rotate: bool) -> None:
     if role not in ("worker", "manager"):
         raise CliError(f"unknown role {role}")
-    request = api.JoinTokensRequest(
-        request_id=new_request_id(),
-        rotate_worker=rotate and role == "worker",
-        rotate_manager=rotate and role == "manager",
+    answer = session.client.cluster.join_tokens(
+        rotate_worker=rotate and role == "worker", rotate_manager=rotate and role == "manager"
     )
-    answer = session.client.ask(lambda stubs: stubs.control.JoinTokens, request)
     token = answer.worker if role == "worker" else answer.manager
     if quiet:
         click.echo(token)
@@ -269,19 +259,15 @@ def join_token(session: Session, role: str, quiet: bool, rotate: bool) -> None:
 )  # fmt: skip
 @click.pass_obj
 def ca(session: Session) -> None:
-    view = session.client.ask(lambda stubs: stubs.control.GetCluster, api.GetClusterRequest())
-    click.echo(view.cluster.cluster.root_certificate_pem.decode().rstrip("\n"))
+    view = session.client.cluster.get()
+    click.echo(view.cluster.root_certificate_pem.decode().rstrip("\n"))
 
 
 @swarm.command("leave", help="Leave the swarm")
 @docker_bool_option("--force", "-f", help="Force this node to leave the swarm, ignoring warnings")
 @click.pass_obj
 def leave(session: Session, force: bool) -> None:
-    session.client.ask_local(
-        lambda stubs: stubs.daemon.Leave,
-        api.LeaveRequest(force=force),
-        timeout_s=_LEAVE_TIMEOUT_S,
-    )
+    session.client.daemon.leave(force=force)
     click.echo("Node left the swarm.")
 
 
@@ -296,7 +282,7 @@ def update(ctx: click.Context, **settings: int | None) -> None:
     _update_cluster(session.client, settings)
     click.echo("Swarm updated.")
     if settings["autolock"]:
-        print_unlock_key(ask_unlock_key(session.client))
+        print_unlock_key(session.client.cluster.unlock_key())
 
 
 def _update_cluster(client: Client, settings: dict[str, int | None]) -> None:
@@ -310,14 +296,10 @@ def _update_cluster(client: Client, settings: dict[str, int | None]) -> None:
     }
 
     def update() -> None:
-        answer = client.ask(lambda stubs: stubs.control.GetCluster, api.GetClusterRequest())
-        cluster = answer.cluster.cluster
-        request = api.UpdateClusterRequest(
-            request_id=new_request_id(), version=cluster.meta.version, spec=cluster.spec
-        )
+        cluster = client.cluster.get().cluster
         for name, field in fields.items():
             if settings[name] is not None:
-                setattr(request.spec, field, settings[name])
-        client.ask(lambda stubs: stubs.control.UpdateCluster, request)
+                setattr(cluster.spec, field, settings[name])
+        client.cluster.update(cluster.meta.version, cluster.spec)
 
     retry_on_conflict(update)

@@ -11,11 +11,11 @@ from typing import TYPE_CHECKING
 
 import click
 
-from swarm.cli.client.endpoints import parse_endpoints
 from swarm.cli.framework.command import DockerCommand
 from swarm.cli.framework.errors import CliError
 from swarm.cli.framework.flags import STRING
 from swarm.cli.framework.session import Session
+from swarm.client.endpoints import parse_endpoints
 
 if TYPE_CHECKING:
     from swarm.engine_api.server import Server
@@ -36,12 +36,11 @@ _HEAD_BYTES_MAX = 1 << 20
 @click.argument("address", metavar="unix://PATH", required=False)
 @click.pass_obj
 def serve(session: Session, group: str, address: str | None) -> None:
-    from swarm import api
     from swarm.engine_api.server import Server
 
     path = _socket_path(session, address)
     # Nobody is served where no manager answers; and the first connection is made by one thread.
-    session.client.ask(lambda stubs: stubs.control.GetCluster, api.GetClusterRequest())
+    session.client.cluster.get()
     listening = _open_socket(path, group)
     try:
         asyncio.run(_run_server(Server(session.client), listening))

@@ -12,15 +12,15 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from swarm.cli.framework.command import DockerCommand
-from swarm.cli.framework.errors import CliError
 from swarm.cli.framework.flags import inspect_format_option
 from swarm.cli.framework.session import Session
 from swarm.cli.output.inspect import print_inspect
+from swarm.client import SwarmError
 from swarm.model.docker.omitted import ZERO_VALUES
 from swarm.model.units import NANO_CPUS, NS_PER_SECOND, bytes_size, format_duration, human_duration
 
 if TYPE_CHECKING:
-    from swarm.cli.client.client import Client
+    from swarm.client import Client
 
 Json = Mapping[str, Any]
 
@@ -52,10 +52,9 @@ def _print_formatted(shown: Json, format: str) -> None:  # noqa: A002 - the flag
 
 def system_info(client: Client) -> dict[str, Any]:
     """Docker's Info, as far as a swarm has it."""
-    from swarm import api
     from swarm.model.docker.cluster import info_to_json
 
-    own = client.ask(lambda stubs: stubs.daemon.Info, api.InfoRequest())
+    own = client.daemon.info()
     swarm, machine = info_to_json(own), None
     if swarm["ControlAvailable"]:
         swarm, machine = _with_cluster(client, own, swarm)
@@ -98,18 +97,13 @@ def _with_cluster(
 ) -> tuple[dict[str, Any], dict[str, Any] | None]:
     """With what the managers know, also of the machine; without, and the reason as its error, if
     they don't answer."""
-    from swarm import api
     from swarm.model.docker.cluster import info_to_json
     from swarm.model.docker.tls import tls_info_to_json
 
     try:
-        cluster = client.ask(
-            lambda stubs: stubs.control.GetCluster, api.GetClusterRequest(), deadline_s=_TIMEOUT_S
-        ).cluster
-        nodes = client.ask(
-            lambda stubs: stubs.control.ListNodes, api.ListNodesRequest(), deadline_s=_TIMEOUT_S
-        ).nodes
-    except CliError as error:
+        cluster = client.cluster.get(deadline_s=_TIMEOUT_S)
+        nodes = client.nodes.list(deadline_s=_TIMEOUT_S)
+    except SwarmError as error:
         return swarm | {"Error": swarm["Error"] or error.message}, None
     managers = {view.node.id: view.manager.address for view in nodes if view.HasField("manager")}
     tls_info = tls_info_to_json(cluster.cluster.root_certificate_pem)
@@ -196,7 +190,7 @@ def version(session: Session, format: str | None) -> None:  # noqa: A002 - the f
     if format:
         try:
             _print_formatted({"Client": client, "Server": server}, format)
-        except CliError as error:
+        except SwarmError as error:
             # Where nobody answers, {{.Server.Version}} fails for that reason.
             raise failure or error from None
     else:
@@ -209,12 +203,11 @@ def version(session: Session, format: str | None) -> None:  # noqa: A002 - the f
         raise failure
 
 
-def _server_version(session: Session) -> tuple[dict[str, str] | None, CliError | None]:
-    from swarm import api
+def _server_version(session: Session) -> tuple[dict[str, str] | None, SwarmError | None]:
 
     try:
-        own = session.client.ask(lambda stubs: stubs.daemon.Info, api.InfoRequest())
-    except CliError as error:
+        own = session.client.daemon.info()
+    except SwarmError as error:
         return None, error
     return {"Version": own.version, "ApiVersion": _API_VERSION, "Runtime": own.runtime}, None
 

@@ -6,15 +6,10 @@ import sys
 
 import click
 
-from swarm import api
-from swarm.cli.client.client import Client, new_request_id
 from swarm.cli.framework.command import DockerCommand
 from swarm.cli.framework.errors import CliError
 from swarm.cli.framework.flags import docker_bool_option
 from swarm.cli.framework.session import Session
-
-# A manager reads its log before it answers.
-_UNLOCK_TIMEOUT_S = 120.0
 
 
 @click.command("unlock", cls=DockerCommand, help="Unlock swarm")
@@ -24,11 +19,7 @@ def unlock(session: Session) -> None:
         key: str = click.prompt("Enter unlock key", prompt_suffix=": ", hide_input=True)
     else:
         key = sys.stdin.readline()
-    session.client.ask_local(
-        lambda stubs: stubs.daemon.Unlock,
-        api.UnlockRequest(unlock_key=key.strip()),
-        timeout_s=_UNLOCK_TIMEOUT_S,
-    )
+    session.client.daemon.unlock(key.strip())
 
 
 @click.command("unlock-key", cls=DockerCommand, help="Manage the unlock key")
@@ -36,7 +27,7 @@ def unlock(session: Session) -> None:
 @docker_bool_option("--rotate", help="Rotate unlock key")
 @click.pass_obj
 def unlock_key(session: Session, quiet: bool, rotate: bool) -> None:
-    key = ask_unlock_key(session.client, rotate=rotate)
+    key = session.client.cluster.unlock_key(rotate=rotate)
     if not key:
         raise CliError("no unlock key is set")
     if quiet:
@@ -45,12 +36,6 @@ def unlock_key(session: Session, quiet: bool, rotate: bool) -> None:
     if rotate:
         click.echo("Successfully rotated manager unlock key.\n")
     print_unlock_key(key)
-
-
-def ask_unlock_key(client: Client, *, rotate: bool = False) -> str:
-    """Empty: there is none."""
-    request = api.UnlockKeyRequest(request_id=new_request_id(), rotate=rotate)
-    return client.ask(lambda stubs: stubs.control.UnlockKey, request).unlock_key
 
 
 def print_unlock_key(key: str) -> None:

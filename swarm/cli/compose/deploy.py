@@ -10,11 +10,11 @@ from typing import TYPE_CHECKING
 import click
 
 from swarm import api
-from swarm.cli.client.client import Client, new_request_id
 from swarm.cli.framework.errors import CliError
 from swarm.cli.image.builds import build_images
 from swarm.cli.output.specdiff import diff_specs
 from swarm.cli.service.wait import wait_for_service
+from swarm.client import Client, SwarmError
 from swarm.model.docker.service import service_spec_to_json
 from swarm.model.stacks import IMAGE_LABEL, stack_of
 from swarm.model.units import NS_PER_SECOND
@@ -41,7 +41,6 @@ def deploy_request(
     stack: Stack, *, prune: bool, plan: bool = False, check_index: int | None = None
 ) -> api.DeployStackRequest:
     return api.DeployStackRequest(
-        request_id=new_request_id(),
         name=stack.name,
         services=stack.services,
         secrets=stack.secrets,
@@ -57,7 +56,7 @@ def locate_errors(stack: Stack) -> Generator[None]:
     """What a manager says of a part, with where that is written. Raises CliError."""
     try:
         yield
-    except CliError as error:
+    except SwarmError as error:
         reason = _ERROR_PREFIX.sub("", error.message, count=1)
         named = _OBJECT_NAME.match(reason)
         if named is None or named[0] not in stack.places:
@@ -103,7 +102,7 @@ def deploy(
         logins = {s.annotations.name: login(s.task.container.image) for s in stack.services}
         request.registry_auths.update({name: auth for name, auth in logins.items() if auth})
     with locate_errors(stack):
-        answer = client.ask(lambda stubs: stubs.control.DeployStack, request)
+        answer = client.stacks.deploy(request)
     for warning in answer.warnings:
         click.echo(f"warning: {warning}", err=True)
     if not quiet:
@@ -126,8 +125,8 @@ def wait_for_services(
     for name in names:
         if not quiet:
             click.echo(f"{name}:")
-        service = client.ask(lambda s: s.control.GetService, api.GetServiceRequest(reference=name))
-        key = service.service.service.id
+        view = client.services.get(name)
+        key = view.service.id
         if not wait_for_service(client, key, name, quiet=quiet, timeout_s=timeout_s):
             return False
     return True
@@ -137,7 +136,7 @@ def diff(client: Client, stack: Stack, *, prune: bool) -> bool:
     """Show how the cluster differs from the files. Whether it does."""
     request = deploy_request(stack, prune=prune, plan=True)
     with locate_errors(stack):
-        changes = client.ask(lambda stubs: stubs.control.DeployStack, request).changes
+        changes = client.stacks.deploy(request).changes
     differing = [change for change in changes if change.action != api.STACK_ACTION_UNCHANGED]
     for change in differing:
         click.echo(f"{_PLAN_VERBS[change.action]} {_NOUNS[change.table]} {change.name}")
@@ -165,8 +164,8 @@ def _describe_change(change: api.StackChange) -> str:
 
 def services_of(client: Client, name: str) -> list[api.ServiceView]:
     """Those of the stack, by name."""
-    answer = client.ask(lambda stubs: stubs.control.ListServices, api.ListServicesRequest())
-    found = [view for view in answer.services if stack_name(view) == name]
+    services = client.services.list()
+    found = [view for view in services if stack_name(view) == name]
     return sorted(found, key=lambda view: view.service.name)
 
 

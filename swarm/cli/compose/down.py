@@ -9,13 +9,13 @@ from typing import TYPE_CHECKING
 import click
 
 from swarm import api
-from swarm.cli.client.client import Client
 from swarm.cli.compose.deploy import services_of
 from swarm.cli.compose.stack import remove_stack
 from swarm.cli.framework.command import DockerCommand
 from swarm.cli.framework.errors import CliError
 from swarm.cli.framework.flags import docker_bool_option
 from swarm.cli.volume.group import all_volumes, remove_volumes
+from swarm.client import Client, SwarmError
 from swarm.model.stacks import stack_of
 from swarm.model.units import NS_PER_SECOND
 
@@ -66,9 +66,8 @@ def _wait_for_tasks(client: Client, services: Sequence[api.ServiceView]) -> None
         one.stop_grace_period_ns if one.HasField("stop_grace_period_ns") else _GRACE_NS
         for one in containers
     )
-    request = api.ListTasksRequest(service_ids=[view.service.id for view in services])
     deadline = time.monotonic() + grace_ns / NS_PER_SECOND + _TASKS_GONE_S
-    while client.ask(lambda stubs: stubs.control.ListTasks, request).tasks:
+    while client.tasks.list(service_ids=[view.service.id for view in services]):
         if time.monotonic() > deadline:
             return
         time.sleep(_POLL_S)
@@ -85,7 +84,7 @@ def _remove_volumes_of(client: Client, stack: str) -> None:
         click.echo(f"Removing volume {name}")
         try:
             _remove_once_free(client, volumes)
-        except CliError as error:
+        except SwarmError as error:
             errors.append(error.message)
     if errors:
         raise CliError("\n".join(errors))
@@ -98,7 +97,7 @@ def _remove_once_free(client: Client, volumes: Sequence[api.Volume]) -> None:
         try:
             remove_volumes(client, volumes)
             return
-        except CliError:
+        except SwarmError:
             if time.monotonic() > deadline:
                 raise
         time.sleep(_POLL_S)

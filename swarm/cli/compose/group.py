@@ -16,8 +16,6 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from swarm import api
-from swarm.cli.client.client import Client
-from swarm.cli.client.registry_logins import registry_auth
 from swarm.cli.compose.deploy import deploy, services_of, stack_name, wait_for_services
 from swarm.cli.compose.down import down
 from swarm.cli.compose.exec import exec_
@@ -50,6 +48,8 @@ from swarm.cli.output.tables import Column, print_list
 from swarm.cli.service.flags import wait_timeout_flag
 from swarm.cli.service.logs import log_flags, print_logs
 from swarm.cli.service.tasks import print_tasks
+from swarm.client import Client, SwarmError
+from swarm.client.registry_logins import registry_auth
 from swarm.gotemplate import to_json
 from swarm.model.stacks import short_name
 
@@ -258,7 +258,7 @@ def up(
     stays = not (detach or wait)
     try:
         waited = wait_for_services(client, names, quiet=quiet, timeout=wait_timeout)
-    except CliError:
+    except SwarmError:
         if stays:  # it may say why
             show(follow=False)
         raise
@@ -332,15 +332,10 @@ def ps(
         for view in found:
             click.echo(short_name(stack_name(view), view.service.name))
         return
-    request = api.ListTasksRequest(service_ids=[view.service.id for view in found])
-    # A request for the tasks of no service is one for all tasks.
-    answer = (
-        client.ask(lambda stubs: stubs.control.ListTasks, request)
-        if found
-        else api.ListTasksResponse()
-    )
+    # An empty filter would match all tasks.
+    tasks = client.tasks.list(service_ids=[view.service.id for view in found]) if found else ()
     print_tasks(
-        [view for view in answer.tasks if all or _is_active(view)],
+        [view for view in tasks if all or _is_active(view)],
         hostnames(client),
         filters={},
         format=format,
@@ -371,11 +366,9 @@ def ls(
     quiet: bool,
 ) -> None:
     names = parse_filters(filter, ("name",)).get("name", ())
-    answer = chosen.session.client.ask(
-        lambda stubs: stubs.control.ListServices, api.ListServicesRequest()
-    )
+    services = chosen.session.client.services.list()
     running: Counter[str] = Counter()
-    for view in answer.services:
+    for view in services:
         running[stack_name(view)] += view.running_tasks
     rows = [
         {"Name": name, "Status": f"running({running[name]})" if running[name] else "exited"}

@@ -10,6 +10,7 @@ from swarm.cli.framework.command import DockerCommand
 from swarm.cli.framework.errors import CliError
 from swarm.cli.framework.flags import STRING, docker_bool_option
 from swarm.cli.image.group import pull_image
+from swarm.client import SwarmError
 from swarm.model.docker.engine import published_ports
 
 if TYPE_CHECKING:
@@ -52,7 +53,7 @@ def pull(
     for image in sorted(images - built):
         try:
             pull_image(chosen.session, image, quiet=quiet)
-        except CliError as error:
+        except SwarmError as error:
             errors.append(error.message)
     if errors:
         raise CliError("\n".join(errors), 0 if ignore_pull_failures else 1)

@@ -9,12 +9,12 @@ from typing import TYPE_CHECKING
 import click
 
 from swarm import api
-from swarm.cli.client.client import Client
 from swarm.cli.compose.deploy import wait_for_services
 from swarm.cli.framework.command import DockerCommand
 from swarm.cli.framework.errors import CliError, act_on_each
 from swarm.cli.service.update import Change, change_service, scale_to
 from swarm.cli.service.wait import known_tasks
+from swarm.client import Client, SwarmError
 from swarm.manager.core.orchestrator.restart import has_run
 from swarm.model.stacks import short_name
 
@@ -39,7 +39,7 @@ def restart(chosen: ComposeOptions, services: tuple[str, ...]) -> None:
     if _stopped_names(chosen, services, chosen.name):
         try:
             changes |= _start_changes(chosen, chosen.load_stack(services), services)
-        except CliError as error:
+        except SwarmError as error:
             click.echo(f"Stopped services were not started: {error.message}", err=True)
     _change_each(chosen, chosen.name, changes)
 
@@ -91,9 +91,8 @@ def finished_services(client: Client, services: Sequence[api.ServiceView]) -> li
     """Those whose tasks have run to their end, with none to follow: `up` begins them again."""
     if not services:
         return []
-    request = api.ListTasksRequest(service_ids=[view.service.id for view in services])
     tasks: dict[str, list[api.Task]] = {}
-    for task in known_tasks(client.ask(lambda stubs: stubs.control.ListTasks, request).tasks):
+    for task in known_tasks(client.tasks.list(service_ids=[view.service.id for view in services])):
         tasks.setdefault(task.service_id, []).append(task)
     return [
         view

@@ -10,8 +10,6 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from swarm import api
-from swarm.cli.client.client import NotFoundError, new_request_id
-from swarm.cli.client.registry_logins import registry_auth
 from swarm.cli.compose.deploy import deploy as deploy_stack
 from swarm.cli.compose.deploy import (
     deploy_request,
@@ -46,6 +44,8 @@ from swarm.cli.service.plan import EXIT_CHANGES, EXIT_NOTHING_TO_DO, show_plan
 from swarm.cli.service.plan_flag import check_format, plan_flags
 from swarm.cli.service.tasks import list_tasks, task_flags
 from swarm.cli.service.values import comma_separated
+from swarm.client import NotFoundError
+from swarm.client.registry_logins import registry_auth
 
 if TYPE_CHECKING:
     from swarm.compose.stack import Stack
@@ -168,9 +168,7 @@ def config(
 @format_option()
 @click.pass_obj
 def ls(session: Session, format: str | None) -> None:  # noqa: A002 - the flag's name
-    services = session.client.ask(
-        lambda stubs: stubs.control.ListServices, api.ListServicesRequest()
-    ).services
+    services = session.client.services.list()
     counts = Counter(name for view in services if (name := stack_name(view)))
     rows = [
         {"Name": name, "Services": str(counts[name]), "Orchestrator": "Swarm"}
@@ -244,9 +242,8 @@ def rm(session: Session, names: tuple[str, ...], detach: bool) -> None:
 
 def remove_stack(session: Session, name: str) -> None:
     """Says what goes; a stack that is not there is said, and no error, as in Docker."""
-    request = api.RemoveStackRequest(request_id=new_request_id(), name=name)
     try:
-        changes = session.client.ask(lambda stubs: stubs.control.RemoveStack, request).changes
+        changes = session.client.stacks.remove(name)
     except NotFoundError:
         click.echo(f"Nothing found in stack: {name}", err=True)
         return

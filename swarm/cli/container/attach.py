@@ -14,7 +14,6 @@ from dataclasses import dataclass
 import click
 
 from swarm import api
-from swarm.cli.client.client import Client
 from swarm.cli.container.list import find_container, is_up, newest_task
 from swarm.cli.framework.command import DockerCommand
 from swarm.cli.framework.errors import EXIT_USAGE, CliError
@@ -22,6 +21,7 @@ from swarm.cli.framework.flags import STRING, docker_bool_option
 from swarm.cli.framework.session import Session
 from swarm.cli.output import terminal
 from swarm.cli.output.terminal import DetachKeys
+from swarm.client import Client, SwarmError
 
 _READ_BYTES = 32 * 1024
 # Reading from stdin pauses when this many input frames are waiting to be sent.
@@ -133,16 +133,14 @@ class Attachment:
         """
         with ExitStack() as afterwards:
             try:
-                for output in self._client.converse(
-                    lambda stubs: stubs.control.Attach, self._input_frames()
-                ):
+                for output in self._client.tasks.attach(self._input_frames()):
                     if output.HasField("exit"):
                         return _exit_status(output.exit)
                     if output.HasField("attached"):
                         self._check_exec_support(output.attached)
                         self._start_input(output.attached, afterwards)
                     _write_output(output)
-            except CliError as error:
+            except SwarmError as error:
                 if self._attached:
                     raise self._disconnect_error(error.message) from None
                 raise

@@ -8,7 +8,6 @@ from typing import Any
 import click
 
 from swarm import api
-from swarm.cli.client.client import Client, NotFoundError
 from swarm.cli.container.attach import Attachment, check_terminal
 from swarm.cli.framework.command import DockerCommand
 from swarm.cli.framework.errors import CliError
@@ -17,6 +16,7 @@ from swarm.cli.framework.session import Session
 from swarm.cli.service.create import read_env_flags
 from swarm.cli.service.flags import ENV
 from swarm.cli.service.values import merge_env
+from swarm.client import Client, NotFoundError
 
 _DISCONNECT_HINT = "If the container's node is up, the command was stopped."
 
@@ -80,22 +80,19 @@ def exec_in_task(
 
 def running_tasks(client: Client, service_id: str) -> list[api.Task]:
     """Return a service's running tasks, oldest first, including those not yet healthy."""
-    request = api.ListTasksRequest(service_ids=[service_id])
-    tasks = client.ask(lambda s: s.control.ListTasks, request).tasks
+    tasks = client.tasks.list(service_ids=[service_id])
     running = [view.task for view in tasks if _is_running(view)]
     return sorted(running, key=lambda task: task.meta.created_at_ns)
 
 
 def _find_tasks(client: Client, reference: str) -> list[api.Task]:
-    service = api.GetServiceRequest(reference=reference)
     try:
-        found = client.ask(lambda stubs: stubs.control.GetService, service).service
+        found = client.services.get(reference)
         return running_tasks(client, found.service.id)
     except NotFoundError:
         pass
     try:
-        task = api.GetTaskRequest(reference=reference)
-        view = client.ask(lambda stubs: stubs.control.GetTask, task).task
+        view = client.tasks.get(reference)
         return [view.task] if _is_running(view) else []
     except NotFoundError:
         raise NotFoundError(f"Error: no such container: {reference}") from None

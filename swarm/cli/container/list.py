@@ -10,7 +10,6 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 import click
 
 from swarm import api
-from swarm.cli.client.client import Client, NotFoundError, new_request_id
 from swarm.cli.framework.command import DockerCommand
 from swarm.cli.framework.errors import EXIT_ERROR, EXIT_USAGE, CliError, act_on_each
 from swarm.cli.framework.flags import (
@@ -28,6 +27,7 @@ from swarm.cli.framework.session import Session
 from swarm.cli.output.names import display_image, hostnames, matches_name, passes_filters
 from swarm.cli.output.tables import Column, print_list
 from swarm.cli.service.update import change_service, scale_to
+from swarm.client import Client, NotFoundError, SwarmError
 from swarm.model.docker.json_values import map_to_json
 from swarm.model.docker.words import PROTOCOL
 from swarm.model.units import NS_PER_SECOND, ellipsis, human_duration, quote, truncate_id
@@ -64,7 +64,7 @@ def watch_tasks(client: Client, service_id: str) -> Iterator[api.Task]:
     reason.daemon = True
     reason.start()
     try:
-        for answer in client.follow(lambda stubs: stubs.control.Watch, lambda: request):
+        for answer in client.cluster.watch(request):
             for event in answer.events:
                 if event.object.HasField("task"):
                     if event.deleted and not has_ended(event.object.task):
@@ -79,7 +79,7 @@ def _print_pending_reason(client: Client, service_id: str) -> None:
 
     Watch events don't carry the reason, so the task is fetched again.
     """
-    with contextlib.suppress(CliError, ValueError), contextlib.closing(client):
+    with contextlib.suppress(SwarmError, ValueError), contextlib.closing(client):
         task = newest_task(client, service_id)
         if task is not None and task.task.status.state == api.TASK_STATE_PENDING:
             click.echo(f"swarmctl: waiting for a node: {task.task.status.err}", err=True)
@@ -137,12 +137,11 @@ def ps(
 
 def _list_containers(client: Client) -> list[tuple[api.ServiceView, api.TaskView | None]]:
     """Return each container with its newest task, newest container first."""
-    services = client.ask(lambda s: s.control.ListServices, api.ListServicesRequest()).services
+    services = client.services.list()
     ran = [view for view in services if RUN_LABEL in view.spec.annotations.labels]
     newest: dict[str, api.TaskView] = {}
     if ran:
-        request = api.ListTasksRequest(service_ids=[view.service.id for view in ran])
-        tasks = client.ask(lambda s: s.control.ListTasks, request).tasks
+        tasks = client.tasks.list(service_ids=[view.service.id for view in ran])
         newest = {v.task.service_id: v for v in sorted(tasks, key=_task_created_ns)}
     ran.sort(key=_created_ns, reverse=True)
     return [(view, newest.get(view.service.id)) for view in ran]
@@ -236,15 +235,12 @@ class IsServiceError(NotFoundError):
 
 def find_container(client: Client, reference: str) -> api.ServiceView:
     """Look up a container by name, service ID or task ID, or raise CliError."""
-    request = api.GetServiceRequest(reference=reference)
     try:
-        found = client.ask(lambda stubs: stubs.control.GetService, request).service
+        found = client.services.get(reference)
     except NotFoundError:
         try:
-            task = api.GetTaskRequest(reference=reference)
-            owner = client.ask(lambda stubs: stubs.control.GetTask, task).task.task.service_id
-            request = api.GetServiceRequest(reference=owner)
-            found = client.ask(lambda stubs: stubs.control.GetService, request).service
+            owner = client.tasks.get(reference).task.service_id
+            found = client.services.get(owner)
         except NotFoundError:
             raise NotFoundError(f"Error: no such container: {reference}") from None
     if RUN_LABEL not in found.spec.annotations.labels:
@@ -253,8 +249,7 @@ def find_container(client: Client, reference: str) -> api.ServiceView:
 
 
 def newest_task(client: Client, service_id: str) -> api.TaskView | None:
-    request = api.ListTasksRequest(service_ids=[service_id])
-    tasks = client.ask(lambda stubs: stubs.control.ListTasks, request).tasks
+    tasks = client.tasks.list(service_ids=[service_id])
     return max(tasks, key=_task_created_ns, default=None)
 
 
@@ -263,8 +258,7 @@ def scale_to_zero(client: Client, service_id: str) -> None:
 
 
 def _remove_service(client: Client, service_id: str) -> None:
-    request = api.RemoveServiceRequest(request_id=new_request_id(), reference=service_id)
-    client.ask(lambda stubs: stubs.control.RemoveService, request)
+    client.services.remove(service_id)
 
 
 def remove_if_exists(client: Client, service_id: str) -> None:

@@ -10,13 +10,12 @@ import click
 import grpc
 
 from swarm import api
-from swarm.cli.client.client import Client
 from swarm.cli.container.list import IsServiceError, find_container, has_ended, watch_tasks
 from swarm.cli.framework.command import DockerCommand
-from swarm.cli.framework.errors import CliError
 from swarm.cli.framework.flags import STRING, docker_bool_option
 from swarm.cli.framework.session import Session
 from swarm.cli.service.logs import LogWriter, print_logs
+from swarm.client import Client, SwarmError
 
 
 @click.command(
@@ -82,7 +81,7 @@ class LogFollower:
         tasks = watch_tasks(self._client, self._service_id)
         try:
             ended = next(filter(has_ended, tasks))
-        except (CliError, ValueError):
+        except (SwarmError, ValueError):
             if self._pipe_closed:
                 raise BrokenPipeError from None
             raise
@@ -91,14 +90,12 @@ class LogFollower:
 
     def _follow_logs(self) -> None:
         try:
-            for answer in self._following.follow(
-                lambda stubs: stubs.control.ServiceLogs, lambda: self._next_request(follow=True)
-            ):
+            for answer in self._following.services.logs(lambda: self._next_request(follow=True)):
                 self._print_lines(answer.lines)
         except BrokenPipeError:
             self._pipe_closed = True
             self._client.close()  # Closing the client interrupts `wait_for_exit`.
-        except (CliError, grpc.RpcError, ValueError):
+        except (SwarmError, grpc.RpcError, ValueError):
             pass  # The stream was closed. `_print_rest` fetches the remaining lines.
 
     def _next_request(self, *, follow: bool) -> api.ServiceLogsRequest:
@@ -118,7 +115,5 @@ class LogFollower:
         """Stop following the log and print the last lines of the finished task."""
         self._following.close()
         self._thread.join()
-        for answer in self._client.follow(
-            lambda stubs: stubs.control.ServiceLogs, lambda: self._next_request(follow=False)
-        ):
+        for answer in self._client.services.logs(lambda: self._next_request(follow=False)):
             self._print_lines(answer.lines)

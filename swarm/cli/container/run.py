@@ -12,8 +12,6 @@ from typing import Any
 import click
 
 from swarm import api
-from swarm.cli.client.client import Client, new_request_id
-from swarm.cli.client.registry_logins import registry_auth
 from swarm.cli.container.attach import ExitStatus, attach_to, check_terminal
 from swarm.cli.container.list import RUN_LABEL, remove_if_exists, scale_to_zero
 from swarm.cli.container.logs import LogFollower
@@ -39,6 +37,8 @@ from swarm.cli.service.flags import (
 from swarm.cli.service.mount_flag import parse_tmpfs
 from swarm.cli.service.spec import SpecError, apply_health
 from swarm.cli.service.values import effective_capabilities, merge_env, to_map
+from swarm.client import Client, SwarmError
+from swarm.client.registry_logins import registry_auth
 from swarm.model.docker.restart import parse_restart
 from swarm.model.units import NS_PER_SECOND
 
@@ -165,12 +165,10 @@ def run(
     if rm:
         spec.remove_after_ns = 0 if detach else _REMOVE_AFTER_NS
     client = session.client
-    request = api.CreateServiceRequest(request_id=new_request_id(), spec=spec)
-    if flags["with_registry_auth"]:
-        request.registry_auth = registry_auth(session.environment, image)
+    auth = registry_auth(session.environment, image) if flags["with_registry_auth"] else ""
     try:
-        service_id = client.ask(lambda s: s.control.CreateService, request).service.service.id
-    except CliError as error:
+        service_id = client.services.create(spec, registry_auth=auth).service.service.id
+    except SwarmError as error:
         raise CliError(error.message, EXIT_USAGE) from None
     if detach:
         click.echo(service_id)

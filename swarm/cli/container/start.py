@@ -5,7 +5,6 @@ from __future__ import annotations
 import click
 
 from swarm import api
-from swarm.cli.client.client import Client
 from swarm.cli.container.list import (
     find_container,
     has_ended,
@@ -17,6 +16,7 @@ from swarm.cli.framework.command import DockerCommand
 from swarm.cli.framework.errors import CliError, act_on_each
 from swarm.cli.framework.session import Session
 from swarm.cli.service.update import change_service
+from swarm.client import Client, SwarmError
 from swarm.model.docker.engine import published_ports
 
 
@@ -88,7 +88,7 @@ def wait(session: Session, references: tuple[str, ...]) -> None:
     for reference in references:
         try:
             click.echo(_exit_code(session.client, reference))
-        except CliError as error:
+        except SwarmError as error:
             errors.append(error.message)
     if errors:
         raise CliError("\n".join(errors))

@@ -8,12 +8,12 @@ from collections.abc import Sequence
 import click
 
 from swarm import api
-from swarm.cli.client.client import Client, NotFoundError
 from swarm.cli.framework.command import DockerCommand
 from swarm.cli.framework.flags import docker_bool_option, format_option, no_trunc_option
 from swarm.cli.framework.session import Session
 from swarm.cli.output.names import hostnames, natural_key
 from swarm.cli.output.tables import Column, print_list
+from swarm.client import Client, NotFoundError
 from swarm.model.units import bytes_size, truncate_id
 
 # If more task names than this are unknown, list all tasks instead of fetching each one.
@@ -53,7 +53,7 @@ def stats(
     client, names = session.client, _NameCache(session.client)
     request = api.StatsRequest(references=references)
     before: dict[str, api.TaskUsage] = {}
-    answers = client.follow(lambda stubs: stubs.control.Stats, lambda: request)
+    answers = client.tasks.stats(request)
     for number, answer in enumerate(answers):
         if not (no_stream and number == 0):  # Computing CPU usage takes two samples.
             if sys.stdout.isatty() and not no_stream:
@@ -78,7 +78,7 @@ class _NameCache:
         self, usages: Sequence[api.TaskUsage], before: dict[str, api.TaskUsage]
     ) -> list[dict[str, str]]:
         if len({usage.task_id for usage in usages} - self._tasks.keys()) > _ONE_BY_ONE_MAX:
-            views = self._client.ask(lambda s: s.control.ListTasks, api.ListTasksRequest()).tasks
+            views = self._client.tasks.list()
             self._tasks |= {view.task.id: _name_of(view.task) for view in views}
         shown = [
             {
@@ -98,9 +98,8 @@ class _NameCache:
 
     def _task_name(self, task_id: str) -> str:
         if task_id not in self._tasks:
-            request = api.GetTaskRequest(reference=task_id)
             try:
-                name = _name_of(self._client.ask(lambda s: s.control.GetTask, request).task.task)
+                name = _name_of(self._client.tasks.get(task_id).task)
             except NotFoundError:
                 name = "--"
             self._tasks[task_id] = name

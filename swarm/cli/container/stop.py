@@ -9,7 +9,6 @@ from signal import SIGKILL
 import click
 
 from swarm import api
-from swarm.cli.client.client import Client, NotFoundError
 from swarm.cli.container.attach import Attachment
 from swarm.cli.container.exec import container_task, running_tasks
 from swarm.cli.container.list import (
@@ -23,6 +22,7 @@ from swarm.cli.framework.command import DockerCommand
 from swarm.cli.framework.errors import CliError, act_on_each
 from swarm.cli.framework.flags import INT, STRING
 from swarm.cli.framework.session import Session
+from swarm.client import Client, NotFoundError, SwarmError
 from swarm.model.signals import signal_number
 from swarm.model.units import NS_PER_SECOND
 
@@ -76,7 +76,7 @@ def _stop_task(
     grace_ns = grace_of(spec.task.container, timeout_s)
     try:
         send_signal(client, task, api.TaskSignal(name=signal, kill_after_ns=grace_ns))
-    except CliError:
+    except SwarmError:
         return False
     return True
 
@@ -136,9 +136,8 @@ def _prevent_restart(client: Client, task: api.Task, number: int) -> None:
     Tasks of ordinary services still restart. As in Docker, a container that ignores its stop signal
     keeps running.
     """
-    request = api.GetServiceRequest(reference=task.service_id)
     with suppress(NotFoundError):  # With --rm, the container may be gone already.
-        spec = client.ask(lambda stubs: stubs.control.GetService, request).service.spec
+        spec = client.services.get(task.service_id).spec
         is_end = number in (SIGKILL, signal_number(spec.task.container.stop_signal or "SIGTERM"))
         is_restarted = spec.task.restart.condition != api.RESTART_CONDITION_NONE
         if not (RUN_LABEL in spec.annotations.labels and is_end and is_restarted):
@@ -164,7 +163,7 @@ def _has_ended_within(client: Client, task: api.Task, most_ns: int) -> bool:
     try:
         tasks = watch_tasks(watching, task.service_id)
         return any(found.id == task.id and has_ended(found) for found in tasks)
-    except (CliError, ValueError):
+    except (SwarmError, ValueError):
         return False
     finally:
         timer.cancel()
@@ -179,7 +178,7 @@ def _wait_until_ended(client: Client, service_id: str) -> None:
         seen.reset()
         return api.WatchRequest(tables=[api.TABLE_TASK], service_id=service_id)
 
-    answers = client.follow(lambda stubs: stubs.control.Watch, request)
+    answers = client.cluster.watch(request)
     any(seen.all_ended(answer) for answer in answers)
 
 

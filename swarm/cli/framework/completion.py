@@ -15,11 +15,12 @@ from click.shell_completion import CompletionItem, get_completion_class
 from swarm.cli.framework.command import DockerCommand
 from swarm.cli.framework.errors import EXIT_USAGE, CliError
 from swarm.cli.framework.session import Session
+from swarm.client import SwarmError
 from swarm.model.stacks import stack_of
 
 if TYPE_CHECKING:
     from swarm import api
-    from swarm.cli.client.client import Client
+    from swarm.client import Client
 
 _TIMEOUT_S = 2.0
 """Whoever pressed Tab does not wait longer."""
@@ -81,7 +82,7 @@ def _fetch_names(ctx: click.Context, list_names: Callable[[Client], Iterable[str
     session = Session(tuple(typed.get("host") or ()), context=typed.get("context") or "")
     try:
         return list(list_names(session.client))
-    except CliError:
+    except SwarmError:
         return []
     finally:
         session.close()
@@ -89,12 +90,9 @@ def _fetch_names(ctx: click.Context, list_names: Callable[[Client], Iterable[str
 
 def _service_annotations(client: Client) -> list[api.Annotations]:
     """Those of all services."""
-    from swarm import api
 
-    answer = client.ask(
-        lambda s: s.control.ListServices, api.ListServicesRequest(), deadline_s=_TIMEOUT_S
-    )
-    return [view.spec.annotations for view in answer.services]
+    services = client.services.list(deadline_s=_TIMEOUT_S)
+    return [view.spec.annotations for view in services]
 
 
 def _service_names(client: Client) -> Iterable[str]:
@@ -106,38 +104,26 @@ def _stack_names(client: Client) -> Iterable[str]:
 
 
 def _node_names(client: Client) -> Iterable[str]:
-    from swarm import api
 
-    answer = client.ask(
-        lambda s: s.control.ListNodes, api.ListNodesRequest(), deadline_s=_TIMEOUT_S
-    )
-    return [view.node.description.hostname for view in answer.nodes]
+    nodes = client.nodes.list(deadline_s=_TIMEOUT_S)
+    return [view.node.description.hostname for view in nodes]
 
 
 def _secret_names(client: Client) -> Iterable[str]:
-    from swarm import api
 
-    answer = client.ask(
-        lambda s: s.control.ListSecrets, api.ListSecretsRequest(), deadline_s=_TIMEOUT_S
-    )
-    return [secret.spec.annotations.name for secret in answer.secrets]
+    secrets = client.secrets.list(deadline_s=_TIMEOUT_S)
+    return [secret.spec.annotations.name for secret in secrets]
 
 
 def _config_names(client: Client) -> Iterable[str]:
-    from swarm import api
 
-    answer = client.ask(
-        lambda s: s.control.ListConfigs, api.ListConfigsRequest(), deadline_s=_TIMEOUT_S
-    )
-    return [config.spec.annotations.name for config in answer.configs]
+    configs = client.configs.list(deadline_s=_TIMEOUT_S)
+    return [config.spec.annotations.name for config in configs]
 
 
 def _volume_names(client: Client) -> Iterable[str]:
-    from swarm import api
 
-    answer = client.ask(
-        lambda s: s.control.ListVolumes, api.ListVolumesRequest(), deadline_s=_TIMEOUT_S
-    )
+    answer = client.volumes.list(deadline_s=_TIMEOUT_S)
     return [volume.name for volume in answer.volumes]
 
 

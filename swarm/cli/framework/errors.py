@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Callable, Iterable
-from typing import IO, Any
+from typing import TypeVar
 
 import click
+
+from swarm.client import NotFoundError, SwarmError
+
+Item = TypeVar("Item")
 
 EXIT_ERROR = 1
 EXIT_TEMPLATE = 64
@@ -16,17 +19,12 @@ EXIT_USAGE = 125
 EXIT_INTERRUPTED = 130
 
 
-class CliError(click.ClickException):
+class CliError(SwarmError):
     """What was wrong, where, and what to do; ends the command with `exit_code`."""
 
     def __init__(self, message: str, exit_code: int = EXIT_ERROR) -> None:
         super().__init__(message)
-        self.exit_code = exit_code  # pyright: ignore[reportAttributeAccessIssue]
-
-    def show(self, file: IO[Any] | None = None) -> None:
-        """Print the message alone, as Docker does: no "Error:" before it."""
-        if self.message:
-            click.echo(self.message, file=file or sys.stderr)
+        self.exit_code = exit_code
 
 
 def act_on_each(references: Iterable[str], act: Callable[[str], object]) -> None:
@@ -37,10 +35,24 @@ def act_on_each(references: Iterable[str], act: Callable[[str], object]) -> None
     for reference in references:
         try:
             act(reference)
-        except CliError as error:
+        except SwarmError as error:
             errors.append(error.message)
             exit_code = EXIT_ERROR if error.exit_code else exit_code
             continue
         click.echo(reference)
     if errors:
         raise CliError("\n".join(errors), exit_code)
+
+
+def find_each(
+    references: Iterable[str], get: Callable[[str], Item]
+) -> tuple[list[Item], list[str]]:
+    """Look up each reference. Return the objects found, and an error line for each missing one."""
+    found: list[Item] = []
+    errors: list[str] = []
+    for reference in references:
+        try:
+            found.append(get(reference))
+        except NotFoundError as error:
+            errors.append(error.message)
+    return found, errors

@@ -7,8 +7,6 @@ from collections.abc import Callable, Mapping, Sequence
 
 import click
 
-from swarm import api
-from swarm.cli.client.client import AmbiguousError, Client, NotFoundError
 from swarm.cli.container.list import exit_code, find_container, health_of, newest_task, state_of
 from swarm.cli.framework.command import DockerCommand
 from swarm.cli.framework.errors import EXIT_USAGE, CliError
@@ -16,6 +14,7 @@ from swarm.cli.framework.flags import STRING, inspect_format_option
 from swarm.cli.framework.session import Session
 from swarm.cli.node.group import node_json
 from swarm.cli.output.inspect import print_inspect
+from swarm.client import AmbiguousError, Client, NotFoundError
 from swarm.model.docker.engine import engine_json
 from swarm.model.docker.file import config_to_json, secret_to_json
 from swarm.model.docker.image import image_to_json
@@ -134,28 +133,24 @@ def _image_json(client: Client, reference: str) -> Json:
     except InvalidReference:
         # A manager refuses to look for it; another thing may have such a name.
         raise NotFoundError(f"Error: no such image: {reference}") from None
-    answer = client.ask(lambda s: s.control.GetImage, api.GetImageRequest(reference=reference))
+    answer = client.images.get(reference)
     return image_to_json(answer.image, answer.config)
 
 
 def _service_json(client: Client, reference: str) -> Json:
-    request = api.GetServiceRequest(reference=reference)
-    return service_to_json(client.ask(lambda s: s.control.GetService, request).service)
+    return service_to_json(client.services.get(reference))
 
 
 def _task_json(client: Client, reference: str) -> Json:
-    request = api.GetTaskRequest(reference=reference)
-    return task_to_json(client.ask(lambda s: s.control.GetTask, request).task)
+    return task_to_json(client.tasks.get(reference))
 
 
 def _secret_json(client: Client, reference: str) -> Json:
-    request = api.GetSecretRequest(reference=reference)
-    return secret_to_json(client.ask(lambda s: s.control.GetSecret, request).secret)
+    return secret_to_json(client.secrets.get(reference))
 
 
 def _config_json(client: Client, reference: str) -> Json:
-    request = api.GetConfigRequest(reference=reference)
-    return config_to_json(client.ask(lambda s: s.control.GetConfig, request).config)
+    return config_to_json(client.configs.get(reference))
 
 
 _KINDS: Mapping[str, Callable[[Client, str], Json]] = {

@@ -10,6 +10,7 @@ from collections.abc import Callable, Sequence
 import click
 
 from swarm.cli.framework.errors import EXIT_ERROR, EXIT_INTERRUPTED, CliError
+from swarm.client import SwarmError
 
 Translate = Callable[[Exception], CliError | None]
 
@@ -32,7 +33,7 @@ def run(
         sys.stdout.flush()
     except (click.Abort, KeyboardInterrupt):
         return EXIT_INTERRUPTED
-    except click.ClickException as error:
+    except (SwarmError, click.ClickException) as error:
         return _report_error(error)
     except BrokenPipeError:
         _flush_streams()
@@ -59,11 +60,14 @@ def _one_line(error: Exception) -> str:
     return f"{type(error).__name__}: {text}" if text else type(error).__name__
 
 
-def _report_error(error: click.ClickException) -> int:
+def _report_error(error: SwarmError | click.ClickException) -> int:
     """Its exit code, once it is told; what was found comes before what was not."""
     _flush_streams()
     try:
-        error.show()
+        if isinstance(error, click.ClickException):
+            error.show()
+        elif error.message:
+            click.echo(error.message, err=True)
     except BrokenPipeError:
         _flush_streams()
     return error.exit_code

@@ -18,13 +18,13 @@ from swarm.build import dockerfile
 from swarm.build.dockerfile import DockerfileError, Instruction
 from swarm.build.dockerignore import BadPattern, Ignore
 from swarm.cli import regular_file
-from swarm.cli.client.client import Client
 from swarm.cli.framework.command import DockerCommand
 from swarm.cli.framework.errors import CliError
 from swarm.cli.framework.flags import LIST, STRING, docker_bool_option
 from swarm.cli.framework.session import Session
 from swarm.cli.image.group import read_chunks
 from swarm.cli.service.values import to_map
+from swarm.client import Client, SwarmError
 
 _STEP = re.compile(r"(?:\[\d+/\d+\] )?STEP (?P<part>\d+/\d+)\s?: (?P<text>.*)", re.IGNORECASE)
 _FROM_OUTSIDE = ".dockerfile.from-outside-the-context"
@@ -156,9 +156,7 @@ def _run_build(
 ) -> api.Image:
     step, said = "", ""
     try:
-        for progress in client.converse(
-            lambda stubs: stubs.control.BuildImage, _build_requests(settings, archive)
-        ):
+        for progress in client.images.build(_build_requests(settings, archive)):
             if progress.images:
                 return progress.images[0]
             said += progress.text
@@ -167,7 +165,7 @@ def _run_build(
             match = _STEP.match(progress.text.strip())
             if match and dockerfile.line_of(instructions, match["text"]):
                 step = match["text"]
-    except CliError as error:
+    except SwarmError as error:
         if quiet:
             click.echo(said, nl=False, err=True)
         line = dockerfile.line_of(instructions, step) if step else 0

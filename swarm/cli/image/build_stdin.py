@@ -11,9 +11,9 @@ from pathlib import Path
 from swarm import api
 from swarm.build.archives import UnusableArchive, unpack
 from swarm.cli import regular_file
-from swarm.cli.client.client import Client
 from swarm.cli.framework.errors import CliError
 from swarm.cli.image.build import build_image
+from swarm.client import Client
 
 
 def build_from_stdin(

@@ -7,9 +7,10 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from swarm.cli.framework.errors import CliError
+from swarm.client import SwarmError
 
 if TYPE_CHECKING:
-    from swarm.cli.client.client import Client
+    from swarm.client import Client
     from swarm.compose.stack import Build
 
 
@@ -32,5 +33,5 @@ def build_images(client: Client, builds: Sequence[Build], *, quiet: bool = False
         file = str(context / build.dockerfile) if build.dockerfile else None
         try:
             build_image(client, settings, context, file, inline=build.inline, quiet=quiet)
-        except CliError as error:
+        except SwarmError as error:
             raise CliError(f"{build.place}: service {build.service}: {error.message}") from None

@@ -17,10 +17,8 @@ import click
 
 from swarm import api
 from swarm.cli import regular_file
-from swarm.cli.client.client import Client, NotFoundError, find_each, new_request_id
-from swarm.cli.client.registry_logins import registry_auth
 from swarm.cli.framework.command import DockerGroup, LazyCommand
-from swarm.cli.framework.errors import CliError
+from swarm.cli.framework.errors import CliError, find_each
 from swarm.cli.framework.flags import (
     STRING,
     docker_bool_option,
@@ -37,12 +35,13 @@ from swarm.cli.framework.session import Session
 from swarm.cli.output.inspect import print_inspect
 from swarm.cli.output.names import has_label
 from swarm.cli.output.tables import Column, print_list
+from swarm.client import NotFoundError, SwarmError
+from swarm.client.registry_logins import registry_auth
 from swarm.model.docker.image import image_to_json, size_of
 from swarm.model.docker.json_values import Json
 from swarm.model.units import human_duration, human_size, truncate_id
 
 CHUNK_BYTES = 1 << 20
-TRANSFER_TIMEOUT_S = 3600.0
 FILTERS = ("before", "dangling", "label", "reference", "since")
 _NONE = "<none>"
 _COLUMNS = (
@@ -96,10 +95,10 @@ def ls(
     del all
     filters = parse_filters(filter, FILTERS)
     filters["dangling"] = filter_choices(filters, "dangling", ("0", "1", "false", "true"))
-    found = session.client.ask(lambda stubs: stubs.control.ListImages, api.ListImagesRequest())
+    images = session.client.images.list()
     rows = [
         _to_row(row, name)
-        for row, name in filter_images(found.images, filters)
+        for row, name in filter_images(images, filters)
         if _is_named(name, repository)
     ]
     columns = [
@@ -123,8 +122,7 @@ def inspect(
     format: str | None,  # noqa: A002 - the flag's name
 ) -> None:
     def get(reference: str) -> Json:
-        request = api.GetImageRequest(reference=reference)
-        answer = session.client.ask(lambda stubs: stubs.control.GetImage, request)
+        answer = session.client.images.get(reference)
         return image_to_json(answer.image, answer.config)
 
     objects, errors = find_each(references, get)
@@ -142,11 +140,7 @@ def load(session: Session, source: str | None, quiet: bool) -> None:
     if source is None and sys.stdin.isatty():
         raise CliError("requested load from stdin, but stdin is empty. Choose a file with --input.")
     with _open_input(source) as file:
-        answer = session.client.upload_local(
-            lambda stubs: stubs.control.LoadImage,
-            _load_requests(file),
-            timeout_s=TRANSFER_TIMEOUT_S,
-        )
+        answer = session.client.images.load(_load_requests(file))
     for loaded in answer.images:
         for name in loaded.names:
             click.echo(f"Loaded image: {name}")
@@ -169,11 +163,7 @@ def pull(session: Session, reference: str, quiet: bool) -> None:
 def pull_image(session: Session, reference: str, *, quiet: bool) -> None:
     """Raises CliError."""
     auth = registry_auth(session.environment, reference)
-    for progress in session.client.follow(
-        lambda stubs: stubs.control.PullImage,
-        lambda: api.PullImageRequest(reference=reference, registry_auth=auth),
-        resume=False,
-    ):
+    for progress in session.client.images.pull(reference, registry_auth=auth):
         if progress.text and not quiet:
             click.echo(progress.text, nl=False)
         for loaded in progress.images:
@@ -191,11 +181,7 @@ def pull_image(session: Session, reference: str, *, quiet: bool) -> None:
 def save(session: Session, references: tuple[str, ...], output: str | None) -> None:
     if output is None and sys.stdout.isatty():
         raise CliError("cowardly refusing to save to a terminal. Use the -o flag or redirect")
-    answers = session.client.follow(
-        lambda stubs: stubs.control.SaveImage,
-        lambda: api.SaveImageRequest(references=references),
-        resume=False,
-    )
+    answers = session.client.images.save(references)
     with _open_output(output) as target:
         for answer in answers:
             target.write(answer.data)
@@ -206,8 +192,7 @@ def save(session: Session, references: tuple[str, ...], output: str | None) -> N
 @click.argument("target", metavar="TARGET_IMAGE[:TAG]")
 @click.pass_obj
 def tag(session: Session, source: str, target: str) -> None:
-    request = api.TagImageRequest(request_id=new_request_id(), source=source, target=target)
-    session.client.ask(lambda stubs: stubs.control.TagImage, request)
+    session.client.images.tag(source, target)
 
 
 @image.command(
@@ -225,13 +210,13 @@ def rm(session: Session, references: tuple[str, ...], force: bool, no_prune: boo
     errors: list[str] = []
     for reference in references:
         try:
-            _print_removed(_remove(session.client, reference, force))
+            _print_removed(session.client.images.remove(reference, force=force))
         except NotFoundError as error:
             if not force:
                 errors.append(error.message)
             else:
                 click.echo(error.message, err=True)
-        except CliError as error:
+        except SwarmError as error:
             errors.append(error.message)
     if errors:
         raise CliError("\n".join(errors))
@@ -251,16 +236,16 @@ def prune(
     which = "all images without at least one service using them" if all else "all dangling images"
     if not (force or confirm_prune(which)):
         return
-    request = api.PruneImagesRequest(request_id=new_request_id(), all=all)
+    request = api.PruneImagesRequest(all=all)
     answer = api.PruneImagesResponse()
     if filter:
-        known = session.client.ask(lambda stubs: stubs.control.ListImages, api.ListImagesRequest())
+        images = session.client.images.list()
         request.image_ids.extend(
-            row.id for row in known.images if is_meant(row.created_at_ns, row.labels)
+            row.id for row in images if is_meant(row.created_at_ns, row.labels)
         )
     # A request that names no image is one for all images.
     if request.image_ids or not filter:
-        answer = session.client.ask(lambda stubs: stubs.control.PruneImages, request)
+        answer = session.client.images.prune(request)
     if answer.deleted:
         click.echo("Deleted Images:")
         _print_removed(answer)
@@ -287,11 +272,6 @@ def read_chunks(file: IO[bytes]) -> Iterator[bytes]:
     """Its content, in messages of a size that suits the wire."""
     while data := file.read(CHUNK_BYTES):
         yield data
-
-
-def _remove(client: Client, reference: str, force: bool) -> api.RemoveImageResponse:
-    request = api.RemoveImageRequest(request_id=new_request_id(), reference=reference, force=force)
-    return client.ask(lambda stubs: stubs.control.RemoveImage, request)
 
 
 def _print_removed(answer: api.RemoveImageResponse | api.PruneImagesResponse) -> None:

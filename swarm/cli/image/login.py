@@ -6,12 +6,12 @@ import sys
 
 import click
 
-from swarm.cli.client.registry_check import check_login
-from swarm.cli.client.registry_logins import Login, RegistryLogins
 from swarm.cli.framework.command import DockerCommand
 from swarm.cli.framework.errors import CliError
 from swarm.cli.framework.flags import STRING, docker_bool_option
 from swarm.cli.framework.session import Session
+from swarm.client.registry_check import check_login
+from swarm.client.registry_logins import Login, RegistryLogins
 from swarm.model.registry_reference import server_of
 
 

@@ -9,9 +9,9 @@ from collections.abc import Iterable, Sequence
 import click
 
 from swarm import api
-from swarm.cli.client.client import Client, NotFoundError
 from swarm.cli.framework.errors import CliError
 from swarm.cli.output.names import natural_key
+from swarm.client import Client, NotFoundError
 from swarm.model.units import NS_PER_SECOND, format_duration
 
 DEFAULT_TIMEOUT_S = 300.0
@@ -60,15 +60,12 @@ def _poll_drain(
 def _remaining_tasks(client: Client, node_id: str, name: str) -> list[api.Task]:
     """The node's tasks that have not ended. Raises CliError where it is drained no more."""
     try:
-        request = api.GetNodeRequest(reference=node_id)
-        node = client.ask(lambda stubs: stubs.control.GetNode, request).node.node
+        node = client.nodes.get(node_id).node
     except NotFoundError as error:
         raise CliError(f"Node {name} was removed before it was empty.") from error
     if node.spec.availability != api.NODE_AVAILABILITY_DRAIN:
         raise CliError(f"Another update has ended the drain of node {name}.")
-    listed = client.ask(
-        lambda stubs: stubs.control.ListTasks, api.ListTasksRequest(node_ids=[node_id])
-    ).tasks
+    listed = client.tasks.list(node_ids=[node_id])
     return [view.task for view in listed if view.task.status.state <= api.TASK_STATE_RUNNING]
 
 
@@ -85,8 +82,7 @@ def _pending_reasons(client: Client, left: Iterable[api.Task]) -> Iterable[str]:
     """Why replacements find no node."""
     for service_id in dict.fromkeys(task.service_id for task in left):
         try:
-            request = api.GetServiceRequest(reference=service_id)
-            found = client.ask(lambda stubs: stubs.control.GetService, request).service.service
+            found = client.services.get(service_id).service
         except NotFoundError:
             continue
         if found.pending.message:

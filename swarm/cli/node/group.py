@@ -8,9 +8,8 @@ from typing import Any
 import click
 
 from swarm import api
-from swarm.cli.client.client import Client, find_each, new_request_id
 from swarm.cli.framework.command import DockerGroup
-from swarm.cli.framework.errors import CliError, act_on_each
+from swarm.cli.framework.errors import CliError, act_on_each, find_each
 from swarm.cli.framework.flags import (
     docker_bool_option,
     filter_choices,
@@ -22,12 +21,13 @@ from swarm.cli.framework.flags import (
     wants_pretty,
 )
 from swarm.cli.framework.session import Session
-from swarm.cli.node.update import change_node, get_node, update
+from swarm.cli.node.update import change_node, update
 from swarm.cli.output.inspect import print_inspect
 from swarm.cli.output.names import has_label, natural_key
 from swarm.cli.output.pretty import node_text
 from swarm.cli.output.tables import Column, print_list
 from swarm.cli.service.tasks import list_tasks, task_flags
+from swarm.client import Client, SwarmError
 from swarm.model.docker.json_values import Json
 from swarm.model.docker.node import node_to_json
 from swarm.model.docker.tls import tls_info_to_json
@@ -70,8 +70,8 @@ def ls(session: Session, filter: tuple[str, ...], format: str | None, quiet: boo
         "membership": filter_choices(filters, "membership", ("accepted", "pending")),
     }
     client = session.client
-    nodes = client.ask(lambda stubs: stubs.control.ListNodes, api.ListNodesRequest()).nodes
-    own_id = get_node(client, "self").node.id
+    nodes = client.nodes.list()
+    own_id = client.nodes.get("self").node.id
     chosen = [view for view in nodes if matches_filters(view, filters)]
     chosen.sort(key=lambda view: (natural_key(view.node.description.hostname), view.node.id))
     rows = [_to_row(view, own_id) for view in chosen]
@@ -152,12 +152,12 @@ def inspect(session: Session, nodes: tuple[str, ...], format: str | None, pretty
 
 def node_json(client: Client, reference: str) -> Json:
     """Raises NotFoundError."""
-    return node_to_json(get_node(client, reference), tls_info_to_json(root_certificate(client)))
+    return node_to_json(client.nodes.get(reference), tls_info_to_json(root_certificate(client)))
 
 
 def root_certificate(client: Client) -> bytes:
-    answer = client.ask(lambda stubs: stubs.control.GetCluster, api.GetClusterRequest())
-    return answer.cluster.cluster.root_certificate_pem
+    view = client.cluster.get()
+    return view.cluster.root_certificate_pem
 
 
 @node.command(
@@ -213,11 +213,11 @@ def _set_roles(
     errors: list[str] = []
     for reference in references:
         try:
-            if get_node(client, reference).node.spec.role == role:
+            if client.nodes.get(reference).node.spec.role == role:
                 click.echo(f"Node {reference} {already}.")
                 continue
             change_node(client, reference, change)
-        except CliError as error:
+        except SwarmError as error:
             errors.append(error.message)
             continue
         manager = "Manager " if role == api.NODE_ROLE_WORKER else "Node "
@@ -241,12 +241,11 @@ def rm(session: Session, nodes: tuple[str, ...], force: bool) -> None:
 
 def _remove_node(client: Client, reference: str, force: bool) -> None:
     if reference == "self":
-        reference = get_node(client, reference).node.id
-    request = api.RemoveNodeRequest(request_id=new_request_id(), reference=reference, force=force)
-    client.ask(lambda stubs: stubs.control.RemoveNode, request)
+        reference = client.nodes.get(reference).node.id
+    client.nodes.remove(reference, force=force)
 
 
 def _find_nodes(client: Client, references: Sequence[str]) -> tuple[list[api.NodeView], list[str]]:
     """Each node once, and a line for each that is not there."""
-    found, errors = find_each(references, lambda reference: get_node(client, reference))
+    found, errors = find_each(references, lambda reference: client.nodes.get(reference))
     return list({view.node.id: view for view in found}.values()), errors

@@ -8,7 +8,6 @@ from typing import Any
 import click
 
 from swarm import api
-from swarm.cli.client.client import Client, new_request_id, retry_on_conflict
 from swarm.cli.framework.command import DockerCommand
 from swarm.cli.framework.errors import EXIT_USAGE, CliError
 from swarm.cli.framework.flags import LIST, STRING, UINT, docker_bool_option
@@ -18,6 +17,8 @@ from swarm.cli.service.flags import WAITING_TIME, apply_all, flag, seconds
 from swarm.cli.service.plan import show_plan
 from swarm.cli.service.plan_flag import check_format, plan_flags
 from swarm.cli.service.values import to_map
+from swarm.client import Client
+from swarm.client.connection import retry_on_conflict
 from swarm.model.docker.json_values import ApiError
 from swarm.model.docker.words import AVAILABILITY, NODE_ROLE
 
@@ -119,11 +120,6 @@ def _check_max_unavailable(most: int | None, availability: str | None) -> None:
         )
 
 
-def get_node(client: Client, reference: str) -> api.NodeView:
-    request = api.GetNodeRequest(reference=reference)
-    return client.ask(lambda stubs: stubs.control.GetNode, request).node
-
-
 def change_node(
     client: Client,
     reference: str,
@@ -137,7 +133,7 @@ def change_node(
 
     def update() -> str:
         request = _update_request(client, reference, change, check_index)
-        answer = client.ask(lambda stubs: stubs.control.UpdateNode, request)
+        answer = client.nodes.update(request)
         for warning in answer.warnings:
             click.echo(f"Warning: {warning}", err=True)
         return request.node_id
@@ -152,13 +148,12 @@ def _update_request(
     check_index: int | None,
 ) -> api.UpdateNodeRequest:
     """From the spec as it is now."""
-    found = get_node(client, reference).node
+    found = client.nodes.get(reference).node
     try:
         spec = change(found.spec)
     except ApiError as error:
         raise CliError(str(error)) from error
     return api.UpdateNodeRequest(
-        request_id=new_request_id(),
         node_id=found.id,
         version=found.meta.version,
         spec=spec,

@@ -6,8 +6,7 @@ import re
 import secrets
 from collections.abc import Callable, Mapping, Sequence
 
-from swarm import api
-from swarm.cli.client.client import Client
+from swarm.client import Client
 
 _ADJECTIVES = [
     "admiring",
@@ -104,7 +103,7 @@ def random_name() -> str:
 
 def hostnames(client: Client) -> dict[str, str]:
     """Of all nodes, by id."""
-    nodes = client.ask(lambda stubs: stubs.control.ListNodes, api.ListNodesRequest()).nodes
+    nodes = client.nodes.list()
     return {view.node.id: view.node.description.hostname for view in nodes}
 
 

@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from swarm.cli.framework.errors import CliError
+from swarm.client import SwarmError
 from swarm.gotemplate import Template, TemplateError, to_json
 from swarm.model.units import display_width
 
@@ -134,7 +135,7 @@ def _lines_by_template(source: str, rows: Sequence[Mapping[str, object]]) -> lis
         raise _bad_template(error) from error
 
 
-def _bad_template(error: TemplateError) -> CliError:
+def _bad_template(error: TemplateError) -> SwarmError:
     return CliError(f"template parsing error: {error}")
 
 

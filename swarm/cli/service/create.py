@@ -106,19 +106,16 @@ def create(session: Session, image: str, command: tuple[str, ...], **flags: Any)
         raise CliError(str(error)) from error
 
     from swarm import api
-    from swarm.cli.client.client import new_request_id
-    from swarm.cli.client.registry_logins import registry_auth
     from swarm.cli.service.plan import show_plan
     from swarm.cli.service.wait import wait_for_service
+    from swarm.client.registry_logins import registry_auth
 
-    request = api.CreateServiceRequest(request_id=new_request_id(), spec=spec)
     if flags["plan"]:
         # --check-index isn't sent, because managers reject a duplicate service name anyway.
-        change = api.PlannedChange(create_service=request)
+        change = api.PlannedChange(create_service=api.CreateServiceRequest(spec=spec))
         return show_plan(session.client, [change], flags["format"])
-    if flags["with_registry_auth"]:
-        request.registry_auth = registry_auth(session.environment, image)
-    answer = session.client.ask(lambda stubs: stubs.control.CreateService, request)
+    auth = registry_auth(session.environment, image) if flags["with_registry_auth"] else ""
+    answer = session.client.services.create(spec, registry_auth=auth)
     for warning in answer.warnings:
         click.echo(f"warning: {warning}", err=True)
     service_id = answer.service.service.id

@@ -9,9 +9,8 @@ from typing import Any
 import click
 
 from swarm import api
-from swarm.cli.client.client import find_each
 from swarm.cli.framework.command import DockerCommand
-from swarm.cli.framework.errors import CliError
+from swarm.cli.framework.errors import CliError, find_each
 from swarm.cli.framework.flags import (
     docker_bool_option,
     filter_option,
@@ -49,9 +48,7 @@ _COLUMNS = (
 @click.pass_obj
 def ls(session: Session, filter: tuple[str, ...], format: str | None, quiet: bool) -> None:  # noqa: A002
     filters = parse_filters(filter, FILTERS)
-    services = session.client.ask(
-        lambda stubs: stubs.control.ListServices, api.ListServicesRequest()
-    ).services
+    services = session.client.services.list()
     print_services(services, filters, format=format, quiet=quiet)
 
 
@@ -169,8 +166,7 @@ def _find_services(
     """Return the named services without duplicates, and an error for each unknown name."""
 
     def get(reference: str) -> api.ServiceView:
-        request = api.GetServiceRequest(reference=reference)
-        return session.client.ask(lambda stubs: stubs.control.GetService, request).service
+        return session.client.services.get(reference)
 
     found, errors = find_each(references, get)
     return list({view.service.id: view for view in found}.values()), errors

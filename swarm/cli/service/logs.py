@@ -12,13 +12,13 @@ from typing import Any, TextIO
 import click
 
 from swarm import api
-from swarm.cli.client.client import Client, NotFoundError
 from swarm.cli.framework.command import DockerCommand
 from swarm.cli.framework.errors import CliError
 from swarm.cli.framework.flags import STRING, docker_bool_option, no_trunc_option
 from swarm.cli.framework.session import Session
 from swarm.cli.output.moment import fixed_nano, parse_time
 from swarm.cli.output.names import hostnames
+from swarm.client import Client, NotFoundError
 from swarm.model.units import truncate_id
 
 _LINES_MAX = 2**31 - 1
@@ -197,7 +197,7 @@ def follow_logs(
             options.tail = -1
         return api.ServiceLogsRequest(references=references, options=options)
 
-    for answer in client.follow(lambda stubs: stubs.control.ServiceLogs, next_request):
+    for answer in client.services.logs(next_request):
         fresh = [line for line in answer.lines if line.timestamp_ns > seen.get(line.task_id, -1)]
         newest.update((line.task_id, line.timestamp_ns) for line in fresh)
         warnings = [text for text in answer.warnings if text not in warned_before]
@@ -234,25 +234,22 @@ class _Prefixer:
 
         Raise CliError if there is no such service or task.
         """
-        request = api.GetServiceRequest(reference=reference)
         try:
-            service = self.client.ask(lambda s: s.control.GetService, request).service
+            service = self.client.services.get(reference)
         except NotFoundError:
             return self._task_slot_width(reference)
         return len(str(service.spec.replicated.replicas))
 
     def _task_slot_width(self, reference: str) -> int:
-        request = api.GetTaskRequest(reference=reference)
         try:
-            return len(str(self.client.ask(lambda s: s.control.GetTask, request).task.task.slot))
+            return len(str(self.client.tasks.get(reference).task.slot))
         except NotFoundError as error:
             raise CliError(f"no such task or service: {reference}") from error
 
     def _task_prefix(self, line: api.LogLine) -> str:
         slot, service = "0", line.task_id
         try:
-            request = api.GetTaskRequest(reference=line.task_id)
-            task = self.client.ask(lambda s: s.control.GetTask, request).task.task
+            task = self.client.tasks.get(line.task_id).task
             slot = str(task.slot)
             service = task.service_id if self.options.no_resolve else task.service_name
         except NotFoundError:

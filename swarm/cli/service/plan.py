@@ -7,8 +7,8 @@ from collections.abc import Iterable, Sequence
 import click
 
 from swarm import api
-from swarm.cli.client.client import Client
 from swarm.cli.output.specdiff import Difference, diff_specs
+from swarm.client import Client
 from swarm.gotemplate import to_json
 from swarm.model.docker.json_values import Json
 from swarm.model.docker.node import node_spec_to_json
@@ -21,7 +21,7 @@ _LINES_MAX = 50
 
 def show_plan(client: Client, changes: Sequence[api.PlannedChange], format: str | None) -> int:  # noqa: A002
     """Print the effects that the changes would have, and return the exit code."""
-    answer = client.ask(lambda stubs: stubs.control.Plan, api.PlanRequest(changes=changes))
+    answer = client.cluster.plan(changes)
     diffs = [_diff_specs(planned) for planned in answer.objects]
     has_changes = bool(any(diffs) or answer.tasks_started or answer.tasks_stopped or answer.cut_off)
     if format == "json":

@@ -7,8 +7,8 @@ from typing import Any
 import click
 
 from swarm import api
-from swarm.cli.client.client import find_each
 from swarm.cli.framework.command import DockerGroup
+from swarm.cli.framework.errors import find_each
 from swarm.cli.framework.flags import inspect_format_option
 from swarm.cli.framework.session import Session
 from swarm.cli.output.inspect import print_inspect
@@ -39,8 +39,7 @@ def ls(session: Session, **flags: Any) -> None:
 @click.pass_obj
 def inspect(session: Session, tasks: tuple[str, ...], format: str | None) -> None:  # noqa: A002
     def get(reference: str) -> Json:
-        request = api.GetTaskRequest(reference=reference)
-        return task_to_json(session.client.ask(lambda stubs: stubs.control.GetTask, request).task)
+        return task_to_json(session.client.tasks.get(reference))
 
     objects, errors = find_each(tasks, get)
     print_inspect(objects, errors, format=format)

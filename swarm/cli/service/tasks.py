@@ -7,7 +7,6 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any
 
 from swarm import api
-from swarm.cli.client.client import Client
 from swarm.cli.framework.flags import (
     docker_bool_option,
     filter_choices,
@@ -19,6 +18,7 @@ from swarm.cli.framework.flags import (
 )
 from swarm.cli.output.names import display_image, has_label, hostnames, natural_key
 from swarm.cli.output.tables import Column, print_list
+from swarm.client import Client
 from swarm.model.docker.task import desired_state, error_of, host_ports
 from swarm.model.docker.words import PROTOCOL, TASK_STATE
 from swarm.model.units import ellipsis, human_duration, truncate_id
@@ -71,14 +71,13 @@ def list_tasks(
     if "node" in filters:
         # As in Docker, an unknown node is an error, because it may be a typo.
         filters["node"] = [node_id(client, reference) for reference in filters["node"]]
-    tasks = client.ask(lambda stubs: stubs.control.ListTasks, request).tasks
+    tasks = client.tasks.list(service_ids=request.service_ids, node_ids=request.node_ids)
     print_tasks(tasks, hostnames(client), filters=filters, **flags)
 
 
 def node_id(client: Client, reference: str) -> str:
     """Resolve a node's name, ID, ID prefix or "self" to its ID, or raise CliError."""
-    request = api.GetNodeRequest(reference=reference)
-    return client.ask(lambda stubs: stubs.control.GetNode, request).node.node.id
+    return client.nodes.get(reference).node.id
 
 
 def print_tasks(

@@ -9,8 +9,6 @@ from typing import Any
 import click
 
 from swarm import api
-from swarm.cli.client.client import Client, new_request_id, retry_on_conflict
-from swarm.cli.client.registry_logins import registry_auth
 from swarm.cli.framework.command import DockerCommand, was_given
 from swarm.cli.framework.errors import CliError, act_on_each
 from swarm.cli.framework.flags import LIST, STRING, UINT, docker_bool_option
@@ -47,6 +45,9 @@ from swarm.cli.service.spec import SpecError
 from swarm.cli.service.spec_update import removals_without_effect, update_spec, with_replicas
 from swarm.cli.service.values import resolve_env
 from swarm.cli.service.wait import wait_for_service
+from swarm.client import Client, SwarmError
+from swarm.client.connection import retry_on_conflict
+from swarm.client.registry_logins import registry_auth
 
 _NOT_SCALABLE = "scale can only be used with replicated or replicated-job mode"
 
@@ -72,7 +73,7 @@ def change_service(
         request = _build_request(client, reference, change, rollback_to, check_index)
         if login is not None:
             request.registry_auth = login(request.spec.task.container.image)
-        return client.ask(lambda stubs: stubs.control.UpdateService, request)
+        return client.services.update(request)
 
     return retry_on_conflict(try_update)
 
@@ -81,11 +82,8 @@ def _build_request(
     client: Client, reference: str, change: Change | None, rollback_to: int, check_index: int | None
 ) -> api.UpdateServiceRequest:
     """Fetch the service's current spec and build the update request from it."""
-    found = client.ask(
-        lambda stubs: stubs.control.GetService, api.GetServiceRequest(reference=reference)
-    ).service
+    found = client.services.get(reference)
     return api.UpdateServiceRequest(
-        request_id=new_request_id(),
         service_id=found.service.id,
         version=found.service.meta.version,
         spec=None if change is None else change(found.spec),
@@ -361,7 +359,7 @@ def scale(
             answer = change_service(
                 session.client, name, scale_to(replicas), check_index=check_index
             )
-        except CliError as error:
+        except SwarmError as error:
             errors.append(f"{name}: {error.message}")
             continue
         done.append((name, answer.service.service.id))
@@ -372,7 +370,7 @@ def scale(
                 session.client, service_id, name, timeout_s=seconds(wait_timeout)
             ):
                 break
-        except CliError as error:
+        except SwarmError as error:
             errors.append(error.message)
     if errors:
         raise CliError("\n".join(errors))
@@ -423,7 +421,6 @@ def scale_to(replicas: int, refusal: str = _NOT_SCALABLE) -> Change:
 @click.pass_obj
 def rm(session: Session, services: tuple[str, ...]) -> None:
     def remove(reference: str) -> None:
-        request = api.RemoveServiceRequest(request_id=new_request_id(), reference=reference)
-        session.client.ask(lambda stubs: stubs.control.RemoveService, request)
+        session.client.services.remove(reference)
 
     act_on_each(services, remove)

@@ -20,9 +20,9 @@ from types import MappingProxyType
 import click
 
 from swarm import api
-from swarm.cli.client.client import Client, NotFoundError
 from swarm.cli.framework.errors import CliError
 from swarm.cli.output.progress import ServiceProgress, ServiceView, SlotView
+from swarm.client import Client, NotFoundError, SwarmError
 from swarm.manager.core.orchestrator.restart import furthest_per_slot, should_restart
 from swarm.model.docker.words import TASK_STATE
 from swarm.model.modes import desired_tasks, is_job
@@ -391,13 +391,9 @@ def _read_progress(
 
 
 def _read_state(client: Client, service_id: str) -> tuple[api.ServiceView, list[api.TaskView]]:
-    answer = client.ask(
-        lambda stubs: stubs.control.GetService, api.GetServiceRequest(reference=service_id)
-    )
-    tasks = client.ask(
-        lambda stubs: stubs.control.ListTasks, api.ListTasksRequest(service_ids=[service_id])
-    ).tasks
-    return answer.service, list(tasks)
+    view = client.services.get(service_id)
+    tasks = client.tasks.list(service_ids=[service_id])
+    return view, list(tasks)
 
 
 def _timeout_message(name: str, seen: Convergence, timeout_s: float) -> str:
@@ -423,8 +419,8 @@ def _watch_changes(client: Client, service_id: str) -> Generator[queue.Queue[Non
 
     def watch() -> None:
         # If the watch fails, polling still updates the display, only more slowly.
-        with contextlib.suppress(CliError, ValueError):
-            for _ in watcher.follow(lambda stubs: stubs.control.Watch, lambda: request):
+        with contextlib.suppress(SwarmError, ValueError):
+            for _ in watcher.cluster.watch(request):
                 changes.put(None)
 
     threading.Thread(target=watch, name="watch", daemon=True).start()

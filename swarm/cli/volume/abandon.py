@@ -5,7 +5,6 @@ from __future__ import annotations
 import click
 
 from swarm import api
-from swarm.cli.client.client import new_request_id
 from swarm.cli.framework.command import DockerCommand
 from swarm.cli.framework.flags import STRING, docker_bool_option
 from swarm.cli.framework.session import Session
@@ -25,10 +24,8 @@ from swarm.cli.framework.session import Session
 @click.argument("name", metavar="VOLUME")
 @click.pass_obj
 def abandon(session: Session, nodes: tuple[str, ...], undo: bool, name: str) -> None:
-    request = api.AbandonVolumeRequest(
-        request_id=new_request_id(), name=name, nodes=nodes, undo=undo
-    )
-    answer = session.client.ask(lambda stubs: stubs.control.AbandonVolume, request)
+    request = api.AbandonVolumeRequest(name=name, nodes=nodes, undo=undo)
+    answer = session.client.volumes.abandon(request)
     places = ", ".join(answer.hostnames)
     if undo:
         click.echo(f"Tasks use volume {answer.name} on {places} again.")

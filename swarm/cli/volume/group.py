@@ -7,7 +7,6 @@ from collections.abc import Callable, Mapping, Sequence
 import click
 
 from swarm import api
-from swarm.cli.client.client import Client, NotFoundError
 from swarm.cli.framework.command import DockerGroup, LazyCommand
 from swarm.cli.framework.errors import CliError, act_on_each
 from swarm.cli.framework.flags import (
@@ -24,6 +23,7 @@ from swarm.cli.framework.session import Session
 from swarm.cli.output.inspect import print_inspect
 from swarm.cli.output.names import matches_name, natural_key, passes_filters
 from swarm.cli.output.tables import Column, print_list
+from swarm.client import Client, NotFoundError
 from swarm.model.docker.volume import volume_to_json
 from swarm.model.units import human_size
 from swarm.worker.runtime.volumes import ANONYMOUS_LABEL
@@ -167,7 +167,7 @@ def prune(
 
 def all_volumes(client: Client) -> list[api.Volume]:
     """By name and node. Nodes that can't be asked are said."""
-    answer = client.ask(lambda stubs: stubs.control.ListVolumes, api.ListVolumesRequest())
+    answer = client.volumes.list()
     if answer.missing_nodes:
         names = sorted(answer.missing_nodes, key=natural_key)
         more = [f"{len(names) - _NAMED_MAX} more"] if len(names) > _NAMED_MAX else []
@@ -197,7 +197,7 @@ def _try_remove(
         return [], []
     places = [api.VolumePlace(name=found.name, node_id=found.node_id) for found in volumes]
     request = api.RemoveVolumesRequest(volumes=places, dangling=dangling)
-    removals = client.ask(lambda stubs: stubs.control.RemoveVolumes, request).removals
+    removals = client.volumes.remove(request)
     errors = [f"Error response from daemon: {one.refusal}" for one in removals if one.refusal]
     answered = {(removal.node_id, removal.name) for removal in removals}
     errors += [

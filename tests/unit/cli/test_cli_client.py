@@ -11,14 +11,13 @@ import grpc
 import pytest
 
 from swarm import api
-from swarm.cli.client.client import Client, new_request_id
-from swarm.cli.client.endpoints import (
+from swarm.client import Client, SwarmError
+from swarm.client.endpoints import (
     Certificates,
     default_endpoint,
     find_certificates,
     parse_endpoints,
 )
-from swarm.cli.framework.errors import CliError
 from swarm.security.certificates import (
     ADMIN_LIFETIME,
     KeyPair,
@@ -44,8 +43,8 @@ def client_of(*hosts: str, **settings: float) -> Iterator[Client]:
 
 
 def list_services(client: Client) -> list[str]:
-    answer = client.ask(lambda stubs: stubs.control.ListServices, api.ListServicesRequest())
-    return [view.service.name for view in answer.services]
+    services = client.services.list()
+    return [view.service.name for view in services]
 
 
 def test_hosts() -> None:
@@ -60,7 +59,7 @@ def test_hosts() -> None:
 
 
 def test_a_path_too_long_for_a_socket() -> None:
-    with pytest.raises(CliError, match="the path of a unix socket can have at most 107 bytes"):
+    with pytest.raises(SwarmError, match="the path of a unix socket can have at most 107 bytes"):
         parse_endpoints(["unix:///" + "a" * 107])
 
 
@@ -68,18 +67,18 @@ def test_a_client_that_was_closed_opens_no_other_connection() -> None:
     """Another thread may close it while it looks for a manager."""
     client = Client(parse_endpoints(["/a.sock", "/b.sock"]))
     client.close()
-    with pytest.raises(CliError, match="The connection was closed"):
+    with pytest.raises(SwarmError, match="The connection was closed"):
         list_services(client)
 
 
 @pytest.mark.parametrize("text", ["unix://", "http://h", "h:x", "h:0", ":5", "h:99999"])
 def test_hosts_that_are_none(text: str) -> None:
-    with pytest.raises(CliError, match="invalid host"):
+    with pytest.raises(SwarmError, match="invalid host"):
         parse_endpoints([text])
 
 
 def test_the_users_own_daemon_is_found(tmp_path: Path, monkeypatch) -> None:
-    monkeypatch.setattr("swarm.cli.client.endpoints.SYSTEM_SOCKET", tmp_path / "none")
+    monkeypatch.setattr("swarm.client.endpoints.SYSTEM_SOCKET", tmp_path / "none")
     own = tmp_path / "swarm" / "swarmd.sock"
     environment = {"XDG_RUNTIME_DIR": str(tmp_path)}
     assert default_endpoint(environment).name == f"unix://{tmp_path}/none"
@@ -89,7 +88,7 @@ def test_the_users_own_daemon_is_found(tmp_path: Path, monkeypatch) -> None:
 
 
 def test_an_address_asks_for_a_certificate() -> None:
-    with client_of("127.0.0.1:1") as client, pytest.raises(CliError, match="set SWARM_CERT_PATH"):
+    with client_of("127.0.0.1:1") as client, pytest.raises(SwarmError, match="set SWARM_CERT_PATH"):
         list_services(client)
 
 
@@ -153,7 +152,7 @@ def test_a_cluster_of_somebody_else(node_listener, tmp_path: Path) -> None:
     host, _ = node_listener
     other = create_root("cluster2", now=datetime.now(UTC))
     found = find_certificates({"SWARM_CERT_PATH": str(admin_folder(tmp_path, other, other))})
-    with Client(parse_endpoints([host]), found) as client, pytest.raises(CliError) as error:
+    with Client(parse_endpoints([host]), found) as client, pytest.raises(SwarmError) as error:
         list_services(client)
     assert error.value.message == (
         f"Cannot connect to swarmd at {host}: {tmp_path}/cert.pem or {tmp_path}/ca.pem belongs to "
@@ -165,7 +164,7 @@ def test_a_certificate_of_somebody_else(node_listener, tmp_path: Path) -> None:
     host, root = node_listener
     other = create_root("cluster2", now=datetime.now(UTC))
     found = find_certificates({"SWARM_CERT_PATH": str(admin_folder(tmp_path, other, root))})
-    with Client(parse_endpoints([host]), found) as client, pytest.raises(CliError) as error:
+    with Client(parse_endpoints([host]), found) as client, pytest.raises(SwarmError) as error:
         list_services(client)
     assert error.value.message.endswith(
         "key.pem don't belong together. Copy all three from the same folder."
@@ -183,7 +182,7 @@ def test_a_clock_and_a_certificate_that_do_not_agree(
     moment = datetime.now(UTC) + days * day
     folder = admin_folder(tmp_path, root, root, now=moment, lifetime=day)
     found = find_certificates({"SWARM_CERT_PATH": str(folder)})
-    with Client(parse_endpoints([host]), found) as client, pytest.raises(CliError) as error:
+    with Client(parse_endpoints([host]), found) as client, pytest.raises(SwarmError) as error:
         list_services(client)
     assert f"{tmp_path}/cert.pem" in error.value.message
     assert reason in error.value.message
@@ -197,7 +196,7 @@ def test_error_names_clock_that_differs_from_the_managers(
     theirs = datetime.now(UTC) + timedelta(hours=3)
     monkeypatch.setattr("swarm.security.clocks._server_time", lambda *_: theirs)
     found = find_certificates({"SWARM_CERT_PATH": str(admin_folder(tmp_path, root, root))})
-    with Client(parse_endpoints([host]), found) as client, pytest.raises(CliError) as error:
+    with Client(parse_endpoints([host]), found) as client, pytest.raises(SwarmError) as error:
         list_services(client)
     assert error.value.message == (
         f"Cannot connect to swarmd at {host}: this machine's clock is 3 hours behind that of "
@@ -208,15 +207,15 @@ def test_error_names_clock_that_differs_from_the_managers(
 def test_a_certificate_that_is_not_there(tmp_path: Path) -> None:
     found = find_certificates({"SWARM_CERT_PATH": str(tmp_path)})
     assert found == Certificates(tmp_path / "ca.pem", tmp_path / "cert.pem", tmp_path / "key.pem")
-    with pytest.raises(CliError, match=r"cannot read .*ca\.pem: No such file"):
+    with pytest.raises(SwarmError, match=r"cannot read .*ca\.pem: No such file"):
         found.read()
 
 
 def test_a_list_of_100_000_tasks_is_no_message_too_large(start, cluster) -> None:
     cluster.nodes["m1"].node.status.message = "x" * (65 << 20)
     with client_of(start().host) as client:
-        answer = client.ask(lambda stubs: stubs.control.ListNodes, api.ListNodesRequest())
-    assert answer.ByteSize() > 65 << 20
+        nodes = client.nodes.list()
+    assert sum(view.ByteSize() for view in nodes) > 65 << 20
 
 
 def test_an_address_without_a_certificate_is_passed_over(start, cluster) -> None:
@@ -225,7 +224,7 @@ def test_an_address_without_a_certificate_is_passed_over(start, cluster) -> None
     with client_of("127.0.0.1:1", manager.host) as client:
         assert list_services(client) == ["web"]
     manager.stop()
-    with client_of("127.0.0.1:1", manager.host) as client, pytest.raises(CliError) as error:
+    with client_of("127.0.0.1:1", manager.host) as client, pytest.raises(SwarmError) as error:
         list_services(client)
     assert error.value.message.startswith(
         f"Cannot connect to swarmd at 127.0.0.1:1, {manager.host}. "
@@ -234,17 +233,16 @@ def test_an_address_without_a_certificate_is_passed_over(start, cluster) -> None
 
 
 def test_a_request_that_no_manager_reads(start) -> None:
-    request = api.CreateServiceRequest(request_id="r", spec=spec("a" * (5 << 20)))
     with (
         client_of(start().host) as client,
-        pytest.raises(CliError, match="Make it smaller or split it"),
+        pytest.raises(SwarmError, match="Make it smaller or split it"),
     ):
-        client.ask(lambda stubs: stubs.control.CreateService, request)
+        client.services.create(spec("a" * (5 << 20)))
 
 
 def test_nobody_there(sockets: Path) -> None:
     hosts = [f"unix://{sockets}/a", f"unix://{sockets}/b"]
-    with client_of(*hosts) as client, pytest.raises(CliError) as error:
+    with client_of(*hosts) as client, pytest.raises(SwarmError) as error:
         list_services(client)
     assert error.value.message == (
         f"Cannot connect to swarmd at {hosts[0]}, {hosts[1]}. "
@@ -272,8 +270,7 @@ def test_a_change_whose_answer_was_lost_is_made_once(start, cluster) -> None:
     first, second = start(), start()
     first.lose_answers = 1
     with client_of(first.host, second.host) as client:
-        request = api.CreateServiceRequest(request_id=new_request_id(), spec=spec())
-        answer = client.ask(lambda stubs: stubs.control.CreateService, request)
+        answer = client.services.create(spec())
     assert list(cluster.services) == [answer.service.service.id]
     assert len(cluster.request_ids) == 2
     assert len(set(cluster.request_ids)) == 1
@@ -298,13 +295,12 @@ def test_without_a_leader_it_is_asked_again_until_there_is_one(start, cluster) -
 def test_no_leader_for_good(start) -> None:
     only = start()
     only.refuse = "The swarm does not have a leader."
-    removal = api.RemoveServiceRequest(request_id="r", reference="web")
     with client_of(only.host, deadline_s=0.4) as client:
-        with pytest.raises(CliError) as error:
+        with pytest.raises(SwarmError) as error:
             list_services(client)
         assert error.value.message == "No answer within 0.4s: The swarm does not have a leader."
-        with pytest.raises(CliError) as error:
-            client.ask(lambda stubs: stubs.control.RemoveService, removal)
+        with pytest.raises(SwarmError) as error:
+            client.services.remove("web")
     assert error.value.message == (
         "No answer within 0.4s: The swarm does not have a leader. The change may or may not have "
         "been made."
@@ -318,7 +314,7 @@ def test_manager_error_is_preferred_to_connection_error(start, sockets: Path) ->
     hosts = (gone[0], only.host, gone[1])
     with (
         client_of(*hosts, deadline_s=0.4) as client,
-        pytest.raises(CliError, match="The swarm does not have a leader"),
+        pytest.raises(SwarmError, match="The swarm does not have a leader"),
     ):
         list_services(client)
 
@@ -328,7 +324,7 @@ def test_a_worker_is_passed_over(start, cluster) -> None:
     worker.foreign = True
     with client_of(worker.host, manager.host) as client:
         assert list_services(client) == []
-    with client_of(worker.host) as client, pytest.raises(CliError) as error:
+    with client_of(worker.host) as client, pytest.raises(SwarmError) as error:
         list_services(client)
     assert error.value.message == (
         "Error response from daemon: This node is not a swarm manager: ask one"
@@ -347,10 +343,8 @@ def test_a_silent_manager_is_passed_over(start, sockets: Path) -> None:
 
 def test_refusals_are_not_asked_again(start, cluster) -> None:
     first, second = start(), start()
-    with client_of(first.host, second.host) as client, pytest.raises(CliError) as error:
-        client.ask(
-            lambda stubs: stubs.control.GetService, api.GetServiceRequest(reference="nosuch")
-        )
+    with client_of(first.host, second.host) as client, pytest.raises(SwarmError) as error:
+        client.services.get("nosuch")
     assert error.value.message == "Error: no such service: nosuch"
     assert not second.calls
 
@@ -358,7 +352,7 @@ def test_refusals_are_not_asked_again(start, cluster) -> None:
 def test_a_watch_goes_on_at_the_next_manager(start, cluster) -> None:
     first, second = start(), start()
     with client_of(first.host, second.host) as client:
-        stream = client.follow(lambda stubs: stubs.control.Watch, lambda: api.WatchRequest())
+        stream = client.cluster.watch(api.WatchRequest())
         assert next(stream).current
         first.stop()
         assert next(stream).current

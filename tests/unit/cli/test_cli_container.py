@@ -8,8 +8,6 @@ from pathlib import Path
 import pytest
 
 from swarm import api
-from swarm.cli.client.client import Client
-from swarm.cli.client.endpoints import parse_endpoints
 from swarm.cli.container.list import RUN_LABEL, _print_pending_reason, _status_text
 from swarm.cli.container.run import _mount, _spec
 from swarm.cli.container.stop import _RunningTasks
@@ -18,6 +16,8 @@ from swarm.cli.output.names import natural_key
 from swarm.cli.service.mount_flag import parse_mount, parse_tmpfs
 from swarm.cli.service.port_flag import parse_publish
 from swarm.cli.service.values import parse_host, parse_ulimit
+from swarm.client import Client
+from swarm.client.endpoints import parse_endpoints
 
 FLAGS = {
     "name": "one", "env": ["A=1", "A=2"], "publish": [parse_publish("8080:80")],

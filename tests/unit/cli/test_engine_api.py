@@ -6,9 +6,9 @@ from collections.abc import Mapping
 import pytest
 
 from swarm import api
-from swarm.cli.client.client import Client
-from swarm.cli.client.endpoints import parse_endpoints
 from swarm.cli.container.exec import running_tasks
+from swarm.client import Client
+from swarm.client.endpoints import parse_endpoints
 from swarm.engine_api.asked import Request
 from swarm.engine_api.containers import ROUTES
 from swarm.engine_api.services import updated_spec

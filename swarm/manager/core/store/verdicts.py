@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from swarm import api
 
-# Clients repeat a request for half a minute (`swarm.cli.client.client`). A busy cluster gets this
+# Clients repeat a request for half a minute (`swarm.client.connection`). A busy cluster gets this
 # many requests in that time.
 REMEMBERED_MAX = 50_000
 REMEMBERED_NS = 15 * 60 * 1_000_000_000

@@ -3,7 +3,7 @@
 import pytest
 
 from swarm import api
-from swarm.cli.client.client import DEADLINE_S
+from swarm.client.connection import DEADLINE_S
 from swarm.manager.core.store import (
     FEATURE_LEVEL,
     Applied,

@@ -1,4 +1,4 @@
-"""Where the managers are: `-H`, SWARM_HOST and the certificate to show them."""
+"""Parsing of manager addresses, and lookup of the client certificate."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 from pathlib import Path
 
-from swarm.cli.framework.errors import CliError
+from swarm.client.errors import InvalidHostError, SwarmError
 
 CA_FILE, CERT_FILE, KEY_FILE = "ca.pem", "cert.pem", "key.pem"
 SYSTEM_SOCKET = Path("/var/run/swarm/swarmd.sock")
@@ -18,7 +18,7 @@ _SOCKET_PATH_BYTES_MAX = 107
 
 @dataclass(frozen=True)
 class Endpoint:
-    """One address to try: `name` as users write it, `target` as gRPC does."""
+    """A daemon's address. `name` is shown to users, and `target` is passed to gRPC."""
 
     name: str
     target: str
@@ -27,24 +27,24 @@ class Endpoint:
 
 @dataclass(frozen=True)
 class Certificates:
-    """Files in PEM: the cluster's root, and an admin's certificate with its key."""
+    """Paths of the cluster's root certificate and of an administrator's certificate and key."""
 
     ca: Path
     cert: Path
     key: Path
 
     def read(self) -> tuple[bytes, bytes, bytes]:
-        """Root, key, certificate. Raises CliError that names the file."""
+        """Return the root certificate, the private key and the client certificate as PEM."""
         try:
             return self.ca.read_bytes(), self.key.read_bytes(), self.cert.read_bytes()
         except OSError as error:
-            raise CliError(
+            raise SwarmError(
                 f"cannot read {error.filename}: {error.strerror}. Set SWARM_CERT_PATH to a "
                 "folder that 'swarmctl cert create' has made."
             ) from error
 
     def find_problem(self) -> str:
-        """Why no manager takes them, as far as can be known here; "" where they may be good."""
+        """Return why the certificate is invalid, or "" if all local checks pass."""
         from swarm.security.certificates import check_pair, validity_of, verify_chain
         from swarm.security.errors import SecurityError
 
@@ -75,16 +75,16 @@ class Certificates:
 
 
 def parse_endpoints(hosts: Sequence[str]) -> list[Endpoint]:
-    """Addresses, each text a comma-separated list of unix://PATH or HOST:PORT.
+    """Parse comma-separated lists of unix://PATH and HOST:PORT addresses.
 
-    Raises CliError for one that is neither.
+    Raise InvalidHostError if an address has neither form.
     """
     texts = [text.strip() for host in hosts for text in host.split(",")]
     return [_parse_endpoint(text) for text in texts if text]
 
 
 def default_endpoint(environment: Mapping[str, str]) -> Endpoint:
-    """The system's daemon if its socket is there, else the user's own, where that is there."""
+    """Return the system daemon's socket, or the user's socket if only that one exists."""
     sockets = [SYSTEM_SOCKET, *_user_sockets(environment)]
     socket = next((path for path in sockets if path.exists()), sockets[0])
     return _parse_endpoint(f"unix://{socket}")
@@ -93,8 +93,10 @@ def default_endpoint(environment: Mapping[str, str]) -> Endpoint:
 def find_certificates(
     environment: Mapping[str, str], files: Mapping[str, str] | None = None
 ) -> Certificates | None:
-    """The files given (by the names that they have in a folder), else those in SWARM_CERT_PATH,
-    else in the user's own folder; None where there are none."""
+    """Locate the client certificate, or return None if none is configured.
+
+    Paths in `files` take precedence over SWARM_CERT_PATH, which takes precedence over ~/.swarm.
+    """
     given = {name: Path(path) for name, path in (files or {}).items() if path}
     folder = environment.get("SWARM_CERT_PATH")
     if not given and not folder and not (user_config_dir(environment) / CERT_FILE).exists():
@@ -105,7 +107,7 @@ def find_certificates(
 
 
 def user_config_dir(environment: Mapping[str, str]) -> Path:
-    """Where a user's certificate is looked for without SWARM_CERT_PATH."""
+    """Return ~/.swarm, which holds the user's default certificate and contexts."""
     return Path(environment.get("HOME") or "/") / ".swarm"
 
 
@@ -126,10 +128,9 @@ def _parse_endpoint(text: str) -> Endpoint:
     if scheme == "unix" and rest:
         path = Path(rest).absolute()
         if len(os.fsencode(path)) > _SOCKET_PATH_BYTES_MAX:
-            raise CliError(
+            raise InvalidHostError(
                 f'invalid host "{text}": the path of a unix socket can have at most '
-                f"{_SOCKET_PATH_BYTES_MAX} bytes",
-                125,
+                f"{_SOCKET_PATH_BYTES_MAX} bytes"
             )
         return Endpoint(f"unix://{path}", f"unix:{path}", is_unix=True)
     if scheme == "tcp" and rest:
@@ -139,4 +140,4 @@ def _parse_endpoint(text: str) -> Endpoint:
             host, port = address, str(_DEFAULT_PORT)
         if host and port.isdecimal() and 0 < int(port) < 65536:
             return Endpoint(f"{host}:{port}", f"{host}:{port}", is_unix=False)
-    raise CliError(f'invalid host "{text}": write unix://PATH or HOST:PORT', 125)
+    raise InvalidHostError(f'invalid host "{text}": write unix://PATH or HOST:PORT')

@@ -1,43 +1,52 @@
-"""The connection to the managers: one call, repeated until somebody answers it.
+"""The gRPC connection to the managers, with failover and retries.
 
-A change carries a request id made once, so that repeating it at another manager takes effect
-once. What a manager cannot do (it is gone, it has no leader) is tried at the next one, round
-after round, until a deadline; what it will not do is the answer.
+If a manager is unreachable or has no leader, the call moves on to the next manager until a deadline
+passes. A rejected call isn't retried. Every write carries a request ID, so it takes effect only
+once however often it is sent.
 """
 
 from __future__ import annotations
 
+import copy
 import secrets
 import time
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING, Any, Self, TypeVar
 
 import grpc
 
 from swarm.api.v1.control_pb2_grpc import ControlStub
 from swarm.api.v1.daemon_pb2_grpc import DaemonStub
-from swarm.cli.client.endpoints import Certificates, Endpoint
-from swarm.cli.framework.errors import CliError
+from swarm.client.endpoints import Certificates, Endpoint
+from swarm.client.errors import (
+    AmbiguousError,
+    NotFoundError,
+    OutdatedError,
+    SwarmError,
+    UnusableEndpointError,
+)
 from swarm.daemon.keepalive import CHANNEL_KEEPALIVE
 
 if TYPE_CHECKING:
     UnaryCall = grpc.UnaryUnaryMultiCallable
     StreamCall = grpc.UnaryStreamMultiCallable
-    UploadCall = grpc.StreamUnaryMultiCallable
-    ConversationCall = grpc.StreamStreamMultiCallable
+    BidirectionalCall = grpc.StreamStreamMultiCallable
 
 Request = TypeVar("Request")
 Response = TypeVar("Response")
 
 DEADLINE_S = 30.0
-"""A call is given up after this long without an answer."""
+"""A call fails if no manager has answered it after this many seconds."""
 _ATTEMPT_S = 6.0
-"""One manager's time, where others could be asked: a little more than it gives a read itself."""
+"""Seconds to wait for one manager before trying the next.
+
+This is slightly longer than the manager's own read timeout.
+"""
 _ROUND_PAUSE_S = 0.1
 _UNREACHABLE_ROUNDS = 3
-"""When nothing answers at any address, and nothing did before, this is enough."""
+"""If no manager has ever answered, give up after trying every address this many times."""
 _CHANGE_ATTEMPTS = 10
 _TOO_LARGE = "message larger than max"
 _AMBIGUOUS = " is ambiguous ("
@@ -53,7 +62,7 @@ _CHANNEL_OPTIONS = (
     ("grpc.initial_reconnect_backoff_ms", 100),
     ("grpc.min_reconnect_backoff_ms", 1000),
     ("grpc.max_reconnect_backoff_ms", 1000),
-    # An answer can have any size. A list of 100,000 tasks with their specs has 100 MiB.
+    # Don't limit the size of responses. A list of 100,000 tasks with their specs is 100 MiB.
     ("grpc.max_receive_message_length", -1),
     *CHANNEL_KEEPALIVE,
     ("grpc.enable_http_proxy", 0),
@@ -61,39 +70,11 @@ _CHANNEL_OPTIONS = (
 )
 
 
-class NotFoundError(CliError):
-    """What was asked for is not there; the daemon's words."""
-
-
-class AmbiguousError(CliError):
-    """Several of a kind have this name, or ids that begin so."""
-
-
-class UnusableEndpointError(CliError):
-    """An address that can't be asked as things are here: there is no certificate for it."""
-
-
-class OutdatedError(CliError):
-    """Somebody else changed it between reading and writing: read again and repeat."""
-
-
-def find_each(
-    references: Iterable[str], get: Callable[[str], Response]
-) -> tuple[list[Response], list[str]]:
-    """What `get` finds, and a line for each that is not there."""
-    found: list[Response] = []
-    errors: list[str] = []
-    for reference in references:
-        try:
-            found.append(get(reference))
-        except NotFoundError as error:
-            errors.append(error.message)
-    return found, errors
-
-
 def retry_on_conflict(change: Callable[[], Response]) -> Response:
-    """What `change` gives, which reads, changes and writes: once more where somebody else came
-    between. Raises OutdatedError where that goes on."""
+    """Run a read-modify-write function, and repeat it if another writer got there first.
+
+    Raise OutdatedError after ten conflicts.
+    """
     for _ in range(_CHANGE_ATTEMPTS - 1):
         try:
             return change()
@@ -104,15 +85,15 @@ def retry_on_conflict(change: Callable[[], Response]) -> Response:
 
 @dataclass
 class Stubs:
-    """One endpoint's channel and methods."""
+    """The gRPC channel and stubs for one endpoint."""
 
     channel: grpc.Channel
     control: ControlStub
     daemon: DaemonStub
 
 
-class Client:
-    """Calls methods at whichever of `endpoints` answers. Use as a context manager."""
+class Connection:
+    """Sends calls to the first endpoint that answers. Use it as a context manager."""
 
     def __init__(
         self,
@@ -131,7 +112,7 @@ class Client:
         self._answered = False
         self._closed = False
 
-    def __enter__(self) -> Client:
+    def __enter__(self) -> Self:
         return self
 
     def __exit__(self, *_: object) -> None:
@@ -139,41 +120,48 @@ class Client:
 
     def close(self) -> None:
         self._closed = True
-        # A watch of another thread may be opening one.
+        # Copy the list, because another thread may be opening a channel.
         for stubs in list(self._stubs.values()):
             stubs.channel.close()
 
-    def clone(self) -> Client:
-        """Another client of the same managers with connections of its own, for a thread; it
-        starts with the manager that answered last."""
-        other = Client(self.endpoints, self._certificates, deadline_s=self._deadline_s)
-        other._current = self._current
+    def clone(self) -> Self:
+        """Return a client for the same managers that can be closed independently.
+
+        It has its own channels, and starts with the manager that answered last.
+        """
+        other = type(self)(self.endpoints, self._certificates, deadline_s=self._deadline_s)
+        other._current = self._current  # noqa: SLF001 - same class
         return other
 
-    def ask(
+    def call(
         self,
         method: Callable[[Stubs], UnaryCall[Request, Response]],
         request: Request,
-        *,
         deadline_s: float | None = None,
     ) -> Response:
-        """Call `method` at one manager after another until it is answered.
+        """Call `method` on one manager after another until one answers.
 
-        Raises CliError: what the answer said, or that there was none.
+        A write without a request ID gets a new one. Raise SwarmError if the call is rejected or the
+        deadline passes.
         """
-
-        def call(stubs: Stubs, timeout_s: float) -> Response:
-            return method(stubs)(request, timeout=timeout_s)
-
         changes = hasattr(request, "request_id")
-        return self._call_with_retries(call, deadline_s or self._deadline_s, changes=changes)
+        sent: Any = request
+        if changes and not sent.request_id:
+            # Use a copy, so that the caller can reuse its request for another write.
+            sent = copy.deepcopy(sent)
+            sent.request_id = secrets.token_hex(16)
 
-    def converse(
+        def attempt(stubs: Stubs, timeout_s: float) -> Response:
+            return method(stubs)(sent, timeout=timeout_s)
+
+        return self._call_with_retries(attempt, deadline_s or self._deadline_s, changes=changes)
+
+    def exchange(
         self,
-        method: Callable[[Stubs], ConversationCall[Request, Response]],
+        method: Callable[[Stubs], BidirectionalCall[Request, Response]],
         requests: Iterator[Request],
     ) -> Iterator[Response]:
-        """A stream each way, with one manager and once. Raises CliError."""
+        """Open a bidirectional stream to the current manager, without retries."""
         try:
             yield from method(self._get_stubs())(requests)
         except grpc.RpcError as error:
@@ -181,27 +169,8 @@ class Client:
                 raise self._connection_error(self.endpoints[:1], error) from error
             raise from_rpc_error(error) from error
 
-    def ask_local(
-        self,
-        method: Callable[[Stubs], UnaryCall[Request, Response]],
-        request: Request,
-        *,
-        timeout_s: float,
-    ) -> Response:
-        """Call a method of this machine's daemon (the first address) once."""
-        return self._call_once(lambda stubs: method(stubs)(request, timeout=timeout_s))
-
-    def upload_local(
-        self,
-        method: Callable[[Stubs], UploadCall[Request, Response]],
-        requests: Iterator[Request],
-        *,
-        timeout_s: float,
-    ) -> Response:
-        """As `ask_local`, with all that `requests` gives."""
-        return self._call_once(lambda stubs: method(stubs)(requests, timeout=timeout_s))
-
-    def _call_once(self, call: Callable[[Stubs], Response]) -> Response:
+    def call_once(self, call: Callable[[Stubs], Response]) -> Response:
+        """Run `call` against the first endpoint only, without retries."""
         try:
             return call(self._get_stubs(0))
         except grpc.RpcError as error:
@@ -212,16 +181,22 @@ class Client:
     def follow(
         self,
         method: Callable[[Stubs], StreamCall[Request, Response]],
-        make_request: Callable[[], Request],
+        request: Request | Callable[[], Request],
         *,
         resume: bool = True,
     ) -> Iterator[Response]:
-        """A stream's answers; where its manager is lost, the stream of the next one, asked for
-        with a new `make_request()`. Ends when a manager ends it. Raises CliError."""
+        """Yield the responses of a server stream until the manager ends it.
+
+        If the connection is lost and `resume` is set, the request is sent to the next manager. To
+        continue from the last response, pass a function that builds the request.
+        """
+
+        def open_stream(stubs: Stubs, _timeout_s: float) -> Iterator[Response]:
+            sent: Any = request() if callable(request) else request
+            return _OpenStream(method(stubs)(sent))
+
         while True:
-            stream = self._call_with_retries(
-                lambda stubs, _: _OpenStream(method(stubs)(make_request())), self._deadline_s
-            )
+            stream = self._call_with_retries(open_stream, self._deadline_s)
             try:
                 yield from stream
                 return
@@ -254,7 +229,7 @@ class Client:
             self._next_endpoint()
             rounds.pause_after_round()
 
-    def _final_error(self, rounds: _Attempts, deadline_s: float, changes: bool) -> CliError:
+    def _final_error(self, rounds: _Attempts, deadline_s: float, changes: bool) -> SwarmError:
         if rounds.failure is None:
             assert rounds.unusable is not None
             return rounds.unusable
@@ -264,7 +239,7 @@ class Client:
             return self._connection_error(self.endpoints, rounds.failure, rounds.unusable)
         details = _one_line(rounds.failure.details() or "").removesuffix(".")
         outcome = " The change may or may not have been made." if changes else ""
-        return CliError(f"No answer within {deadline_s:g}s: {details}.{outcome}")
+        return SwarmError(f"No answer within {deadline_s:g}s: {details}.{outcome}")
 
     def _get_stubs(self, index: int | None = None) -> Stubs:
         index = self._current if index is None else index
@@ -274,9 +249,9 @@ class Client:
             stubs = Stubs(channel, ControlStub(channel), DaemonStub(channel))
             self._stubs[index] = stubs
         if self._closed:
-            # By another thread, which does not know of a channel that was opened meanwhile.
+            # Another thread closed the client and may have missed this new channel.
             stubs.channel.close()
-            raise CliError("The connection was closed.")
+            raise SwarmError("The connection was closed.")
         return stubs
 
     def _open_channel(self, endpoint: Endpoint) -> grpc.Channel:
@@ -289,7 +264,7 @@ class Client:
             )
         try:
             root, key, certificate = self._certificates.read()
-        except CliError as error:
+        except SwarmError as error:
             raise UnusableEndpointError(error.message) from error
         credentials = grpc.ssl_channel_credentials(root, key, certificate)
         return grpc.secure_channel(endpoint.target, credentials, options=_CHANNEL_OPTIONS)
@@ -302,22 +277,22 @@ class Client:
         endpoints: Sequence[Endpoint],
         error: grpc.RpcError,
         unusable: UnusableEndpointError | None = None,
-    ) -> CliError:
+    ) -> SwarmError:
         names = ", ".join(endpoint.name for endpoint in endpoints)
         details = (error.details() or "").lower()
         if "permission denied" in details:
-            return CliError(
+            return SwarmError(
                 f"permission denied while connecting to swarmd at {names}. Use sudo, or join the "
                 "group that owns the socket."
             )
         if clock := _clock_problem(endpoints, error.details() or ""):
-            return CliError(f"Cannot connect to swarmd at {names}: {clock}. Set the right time.")
+            return SwarmError(f"Cannot connect to swarmd at {names}: {clock}. Set the right time.")
         shown = None if all(endpoint.is_unix for endpoint in endpoints) else self._certificates
         if shown is not None and (problem := shown.find_problem()):
-            return CliError(f"Cannot connect to swarmd at {names}: {problem}")
+            return SwarmError(f"Cannot connect to swarmd at {names}: {problem}")
         if "handshake" in details or "certificate" in details:
             which = f"{shown.cert} or {shown.ca}" if shown is not None else "a certificate"
-            return CliError(
+            return SwarmError(
                 f"Cannot connect to swarmd at {names}: {which} belongs to another cluster."
             )
         if unusable is not None:
@@ -326,7 +301,7 @@ class Client:
             hint = "Start it with `systemctl start swarmd`, or choose another cluster with -H."
         else:
             hint = "Check the address, and that swarmd is running there."
-        return CliError(f"Cannot connect to swarmd at {names}. {hint}")
+        return SwarmError(f"Cannot connect to swarmd at {names}. {hint}")
 
 
 def _clock_problem(endpoints: Sequence[Endpoint], details: str) -> str:
@@ -339,7 +314,7 @@ def _clock_problem(endpoints: Sequence[Endpoint], details: str) -> str:
 
 @dataclass
 class _Attempts:
-    """How often a call failed, and why, over the addresses in turn."""
+    """Counts the failed attempts of one call and decides whether to retry it."""
 
     size: int
     deadline: float
@@ -348,7 +323,7 @@ class _Attempts:
     unreachable: int = 0
     foreign: int = 0
     refused: bool = False
-    """An answer that no other manager would give differently."""
+    """True if the call was rejected, and every other manager would reject it too."""
     failure: grpc.RpcError | None = None
     unusable: UnusableEndpointError | None = None
 
@@ -374,7 +349,7 @@ class _Attempts:
         if self.refused:
             return False
         if self.failure is None and self.tried >= self.size:
-            return False  # none of the addresses is of use here
+            return False  # none of the endpoints is usable
         rounds = 1 if _is_untrusted(self.failure) else _UNREACHABLE_ROUNDS
         enough = self.tried >= rounds * self.size
         if self.all_unreachable and enough and not self.answered_before:
@@ -382,14 +357,13 @@ class _Attempts:
         return time.monotonic() < self.deadline
 
     def pause_after_round(self) -> None:
-        """Between two rounds."""
+        """Sleep briefly each time all endpoints have been tried."""
         if self.tried % self.size == 0:
             time.sleep(max(0.0, min(_ROUND_PAUSE_S, self.deadline - time.monotonic())))
 
 
 class _OpenStream(Iterator[Response]):
-    """A stream of which the first answer (or its end) is there already, so that a manager that
-    can't serve it is found out while opening it."""
+    """A stream that prefetches its first response, so that errors surface when it is opened."""
 
     def __init__(self, stream: Iterator[Response]) -> None:
         self._stream = stream
@@ -403,13 +377,8 @@ class _OpenStream(Iterator[Response]):
         return self._first.pop() if self._first else next(self._stream)
 
 
-def new_request_id() -> str:
-    """The id of one change, the same however often it is asked for."""
-    return secrets.token_hex(16)
-
-
-def from_rpc_error(error: grpc.RpcError) -> CliError:
-    """What the daemon answered, in one line."""
+def from_rpc_error(error: grpc.RpcError) -> SwarmError:
+    """Convert a gRPC error to the matching SwarmError, with a one-line message."""
     details = _one_line(error.details() or "")
     match error.code():
         case grpc.StatusCode.NOT_FOUND:
@@ -419,21 +388,21 @@ def from_rpc_error(error: grpc.RpcError) -> CliError:
         case grpc.StatusCode.ABORTED:
             return OutdatedError(f"Error response from daemon: {details}")
         case grpc.StatusCode.UNIMPLEMENTED:
-            return CliError(
+            return SwarmError(
                 "swarmd doesn't support this request. If you used -H with port 2377, try port "
                 "2378. Otherwise swarmd may need an upgrade."
             )
         case grpc.StatusCode.RESOURCE_EXHAUSTED if _TOO_LARGE in details:
-            return CliError(
+            return SwarmError(
                 "Error response from daemon: the request is larger than 1.5 MiB. Make it smaller "
                 "or split it."
             )
         case _:
-            return CliError(f"Error response from daemon: {details or error.code().name}")
+            return SwarmError(f"Error response from daemon: {details or error.code().name}")
 
 
 def _no_such(details: str) -> str:
-    """`service web not found` as Docker's client says it: no such service: web."""
+    """Reword "service web not found" as Docker's "no such service: web"."""
     words = details.split(" ")
     if len(words) == 4 and details.endswith(" not found"):
         return f"no such {words[0]}: {words[1]}"
@@ -441,27 +410,29 @@ def _no_such(details: str) -> str:
 
 
 def _is_unreachable(error: grpc.RpcError) -> bool:
-    """The channel could not connect, so nobody saw the request."""
+    """Return True if the channel failed to connect, so no manager saw the request."""
     if error.code() != grpc.StatusCode.UNAVAILABLE:
         return False
     return (error.details() or "").startswith(("failed to connect", "connections to all backends"))
 
 
 def _is_untrusted(error: grpc.RpcError | None) -> bool:
-    """Return True if this side refused the manager's certificate: another try changes nothing."""
+    """Return True if the client rejected the manager's certificate. Retrying won't help."""
     return error is not None and "CERTIFICATE_VERIFY_FAILED" in (error.details() or "")
 
 
 def _detail_rank(error: grpc.RpcError) -> int:
-    """How much a failure tells: a manager's own words more than a closed door, and that more than
-    silence, which for the last attempt is a short one."""
+    """Rank an error by how useful it is to the user.
+
+    A manager's own message ranks highest, then a connection failure, then a timeout.
+    """
     if error.code() == grpc.StatusCode.DEADLINE_EXCEEDED:
         return 0
     return 1 if _is_unreachable(error) else 2
 
 
 def _is_not_manager(error: grpc.RpcError) -> bool:
-    """A worker, or a daemon outside of the cluster: another address may be a manager's."""
+    """Return True if the error came from a worker or from a daemon outside any cluster."""
     details = error.details() or ""
     return error.code() == grpc.StatusCode.FAILED_PRECONDITION and _NOT_A_MANAGER in details
 

@@ -1,5 +1,4 @@
-"""Whether a registry takes a login: the distribution API's /v2/, by basic authentication, or with a
-token from whom the registry names."""
+"""Verifies credentials against a registry's /v2/ endpoint, with basic or token authentication."""
 
 from __future__ import annotations
 
@@ -9,7 +8,7 @@ import json
 import ssl
 from collections.abc import Iterator
 from pathlib import Path
-from typing import IO, NamedTuple
+from typing import NamedTuple
 from urllib.error import HTTPError, URLError
 from urllib.parse import urlencode, urlsplit
 from urllib.request import (
@@ -23,8 +22,8 @@ from urllib.request import (
     parse_keqv_list,
 )
 
-from swarm.cli.client.registry_logins import Login
-from swarm.cli.framework.errors import CliError
+from swarm.client.errors import SwarmError
+from swarm.client.registry_logins import Login
 from swarm.model.registry_reference import DOCKER_HUB, is_loopback
 
 _TIMEOUT_S = 15.0
@@ -39,22 +38,14 @@ class _Response(NamedTuple):
 
 
 class _NoRedirect(HTTPRedirectHandler):
-    """A login is for whom it is sent to, nobody else."""
+    """Refuses redirects, so that credentials never reach another host."""
 
-    def redirect_request(
-        self,
-        req: Request,  # noqa: ARG002 - urllib's signature
-        fp: IO[bytes],  # noqa: ARG002
-        code: int,  # noqa: ARG002
-        msg: str,  # noqa: ARG002
-        headers: http.client.HTTPMessage,  # noqa: ARG002
-        newurl: str,  # noqa: ARG002
-    ) -> Request | None:
+    def redirect_request(self, *_args: object, **_kwargs: object) -> None:
         return None
 
 
 def check_login(server: str, login: Login) -> None:
-    """Raises CliError: for a login that is refused, and for a registry that can't be reached."""
+    """Raise SwarmError if the registry is unreachable or rejects the credentials."""
     host = "registry-1.docker.io" if server == DOCKER_HUB else server
     reason = ""
     for root in _base_urls(host):
@@ -64,7 +55,7 @@ def check_login(server: str, login: Login) -> None:
             return
         except (OSError, http.client.HTTPException, ValueError) as error:
             reason = _describe_error(error)
-    raise CliError(
+    raise SwarmError(
         f"Registry {server} can't be reached ({reason}). Check its name and the network."
     )
 
@@ -82,9 +73,9 @@ def _log_in(opener: OpenerDirector, url: str, server: str, login: Login) -> None
         else:
             answer = _http_get(opener, url, basic)
     if answer.status in (401, 403):
-        raise CliError(f"registry {server} refused the login: incorrect username or password")
+        raise SwarmError(f"registry {server} refused the login: incorrect username or password")
     if answer.status != 200:
-        raise CliError(
+        raise SwarmError(
             f"{server} doesn't answer like a registry (status {answer.status}). Check its name."
         )
 
@@ -96,7 +87,7 @@ def _request_token(
     if realm.scheme != "https" and not (
         realm.scheme == "http" and url.startswith("http:") and is_loopback(realm.netloc)
     ):
-        raise CliError(
+        raise SwarmError(
             "Registry login stopped. The password would be sent to "
             f"{realm.netloc or 'nobody'} without encryption."
         )
@@ -111,11 +102,11 @@ def _token_in(body: bytes, server: str) -> str:
         answer: dict[str, str] = json.loads(body)
         return answer.get("token") or answer["access_token"]
     except (ValueError, KeyError, TypeError, AttributeError):
-        raise CliError(f"Registry {server} accepted the login but sent no token.") from None
+        raise SwarmError(f"Registry {server} accepted the login but sent no token.") from None
 
 
 def _http_get(opener: OpenerDirector, url: str, authorization: str = "") -> _Response:
-    request = Request(url)  # noqa: S310 - http or https, see _roots and _token
+    request = Request(url)  # noqa: S310 - http or https, see _base_urls and _request_token
     if authorization:
         request.add_unredirected_header("Authorization", authorization)
     try:

@@ -1,5 +1,7 @@
-"""Logins to registries, where docker keeps them: its configuration file, and the programs that keep
-secrets for it (`credsStore` and `credHelpers`, each a `docker-credential-NAME`)."""
+"""Registry credentials, shared with Docker through its config.json and credential helpers.
+
+A helper is a program `docker-credential-NAME` that is named in `credsStore` or `credHelpers`.
+"""
 
 from __future__ import annotations
 
@@ -14,11 +16,11 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, cast
 
-from swarm.cli.framework.errors import CliError
+from swarm.client.errors import SwarmError
 from swarm.model.registry_reference import parse, server_of
 
 _HELPER_TIMEOUT_S = 60.0
-# The name under which helpers keep a token that stands for a login.
+# Credential helpers use this username when the secret is an identity token.
 _USER_OF_TOKENS = "<token>"
 
 
@@ -29,7 +31,7 @@ class Login:
     identity_token: str = field(default="", repr=False)
 
     def to_header(self, server: str) -> str:
-        """Docker's X-Registry-Auth value."""
+        """Encode the credentials as the value of Docker's X-Registry-Auth header."""
         shown = {
             "username": self.username,
             "password": self.password,
@@ -41,20 +43,20 @@ class Login:
 
 
 def registry_auth(environment: Mapping[str, str], image: str) -> str:
-    """The login to the image's registry, as X-Registry-Auth; empty where there is none.
+    """Return the X-Registry-Auth value for an image's registry, or "" if not logged in.
 
-    Raises CliError for a file that can't be read and for a helper that fails.
+    Raise SwarmError if Docker's config file is unreadable or a credential helper fails.
     """
     try:
         server = server_of(parse(image).name)
     except ValueError:
-        return ""  # whoever is asked for that image says so
+        return ""  # the manager will report the invalid image name
     login = RegistryLogins(environment).get(server)
     return login.to_header(server) if login is not None else ""
 
 
 class RegistryLogins:
-    """Servers are called as `server_of` does. All methods raise CliError."""
+    """Reads and writes Docker's stored credentials. Normalize server names with `server_of`."""
 
     def __init__(self, environment: Mapping[str, str]) -> None:
         self._environment = environment
@@ -72,7 +74,7 @@ class RegistryLogins:
         return None
 
     def store(self, server: str, login: Login) -> bool:
-        """Whether it is in the file, for whoever can read that."""
+        """Save the credentials. Return True if they were stored unencrypted in config.json."""
         content = self._read_config()
         helper = _helper_of(content, server)
         entry: dict[str, str] = {}
@@ -87,7 +89,7 @@ class RegistryLogins:
         return not helper
 
     def erase(self, server: str) -> bool:
-        """Whether there was one."""
+        """Delete the credentials for a server. Return True if there were any."""
         content = self._read_config()
         auths = _auths_of(content)
         known = [key for key in auths if server_of(key) == server]
@@ -107,15 +109,15 @@ class RegistryLogins:
             return {}
         except (OSError, ValueError) as error:
             reason = error.strerror if isinstance(error, OSError) else "it is not valid JSON"
-            raise CliError(f"cannot read Docker's configuration {self.path}: {reason}") from None
+            raise SwarmError(f"cannot read Docker's configuration {self.path}: {reason}") from None
         if not isinstance(content, dict):
-            raise CliError(
+            raise SwarmError(
                 f"cannot use Docker's configuration {self.path}: it is not a JSON object"
             )
         return cast("dict[str, Any]", content)
 
     def _write_config(self, content: dict[str, Any]) -> None:
-        """A file that is whole, and its owner's alone."""
+        """Replace config.json atomically with a file that only its owner can read."""
         target = self.path.resolve()
         try:
             target.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -128,7 +130,7 @@ class RegistryLogins:
                 Path(beside).unlink(missing_ok=True)
                 raise
         except OSError as error:
-            raise CliError(f"cannot write {self.path}: {error.strerror}") from None
+            raise SwarmError(f"cannot write {self.path}: {error.strerror}") from None
 
     def _ask_helper(self, helper: str, server: str) -> Login | None:
         said = self._run_helper(helper, "get", server)
@@ -138,17 +140,17 @@ class RegistryLogins:
             found = json.loads(said)
             username, secret = str(found["Username"]), str(found["Secret"])
         except (ValueError, KeyError, TypeError):
-            raise CliError(f"docker-credential-{helper} returned no login.") from None
+            raise SwarmError(f"docker-credential-{helper} returned no login.") from None
         if username == _USER_OF_TOKENS:
             return Login(identity_token=secret)
         return Login(username, secret)
 
     def _run_helper(self, helper: str, verb: str, given: str) -> str | None:
-        """What it prints; None where it knows of no such login."""
+        """Run a credential helper and return its output, or None if it found no credentials."""
         name = f"docker-credential-{helper}"
         program = shutil.which(name, path=self._environment.get("PATH"))
         if program is None:
-            raise CliError(f"{self.path} needs {name}, which is not in your PATH. Install it.")
+            raise SwarmError(f"{self.path} needs {name}, which is not in your PATH. Install it.")
         try:
             done = subprocess.run(
                 [program, verb],
@@ -160,19 +162,19 @@ class RegistryLogins:
                 check=False,
             )
         except (OSError, ValueError, subprocess.TimeoutExpired):
-            raise CliError(f"{name} {verb} doesn't start or doesn't end.") from None
+            raise SwarmError(f"{name} {verb} doesn't start or doesn't end.") from None
         if done.returncode == 0:
             return done.stdout
         if "credentials not found" in done.stdout:
             return None
-        # What it prints may quote what it was given.
-        raise CliError(
+        # Don't show the helper's output, because it may contain the password.
+        raise SwarmError(
             f"{name} {verb} failed with exit code {done.returncode}. Run it yourself to see why."
         )
 
 
 def _helper_of(content: Mapping[str, Any], server: str) -> str:
-    """Empty: logins are in the file itself."""
+    """Return the credential helper for a server, or "" if config.json holds the credentials."""
     helpers = content.get("credHelpers")
     if isinstance(helpers, dict):
         named = cast("dict[str, Any]", helpers)
@@ -198,5 +200,5 @@ def _decode_login(entry: object) -> Login | None:
     except ValueError:
         return None
     username, colon, password = pair.partition(":")
-    # Docker has ended them with a NUL once.
+    # Old versions of Docker appended a NUL byte to the password.
     return Login(username, password.rstrip("\0")) if colon else None

@@ -1,1 +1,0 @@
-"""The connection to a cluster: endpoints, contexts, certificates, registry logins."""

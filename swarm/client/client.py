@@ -1,0 +1,284 @@
+"""The typed client, with one attribute for each kind of object: `client.services.get("web")`.
+
+A `reference` is a name, an ID or a unique ID prefix. A `version` is the `meta.version` that the
+caller last read. The messages and their fields are documented in `protos/`.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from typing import Any, Generic, Self, TypeVar
+
+from swarm import api
+from swarm.client.connection import Connection
+from swarm.client.contexts import find_managers
+from swarm.client.endpoints import Certificates, Endpoint
+
+Item = TypeVar("Item")
+Spec = TypeVar("Spec")
+
+# A manager has to load or catch up with the Raft log before it answers.
+_START_TIMEOUT_S = 120.0
+# Leaving waits for the stop grace period of every task on the node.
+_LEAVE_TIMEOUT_S = 24 * 3600.0
+_RESTORE_TIMEOUT_S = 600.0
+_LOAD_TIMEOUT_S = 3600.0
+
+
+class Client(Connection):
+    """A client for one cluster. Use it as a context manager. Failed calls raise SwarmError."""
+
+    def __init__(
+        self,
+        endpoints: Sequence[Endpoint],
+        certificates: Certificates | None = None,
+        **timeouts: float,
+    ) -> None:
+        super().__init__(endpoints, certificates, **timeouts)
+        self.services = Services(self, "Service")
+        self.tasks = Tasks(self)
+        self.nodes = Nodes(self, "Node")
+        self.secrets = SpecCollection[api.Secret, api.SecretSpec](self, "Secret")
+        self.configs = SpecCollection[api.Config, api.ConfigSpec](self, "Config")
+        self.stacks = Stacks(self)
+        self.images = Images(self)
+        self.volumes = Volumes(self)
+        self.cluster = Cluster(self)
+        self.daemon = Daemon(self)
+
+    @classmethod
+    def from_env(
+        cls,
+        environment: Mapping[str, str] = os.environ,
+        *,
+        hosts: Sequence[str] = (),
+        context: str = "",
+    ) -> Self:
+        """Return a client for the cluster that swarmctl would use, given `-H` or `--context`."""
+        return cls(*find_managers(environment, hosts, context, {}))
+
+
+class _Calls:
+    def __init__(self, connection: Connection) -> None:
+        self._connection = connection
+
+
+class Collection(_Calls, Generic[Item]):
+    """Objects of a kind X that has the standard RPCs GetX, ListXs and RemoveX."""
+
+    def __init__(self, connection: Connection, kind: str) -> None:
+        super().__init__(connection)
+        self._kind = kind
+        self._field = kind.lower()
+
+    def get(self, reference: str) -> Item:
+        return getattr(self._call(f"Get{self._kind}", reference=reference), self._field)
+
+    def list(self, *, deadline_s: float | None = None) -> Sequence[Item]:
+        return getattr(self._call(f"List{self._kind}s", deadline_s), f"{self._field}s")
+
+    def remove(self, reference: str) -> None:
+        self._call(f"Remove{self._kind}", reference=reference)
+
+    def _call(self, method: str, deadline_s: float | None = None, /, **fields: object) -> Any:
+        request = getattr(api, f"{method}Request")(**fields)
+        return self._connection.call(lambda s: getattr(s.control, method), request, deadline_s)
+
+
+class SpecCollection(Collection[Item], Generic[Item, Spec]):
+    """Objects that are created and updated from just a spec, such as secrets and configs."""
+
+    def create(self, spec: Spec) -> Item:
+        return getattr(self._call(f"Create{self._kind}", spec=spec), self._field)
+
+    def update(self, object_id: str, version: int, spec: Spec) -> Item:
+        fields = {f"{self._field}_id": object_id, "version": version, "spec": spec}
+        return getattr(self._call(f"Update{self._kind}", **fields), self._field)
+
+
+class Services(Collection[api.ServiceView]):
+    def create(
+        self, spec: api.ServiceSpec, *, registry_auth: str = ""
+    ) -> api.CreateServiceResponse:
+        """Create a service, without waiting for its tasks to start."""
+        return self._call("CreateService", spec=spec, registry_auth=registry_auth)
+
+    def update(self, request: api.UpdateServiceRequest) -> api.UpdateServiceResponse:
+        """Update or roll back a service. Raise OutdatedError if the request's version is stale."""
+        return self._connection.call(lambda s: s.control.UpdateService, request)
+
+    def history(self, reference: str) -> api.ServiceHistoryResponse:
+        return self._call("ServiceHistory", reference=reference)
+
+    def logs(
+        self, request: api.ServiceLogsRequest | Callable[[], api.ServiceLogsRequest]
+    ) -> Iterator[api.ServiceLogsResponse]:
+        return self._connection.follow(lambda s: s.control.ServiceLogs, request)
+
+
+class Nodes(Collection[api.NodeView]):
+    def update(self, request: api.UpdateNodeRequest) -> api.UpdateNodeResponse:
+        return self._connection.call(lambda s: s.control.UpdateNode, request)
+
+    def remove(self, reference: str, *, force: bool = False) -> None:
+        self._call("RemoveNode", reference=reference, force=force)
+
+
+class Tasks(_Calls):
+    def get(self, reference: str) -> api.TaskView:
+        request = api.GetTaskRequest(reference=reference)
+        return self._connection.call(lambda s: s.control.GetTask, request).task
+
+    def list(
+        self,
+        *,
+        service_ids: Iterable[str] | None = None,
+        node_ids: Iterable[str] | None = None,
+        deadline_s: float | None = None,
+    ) -> Sequence[api.TaskView]:
+        """List the tasks of the given services and nodes. An empty filter matches all tasks."""
+        request = api.ListTasksRequest(service_ids=service_ids, node_ids=node_ids)
+        return self._connection.call(lambda s: s.control.ListTasks, request, deadline_s).tasks
+
+    def stats(self, request: api.StatsRequest) -> Iterator[api.StatsResponse]:
+        return self._connection.follow(lambda s: s.control.Stats, request)
+
+    def attach(self, inputs: Iterator[api.AttachInput]) -> Iterator[api.AttachOutput]:
+        return self._connection.exchange(lambda s: s.control.Attach, inputs)
+
+
+class Stacks(_Calls):
+    def deploy(self, request: api.DeployStackRequest) -> api.DeployStackResponse:
+        return self._connection.call(lambda s: s.control.DeployStack, request)
+
+    def remove(self, name: str) -> Sequence[api.StackChange]:
+        request = api.RemoveStackRequest(name=name)
+        return self._connection.call(lambda s: s.control.RemoveStack, request).changes
+
+
+class Images(_Calls):
+    def get(self, reference: str) -> api.GetImageResponse:
+        request = api.GetImageRequest(reference=reference)
+        return self._connection.call(lambda s: s.control.GetImage, request)
+
+    def list(self) -> Sequence[api.Image]:
+        return self._connection.call(lambda s: s.control.ListImages, api.ListImagesRequest()).images
+
+    def tag(self, source: str, target: str) -> None:
+        request = api.TagImageRequest(source=source, target=target)
+        self._connection.call(lambda s: s.control.TagImage, request)
+
+    def remove(self, reference: str, *, force: bool = False) -> api.RemoveImageResponse:
+        request = api.RemoveImageRequest(reference=reference, force=force)
+        return self._connection.call(lambda s: s.control.RemoveImage, request)
+
+    def prune(self, request: api.PruneImagesRequest) -> api.PruneImagesResponse:
+        return self._connection.call(lambda s: s.control.PruneImages, request)
+
+    def pull(self, reference: str, *, registry_auth: str = "") -> Iterator[api.ImageProgress]:
+        """Pull an image and yield its progress. Nothing happens until the caller iterates."""
+        request = api.PullImageRequest(reference=reference, registry_auth=registry_auth)
+        return self._connection.follow(lambda s: s.control.PullImage, request, resume=False)
+
+    def save(self, references: Iterable[str]) -> Iterator[api.SaveImageResponse]:
+        request = api.SaveImageRequest(references=references)
+        return self._connection.follow(lambda s: s.control.SaveImage, request, resume=False)
+
+    def load(self, chunks: Iterator[api.LoadImageRequest]) -> api.LoadImageResponse:
+        return self._connection.call_once(lambda s: s.control.LoadImage(chunks, _LOAD_TIMEOUT_S))
+
+    def build(self, chunks: Iterator[api.BuildImageRequest]) -> Iterator[api.ImageProgress]:
+        return self._connection.exchange(lambda s: s.control.BuildImage, chunks)
+
+
+class Volumes(_Calls):
+    def list(self, *, deadline_s: float | None = None) -> api.ListVolumesResponse:
+        request = api.ListVolumesRequest()
+        return self._connection.call(lambda s: s.control.ListVolumes, request, deadline_s)
+
+    def remove(self, request: api.RemoveVolumesRequest) -> Sequence[api.VolumeRemoval]:
+        return self._connection.call(lambda s: s.control.RemoveVolumes, request).removals
+
+    def abandon(self, request: api.AbandonVolumeRequest) -> api.AbandonVolumeResponse:
+        return self._connection.call(lambda s: s.control.AbandonVolume, request)
+
+
+class Cluster(_Calls):
+    def get(self, *, deadline_s: float | None = None) -> api.ClusterView:
+        request = api.GetClusterRequest()
+        return self._connection.call(lambda s: s.control.GetCluster, request, deadline_s).cluster
+
+    def update(self, version: int, spec: api.ClusterSpec) -> api.ClusterView:
+        request = api.UpdateClusterRequest(version=version, spec=spec)
+        return self._connection.call(lambda s: s.control.UpdateCluster, request).cluster
+
+    def join_tokens(
+        self, *, rotate_worker: bool = False, rotate_manager: bool = False
+    ) -> api.JoinTokensResponse:
+        request = api.JoinTokensRequest(rotate_worker=rotate_worker, rotate_manager=rotate_manager)
+        return self._connection.call(lambda s: s.control.JoinTokens, request)
+
+    def unlock_key(self, *, rotate: bool = False) -> str:
+        """Return the key that unlocks restarted managers, or "" if autolock is off."""
+        request = api.UnlockKeyRequest(rotate=rotate)
+        return self._connection.call(lambda s: s.control.UnlockKey, request).unlock_key
+
+    def create_certificate(
+        self, request: api.CreateAdminCertificateRequest
+    ) -> api.CreateAdminCertificateResponse:
+        return self._connection.call(lambda s: s.control.CreateAdminCertificate, request)
+
+    def plan(self, changes: Iterable[api.PlannedChange]) -> api.PlanResponse:
+        """Return what the changes would do, without applying them."""
+        return self._connection.call(lambda s: s.control.Plan, api.PlanRequest(changes=changes))
+
+    def explain(self, request: api.ExplainRequest) -> api.ExplainResponse:
+        return self._connection.call(lambda s: s.control.Explain, request)
+
+    def watch(
+        self, request: api.WatchRequest | Callable[[], api.WatchRequest]
+    ) -> Iterator[api.WatchResponse]:
+        return self._connection.follow(lambda s: s.control.Watch, request)
+
+    def events(self, request: api.EventsRequest) -> Iterator[api.EventsResponse]:
+        """Stream cluster events. `request.after_revision` advances, so a failover repeats none."""
+        for response in self._connection.follow(lambda s: s.control.Events, request):
+            yield response
+            request.after_revision = response.revision or request.after_revision
+
+    def backup(self, passphrase: str) -> Iterator[api.BackupResponse]:
+        """Stream an encrypted backup. After a failover it starts over, with `begins` set."""
+        request = api.BackupRequest(passphrase=passphrase)
+        return self._connection.follow(lambda s: s.control.Backup, request)
+
+
+class Daemon(_Calls):
+    """Calls to a single swarmd. All except `info` go to the first endpoint and aren't retried."""
+
+    def info(self, *, deadline_s: float | None = None) -> api.InfoResponse:
+        return self._connection.call(lambda s: s.daemon.Info, api.InfoRequest(), deadline_s)
+
+    def probe(self, timeout_s: float) -> api.InfoResponse:
+        return self._connection.call_once(lambda s: s.daemon.Info(api.InfoRequest(), timeout_s))
+
+    def init(
+        self, request: api.InitRequest, timeout_s: float = _START_TIMEOUT_S
+    ) -> api.InitResponse:
+        return self._connection.call_once(lambda s: s.daemon.Init(request, timeout_s))
+
+    def join(
+        self, request: api.JoinRequest, timeout_s: float = _START_TIMEOUT_S
+    ) -> api.JoinResponse:
+        return self._connection.call_once(lambda s: s.daemon.Join(request, timeout_s))
+
+    def leave(self, *, force: bool = False) -> None:
+        request = api.LeaveRequest(force=force)
+        self._connection.call_once(lambda s: s.daemon.Leave(request, _LEAVE_TIMEOUT_S))
+
+    def unlock(self, unlock_key: str) -> None:
+        request = api.UnlockRequest(unlock_key=unlock_key)
+        self._connection.call_once(lambda s: s.daemon.Unlock(request, _START_TIMEOUT_S))
+
+    def restore(self, chunks: Iterator[api.RestoreRequest]) -> api.RestoreResponse:
+        return self._connection.call_once(lambda s: s.daemon.Restore(chunks, _RESTORE_TIMEOUT_S))

@@ -1,0 +1,33 @@
+"""The exceptions that the client raises."""
+
+
+class SwarmError(Exception):
+    """Base class of all client errors. swarmctl prints `message` and exits with `exit_code`."""
+
+    exit_code: int = 1
+
+    def __init__(self, message: str) -> None:
+        super().__init__(message)
+        self.message = message
+
+
+class NotFoundError(SwarmError):
+    """The requested object doesn't exist."""
+
+
+class AmbiguousError(SwarmError):
+    """A name or ID prefix matches more than one object."""
+
+
+class OutdatedError(SwarmError):
+    """The object changed after it was read. Read it again and repeat the update."""
+
+
+class InvalidHostError(SwarmError):
+    """A manager's address can't be parsed."""
+
+    exit_code = 125
+
+
+class UnusableEndpointError(SwarmError):
+    """A TCP endpoint can't be used, because the client certificate is missing or unreadable."""
