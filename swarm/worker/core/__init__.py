@@ -1,0 +1,1 @@
+"""The pure state machines of the agent, which take events and return effects."""

@@ -1,8 +1,7 @@
-"""The secrets, configs and logins to registries that a manager gave this node: in memory, never in
-the database.
+"""The secrets, configs and registry logins that a manager has sent to this node.
 
-A restarted agent has none. Tasks that run keep what was laid out for them; one that is yet to be
-prepared waits until a manager has said what it is given.
+They are kept in memory only, so a restarted agent has none. Running tasks keep the files that were
+written for them. A task that still has to be prepared waits until a manager sends them again.
 """
 
 from __future__ import annotations
@@ -17,7 +16,7 @@ class Dependencies:
         self._secrets: dict[str, api.Secret] = {}
         self._configs: dict[str, api.Config] = {}
         self._logins: dict[str, str] = {}
-        # Heard, and to be held with the assignments that come after it.
+        # Received secrets and configs are staged here until the next assignments arrive.
         self._staged = api.Dependencies()
 
     @property
@@ -30,18 +29,18 @@ class Dependencies:
 
     @property
     def logins(self) -> Mapping[str, str]:
-        """By the service whose images they are for, as Docker's X-Registry-Auth value."""
+        """Docker's X-Registry-Auth value for each service, by service ID."""
         return self._logins
 
     def stage_message(self, message: api.Dependencies) -> None:
         self._staged.MergeFrom(message)
 
     def drop_staged(self) -> None:
-        """What came without its assignments is sent again, by another manager."""
+        """Discard the staged secrets and configs. The next session sends them again."""
         self._staged = api.Dependencies()
 
     def apply_assignments(self, assignments: api.Assignments) -> None:
-        """Hold what has arrived, and let go of what is not needed any more."""
+        """Store the staged secrets, configs and logins, and drop the removed ones."""
         if assignments.complete:
             self._secrets, self._configs, self._logins = {}, {}, {}
         self._secrets |= {secret.id: secret for secret in self._staged.secrets}

@@ -1,7 +1,7 @@
-"""What an agent wants done: everything `AgentCore.handle` returns, in the order of doing.
+"""The effects that `AgentCore.handle` returns for the agent to carry out in order.
 
-Each names the event that completes it. Nothing here is done twice for one task unless its
-completion said that it failed, or the agent was restarted.
+Each docstring names the events that report the result. An effect is repeated for a task only after
+a failure or a restart of the agent.
 """
 
 from __future__ import annotations
@@ -16,7 +16,10 @@ from swarm.worker.runtime.port import Endpoint, Port, TaskRun
 
 @dataclass(frozen=True, slots=True)
 class Save:
-    """One durable transaction; one at a time. Saved or SaveFailed."""
+    """Write one transaction to the agent's database.
+
+    The result is Saved or SaveFailed. Only one transaction is in flight at a time.
+    """
 
     ticket: int
     puts: Sequence[Row]
@@ -25,20 +28,22 @@ class Save:
 
 @dataclass(frozen=True, slots=True)
 class ListRuntime:
-    """RuntimeListed or RuntimeListFailed."""
+    """List the runtime's containers. The result is RuntimeListed or RuntimeListFailed."""
 
 
 @dataclass(frozen=True, slots=True)
 class ListVolumes:
-    """Remove the volumes named in `remove`, except those that a container has. Then list what is on
-    the disk. VolumesListed or VolumesListFailed."""
+    """Remove the volumes in `remove` unless they are in use, then list the rest.
+
+    The result is VolumesListed or VolumesListFailed.
+    """
 
     remove: Sequence[str] = ()
 
 
 @dataclass(frozen=True, slots=True)
 class Connect:
-    """A session with the manager at `address`; Received and SessionClosed follow."""
+    """Open a session with the manager at `address`. Received and SessionClosed events follow."""
 
     session: int
     address: str
@@ -57,8 +62,10 @@ class Disconnect:
 
 @dataclass(frozen=True, slots=True)
 class KeepImages:
-    """Take what is to be kept, by digest; forget what the cluster has no more. Replaces what was
-    said before."""
+    """Fetch the images in `keep` and drop those in `forget`, both given by digest.
+
+    Each KeepImages effect replaces the previous one.
+    """
 
     keep: Sequence[str]
     forget: Sequence[str]
@@ -66,22 +73,25 @@ class KeepImages:
 
 @dataclass(frozen=True, slots=True)
 class Prepare:
-    """Prepared or PrepareFailed."""
+    """Create a task's container. The result is Prepared or PrepareFailed."""
 
     run: TaskRun
 
 
 @dataclass(frozen=True, slots=True)
 class CancelPrepare:
-    """Nobody needs it any more: the Prepare under way may end sooner, with either event."""
+    """Cancel a Prepare that is in progress. It still ends with Prepared or PrepareFailed."""
 
     task_id: str
 
 
 @dataclass(frozen=True, slots=True)
 class Start:
-    """TaskStarted or StartFailed. A task that runs already is adopted. `nameservers` are its own,
-    for names that are no service's."""
+    """Start a task's container, or adopt it if it is already running.
+
+    The result is TaskStarted or StartFailed. `nameservers` are the task's own DNS servers, which
+    resolve everything except service names.
+    """
 
     task_id: str
     nameservers: Sequence[str] = ()
@@ -89,21 +99,24 @@ class Start:
 
 @dataclass(frozen=True, slots=True)
 class Wait:
-    """Exited or WaitFailed."""
+    """Wait for a task's container to exit. The result is Exited or WaitFailed."""
 
     task_id: str
 
 
 @dataclass(frozen=True, slots=True)
 class WatchHealth:
-    """HealthReported for the health now and for each change, until the task ends."""
+    """Report a task's current health and every later change as HealthReported events."""
 
     task_id: str
 
 
 @dataclass(frozen=True, slots=True)
 class Stop:
-    """Stopped or StopFailed; the Wait under way tells how it ended."""
+    """Stop a task's container.
+
+    The result is Stopped or StopFailed. The pending Wait reports the exit status.
+    """
 
     task_id: str
     grace_s: float
@@ -111,21 +124,22 @@ class Stop:
 
 @dataclass(frozen=True, slots=True)
 class Remove:
-    """Removed or RemoveFailed."""
+    """Remove a task's container. The result is Removed or RemoveFailed."""
 
     task_id: str
 
 
-# Of a task that others reach by its service's name: whichever port they ask for.
+# This wildcard matches every port of a task that other tasks reach by its service name.
 ANY_PORT = Port(0, "tcp")
 
 
 @dataclass(frozen=True, slots=True)
 class TaskPort:
-    """A port of a task to be listened on; `ANY_PORT` for all of them.
+    """A task port for which the node opens a listener.
 
-    `host_port` is None for a port that other nodes' proxies connect to (any free one will do,
-    `preferred` if it is free), the published port in host mode (0: any).
+    `port` may be `ANY_PORT`. In host mode, `host_port` is the published port, or 0 for any free
+    port. It is None if other nodes' proxies connect to the listener, which then uses `preferred` if
+    that port is free.
     """
 
     port: Port
@@ -136,7 +150,7 @@ class TaskPort:
 
 @dataclass(frozen=True, slots=True)
 class OpenPorts:
-    """PortsOpened or PortsFailed."""
+    """Open listeners for a task's ports. The result is PortsOpened or PortsFailed."""
 
     task_id: str
     ports: Sequence[TaskPort]
@@ -144,9 +158,10 @@ class OpenPorts:
 
 @dataclass(frozen=True, slots=True)
 class ClosePorts:
-    """No new connections; PortsDrained once none is busy, or after `drain_s`.
+    """Stop accepting connections for a task.
 
-    `cut`: the task has ended, so what is left after that is cut. Else it stays for the task to end.
+    PortsDrained follows when all connections are idle, or after `drain_s`. If `cut` is True, the
+    task has exited and the remaining connections are then closed.
     """
 
     task_id: str
@@ -156,7 +171,7 @@ class ClosePorts:
 
 @dataclass(frozen=True, slots=True)
 class UpdateIngress:
-    """What is published in the cluster; `complete` replaces all that was known."""
+    """Update the routing table of published ports. If `complete` is True, replace the table."""
 
     complete: bool
     services: Sequence[api.IngressService]
@@ -164,7 +179,7 @@ class UpdateIngress:
 
 @dataclass(frozen=True, slots=True)
 class ReadLogs:
-    """Sends the task's lines as LogBatch messages on the session; LogsEnded."""
+    """Send a task's log lines to the manager in LogBatch messages. The result is LogsEnded."""
 
     session: int
     subscription_id: str
@@ -179,8 +194,10 @@ class StopLogs:
 
 @dataclass(frozen=True, slots=True)
 class Attach:
-    """Brings what is typed to the task, which has started, and its output back, by a call of its
-    own to the session's manager. Nothing completes it."""
+    """Connect a started task's input and output to a client.
+
+    The data travels over a separate call to the session's manager. No event reports the result.
+    """
 
     session: int
     request: api.AttachRequest
@@ -188,8 +205,11 @@ class Attach:
 
 @dataclass(frozen=True, slots=True)
 class Detach:
-    """Ends an Attach, if it is under way: the end of its call comes after all that was typed, and a
-    task may never read that."""
+    """End an Attach that is in progress.
+
+    The agent can't wait for the end of the attach stream, because that may be queued behind input
+    that the task never reads.
+    """
 
     attach_id: str
 
@@ -207,26 +227,26 @@ class SessionDown:
 
 @dataclass(frozen=True, slots=True)
 class RoleChanged:
-    """The node's role is no longer its certificate's: it is time to renew that."""
+    """The node's role differs from the role in its certificate, which must be renewed."""
 
     role: api.NodeRole.ValueType
 
 
 @dataclass(frozen=True, slots=True)
 class RootChanged:
-    """The cluster's root certificate is another one."""
+    """The cluster's root certificate has changed."""
 
     root_certificate_pem: bytes
 
 
 @dataclass(frozen=True, slots=True)
 class AllStopped:
-    """StopAll is done: no task is left and the goodbye is sent."""
+    """StopAll has finished, so all tasks are removed and the node has deregistered."""
 
 
 @dataclass(frozen=True, slots=True)
 class Warn:
-    """For the node's log."""
+    """Write a warning to the node's log."""
 
     message: str
 

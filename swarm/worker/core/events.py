@@ -1,7 +1,7 @@
-"""What happens to an agent: everything `AgentCore.handle` takes.
+"""The events that `AgentCore.handle` accepts.
 
-Times are unix nanoseconds (`*_ns`). A completion names what it completes by the task's id, by a
-ticket (saving) or by a session number; one that comes late, for something given up meanwhile, is
+Fields named `*_ns` are Unix times in nanoseconds. An event that reports the result of an effect
+identifies it by task ID, save ticket or session number. Late results of abandoned effects are
 ignored.
 """
 
@@ -16,7 +16,7 @@ from swarm.worker.runtime.port import Exit, Found, Health, Started
 
 
 class Row(NamedTuple):
-    """A row of the agent's database: `value` is a serialised message."""
+    """A row of the agent's database, whose `value` is a serialised protobuf message."""
 
     kind: str
     key: str
@@ -25,11 +25,10 @@ class Row(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Loaded:
-    """The first event: what the database holds, and what the node knows of itself, its volumes
-    included.
+    """The agent's first event, which carries its database rows and the node's description.
 
-    `managers` are addresses known from elsewhere (the configuration), tried beside the stored ones.
-    `address` is the host that other nodes reach this one at.
+    `managers` are addresses from the configuration, which are tried along with the stored ones.
+    `address` is the host at which other nodes reach this node.
     """
 
     rows: Sequence[Row]
@@ -42,7 +41,7 @@ class Loaded:
 
 @dataclass(frozen=True, slots=True)
 class Wake:
-    """The time that `next_wakeup` asked for has come."""
+    """The timer requested by `next_wakeup` has fired."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,7 +57,7 @@ class SaveFailed:
 
 @dataclass(frozen=True, slots=True)
 class RuntimeListed:
-    """The containers of this cluster and node that are there."""
+    """The runtime has listed the containers that belong to this cluster and node."""
 
     found: Sequence[Found]
 
@@ -70,7 +69,7 @@ class RuntimeListFailed:
 
 @dataclass(frozen=True, slots=True)
 class VolumesListed:
-    """The volumes whose data is on this node's disk."""
+    """The runtime has listed the volumes on this node's disk."""
 
     volumes: Sequence[api.NodeVolume]
 
@@ -82,7 +81,7 @@ class VolumesListFailed:
 
 @dataclass(frozen=True, slots=True)
 class VolumesRemoved:
-    """A user had volumes removed from this node."""
+    """A user has removed volumes from this node."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -93,7 +92,10 @@ class Received:
 
 @dataclass(frozen=True, slots=True)
 class SessionClosed:
-    """The stream broke, ended, or could not be opened. `refused`: the manager does not know us."""
+    """The stream to the manager has ended or could not be opened.
+
+    `refused` is True if the manager doesn't know this node.
+    """
 
     session: int
     reason: str
@@ -107,7 +109,7 @@ class ManagersGiven:
 
 @dataclass(frozen=True, slots=True)
 class CertificateRenewed:
-    """The certificate on disk changed: the next session uses it."""
+    """The node's certificate was renewed, and the next session will use it."""
 
     role: api.NodeRole.ValueType
     root_certificate_pem: bytes
@@ -115,24 +117,24 @@ class CertificateRenewed:
 
 @dataclass(frozen=True, slots=True)
 class Described:
-    """The node's description changed. Its volumes are left out: the core knows them."""
+    """The node's description has changed. It omits volumes, which the core tracks itself."""
 
     description: api.NodeDescription
 
 
 @dataclass(frozen=True, slots=True)
 class StopAll:
-    """The node leaves the cluster: stop and remove every task, then say goodbye."""
+    """The node is leaving the cluster, so the agent must remove all tasks and deregister."""
 
 
 @dataclass(frozen=True, slots=True)
 class Deregister:
-    """The agent is about to end for longer: the managers need not wait until it is overdue."""
+    """The agent is shutting down and should tell the managers before its heartbeat expires."""
 
 
 @dataclass(frozen=True, slots=True)
 class Prepared:
-    """`volumes` are those that the task has on this node's disk."""
+    """A task's container was created. `volumes` lists the local volumes that it uses."""
 
     task_id: str
     volumes: Sequence[api.NodeVolume] = ()
@@ -140,7 +142,11 @@ class Prepared:
 
 @dataclass(frozen=True, slots=True)
 class PrepareFailed:
-    """`refused`: the task can never run here, so it is rejected rather than failed."""
+    """A task's container could not be created.
+
+    If `refused` is True, the task can never run on this node and becomes REJECTED instead of
+    FAILED.
+    """
 
     task_id: str
     error: str
@@ -181,7 +187,7 @@ class HealthReported:
 
 @dataclass(frozen=True, slots=True)
 class HealthFailed:
-    """The health could not be watched any longer; the task's health is unknown."""
+    """Watching a task's health has failed, so its health is unknown."""
 
     task_id: str
     error: str
@@ -211,7 +217,7 @@ class RemoveFailed:
 
 @dataclass(frozen=True, slots=True)
 class PortsOpened:
-    """Every port of the task is listened on; `endpoints` is where."""
+    """All listeners of a task are open at the given `endpoints`."""
 
     task_id: str
     endpoints: Sequence[api.PortEndpoint]
@@ -225,14 +231,14 @@ class PortsFailed:
 
 @dataclass(frozen=True, slots=True)
 class PortsDrained:
-    """The task's listeners are closed and its connections quiet, or the time for that is over."""
+    """A task's listeners are closed, and its connections are idle or the drain has timed out."""
 
     task_id: str
 
 
 @dataclass(frozen=True, slots=True)
 class LogsEnded:
-    """All lines of one task of a log subscription are sent, or `error` says why not."""
+    """A log subscription has sent all lines of one task, or has failed with `error`."""
 
     subscription_id: str
     task_id: str

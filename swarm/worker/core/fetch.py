@@ -1,10 +1,11 @@
-"""An image from peers: which piece is asked of whom, until all of it is here.
+"""The state machine that downloads an image from other nodes, piece by piece.
 
-Everybody who takes an image gives on what they have of it. What only nodes have that have all of it
-is asked of them by one taker, which a hash of both gives, and the others take it from there: so a
-node that was the first is asked for each piece about once, however many take it. Otherwise pieces
-that few have come first, from those that have least. A taker that has nothing else to do for a
-moment asks for others' pieces too: whoever should have may be slow.
+Every downloading node also serves the pieces that it already has. Rendezvous hashing assigns each
+piece to one downloader, which fetches it from a seed (a node with the complete image). The others
+get the piece from that downloader, so a seed sends each piece about once.
+
+Otherwise the rarest pieces are requested first, from the peers with the fewest pieces. An idle
+downloader also requests pieces assigned to others, because they may be slow.
 """
 
 from __future__ import annotations
@@ -16,12 +17,12 @@ from dataclasses import dataclass, field
 from typing import Any, Protocol
 
 PIECE_BYTES = 1 << 20
-# Among so many of a peer's pieces the rarest is looked for: a glance is enough.
+# The search for a peer's rarest piece looks at only this many candidates, to stay cheap.
 RAREST_SAMPLE = 64
 
 
 class Rng(Protocol):
-    """What is used of random.Random."""
+    """The subset of random.Random that an image download needs."""
 
     def random(self) -> float: ...
 
@@ -44,26 +45,26 @@ class Piece:
     number: int
 
 
-# Events
+# Events that drive a download
 
 
 @dataclass(frozen=True, slots=True)
 class Begin:
-    """`here`: pieces that an earlier attempt left, known to be good."""
+    """The download starts. `here` lists verified pieces left by an earlier attempt."""
 
     here: Mapping[str, Iterable[int]] = field(default_factory=dict[str, Iterable[int]])
 
 
 @dataclass(frozen=True, slots=True)
 class PeersFound:
-    """Node ids of those that have it, or take it."""
+    """A manager has listed the IDs of the nodes that have the image or are downloading it."""
 
     peers: Sequence[str]
 
 
 @dataclass(frozen=True, slots=True)
 class PeersUnknown:
-    """No manager could say."""
+    """No manager could list the nodes that have the image."""
 
     reason: str
 
@@ -82,7 +83,7 @@ class PeerLost:
 
 @dataclass(frozen=True, slots=True)
 class Arrived:
-    """Checked, and on the disk."""
+    """A piece was received, verified and written to disk."""
 
     peer: str
     piece: Piece
@@ -90,7 +91,7 @@ class Arrived:
 
 @dataclass(frozen=True, slots=True)
 class Wrong:
-    """What the peer sent is not what it should be."""
+    """A piece that a peer sent has failed verification."""
 
     peer: str
     piece: Piece
@@ -105,29 +106,29 @@ class Failed:
 
 @dataclass(frozen=True, slots=True)
 class Tick:
-    """It is time: see `next_wakeup`."""
+    """The timer requested by `next_wakeup` has fired."""
 
 
 Event = Begin | PeersFound | PeersUnknown | PeerHas | PeerLost | Arrived | Wrong | Failed | Tick
 
-# Effects
+# Effects that a download returns
 
 
 @dataclass(frozen=True, slots=True)
 class FindPeers:
-    """PeersFound or PeersUnknown."""
+    """Ask a manager which nodes have the image. The result is PeersFound or PeersUnknown."""
 
 
 @dataclass(frozen=True, slots=True)
 class WatchPeer:
-    """PeerHas now and whenever there is more; PeerLost at the end."""
+    """Subscribe to a peer's list of pieces. PeerHas events follow until a final PeerLost."""
 
     peer: str
 
 
 @dataclass(frozen=True, slots=True)
 class Ask:
-    """Arrived, Wrong or Failed."""
+    """Request one piece from a peer. The result is Arrived, Wrong or Failed."""
 
     peer: str
     piece: Piece
@@ -135,7 +136,7 @@ class Ask:
 
 @dataclass(frozen=True, slots=True)
 class Done:
-    """Every piece is here."""
+    """All pieces of the image have been downloaded."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -148,41 +149,42 @@ Effect = FindPeers | WatchPeer | Ask | Done | GiveUp
 
 @dataclass(frozen=True, slots=True)
 class FetchTimes:
-    """Seconds, but for the first two."""
+    """The request limits and timeouts of an image download."""
 
     asked_of_peer_max: int = 2
     asked_max: int = 8
-    # Between two questions for peers: the first two; twice as long each time while it goes on, as
-    # a thousand nodes may take the image, and all ask the same few managers.
+    # The interval between peer lookups doubles up to `find_max_s`, because a thousand downloading
+    # nodes may all query the same few managers.
     find_s: float = 1.0
     find_max_s: float = 8.0
-    peer_again_s: float = 1.0  # after a peer was lost
-    idle_s: float = 0.5  # before others' pieces are asked for
-    patience_s: float = 60.0  # without a single piece
-    # While each node that was named says that it has nothing of it. What was made known this moment
-    # needs a second until managers hear of who has it.
+    peer_again_s: float = 1.0  # A lost peer is contacted again after this delay.
+    # After being idle this long, the node also requests pieces assigned to other nodes.
+    idle_s: float = 0.5
+    patience_s: float = 60.0  # The download fails if no piece arrives within this time.
+    # The download fails if all listed peers report no pieces for this long. Managers need about a
+    # second to learn which nodes have a new image.
     nobody_s: float = 10.0
 
 
 @dataclass(slots=True)
 class _Peer:
     watched: bool = False
-    # It has said what it has, and is still there.
+    # True if the peer has listed its pieces and is still connected.
     answers: bool = False
     banned: bool = False
     again_at: float = float("-inf")
     asked: int = 0
-    # What it has in all, and in random order what of it is missing here.
+    # `has` counts the peer's pieces. `offers` holds those that this node lacks, shuffled.
     has: int = 0
     offers: dict[Piece, None] = field(default_factory=dict[Piece, None])
-    # Nothing of it is this node's to take first: no need to look again.
+    # True if none of the peer's offers is assigned to this node, so the search can skip it.
     nothing_mine: bool = False
 
 
 class Fetch:
-    """`handle(event, now) -> [effect]`; after Done or GiveUp nothing follows.
+    """The download of one image by the node whose ID is `me`.
 
-    `me` is this node's id.
+    `handle` takes an event and returns effects. No effects follow Done or GiveUp.
     """
 
     def __init__(
@@ -198,7 +200,7 @@ class Fetch:
         self._holders: dict[Piece, int] = {}
         self._owners: dict[Piece, str] = {}
         self._owners_among: tuple[str, ...] = ()
-        # When nothing will have been asked for so long that others' pieces are; -inf: it is so.
+        # The time at which the download counts as idle, or -inf if it is already idle.
         self._idle_at = float("inf")
         self._peers: dict[str, _Peer] = {}
         self._asked: dict[Piece, str] = {}
@@ -206,7 +208,7 @@ class Fetch:
         self._find_at = float("-inf")
         self._find_pause_s = self._times.find_s
         self._give_up_at = float("inf")
-        # inf: somebody may have something of it.
+        # The deadline for finding a peer with pieces. It is inf while any peer may have some.
         self._nobody_at = float("inf")
         self._managers_answer = True
         self._last_error = "no running node has it"
@@ -245,14 +247,14 @@ class Fetch:
             case Failed(peer, piece, reason):
                 self._on_answer(peer, piece)
                 self._last_error = reason
-                # It said that it has it: it may be overloaded, or about to go.
+                # The peer has the piece but may be overloaded or shutting down, so retry later.
                 self._peers[peer].again_at = now + self._times.peer_again_s
             case Tick():
                 pass
         return self._next_effects(now)
 
     def next_wakeup(self) -> float | None:
-        """When a Tick is due."""
+        """Return the time at which the next Tick is due, or None if the download has ended."""
         if self._over:
             return None
         times = [self._give_up_at, self._nobody_at]
@@ -266,8 +268,6 @@ class Fetch:
             if not peer.banned and peer.again_at > float("-inf")
         ]
         return min(times)
-
-    # What was heard
 
     def _mark_present(self, piece: Piece) -> None:
         if piece in self._missing:
@@ -292,7 +292,7 @@ class Fetch:
         peer = self._peers[name]
         peer.watched = peer.answers = False
         peer.again_at = now + self._times.peer_again_s
-        # There may be another in its stead.
+        # Look for peers again soon, because another node may replace the lost one.
         self._find_pause_s = self._times.find_s
         self._find_at = min(self._find_at, now + self._times.find_s)
         self._forget_pieces(peer)
@@ -309,8 +309,6 @@ class Fetch:
             del self._asked[piece]
         for peer in self._peers.values():
             peer.nothing_mine = False
-
-    # What is to be done
 
     def _next_effects(self, now: float) -> list[Effect]:
         if not self._missing:
@@ -340,7 +338,7 @@ class Fetch:
         return effects + self._request_pieces(now)
 
     def _nobody_has_any(self) -> bool:
-        """As far as those know who should: whoever can't be reached may have it."""
+        """Return True if no peer has any piece. An unreachable peer or manager makes this False."""
         return self._managers_answer and all(
             peer.banned or (peer.answers and not peer.has) for peer in self._peers.values()
         )
@@ -361,19 +359,19 @@ class Fetch:
         return effects
 
     def _is_idle(self, now: float) -> bool:
-        """Nothing was asked for a while; from then on, until something is."""
+        """Return True if no piece request has been in flight for at least `idle_s`."""
         if now >= self._idle_at:
             self._idle_at = float("-inf")
         return self._idle_at == float("-inf")
 
     def _assign_owners(self) -> None:
-        """Who takes which piece first: of this node and those that are on it as well."""
-        takers = [
+        """Reset the assignment of pieces to nodes if the set of downloading nodes has changed."""
+        downloaders = [
             name
             for name, peer in self._peers.items()
             if peer.watched and not peer.banned and peer.has < self._total
         ]
-        among = tuple(sorted([self._me, *takers]))
+        among = tuple(sorted([self._me, *downloaders]))
         if among != self._owners_among:
             self._owners_among = among
             self._owners.clear()
@@ -388,7 +386,7 @@ class Fetch:
         return owner == self._me
 
     def _ask_one(self, idle: bool) -> Ask | None:
-        """Of those that are least busy with us, and have least: they have nothing else to give."""
+        """Request a piece from the least busy peer, preferring peers with few pieces."""
         able = [
             (peer.asked, peer.has, self._rng.random(), name)
             for name, peer in self._peers.items()

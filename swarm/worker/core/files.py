@@ -1,9 +1,11 @@
-"""What a task's secrets and configs hold: their data, or what their templates make of it.
+"""The files that hold a task's secrets and configs, with their templates rendered.
 
-As in Docker, a template reads the task's own secrets and configs by their targets, and its own
-environment: {{ secret "key" }}, {{ config "motd" }}, {{ env "MODE" }}, {{ .Service.Name }}.
-No error has a word of what is in a secret.
+As in Docker, a template can read the task's secrets and configs by target name, and its
+environment:
 
+    {{ secret "key" }} {{ config "motd" }} {{ env "MODE" }} {{ .Service.Name }}
+
+Error messages never quote the content of a secret.
 Source: swarmkit template/context.go (PayloadContext).
 """
 
@@ -20,13 +22,14 @@ from swarm.worker.core.template import Values
 from swarm.worker.runtime.port import RuntimeRefused, TaskFile
 
 GOLANG = "golang"
-# The agent's loop waits for it: some 20 ms of work, and no more than a config may have.
+# Rendering blocks the agent's event loop, so it is limited to about 20 ms of work and to the
+# maximum size of a config.
 _LIMITS = Limits(steps=20_000, characters=1 << 20)
 
 
 @dataclass(frozen=True, slots=True)
 class _File:
-    """A secret or a config of the task, before its template is filled in."""
+    """A task's secret or config before its template is rendered."""
 
     noun: str
     name: str
@@ -41,7 +44,10 @@ def needs_files(container: api.ContainerSpec) -> bool:
 def task_files(
     container: api.ContainerSpec, dependencies: Dependencies, values: Values, env: Sequence[str]
 ) -> tuple[TaskFile, ...]:
-    """Raises RuntimeRefused for what no manager has, and for a template that is wrong."""
+    """Return the files for a container's secrets and configs.
+
+    Raise RuntimeRefused if one is missing or has an invalid template.
+    """
     secrets = [_find_secret(reference, dependencies) for reference in container.secrets]
     configs = [_find_config(reference, dependencies) for reference in container.configs]
     expansion = _Expansion(secrets, configs, values, env)
@@ -95,7 +101,7 @@ class _Expansion:
         }
 
     def file_data(self, file: _File) -> bytes:
-        """Raises RuntimeRefused."""
+        """Return the file's content. Raise RuntimeRefused if its template can't be rendered."""
         if file.row.spec.template_driver != GOLANG:
             return file.row.spec.data
         return self._render_template(file).encode()
@@ -106,7 +112,7 @@ class _Expansion:
             text = file.row.spec.data.decode()
             template = Template.parse(text)
         except (UnicodeDecodeError, TemplateError) as error:
-            # The text itself is no secret in a config.
+            # A parse error may quote the template, which is safe for configs but not for secrets.
             why = f" ({error})" if file.noun == "config" else ""
             raise _bad_template(file, f"it is not a valid Go template{why}") from None
         try:
@@ -118,7 +124,7 @@ class _Expansion:
 
 
 def _why_not_rendered(noun: str, text: str, error: TemplateError) -> str:
-    """Return what the error says, unless it may quote what the template read from a secret."""
+    """Return the error's message, or a generic one if it might quote a secret."""
     missing = error.__cause__
     if isinstance(missing, _NoSuchFileError) and missing.is_written_in(text):
         return str(missing)
@@ -149,8 +155,10 @@ class _NoSuchFileError(ValueError):
 def _file_reader(
     noun: str, reference: type[api.SecretReference | api.ConfigReference], files: Sequence[_File]
 ) -> Callable[[str], str]:
-    """Return the template's function that reads a file by its target in the task. It gives the data
-    as stored, with no template filled in."""
+    """Return the template function that reads a secret or config by its target name.
+
+    The function returns the stored data and doesn't render templates in it.
+    """
     data_by_path = {target_path(file.reference): file.row.spec.data for file in files}
 
     def read(target: str) -> str:

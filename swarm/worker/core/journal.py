@@ -1,4 +1,7 @@
-"""What is to be made durable: one transaction under way, the next one gathering (group commit)."""
+"""Group commit for the agent's database.
+
+While one transaction is in flight, new writes collect in the next one.
+"""
 
 from __future__ import annotations
 
@@ -7,9 +10,9 @@ from swarm.worker.core.events import Row
 
 
 class Journal:
-    """Rows on their way to the disk; of a row written twice while waiting, the last value counts.
+    """A buffer of database writes in which the last value of each row wins.
 
-    A failed transaction is gathered again below what came later, so no old value can win.
+    A failed transaction is queued again without overwriting newer values.
     """
 
     def __init__(self) -> None:
@@ -21,7 +24,7 @@ class Journal:
 
     @property
     def is_clean(self) -> bool:
-        """Everything is durable."""
+        """True if all writes have reached the disk."""
         return self._in_flight is None and not self._pending
 
     def put(self, kind: str, key: str, value: bytes) -> None:
@@ -31,11 +34,11 @@ class Journal:
         self._pending[kind, key] = None
 
     def add_waiter(self, task_id: str) -> None:
-        """`task_id` is to be told (by `saved`) when all that was put so far is durable."""
+        """Make `finish_save` return `task_id` once all writes so far are durable."""
         self._waiting.append(task_id)
 
     def next_save(self) -> Save | None:
-        """The next transaction, unless one is under way or there is nothing to do."""
+        """Return the next transaction, or None if one is in flight or nothing is pending."""
         if self._in_flight is not None or not (self._pending or self._waiting):
             return None
         self._ticket += 1
@@ -46,15 +49,15 @@ class Journal:
         return Save(self._ticket, puts, deletes)
 
     def finish_save(self, ticket: int) -> list[str]:
-        """The tasks that waited for this transaction."""
+        """Mark a transaction as durable and return the IDs of the tasks that waited for it."""
         if self._in_flight is None or ticket != self._ticket:
             return []
-        told, self._in_flight_waiting = self._in_flight_waiting, []
+        waiters, self._in_flight_waiting = self._in_flight_waiting, []
         self._in_flight = None
-        return told
+        return waiters
 
     def abort_save(self, ticket: int) -> bool:
-        """Takes the transaction back; False if it is not the one under way."""
+        """Queue a failed transaction again. Return False if `ticket` is not in flight."""
         if self._in_flight is None or ticket != self._ticket:
             return False
         self._pending = self._in_flight | self._pending

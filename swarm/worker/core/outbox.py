@@ -1,4 +1,4 @@
-"""Task statuses on their way to the managers: the latest of each task, kept until committed."""
+"""The latest status of each task, kept until a manager acknowledges it."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from swarm import api
 from swarm.model.limits import FROM_NODE
 from swarm.model.message_limits import clamp_message
 
-# Of up to TASK_STATUS_BYTES_MAX each: less than AGENT_MESSAGE_BYTES_MAX in all.
+# A report with this many statuses of TASK_STATUS_BYTES_MAX fits in AGENT_MESSAGE_BYTES_MAX.
 REPORT_MAX = 60
 
 
@@ -27,7 +27,7 @@ class Outbox:
     def put(self, task_id: str, status: api.TaskStatus) -> None:
         kept = api.TaskStatus()
         kept.CopyFrom(status)
-        # Managers would cut it too, and acknowledge something else than what was sent.
+        # Truncate the status as a manager would, so that its acknowledgement matches our copy.
         clamp_message(kept, FROM_NODE)
         self._unacknowledged[task_id] = kept
         self._unsent[task_id] = None
@@ -37,18 +37,18 @@ class Outbox:
         self._unsent.pop(task_id, None)
 
     def acknowledge(self, updates: Iterable[api.TaskStatusUpdate]) -> None:
-        """Forgets what is committed, or superseded by a later state."""
+        """Drop the statuses that the managers have committed or replaced with a later state."""
         for update in updates:
             kept = self._unacknowledged.get(update.task_id)
             if kept is not None and (update.status.state > kept.state or update.status == kept):
                 self.discard(update.task_id)
 
     def mark_all_unsent(self) -> None:
-        """A new session: all of it is unsent again."""
+        """Queue every unacknowledged status to be sent again in a new session."""
         self._unsent = dict.fromkeys(self._unacknowledged)
 
     def pop_reports(self) -> list[api.StatusReport]:
-        """What is unsent, in messages of a bearable size; it then counts as sent."""
+        """Return the unsent statuses in batches of up to REPORT_MAX, and mark them as sent."""
         task_ids = list(self._unsent)
         self._unsent = {}
         return [

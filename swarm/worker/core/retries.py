@@ -1,4 +1,4 @@
-"""Operations that failed and are tried again after a pause, doubled from failure to failure."""
+"""Exponential backoff for the agent's failed operations."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ class Retries:
         self._failures: dict[str, int] = {}
 
     def note_failure(self, operation: str, now: float) -> int:
-        """How often it has failed in a row by now."""
+        """Schedule a retry and return the operation's number of consecutive failures."""
         failures = self._failures.get(operation, 0)
         self._failures[operation] = failures + 1
         pause = min(self._pause_min_s * 2 ** min(failures, 10), self._pause_max_s)
@@ -26,7 +26,7 @@ class Retries:
         return operation in self._times
 
     def end_pauses(self, now: float) -> None:
-        """Of those whose time has come."""
+        """Allow retries of the operations whose backoff has expired."""
         self._times = {operation: at for operation, at in self._times.items() if at > now}
 
     def next_wakeup(self) -> float | None:

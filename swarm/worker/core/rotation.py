@@ -1,8 +1,8 @@
-"""A task's place in the rotation: its listeners, and how it leaves before it is stopped.
+"""Adding a task to the load balancer's rotation, and draining it before it stops.
 
-A task that leaves goes on accepting for a moment, as the tables of other nodes still name it; then
-its listeners close, and connections with a request under way get some time. Only then may it be
-stopped. Once it has ended, what is left of its connections is cut.
+A leaving task keeps accepting connections briefly, because other nodes still route to it. Then its
+listeners close, and requests in flight get time to finish before the task is stopped. Any remaining
+connections are closed after it exits.
 """
 
 from __future__ import annotations
@@ -19,12 +19,15 @@ class _State(Enum):
     OPENING = "opening"
     OPEN = "open"
     CLOSING = "closing"
-    QUIET = "quiet"  # no listeners; connections may be left
+    QUIET = "quiet"  # The listeners are closed, but idle connections may remain.
     CUTTING = "cutting"
 
 
 class Rotation:
-    """`announce_s`: seconds between the decision to leave and the closing of the listeners."""
+    """The state of one task's listeners in the load balancer.
+
+    `announce_s` is the delay between the decision to leave and the closing of the listeners.
+    """
 
     def __init__(self, task_id: str, announce_s: float) -> None:
         self.endpoints: Sequence[api.PortEndpoint] = ()
@@ -39,12 +42,12 @@ class Rotation:
 
     @property
     def is_closed(self) -> bool:
-        """Neither listener nor connection."""
+        """True if the task has neither listeners nor connections."""
         return self._state is _State.CLOSED
 
     @property
     def has_left(self) -> bool:
-        """No listener, and no request worth waiting for."""
+        """True if the task's listeners are closed and draining has finished."""
         return self._state in (_State.QUIET, _State.CLOSED)
 
     def next_wakeup(self) -> float | None:
@@ -57,7 +60,7 @@ class Rotation:
         return [OpenPorts(self._task_id, ports)]
 
     def on_opened(self, endpoints: Sequence[api.PortEndpoint]) -> bool:
-        """Whether that is news."""
+        """Record that the listeners are open. Return False if they were not being opened."""
         if self._state is not _State.OPENING:
             return False
         self._state = _State.OPEN
@@ -69,7 +72,10 @@ class Rotation:
             self._state = _State.CLOSED
 
     def leave(self, now: float, drain_s: float) -> list[ClosePorts]:
-        """To be called until `left`. Without a time to drain it leaves unannounced."""
+        """Advance the draining of the task.
+
+        Call this until `has_left` is True. If `drain_s` is 0, the listeners close immediately.
+        """
         if self._state is not _State.OPEN:
             return []
         if self._close_at is None and drain_s > 0:
@@ -81,7 +87,7 @@ class Rotation:
         return [ClosePorts(self._task_id, drain_s, cut=False)]
 
     def cut_connections(self, drain_s: float) -> list[ClosePorts]:
-        """The task has ended. To be called until `closed`."""
+        """Close the connections of a task that has exited. Call this until `is_closed`."""
         self._close_at = None
         if self._state not in (_State.OPEN, _State.QUIET):
             return []

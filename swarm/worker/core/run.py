@@ -1,4 +1,4 @@
-"""From a task, its service's spec and the node to what a runtime driver is told."""
+"""Building a runtime driver's input from a task, its service spec and its node."""
 
 from __future__ import annotations
 
@@ -51,24 +51,24 @@ _PROTOCOLS: dict[str, api.Protocol.ValueType] = {
 
 @dataclass(frozen=True, slots=True)
 class NodeFacts:
-    """What placeholders and labels say of the node."""
+    """The node properties that templates and container labels use."""
 
     id: str
     hostname: str = ""
     architecture: str = ""
     os: str = ""
-    # Its containers may ask it for names of services.
+    # True if containers can resolve service names through this node's DNS server.
     names: bool = False
 
 
 def task_name(task: api.Task) -> str:
-    """Docker Swarm's name of a task and of its container."""
+    """Return the name that Docker Swarm gives to a task and its container."""
     slot = str(task.slot) if task.slot else task.node_id
     return f"{task.service_name}.{slot}.{task.id}"
 
 
 def stop_grace_s(spec: api.ServiceSpec) -> float:
-    """Seconds between the stop signal and the kill; 10 unless set."""
+    """Return the number of seconds between the stop signal and SIGKILL."""
     container = spec.task.container
     if container.HasField("stop_grace_period_ns"):
         return container.stop_grace_period_ns / 1e9
@@ -76,7 +76,7 @@ def stop_grace_s(spec: api.ServiceSpec) -> float:
 
 
 def published_ports(spec: api.ServiceSpec) -> list[tuple[Port, int | None]]:
-    """Every target port once per way it is published: its host port, or None for ingress."""
+    """Return each distinct pair of target port and host port, which is None for ingress."""
     ports: dict[tuple[Port, int | None], None] = {}
     for config in spec.endpoint.ports:
         port = Port(config.target_port, _PROTOCOL_NAMES[config.protocol])
@@ -92,8 +92,10 @@ def protocol_number(port: Port) -> api.Protocol.ValueType:
 def task_run(
     task: api.Task, spec: api.ServiceSpec, node: NodeFacts, dependencies: Dependencies | None = None
 ) -> TaskRun:
-    """What to run. Raises RuntimeRefused for a placeholder that can't be expanded, or that makes a
-    value which is not allowed, and for a secret or a config that is not among the `dependencies`.
+    """Return everything that a runtime driver needs to run the task.
+
+    Raise RuntimeRefused if a template can't be expanded or yields an invalid value, or if a secret
+    or config is missing.
     """
     container = spec.task.container
     dependencies = dependencies or Dependencies()
@@ -169,7 +171,7 @@ def _is_job(spec: api.ServiceSpec) -> bool:
 
 
 def _check_values(env: Sequence[str], hostname: str, mounts: Sequence[Mount]) -> None:
-    """Raises ValueError."""
+    """Raise ValueError if an expanded variable, hostname or mount is invalid."""
     for entry in env:
         check_variable(entry)
     if hostname:
@@ -187,13 +189,16 @@ class _Dns(NamedTuple):
 
 
 def _dns(container: api.ContainerSpec, stack: str) -> _Dns:
-    """Of a stack: the node's server first, and the names of the stack before all others."""
+    """Return the container's DNS settings.
+
+    In a stack, the node's DNS server and the stack's search domain come first.
+    """
     servers, search = tuple(container.dns.nameservers), tuple(container.dns.search)
     options = tuple(container.dns.options)
     if stack:
         servers, search = (NAMES_SERVER, *servers), (search_domain(stack), *search)
         if not any(option.startswith("ndots:") for option in options):
-            # So that tasks.NAME is looked for in the stack first, too.
+            # With ndots:2, the resolver also tries the stack's domain first for tasks.NAME.
             options = (*options, "ndots:2")
     return _Dns(servers, search, options)
 
@@ -215,7 +220,7 @@ def _values(task: api.Task, spec: api.ServiceSpec, node: NodeFacts) -> Values:
 
 
 def _generic_env(task: api.Task) -> tuple[str, ...]:
-    """What the task holds of its node's generic resources, as Docker tells it to containers."""
+    """Return the DOCKER_RESOURCE_* variables that list the task's generic resources."""
     return tuple(
         f"DOCKER_RESOURCE_{generic.kind.upper()}={','.join(generic.names) or generic.count}"
         for generic in task.assigned_generic
@@ -223,7 +228,7 @@ def _generic_env(task: api.Task) -> tuple[str, ...]:
 
 
 def _demo_env(task: api.Task, container: api.ContainerSpec, node: NodeFacts) -> tuple[str, ...]:
-    """The demonstration image shows where it runs; an engine would not tell it."""
+    """Return the variables with which the demo image shows its service, slot and node."""
     if not is_demo(container.image):
         return ()
     return (

@@ -1,8 +1,8 @@
-"""The session with a manager, any of them: found, kept, given up, and found again.
+"""The agent's session with a manager, including heartbeats and failover.
 
-Managers are tried in random order, the one that was lost last, each once before any is tried
-again, with a pause that grows while nobody serves us. A session counts as serving from its first
-complete assignments on. What the managers have not committed is sent again in every new session.
+The agent tries each manager once in random order before it repeats any, and tries the one that it
+just lost last. The backoff grows until a session delivers complete assignments. Unacknowledged
+statuses are sent again in every new session.
 """
 
 from __future__ import annotations
@@ -12,13 +12,12 @@ from dataclasses import dataclass
 from typing import Protocol
 
 from swarm import api
-from swarm.worker.core import effects as do
-from swarm.worker.core import events as ev
+from swarm.worker.core import effects, events
 from swarm.worker.core.outbox import Outbox
 
 
 class Rng(Protocol):
-    """What is used of random.Random."""
+    """The subset of random.Random that a session needs."""
 
     def random(self) -> float: ...
 
@@ -27,44 +26,45 @@ class Rng(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class SessionTimes:
-    """Seconds."""
+    """The intervals and timeouts of the agent's session with a manager."""
 
     backoff_min_s: float = 0.1
     backoff_max_s: float = 1.0
-    answer_s: float = 3.0  # from Connect to the first answer
-    heartbeat_s: float = 1.0  # until the manager says otherwise
-    # Less than the four and a half after which the leader takes this node for dead: one that was
-    # served by a manager that froze has found another one by then.
+    answer_s: float = 3.0  # The timeout for a manager's first reply after connecting.
+    heartbeat_s: float = 1.0  # This period applies until a manager sends the cluster's own.
+    # The leader marks a node as down after 4.5 heartbeat periods. Giving up on a silent manager
+    # after 3 leaves time to connect to another one.
     silent_periods: int = 3
     silent_min_s: float = 2.0
-    status_batch_s: float = 0.02  # between two reports
-    role_again_s: float = 10.0  # a role that differs is told again, as renewing may have failed
+    status_batch_s: float = 0.02  # The minimum interval between status reports.
+    # RoleChanged is repeated at this interval, because renewing the certificate may fail.
+    role_again_s: float = 10.0
 
 
 @dataclass(frozen=True, slots=True)
 class TakeAssignments:
-    """For the agent: newer than all that was taken before."""
+    """A request for the agent to apply new assignments."""
 
     assignments: api.Assignments
 
 
 @dataclass(frozen=True, slots=True)
 class TakeDependencies:
-    """For the agent: secrets and configs that the next assignments need."""
+    """A request for the agent to stage the secrets and configs of the next assignments."""
 
     dependencies: api.Dependencies
 
 
 @dataclass(frozen=True, slots=True)
 class TakeManagers:
-    """For the agent: what this manager says of managers and of this node."""
+    """A request for the agent to store the current list of managers."""
 
     info: api.SessionInfo
 
 
 @dataclass(frozen=True, slots=True)
 class TakeImageDuties:
-    """For the agent: which images it is to keep."""
+    """A request for the agent to update the set of images that this node keeps."""
 
     duties: api.ImageDuties
 
@@ -88,7 +88,7 @@ class AttachTo:
 
 @dataclass(frozen=True, slots=True)
 class SessionOver:
-    """Nothing can be sent on it any more."""
+    """The session has ended, so no more messages can be sent on it."""
 
 
 SessionRequest = (
@@ -102,17 +102,21 @@ SessionRequest = (
     | SessionOver
 )
 SessionEvent = (
-    ev.Wake
-    | ev.Received
-    | ev.SessionClosed
-    | ev.ManagersGiven
-    | ev.CertificateRenewed
-    | ev.Described
+    events.Wake
+    | events.Received
+    | events.SessionClosed
+    | events.ManagersGiven
+    | events.CertificateRenewed
+    | events.Described
 )
 
 
 class Session:
-    """`position` is the (incarnation, revision) taken last; older assignments are refused."""
+    """The agent's connection to one manager at a time.
+
+    `position` is the (incarnation, revision) of the last applied assignments. Older assignments are
+    rejected.
+    """
 
     def __init__(self, rng: Rng, times: SessionTimes, outbox: Outbox) -> None:
         self.position = (0, 0)
@@ -120,7 +124,7 @@ class Session:
         self._times = times
         self._outbox = outbox
         self._description = api.NodeDescription()
-        self._sent_description = api.NodeDescription()  # in this session
+        self._sent_description = api.NodeDescription()
         self._address = ""
         self._role: api.NodeRole.ValueType = api.NodeRole.NODE_ROLE_WORKER
         self._wanted_role: api.NodeRole.ValueType | None = None
@@ -133,7 +137,7 @@ class Session:
         self._session: int | None = None
         self._manager = ""
         self._answered = False
-        self._complete = False  # had its complete assignments
+        self._complete = False  # True once this session has delivered complete assignments.
         self._backoff_s = times.backoff_min_s
         self._connect_at: float | None = None
         self._answer_by = 0.0
@@ -143,11 +147,11 @@ class Session:
         self._report_at = 0.0
         self._expected_wakeup: float | None = None
         self._ended = False
-        self._out: list[do.Effect | SessionRequest] = []
+        self._out: list[effects.Effect | SessionRequest] = []
 
     @property
     def managers(self) -> list[str]:
-        """HOST:PORT of all that are known, the one that serves this node first."""
+        """The HOST:PORT of every known manager, starting with the connected one."""
         return list(
             dict.fromkeys([*([self._manager] if self.is_up else []), *self._all_managers()])
         )
@@ -156,8 +160,8 @@ class Session:
     def is_up(self) -> bool:
         return self._session is not None and self._answered
 
-    def begin(self, loaded: ev.Loaded, known: Iterable[str], now: float) -> None:
-        """`known` are the managers' addresses that the last session gave."""
+    def begin(self, loaded: events.Loaded, known: Iterable[str], now: float) -> None:
+        """Schedule the first connection. `known` lists the stored manager addresses."""
         self._description = loaded.description
         self._address = loaded.address
         self._role = loaded.certificate_role
@@ -166,27 +170,27 @@ class Session:
         self._known = tuple(known)
         self._connect_at = now
 
-    def handle(self, event: SessionEvent, now: float) -> list[do.Effect | SessionRequest]:
+    def handle(self, event: SessionEvent, now: float) -> list[effects.Effect | SessionRequest]:
         self._out = []
         match event:
-            case ev.Wake():
+            case events.Wake():
                 self._extend_deadlines(now)
-            case ev.Received(session=session, message=message):
+            case events.Received(session=session, message=message):
                 if session == self._session:
                     self._on_message(message, now)
-            case ev.SessionClosed(session=session, reason=reason, refused=refused):
+            case events.SessionClosed(session=session, reason=reason, refused=refused):
                 if session == self._session:
                     self._on_lost(reason, now, refused=refused)
-            case ev.ManagersGiven(addresses=addresses):
+            case events.ManagersGiven(addresses=addresses):
                 self._managers_given(addresses, now)
-            case ev.CertificateRenewed(role=role, root_certificate_pem=root):
+            case events.CertificateRenewed(role=role, root_certificate_pem=root):
                 self._certificate_renewed(role, root, now)
-            case ev.Described(description=description):
+            case events.Described(description=description):
                 self._on_described(description)
         return self._out
 
-    def run_timers(self, now: float) -> list[do.Effect | SessionRequest]:
-        """What the time asks for; to be called after every event, once statuses are put."""
+    def run_timers(self, now: float) -> list[effects.Effect | SessionRequest]:
+        """Return the effects that are due. Call this after every event and status change."""
         self._out = []
         if self._session is None:
             if self._connect_at is not None and now >= self._connect_at:
@@ -215,22 +219,22 @@ class Session:
     def forget_status(self, task_id: str) -> None:
         self._outbox.discard(task_id)
 
-    def logs_done(self, subscription_id: str, error: str) -> list[do.Effect]:
+    def logs_done(self, subscription_id: str, error: str) -> list[effects.Effect]:
         batch = api.LogBatch(subscription_id=subscription_id, done=True, error=error)
         return self._send_message(api.AgentMessage(logs=batch))
 
-    def deregister(self) -> list[do.Effect]:
-        """The last words; after them the session is left to end by itself, and none follows."""
-        effects = self.flush_statuses() + self._send_message(
+    def deregister(self) -> list[effects.Effect]:
+        """Send the remaining statuses and a deregistration, and never reconnect."""
+        sends = self.flush_statuses() + self._send_message(
             api.AgentMessage(goodbye=api.SessionGoodbye())
         )
         self._session = None
         self._connect_at = None
         self._ended = True
-        return effects
+        return sends
 
-    def flush_statuses(self) -> list[do.Effect]:
-        """Reports what is unsent without waiting for the batch to grow."""
+    def flush_statuses(self) -> list[effects.Effect]:
+        """Send all unsent statuses without waiting for the batch interval."""
         if not self.is_up:
             return []
         return [
@@ -239,12 +243,12 @@ class Session:
             for e in self._send_message(api.AgentMessage(statuses=r))
         ]
 
-    # --- finding a manager
+    # Connecting to a manager
 
     def _open_session(self, now: float) -> None:
         address = self._pick_manager()
         if address is None:
-            self._connect_at = None  # until somebody gives us one
+            self._connect_at = None  # Wait until a ManagersGiven event supplies an address.
             return
         self._last_session += 1
         self._session = self._last_session
@@ -260,8 +264,8 @@ class Session:
             incarnation=incarnation,
             revision=revision,
         )
-        self._out.append(do.Connect(self._session, address))
-        self._out.append(do.Send(self._session, api.AgentMessage(hello=hello)))
+        self._out.append(effects.Connect(self._session, address))
+        self._out.append(effects.Send(self._session, api.AgentMessage(hello=hello)))
 
     def _pick_manager(self) -> str | None:
         candidates = self._all_managers()
@@ -281,18 +285,18 @@ class Session:
             self._connect_at = now
 
     def _certificate_renewed(self, role: api.NodeRole.ValueType, root: bytes, now: float) -> None:
-        """A session with the old certificate is replaced, at once and without a pause."""
+        """Reconnect immediately so that the session uses the new certificate."""
         self._role = role
         self._root = root
         self._wanted_role = None
         if self._ended:
             return
         if self._session is not None:
-            self._out.append(do.Disconnect(self._session))
+            self._out.append(effects.Disconnect(self._session))
             self._end_session()
         self._connect_at = now
 
-    # --- being served
+    # Handling messages from the manager
 
     def _on_message(self, message: api.ManagerMessage, now: float) -> None:
         self._received_at = now
@@ -316,7 +320,7 @@ class Session:
                 assert self._session is not None
                 self._out.append(AttachTo(self._session, message.attach))
             case "detach":
-                self._out.append(do.Detach(message.detach))
+                self._out.append(effects.Detach(message.detach))
             case _:
                 pass
 
@@ -330,13 +334,13 @@ class Session:
             self._heartbeat_at = now + self._heartbeat_s * self._rng.random()
             self._report_at = now
             self._outbox.mark_all_unsent()
-            self._out.append(do.SessionUp(self._manager))
+            self._out.append(effects.SessionUp(self._manager))
             self._send_description()
         self._out.append(TakeManagers(info))
         self._compare_role(info, now)
         if info.root_certificate_pem and info.root_certificate_pem != self._root:
             self._root = info.root_certificate_pem
-            self._out.append(do.RootChanged(info.root_certificate_pem))
+            self._out.append(effects.RootChanged(info.root_certificate_pem))
 
     def _compare_role(self, info: api.SessionInfo, now: float) -> None:
         if not info.HasField("node"):
@@ -350,7 +354,7 @@ class Session:
     def _report_role(self, now: float) -> None:
         if self._wanted_role is not None:
             self._role_again_at = now + self._times.role_again_s
-            self._out.append(do.RoleChanged(self._wanted_role))
+            self._out.append(effects.RoleChanged(self._wanted_role))
 
     def _on_assignments(self, assignments: api.Assignments, now: float) -> None:
         position = (assignments.incarnation, assignments.revision)
@@ -365,8 +369,8 @@ class Session:
             self._untried = []
             self._out.append(TakeAssignments(assignments))
 
-    def reject_assignments(self, reason: str, now: float) -> list[do.Effect | SessionRequest]:
-        """What the manager sent makes no sense: another one may do better."""
+    def reject_assignments(self, reason: str, now: float) -> list[effects.Effect | SessionRequest]:
+        """Disconnect from a manager that sent invalid assignments, and try another one."""
         self._out = []
         if self._session is not None:
             self._give_up(reason, now)
@@ -378,7 +382,7 @@ class Session:
             self._send_description()
 
     def _send_description(self) -> None:
-        """Where it has changed since the hello."""
+        """Send the node's description if it has changed since it was last sent."""
         if self._description != self._sent_description:
             self._sent_description = self._description
             self._out += self._send_message(api.AgentMessage(description=self._description))
@@ -396,24 +400,24 @@ class Session:
             self._report_at = now + self._times.status_batch_s
             self._out += self.flush_statuses()
 
-    def _send_message(self, message: api.AgentMessage) -> list[do.Effect]:
-        return [do.Send(self._session, message)] if self._session is not None else []
+    def _send_message(self, message: api.AgentMessage) -> list[effects.Effect]:
+        return [effects.Send(self._session, message)] if self._session is not None else []
 
-    # --- losing a manager
+    # Detecting the loss of a manager
 
     def _silent_from(self) -> float:
         silence = self._heartbeat_s * self._times.silent_periods
         return self._received_at + max(silence, self._times.silent_min_s)
 
     def _extend_deadlines(self, now: float) -> None:
-        """If we were late ourselves, what the manager said may still wait to be read."""
+        """Extend the timeouts if the agent woke up late, since replies may still be unread."""
         if self._expected_wakeup is not None and now > self._expected_wakeup:
             self._received_at += now - self._expected_wakeup
             self._answer_by += now - self._expected_wakeup
 
     def _give_up(self, reason: str, now: float) -> None:
         assert self._session is not None
-        self._out.append(do.Disconnect(self._session))
+        self._out.append(effects.Disconnect(self._session))
         self._on_lost(reason, now, refused=False)
 
     def _on_lost(self, reason: str, now: float, *, refused: bool) -> None:
@@ -422,7 +426,7 @@ class Session:
                 address for address in self._all_managers() if address != self._manager
             ]
         self._end_session()
-        self._out.append(do.SessionDown(reason, refused))
+        self._out.append(effects.SessionDown(reason, refused))
         self._connect_at = now + self._backoff_s * (0.5 + self._rng.random())
         self._backoff_s = min(self._backoff_s * 2, self._times.backoff_max_s)
 

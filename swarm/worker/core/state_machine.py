@@ -1,11 +1,11 @@
-"""The agent: what is assigned against what is there, with the session and the tasks around it.
+"""The agent's state machine, which reconciles assigned tasks with local containers.
 
-`AgentCore.handle` takes one event and returns what is to be done; it decides everything and does
-nothing. `next_wakeup` says when it wants Wake.
+`AgentCore.handle` takes one event and returns effects without doing any I/O. `next_wakeup` returns
+the time of the next Wake event.
 
-After a start the order is: the database is loaded (the session begins), the runtime is listed, and
-each task of the database is compared with its container. Containers that no task stands for are
-removed only once a manager has sent complete assignments, as the database may be older than they.
+At startup the agent loads its database, opens a session, lists the runtime's containers and matches
+them with the stored tasks. It removes orphaned containers only after a manager has sent complete
+assignments, because the database may be out of date.
 """
 
 from __future__ import annotations
@@ -14,9 +14,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 
 from swarm import api
-from swarm.worker.core import effects as do
-from swarm.worker.core import events as ev
-from swarm.worker.core import volumes
+from swarm.worker.core import effects, events, volumes
 from swarm.worker.core.attachments import Attachments
 from swarm.worker.core.dependencies import Dependencies
 from swarm.worker.core.gate import ConcurrencyLimit
@@ -60,22 +58,26 @@ from swarm.worker.core.wishes import (
 )
 from swarm.worker.runtime.port import Found
 
-# Kinds of rows in the database.
+# The agent's database has these kinds of rows.
 TASK = "task"
 REVISION = "revision"
 INGRESS = "ingress"
-MANAGERS = "managers"  # one row: the SessionInfo last heard
-POSITION = "position"  # one row: an Assignments with incarnation and revision alone
+MANAGERS = "managers"  # A single row holds the managers from the latest SessionInfo.
+POSITION = "position"  # A single row holds the incarnation and revision of the last assignments.
 
 
 @dataclass(frozen=True, slots=True)
 class AgentConfig:
-    """`parallel_*`: how many tasks may do that at once, as many starts at a time hurt a node."""
+    """The agent's settings.
+
+    The `parallel_*` fields limit concurrent operations, because many simultaneous starts overload a
+    node.
+    """
 
     parallel_prepares: int = 4
     parallel_starts: int = 4
     parallel_removes: int = 4
-    # Whether this node answers for the names of services (`network/stack_names.py`).
+    # True if this node runs a DNS server for service names.
     names: bool = False
     session: SessionTimes = field(default_factory=SessionTimes)
     task: TaskTimes = field(default_factory=TaskTimes)
@@ -99,41 +101,42 @@ class AgentCore:
             "remove": ConcurrencyLimit(self._config.parallel_removes),
         }
         self._tasks: dict[str, TaskStateMachine] = {}
-        # In the order of assignment: what is done must not depend on how strings are hashed.
+        # The dict serves as an ordered set, so the order of effects doesn't depend on hashing.
         self._assigned: dict[str, None] = {}
         self._revisions: dict[str, api.ServiceRevision] = {}
         self._ingress: dict[str, api.IngressService] = {}
-        self._found: dict[str, Found] | None = None  # until compared; None: not listed yet
+        # Containers not yet matched with a task, by task ID. None until the runtime is listed.
+        self._found: dict[str, Found] | None = None
         self._has_all_assignments = False
         self._stopping_all = False
         self._all_stopped = False
         self._retries = Retries(self._config.task.retry_min_s, self._config.task.retry_max_s)
         self._wakeups = Wakeups()
-        self._out: list[do.Effect] = []
+        self._out: list[effects.Effect] = []
 
     @property
     def tasks(self) -> Mapping[str, TaskStateMachine]:
-        """For looking at only."""
+        """The state machine of each task, by task ID. Callers must not modify them."""
         return self._tasks
 
     @property
     def dependencies(self) -> Dependencies:
-        """For looking at only."""
+        """The secrets and configs that this node holds. Callers must not modify them."""
         return self._dependencies
 
     @property
     def connected(self) -> bool:
-        """Has a manager answered in the session of now?"""
+        """True if a manager has replied in the current session."""
         return self._session.is_up
 
     @property
     def position(self) -> tuple[int, int]:
-        """(incarnation, revision) of the assignments taken last."""
+        """The (incarnation, revision) of the last applied assignments."""
         return self._session.position
 
     @property
     def managers(self) -> list[str]:
-        """HOST:PORT of all managers that are known."""
+        """The HOST:PORT of every known manager."""
         return self._session.managers
 
     def next_wakeup(self) -> float | None:
@@ -145,13 +148,16 @@ class AgentCore:
         )
         return min((at for at in times if at is not None), default=None)
 
-    def handle(self, event: ev.Event, now: float, now_ns: int) -> list[do.Effect]:
-        """What is to be done now. `now`: monotonic seconds; `now_ns`: unix nanoseconds."""
+    def handle(self, event: events.Event, now: float, now_ns: int) -> list[effects.Effect]:
+        """Process one event and return the effects to carry out.
+
+        `now` is monotonic time in seconds, and `now_ns` is Unix time in nanoseconds.
+        """
         self._out = []
         self._dispatch_event(event, now, now_ns)
         self._out += self._volumes.handle(event, now)
         if self._volumes.changed:
-            # Before any status of the task that has a new one: those are sent last.
+            # Managers must learn of a new volume before they get the status of its task.
             self._set_description(self._description, now, now_ns)
         self._wake_tasks(now, now_ns)
         self._admit_tasks(now, now_ns)
@@ -161,57 +167,59 @@ class AgentCore:
         self._flush_journal()
         return self._out
 
-    def _dispatch_event(self, event: ev.Event, now: float, now_ns: int) -> None:
+    def _dispatch_event(self, event: events.Event, now: float, now_ns: int) -> None:
         match event:
-            case ev.Loaded():
+            case events.Loaded():
                 self._on_loaded(event, now)
-            case ev.Saved(ticket=ticket):
+            case events.Saved(ticket=ticket):
                 self._retries.note_success("save")
                 for task_id in self._journal.finish_save(ticket):
                     self._step_task(task_id, TaskSaved(), now, now_ns)
-            case ev.SaveFailed(ticket=ticket, error=error):
+            case events.SaveFailed(ticket=ticket, error=error):
                 self._save_failed(ticket, error, now)
-            case ev.RuntimeListed(found=found):
+            case events.RuntimeListed(found=found):
                 self._on_listed(found, now, now_ns)
-            case ev.RuntimeListFailed(error=error):
+            case events.RuntimeListFailed(error=error):
                 self._retries.note_failure("list", now)
-                self._out.append(do.Warn(f"The runtime can't list its containers: {error}"))
-            case ev.LogsEnded(subscription_id=subscription_id, task_id=task_id, error=error):
+                self._out.append(effects.Warn(f"The runtime can't list its containers: {error}"))
+            case events.LogsEnded(subscription_id=subscription_id, task_id=task_id, error=error):
                 self._subscriptions.finish_reading(subscription_id, task_id, error)
                 self._end_subscriptions()
-            case ev.StopAll():
+            case events.StopAll():
                 self._stop_all(now, now_ns)
-            case ev.Deregister():
+            case events.Deregister():
                 self._out += self._session.deregister()
             case (
-                ev.Wake()
-                | ev.Received()
-                | ev.SessionClosed()
-                | ev.ManagersGiven()
-                | ev.CertificateRenewed()
+                events.Wake()
+                | events.Received()
+                | events.SessionClosed()
+                | events.ManagersGiven()
+                | events.CertificateRenewed()
             ):
                 self._serve_session(self._session.handle(event, now), now, now_ns)
-            case ev.Described(description=description):
+            case events.Described(description=description):
                 self._facts = _node_facts(self._node_id, description, self._config.names)
                 self._set_description(description, now, now_ns)
-            case ev.VolumesListed() | ev.VolumesListFailed() | ev.VolumesRemoved():
-                pass  # `handle` gives every event to the volumes
+            case events.VolumesListed() | events.VolumesListFailed() | events.VolumesRemoved():
+                pass  # Volumes.handle processes these events.
             case _:
                 self._warn_of(event)
                 self._step_task(event.task_id, event, now, now_ns)
 
     def _set_description(self, description: api.NodeDescription, now: float, now_ns: int) -> None:
-        """Tell managers what the node says of itself, with the volumes that it has now."""
+        """Send the node's description to the manager, including the current volumes."""
         self._description = api.NodeDescription()
         self._description.CopyFrom(description)
         del self._description.volumes[:]
         self._description.volumes.extend(self._volumes.known)
         self._volumes.changed = False
-        self._serve_session(self._session.handle(ev.Described(self._description), now), now, now_ns)
+        self._serve_session(
+            self._session.handle(events.Described(self._description), now), now, now_ns
+        )
 
-    # --- starting
+    # Starting the agent
 
-    def _on_loaded(self, loaded: ev.Loaded, now: float) -> None:
+    def _on_loaded(self, loaded: events.Loaded, now: float) -> None:
         known: list[str] = []
         self._description = loaded.description
         self._facts = _node_facts(self._node_id, loaded.description, self._config.names)
@@ -231,20 +239,22 @@ class AgentCore:
                     position = api.Assignments.FromString(row.value)
                     self._session.position = (position.incarnation, position.revision)
                 case volumes.REMOVED_SERVICE:
-                    pass  # `handle` gives every event to the volumes
+                    pass  # Volumes.handle loads these rows.
                 case _:
-                    self._out.append(do.Warn(f"the database has a row of unknown kind {row.kind}"))
+                    self._out.append(
+                        effects.Warn(f"the database has a row of unknown kind {row.kind}")
+                    )
         for task in tasks:
             self._load_task(task)
         self._session.begin(loaded, known, now)
         if self._ingress:
-            self._out.append(do.UpdateIngress(True, list(self._ingress.values())))
-        self._out.append(do.ListRuntime())
+            self._out.append(effects.UpdateIngress(True, list(self._ingress.values())))
+        self._out.append(effects.ListRuntime())
 
     def _load_task(self, task: api.Task) -> None:
         spec = self._spec_of(task)
         if spec is None:
-            self._out.append(do.Warn(f"the database has task {task.id} without its spec"))
+            self._out.append(effects.Warn(f"the database has task {task.id} without its spec"))
             return
         self._assigned[task.id] = None
         self._tasks[task.id] = self._new_machine(task, spec)
@@ -268,25 +278,25 @@ class AgentCore:
             self._step_task(task_id, Compared(self._found.pop(task_id, None)), now, now_ns)
 
     def _remove_orphans(self, now: float, now_ns: int) -> None:
-        """Containers of ours that no task stands for."""
+        """Remove this node's containers that belong to no known task."""
         for task_id in list(self._found or {}):
-            stray = api.Task(id=task_id)
-            self._tasks[task_id] = self._new_machine(stray, None)
+            orphan = api.Task(id=task_id)
+            self._tasks[task_id] = self._new_machine(orphan, None)
             self._match_container(task_id, now, now_ns)
 
-    # --- what the session says
+    # Handling requests from the session
 
     def _serve_session(
-        self, wishes: Iterable[do.Effect | SessionRequest], now: float, now_ns: int
+        self, outputs: Iterable[effects.Effect | SessionRequest], now: float, now_ns: int
     ) -> None:
-        for wish in wishes:
-            match wish:
+        for output in outputs:
+            match output:
                 case TakeAssignments(assignments):
                     self._apply_assignments(assignments, now, now_ns)
                 case TakeDependencies(dependencies):
                     self._dependencies.stage_message(dependencies)
                 case TakeImageDuties(duties):
-                    self._out.append(do.KeepImages(list(duties.keep), list(duties.forget)))
+                    self._out.append(effects.KeepImages(list(duties.keep), list(duties.forget)))
                 case TakeManagers(info):
                     self._journal.put(MANAGERS, "", _managers_row(info))
                 case Subscribe(session, subscription):
@@ -296,15 +306,15 @@ class AgentCore:
                 case AttachTo(session, request):
                     self._attachments.add(session, request)
                     self._attach_waiting(request.task_id)
-                case do.Detach(attach_id):
+                case effects.Detach(attach_id):
                     self._attachments.remove(attach_id)
-                    self._out.append(wish)
+                    self._out.append(output)
                 case SessionOver():
                     self._attachments.clear()
                     self._dependencies.drop_staged()
                     self._out += self._subscriptions.clear()
                 case _:
-                    self._out.append(wish)
+                    self._out.append(output)
 
     def _apply_assignments(self, assignments: api.Assignments, now: float, now_ns: int) -> None:
         if self._stopping_all:
@@ -340,19 +350,19 @@ class AgentCore:
 
     def _take_task(self, task: api.Task, now: float, now_ns: int, *, complete: bool) -> None:
         self._assigned[task.id] = None
-        life = self._tasks.get(task.id)
-        if life is None:
-            life = self._new_machine(task, self._spec_of(task))
-            life.served = True
-            self._tasks[task.id] = life
-            self._journal.put(TASK, task.id, life.row())
+        machine = self._tasks.get(task.id)
+        if machine is None:
+            machine = self._new_machine(task, self._spec_of(task))
+            machine.served = True
+            self._tasks[task.id] = machine
+            self._journal.put(TASK, task.id, machine.row())
             self._match_container(task.id, now, now_ns)
             return
-        if complete and task.status == life.status:
+        if complete and task.status == machine.status:
             self._session.forget_status(task.id)
-        elif complete and task.status.state <= life.status.state:
-            # A manager restored from a backup has lost what was acknowledged once.
-            self._session.put_status(task.id, life.status)
+        elif complete and task.status.state <= machine.status.state:
+            # Resend the status, because a manager restored from a backup may have lost it.
+            self._session.put_status(task.id, machine.status)
         self._step_task(task.id, Assigned(task), now, now_ns)
 
     def _withdraw_task(self, task_id: str, now: float, now_ns: int) -> None:
@@ -361,15 +371,21 @@ class AgentCore:
         self._step_task(task_id, Withdrawn(), now, now_ns)
 
     def _put_revision(self, revision: api.ServiceRevision) -> None:
-        """One with this number may be known from a cluster that was set back since."""
+        """Store a service revision, replacing any with the same number.
+
+        Numbers can repeat after the cluster is restored from a backup.
+        """
         key = f"{revision.service_id}.{revision.revision}"
         if self._revisions.get(key) != revision:
             self._revisions[key] = revision
             self._journal.put(REVISION, key, revision.SerializeToString())
 
     def _drop_revisions(self, assignments: api.Assignments) -> None:
-        """Those no task here names; only now, as a session sends each of them once."""
-        used = {_revision_key(life.task) for life in self._tasks.values()}
+        """Delete the service revisions that no local task uses.
+
+        This is safe only on complete assignments, because a session sends each revision once.
+        """
+        used = {_revision_key(machine.task) for machine in self._tasks.values()}
         used |= {f"{r.service_id}.{r.revision}" for r in assignments.revisions}
         for key in [key for key in self._revisions if key not in used]:
             del self._revisions[key]
@@ -393,69 +409,71 @@ class AgentCore:
                 self._ingress[service.service_id] = service
                 self._journal.put(INGRESS, service.service_id, service.SerializeToString())
         if assignments.complete or assignments.ingress:
-            self._out.append(do.UpdateIngress(assignments.complete, list(assignments.ingress)))
+            self._out.append(effects.UpdateIngress(assignments.complete, list(assignments.ingress)))
 
-    # --- logs, and who is attached
+    # Serving log subscriptions and attach requests
 
     def _subscribe_logs(self, session: int, subscription: api.LogSubscription) -> None:
         for task_id in self._subscriptions.add(session, subscription):
-            life = self._tasks.get(task_id)
-            if life is None:
+            machine = self._tasks.get(task_id)
+            if machine is None:
                 error = f"Task {task_id} is no longer on this node."
                 self._subscriptions.skip_task(task_id, following=True, error=error)
             else:
-                self._show_logs(life)
+                self._show_logs(machine)
         self._end_subscriptions()
 
-    def _show_logs(self, life: TaskStateMachine) -> None:
-        if life.phase is Phase.UNKNOWN:
-            return  # the agent has just started, and is about to hear of the container
-        if life.has_output:
-            self._out += self._subscriptions.start_reading(life.id)
+    def _show_logs(self, machine: TaskStateMachine) -> None:
+        if machine.phase is Phase.UNKNOWN:
+            return  # The agent has just started and has not listed its containers yet.
+        if machine.has_output:
+            self._out += self._subscriptions.start_reading(machine.id)
         else:
-            self._subscriptions.skip_task(life.id, following=not life.will_have_output)
+            self._subscriptions.skip_task(machine.id, following=not machine.will_have_output)
 
     def _end_subscriptions(self) -> None:
         for subscription_id, error in self._subscriptions.pop_done():
             self._out += self._session.logs_done(subscription_id, error)
 
     def _attach_waiting(self, task_id: str) -> None:
-        life = self._tasks.get(task_id)
-        if life is not None and life.can_be_attached:
+        machine = self._tasks.get(task_id)
+        if machine is not None and machine.can_be_attached:
             self._out += self._attachments.started(task_id)
 
-    # --- tasks
+    # Driving the task state machines
 
     def _step_task(self, task_id: str, event: TaskInput, now: float, now_ns: int) -> None:
-        life = self._tasks.get(task_id)
-        if life is None:
+        machine = self._tasks.get(task_id)
+        if machine is None:
             return
-        for wish in life.handle(event, now, now_ns):
-            self._handle_request(life, wish)
-        self._wakeups.set(task_id, life.next_wakeup() if task_id in self._tasks else None)
+        for output in machine.handle(event, now, now_ns):
+            self._handle_request(machine, output)
+        self._wakeups.set(task_id, machine.next_wakeup() if task_id in self._tasks else None)
         if self._subscriptions.waits_for(task_id):
-            self._show_logs(life)
+            self._show_logs(machine)
             self._end_subscriptions()
         self._attach_waiting(task_id)
 
-    def _handle_request(self, life: TaskStateMachine, wish: do.Effect | AgentRequest) -> None:
-        match wish:
-            case AcquireLimit(gate):
-                self._limits[gate].enter(life.id)
-            case ReleaseLimit(gate):
-                self._limits[gate].leave(life.id)
+    def _handle_request(
+        self, machine: TaskStateMachine, output: effects.Effect | AgentRequest
+    ) -> None:
+        match output:
+            case AcquireLimit(limit):
+                self._limits[gate].enter(machine.id)
+            case ReleaseLimit(limit):
+                self._limits[gate].leave(machine.id)
             case SaveTask(wait):
-                if life.id in self._assigned:
-                    self._journal.put(TASK, life.id, life.row())
+                if machine.id in self._assigned:
+                    self._journal.put(TASK, machine.id, machine.row())
                 if wait:
-                    self._journal.add_waiter(life.id)
+                    self._journal.add_waiter(machine.id)
             case ReportStatus():
-                if life.id in self._assigned:
-                    self._session.put_status(life.id, life.status)
+                if machine.id in self._assigned:
+                    self._session.put_status(machine.id, machine.status)
             case ForgetTask():
-                self._forget_task(life.id)
+                self._forget_task(machine.id)
             case _:
-                self._out.append(wish)
+                self._out.append(output)
 
     def _forget_task(self, task_id: str) -> None:
         del self._tasks[task_id]
@@ -470,27 +488,29 @@ class AgentCore:
         listing = self._retries.is_paused("list")
         self._retries.end_pauses(now)
         if listing and not self._retries.is_paused("list"):
-            self._out.append(do.ListRuntime())
+            self._out.append(effects.ListRuntime())
 
     def _admit_tasks(self, now: float, now_ns: int) -> None:
-        for gate in self._limits.values():
-            while (task_id := gate.admit_next()) is not None:
+        for limit in self._limits.values():
+            while (task_id := limit.admit_next()) is not None:
                 self._step_task(task_id, Admitted(), now, now_ns)
 
-    def _warn_of(self, event: ev.TaskEvent) -> None:
-        """Failures that are only retried would be seen nowhere else."""
+    def _warn_of(self, event: events.TaskEvent) -> None:
+        """Log failures that are retried, because they never appear in a task's status."""
         match event:
             case (
-                ev.WaitFailed(task_id=task_id, error=error)
-                | ev.HealthFailed(task_id=task_id, error=error)
-                | ev.StopFailed(task_id=task_id, error=error)
-                | ev.RemoveFailed(task_id=task_id, error=error)
+                events.WaitFailed(task_id=task_id, error=error)
+                | events.HealthFailed(task_id=task_id, error=error)
+                | events.StopFailed(task_id=task_id, error=error)
+                | events.RemoveFailed(task_id=task_id, error=error)
             ):
-                self._out.append(do.Warn(f"Task {task_id}: {error.rstrip('.')}. Trying again."))
+                self._out.append(
+                    effects.Warn(f"Task {task_id}: {error.rstrip('.')}. Trying again.")
+                )
             case _:
                 pass
 
-    # --- the database
+    # Writing to the agent's database
 
     def _flush_journal(self) -> None:
         if self._retries.is_paused("save"):
@@ -503,10 +523,12 @@ class AgentCore:
         if self._journal.abort_save(ticket):
             self._retries.note_failure("save", now)
             self._out.append(
-                do.Warn(f"The agent can't write its database ({error}). Tasks wait until it can.")
+                effects.Warn(
+                    f"The agent can't write its database ({error}). Tasks wait until it can."
+                )
             )
 
-    # --- the end
+    # Leaving the cluster
 
     def _stop_all(self, now: float, now_ns: int) -> None:
         self._stopping_all = True
@@ -515,7 +537,7 @@ class AgentCore:
             self._step_task(task_id, Withdrawn(), now, now_ns)
         self._remove_orphans(now, now_ns)
         self._ingress.clear()
-        self._out.append(do.UpdateIngress(True, []))
+        self._out.append(effects.UpdateIngress(True, []))
 
     def _finish_stop_all(self) -> None:
         if not self._stopping_all or self._all_stopped or self._tasks or self._found is None:
@@ -524,7 +546,7 @@ class AgentCore:
             return
         self._all_stopped = True
         self._out += self._session.deregister()
-        self._out.append(do.AllStopped())
+        self._out.append(effects.AllStopped())
 
 
 def _node_facts(node_id: str, description: api.NodeDescription, names: bool) -> NodeFacts:
@@ -537,5 +559,5 @@ def _revision_key(task: api.Task) -> str:
 
 
 def _managers_row(info: api.SessionInfo) -> bytes:
-    """The managers alone: the rest is asked for again, and would change the row all the time."""
+    """Serialise only the list of managers, because the other fields change often."""
     return api.SessionInfo(managers=info.managers).SerializeToString(deterministic=True)

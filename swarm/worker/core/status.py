@@ -1,4 +1,4 @@
-"""What is reported of a task, in Docker's words."""
+"""Task statuses and error messages, worded as in Docker Swarm."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ def next_status(
     started: Started | None,
     endpoints: Sequence[api.PortEndpoint],
 ) -> api.TaskStatus:
-    """The status of a later state; what is known of the container is carried along."""
+    """Return a status for the new state that keeps the previous container details."""
     status = api.TaskStatus(state=state, timestamp_ns=at_ns, message=previous.message)
     if previous.HasField("container"):
         status.container.CopyFrom(previous.container)
@@ -27,7 +27,10 @@ def next_status(
 
 
 def exit_error(end: Exit) -> str:
-    """Why a task failed that ended by itself (swarmkit agent/exec/errors.go, moby exitError)."""
+    """Return the error message for a task whose container exited unsuccessfully.
+
+    Sources: swarmkit agent/exec/errors.go, moby exitError.
+    """
     if end.exit_code is None:
         return f"task: {end.message or 'nobody saw how it ended'}"
     detail = "out of memory" if end.oom else end.message

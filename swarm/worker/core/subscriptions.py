@@ -1,4 +1,4 @@
-"""Log subscriptions of the session: which tasks are being read, and which have yet to start."""
+"""The session's log subscriptions and the progress of each task in them."""
 
 from __future__ import annotations
 
@@ -12,7 +12,8 @@ from swarm.worker.core.effects import Effect, ReadLogs, StopLogs
 class _Subscription:
     session: int
     options: api.LogOptions
-    waiting: set[str] = field(default_factory=set[str])  # not started yet
+    # The IDs of subscribed tasks that have not started yet.
+    waiting: set[str] = field(default_factory=set[str])
     reading: set[str] = field(default_factory=set[str])
     seen: set[str] = field(default_factory=set[str])
     errors: list[str] = field(default_factory=list[str])
@@ -25,10 +26,11 @@ class _Subscription:
 class Subscriptions:
     def __init__(self) -> None:
         self._by_id: dict[str, _Subscription] = {}
-        self._waiting_for: dict[str, set[str]] = {}  # task id -> subscription ids
+        # Maps a task ID to the IDs of the subscriptions that wait for the task to start.
+        self._waiting_for: dict[str, set[str]] = {}
 
     def add(self, session: int, wanted: api.LogSubscription) -> list[str]:
-        """The tasks that are new in it; a known id is extended."""
+        """Create or extend a subscription, and return the IDs of the tasks new to it."""
         known = self._by_id.get(wanted.id)
         if known is None:
             known = self._by_id[wanted.id] = _Subscription(session, wanted.options)
@@ -43,7 +45,7 @@ class Subscriptions:
         return task_id in self._waiting_for
 
     def start_reading(self, task_id: str) -> list[Effect]:
-        """The task has output: every subscription that waits for it reads."""
+        """Return a ReadLogs effect for each subscription that was waiting for this task."""
         effects: list[Effect] = []
         for subscription_id in sorted(self._waiting_for.pop(task_id, ())):
             subscription = self._by_id[subscription_id]
@@ -55,7 +57,10 @@ class Subscriptions:
         return effects
 
     def skip_task(self, task_id: str, *, following: bool, error: str = "") -> None:
-        """The task has no output; with `following`, even those that follow need not wait."""
+        """Stop waiting for a task that has no output.
+
+        Subscriptions in follow mode keep waiting unless `following` is True.
+        """
         waiting = self._waiting_for.get(task_id, set())
         for subscription_id in list(waiting):
             subscription = self._by_id[subscription_id]
@@ -76,7 +81,7 @@ class Subscriptions:
             subscription.errors.append(error)
 
     def pop_done(self) -> list[tuple[str, str]]:
-        """The subscriptions that are done, and their errors; they are forgotten."""
+        """Remove the finished subscriptions and return the ID and error text of each."""
         done = [(key, s) for key, s in self._by_id.items() if s.done]
         for key, _ in done:
             del self._by_id[key]
@@ -94,5 +99,5 @@ class Subscriptions:
         return [StopLogs(subscription_id)]
 
     def clear(self) -> list[Effect]:
-        """The session is over, and its subscriptions with it."""
+        """Cancel all log subscriptions at the end of a session."""
         return [effect for key in list(self._by_id) for effect in self.remove(key)]

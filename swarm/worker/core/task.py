@@ -1,16 +1,18 @@
-"""A task's life on its node, from assignment to the removal of its container.
+"""The state machine of one task, from its assignment to the removal of its container.
 
-The life is level-triggered: an event changes what is known, then `_advance` asks for the next
-thing that is missing. What it asks for goes to the world (effects) or to the agent around it
-(`Wish`): a place at a gate, a save, a wake-up.
+The machine is level-triggered. An event updates the known state, then `_advance` returns the next
+step as an effect or as a request to the agent (`AgentRequest`). It guarantees three things:
 
-Order that must hold: the state that stands for an act (PREPARING, STARTING) is durable before the
-act, so a restarted agent knows what may have happened; a task is started once, ever; the observed
-state only grows. Task states and messages are Docker's (swarmkit agent/exec/controller.go, Do).
+- PREPARING and STARTING are saved before the action begins, so a restarted agent knows what may
+  have happened.
+- A task is started at most once.
+- The observed state never moves backwards.
 
-A task leaves the rotation before it is stopped (rotation.py). Requests under way get up to half of
-the grace period, the stop signal comes with the rest of it. So a stop takes no longer than that
-period and the moment in which the leaving is announced.
+A task is drained before it is stopped (rotation.py). Requests in flight get up to half of the grace
+period, and the container gets the rest after the stop signal. A stop therefore takes at most the
+grace period plus `announce_s`.
+
+Source of the states and messages: swarmkit agent/exec/controller.go (Do).
 """
 
 from __future__ import annotations
@@ -21,8 +23,7 @@ from enum import Enum
 
 from swarm import api
 from swarm.model.stacks import stack_of
-from swarm.worker.core import effects as do
-from swarm.worker.core import events as ev
+from swarm.worker.core import effects, events
 from swarm.worker.core.dependencies import Dependencies
 from swarm.worker.core.effects import ANY_PORT
 from swarm.worker.core.files import needs_files
@@ -66,7 +67,10 @@ from swarm.worker.runtime.port import (
 
 @dataclass(frozen=True, slots=True)
 class TaskTimes:
-    """Seconds. `announce_s`: between leaving the rotation and closing the listeners."""
+    """The drain and retry times of a task.
+
+    `announce_s` is how long a stopping task still accepts connections.
+    """
 
     announce_s: float = 0.2
     drain_max_s: float = 5.0
@@ -75,9 +79,9 @@ class TaskTimes:
 
 
 class Phase(Enum):
-    """What is known of the container."""
+    """The lifecycle phase of a task's container, as far as the agent knows it."""
 
-    UNKNOWN = "unknown"  # not compared with the runtime yet
+    UNKNOWN = "unknown"  # The task has not been matched with the runtime's containers yet.
     NEW = "new"
     PREPARE_QUEUED = "prepare queued"
     PREPARE_SAVING = "prepare saving"
@@ -87,7 +91,7 @@ class Phase(Enum):
     START_SAVING = "start saving"
     STARTING = "starting"
     UP = "up"
-    ENDED = "ended"  # or never started; what is there is kept for its logs
+    ENDED = "ended"  # The container exited or never started. It is kept for its logs.
     REMOVE_QUEUED = "remove queued"
     REMOVING = "removing"
     GONE = "gone"
@@ -112,7 +116,10 @@ ADOPTION_ATTEMPTS = 5
 
 
 class TaskStateMachine:
-    """One task. `spec` is None for a container that no task stands for: it can only be removed."""
+    """The lifecycle of one task on this node.
+
+    `spec` is None for an orphaned container, which can only be removed.
+    """
 
     def __init__(
         self,
@@ -127,24 +134,25 @@ class TaskStateMachine:
         self.spec = spec
         self.phase = Phase.UNKNOWN
         self.withdrawn = spec is None
-        # Has a manager spoken of it since the agent's start, and so given what it needs?
+        # True once a manager has sent this task and its secrets since the agent started.
         self.served = False
         self._dependencies = dependencies or Dependencies()
         self._node = node
         self._times = times
-        self._out: list[do.Effect | AgentRequest] = []
+        self._out: list[effects.Effect | AgentRequest] = []
         self._rotation = Rotation(task.id, times.announce_s)
         self._started: Started | None = None
         self._health: HealthStatus | None = None
-        self._fault = ""  # why we end it ourselves
+        self._fault = ""  # The error to report if the agent itself decides to stop the task.
         self._stop_began: float | None = None
         self._waits = False
         self._watches_health = False
-        self._runs_already = False  # found running: Start will adopt it
+        # True if the container was found running, in which case Start adopts it.
+        self._runs_already = False
         self._cancelled = False
         self._stop_sent = False
-        self._touched = False  # the runtime may know it
-        self._was_started = False  # it may have written something
+        self._touched = False  # True if the runtime may have a container for this task.
+        self._was_started = False  # True if the container may have run and written logs.
         self._retries = Retries(times.retry_min_s, times.retry_max_s)
 
     @property
@@ -157,12 +165,12 @@ class TaskStateMachine:
 
     @property
     def can_be_attached(self) -> bool:
-        """It has started; or it never will, and whoever waits for that is told so."""
+        """True if the task has started or never will, so attach requests can be answered."""
         return self._touched and self.phase in (Phase.UP, *_OVER)
 
     @property
     def has_output(self) -> bool:
-        """Whether its container has been started, so that there are logs to read."""
+        """True if the container has been started and so may have logs."""
         return self._was_started and (self._runs_already or self.can_be_attached)
 
     @property
@@ -176,13 +184,15 @@ class TaskStateMachine:
         times = (self._retries.next_wakeup(), self._rotation.next_wakeup())
         return min((at for at in times if at is not None), default=None)
 
-    def handle(self, event: TaskInput, now: float, now_ns: int) -> list[do.Effect | AgentRequest]:
+    def handle(
+        self, event: TaskInput, now: float, now_ns: int
+    ) -> list[effects.Effect | AgentRequest]:
         self._out = []
         self._apply_event(event, now, now_ns)
         self._advance(now, now_ns)
         return self._out
 
-    # --- what an event teaches
+    # Applying events to the task's state
 
     def _apply_event(self, event: TaskInput, now: float, now_ns: int) -> None:
         match event:
@@ -199,44 +209,44 @@ class TaskStateMachine:
                 self._on_saved(now_ns)
             case Due():
                 self._retries.end_pauses(now)
-            case ev.Prepared():
+            case events.Prepared():
                 self._on_prepared(now_ns)
-            case ev.PrepareFailed(error=error, refused=refused):
+            case events.PrepareFailed(error=error, refused=refused):
                 self._prepare_failed(error, refused, now_ns)
-            case ev.TaskStarted(started=started):
+            case events.TaskStarted(started=started):
                 self._task_started(started)
-            case ev.StartFailed():
+            case events.StartFailed():
                 self._start_failed(event, now, now_ns)
-            case ev.Exited(exit=end):
+            case events.Exited(exit=end):
                 self._on_exited(end, now_ns)
-            case ev.WaitFailed():
+            case events.WaitFailed():
                 self._waits = False
                 self._retries.note_failure("wait", now)
-            case ev.HealthReported(health=health):
+            case events.HealthReported(health=health):
                 self._health_reported(health.status)
-            case ev.HealthFailed():
+            case events.HealthFailed():
                 self._watches_health = False
                 self._retries.note_failure("health", now)
-            case ev.Stopped():
+            case events.Stopped():
                 self._on_stopped(now_ns)
-            case ev.StopFailed():
+            case events.StopFailed():
                 self._stop_sent = False
                 self._retries.note_failure("stop", now)
-            case ev.Removed():
+            case events.Removed():
                 self._on_removed()
-            case ev.RemoveFailed():
+            case events.RemoveFailed():
                 self._remove_failed(now)
-            case ev.PortsOpened(endpoints=endpoints):
+            case events.PortsOpened(endpoints=endpoints):
                 self._ports_opened(endpoints)
-            case ev.PortsFailed(error=error):
+            case events.PortsFailed(error=error):
                 self._rotation.open_failed()
                 if not self._is_ending:
                     self._fault = error
-            case ev.PortsDrained():
+            case events.PortsDrained():
                 self._rotation.on_drained()
 
     def _on_assigned(self, task: api.Task) -> None:
-        """Desired state only rises; a final state that a manager gave it ends it here as well."""
+        """Adopt a later desired state or a terminal status from the manager's copy of the task."""
         changed = task.desired_state > self.task.desired_state
         if changed:
             self.task.desired_state = task.desired_state
@@ -279,7 +289,7 @@ class TaskStateMachine:
                 self._on_exited(found.exit or Exit(None, now_ns), now_ns)
 
     def _missing(self, now_ns: int) -> None:
-        """Never start again what may have been started already."""
+        """Handle a task whose container is missing, without ever starting the task twice."""
         if self.status.state < api.TASK_STATE_STARTING:
             self.phase = Phase.NEW
             return
@@ -301,7 +311,7 @@ class TaskStateMachine:
             self._out.append(SaveTask(wait=True))
         elif self.phase is Phase.REMOVE_QUEUED:
             self.phase = Phase.REMOVING
-            self._out.append(do.Remove(self.id))
+            self._out.append(effects.Remove(self.id))
 
     def _on_saved(self, now_ns: int) -> None:
         if self.phase is Phase.PREPARE_SAVING and not self._is_ending:
@@ -313,13 +323,13 @@ class TaskStateMachine:
                 return
             self.phase = Phase.PREPARING
             self._touched = True
-            self._out.append(do.Prepare(run))
+            self._out.append(effects.Prepare(run))
         elif self.phase is Phase.START_SAVING and not self._is_ending:
             self.phase = Phase.STARTING
             self._was_started = True
             assert self.spec is not None
             nameservers = tuple(self.spec.task.container.dns.nameservers)
-            self._out.append(do.Start(self.id, nameservers))
+            self._out.append(effects.Start(self.id, nameservers))
 
     def _on_prepared(self, now_ns: int) -> None:
         if self.phase is Phase.PREPARING:
@@ -337,7 +347,7 @@ class TaskStateMachine:
             self._finish_step(Phase.UP)
             self._started = started
 
-    def _start_failed(self, failed: ev.StartFailed, now: float, now_ns: int) -> None:
+    def _start_failed(self, failed: events.StartFailed, now: float, now_ns: int) -> None:
         if self.phase is not Phase.STARTING:
             return
         if self._runs_already:
@@ -352,7 +362,7 @@ class TaskStateMachine:
         self._set_state(state, "starting", now_ns, error, failed.exit_code)
 
     def _adoption_failed(self, error: str, now: float) -> None:
-        """It runs, but the runtime does not tell of it: not worth its life at the first time."""
+        """Retry adopting a running container, and fail the task after the last attempt."""
         self._finish_step(Phase.CREATED)
         if self._retries.note_failure("start", now) >= ADOPTION_ATTEMPTS and not self._is_ending:
             self._fault = f"task: cannot take over its container: {error}"
@@ -397,12 +407,12 @@ class TaskStateMachine:
             return
         known = list(self.status.endpoints)
         if self.status.state == api.TASK_STATE_RUNNING and known != list(endpoints):
-            # Adopted: the ports that other nodes connect to are others now.
-            # Newer than the status with the old ports, which may arrive late and must not win.
+            # An adopted task may listen on new ports. A later timestamp keeps a delayed status with
+            # the old ports from overwriting them.
             at_ns = self.status.timestamp_ns + 1
             self._put_status(self._next_status(api.TASK_STATE_RUNNING, at_ns))
 
-    # --- what is missing next
+    # Choosing the task's next step
 
     @property
     def _to_stop(self) -> bool:
@@ -410,7 +420,7 @@ class TaskStateMachine:
 
     @property
     def _is_ending(self) -> bool:
-        """Nothing more is to be begun for it."""
+        """True if the task should stop, has a fault or has reached a terminal state."""
         return self._to_stop or bool(self._fault) or self.status.state >= api.TASK_STATE_COMPLETE
 
     @property
@@ -420,7 +430,7 @@ class TaskStateMachine:
 
     @property
     def _has_files(self) -> bool:
-        """Whether what it is given is there: a restarted agent has no secrets in its database."""
+        """False while the task waits for its secrets and configs after an agent restart."""
         return self.served or self.spec is None or not needs_files(self.spec.task.container)
 
     def _advance(self, now: float, now_ns: int) -> None:
@@ -449,7 +459,7 @@ class TaskStateMachine:
             self._out.append(AcquireLimit("start"))
 
     def _cancel_startup(self, now_ns: int) -> None:
-        """What has not been started never will be; said at once, as a replacement may wait."""
+        """Report an unstarted task as shut down immediately, since its replacement may wait."""
         if self.phase in _STARTED:
             return
         if self._runs_already:
@@ -460,38 +470,40 @@ class TaskStateMachine:
             self._finish_step(Phase.ENDED)
         elif not self._cancelled:
             self._cancelled = True
-            self._out.append(do.CancelPrepare(self.id))
+            self._out.append(effects.CancelPrepare(self.id))
 
     def _look_after(self, now: float, now_ns: int) -> None:
         if self.spec is not None and not self._waits and not self._retries.is_paused("wait"):
             self._waits = True
-            self._out.append(do.Wait(self.id))
+            self._out.append(effects.Wait(self.id))
         if self._is_ending:
             self._stop_container(now)
             return
         if self._started is None:
-            return  # found ended: Wait tells the rest
+            return  # The container had already exited, and Wait will report its exit status.
         self._out += self._rotation.enter(self._task_ports())
         if not self._watches_health and not self._retries.is_paused("health"):
             self._watches_health = True
-            self._out.append(do.WatchHealth(self.id))
+            self._out.append(effects.WatchHealth(self.id))
         if self._health in _HEALTHY and not self._rotation.is_opening:
             self._set_state(api.TASK_STATE_RUNNING, "started", now_ns)
 
-    def _task_ports(self) -> list[do.TaskPort]:
-        """What to listen on: ports that the runtime has no way into are left out."""
+    def _task_ports(self) -> list[effects.TaskPort]:
+        """Return the ports to listen on, skipping those for which the runtime has no endpoint."""
         if self.spec is None or self._started is None:
             return []
         before = {(e.target_port, e.protocol): e.port for e in self.status.endpoints}
-        ports: list[do.TaskPort] = []
+        ports: list[effects.TaskPort] = []
         for port, host_port in published_ports(self.spec):
             endpoint = self._started.endpoints.get(port)
             if endpoint is not None:
                 preferred = before.get((port.target, protocol_number(port)), 0)
-                ports.append(do.TaskPort(port, endpoint, host_port, preferred))
+                ports.append(effects.TaskPort(port, endpoint, host_port, preferred))
         if stack_of(self.spec.annotations.labels) and self._started.address:
             preferred = before.get((ANY_PORT.target, protocol_number(ANY_PORT)), 0)
-            ports.append(do.TaskPort(ANY_PORT, Endpoint(self._started.address, 0), None, preferred))
+            ports.append(
+                effects.TaskPort(ANY_PORT, Endpoint(self._started.address, 0), None, preferred)
+            )
         return ports
 
     def _stop_container(self, now: float) -> None:
@@ -500,10 +512,10 @@ class TaskStateMachine:
         self._out += self._rotation.leave(now, self._drain_s())
         if self._rotation.has_left and not self._stop_sent and not self._retries.is_paused("stop"):
             self._stop_sent = True
-            self._out.append(do.Stop(self.id, self._grace_left_s(now)))
+            self._out.append(effects.Stop(self.id, self._grace_left_s(now)))
 
     def _drain_s(self) -> float:
-        """How long requests under way may hold up the signal; a faulty task has no such time."""
+        """Return how long requests in flight may delay the stop signal (0 for a faulty task)."""
         return 0.0 if self._fault else min(self._grace_s() / 2, self._times.drain_max_s)
 
     def _grace_s(self) -> float:
@@ -524,13 +536,13 @@ class TaskStateMachine:
         else:
             self.phase = Phase.GONE
 
-    # --- small steps
+    # Updating the task's phase and status
 
     def _finish_step(self, phase: Phase) -> None:
-        gate = _LIMIT_BY_PHASE.get(self.phase)
+        limit = _LIMIT_BY_PHASE.get(self.phase)
         self.phase = phase
-        if gate is not None:
-            self._out.append(ReleaseLimit(gate))
+        if limit is not None:
+            self._out.append(ReleaseLimit(limit))
 
     def _set_state(
         self,
@@ -540,7 +552,7 @@ class TaskStateMachine:
         error: str = "",
         exit_code: int | None = None,
     ) -> None:
-        """The observed state, if it is a later one; a final one stays as it is."""
+        """Advance the task's observed state, unless it is already further along or terminal."""
         if state <= self.status.state or self.status.state >= api.TASK_STATE_COMPLETE:
             return
         status = self._next_status(state, at_ns)

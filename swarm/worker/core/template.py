@@ -1,7 +1,7 @@
-"""Docker's placeholders in `--hostname`, `--env` and `--mount`: "{{.Node.Hostname}}".
+"""Expansion of placeholders such as {{.Node.Hostname}} in --hostname, --env and --mount.
 
-They are Go templates over the fields of Service, Node and Task (docs.docker.com: docker service
-create, "Create services using templates").
+Placeholders are Go templates over the fields of Service, Node and Task.
+Source: docs.docker.com, docker service create, "Create services using templates".
 """
 
 from __future__ import annotations
@@ -17,11 +17,11 @@ Values = Mapping[str, "str | Values"]
 
 
 class PlaceholderError(ValueError):
-    """The text has a placeholder that means nothing; the message shows it."""
+    """A value in a service spec contains an invalid template placeholder."""
 
 
 def expand(text: str, values: Values) -> str:
-    """Fills in every placeholder. Raises PlaceholderError."""
+    """Expand every placeholder in `text`. Raise PlaceholderError if one is invalid."""
     if "{{" not in text:
         return text
     try:

@@ -1,4 +1,4 @@
-"""Who wants to be woken when: one time per key, the earliest first."""
+"""A priority queue of timers with at most one deadline per key."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ class Wakeups:
         self._times: dict[str, float] = {}
 
     def set(self, key: str, at: float | None) -> None:
-        """Replaces the key's time; None takes it away. What is left in the heap is skipped."""
+        """Set the key's deadline, or cancel it if `at` is None."""
         if at is None:
             self._times.pop(key, None)
         elif self._times.get(key) != at:
@@ -23,7 +23,7 @@ class Wakeups:
         return self._heap[0][0] if self._heap else None
 
     def pop_due(self, now: float) -> str | None:
-        """A key whose time has come, which then has none; None if there is no such."""
+        """Remove and return a key whose deadline has passed, or return None."""
         self._skip_stale()
         if not self._heap or self._heap[0][0] > now:
             return None

@@ -1,4 +1,4 @@
-"""What a task's life and the agent around it say to each other."""
+"""The messages between a task's state machine and the agent that drives it."""
 
 from __future__ import annotations
 
@@ -11,74 +11,74 @@ from swarm.worker.runtime.port import Found
 
 LimitName = Literal["prepare", "start", "remove"]
 
-# What a life is told by the agent around it.
+# Inputs that the agent passes to a task's state machine
 
 
 @dataclass(frozen=True, slots=True)
 class Assigned:
-    """The manager's newest word on the task."""
+    """A manager has sent the latest version of the task."""
 
     task: api.Task
 
 
 @dataclass(frozen=True, slots=True)
 class Withdrawn:
-    """The task is gone from the assignments: its container is to go as well."""
+    """The task is no longer assigned to this node, so its container must be removed."""
 
 
 @dataclass(frozen=True, slots=True)
 class Compared:
-    """What the runtime has of this task; None for nothing."""
+    """The agent has looked up the task's container. `found` is None if there is none."""
 
     found: Found | None
 
 
 @dataclass(frozen=True, slots=True)
 class Admitted:
-    """Let in at the gate that it waited for."""
+    """The task has acquired the concurrency limit that it was waiting for."""
 
 
 @dataclass(frozen=True, slots=True)
 class TaskSaved:
-    """The row that it waited for is durable."""
+    """The task's row has been written to disk."""
 
 
 @dataclass(frozen=True, slots=True)
 class Due:
-    """The time it wanted to be woken at has come."""
+    """The task's timer has fired."""
 
 
 TaskInput = Assigned | Withdrawn | Compared | Admitted | TaskSaved | Due | TaskEvent
 
 
-# What a life wants of the agent around it.
+# Requests that a task's state machine makes of the agent
 
 
 @dataclass(frozen=True, slots=True)
 class AcquireLimit:
-    gate: LimitName
+    limit: LimitName
 
 
 @dataclass(frozen=True, slots=True)
 class ReleaseLimit:
-    gate: LimitName
+    limit: LimitName
 
 
 @dataclass(frozen=True, slots=True)
 class SaveTask:
-    """Its row is to be saved; `wait`: it wants TaskSaved then."""
+    """Save the task's row. If `wait` is True, send TaskSaved once the row is durable."""
 
     wait: bool = False
 
 
 @dataclass(frozen=True, slots=True)
 class ReportStatus:
-    """Its status is news for the managers."""
+    """Report the task's new status to the managers."""
 
 
 @dataclass(frozen=True, slots=True)
 class ForgetTask:
-    """Nothing is left of it, here or in the runtime."""
+    """Delete the task from the agent's database, because its container is gone."""
 
 
 AgentRequest = AcquireLimit | ReleaseLimit | SaveTask | ReportStatus | ForgetTask
