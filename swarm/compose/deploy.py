@@ -9,12 +9,10 @@ from swarm import api
 from swarm.compose.errors import ComposeError
 from swarm.compose.fields import Fields
 from swarm.compose.tree import Scalar, at_path
+from swarm.model import defaults
 from swarm.model.docker.restart import parse_restart
 from swarm.model.units import parse_bytes, parse_cpus
 
-_SECOND_NS = 1_000_000_000
-_RESTART_DELAY_NS = 5 * _SECOND_NS
-_MONITOR_NS = 5 * _SECOND_NS
 _CONDITIONS = {
     "any": api.RESTART_CONDITION_ANY,
     "on-failure": api.RESTART_CONDITION_ON_FAILURE,
@@ -106,7 +104,7 @@ def _apply_mode(spec: api.ServiceSpec, deploy: Fields, scale: int | None) -> Non
         case "replicated":
             spec.replicated.replicas = count
         case "global":
-            getattr(spec, "global").SetInParent()
+            spec.global_service.SetInParent()
         case "replicated-job":
             spec.replicated_job.total_completions = count
             spec.replicated_job.max_concurrent = count
@@ -126,7 +124,7 @@ def _apply_update(
         api.UpdateConfig(
             parallelism=1 if parallelism is None else parallelism,
             delay_ns=fields.duration_ns("delay") or 0,
-            monitor_ns=_MONITOR_NS if monitor is None else monitor,
+            monitor_ns=defaults.UPDATE_MONITOR_NS if monitor is None else monitor,
             max_failure_ratio=fields.number("max_failure_ratio") or 0,
         )
     )
@@ -142,7 +140,7 @@ def _apply_restart_policy(task: api.TaskSpec, fields: Fields | None) -> None:
     delay = fields.duration_ns("delay")
     task.restart.CopyFrom(
         api.RestartPolicy(
-            delay_ns=_RESTART_DELAY_NS if delay is None else delay,
+            delay_ns=defaults.RESTART_DELAY_NS if delay is None else delay,
             max_attempts=fields.count("max_attempts") or 0,
             window_ns=fields.duration_ns("window") or 0,
         )

@@ -7,6 +7,7 @@ from swarm.compose.fields import Fields
 from swarm.compose.names import Names
 from swarm.compose.project import Note, Project
 from swarm.compose.tree import Scalar
+from swarm.model import defaults
 from swarm.model.stacks import STACK_LABEL
 from swarm.model.units import parse_bytes
 
@@ -40,7 +41,7 @@ def apply_mounts(
     size = fields.size_bytes("shm_size")
     if size and all(mount.target != _SHM for mount in container.mounts):
         shared = api.Mount(type=api.MOUNT_TYPE_TMPFS, target=_SHM, tmpfs_size_bytes=size)
-        shared.tmpfs_mode = 0o1777
+        shared.tmpfs_mode = defaults.TMPFS_MODE
         container.mounts.append(shared)
 
 

@@ -24,4 +24,4 @@ def desired_tasks(spec: api.ServiceSpec, wanted: int) -> int:
 
 def is_per_node(spec: api.ServiceSpec) -> bool:
     """Has it a task on every node that takes it?"""
-    return spec.WhichOneof("mode") in ("global", "global_job")
+    return spec.WhichOneof("mode") in ("global_service", "global_job")

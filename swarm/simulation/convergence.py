@@ -131,7 +131,7 @@ def _service_problem(service: api.Service, spec: api.ServiceSpec, store: Store) 
         if slot in running:
             return f"{name} shares its slot"
         running[slot] = task
-    is_global = spec.WhichOneof("mode") == "global"
+    is_global = spec.WhichOneof("mode") == "global_service"
     expected = len(open_nodes(store)) if is_global else spec.replicated.replicas
     if len(running) != expected:
         return f"service {service.name} has {len(running)} of {expected} tasks"

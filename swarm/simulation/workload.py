@@ -389,7 +389,7 @@ class Client:
         task.container.stop_grace_period_ns = _LONG_GRACE_NS if is_slow else _SECOND_NS
         task.restart.delay_ns = rng.choice((0, 200_000_000, 1_000_000_000))
         if rng.random() < 0.2:
-            getattr(spec, "global").SetInParent()
+            spec.global_service.SetInParent()
         else:
             spec.replicated.replicas = rng.randint(1, _REPLICAS_MAX)
         if rng.random() < 0.5:

@@ -2,12 +2,12 @@
 
 from swarm import api
 from swarm.manager.core.allocator import ports
-from swarm.manager.core.orchestrator import node, restart, slot, update_status
+from swarm.manager.core.orchestrator import node, slot, update_status
 from swarm.manager.core.scheduler import nodes
 from swarm.manager.core.validate import files
 from swarm.manager.core.validate.cluster import spec_with_defaults
+from swarm.model.defaults import RESTART_DELAY_NS, STOP_GRACE_PERIOD_NS
 from swarm.security import certificates
-from swarm.worker.core.run import DEFAULT_STOP_GRACE_NS
 
 SECOND = 1_000_000_000
 
@@ -46,8 +46,8 @@ def test_certificates():
 
 
 def test_services():
-    assert restart.DEFAULT_DELAY_NS == 5 * SECOND
-    assert DEFAULT_STOP_GRACE_NS == 10 * SECOND
+    assert RESTART_DELAY_NS == 5 * SECOND
+    assert STOP_GRACE_PERIOD_NS == 10 * SECOND
     assert slot.STOP_WAIT_NS == 60 * SECOND
     assert node.ORPHAN_AFTER_NS == 24 * 3600 * SECOND
     config = update_status.config_of(api.Service(), api.ServiceSpec())

@@ -980,7 +980,7 @@ class ServiceSpec(_message.Message):
     ANNOTATIONS_FIELD_NUMBER: _builtins.int
     TASK_FIELD_NUMBER: _builtins.int
     REPLICATED_FIELD_NUMBER: _builtins.int
-    GLOBAL_FIELD_NUMBER: _builtins.int
+    GLOBAL_SERVICE_FIELD_NUMBER: _builtins.int
     REPLICATED_JOB_FIELD_NUMBER: _builtins.int
     GLOBAL_JOB_FIELD_NUMBER: _builtins.int
     UPDATE_FIELD_NUMBER: _builtins.int
@@ -997,6 +997,8 @@ class ServiceSpec(_message.Message):
     def task(self) -> Global___TaskSpec: ...
     @_builtins.property
     def replicated(self) -> Global___ReplicatedService: ...
+    @_builtins.property
+    def global_service(self) -> Global___GlobalService: ...
     @_builtins.property
     def replicated_job(self) -> Global___ReplicatedJob: ...
     @_builtins.property
@@ -1023,6 +1025,7 @@ class ServiceSpec(_message.Message):
         annotations: _types_pb2.Annotations | None = ...,
         task: Global___TaskSpec | None = ...,
         replicated: Global___ReplicatedService | None = ...,
+        global_service: Global___GlobalService | None = ...,
         replicated_job: Global___ReplicatedJob | None = ...,
         global_job: Global___GlobalJob | None = ...,
         update: Global___UpdateConfig | None = ...,
@@ -1032,13 +1035,13 @@ class ServiceSpec(_message.Message):
         aliases: _abc.Iterable[_builtins.str] | None = ...,
         remove_after_ns: _builtins.int | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_remove_after_ns", b"_remove_after_ns", "annotations", b"annotations", "endpoint", b"endpoint", "global", b"global", "global_job", b"global_job", "mode", b"mode", "remove_after_ns", b"remove_after_ns", "replicated", b"replicated", "replicated_job", b"replicated_job", "rollback", b"rollback", "task", b"task", "update", b"update"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_remove_after_ns", b"_remove_after_ns", "annotations", b"annotations", "endpoint", b"endpoint", "global_job", b"global_job", "global_service", b"global_service", "mode", b"mode", "remove_after_ns", b"remove_after_ns", "replicated", b"replicated", "replicated_job", b"replicated_job", "rollback", b"rollback", "task", b"task", "update", b"update"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_remove_after_ns", b"_remove_after_ns", "aliases", b"aliases", "annotations", b"annotations", "depends_on", b"depends_on", "endpoint", b"endpoint", "global", b"global", "global_job", b"global_job", "mode", b"mode", "remove_after_ns", b"remove_after_ns", "replicated", b"replicated", "replicated_job", b"replicated_job", "rollback", b"rollback", "task", b"task", "update", b"update"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_remove_after_ns", b"_remove_after_ns", "aliases", b"aliases", "annotations", b"annotations", "depends_on", b"depends_on", "endpoint", b"endpoint", "global_job", b"global_job", "global_service", b"global_service", "mode", b"mode", "remove_after_ns", b"remove_after_ns", "replicated", b"replicated", "replicated_job", b"replicated_job", "rollback", b"rollback", "task", b"task", "update", b"update"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__remove_after_ns: _TypeAlias = _typing.Literal["remove_after_ns"]  # noqa: Y015
     _WhichOneofArgType__remove_after_ns: _TypeAlias = _typing.Literal["_remove_after_ns", b"_remove_after_ns"]  # noqa: Y015
-    _WhichOneofReturnType_mode: _TypeAlias = _typing.Literal["replicated", "global", "replicated_job", "global_job"]  # noqa: Y015
+    _WhichOneofReturnType_mode: _TypeAlias = _typing.Literal["replicated", "global_service", "replicated_job", "global_job"]  # noqa: Y015
     _WhichOneofArgType_mode: _TypeAlias = _typing.Literal["mode", b"mode"]  # noqa: Y015
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__remove_after_ns) -> _WhichOneofReturnType__remove_after_ns | None: ...

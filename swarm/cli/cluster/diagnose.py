@@ -164,7 +164,7 @@ def _describe_services(session: Session) -> list[dict[str, Any]]:
             "id": view.service.id,
             "name": view.spec.annotations.name,
             "version": view.service.meta.version,
-            "mode": view.spec.WhichOneof("mode"),
+            "mode": (view.spec.WhichOneof("mode") or "").removesuffix("_service"),
             "image": redact(view.spec.task.container.image),
             "running": view.running_tasks,
             "desired": view.desired_tasks,

@@ -16,13 +16,13 @@ from swarm.cli.framework.errors import CliError
 from swarm.cli.framework.flags import docker_bool_option
 from swarm.cli.volume.group import all_volumes, remove_volumes
 from swarm.client import Client, SwarmError
+from swarm.model import defaults
 from swarm.model.stacks import stack_of
 from swarm.model.units import NS_PER_SECOND
 
 if TYPE_CHECKING:
     from swarm.cli.compose.group import ComposeOptions
 
-_GRACE_NS = 10 * NS_PER_SECOND
 # For managers and nodes to be done with tasks that were killed after their grace period.
 _TASKS_GONE_S = 30.0
 # A node removes a container after its task is gone from the managers' books.
@@ -63,7 +63,9 @@ def _wait_for_tasks(client: Client, services: Sequence[api.ServiceView]) -> None
         return
     containers = [view.spec.task.container for view in services]
     grace_ns = max(
-        one.stop_grace_period_ns if one.HasField("stop_grace_period_ns") else _GRACE_NS
+        one.stop_grace_period_ns
+        if one.HasField("stop_grace_period_ns")
+        else defaults.STOP_GRACE_PERIOD_NS
         for one in containers
     )
     deadline = time.monotonic() + grace_ns / NS_PER_SECOND + _TASKS_GONE_S

@@ -23,10 +23,10 @@ from swarm.cli.framework.errors import CliError, act_on_each
 from swarm.cli.framework.flags import INT, STRING
 from swarm.cli.framework.session import Session
 from swarm.client import Client, NotFoundError, SwarmError
+from swarm.model import defaults
 from swarm.model.signals import signal_number
 from swarm.model.units import NS_PER_SECOND
 
-_GRACE_NS = 10 * NS_PER_SECOND
 _FOREVER_NS = 10 * 365 * 24 * 3600 * NS_PER_SECOND
 _DISCONNECT_HINT = "The signal may have been sent."
 
@@ -86,7 +86,7 @@ def grace_of(container: api.ContainerSpec, timeout_s: int | None) -> int:
 
     If `timeout_s` is None, use the container's own grace period. A negative value means forever.
     """
-    grace_ns = _GRACE_NS if timeout_s is None else timeout_s * NS_PER_SECOND
+    grace_ns = defaults.STOP_GRACE_PERIOD_NS if timeout_s is None else timeout_s * NS_PER_SECOND
     if timeout_s is None and container.HasField("stop_grace_period_ns"):
         grace_ns = container.stop_grace_period_ns
     return min(grace_ns, _FOREVER_NS) if grace_ns >= 0 else _FOREVER_NS

@@ -7,8 +7,7 @@ from __future__ import annotations
 
 from swarm import api
 from swarm.cli.service.values import comma_separated
-
-_DEFAULT_MODE = 0o444
+from swarm.model import defaults
 
 
 def parse_secret(text: str) -> api.SecretReference:
@@ -25,7 +24,7 @@ def parse_config(text: str) -> api.ConfigReference:
 
 def _parse_reference(noun: str, text: str) -> tuple[str, api.FileTarget]:
     fields = comma_separated(text)
-    file = api.FileTarget(mode=_DEFAULT_MODE)
+    file = api.FileTarget(mode=defaults.FILE_MODE)
     name = ""
     for field in fields:
         key, equals, value = field.partition("=")

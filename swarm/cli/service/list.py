@@ -86,7 +86,7 @@ def _service_row(view: api.ServiceView) -> dict[str, object]:
 
 
 def _mode_name(view: api.ServiceView) -> str:
-    return (view.spec.WhichOneof("mode") or "replicated").replace("_", " ")
+    return (view.spec.WhichOneof("mode") or "replicated").removesuffix("_service").replace("_", " ")
 
 
 def _format_replicas(view: api.ServiceView) -> str:

@@ -116,7 +116,7 @@ def _plan_lines(
 
 def _omit_defaults(found: list[Difference]) -> list[Difference]:
     """Remove the fields that have their default value from the diff of a new service."""
-    from swarm.manager.core.validate.service_spec import with_defaults
+    from swarm.model.defaults import with_defaults
 
     empty = api.ServiceSpec()
     empty.task.container.init = False

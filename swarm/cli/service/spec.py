@@ -145,7 +145,7 @@ def set_mode(
         case "replicated":
             spec.replicated.replicas = 1 if replicas is None else replicas
         case "global":
-            getattr(spec, "global").SetInParent()
+            spec.global_service.SetInParent()
         case "replicated-job":
             total = 1 if replicas is None else replicas
             spec.replicated_job.total_completions = total

@@ -75,7 +75,7 @@ def check_convergence(
     if is_job(service.spec):
         return _check_job(service, all_tasks)
     wanted = [task for task in all_tasks if task.desired_state <= api.TASK_STATE_RUNNING]
-    is_global = service.spec.HasField("global")
+    is_global = service.spec.HasField("global_service")
     newest = service.service.task_revision
     of_spec = [task for task in all_tasks if task.revision == newest or task.id in left_as_is]
     current = _one_per_slot(
@@ -153,7 +153,7 @@ def _not_restarted(
         for task in tasks
         if task.desired_state == api.TASK_STATE_SHUTDOWN and _slot_key(task) not in filled
     ]
-    newest = _one_per_slot(ended, service.spec.HasField("global"))
+    newest = _one_per_slot(ended, service.spec.HasField("global_service"))
     return [task for task in newest if not should_restart(task, service.spec.task.restart)]
 
 

@@ -6,6 +6,7 @@ import base64
 import binascii
 
 from swarm import api
+from swarm.model import defaults
 from swarm.model.docker.json_values import (
     ApiError,
     Json,
@@ -17,8 +18,6 @@ from swarm.model.docker.json_values import (
     meta_to_json,
     reject_keys,
 )
-
-_MODE = 0o444
 
 
 def secret_to_json(secret: api.Secret) -> Json:
@@ -108,7 +107,7 @@ def config_reference_from_json(source: Json) -> api.ConfigReference:
 
 
 def _file_to_json(file: api.FileTarget) -> Json:
-    mode = file.mode if file.HasField("mode") else _MODE
+    mode = file.mode if file.HasField("mode") else defaults.FILE_MODE
     return {"Name": file.name, "UID": str(file.uid), "GID": str(file.gid), "Mode": mode}
 
 

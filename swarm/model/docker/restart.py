@@ -5,16 +5,15 @@ from __future__ import annotations
 import re
 
 from swarm import api
+from swarm.model import defaults
 
-# A service's, so that one whose file says nothing of it is the same as one whose file says always.
-_DELAY_NS = 5_000_000_000
 _ATTEMPTS = re.compile("[0-9]{1,9}")
 
 
 def parse_restart(text: str) -> api.RestartPolicy:
     """no, always, unless-stopped or on-failure[:COUNT]. Raises ValueError."""
     word, colon, count = text.partition(":")
-    policy = api.RestartPolicy(delay_ns=_DELAY_NS)
+    policy = api.RestartPolicy(delay_ns=defaults.RESTART_DELAY_NS)
     match word:
         case "no":
             policy.condition = api.RESTART_CONDITION_NONE

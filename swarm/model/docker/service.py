@@ -133,7 +133,7 @@ def service_spec_from_json(source: Json) -> api.ServiceSpec:
 
 def _mode_to_json(spec: api.ServiceSpec) -> Json:
     match spec.WhichOneof("mode"):
-        case "global":
+        case "global_service":
             return {"Global": {}}
         case "replicated_job":
             job = spec.replicated_job
@@ -160,7 +160,7 @@ def _mode_from_json(source: Json, spec: api.ServiceSpec) -> None:
             replicas = 1 if fields.get("Replicas") is None else get_int(fields, "Replicas")
             spec.replicated.CopyFrom(api.ReplicatedService(replicas=replicas))
         case "global":
-            getattr(spec, "global").CopyFrom(api.GlobalService())
+            spec.global_service.CopyFrom(api.GlobalService())
         case "replicatedjob":
             concurrent = get_int(fields, "MaxConcurrent") or 1
             total = get_int(fields, "TotalCompletions") or concurrent

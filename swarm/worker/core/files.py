@@ -16,6 +16,7 @@ from dataclasses import dataclass
 
 from swarm import api
 from swarm.gotemplate import Limits, Template, TemplateError
+from swarm.model import defaults
 from swarm.model.file_target import target_path
 from swarm.worker.core.dependencies import Dependencies
 from swarm.worker.core.template import Values
@@ -55,7 +56,9 @@ def task_files(
         TaskFile(
             target=target_path(file.reference),
             data=expansion.file_data(file),
-            mode=file.reference.file.mode if file.reference.file.HasField("mode") else 0o444,
+            mode=file.reference.file.mode
+            if file.reference.file.HasField("mode")
+            else defaults.FILE_MODE,
             uid=file.reference.file.uid,
             gid=file.reference.file.gid,
         )

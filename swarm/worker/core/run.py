@@ -8,6 +8,7 @@ from typing import Literal, NamedTuple
 
 from swarm import api
 from swarm.gotemplate.values import StrictTextMap
+from swarm.model import defaults
 from swarm.model.container_values import (
     check_bind_source,
     check_hostname,
@@ -29,8 +30,6 @@ from swarm.worker.runtime.port import (
     Ulimit,
     task_labels,
 )
-
-DEFAULT_STOP_GRACE_NS = 10_000_000_000
 
 _MOUNT_KINDS: dict[int, Literal["bind", "volume", "tmpfs"]] = {
     api.MOUNT_TYPE_BIND: "bind",
@@ -72,7 +71,7 @@ def stop_grace_s(spec: api.ServiceSpec) -> float:
     container = spec.task.container
     if container.HasField("stop_grace_period_ns"):
         return container.stop_grace_period_ns / 1e9
-    return DEFAULT_STOP_GRACE_NS / 1e9
+    return defaults.STOP_GRACE_PERIOD_NS / 1e9
 
 
 def published_ports(spec: api.ServiceSpec) -> list[tuple[Port, int | None]]:
@@ -265,7 +264,7 @@ def _mount(mount: api.Mount, values: Values) -> Mount:
         volume_options={k: expand(v, values) for k, v in mount.volume_options.items()},
         volume_labels={k: expand(v, values) for k, v in mount.volume_labels.items()},
         tmpfs_size_bytes=mount.tmpfs_size_bytes,
-        tmpfs_mode=mount.tmpfs_mode or 0o1777,
+        tmpfs_mode=mount.tmpfs_mode or defaults.TMPFS_MODE,
     )
 
 

@@ -459,9 +459,9 @@ class AgentCore:
     ) -> None:
         match output:
             case AcquireLimit(limit):
-                self._limits[gate].enter(machine.id)
+                self._limits[limit].enter(machine.id)
             case ReleaseLimit(limit):
-                self._limits[gate].leave(machine.id)
+                self._limits[limit].leave(machine.id)
             case SaveTask(wait):
                 if machine.id in self._assigned:
                     self._journal.put(TASK, machine.id, machine.row())

@@ -22,6 +22,7 @@ from dataclasses import dataclass
 from enum import Enum
 
 from swarm import api
+from swarm.model import defaults
 from swarm.model.stacks import stack_of
 from swarm.worker.core import effects, events
 from swarm.worker.core.dependencies import Dependencies
@@ -30,7 +31,6 @@ from swarm.worker.core.files import needs_files
 from swarm.worker.core.retries import Retries
 from swarm.worker.core.rotation import Rotation
 from swarm.worker.core.run import (
-    DEFAULT_STOP_GRACE_NS,
     NodeFacts,
     protocol_number,
     published_ports,
@@ -519,7 +519,11 @@ class TaskStateMachine:
         return 0.0 if self._fault else min(self._grace_s() / 2, self._times.drain_max_s)
 
     def _grace_s(self) -> float:
-        return stop_grace_s(self.spec) if self.spec is not None else DEFAULT_STOP_GRACE_NS / 1e9
+        return (
+            stop_grace_s(self.spec)
+            if self.spec is not None
+            else defaults.STOP_GRACE_PERIOD_NS / 1e9
+        )
 
     def _grace_left_s(self, now: float) -> float:
         grace = self._grace_s()

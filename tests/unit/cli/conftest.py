@@ -112,7 +112,7 @@ class Cluster:
         service, spec = self.services[service_id], self.specs[service_id]
         slots = spec.replicated.replicas if spec.HasField("replicated") else 0
         wanted = {(slot, "m1") for slot in range(1, slots + 1)}
-        if spec.HasField("global"):
+        if spec.HasField("global_service"):
             wanted = {(0, node_id) for node_id in self.nodes}
         for task in self.tasks.values():
             if task.service_id != service_id or task.desired_state > api.TASK_STATE_RUNNING:

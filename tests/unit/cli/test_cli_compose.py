@@ -195,7 +195,7 @@ def test_restart_starts_what_is_stopped(shop, swarmctl):
 
 
 def test_a_global_service_can_not_be_stopped(shop, swarmctl):
-    getattr(_specs(shop)["shop_web"], "global").SetInParent()
+    _specs(shop)["shop_web"].global_service.SetInParent()
     done = swarmctl("compose", "stop")
     assert (done.code, done.out) == (1, "db\n")
     assert done.err == "shop_web is global and runs on every node until you remove it.\n"

@@ -139,7 +139,7 @@ def test_ls(manager, cluster, swarmctl) -> None:
     web.task.placement.max_replicas_per_node = 2
     cluster.create(web)
     global_spec = spec("agent10")
-    getattr(global_spec, "global").SetInParent()
+    global_spec.global_service.SetInParent()
     cluster.create(global_spec)
     cluster.create(spec("agent9", 1))
     lines = swarmctl("service", "ls").out.splitlines()
@@ -178,7 +178,7 @@ def test_ls_filters(manager, cluster, swarmctl, filters, names) -> None:
     web.annotations.labels["tier"] = "front"
     cluster.create(web)
     global_spec = spec("agent")
-    getattr(global_spec, "global").SetInParent()
+    global_spec.global_service.SetInParent()
     cluster.create(global_spec)
     words = [word for text in filters for word in ("--filter", text)]
     result = swarmctl("service", "ls", *words, "--format", "{{.Name}}")
@@ -289,7 +289,7 @@ def test_scale(manager, cluster, swarmctl) -> None:
 
 def test_scale_of_what_can_not_be(manager, cluster, swarmctl) -> None:
     made = spec("glob")
-    getattr(made, "global").SetInParent()
+    made.global_service.SetInParent()
     cluster.create(made)
     cluster.create(spec("web", 1))
     result = swarmctl("service", "scale", "-d", "glob=2", "nosuch=1", "web=2")

@@ -17,7 +17,7 @@ def view(replicas: int | None = 2, revision: int = 1, pending: str = "") -> api.
         )
     )
     if replicas is None:
-        getattr(made.spec, "global").SetInParent()
+        made.spec.global_service.SetInParent()
     else:
         made.spec.replicated.replicas = replicas
     return made

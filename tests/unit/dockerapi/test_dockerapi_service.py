@@ -269,7 +269,7 @@ MODE = st.sampled_from(
     [
         {"replicated": api.ReplicatedService(replicas=0)},
         {"replicated": api.ReplicatedService(replicas=7)},
-        {"global": api.GlobalService()},
+        {"global_service": api.GlobalService()},
         {"replicated_job": api.ReplicatedJob(max_concurrent=2, total_completions=5)},
         {"global_job": api.GlobalJob()},
     ]
@@ -303,4 +303,4 @@ def test_a_mode_may_be_written_in_small_letters() -> None:
     """The client for Python does."""
     spec = service_spec_from_json({"Mode": {"replicated": {"Replicas": 3}}})
     assert spec.replicated.replicas == 3
-    assert service_spec_from_json({"Mode": {"global": {}}}).WhichOneof("mode") == "global"
+    assert service_spec_from_json({"Mode": {"global": {}}}).WhichOneof("mode") == "global_service"

@@ -6,10 +6,10 @@ from collections.abc import Iterable
 
 from swarm import api
 from swarm.manager.core.store import SlotKey, is_terminal, slot_key
+from swarm.model import defaults
 from swarm.model.modes import is_job
 
 _SECOND_NS = 1_000_000_000
-DEFAULT_DELAY_NS = 5 * _SECOND_NS
 _START_NS = _SECOND_NS  # a task that fails at once takes about this long to be placed and started
 
 
@@ -72,7 +72,7 @@ def furthest_per_slot(tasks: Iterable[api.Task]) -> list[api.Task]:
 
 def delay_ns(policy: api.RestartPolicy) -> int:
     """How long after the end the next attempt starts; 5 s unless set."""
-    return policy.delay_ns if policy.HasField("delay_ns") else DEFAULT_DELAY_NS
+    return policy.delay_ns if policy.HasField("delay_ns") else defaults.RESTART_DELAY_NS
 
 
 def restarts_after(task: api.Task, policy: api.RestartPolicy, now_ns: int) -> list[int]:

@@ -86,7 +86,7 @@ def reconcile_slot(
     with work.draft.group(key, guards):
         if spec.WhichOneof("mode") == "replicated":
             replicated.reconcile_slot(work, service, spec, key, intent, tasks)
-        elif spec.WhichOneof("mode") == "global":
+        elif spec.WhichOneof("mode") == "global_service":
             global_.reconcile_slot(work, service, spec, key, intent, tasks)
         else:
             jobs.reconcile_slot(work, service, key, intent, spec)
@@ -155,7 +155,7 @@ def _plan_by_mode(rollouts: Rollouts, service: api.Service, spec: api.ServiceSpe
     mode = spec.WhichOneof("mode")
     if mode == "replicated":
         return replicated.plan_slots(service, spec)
-    if mode == "global":
+    if mode == "global_service":
         return global_.plan_slots(service)
     return jobs.plan_slots(rollouts, service, spec)
 

@@ -12,9 +12,9 @@ from swarm import api
 from swarm.manager.core.allocator.ports import PortUnavailable
 from swarm.manager.core.allocator.revision import next_revision
 from swarm.manager.core.orchestrator.work import PassContext
+from swarm.model import defaults
 
 _SECOND_NS = 1_000_000_000
-_MONITOR_NS = 5 * _SECOND_NS
 _ROLLBACK_STATES = (
     api.UPDATE_STATE_ROLLBACK_STARTED,
     api.UPDATE_STATE_ROLLBACK_PAUSED,
@@ -22,7 +22,7 @@ _ROLLBACK_STATES = (
 )
 _FAILED = (api.TASK_STATE_FAILED, api.TASK_STATE_REJECTED)
 _ENDED_BY_ITSELF = (api.TASK_STATE_COMPLETE, *_FAILED)
-_DEFAULT_CONFIG = api.UpdateConfig(parallelism=1)
+_DEFAULT_CONFIG = api.UpdateConfig(parallelism=defaults.UPDATE_PARALLELISM)
 
 
 def in_progress(service: api.Service) -> bool:
@@ -45,7 +45,7 @@ def config_of(service: api.Service, spec: api.ServiceSpec) -> api.UpdateConfig:
 
 def monitor_ns(config: api.UpdateConfig) -> int:
     """How long a task is watched after it runs; longer than the delay between tasks."""
-    monitor = config.monitor_ns if config.HasField("monitor_ns") else _MONITOR_NS
+    monitor = config.monitor_ns if config.HasField("monitor_ns") else defaults.UPDATE_MONITOR_NS
     return config.delay_ns + _SECOND_NS if 0 < monitor <= config.delay_ns else monitor
 
 

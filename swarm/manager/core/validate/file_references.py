@@ -10,10 +10,10 @@ from swarm import api
 from swarm.manager.core.store import View, files_of_container, precondition
 from swarm.manager.core.validate.errors import ErrorCode, InvalidRequest
 from swarm.manager.core.validate.stack_files import newest
+from swarm.model import defaults
 from swarm.model.file_target import SECRETS_FOLDER, target_path
 from swarm.model.stacks import STACK_LABEL
 
-MODE = 0o444
 _MODE_MAX = 0o777
 
 
@@ -132,4 +132,4 @@ def _find_config(view: View, reference: api.ConfigReference) -> api.Config | Non
 def _fill_in(file: api.FileTarget, name: str) -> None:
     file.name = file.name or name
     if not file.HasField("mode"):
-        file.mode = MODE
+        file.mode = defaults.FILE_MODE

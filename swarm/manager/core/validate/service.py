@@ -8,6 +8,7 @@ from swarm.manager.core.store import Ids, View, precondition, prunable_revisions
 from swarm.manager.core.store.service_index import name_taken
 from swarm.manager.core.validate import file_references, images, service_spec
 from swarm.manager.core.validate.errors import ErrorCode, InvalidRequest, changed_since
+from swarm.model import defaults
 from swarm.model.modes import is_job
 
 
@@ -144,7 +145,7 @@ def normalize_spec(
 
     It equals `old_spec` if an update from that one would change nothing. Raises InvalidRequest.
     """
-    spec = service_spec.with_defaults(spec)
+    spec = defaults.with_defaults(spec)
     file_references.resolve(view, spec.task.container)
     service_spec.check(spec)
     images.pin_digest(view, spec.task.container)

@@ -13,42 +13,11 @@ from swarm.model.limits import TASKS_MAX
 from swarm.model.modes import is_job, is_per_node
 from swarm.model.units import format_duration
 
-_SECOND_NS = 1_000_000_000
-_STOP_GRACE_PERIOD_NS = 10 * _SECOND_NS
-_RESTART_DELAY_NS = 5 * _SECOND_NS
-_UPDATE_MONITOR_NS = 5 * _SECOND_NS
-_UPDATE_PARALLELISM = 1
-_REPLICAS = 1
 # More is most likely a slip of the keyboard.
 _REPLICAS_MAX = TASKS_MAX
 _COMPLETIONS_MAX = 100_000
 _MEMORY_MIN_BYTES = 4 << 20
 _CPU_MIN_NANO = 1_000_000
-
-
-def with_defaults(spec: api.ServiceSpec) -> api.ServiceSpec:
-    """A copy in which nothing is left to be guessed."""
-    full = api.ServiceSpec()
-    full.CopyFrom(spec)
-    if full.WhichOneof("mode") is None:
-        full.replicated.replicas = _REPLICAS
-    if not full.task.container.HasField("stop_grace_period_ns"):
-        full.task.container.stop_grace_period_ns = _STOP_GRACE_PERIOD_NS
-    if not full.task.restart.HasField("delay_ns"):
-        full.task.restart.delay_ns = _RESTART_DELAY_NS
-    if is_job(full):
-        job = full.replicated_job
-        if full.HasField("replicated_job") and not job.max_concurrent:
-            job.max_concurrent = job.total_completions or 1
-        return full
-    if not spec.HasField("update"):
-        full.update.parallelism = _UPDATE_PARALLELISM
-    if not spec.HasField("rollback"):
-        full.rollback.parallelism = _UPDATE_PARALLELISM
-    for config in (full.update, full.rollback):
-        if not config.HasField("monitor_ns"):
-            config.monitor_ns = _UPDATE_MONITOR_NS
-    return full
 
 
 def check(spec: api.ServiceSpec) -> None:

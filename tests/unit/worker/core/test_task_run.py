@@ -174,7 +174,7 @@ def test_ports_are_listened_on_once_per_way_of_publishing():
 
 @pytest.mark.parametrize(
     ("mode", "slot"),
-    [("replicated", 2), ("global", 2), ("replicated_job", None), ("global_job", None)],
+    [("replicated", 2), ("global_service", 2), ("replicated_job", None), ("global_job", None)],
 )
 def test_anonymous_volumes_belong_to_a_slot_except_in_jobs(mode: str, slot: int | None):
     spec = api.ServiceSpec()

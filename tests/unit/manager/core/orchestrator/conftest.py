@@ -182,7 +182,7 @@ class SmallCluster:
         """With replicas=None a global one."""
         spec = api.ServiceSpec(task=api.TaskSpec(container=api.ContainerSpec(image=image), **task))
         if replicas is None:
-            spec.__getattribute__("global").CopyFrom(api.GlobalService())
+            spec.global_service.CopyFrom(api.GlobalService())
         else:
             spec.replicated.CopyFrom(api.ReplicatedService(replicas=replicas))
         return spec

@@ -11,7 +11,7 @@ from swarm.manager.core.store import RandomIds, Store, is_desired_running
 from swarm.manager.core.validate import InvalidRequest
 from swarm.manager.core.validate import node as validate_node
 from swarm.manager.core.validate import service as validate
-from swarm.manager.core.validate.service_spec import with_defaults
+from swarm.model.defaults import with_defaults
 
 CPU = 1_000_000_000
 

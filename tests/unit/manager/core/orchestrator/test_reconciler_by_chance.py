@@ -62,8 +62,8 @@ def machine(new_cluster):
             old = self.cluster.store.service_by_name(name)
             if old is not None:
                 mode = self.cluster.store.spec(old.id, old.revision).WhichOneof("mode")
-                if (replicas is None) != (mode == "global"):
-                    replicas = None if mode == "global" else 3
+                if (replicas is None) != (mode == "global_service"):
+                    replicas = None if mode == "global_service" else 3
             spec = self.spec(replicas, image, order, constraints)
             if old is None:
                 self.created += 1

@@ -255,8 +255,8 @@ DONE, FAILED = api.TASK_STATE_COMPLETE, api.TASK_STATE_FAILED
         ("replicated", 2, [task(1, DONE)], False),
         ("replicated", 2, [task(1, DONE), task(2)], False),
         ("replicated", 1, [task(1, DONE), task(1, revision=2)], False),
-        ("global", 0, [task(0, DONE, node="a"), task(0, node="b")], False),
-        ("global", 0, [task(0, DONE, node="a"), task(0, DONE, node="b")], True),
+        ("global_service", 0, [task(0, DONE, node="a"), task(0, node="b")], False),
+        ("global_service", 0, [task(0, DONE, node="a"), task(0, DONE, node="b")], True),
     ],
 )
 def test_service_has_run_when_no_task_follows(mode, count, tasks, expected):

@@ -7,7 +7,8 @@ from google.protobuf.text_format import Parse
 
 from swarm import api
 from swarm.manager.core.validate import InvalidRequest
-from swarm.manager.core.validate.service_spec import check, warnings_about, with_defaults
+from swarm.manager.core.validate.service_spec import check, warnings_about
+from swarm.model.defaults import with_defaults
 
 GOOD = 'annotations { name: "web" } task { container { image: "nginx" } }'
 

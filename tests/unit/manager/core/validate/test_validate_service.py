@@ -345,7 +345,7 @@ def test_what_an_update_can_not_change(swarm: Swarm) -> None:
     renamed = refused(service.update, swarm.store, *args, web("new"), 0, "x")
     assert renamed.message.startswith("renaming services is not supported")
     everywhere = web()
-    everywhere.__getattribute__("global").SetInParent()
+    everywhere.global_service.SetInParent()
     moved = refused(service.update, swarm.store, *args, everywhere, 0, "x")
     assert moved.message.startswith("service mode change is not allowed")
 

@@ -1,0 +1,42 @@
+"""The default values of a service spec, which are the same as Docker Swarm's.
+
+Source: swarmkit api/defaults/service.go.
+"""
+
+from swarm import api
+from swarm.model.modes import is_job
+from swarm.model.units import NS_PER_SECOND
+
+REPLICAS = 1
+STOP_GRACE_PERIOD_NS = 10 * NS_PER_SECOND
+RESTART_DELAY_NS = 5 * NS_PER_SECOND
+# The update defaults also apply to rollbacks.
+UPDATE_MONITOR_NS = 5 * NS_PER_SECOND
+UPDATE_PARALLELISM = 1
+FILE_MODE = 0o444  # Every user in a container can read its secrets and configs.
+TMPFS_MODE = 0o1777
+
+
+def with_defaults(spec: api.ServiceSpec) -> api.ServiceSpec:
+    """Return a copy of the spec with a default in every field that was left unset."""
+    full = api.ServiceSpec()
+    full.CopyFrom(spec)
+    if full.WhichOneof("mode") is None:
+        full.replicated.replicas = REPLICAS
+    if not full.task.container.HasField("stop_grace_period_ns"):
+        full.task.container.stop_grace_period_ns = STOP_GRACE_PERIOD_NS
+    if not full.task.restart.HasField("delay_ns"):
+        full.task.restart.delay_ns = RESTART_DELAY_NS
+    if is_job(full):
+        job = full.replicated_job
+        if full.HasField("replicated_job") and not job.max_concurrent:
+            job.max_concurrent = job.total_completions or 1
+        return full
+    if not spec.HasField("update"):
+        full.update.parallelism = UPDATE_PARALLELISM
+    if not spec.HasField("rollback"):
+        full.rollback.parallelism = UPDATE_PARALLELISM
+    for config in (full.update, full.rollback):
+        if not config.HasField("monitor_ns"):
+            config.monitor_ns = UPDATE_MONITOR_NS
+    return full
