@@ -42,7 +42,7 @@ def _parse_options() -> argparse.Namespace:
         "--replay", type=_parse_seed, metavar="SEED", help="print the trace of one seed"
     )
     parser.add_argument(
-        "--mutant", type=_parse_mutant, default="", help=f"one of {', '.join(MUTANTS.names)}"
+        "--mutant", type=_parse_mutant, default="", help=f"one of {', '.join(MUTANTS)}"
     )
     parser.add_argument(
         "--faults",
@@ -67,10 +67,8 @@ def _parse_seed(text: str) -> int:
 
 
 def _parse_mutant(text: str) -> str:
-    if text and text not in MUTANTS.names:
-        raise argparse.ArgumentTypeError(
-            f"unknown mutant {text}: one of {', '.join(MUTANTS.names)}"
-        )
+    if text and text not in MUTANTS:
+        raise argparse.ArgumentTypeError(f"unknown mutant {text}: one of {', '.join(MUTANTS)}")
     return text
 
 

@@ -7,8 +7,7 @@ written to the draft: what it wrote has to be taken back.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Sequence
-from contextlib import contextmanager
+from collections.abc import Sequence
 from typing import Any
 from zlib import crc32
 
@@ -16,6 +15,7 @@ from swarm import api
 from swarm.manager.core.orchestrator import slot, update_status
 from swarm.manager.core.scheduler.scheduler import Scheduler
 from swarm.manager.core.store import Store, StoreChange
+from swarm.simulation.patching import Patch, Real
 from swarm.simulation.violation import Violation
 
 SCHEDULER, UPDATER, RESTART_POLICY = "scheduler", "updater", "restart policy"
@@ -36,25 +36,16 @@ class Poison:
         number = crc32(f"{self._seed}/{place}/{service_name}/{revision}".encode())
         return number < self._share * (1 << 32)
 
-    @contextmanager
-    def planted(self) -> Generator[None]:
-        """While inside, decisions fail."""
+    def patches(self) -> list[Patch]:
+        """Return the patches that make the reconciler raise on poisoned services."""
         if not self._share:
-            yield
-            return
-        planted: tuple[tuple[Any, str, Callable[..., Any]], ...] = (
-            (Scheduler, "_assign", self._in_scheduler),
-            (update_status, "start_update", self._in_updater),
-            (slot, "restart_task", self._in_restart_policy),
-        )
-        originals = [(owner, name, getattr(owner, name)) for owner, name, _ in planted]
-        for (owner, name, wrap), (_, _, original) in zip(planted, originals, strict=True):
-            setattr(owner, name, wrap(original))
-        try:
-            yield
-        finally:
-            for owner, name, original in originals:
-                setattr(owner, name, original)
+            return []
+        assign = Scheduler._assign  # noqa: SLF001  # pyright: ignore[reportPrivateUsage]
+        return [
+            Patch(assign, self._assign_task),
+            Patch(update_status.start_update, self._start_update),
+            Patch(slot.restart_task, self._restart_task),
+        ]
 
     def check_entry(self, changes: Sequence[StoreChange]) -> None:
         """Check that no decision failed by itself, and that none that failed took effect."""
@@ -88,25 +79,18 @@ class Poison:
         if self.fails_on(place, service_name, revision):
             raise PlantedError(f"in the {place}")
 
-    def _in_scheduler(self, original: Callable[..., Any]) -> Callable[..., Any]:
-        def assign(scheduler: Any, draft: Any, task: api.Task, *rest: Any) -> Any:
-            placed = original(scheduler, draft, task, *rest)
-            self._maybe_fail(SCHEDULER, task.service_name, task.revision)
-            return placed
+    def _assign_task(self, real: Real, owner: Any, draft: Any, task: api.Task, *rest: Any) -> Any:
+        placed = real(owner, draft, task, *rest)
+        self._maybe_fail(SCHEDULER, task.service_name, task.revision)
+        return placed
 
-        return assign
+    def _start_update(self, real: Real, work: Any, service: api.Service, slots: int) -> Any:
+        started = real(work, service, slots)
+        self._maybe_fail(UPDATER, service.name, service.revision)
+        return started
 
-    def _in_updater(self, original: Callable[..., Any]) -> Callable[..., Any]:
-        def begin(work: Any, service: api.Service, slots: int) -> Any:
-            begun = original(work, service, slots)
-            self._maybe_fail(UPDATER, service.name, service.revision)
-            return begun
-
-        return begin
-
-    def _in_restart_policy(self, original: Callable[..., Any]) -> Callable[..., Any]:
-        def follow_ended(work: Any, service: api.Service, key: Any, old: api.Task) -> None:
-            original(work, service, key, old)
-            self._maybe_fail(RESTART_POLICY, service.name, old.revision)
-
-        return follow_ended
+    def _restart_task(
+        self, real: Real, work: Any, service: api.Service, key: Any, old: api.Task
+    ) -> None:
+        real(work, service, key, old)
+        self._maybe_fail(RESTART_POLICY, service.name, old.revision)

@@ -14,6 +14,7 @@ from typing import NoReturn
 import click
 
 from swarm.simulation.mutants import MUTANTS
+from swarm.simulation.patching import patched
 from swarm.simulation.simulation import Result, simulate
 
 # The work that is handed out ahead of what is done, in seeds a process.
@@ -48,7 +49,7 @@ def run(first: int, count: int, mutant: str, faults: Sequence[str], jobs: int = 
 
 def replay(seed: int, mutant: str, faults: Sequence[str]) -> int:
     """The whole trace, and its SHA-256: the same in every process."""
-    with MUTANTS.applied(mutant):
+    with patched(MUTANTS[mutant] if mutant else ()):
         result, sha256 = simulate(seed, faults, sink=print)
     if result.failed:
         print(f"seed {seed} violates: {result.invariant}: {result.detail}")
@@ -113,7 +114,7 @@ def _await_result(seed: int, future: Future[Result]) -> Result:
 
 
 def _run_seed(seed: int, mutant: str, faults: tuple[str, ...]) -> Result:
-    with MUTANTS.applied(mutant):
+    with patched(MUTANTS[mutant] if mutant else ()):
         return simulate(seed, faults)[0]
 
 

@@ -15,6 +15,7 @@ from swarm.simulation.invariants import files, ingress
 from swarm.simulation.invariants.refusals import check_indexes
 from swarm.simulation.loop import spawn
 from swarm.simulation.nemesis import Nemesis
+from swarm.simulation.patching import patched
 from swarm.simulation.scenario import EVERY_FAULT, Scenario, draw_scenario
 from swarm.simulation.trace import Trace
 from swarm.simulation.violation import Violation
@@ -57,7 +58,7 @@ def simulate(
     cluster = Cluster(draw_scenario(seed, allowed), trace)
     storm = Nemesis(cluster)
     try:
-        with cluster.poison.planted(), _garbage_left_until_the_end():
+        with patched(cluster.poison.patches()), _garbage_left_until_the_end():
             _run_scenario(cluster, storm)
     except Violation as violation:
         result.invariant, result.detail = violation.invariant, violation.detail

@@ -14,6 +14,7 @@ from simulation.search import Search
 
 from swarm.simulation import runner
 from swarm.simulation.mutants import MUTANTS
+from swarm.simulation.patching import patched
 from swarm.simulation.scenario import FAULTS
 
 CRASHES = ("manager_crash", "leader_kill", "all_managers_crash")
@@ -179,7 +180,7 @@ SEARCHES = {
 
 
 def test_every_mutant_is_searched_for() -> None:
-    assert set(SEARCHES) == set(MUTANTS.names)
+    assert set(SEARCHES) == set(MUTANTS)
 
 
 # Each takes 20 to 40 seconds, because the cluster it breaks goes on for long.
@@ -204,7 +205,7 @@ def test_a_mutant_is_found(mutant: str) -> None:
 
 
 def test_a_mutant_is_gone_afterwards() -> None:
-    with MUTANTS.applied("double-slot"):
+    with patched(MUTANTS["double-slot"]):
         pass
     assert runner.find_mutant("", 0, 1, FAULTS) is None
 

@@ -82,7 +82,7 @@ def test_the_last_line_sums_up() -> None:
     ("arguments", "why"),
     [
         (("--faults", "gremlins"), "unknown fault gremlins: one of manager_crash,"),
-        (("--mutant", "gremlins"), "unknown mutant gremlins: one of vote-without-fsync,"),
+        (("--mutant", "gremlins"), "unknown mutant gremlins: one of missing-started-again,"),
         (("--seeds", "many"), "'many' is not a whole number"),
         (("--seeds", "0"), "at least 1 is needed"),
         (("--replay", "-1"), "'-1' is not a whole number"),

@@ -1,5 +1,6 @@
-"""Bugs in elections, replication, commits and membership."""
+"""Planted bugs in Raft elections, replication, commits and membership changes."""
 
+# pyright: reportPrivateUsage=false
 from __future__ import annotations
 
 from collections.abc import Mapping
@@ -14,150 +15,101 @@ from swarm.manager.core.raft.quorum import MajorityConfig, VoteResult
 from swarm.manager.core.raft.raft import NOBODY, Raft
 from swarm.manager.core.raft.tracker import ProgressTracker
 from swarm.simulation.disk import Disk
-from swarm.simulation.mutants.patches import Maker, Patch, everywhere
+from swarm.simulation.patching import Real, mutant
 
 
-def _vote_without_fsync() -> list[Patch]:
-    """A term and a vote alone are reported durable before they are."""
-    persist = Disk.persist
-
-    def early(self: Disk, record: fx.Persist) -> None:
-        persist(self, record)
-        if not record.entries and record.snapshot is None:
-            self.report_early(record.number)
-
-    return [(Disk, "persist", early)]
+@mutant(Disk.persist)
+def vote_without_fsync(real: Real, self: Disk, record: fx.Persist) -> None:
+    """Report the term and vote as durable before they are synced to disk."""
+    real(self, record)
+    if not record.entries and record.snapshot is None:
+        self.report_early(record.number)
 
 
-def _ack_before_fsync() -> list[Patch]:
-    """Entries are reported durable before they are."""
-    persist = Disk.persist
-
-    def early(self: Disk, record: fx.Persist) -> None:
-        persist(self, record)
-        if record.entries:
-            self.report_early(record.number)
-
-    return [(Disk, "persist", early)]
+@mutant(Disk.persist)
+def ack_before_fsync(real: Real, self: Disk, record: fx.Persist) -> None:
+    """Report log entries as durable before they are synced to disk."""
+    real(self, record)
+    if record.entries:
+        self.report_early(record.number)
 
 
-def _commit_old_term() -> list[Patch]:
-    """An earlier term's entry is committed by counting (Raft paper, figure 8)."""
-
-    def maybe_commit(self: RaftLog, index: int, term: int) -> bool:
-        del term
-        if index > self.committed:
-            self.commit_to(index)
-            return True
-        return False
-
-    return [(RaftLog, "maybe_commit", maybe_commit)]
+@mutant(RaftLog.maybe_commit)
+def commit_old_term(real: Real, self: RaftLog, index: int, term: int) -> bool:
+    """Commit an entry from an earlier term by counting replicas (Raft paper, figure 8)."""
+    if index > self.committed:
+        self.commit_to(index)
+        return True
+    return False
 
 
-def _quorum_off_by_one() -> list[Patch]:
-    """Half is taken for a majority, of what is committed and of who is elected."""
-
-    def committed_index(self: MajorityConfig, acked: Mapping[int, int]) -> int:
-        if not self:
-            return (1 << 64) - 1
-        indexes = sorted((acked.get(voter, 0) for voter in self), reverse=True)
-        return indexes[(len(indexes) - 1) // 2]
-
-    def vote_result(self: MajorityConfig, votes: Mapping[int, bool]) -> VoteResult:
-        if not self:
-            return VoteResult.WON
-        granted = sum(votes.get(voter, False) for voter in self)
-        missing = sum(voter not in votes for voter in self)
-        needed = (len(self) + 1) // 2
-        if granted >= needed:
-            return VoteResult.WON
-        return VoteResult.PENDING if granted + missing >= needed else VoteResult.LOST
-
-    return [
-        (MajorityConfig, "committed_index", committed_index),
-        (MajorityConfig, "vote_result", vote_result),
-    ]
+@mutant(MajorityConfig.committed_index)
+def quorum_off_by_one(real: Real, self: MajorityConfig, acked: Mapping[int, int]) -> int:
+    """Treat exactly half of the voters as a majority."""
+    if not self:
+        return (1 << 64) - 1
+    indexes = sorted((acked.get(voter, 0) for voter in self), reverse=True)
+    return indexes[(len(indexes) - 1) // 2]
 
 
-def _commit_one_short() -> list[Patch]:
-    """Entries are committed with one acknowledgement less than a majority; elections are right."""
-
-    def committed_index(self: MajorityConfig, acked: Mapping[int, int]) -> int:
-        if not self:
-            return (1 << 64) - 1
-        indexes = sorted((acked.get(voter, 0) for voter in self), reverse=True)
-        return indexes[max(0, len(indexes) // 2 - 1)]
-
-    return [(MajorityConfig, "committed_index", committed_index)]
-
-
-def _stale_reads() -> list[Patch]:
-    """A read is answered from the store as it is, without the round to the quorum."""
-
-    def read(self: Consensus, token: int) -> None:
-        self._reads._confirmed.append((0, [token]))  # noqa: SLF001  # pyright: ignore
-
-    return [(Consensus, "request_read", read)]
+@mutant(MajorityConfig.vote_result, part_of="quorum-off-by-one")
+def half_wins_election(real: Real, self: MajorityConfig, votes: Mapping[int, bool]) -> VoteResult:
+    if not self:
+        return VoteResult.WON
+    granted = sum(votes.get(voter, False) for voter in self)
+    missing = sum(voter not in votes for voter in self)
+    needed = (len(self) + 1) // 2
+    if granted >= needed:
+        return VoteResult.WON
+    return VoteResult.PENDING if granted + missing >= needed else VoteResult.LOST
 
 
-def _learner_counts() -> list[Patch]:
-    """A learner's acknowledgement counts as a voter's."""
-
-    def committed(self: ProgressTracker) -> int:
-        matches = sorted((p.match for p in self.progress.values()), reverse=True)
-        voters = max(1, len(self.progress) - len(self.config.learners))
-        return matches[voters // 2] if matches else 0
-
-    return [(ProgressTracker, "committed", committed)]
+@mutant(MajorityConfig.committed_index)
+def commit_one_short(real: Real, self: MajorityConfig, acked: Mapping[int, int]) -> int:
+    """Commit entries with one acknowledgement fewer than a majority."""
+    if not self:
+        return (1 << 64) - 1
+    indexes = sorted((acked.get(voter, 0) for voter in self), reverse=True)
+    return indexes[max(0, len(indexes) // 2 - 1)]
 
 
-def _counts_itself_early() -> list[Patch]:
-    """A leader counts itself for what its own disk does not have yet."""
-    original = RawNode.ready
-
-    def ready(self: RawNode) -> Ready:
-        raft = self.raft
-        if raft.role is Role.LEADER and (own := raft.own_progress) is not None:
-            own.maybe_update(raft.log.last_index())
-        return original(self)
-
-    return [(RawNode, "ready", ready)]
+@mutant(Consensus.request_read)
+def stale_reads(real: Real, self: Consensus, token: int) -> None:
+    """Answer reads from the local store without confirming leadership with a quorum."""
+    self._reads._confirmed.append((0, [token]))
 
 
-def _pre_vote_clears_vote() -> list[Patch]:
-    """Who grants a pre-vote forgets whom it has voted for (canonical/raft#196)."""
-
-    def handle(raft: Raft, message: api.Message) -> None:
-        handle_vote_request(raft, message)
-        if message.type == api.MSG_PRE_VOTE:
-            raft.vote = NOBODY
-
-    return everywhere(handle_vote_request, handle)
+@mutant(ProgressTracker.committed)
+def learner_counts(real: Real, self: ProgressTracker) -> int:
+    """Count a learner's acknowledgement towards the quorum."""
+    matches = sorted((p.match for p in self.progress.values()), reverse=True)
+    voters = max(1, len(self.progress) - len(self.config.learners))
+    return matches[voters // 2] if matches else 0
 
 
-def _config_on_append() -> list[Patch]:
-    """A change of the members is in force when it is appended, however it ends, with no joint
-    configuration between."""
-    write = Consensus._persist_ready  # noqa: SLF001  # pyright: ignore[reportPrivateUsage]
-
-    def early(self: Consensus, ready: Ready, now: float, out: list[fx.Effect]) -> None:
-        write(self, ready, now, out)
-        for entry in ready.entries:
-            if entry.type == api.ENTRY_CONF_CHANGE:
-                self.node.apply_conf_change(api.ConfChange.FromString(entry.data))
-
-    return [(Consensus, "_persist_ready", early)]
+@mutant(RawNode.ready)
+def counts_itself_early(real: Real, self: RawNode) -> Ready:
+    """Count the leader towards the quorum for entries that are not on its disk yet."""
+    raft = self.raft
+    if raft.role is Role.LEADER and (own := raft.own_progress) is not None:
+        own.maybe_update(raft.log.last_index())
+    return real(self)
 
 
-MAKERS: dict[str, Maker] = {
-    "vote-without-fsync": _vote_without_fsync,
-    "ack-before-fsync": _ack_before_fsync,
-    "commit-old-term": _commit_old_term,
-    "quorum-off-by-one": _quorum_off_by_one,
-    "commit-one-short": _commit_one_short,
-    "stale-reads": _stale_reads,
-    "learner-counts": _learner_counts,
-    "counts-itself-early": _counts_itself_early,
-    "pre-vote-clears-vote": _pre_vote_clears_vote,
-    "config-on-append": _config_on_append,
-}
+@mutant(handle_vote_request)
+def pre_vote_clears_vote(real: Real, raft: Raft, message: api.Message) -> None:
+    """Forget the current vote when handling a pre-vote request (canonical/raft#196)."""
+    real(raft, message)
+    if message.type == api.MSG_PRE_VOTE:
+        raft.vote = NOBODY
+
+
+@mutant(Consensus._persist_ready)
+def config_on_append(
+    real: Real, self: Consensus, ready: Ready, now: float, out: list[fx.Effect]
+) -> None:
+    """Apply a membership change as soon as it is appended, even if it is never committed."""
+    real(self, ready, now, out)
+    for entry in ready.entries:
+        if entry.type == api.ENTRY_CONF_CHANGE:
+            self.node.apply_conf_change(api.ConfChange.FromString(entry.data))

@@ -1,64 +1,59 @@
-"""Bugs in what is written, and in what a start makes of it."""
+"""Planted bugs in writing the log and snapshots, and in recovering from them."""
 
+# pyright: reportPrivateUsage=false
 from __future__ import annotations
 
+import sys
 from typing import Any
 
+from swarm import api
 from swarm.manager import wal_records
+from swarm.manager.core import recovery
+from swarm.manager.core.raft import MemoryStorage
 from swarm.manager.wal import Wal
+from swarm.simulation import new_cluster
 from swarm.simulation.disk import Disk
 from swarm.simulation.manager_host import ManagerHost
-from swarm.simulation.mutants.patches import Maker, Patch
+from swarm.simulation.patching import Real, mutant, stub
 
 
-def _dropped_snapshot_chunk() -> list[Patch]:
-    """The last piece of a snapshot of several is lost on the way, and nobody notices."""
-    receive = ManagerHost.receive_snapshot
-
-    def cut(self: ManagerHost, message: Any, chunks: list[bytes], checksum: Any, done: Any) -> None:
-        if len(chunks) > 1:
-            chunks, checksum = [chunks[0], *chunks[2:]], None
-        receive(self, message, chunks, checksum, done)
-
-    return [(ManagerHost, "receive_snapshot", cut)]
+@mutant(ManagerHost.receive_snapshot)
+def dropped_snapshot_chunk(
+    real: Real, self: ManagerHost, message: Any, chunks: list[bytes], checksum: Any, done: Any
+) -> None:
+    """Silently drop one chunk of a snapshot in transit."""
+    if len(chunks) > 1:
+        chunks, checksum = [chunks[0], *chunks[2:]], None
+    real(self, message, chunks, checksum, done)
 
 
-def _fsync_retried() -> list[Patch]:
-    """A sync that failed is tried again, and succeeds (fsyncgate)."""
-    write = Wal._write_and_sync  # noqa: SLF001  # pyright: ignore[reportPrivateUsage]
-
-    def again(self: Wal, segment: Any, record: bytes) -> None:
-        try:
-            write(self, segment, record)
-        except OSError:
-            self._disk.fdatasync(segment.fd)  # pyright: ignore[reportPrivateUsage]
-
-    return [(Wal, "_write_and_sync", again)]
+@mutant(Wal._write_and_sync)
+def fsync_retried(real: Real, self: Wal, segment: Any, record: bytes) -> None:
+    """Retry a failed fsync and trust the second result (PostgreSQL's "fsyncgate")."""
+    try:
+        real(self, segment, record)
+    except OSError:
+        self._disk.fdatasync(segment.fd)
 
 
-def _damage_cut_off() -> list[Patch]:
-    """Damage in the middle of the log is taken for a torn end."""
+# Mistake corruption in the middle of the log for a torn final write.
+stub("damage-cut-off", wal_records._is_torn, returns=True)
 
-    def torn(data: bytes, offset: int) -> bool:
-        del data, offset
-        return True
-
-    return [(wal_records, "_is_torn", torn)]
+# Let a manager that lost its log rejoin under its old Raft ID (moby/swarmkit#1815).
+stub("lost-disk-comes-back", Disk.has_log, returns=True)
+stub("lost-disk-comes-back", ManagerHost.was_told_nothing, returns=False)
 
 
-def _lost_disk_comes_back() -> list[Patch]:
-    """A manager whose log is gone begins an empty one under its old id (moby/swarmkit#1815)."""
-
-    def told(self: ManagerHost, storage: Any) -> bool:
-        del self, storage
-        return False
-
-    return [(Disk, "has_log", True), (ManagerHost, "was_told_nothing", told)]
+@mutant(new_cluster.entries_of)
+def recover_known_commits(real: Real, storage: MemoryStorage) -> list[api.Entry]:
+    """Force a new cluster from only the entries that the survivor knows are committed."""
+    commit = storage.initial_state()[0].commit
+    return storage.entries(storage.first_index(), commit + 1, sys.maxsize)
 
 
-MAKERS: dict[str, Maker] = {
-    "dropped-snapshot-chunk": _dropped_snapshot_chunk,
-    "fsync-retried": _fsync_retried,
-    "damage-cut-off": _damage_cut_off,
-    "lost-disk-comes-back": _lost_disk_comes_back,
-}
+@mutant(recovery.conf_state_after, only_in=recovery)
+def recover_without_members(
+    real: Real, state: api.ConfState, change: api.ConfChange
+) -> api.ConfState:
+    """Skip membership changes when replaying the log to force a new cluster."""
+    return state

@@ -1,5 +1,6 @@
-"""Bugs in the table by which nodes forward what comes in at published ports."""
+"""Planted bugs in the ingress table, which routes published ports to tasks."""
 
+# pyright: reportPrivateUsage=false
 from __future__ import annotations
 
 from collections.abc import Iterable
@@ -9,81 +10,49 @@ from swarm.manager.core.dispatcher import ingress
 from swarm.manager.core.dispatcher.ingress import IngressTable
 from swarm.manager.core.dispatcher.sessions import Sessions
 from swarm.manager.core.store import View
-from swarm.simulation.mutants.patches import Maker, Patch
+from swarm.simulation.patching import Real, mutant
 from swarm.worker.core import effects as do
 from swarm.worker.core.state_machine import AgentCore
 
-# pyright: reportPrivateUsage=false
-# ruff: noqa: SLF001
+
+@mutant(IngressTable.refresh)
+def ingress_of_removed(real: Real, self: IngressTable, view: View) -> None:
+    """Drop a removed or unpublished service from the ingress table without telling agents."""
+    for service_id in self._dirty:
+        entry, old = ingress._build_entry(service_id, view), self._entries.get(service_id)
+        if not (entry.ports or entry.names):
+            self._entries.pop(service_id, None)
+        elif old is None or old[1] != entry:
+            self.number += 1
+            self._entries.pop(service_id, None)
+            self._entries[service_id] = (self.number, entry)
+    self._dirty.clear()
 
 
-def _ingress_of_removed() -> list[Patch]:
-    """A service that is gone, or publishes nothing any more, leaves the table without a word."""
-
-    def refresh(self: IngressTable, view: View) -> None:
-        for service_id in self._dirty:
-            entry, old = ingress._build_entry(service_id, view), self._entries.get(service_id)
-            if not (entry.ports or entry.names):
-                self._entries.pop(service_id, None)
-            elif old is None or old[1] != entry:
-                self.number += 1
-                self._entries.pop(service_id, None)
-                self._entries[service_id] = (self.number, entry)
-        self._dirty.clear()
-
-    return [(IngressTable, "refresh", refresh)]
+@mutant(ingress._same_backend)
+def ingress_of_first_endpoints(real: Real, old: Any, new: Any) -> bool:
+    """Ignore changes to the endpoints of a running task."""
+    before, after = (task is not None and ingress._is_backend(task) for task in (old, new))
+    return before == after
 
 
-def _ingress_of_first_endpoints() -> list[Patch]:
-    """A task that goes on running is taken to listen where it did."""
-
-    def same(old: Any, new: Any) -> bool:
-        return _serves(old) == _serves(new)
-
-    def _serves(task: Any) -> bool:
-        return task is not None and ingress._is_backend(task)
-
-    return [(ingress, "_same_backend", same)]
+@mutant(Sessions.store_restored)
+def ingress_of_old_snapshot(real: Real, self: Sessions, view: View, now: float) -> None:
+    """Keep the old ingress table after a manager installs a snapshot."""
+    real(self, view, now)
+    self._started = True
 
 
-def _ingress_of_old_snapshot() -> list[Patch]:
-    """A manager that was sent a snapshot goes on with the table of before."""
-    restored = Sessions.store_restored
-
-    def keep(self: Sessions, view: View, now: float) -> None:
-        restored(self, view, now)
-        self._started = True
-
-    return [(Sessions, "store_restored", keep)]
+@mutant(AgentCore._take_ingress)
+def ingress_added_to_old(real: Real, self: AgentCore, assignments: Any) -> None:
+    """Merge a full ingress table into the agent's old table instead of replacing it."""
+    real(self, assignments)
+    if assignments.complete and isinstance(self._out[-1], do.UpdateIngress):
+        self._out[-1] = do.UpdateIngress(False, self._out[-1].services)
 
 
-def _ingress_added_to_old() -> list[Patch]:
-    """An agent adds a new manager's whole table to what it had from the last one."""
-    take = AgentCore._take_ingress
-
-    def add(self: AgentCore, assignments: Any) -> None:
-        take(self, assignments)
-        if assignments.complete and isinstance(self._out[-1], do.UpdateIngress):
-            self._out[-1] = do.UpdateIngress(False, self._out[-1].services)
-
-    return [(AgentCore, "_take_ingress", add)]
-
-
-def _ingress_misses_newest() -> list[Patch]:
-    """Of several entries that changed, a session that has an older table gets one."""
-    since = IngressTable.entries_since
-
-    def newest(self: IngressTable, number: int) -> Iterable[Any]:
-        entries = list(since(self, number))
-        return entries[:1] if number else entries
-
-    return [(IngressTable, "entries_since", newest)]
-
-
-MAKERS: dict[str, Maker] = {
-    "ingress-added-to-old": _ingress_added_to_old,
-    "ingress-misses-changes": _ingress_misses_newest,
-    "ingress-of-first-endpoints": _ingress_of_first_endpoints,
-    "ingress-of-old-snapshot": _ingress_of_old_snapshot,
-    "ingress-of-removed": _ingress_of_removed,
-}
+@mutant(IngressTable.entries_since)
+def ingress_misses_changes(real: Real, self: IngressTable, number: int) -> Iterable[Any]:
+    """Send an agent only one of several changed ingress entries."""
+    entries = list(real(self, number))
+    return entries[:1] if number else entries

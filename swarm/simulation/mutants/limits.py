@@ -1,51 +1,41 @@
-"""Bugs in the limits of what comes in."""
+"""Planted bugs in size limits and quarantine, which protect managers from bad input."""
 
 from __future__ import annotations
 
 from typing import Any
 
-from google.protobuf.message import Message
-
 from swarm.manager.core.dispatcher.intake import Intake
+from swarm.manager.core.quarantine import Guard, Quarantine
 from swarm.manager.core.raft import MemoryStorage
+from swarm.manager.core.store import Draft
 from swarm.model import limits
 from swarm.simulation import hostile
-from swarm.simulation.mutants.patches import Maker, Patch, everywhere
+from swarm.simulation.patching import Real, mutant, stub
 
 
-def _node_says_anything() -> list[Patch]:
-    """What nodes say is taken as it is."""
-
-    def limit(self: Intake, node_id: str, message: Message, now: float) -> None:
-        del self, node_id, message, now
-
-    return [(Intake, "enforce_limits", limit)]
+@mutant(hostile.accepted)
+def times_overflow(real: Real, spec: Any) -> Any:
+    """Accept durations of any length and add them to timestamps without checking for overflow."""
+    return spec
 
 
-def _times_overflow() -> list[Patch]:
-    """Durations have no limit, and times are added as they are."""
-
-    def accepted(spec: Any) -> Any:
-        return spec
-
-    def later(at_ns: int, by_ns: int) -> int:
-        return at_ns + by_ns
-
-    return [(hostile, "accepted", accepted), *everywhere(limits.time_after, later)]
+@mutant(limits.time_after, part_of="times-overflow")
+def add_without_limit(real: Real, at_ns: int, by_ns: int) -> int:
+    return at_ns + by_ns
 
 
-def _log_counted_in_entries() -> list[Patch]:
-    """A snapshot is due after so many entries, however large they are."""
+# Accept messages from nodes without enforcing any limits.
+stub("node-says-anything", Intake.enforce_limits, returns=None)
 
-    def size(self: MemoryStorage, after: int, to: int) -> int:
-        del self, after, to
-        return 0
-
-    return [(MemoryStorage, "size_between", size)]
+# Trigger snapshots only by the number of log entries, ignoring their size.
+stub("log-counted-in-entries", MemoryStorage.size_between, returns=0)
 
 
-MAKERS: dict[str, Maker] = {
-    "node-says-anything": _node_says_anything,
-    "times-overflow": _times_overflow,
-    "log-counted-in-entries": _log_counted_in_entries,
-}
+# Propose the partial changes that the reconciler made before an exception.
+stub("half-decided", Draft.undo_changes, returns=None)
+
+# Keep an object in quarantine even after it has been changed.
+stub("quarantine-for-good", Quarantine.lift_if_changed, returns=False)
+
+# Let an exception caused by one object abort the whole reconciler pass.
+stub("one-stops-all", Guard.__exit__, returns=False)

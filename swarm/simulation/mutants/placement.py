@@ -1,97 +1,83 @@
-"""Deliberate bugs of placement."""
+"""Planted bugs in task placement, including keeping tasks with their volumes."""
 
+# pyright: reportPrivateUsage=false
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Callable, Iterable
 from typing import Any
 
 from swarm import api
 from swarm.manager.core.orchestrator import carried
 from swarm.manager.core.orchestrator import node as nodes
 from swarm.manager.core.orchestrator.carried import keep_in_place
+from swarm.manager.core.orchestrator.work import PassContext
+from swarm.manager.core.scheduler import home
 from swarm.manager.core.scheduler.demand import Demand, demand_of
 from swarm.manager.core.scheduler.excess import excess_tasks
+from swarm.manager.core.scheduler.home import affinity_of, may_go_elsewhere
 from swarm.manager.core.scheduler.nodes import NodeInfo
-from swarm.simulation.mutants.patches import Maker, Patch, everywhere
+from swarm.manager.core.scheduler.volumes import volumes_in_use
+from swarm.simulation.patching import Real, mutant, stub
 
 
-def without(**fields: Any) -> Callable[[api.ServiceSpec | None], Demand]:
-    def demand(spec: api.ServiceSpec | None) -> Demand:
-        return dataclasses.replace(demand_of(spec), **fields)
-
-    return demand
-
-
-def max_replicas_ignored() -> list[Patch]:
-    """Every node may have any number of a service's replicas."""
-    return everywhere(demand_of, without(max_replicas_per_node=0))
+@mutant(demand_of)
+def max_replicas_ignored(real: Real, spec: api.ServiceSpec | None) -> Demand:
+    """Ignore the limit on replicas per node."""
+    return dataclasses.replace(real(spec), max_replicas_per_node=0)
 
 
-def constraints_ignored() -> list[Patch]:
-    """Every node suits every service."""
-    return everywhere(demand_of, without(constraints=()))
+@mutant(demand_of)
+def constraints_ignored(real: Real, spec: api.ServiceSpec | None) -> Demand:
+    """Ignore placement constraints."""
+    return dataclasses.replace(real(spec), constraints=())
 
 
-def generic_ignored() -> list[Patch]:
-    """Nobody counts generic resources."""
-    return everywhere(demand_of, without(generic=()))
+@mutant(demand_of)
+def generic_ignored(real: Real, spec: api.ServiceSpec | None) -> Demand:
+    """Ignore reservations of generic resources such as GPUs."""
+    return dataclasses.replace(real(spec), generic=())
 
 
-def name_given_twice() -> list[Patch]:
-    """Who has which of a node's named resources is not kept."""
-
-    def forget(self: NodeInfo, task_id: str, assigned: Iterable[api.GenericResource]) -> None:
-        del self, task_id, assigned
-
-    return [(NodeInfo, "hold_generic", forget)]
+@mutant(nodes.keeps_tasks)
+def drain_leaves_tasks(real: Real, node: api.Node | None, demand: Demand) -> bool:
+    """Leave tasks running on a drained node."""
+    return node is not None and demand.allows_node(node)
 
 
-def drain_leaves_tasks() -> list[Patch]:
-    """What runs on a node stays, though the node is drained."""
-
-    def keeps_tasks(node: api.Node | None, demand: Demand) -> bool:
-        return node is not None and demand.allows_node(node)
-
-    return [(nodes, "keeps_tasks", keeps_tasks)]
+@mutant(keep_in_place)
+def placement_replaces_all(real: Real, work: PassContext, service: api.Service, tasks: Any) -> Any:
+    """Replace every task when only the placement changes, even tasks that could stay."""
+    return tasks
 
 
-def excess_stays() -> list[Patch]:
-    """A node that has less than its tasks reserve keeps them all."""
-
-    def nothing(*_: Any) -> frozenset[str]:
-        return frozenset()
-
-    return everywhere(excess_tasks, nothing)
+@mutant(carried._fits_new_placement)
+def carried_anywhere(real: Real, work: PassContext, service: api.Service, task: api.Task) -> bool:
+    """Leave every task in place when the placement changes, even on unsuitable nodes."""
+    runs = api.TASK_STATE_ASSIGNED <= task.status.state <= api.TASK_STATE_RUNNING
+    return runs and work.only_placement_differs(service, task)
 
 
-def placement_replaces_all() -> list[Patch]:
-    """An update of the placement alone replaces what could stay where it is."""
+# Don't record which task holds a named generic resource.
+stub("name-given-twice", NodeInfo.hold_generic, returns=None)
 
-    def never(work: Any, service: Any, tasks: Any) -> Any:
-        del work, service
-        return tasks
-
-    return everywhere(keep_in_place, never)
+# Never evict tasks from a node that has fewer resources than they reserve.
+stub("excess-stays", excess_tasks, returns=frozenset())
 
 
-def carried_anywhere() -> list[Patch]:
-    """An update of the placement alone leaves every task where it is."""
-
-    def may_stay(work: Any, service: Any, task: Any) -> bool:
-        runs = api.TASK_STATE_ASSIGNED <= task.status.state <= api.TASK_STATE_RUNNING
-        return runs and work.only_placement_differs(service, task)
-
-    return [(carried, "_fits_new_placement", may_stay)]
+@mutant(home._earlier_tasks)
+def own_volume_forgotten(real: Real, *_: Any) -> list[Any]:
+    """Any node with a volume of that name will do, not only the one that the slot used."""
+    return []
 
 
-MAKERS: dict[str, Maker] = {
-    "carried-anywhere": carried_anywhere,
-    "constraints-ignored": constraints_ignored,
-    "drain-leaves-tasks": drain_leaves_tasks,
-    "excess-stays": excess_stays,
-    "generic-ignored": generic_ignored,
-    "max-replicas-ignored": max_replicas_ignored,
-    "name-given-twice": name_given_twice,
-    "placement-replaces-all": placement_replaces_all,
-}
+@mutant(volumes_in_use)
+def abandoned_volume_binds(real: Real, node: api.Node) -> set[str]:
+    """Keep tasks waiting for a volume that a user has abandoned."""
+    return {volume.name for volume in node.description.volumes}
+
+
+# Schedule tasks as if they had no volumes.
+stub("volumes-ignored", affinity_of, returns=None)
+
+# Move a task away from its volume if the volume's node can't take the task right now.
+stub("volume-left-when-full", may_go_elsewhere, returns=True)

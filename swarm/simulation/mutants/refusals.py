@@ -1,5 +1,6 @@
-"""Bugs in what becomes of transactions and requests that are refused."""
+"""Planted bugs in the handling of rejected transactions and requests."""
 
+# pyright: reportPrivateUsage=false
 from __future__ import annotations
 
 from collections.abc import Callable, Generator
@@ -11,141 +12,94 @@ from swarm.manager.core.store import Store, StoreChange
 from swarm.manager.core.store.tables import Tables
 from swarm.manager.core.store.verdicts import RequestMemory
 from swarm.manager.core.validate import rejection_error
-from swarm.simulation.mutants.patches import Maker, Patch
-
-# pyright: reportPrivateUsage=false
-# ruff: noqa: SLF001
+from swarm.simulation.patching import Real, mutant
 
 
-def _undo_forwards() -> list[Patch]:
-    """Changes are taken back in the order in which they were made."""
-
-    def undo(self: Store, done: list[StoreChange]) -> None:
-        for change in done:
-            row = change.new or change.old
-            assert row is not None
-            current = self._rows[change.table].get(row.id)
-            if current is not change.old:
-                self._swap_row(change.table, row.id, current, change.old)
-
-    return [(Store, "_undo_changes", undo)]
+@mutant(Store._undo_changes)
+def undo_forwards(real: Real, self: Store, done: list[StoreChange]) -> None:
+    """Undo a transaction's changes in their original order instead of in reverse."""
+    for change in done:
+        row = change.new or change.old
+        assert row is not None
+        current = self._rows[change.table].get(row.id)
+        if current is not change.old:
+            self._swap_row(change.table, row.id, current, change.old)
 
 
-def _undo_leaves_deleted() -> list[Patch]:
-    """Deletions are not taken back: they were thought to come last."""
-    original = Store._undo_changes
-
-    def undo(self: Store, done: list[StoreChange]) -> None:
-        original(self, [change for change in done if change.new is not None])
-
-    return [(Store, "_undo_changes", undo)]
+@mutant(Store._undo_changes)
+def undo_leaves_deleted(real: Real, self: Store, done: list[StoreChange]) -> None:
+    """Skip deletions when undoing a transaction."""
+    real(self, [change for change in done if change.new is not None])
 
 
-def _undo_leaves_revision() -> list[Patch]:
-    """A refused transaction uses up a revision of the store."""
-    original = Store._undo_changes
-
-    def undo(self: Store, done: list[StoreChange]) -> None:
-        original(self, done)
-        self._version += bool(done)
-
-    return [(Store, "_undo_changes", undo)]
+@mutant(Store._undo_changes)
+def undo_leaves_revision(real: Real, self: Store, done: list[StoreChange]) -> None:
+    """Advance the store version even if the transaction is rejected."""
+    real(self, done)
+    self._version += bool(done)
 
 
-def _undo_leaves_index() -> list[Patch]:
-    """A secret that comes back is not found by its name any more."""
-    original = Store._undo_changes
-
-    def undo(self: Store, done: list[StoreChange]) -> None:
-        original(self, done)
-        for change in done:
-            if isinstance(change.old, api.Secret):
-                name = change.old.spec.annotations.name
-                self._file_index.ids_by_name.pop((change.table, name), None)
-
-    return [(Store, "_undo_changes", undo)]
+@mutant(Store._undo_changes)
+def undo_leaves_index(real: Real, self: Store, done: list[StoreChange]) -> None:
+    """Leave a secret out of the name index when its deletion is undone."""
+    real(self, done)
+    for change in done:
+        if isinstance(change.old, api.Secret):
+            name = change.old.spec.annotations.name
+            self._file_index.ids_by_name.pop((change.table, name), None)
 
 
-def _deleted_then_refused() -> list[Patch]:
-    """A secret that is in use is deleted before the check, and does not come back."""
-    hold = Tables._in_use_by
-
-    def late(self: Any, row: Any) -> Any:
-        found = hold(self, row)
-        if found is not None and isinstance(row, api.Secret):
-            table = next(t for t, rows in self._rows.items() if rows.get(row.id) is row)
-            self._swap_row(table, row.id, row, None)
-        return found
-
-    return [(Tables, "_in_use_by", late)]
+@mutant(Tables._in_use_by)
+def deleted_then_refused(real: Real, self: Tables, row: Any) -> Any:
+    """Delete a secret that is in use, even though the request is then rejected."""
+    found = real(self, row)
+    if found is not None and isinstance(row, api.Secret):
+        table = next(t for t, rows in self._rows.items() if rows.get(row.id) is row)
+        self._swap_row(table, row.id, row, None)
+    return found
 
 
-def _refusal_not_logged() -> list[Patch]:
-    """What can't be done as things are is refused by the leader alone."""
-
-    def transaction(
-        attempt_id: str, _store: Callable[[], Store], build: Callable[[], api.Transaction]
-    ) -> api.Transaction:
-        built = build()
-        built.request_id = attempt_id
-        return built
-
-    return [(requests, "_build_attempt", transaction)]
+@mutant(requests._build_attempt)
+def refusal_not_logged(
+    real: Real, attempt_id: str, _store: Callable[[], Store], build: Callable[[], api.Transaction]
+) -> api.Transaction:
+    """Reject a request on the leader without recording the rejection in the log."""
+    built = build()
+    built.request_id = attempt_id
+    return built
 
 
-def _refusal_not_remembered() -> list[Patch]:
-    """Requests are remembered only if they took effect."""
-    remember = RequestMemory.remember_result
+@mutant(RequestMemory.remember_result)
+def refusal_not_remembered(
+    real: Real, self: RequestMemory, request_id: str, verdict: api.Verdict, at_ns: int
+) -> None:
+    """Remember only the results of successful requests."""
+    if verdict.code == api.VERDICT_OK:
+        real(self, request_id, verdict, at_ns)
 
-    def successes(self: RequestMemory, request_id: str, verdict: api.Verdict, at_ns: int) -> None:
+
+@mutant(requests.commit)
+def refusal_tried_again(
+    real: Real, request_id: str, store: Callable[[], Store], build: Callable[[], api.Transaction]
+) -> Generator[api.Transaction, api.Verdict, api.Verdict]:
+    """Retry a request whose rejection is already in the log, as if it were a conflict."""
+    verdict = api.Verdict()
+    for attempt_id in requests._attempt_ids(request_id):
+        known = store().request_result(attempt_id) if attempt_id else None
+        verdict = known or (yield requests._build_attempt(attempt_id, store, build))
         if verdict.code == api.VERDICT_OK:
-            remember(self, request_id, verdict, at_ns)
-
-    return [(RequestMemory, "remember_result", successes)]
-
-
-def _refusal_tried_again() -> list[Patch]:
-    """A refusal that was logged is taken for a conflict: the next attempt may succeed."""
-
-    def commit(
-        request_id: str, store: Callable[[], Store], build: Callable[[], api.Transaction]
-    ) -> Generator[api.Transaction, api.Verdict, api.Verdict]:
-        verdict = api.Verdict()
-        for attempt_id in requests._attempt_ids(request_id):
-            known = store().request_result(attempt_id) if attempt_id else None
-            verdict = known or (yield requests._build_attempt(attempt_id, store, build))
-            if verdict.code == api.VERDICT_OK:
-                return verdict
-            if verdict.refused and known is None:
-                break
-        raise rejection_error(verdict)
-
-    return [(requests, "commit", commit)]
+            return verdict
+        if verdict.refused and known is None:
+            break
+    raise rejection_error(verdict)
 
 
-def _missing_not_logged() -> list[Patch]:
-    """What names something that is not there is refused by the leader alone."""
-    transaction = requests._build_attempt
-
-    def early(
-        attempt_id: str, store: Callable[[], Store], build: Callable[[], api.Transaction]
-    ) -> api.Transaction:
-        built = transaction(attempt_id, store, build)
-        if built.refusal.code == api.VERDICT_NOT_FOUND:
-            raise rejection_error(built.refusal)
-        return built
-
-    return [(requests, "_build_attempt", early)]
-
-
-MAKERS: dict[str, Maker] = {
-    "deleted-then-refused": _deleted_then_refused,
-    "missing-not-logged": _missing_not_logged,
-    "refusal-not-logged": _refusal_not_logged,
-    "refusal-not-remembered": _refusal_not_remembered,
-    "refusal-tried-again": _refusal_tried_again,
-    "undo-forwards": _undo_forwards,
-    "undo-leaves-deleted": _undo_leaves_deleted,
-    "undo-leaves-index": _undo_leaves_index,
-    "undo-leaves-revision": _undo_leaves_revision,
-}
+@mutant(requests._build_attempt)
+def missing_not_logged(
+    real: Real, attempt_id: str, store: Callable[[], Store], build: Callable[[], api.Transaction]
+) -> api.Transaction:
+    """Reject a request for a missing object without recording the rejection in the log."""
+    built = real(attempt_id, store, build)
+    if built.refusal.code == api.VERDICT_NOT_FOUND:
+        raise rejection_error(built.refusal)
+    return built
