@@ -1,4 +1,4 @@
-"""Changes of the store as Docker's events: what a user would call something that happened."""
+"""Translate store changes into Docker-style events for `swarmctl events`."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from swarm import api
 from swarm.manager.core.store import StoreChange, View
 
 KINDS = ("config", "node", "secret", "service", "task")
-# What happens on the way from one to the next is of no interest a moment later.
+# Only these task states produce an event. The others are too brief to interest users.
 _TASK_STATES = (
     api.TASK_STATE_ASSIGNED,
     api.TASK_STATE_RUNNING,
@@ -23,7 +23,7 @@ Attributes = dict[str, str]
 
 
 def events_of(changes: Iterable[StoreChange], view: View) -> Iterator[api.ClusterEvent]:
-    """What happened, in order. `view` knows the specs that service rows name, and hostnames."""
+    """Yield an event for each change that is visible to users, in order."""
     for change in changes:
         event = _event_of(change, view)
         if event is not None:
@@ -56,7 +56,7 @@ def _event_of(change: StoreChange, view: View) -> api.ClusterEvent | None:
 def _object_event(
     change: StoreChange, kind: str, key: str, name: str, differing: Attributes
 ) -> api.ClusterEvent | None:
-    """An update in which nothing differs that a user sees is none."""
+    """Return a create, update or remove event, or None if nothing visible changed."""
     if change.old is None:
         action, attributes = "create", {}
     elif change.new is None:
@@ -119,7 +119,7 @@ def _node_diff(old: api.Node | None, new: api.Node) -> Attributes:
 
 
 def _add_diff(found: Attributes, name: str, old: str, new: str) -> None:
-    """As Docker: both values, where they differ and are there."""
+    """Add Docker's `NAME.old` and `NAME.new` attributes if the two values differ."""
     if old != new:
         found.update({f"{name}.{when}": v for when, v in (("old", old), ("new", new)) if v})
 

@@ -1,16 +1,14 @@
-"""The driver of a Ready: what is durable before what is sent, what is applied before what is
-answered.
+"""Drive the Raft node: persist entries, send messages and apply what is committed.
 
-Most bugs that Raft libraries met in the field sat here, between the algorithm and the disk,
-so this is a state machine as well: the shell and the simulator perform the same effects.
+Most production bugs of Raft libraries were in this layer between the algorithm and the disk. It is
+therefore a pure state machine too, so that the simulator can test it.
 
-The order of work (etcd/raft's contract, `swarm.manager.core.raft`):
+Each Ready is processed in the order that etcd/raft requires:
 
-1. `messages` go out at once, beside the disk write: followers append while the leader does.
-2. A `Persist` is one append to the log; the shell performs them in order, and may let several
-   share one fsync.
-3. What depends on it (`messages_after_append`: votes, acknowledgements) goes out only after.
-4. Committed entries are applied to the store, and only then answered.
+1. `messages` are sent immediately, so that followers append in parallel with the leader.
+2. Each `Persist` appends to the log. Appends run in order and may share one fsync.
+3. `messages_after_append` (votes, acknowledgements) are sent once the append is durable.
+4. Committed entries are applied to the store before clients get their answer.
 """
 
 from collections import deque
@@ -47,17 +45,16 @@ from swarm.manager.core.reads import Reads
 from swarm.manager.core.store import Store, StoreChange, StoreImage
 from swarm.model.limits import ENTRY_BYTES_MAX, LOG_BYTES_PER_SNAPSHOT, LOG_KEPT_BYTES_MAX
 
-# Readys performed in one go: the loop's other events must have their turn (DESIGN, the
-# loop's budget).
+# Limit the Raft Readys per event loop iteration, so that other events aren't starved.
 _READYS_PER_TURN = 4
-# After so many changes of rows a turn takes no more Readys: a change takes 20 µs or so.
+# Yield to the event loop after this many row changes. Applying one takes about 20 µs.
 _CHANGES_PER_TURN = 200
-# Bytes of committed entries in one Ready: what is applied in one go.
+# One Ready carries at most this many bytes of committed entries.
 _APPLY_BYTES = 64 << 10
 _UNCOMMITTED_BYTES_MAX = 64 << 20
 _SNAPSHOT_INTERVAL = 10_000
-# A member that is heard of keeps what it lacks of the log, also behind a snapshot that is on its
-# way to it, for so many snapshots more: else it would need the next one, and so on.
+# The log is retained for a lagging follower for up to this many snapshot intervals. Otherwise a
+# follower that is still receiving one snapshot would already need the next.
 _KEPT_INTERVALS_MAX = 2
 
 
@@ -71,23 +68,23 @@ class EntryTooLarge(Exception):  # noqa: N818 - as its neighbours in Raft
 
 @dataclass(frozen=True, slots=True)
 class Timing:
-    """Ticks are the shell's, a tenth of a second each."""
+    """Raft timeouts and log size limits. One tick is 100 ms."""
 
     heartbeat_ticks: int = 1
-    # Drawn from [election_ticks, 2 * election_ticks - 1].
+    # The election timeout is drawn from [election_ticks, 2 * election_ticks - 1].
     election_ticks: int = 7
-    # Entries kept below a snapshot, so that a follower a little behind needs no snapshot.
+    # Compaction keeps this many entries, so that a slightly lagging follower needs no snapshot.
     kept_entries: int = 500
     kept_bytes: int = LOG_KEPT_BYTES_MAX
-    # A snapshot is due after so much log, or after the cluster's snapshot interval.
+    # A snapshot is taken early if the log grows by this many bytes.
     snapshot_bytes: int = LOG_BYTES_PER_SNAPSHOT
-    # Of entries in one message to a peer; one entry always goes.
+    # This limits the size of an append message. At least one entry is always sent.
     message_bytes: int = 1 << 20
 
 
 @dataclass(frozen=True, slots=True)
 class AppliedEntry:
-    """An entry that took effect here, in log order."""
+    """A log entry that was applied to the store, with its results."""
 
     index: int
     term: int
@@ -104,10 +101,9 @@ class _Unpersisted:
 
 @dataclass(slots=True)
 class Consensus:
-    """One manager's Raft node with its store.
+    """One manager's Raft node together with its store.
 
-    `storage` and `store` are what the shell read from disk: a store at the newest snapshot,
-    and the log above it.
+    `store` must hold the newest snapshot on disk, and `storage` the log entries after it.
     """
 
     raft_id: int
@@ -158,10 +154,10 @@ class Consensus:
             )
         )
         if list(self.conf_state.voters) == [self.raft_id] and not self.conf_state.voters_outgoing:
-            # Nobody else could lead, so there is no leader to wait for.
+            # The only voter doesn't need to wait for an election timeout.
             self.node.campaign()
 
-    # What happens
+    # Inputs
 
     def tick(self, now: float, tick_s: float) -> None:
         self._reads.tick()
@@ -169,23 +165,25 @@ class Consensus:
         self._transfer_if_disk_hangs(now, tick_s)
 
     def step_messages(self, messages: Sequence[api.Message]) -> None:
-        """Messages go by address. One to a raft id that this node had in an earlier life is not
-        for this one: it speaks of another log."""
+        """Pass messages from peers to Raft.
+
+        Messages for a previous Raft id of this node are dropped, because they refer to another log.
+        """
         for message in messages:
             if message.to == self.raft_id:
                 self._step_message(message)
 
     def step_snapshot(self, message: api.Message, store: Store) -> None:
-        """`store` holds the tables of the snapshot that `message` announces."""
+        """Pass a snapshot message to Raft. `store` holds the snapshot's contents."""
         key = (message.snapshot.index, message.snapshot.term)
         self._received[key] = store
         self._step_message(message)
         wanted = self.node.raft.log.unstable.next_snapshot()
         if wanted is None or (wanted.index, wanted.term) != key:
-            del self._received[key]  # it came late, and would take as much memory as the store
+            del self._received[key]  # Raft ignored the stale snapshot, so free its memory.
 
     def on_persisted(self, number: int, out: list[Effect]) -> None:
-        """All up to `number` are durable, and with them those behind that need no sync."""
+        """Finish the Readys up to `number`, and any following ones that need no fsync."""
         while self._unpersisted:
             ready = self._unpersisted[0].ready
             if ready.number > number and ready.must_sync:
@@ -194,10 +192,10 @@ class Consensus:
             self._finish_write(ready, out)
 
     def on_snapshot_saved(self, index: int, out: list[Effect]) -> None:
-        """The log below a saved snapshot goes, but for a rest that slow followers need."""
+        """Compact the log after a snapshot, keeping the entries that slow followers need."""
         self._saving_snapshot = False
         if index <= self.storage.snapshot().index:
-            return  # a newer one came from a leader meanwhile
+            return  # A newer snapshot has arrived from the leader in the meantime.
         self.storage.create_snapshot(index, self._saved_conf_state)
         near = self.storage.tail_start(self.timing.kept_bytes, index)
         near = max(near, index - self.timing.kept_entries)
@@ -208,7 +206,7 @@ class Consensus:
         out.append(CompactLog(compact_to))
 
     def _slowest_peer_index(self, index: int) -> int:
-        """Members that are heard of, and can still be served from the log, lack what is above."""
+        """Return the log index of the slowest active follower, within the retention limit."""
         peers = [p for p in self.node.status().progress.values() if p.recent_active]
         known = [max(p.match, p.pending_snapshot) for p in peers]
         lacking = [at for at in known if at + 1 >= self.storage.first_index()]
@@ -220,16 +218,16 @@ class Consensus:
         return max(min(lacking, default=index), furthest)
 
     def on_snapshot_failed(self) -> None:
-        """The log keeps what it has; the next snapshot is due an interval later."""
+        """Leave the log uncompacted and try again after the next snapshot interval."""
         self._saving_snapshot = False
 
     def request_read(self, token: int) -> None:
         self._reads.add(token)
 
     def propose(self, data: bytes) -> int | None:
-        """The index that the entry gets, or None where it can't be proposed now.
+        """Propose an entry and return its index, or None if Raft drops the proposal.
 
-        Raises EntryTooLarge: other managers might never get it, and no entry after it either.
+        Raise EntryTooLarge if the entry can't be sent to peers, since it would block replication.
         """
         if len(data) > ENTRY_BYTES_MAX:
             raise EntryTooLarge(len(data))
@@ -239,7 +237,7 @@ class Consensus:
             return None
 
     def propose_conf_change(self, change: api.ConfChange) -> str | None:
-        """Why it was not proposed, in a line, or None when it was."""
+        """Propose a membership change. Return None on success, or the reason for failure."""
         if (size := change.ByteSize()) > ENTRY_BYTES_MAX:
             return str(EntryTooLarge(size))
         obstacle = self.node.conf_change_obstacle(change)
@@ -256,17 +254,17 @@ class Consensus:
 
     @property
     def is_leader_ready(self) -> bool:
-        """Leading, with every entry of earlier terms applied: this store is the newest."""
+        """True if this manager leads and has applied all entries of earlier terms."""
         return self.leading and self.applied_term == self.term
 
     @property
     def term(self) -> int:
         return self.node.raft.term
 
-    # What follows
+    # Ready processing
 
     def process_readys(self, now: float, out: list[Effect]) -> list[AppliedEntry]:
-        """Perform the Readys that wait, a bounded number of them."""
+        """Process a bounded number of Raft Readys and return the applied entries."""
         applied: list[AppliedEntry] = []
         self._start_read_rounds()
         readys = 0
@@ -276,7 +274,8 @@ class Consensus:
                 break
             self._process_ready(self.node.ready(), now, out, applied)
             readys += 1
-            self._start_read_rounds()  # there may be a leader now, or an end to a round that they wait for
+            # Waiting reads may proceed if a leader was elected or a ReadIndex round has ended.
+            self._start_read_rounds()
         out += [ReadReady(token) for token in self._reads.pop_ready(self.applied_index)]
         self._take_snapshot_if_due(out)
         return applied
@@ -323,7 +322,7 @@ class Consensus:
                 )
             )
         if not ready.must_sync and not self._unpersisted:
-            # A commit index alone may be lost: nothing depends on it.
+            # Only the commit index changed. It is safe to lose, so don't wait for the disk.
             self._finish_write(ready, out)
         else:
             self._unpersisted.append(_Unpersisted(ready, now))
@@ -358,7 +357,7 @@ class Consensus:
         try:
             self.conf_state = self.node.apply_conf_change(change)
         except ValueError:
-            # Invalid on every manager alike, and without effect.
+            # Every manager rejects the same invalid change, so treat it as a no-op.
             change = api.ConfChange()
         result = self.store.apply_member_change(entry.index, change, self.conf_state)
         if result.changes:
@@ -370,7 +369,7 @@ class Consensus:
         return AppliedEntry(entry.index, entry.term, result.verdicts, result.changes, change)
 
     def _restore_snapshot(self, snapshot: api.Snapshot, out: list[Effect]) -> None:
-        """Swap the tables for those that came with the snapshot."""
+        """Replace the store with the one received in the leader's snapshot."""
         store = self._received.pop((snapshot.index, snapshot.term))
         self._received.clear()
         self.store = store
@@ -397,7 +396,7 @@ class Consensus:
         out.append(SaveSnapshot(index, term, self.conf_state, self.store_image(), older))
 
     def store_image(self) -> StoreImage:
-        """The store now, with its place in the log."""
+        """Return a snapshot of the store at the last applied index."""
         return self.store.snapshot(self.applied_index, self.applied_term, self.conf_state)
 
     def _snapshot_interval(self) -> int:
@@ -414,22 +413,28 @@ class Consensus:
         try:
             self.node.step(message)
         except (ProposalDropped, StepLocalMessage, StepPeerNotFound):
-            # From a peer that is not a member any more, or a local message off the wire. Not
-            # RaftCorrupt: who lost a part of its log must not go on.
+            # Ignore messages from removed peers and local-only message types. RaftCorrupt is not
+            # caught, because a manager that has lost part of its log must stop.
             pass
 
     def _transfer_if_disk_hangs(self, now: float, tick_s: float) -> None:
-        """A leader whose append hangs still sends heartbeats, and would block the cluster for
-        ever (hashicorp/raft#503): its followers have the log, so one of them leads on."""
+        """Transfer leadership if a disk write takes longer than an election timeout.
+
+        A leader with a hung disk still sends heartbeats and would block the cluster forever
+        (hashicorp/raft#503).
+        """
         limit = self.timing.election_ticks * tick_s
         self._hung = bool(self._unpersisted) and now - self._unpersisted[0].issued_at > limit
         if self._hung and self.leading:
             self.transfer_leadership()
 
     def transfer_leadership(self) -> bool:
-        """Ask the member that has most of the log, and was heard of, to lead; rather not the one
-        that was asked last, which perhaps can't, unless the others lack much: nothing can be
-        written until who is asked has all. False: none is asked now."""
+        """Start a leadership transfer to an active voter.
+
+        Return False if none was started.
+        Writes are blocked until the transferee has caught up, so up-to-date voters are preferred.
+        Among them, the previous transferee comes last, because it may be unable to lead.
+        """
         status = self.node.status()
         heirs = {
             raft_id: peer.match
@@ -454,7 +459,7 @@ def _changes_in(applied: Sequence[AppliedEntry]) -> int:
 def storage_from(
     snapshot: api.Snapshot | None, hard_state: api.HardState, entries: Sequence[api.Entry]
 ) -> MemoryStorage:
-    """The log as it was read from disk."""
+    """Build Raft's in-memory storage from the log that was read from disk."""
     storage = MemoryStorage()
     if snapshot is not None:
         storage.apply_snapshot(snapshot)

@@ -1,7 +1,6 @@
-"""What a manager's shell is to do, in the order given.
+"""The I/O actions that the manager's state machine requests.
 
-Effects are performed without a decision about the protocol; what comes of them is handed
-back as an event.
+The caller performs them in order and reports their results as events.
 """
 
 from collections.abc import Sequence
@@ -14,8 +13,11 @@ from swarm.manager.core.store import Store, StoreChange
 
 @dataclass(frozen=True, slots=True)
 class Persist:
-    """Append to the log: snapshot mark, entries, hard state, in this order. Strictly in the
-    order of `number`; several may share one fsync. Handed back as `Persisted`."""
+    """Append the snapshot marker, the entries and the hard state to the log, in that order.
+
+    Appends must be performed in the order of `number` and may share one fsync. The `Persisted`
+    event reports completion.
+    """
 
     number: int
     snapshot: api.Snapshot | None
@@ -26,45 +28,48 @@ class Persist:
 
 @dataclass(frozen=True, slots=True)
 class Send:
-    """To peers' outboxes. May be lost."""
+    """Send Raft messages to peers. Delivery is not guaranteed."""
 
     messages: Sequence[api.Message]
 
 
 @dataclass(frozen=True, slots=True)
 class SendSnapshot:
-    """Stream the newest saved snapshot with this MSG_SNAP. Handed back as `SnapshotSent`."""
+    """Stream the newest saved snapshot to a peer, then report `SnapshotSent`."""
 
     message: api.Message
 
 
 @dataclass(frozen=True, slots=True)
 class SaveSnapshot:
-    """Serialise and save `image` (what Store.snapshot gave). Handed back as `SnapshotSaved`."""
+    """Write a snapshot of the store to disk, then report `SnapshotSaved`."""
 
     index: int
     term: int
     conf_state: api.ConfState
     image: Any
-    # So many older ones are kept beside it.
+    # The number of older snapshots to keep on disk.
     older: int = 0
 
 
 @dataclass(frozen=True, slots=True)
 class CompactLog:
-    """Log segments below this index are not needed any more."""
+    """Delete the log segments below this index."""
 
     index: int
 
 
 @dataclass(frozen=True, slots=True)
 class Answer:
-    """To a `Propose`. No verdict: leadership was lost while it was under way, so whether it
-    takes effect is unknown; it may be asked again with the same request id."""
+    """Reply to a `Propose` event.
+
+    If leadership was lost while the proposal was in flight, `verdict` is None and the outcome is
+    unknown. The client can retry with the same request id.
+    """
 
     token: int
     verdict: api.Verdict | None
-    # What to say where nothing was proposed at all; it is safe to ask another manager.
+    # The error message if nothing was proposed. The client can safely try another manager.
     refused: str = ""
 
 
@@ -77,7 +82,7 @@ class ReadReady:
 class JoinAnswer:
     token: int
     raft_id: int
-    # One line; empty when the change was applied.
+    # The reason why the join was rejected, or empty on success.
     refused: str = ""
 
 
@@ -85,15 +90,15 @@ class JoinAnswer:
 class SessionSend:
     session_id: str
     message: api.ManagerMessage
-    # More of the same message, serialised already: many sessions are told as much.
+    # Additional fields of the message, serialized once and shared by many sessions.
     shared: bytes = b""
 
     def to_bytes(self) -> bytes:
-        """As it goes to the agent. What is written behind a message adds to it (protobuf)."""
+        """Serialize the message. Protobuf merges the appended shared bytes when parsing."""
         return self.message.SerializeToString() + self.shared
 
     def full_message(self) -> api.ManagerMessage:
-        """As the agent reads it."""
+        """Return the message with its shared part merged in, as the agent receives it."""
         return api.ManagerMessage.FromString(self.to_bytes()) if self.shared else self.message
 
 
@@ -105,7 +110,7 @@ class SessionClose:
 
 @dataclass(frozen=True, slots=True)
 class Relay:
-    """To the leader."""
+    """Forward a batch of agent heartbeats and task statuses to the leader."""
 
     raft_id: int
     batch: api.RelayBatch
@@ -113,8 +118,10 @@ class Relay:
 
 @dataclass(frozen=True, slots=True)
 class Changed:
-    """The store changed: for watches. `replaced`: it was swapped for another, so watches
-    begin anew."""
+    """Notify watchers of store changes.
+
+    If `replaced` is True, a snapshot has replaced the whole store and watches must restart.
+    """
 
     changes: Sequence[StoreChange]
     store: Store
@@ -123,14 +130,14 @@ class Changed:
 
 @dataclass(frozen=True, slots=True)
 class MembersChanged:
-    """Whom the transport talks to. Removed members are in it, marked so."""
+    """Update the transport's list of peers. Removed members are included and flagged."""
 
     members: Sequence[api.Member]
 
 
 @dataclass(frozen=True, slots=True)
 class RoleChanged:
-    """Who leads, as far as this manager knows. 0: nobody."""
+    """Announce a change of leader. `leader` is 0 if no leader is known."""
 
     term: int
     leader: int
@@ -139,7 +146,7 @@ class RoleChanged:
 
 @dataclass(frozen=True, slots=True)
 class Notice:
-    """A line for the log that an operator wants to see. With `error`, its traceback follows."""
+    """Log a message for the operator, with the traceback of `error` if it is set."""
 
     text: str
     error: Exception | None = None
@@ -147,12 +154,12 @@ class Notice:
 
 @dataclass(frozen=True, slots=True)
 class Yield:
-    """There is more to do: hand in `Resume` after other events had their turn."""
+    """Request a `Resume` event after the event loop has handled other work."""
 
 
 @dataclass(frozen=True, slots=True)
 class Stop:
-    """This manager is not a member any more, or can't go on: stop it."""
+    """Stop this manager, because it was removed from the cluster or can't continue."""
 
     reason: str
 

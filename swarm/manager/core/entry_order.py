@@ -1,7 +1,7 @@
-"""Which lists of a service's spec mean the same in any order.
+"""Ignore the order of lists in a service spec if that order has no meaning.
 
-Clients write them as a Compose file or a Go map happens to have them. A service whose variables
-only changed places is the same service, and its tasks keep running.
+Clients often build these lists from unordered maps. Reordering a service's environment variables
+must not restart its tasks.
 """
 
 from __future__ import annotations
@@ -15,8 +15,7 @@ _KeysOf = Callable[[Any], Iterable[Hashable]]
 
 
 def keep_entry_order(spec: api.ServiceSpec, earlier: api.ServiceSpec) -> None:
-    """Put each list of `spec` that differs from the one in `earlier` only by its order into that
-    order. Then the specs are equal if nothing else differs."""
+    """Reorder the lists in `spec` to match `earlier` if they differ only in order."""
     lists = zip(_unordered_lists(spec), _unordered_lists(earlier), strict=True)
     for (entries, keys_of), (before, _) in lists:
         if entries != before and _by_key(entries, keys_of) == _by_key(before, keys_of):
@@ -25,11 +24,10 @@ def keep_entry_order(spec: api.ServiceSpec, earlier: api.ServiceSpec) -> None:
 
 
 def _unordered_lists(spec: api.ServiceSpec) -> Iterator[tuple[Any, _KeysOf]]:
-    """Yield each list with a function from an entry to its keys. Entries that share a key keep
-    their order: the last value of a variable counts, and the first address of a host.
+    """Yield each unordered list of the spec with a function that returns an entry's keys.
 
-    Commands, DNS servers, search domains and placement preferences are not here: their order
-    matters.
+    Order still matters among entries with the same key. For example, the last value of a variable
+    wins. Commands, DNS servers, search domains and placement preferences are always ordered.
     """
     task, container = spec.task, spec.task.container
     yield container.env, lambda variable: (variable.partition("=")[0],)

@@ -1,7 +1,7 @@
-"""What happens to a manager. Each is handed to `ManagerCore.handle` with the time.
+"""The inputs of the manager's state machine, passed to `ManagerCore.handle`.
 
-Events carry what the shell heard from disk, wire and users; everything random or unique in
-them (ids, raft ids) was made by the shell, so that the core stays a function of its input.
+Events come from the disk, the network and users. The caller generates any random ids in them, so
+that the state machine stays deterministic.
 """
 
 from collections.abc import Sequence
@@ -13,24 +13,24 @@ from swarm.manager.core.store import Store
 
 @dataclass(frozen=True, slots=True)
 class Tick:
-    """A tenth of a second went by, or more: missed ones count as one."""
+    """The 100 ms timer fired. Missed ticks are coalesced into one."""
 
 
 @dataclass(frozen=True, slots=True)
 class Resume:
-    """Go on with what an earlier call left over (effect `Again`)."""
+    """Continue the work that was postponed with a `Yield` effect."""
 
 
 @dataclass(frozen=True, slots=True)
 class Received:
-    """Messages of a peer, in the order in which they came."""
+    """Raft messages have arrived from a peer."""
 
     messages: Sequence[api.Message]
 
 
 @dataclass(frozen=True, slots=True)
 class Persisted:
-    """Every `Persist` up to this number is durable."""
+    """All log appends up to and including `number` are durable."""
 
     number: int
 
@@ -44,14 +44,14 @@ class SnapshotSaved:
 
 @dataclass(frozen=True, slots=True)
 class SnapshotFailed:
-    """There was no space for it. The log goes on; the next one is tried in its time."""
+    """A snapshot couldn't be saved because the disk is full. It is retried later."""
 
     reason: str
 
 
 @dataclass(frozen=True, slots=True)
 class SnapshotReceived:
-    """A peer's snapshot is durable here, and read into fresh tables."""
+    """A snapshot from the leader was saved to disk and loaded into a new store."""
 
     message: api.Message
     store: Store
@@ -59,7 +59,7 @@ class SnapshotReceived:
 
 @dataclass(frozen=True, slots=True)
 class SnapshotSent:
-    """A snapshot went to a peer, or did not get there."""
+    """A snapshot transfer to a peer has succeeded or failed."""
 
     raft_id: int
     ok: bool
@@ -74,7 +74,7 @@ class PeerUnreachable:
 
 @dataclass(frozen=True, slots=True)
 class Propose:
-    """A user's change, validated against this store. Answered by `Answer` with the token."""
+    """A user submits a validated transaction. The reply is an `Answer` with the same token."""
 
     token: int
     transaction: api.Transaction
@@ -82,38 +82,38 @@ class Propose:
 
 @dataclass(frozen=True, slots=True)
 class Read:
-    """Answered by `ReadReady` once this store holds all that was committed before now."""
+    """A client requests a linearizable read. `ReadReady` follows once the store is current."""
 
     token: int
 
 
 @dataclass(frozen=True, slots=True)
 class JoinRaft:
-    """A node with a manager's certificate asks to become a member. Answered by `JoinAnswer`."""
+    """A manager node asks to join the Raft group. The reply is a `JoinAnswer`."""
 
     token: int
     node_id: str
     address: str
     join_address: str
-    # Fresh and random: a raft id is never used twice.
+    # The id is random, because a Raft id must never be reused.
     raft_id: int
 
 
 @dataclass(frozen=True, slots=True)
 class Resign:
-    """Hand leadership over, because this manager stops."""
+    """This manager is shutting down and should transfer its leadership."""
 
 
 @dataclass(frozen=True, slots=True)
 class DiskSpace:
-    """Whether the log has room for more."""
+    """The disk that holds the Raft log has become full, or has free space again."""
 
     enough: bool
 
 
 @dataclass(frozen=True, slots=True)
 class SessionOpened:
-    """An agent's stream. The node id is the one in its certificate."""
+    """An agent has connected. `node_id` comes from its TLS certificate."""
 
     session_id: str
     node_id: str
@@ -132,7 +132,7 @@ class SessionClosed:
 
 @dataclass(frozen=True, slots=True)
 class Relayed:
-    """What another manager heard from its agents."""
+    """Another manager has forwarded heartbeats and task statuses from its agents."""
 
     batch: api.RelayBatch
 

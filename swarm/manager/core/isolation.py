@@ -1,9 +1,8 @@
-"""What follows when an object gets into quarantine, or out of it: what waits for it, and what was
-decided about it before the exception.
+"""Undo and suspend the work on quarantined objects, and resume it when they are released.
 
-A service may fail because of a node: then every service that looks at the node would. So the nodes
-that the failing code was looking at are asked what every decision asks of a node. One that fails at
-that goes into quarantine, and the service is tried again without it.
+A single bad node could make every service fail. So when a service fails, the nodes in the traceback
+are tested on their own. If one of them fails the test, that node is quarantined instead and the
+service is retried.
 """
 
 from __future__ import annotations
@@ -25,7 +24,7 @@ from swarm.manager.core.scheduler.nodes import Claim, NodeInfo
 from swarm.manager.core.scheduler.scheduler import Scheduler
 from swarm.manager.core.store import Draft, View, slot_key
 
-# Nodes that are remembered as a possible cause of one failure.
+# At most this many nodes are tested as the possible cause of a service's failure.
 _SUSPECTS_MAX = 3
 
 
@@ -36,15 +35,16 @@ class Isolation:
     scheduler: Scheduler
     rollouts: Rollouts
     moves: Drains
-    # Services in quarantine, by the nodes that were looked at when they failed: perhaps they work
-    # without the node.
+    # Maps a suspect node's id to the quarantined services to retry once it is fixed or removed.
     _services_by_node: dict[str, dict[str, None]] = field(
         default_factory=dict[str, "dict[str, None]"]
     )
 
     def isolate_failed(self, draft: Draft, now_ns: int) -> list[Failure]:
-        """Take back what was decided about objects that are new in quarantine, here and in
-        `draft`. Nothing of them waits to be looked at any more. Returns what is to be said."""
+        """Undo the draft changes and drop the queued work of newly quarantined objects.
+
+        Return the failures that should be logged.
+        """
         said: list[Failure] = []
         to_retry: list[str] = []
         while failures := self.quarantine.pop_failures():
@@ -68,13 +68,13 @@ class Isolation:
         return said
 
     def release_service(self, service_id: str, view: View) -> None:
-        """Decide about the service again, as a new leader would."""
+        """Queue a service and its tasks again after its quarantine was lifted."""
         self.work_queue.add_service(service_id)
         for task in view.tasks_of_service(service_id):
             self.scheduler.task_changed(task, view)
 
     def release_node(self, node_id: str, view: View) -> None:
-        """Decide again about services that may have failed because of the node."""
+        """Retry the quarantined services that may have failed because of this node."""
         for service_id in self._services_by_node.pop(node_id, ()):
             self.quarantine.lift((api.TABLE_SERVICE, service_id))
             self.release_service(service_id, view)
@@ -89,7 +89,7 @@ class Isolation:
         self.scheduler.exclude_service(service_id, view)
 
     def _blame_node(self, failure: Failure, view: View, now_ns: int) -> bool:
-        """Return True if a node went into quarantine in the service's stead."""
+        """Quarantine the node that caused a service's failure. Return True if one was found."""
         service_id = failure.row[1]
         service = view.service(service_id)
         revision = service.task_revision if service is not None else 0
@@ -108,7 +108,7 @@ class Isolation:
     def _probe_node(
         self, node_id: str, demand: Demand, view: View, now_ns: int
     ) -> Exception | None:
-        """Return the exception that comes of the node for a task that asks nothing of it."""
+        """Run the standard checks on a node and return the exception they raise, if any."""
         node, info = view.node(node_id), self.scheduler.nodes.get(node_id)
         try:
             nodes.is_lost(node, now_ns)
@@ -124,7 +124,7 @@ class Isolation:
 
 
 def _probe_placement(info: NodeInfo, now_ns: int) -> None:
-    """Do with the node what placing a task does."""
+    """Exercise the scheduler's code on a node by adding and removing a dummy task."""
     if is_eligible(info, NO_DEMAND) and has_room(info, "", NO_DEMAND):
         first_rejection(info, "", NO_DEMAND)
     info.is_failing(("", 0), now_ns)
@@ -135,7 +135,7 @@ def _probe_placement(info: NodeInfo, now_ns: int) -> None:
 
 
 def _nodes_in_traceback(error: Exception) -> Iterator[str]:
-    """Yield the ids of nodes that are variables of the functions which the exception left."""
+    """Yield the ids of nodes found in the traceback's local variables, innermost first."""
     traceback, found = error.__traceback__, dict[str, None]()
     while traceback is not None:
         for value in traceback.tb_frame.f_locals.values():

@@ -1,7 +1,7 @@
-"""What a manager does only while it leads: the reconciler, and who joins the group.
+"""The leader's duties: running the reconciler and admitting new Raft members.
 
-It begins when the first entry of its own term is applied, from the store alone, and ends
-without a trace: whatever is worth keeping is in the store.
+This state is built from the store once the first entry of the leader's term is applied. It is
+discarded when leadership is lost.
 """
 
 from collections import deque
@@ -23,16 +23,16 @@ from swarm.manager.core.store.grouping import BATCH_BYTES_MAX
 from swarm.model.limits import STATUS_DETAILS_PER_NODE
 from swarm.model.rate_limit import RateLimit
 
-# Independent of each other: an entry takes as many of them as are quickly applied.
+# Limit the task statuses per transaction, so that each log entry is quick to apply.
 _STATUS_BATCH_MAX = 200
-# After a failure that would repeat itself, the log gets a traceback a minute.
+# A crashed reconciler restarts with exponential backoff, to avoid flooding the log.
 _RESTART_S = 1.0
 _RESTART_MAX_S = 60.0
 
 
 @dataclass(slots=True)
 class _Proposal:
-    """One of the reconciler's proposals. `index`: 0 until it is in the log."""
+    """A log entry proposed by the reconciler. `index` is 0 until Raft accepts it."""
 
     transactions: Sequence[api.Transaction]
     index: int = 0
@@ -48,10 +48,10 @@ class Leadership:
     _reconciler: Reconciler = field(init=False)
     _changes: list[StoreChange] = field(init=False, default_factory=list[StoreChange])
     _pieces: deque[_Proposal] = field(init=False, default_factory=deque[_Proposal])
-    # Who waits for the entry that adds this raft id.
+    # Maps the Raft id of each joining manager to the token of its pending request.
     _joining: dict[int, int] = field(init=False, default_factory=dict[int, int])
     _wake_at: float | None = field(init=False)
-    # What came of the reconciler and is no single object's fault: it starts again from the store.
+    # An exception that couldn't be attributed to one object. It restarts the reconciler.
     _failure: Exception | None = field(init=False, default=None)
     _restart_at: float | None = field(init=False, default=None)
     _restart_after_s: float = field(init=False, default=_RESTART_S)
@@ -71,8 +71,10 @@ class Leadership:
 
     @contextmanager
     def _catch_failure(self) -> Generator[None]:
-        """Keep an exception from ending the process: its cause may be stored, and would end the
-        next leader too."""
+        """Record an exception from the reconciler instead of crashing the process.
+
+        The cause may be in the store, in which case it would crash the next leader too.
+        """
         try:
             yield
         except Exception as error:
@@ -80,16 +82,16 @@ class Leadership:
 
     @property
     def is_current(self) -> bool:
-        """False once it was lost, also where this manager leads again in another term."""
+        """True if this manager still leads in the term for which this object was created."""
         return self.consensus.leading and self.consensus.term == self.term
 
     def extend_deadlines(self, seconds: float) -> None:
-        """This manager's loop woke up late: silence meanwhile was its own."""
+        """Extend heartbeat deadlines after a stall of this manager's event loop."""
         with self._catch_failure():
             self._reconciler.extend_deadlines(seconds)
 
     def apply_reports(self, batch: api.RelayBatch, now: float, proposer: Proposer) -> None:
-        """What agents said, to this manager or to another one."""
+        """Record the heartbeats in a batch and propose its new task statuses."""
         with self._catch_failure():
             for heard in batch.nodes:
                 self._reconciler.record_heartbeat(heard, now)
@@ -110,10 +112,10 @@ class Leadership:
             proposer.add(NOBODY, transaction)
 
     def _should_store(self, update: api.TaskStatusUpdate, now: float) -> bool:
-        """Return whether to store a status now.
+        """Return True if a task status is new and within its node's rate limit.
 
-        One that is left out comes again: the manager that has the agent's session repeats it until
-        the store has it or a later one.
+        A skipped status isn't lost. The agent's manager resends it until it is stored or
+        superseded.
         """
         task = self.consensus.store.task(update.task_id)
         if task is None or supersedes(task, update.status):
@@ -121,13 +123,13 @@ class Leadership:
         return task.status.state != update.status.state or self._details.allows(task.node_id, now)
 
     def quarantine_objects(self, failures: Sequence[Failure]) -> None:
-        """Put objects in quarantine that this manager failed on while it served agents."""
+        """Quarantine the objects that raised exceptions in the dispatcher."""
         with self._catch_failure():
             self._reconciler.quarantine_objects(failures)
             self._wake_at = float("-inf")
 
     def add_learner(self, event: JoinRaft, now_ns: int, out: list[Effect]) -> None:
-        """Add the node as a learner under a fresh raft id; answered when that is applied."""
+        """Propose adding a node as a Raft learner. The reply is sent once that is applied."""
         node = self.consensus.store.node(event.node_id)
         refused = None
         if node is None:
@@ -142,7 +144,7 @@ class Leadership:
             self._joining[event.raft_id] = event.token
 
     def on_applied(self, entry: AppliedEntry, out: list[Effect]) -> None:
-        """An entry took effect, perhaps one of the reconciler's."""
+        """Complete the proposal or join request that was waiting for an applied entry."""
         if self._pieces and self._pieces[0].index == entry.index:
             piece = self._pieces.popleft()
             with self._catch_failure():
@@ -159,7 +161,7 @@ class Leadership:
         self._changes.extend(entry.changes)
 
     def run_reconciler(self, now: float, now_ns: int, out: list[Effect]) -> None:
-        """Let the reconciler see what changed, or that its time has come."""
+        """Run the reconciler if the store has changed or one of its timers is due."""
         self._restart_if_failed(now, out)
         due = self._wake_at is not None and now >= self._wake_at
         if self._restart_at is not None or (not self._changes and not due):
@@ -175,7 +177,7 @@ class Leadership:
         self._change_membership(output, out)
 
     def _restart_if_failed(self, now: float, out: list[Effect]) -> None:
-        """Begin again from the store, once what the failed reconciler had proposed is applied."""
+        """Restart a crashed reconciler after a backoff, once its proposals have been applied."""
         if self._failure is not None:
             reason = f"The manager's decisions failed and restart in {self._restart_after_s:g} s"
             out.append(Notice(f"{reason}: {reason_of(self._failure)}", self._failure))
@@ -188,13 +190,13 @@ class Leadership:
                 self._start_reconciler(now)
 
     def has_work(self, now: float) -> bool:
-        """Does the reconciler want another turn at once, also for what it has not seen yet?"""
+        """Return True if the reconciler has unprocessed changes or a timer that is due."""
         if self._restart_at is not None:
             return False
         return bool(self._changes) or (self._wake_at is not None and self._wake_at <= now)
 
     def propose_pending(self, now_ns: int, out: list[Effect]) -> bool:
-        """Put the reconciler's pieces into the log, bound to this term. True when one went in."""
+        """Submit the reconciler's proposals to Raft. Return True if any was accepted."""
         proposed = False
         for piece in list(self._pieces):
             if piece.index:
@@ -205,7 +207,7 @@ class Leadership:
             try:
                 index = self.consensus.propose(payload.SerializeToString())
             except EntryTooLarge as error:
-                # Not looked at again before something changes: it would come out as large.
+                # Drop the oversized proposal. A retry would produce an entry of the same size.
                 out.append(Notice(str(error)))
                 self._pieces.remove(piece)
                 done = [api.Verdict()] * len(piece.transactions)
@@ -219,7 +221,7 @@ class Leadership:
         return proposed
 
     def reject_joins(self, out: list[Effect]) -> None:
-        """Leadership is lost: whoever waits asks the next leader."""
+        """Reject pending join requests, so that the nodes retry with the next leader."""
         out.extend(
             JoinAnswer(token, 0, "The leader changed. Try again.")
             for token in self._joining.values()
@@ -236,7 +238,7 @@ class Leadership:
                 self._reconciler.conf_change_done()
         else:
             self.consensus.node.transfer_leader(decision.to)
-        out.append(Yield())  # to send it off: this turn's Readys may be done
+        out.append(Yield())  # Raft needs another iteration to send the change to its peers.
 
 
 def _status_transaction() -> api.Transaction:

@@ -1,7 +1,7 @@
-"""What a manager heard from its agents and still has to tell the leader.
+"""Buffer the reports of agents and forward them to the leader.
 
-Kept until it is of no use: a heartbeat until the next flush, a status or a description until the
-store has it. Only the latest status per task counts.
+A heartbeat is sent once. Task statuses and node descriptions are resent until they appear in the
+store. Only the latest status of each task is kept.
 """
 
 from collections.abc import Iterable
@@ -13,8 +13,8 @@ from swarm.manager.core.store import View
 from swarm.model.limits import DESCRIPTIONS_PER_NODE
 from swarm.model.rate_limit import RateLimit
 
-# Statuses relayed but not yet in the store are told again after this long: the relay, or the
-# leader's proposal, may have been lost.
+# A status that hasn't reached the store is resent after this many seconds, because the message or
+# the leader's proposal may have been lost.
 REPEAT_S = 1.0
 
 
@@ -26,7 +26,7 @@ class _Heartbeat:
 
 @dataclass(slots=True)
 class _Description:
-    """What an agent said of its node. `told_at`: -inf until the leader was told."""
+    """A node description from an agent. `sent_at` is -inf until it is first forwarded."""
 
     description: api.NodeDescription
     address: str
@@ -59,14 +59,17 @@ class StatusForwarder:
     def add_description(
         self, node_id: str, description: api.NodeDescription, address: str, stored: api.Node | None
     ) -> None:
-        """`address` may be empty: as before. `stored` is the node's row here."""
+        """Queue a node description for the leader unless it matches the `stored` node.
+
+        An empty `address` keeps the previously reported address.
+        """
         earlier = self._described.get(node_id)
         address = address or (earlier.address if earlier is not None else "")
         described = self._described[node_id] = _Description(description, address, stored=False)
         described.stored = described.is_stored_in(stored)
 
     def node_stored(self, node_id: str, node: api.Node | None) -> None:
-        """The store has something new of the node."""
+        """Check whether a node's description still needs forwarding after its row changed."""
         described = self._described.get(node_id)
         if node is None:
             self._described.pop(node_id, None)
@@ -80,7 +83,7 @@ class StatusForwarder:
             self._told.pop(update.task_id, None)
 
     def task_stored(self, task_id: str, task: api.Task | None) -> None:
-        """The store has something new of the task: a status that it supersedes is of no use."""
+        """Drop a task's pending status if the store now has that status or a newer one."""
         told = self._told.get(task_id)
         update = self._statuses.get(task_id) or (told[0] if told is not None else None)
         if update is not None and (task is None or supersedes(task, update.status)):
@@ -88,14 +91,14 @@ class StatusForwarder:
             self._told.pop(task_id, None)
 
     def store_replaced(self, view: View) -> None:
-        """The store was swapped for another one."""
+        """Recheck all pending reports after a snapshot has replaced the store."""
         for task_id in [*self._statuses, *self._told]:
             self.task_stored(task_id, view.task(task_id))
         for node_id in list(self._described):
             self.node_stored(node_id, view.node(node_id))
 
     def next_batch(self, now: float) -> api.RelayBatch | None:
-        """What is to be told now."""
+        """Return the reports that are due to be sent to the leader, or None if there are none."""
         for task_id, (update, at) in list(self._told.items()):
             if now - at < REPEAT_S:
                 break
@@ -112,8 +115,10 @@ class StatusForwarder:
         return batch
 
     def _build_heartbeat(self, node_id: str, heard: _Heartbeat, now: float) -> api.NodeHeartbeat:
-        """With what the store lacks of the node's description. One that has changed too often comes
-        with a later sign of life."""
+        """Build a heartbeat, including the node's description if it isn't stored yet.
+
+        A description that exceeds the rate limit is sent with a later heartbeat.
+        """
         node = api.NodeHeartbeat(
             node_id=node_id, age_ns=int((now - heard.at) * 1e9), goodbye=heard.goodbye
         )
@@ -130,7 +135,7 @@ class StatusForwarder:
         return node
 
     def leader_changed(self) -> None:
-        """The new one was told nothing."""
+        """Mark all pending reports as unsent, so that the new leader receives them."""
         for described in self._described.values():
             described.told_at = float("-inf")
         for task_id, (update, _) in self._told.items():

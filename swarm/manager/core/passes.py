@@ -1,4 +1,4 @@
-"""How much one pass of the reconciler takes on, and what comes of it."""
+"""The work limits and the result of one reconciler pass."""
 
 from __future__ import annotations
 
@@ -12,31 +12,30 @@ from swarm.manager.core.store.grouping import BATCH_CHANGES_MAX
 
 @dataclass(frozen=True, slots=True)
 class Budget:
-    """What one step of the event loop takes on: some 10 ms of work."""
+    """Limits that keep one reconciler pass to about 10 ms."""
 
-    # A pass ends after about so many changes, or slots looked at.
+    # A pass ends after about this many changes or reconciled slots.
     changes: int = 150
     slots: int = 150
-    # Each object that is put in quarantine costs a look at every node.
+    # Failures are limited too, because quarantining an object scans every node.
     failures: int = 20
-    # Tasks that a takeover counts in a call.
+    # A new leader loads this many tasks into the scheduler per call.
     counted: int = 2_000
-    # Of a log entry, which is applied in one go. Changes that belong together are never parted.
+    # This limits the changes per log entry. A transaction is never split.
     entry_changes: int = BATCH_CHANGES_MAX
 
 
 @dataclass(slots=True)
 class ReconcilerOutput:
-    """What is to be done. Empty: nothing is new."""
+    """The actions that result from one call to the reconciler."""
 
-    # Each piece is for one log entry (see `Budget`), in this order, with
-    # only_in_term set. `Reconciler.settled` is owed for every piece.
+    # Each inner list becomes one log entry that is valid only in the current term. The caller must
+    # propose them in order and call `Reconciler.proposal_done` for each.
     proposals: list[list[api.Transaction]] = field(default_factory=list[list[api.Transaction]])
     membership: ProposeConfChange | TransferLeadership | None = None
-    # One line each, for the log.
+    # Messages for the manager's log.
     notices: list[str] = field(default_factory=list[str])
     # Objects that were put in quarantine.
     failures: list[Failure] = field(default_factory=list[Failure])
-    # Monotonic seconds: call `handle` again then, though nothing changed. `now`: at once, after
-    # other work of the loop.
+    # The monotonic time at which to call `handle` again, even if the store hasn't changed.
     next_wakeup: float | None = None

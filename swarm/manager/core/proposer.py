@@ -1,9 +1,8 @@
-"""Group commit: all transactions that wait go into one log entry, each with its own verdict.
+"""Group commit: batch waiting transactions into one log entry, each with its own result.
 
-While an entry is under way, what comes in collects for the next; where much comes in, a few
-entries are under way at once.
-A transaction whose entry was in flight when leadership was lost is neither done nor failed:
-it is answered as unknown, and repeated by its request id.
+Transactions that arrive while an entry is in flight go into the next one. Under load, several
+entries are pipelined. If leadership is lost, the outcome of in-flight transactions is unknown, and
+clients retry them with the same request id.
 """
 
 from collections import deque
@@ -14,8 +13,8 @@ from swarm import api
 from swarm.manager.core.effects import Answer
 from swarm.manager.core.store.grouping import BATCH_BYTES_MAX, BATCH_CHANGES_MAX
 
-# An entry costs every manager the same work whatever is in it, so another one sets out while
-# entries are under way only when so many transactions wait.
+# Every log entry has a fixed cost. So an additional entry is pipelined only if at least this many
+# transactions are waiting.
 _PIPELINE_BATCH_MIN = 32
 _IN_FLIGHT_MAX = 4
 _WAITING_MAX = 10_000
@@ -35,11 +34,14 @@ class Proposer:
         default_factory=deque[tuple[int, api.Transaction]]
     )
     _in_flight: deque[_InFlight] = field(default_factory=deque[_InFlight])
-    # Transactions whose answer somebody waits for.
+    # The number of transactions for which a client is waiting.
     _awaited: int = 0
 
     def add(self, token: int, transaction: api.Transaction) -> bool:
-        """False when too many wait already. Token NOBODY: no answer is wanted."""
+        """Queue a transaction, or return False if the queue is full.
+
+        Pass the token NOBODY if no reply is needed.
+        """
         if len(self._waiting) >= _WAITING_MAX:
             return False
         self._waiting.append((token, transaction))
@@ -57,7 +59,7 @@ class Proposer:
         return len(self._waiting) >= _PIPELINE_BATCH_MIN and len(self._in_flight) < _IN_FLIGHT_MAX
 
     def next_batch(self, now_ns: int) -> tuple[api.LogPayload, list[int]]:
-        """As many of those that wait as one entry takes, and whom each is for."""
+        """Dequeue as many transactions as fit in one entry. Return it and their tokens."""
         payload = api.LogPayload(proposed_at_ns=now_ns)
         tokens: list[int] = []
         size = changes = 0
@@ -76,18 +78,18 @@ class Proposer:
         self._in_flight.append(_InFlight(index, tokens))
 
     def put_back(self, payload: api.LogPayload, tokens: list[int]) -> None:
-        """The entry was refused for now: in front again, in order."""
+        """Return a batch that Raft dropped to the front of the queue."""
         self._waiting.extendleft(zip(reversed(tokens), reversed(payload.transactions), strict=True))
 
     def reject_batch(self, tokens: Sequence[int], why: str) -> list[Answer]:
-        """What was to be proposed for them never can be."""
+        """Return rejections for a batch of transactions that can never be proposed."""
         verdict = api.Verdict(code=api.VERDICT_PRECONDITION, message=why, refused=True)
         answers = [Answer(token, verdict) for token in tokens if token != NOBODY]
         self._awaited -= len(answers)
         return answers
 
     def on_applied(self, index: int, verdicts: Sequence[api.Verdict]) -> list[Answer]:
-        """Answers for the entry at this index, if it is one of ours."""
+        """Return the replies for an applied entry, if this proposer created it."""
         if not self._in_flight or self._in_flight[0].index != index:
             return []
         tokens = self._in_flight.popleft().tokens
@@ -100,7 +102,7 @@ class Proposer:
         return answers
 
     def lost_leadership(self) -> list[Answer]:
-        """What was under way is unknown; what only waited was never proposed."""
+        """Answer in-flight transactions as "outcome unknown" and reject the queued ones."""
         answers = [
             Answer(token, None)
             for entry in self._in_flight

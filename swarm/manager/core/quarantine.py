@@ -1,13 +1,11 @@
-"""Objects that the leader leaves alone, because an exception came of deciding about them.
+"""Quarantine objects that raise exceptions, so that one bad object can't stop the cluster.
 
-The cause of such an exception is stored, so the next leader would meet it as well: if it ended the
-process, one bad object would end every manager in turn. `guard` names the object that is looked at,
-catches the exception and puts the object in quarantine. All other work continues.
+The cause of such an exception is in the store, so it would crash every leader in turn. Instead,
+`Quarantine.guard` catches it and the leader skips that object from then on. The object is retried
+when it changes or a new leader is elected.
 
-A change of the object lifts its quarantine. A new leader, and so a new version, tries it once too.
-
-Exceptions in Raft, on the disk and while an entry is applied never come here. They end the process:
-after one of them, this manager's log or store can't be trusted.
+Exceptions from Raft, the disk or applying an entry are not caught. They end the process, because
+the manager's log or store can no longer be trusted.
 """
 
 from __future__ import annotations
@@ -22,23 +20,25 @@ from swarm.manager.core.store import Draft, StoreChange, StoreObject, View, noun
 
 RowKey = tuple[api.Table.ValueType, str]
 
-# What users read.
+# Users see these messages in the status of a quarantined object.
 _MESSAGES: Mapping[int, str] = {
     api.TABLE_SERVICE: "in quarantine, so its tasks are left alone. Update it or remove it ({})",
     api.TABLE_NODE: "in quarantine, so it gets no new tasks. Update it or remove it ({})",
     api.TABLE_IMAGE: "in quarantine, so it isn't copied to nodes. Load it again or remove it ({})",
 }
 
-# Of an exception's text: it may quote a whole object.
+# Exception messages are truncated, because they may quote a whole object.
 REASON_CHARS_MAX = 300
-# Places in the code whose traceback has been given: more are not remembered.
+# Tracebacks are logged for at most this many distinct source lines.
 _PLACES_MAX = 1_000
 
 
 @dataclass(frozen=True, slots=True)
 class Failure:
-    """One object that was put in quarantine. `is_new`: no exception came from the same line yet, so
-    its traceback is worth a place in the log."""
+    """The exception that put an object in quarantine.
+
+    `is_new` is True for the first exception from a source line. Only its traceback is logged.
+    """
 
     row: RowKey
     reason: str
@@ -46,7 +46,7 @@ class Failure:
     is_new: bool
 
     def to_notice(self, view: View) -> Notice:
-        """Return the line for the log."""
+        """Return the log message that reports this failure."""
         table, key = self.row
         service = view.service(key) if table == api.TABLE_SERVICE else None
         name = f"{service.name} ({key})" if service is not None else key
@@ -55,15 +55,18 @@ class Failure:
 
 
 def reason_of(error: Exception) -> str:
-    """Return the exception in one short line."""
+    """Format an exception as one short line."""
     text = " ".join(str(error)[: 2 * REASON_CHARS_MAX].split())
-    text = text.encode(errors="replace").decode()  # what is stored has to be UTF-8
+    text = text.encode(errors="replace").decode()  # Protobuf strings must be valid UTF-8.
     said = f"{type(error).__name__}: {text}" if text else type(error).__name__
     return said if len(said) <= REASON_CHARS_MAX else said[: REASON_CHARS_MAX - 3] + "..."
 
 
 def subject_of(row: StoreObject) -> RowKey:
-    """Return the object that a row belongs to: a task's is its service, a member's its node."""
+    """Return the object to quarantine if processing this row fails.
+
+    Tasks and revisions map to their service, and Raft members to their node.
+    """
     if isinstance(row, api.Task | api.ServiceRevision):
         return api.TABLE_SERVICE, row.service_id
     if isinstance(row, api.Member):
@@ -72,7 +75,7 @@ def subject_of(row: StoreObject) -> RowKey:
 
 
 def subject_of_change(change: StoreChange) -> RowKey:
-    """Return the object that a change belongs to."""
+    """Return the object to quarantine if processing this store change fails."""
     row = change.new if change.new is not None else change.old
     assert row is not None, "a change from nothing to nothing"
     return subject_of(row)
@@ -83,19 +86,18 @@ class Quarantine:
         self._reasons: dict[RowKey, str] = {}
         self._fresh: list[Failure] = []
         self._places: set[tuple[str, int]] = set()
-        # Rows whose stored mark may differ from `_reasons`.
+        # The stored `quarantine` field of these objects may be out of date.
         self._unwritten: dict[RowKey, None] = {}
 
     def guard(self, table: api.Table.ValueType, key: str) -> Guard:
-        """Return a context that puts the object in quarantine if an exception leaves it."""
+        """Return a context manager that catches exceptions and quarantines the given object."""
         return Guard(self, (table, key))
 
     def contains(self, table: api.Table.ValueType, key: str) -> bool:
-        """Return True if the object is to be left alone."""
         return (table, key) in self._reasons
 
     def add_failure(self, row: RowKey, error: Exception) -> None:
-        """Put an object in quarantine. Nothing is said again of one that is there already."""
+        """Put an object in quarantine unless it is already there."""
         if row in self._reasons:
             return
         place = _origin_of(error)
@@ -107,22 +109,22 @@ class Quarantine:
         self._unwritten[row] = None
 
     def pop_failures(self) -> list[Failure]:
-        """Return what was put in quarantine since the last call."""
+        """Return the failures recorded since the last call."""
         fresh, self._fresh = self._fresh, []
         return fresh
 
     @property
     def failure_count(self) -> int:
-        """How many `take_fresh` would return."""
+        """The number of failures that `pop_failures` would return."""
         return len(self._fresh)
 
     def lift(self, row: RowKey) -> None:
-        """Let go of an object: it is tried again."""
+        """Release an object from quarantine so that it is retried."""
         self._reasons.pop(row, None)
         self._unwritten[row] = None
 
     def lift_if_changed(self, change: StoreChange) -> bool:
-        """Let go of an object that somebody changed or removed. Return True if it was held."""
+        """Release a quarantined object that was updated or removed. Return True if released."""
         row = change.new if change.new is not None else change.old
         assert row is not None, "a change from nothing to nothing"
         key = (change.table, row.id)
@@ -131,26 +133,28 @@ class Quarantine:
         self.lift(key)
         return True
 
-    # What users see of it
+    # The stored quarantine field
 
     @property
     def has_unwritten(self) -> bool:
         return bool(self._unwritten)
 
     def retry_marked(self, row: api.Service | api.Node | api.Image) -> bool:
-        """Follow a new leader's start: the mark of an earlier one goes unless this one fails too.
-        Return True if there is a mark."""
+        """Return True if a previous leader quarantined the object.
+
+        The stored mark will be cleared unless the object fails again.
+        """
         has_mark = row.HasField("quarantine")
         if has_mark:
             self.check_mark(row)
         return has_mark
 
     def check_mark(self, row: api.Service | api.Node | api.Image) -> None:
-        """Compare the stored mark with what is known here, in the next `write_marks`."""
+        """Make the next `write_marks` call verify the object's stored quarantine field."""
         self._unwritten[table_of(row), row.id] = None
 
     def write_marks(self, draft: Draft, now_ns: int) -> None:
-        """Store why objects are in quarantine, and clear the marks of those that are not."""
+        """Set or clear the stored `quarantine` field of objects whose status has changed."""
         for key in self._unwritten:
             row = _marked_row(draft, key)
             reason = _MESSAGES[key[0]].format(self._reasons[key]) if key in self._reasons else ""
@@ -166,7 +170,7 @@ class Quarantine:
 
 
 class Guard:
-    """See `Quarantine.guard`. `failed` is True after an exception."""
+    """The context manager returned by `Quarantine.guard`. It sets `failed` on an exception."""
 
     __slots__ = ("_quarantine", "_row", "failed")
 
@@ -187,7 +191,7 @@ class Guard:
 
 
 def _origin_of(error: Exception) -> tuple[str, int]:
-    """Return the file and line that raised it."""
+    """Return the file and line at which an exception was raised."""
     traceback = error.__traceback__
     while traceback is not None and traceback.tb_next is not None:
         traceback = traceback.tb_next
@@ -197,9 +201,9 @@ def _origin_of(error: Exception) -> tuple[str, int]:
 
 
 def _is_changed(old: StoreObject | None, new: StoreObject | None) -> bool:
-    """Return True for a change that is not the leader's own: it may have removed the cause."""
+    """Return True if a user or an agent changed the object, which may have fixed it."""
     if isinstance(old, api.Service) and isinstance(new, api.Service):
-        # An update to the same spec clears the mark.
+        # An update with an unchanged spec creates no revision, but it clears the quarantine field.
         cleared = old.HasField("quarantine") and not new.HasField("quarantine")
         return cleared or old.revision != new.revision
     if isinstance(old, api.Node) and isinstance(new, api.Node):

@@ -1,13 +1,11 @@
-"""Linearizable reads: many wait for one ReadIndex round, then for this store to catch up.
+"""Linearizable reads, batched into ReadIndex rounds (Raft dissertation, section 6.4).
 
-Raft dissertation, section 6.4. No lease is used: a clock that stands still must not make a
-read stale.
+Leases are not used, because a paused clock must not cause a stale read.
 """
 
 from dataclasses import dataclass, field
 
-# A round not answered after this many ticks is asked again: its messages were lost, or the
-# leader was.
+# A ReadIndex round is retried after this many ticks, in case its messages were lost.
 _ROUND_TICKS = 10
 _ROUNDS_MAX = 4
 
@@ -21,7 +19,10 @@ class _Round:
 
 @dataclass(slots=True)
 class Reads:
-    """`nonce`: eight random bytes of this process, so that no context is ever used twice."""
+    """The pending linearizable reads of one manager.
+
+    `nonce` is eight random bytes that keep ReadIndex contexts unique across restarts.
+    """
 
     nonce: bytes
     _waiting: list[int] = field(default_factory=list[int])
@@ -34,7 +35,7 @@ class Reads:
         self._waiting.append(token)
 
     def tick(self) -> None:
-        """Rounds that were not answered in time go back to the queue."""
+        """Requeue the reads whose ReadIndex round has timed out."""
         self._tick += 1
         late = [
             round_
@@ -46,13 +47,13 @@ class Reads:
             self._waiting.extend(round_.tokens)
 
     def lost_leader(self) -> None:
-        """Whoever was asked will not answer: ask the next leader."""
+        """Requeue all unconfirmed reads, so that they are sent to the next leader."""
         for round_ in self._rounds.values():
             self._waiting.extend(round_.tokens)
         self._rounds.clear()
 
     def next_context(self) -> bytes | None:
-        """The context of a round to ask for now, if anybody waits."""
+        """Start a ReadIndex round for the waiting reads and return its context, if possible."""
         if not self._waiting or len(self._rounds) >= _ROUNDS_MAX:
             return None
         self._counter += 1
@@ -62,13 +63,13 @@ class Reads:
         return context
 
     def confirm_round(self, context: bytes, index: int) -> None:
-        """The leader led when it was asked, and had committed up to `index`."""
+        """Record the commit index that the leader returned for a ReadIndex round."""
         round_ = self._rounds.pop(context, None)
         if round_ is not None:
             self._confirmed.append((index, round_.tokens))
 
     def pop_ready(self, applied: int) -> list[int]:
-        """Tokens whose read may be served from a store that has applied this much."""
+        """Return the tokens of the reads that can be served at the given applied index."""
         if not self._confirmed:
             return []
         tokens = [t for index, tokens in self._confirmed if index <= applied for t in tokens]

@@ -1,9 +1,8 @@
-"""The leader's one loop of decisions: store changes in, one proposal's worth of changes out.
+"""The leader's control loop, which turns store changes into new proposals.
 
-Each pass goes in a fixed order over one draft: liveness, membership, orchestrators, scheduler,
-reaper (DESIGN, "The reconciler"). A pass is a slice. It stops after a bounded number of changes and
-leaves the rest on the work queue, so that no step of the event loop is long. The reconciler
-proposes nothing while a proposal of its own is in flight, or when there is nothing new.
+Each pass writes to one draft of the store in a fixed order: liveness, membership, orchestrators,
+scheduler, reaper. A pass stops after a bounded amount of work, so that it never blocks the event
+loop. The next pass starts only after the previous one's proposals are applied.
 """
 
 from __future__ import annotations
@@ -39,18 +38,19 @@ from swarm.model.limits import DEREGISTRATIONS_PER_NODE, DESCRIPTIONS_PER_NODE
 from swarm.model.modes import is_per_node
 from swarm.model.rate_limit import RateLimit
 
-# So many slots are compared with a spec in the time in which one is put right.
+# Checking a slot costs about a tenth of repairing one.
 CHECKS_PER_REPAIR = 10
-# A clock that runs a little fast or slow is not one that was set.
+# Smaller differences between wall time and monotonic time count as drift, not as a clock jump.
 CLOCK_STEP_NS = 1_000_000_000
 
 
 class Reconciler:
-    """Only while this manager leads. `start` once its term's first entry is applied; then
-    `handle` with all changes of every applied entry, in order, and when `next_wakeup` comes.
+    """Moves the cluster towards its desired state.
 
-    `raft_status` answers with the leader's own RawNode.status(); it is asked only when there
-    is something to decide about members.
+    It runs only on the leader.
+    Call `start` once the first entry of the term is applied. Then call `handle` with the changes of
+    every applied entry, and whenever `next_wakeup` is reached. `raft_status` is called only for
+    membership decisions.
     """
 
     def __init__(
@@ -82,22 +82,25 @@ class Reconciler:
         self._global_services: dict[str, None] = {}
         self._dependents = Dependents()
         self._prune: dict[str, None] = {}
-        # Monotonic; -inf: the group of managers is to be looked at now.
+        # The monotonic time of the next Raft membership check. -inf means immediately.
         self._members_at: float | None = None
         self._orphans = nodes.OrphanTimers()
         self._takeover: Takeover | None = None
-        # Of stored time before the monotonic one, when it was last looked at.
+        # Wall time minus monotonic time at the last check, used to detect clock jumps.
         self._clock_ahead_ns: int | None = None
         self._in_flight = 0
-        # What the pass in flight wanted of slots, to be wanted again where it is refused.
+        # The slot intents of the pass in flight. They are requeued if its proposal is rejected.
         self._tried: dict[SlotKey, Intent] = {}
         self.term = 0
 
     # Events
 
     def start(self, view: View, term: int, now: float) -> None:
-        """Lead from now on, from the store alone. What is unsettled comes from its indexes;
-        what nodes have left is counted over all tasks in slices, by the first `handle`s."""
+        """Rebuild the reconciler's state from the store at the start of a term.
+
+        Pending work comes from the store's indexes. Resource usage is counted in batches during the
+        first calls to `handle`.
+        """
         self._reset_state()
         self.term = term
         self.liveness.start(view, now)
@@ -131,9 +134,9 @@ class Reconciler:
             self._work_queue.add_service(service.id)
 
     def record_heartbeat(self, heard: api.NodeHeartbeat, now: float) -> None:
-        """A manager (this one or another, by relay) heard of an agent. O(1).
+        """Record an agent's heartbeat in constant time.
 
-        A description that comes too often is ignored: it is repeated until it is stored.
+        A node description that exceeds the rate limit is ignored. Its sender repeats it later.
         """
         with self._quarantine.guard(api.TABLE_NODE, heard.node_id):
             at = now - heard.age_ns / 1e9
@@ -146,12 +149,12 @@ class Reconciler:
                 self.liveness.record_heartbeat(heard.node_id, at)
 
     def quarantine_objects(self, failures: Sequence[Failure]) -> None:
-        """Others failed on these objects."""
+        """Quarantine objects that raised exceptions outside the reconciler."""
         for failure in failures:
             self._quarantine.add_failure(failure.row, failure.error)
 
     def extend_deadlines(self, seconds: float) -> None:
-        """The loop or a relay was late: all deadlines move."""
+        """Extend all heartbeat deadlines after a stall of this manager."""
         self.liveness.extend_deadlines(seconds)
 
     def proposal_done(
@@ -160,9 +163,10 @@ class Reconciler:
         verdicts: Sequence[api.Verdict] | None,
         view: View,
     ) -> None:
-        """A piece was applied with these verdicts, or (None) will never be.
+        """Record the outcome of a proposal and requeue the objects of rejected transactions.
 
-        Call it before the `handle` that brings its changes. What was refused is looked at anew.
+        `verdicts` is None if the proposal was dropped. Call this before passing the proposal's
+        changes to `handle`.
         """
         self._in_flight -= 1
         for number, transaction in enumerate(transactions):
@@ -172,14 +176,14 @@ class Reconciler:
                         self._requeue_row(row, view)
 
     def conf_change_done(self) -> None:
-        """The proposed membership change was applied, refused or dropped."""
+        """Recheck Raft membership after a change was applied, rejected or dropped."""
         self._membership.conf_change_done()
         self._members_at = float("-inf")
 
     def handle(
         self, changes: Sequence[StoreChange], view: View, now: float, now_ns: int
     ) -> ReconcilerOutput:
-        """Take in what changed, and decide unless a decision is still in flight."""
+        """Process store changes, then run a pass unless a proposal is still in flight."""
         self._detect_clock_step(now, now_ns)
         for change in changes:
             self._ingest_change(change, view, now)
@@ -188,7 +192,7 @@ class Reconciler:
             output.next_wakeup = now
             return output
         if view.cluster() is None:
-            return output  # nothing to lead yet: its creation comes as a change
+            return output  # The cluster hasn't been initialized yet.
         if not self._in_flight:
             self._run_pass(view, now, now_ns, output)
         output.failures += self._isolation.isolate_failed(Draft(view), now_ns)
@@ -196,15 +200,17 @@ class Reconciler:
         return output
 
     def rejection_counts(self, service_id: str) -> dict[str, int]:
-        """For `explain`: how many nodes each filter keeps the service's waiting tasks off."""
+        """Return how many nodes each scheduler filter rejects for a service's pending tasks."""
         counts = self._scheduler.rejection_counts(service_id)
         return {reason.name.lower(): count for reason, count in counts.items()}
 
-    # Taking in
+    # Processing store changes
 
     def _detect_clock_step(self, now: float, now_ns: int) -> None:
-        """Moments to come are kept in stored time. Where somebody sets the clock, they go along:
-        set back by an hour, it makes nobody wait for an hour."""
+        """Shift all timers if the wall clock has jumped.
+
+        Otherwise, setting the clock back by an hour would delay every timer by an hour.
+        """
         ahead_ns = now_ns - int(now * 1e9)
         if self._clock_ahead_ns is not None:
             by_ns = ahead_ns - self._clock_ahead_ns
@@ -225,12 +231,12 @@ class Reconciler:
             elif isinstance(row, api.Node) and (is_lifted or change.new is None):
                 self._isolation.release_node(row.id, view)
         if attempt.failed and subject[0] == api.TABLE_SERVICE:
-            # Its service may be gone, and what is left of it still has to be removed.
+            # The service may have been removed, and its tasks and revisions still need cleanup.
             self._prune[subject[1]] = None
             if isinstance(row, api.Task):
                 self._work_queue.add_slot(slot_key(row))
         elif attempt.failed and subject[0] == api.TABLE_NODE:
-            # It may be down, and others have to run what ran there.
+            # The node may be down, in which case its tasks must be replaced despite the error.
             self._queue_node_slots(subject[1], view)
 
     def _dispatch_change(self, change: StoreChange, view: View) -> None:
@@ -286,7 +292,7 @@ class Reconciler:
             self._queue_dependents(new.service_name)
 
     def _still_fits(self, task: api.Task, view: View) -> bool:
-        """A task that was made or placed a moment ago: does it still suit its node?"""
+        """Return True if a newly created or placed task needs no further check of its slot."""
         if task.desired_state != api.TASK_STATE_RUNNING:
             return False
         if not task.node_id:
@@ -336,7 +342,7 @@ class Reconciler:
             self._prune[service_id] = None
             self._scheduler.reason_changed(service_id)
         elif in_progress(old) and not in_progress(new):
-            # What said how the update goes is history from now on.
+            # The update has ended, so the old tasks that tracked its progress can be reaped.
             for key in view.slots_over_history():
                 if key.service_id == service_id:
                     self._work_queue.add_slot(key)
@@ -355,14 +361,14 @@ class Reconciler:
             self._work_queue.add_service(service_id)
 
     def _queue_node_slots(self, node_id: str, view: View) -> None:
-        """Look at every slot that has to do with the node."""
+        """Queue the slots of the node's tasks, and its slot in every global service."""
         for task in view.tasks_of_node(node_id):
             self._work_queue.add_slot(slot_key(task))
         for service_id in self._global_services:
             self._work_queue.add_slot(slot_on(service_id, node_id))
 
     def _count_tasks(self, view: View) -> bool:
-        """Do a slice of the takeover. Return True if more is left."""
+        """Load the next batch of tasks after an election. Return False when all are loaded."""
         assert self._takeover is not None, "only during a takeover"
         if self._takeover.count(view, self._budget.counted):
             return True
@@ -399,7 +405,7 @@ class Reconciler:
             return
         self._quarantine.check_mark(row)
 
-    # Deciding
+    # Running a pass
 
     def _run_pass(self, view: View, now: float, now_ns: int, output: ReconcilerOutput) -> None:
         draft = Draft(view)
@@ -426,7 +432,7 @@ class Reconciler:
         self._in_flight = len(output.proposals)
 
     def _write_nodes(self, work: PassContext, now: float, output: ReconcilerOutput) -> None:
-        """Node rows whose state or description is not what was heard."""
+        """Write changed node states and descriptions to the draft."""
         report = self.liveness.due_transitions(now)
         output.notices += report.notices
         written, failed = self._node_rows.write_rows(work.draft, report.transitions, work.now_ns)
@@ -467,7 +473,8 @@ class Reconciler:
             if slot is not None:
                 key, intent = slot
                 if intent is not Intent.CHECK:
-                    # A mere check of the slot later in the pass says nothing against it.
+                    # A later CHECK of the same slot must not overwrite the intent saved for a
+                    # retry.
                     self._tried[key] = intent
                 with work.guard_service(key.service_id):
                     if self._quarantine.contains(api.TABLE_SERVICE, key.service_id):
@@ -482,7 +489,7 @@ class Reconciler:
                 return
 
     def _next_wakeup(self, now: float, now_ns: int) -> float | None:
-        """In flight, only `settled` brings more to do."""
+        """Return when the next pass is due, or None if it has to wait for an event."""
         if self._in_flight:
             return None
         news = self.liveness.has_news or self._node_rows.has_news or self._rollouts.has_work

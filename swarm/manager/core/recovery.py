@@ -1,8 +1,8 @@
-"""A new cluster out of what is left of one: the same state, with one manager as its only member.
+"""Recover a cluster from a log or a backup, with a single manager as its only member.
 
-For a manager that lost its quorum for good (`init --force-new-cluster`) and for a backup that is
-restored. Old raft ids stay known as removed, so that none comes back; the incarnation is raised,
-so that agents and managers tell the old cluster's word from the new one's.
+This implements `init --force-new-cluster` and `cluster restore`. The old Raft ids are marked as
+removed, so that they can't rejoin. The cluster's incarnation number is raised, so that nodes can
+reject messages from the old cluster.
 """
 
 from collections.abc import Iterable
@@ -17,12 +17,12 @@ _NS_PER_SECOND = 1_000_000_000
 
 
 class NothingToRecover(Exception):  # noqa: N818 - says what is found
-    """The state holds no cluster."""
+    """The log or backup doesn't contain a cluster."""
 
 
 @dataclass(frozen=True, slots=True)
 class NewCluster:
-    """What the new cluster's log begins with: a snapshot at this index and term."""
+    """The initial snapshot of a recovered cluster."""
 
     index: int
     term: int
@@ -33,13 +33,13 @@ class NewCluster:
 def apply_all(
     store: Store, conf_state: api.ConfState, entries: Iterable[api.Entry]
 ) -> list[AppliedEntry]:
-    """Apply what the log holds above the store, whether or not it is known to be committed.
-    `conf_state`: the group at the store's index. Returns what took effect.
+    """Apply all log entries to the store, even those not known to be committed.
 
-    What this manager knows to be committed lags behind what was: an acknowledged write may be
-    in its log with nobody having told it yet. So all of it counts. (etcd and SwarmKit drop what
-    is above the commit index that they know.) An entry that never was committed becomes so by
-    this; to its client it was "unknown", which is true of both outcomes.
+    `conf_state` is the Raft membership at the store's index.
+
+    The local commit index can lag behind writes that were already acknowledged, so dropping the
+    entries above it (as etcd and SwarmKit do) could lose data. Applying an uncommitted entry is
+    safe, because its client was never told that it failed.
     """
     applied: list[AppliedEntry] = []
     for entry in entries:
@@ -47,7 +47,8 @@ def apply_all(
         change: api.ConfChange | None = None
         done = Applied((), ())
         if entry.type == api.ENTRY_CONF_CHANGE:
-            # As it took effect elsewhere: later entries name the versions that it made.
+            # Membership changes must be replayed too, because later entries expect the row versions
+            # that they produce.
             change = api.ConfChange.FromString(entry.data)
             conf_state = conf_state_after(conf_state, change)
             done = store.apply_member_change(entry.index, change, conf_state)
@@ -60,9 +61,10 @@ def apply_all(
 def new_cluster(
     store: Store, *, index: int, term: int, member: api.Member, node: api.Node, now_ns: int
 ) -> NewCluster:
-    """`store` at `index`, of the log's last `term`, as the beginning of a cluster whose only
-    member is `member`. Its node gets a manager's role; `node` is its row where there is none
-    yet. The store is changed and not to be used on. Raises NothingToRecover.
+    """Turn a store into the initial snapshot of a cluster with one member.
+
+    `index` and `term` identify the last log entry. `node` is created if it is missing, and promoted
+    otherwise. The store must not be used afterwards. Raise NothingToRecover if it has no cluster.
     """
     cluster = store.cluster()
     if cluster is None:
@@ -96,8 +98,10 @@ def new_cluster(
 
 
 def _next_incarnation(cluster: api.Cluster, now_ns: int) -> api.Cluster:
-    """At least one more; the time, so that a backup restored twice, or one from before an
-    incarnation that agents have seen since, gets a higher one all the same."""
+    """Return a copy of the cluster with a higher incarnation number.
+
+    The number is based on the time, so that it also increases if the same backup is restored twice.
+    """
     raised = api.Cluster()
     raised.CopyFrom(cluster)
     raised.incarnation = max(cluster.incarnation + 1, now_ns // _NS_PER_SECOND)

@@ -1,9 +1,7 @@
-"""A user's change, on its way to its one effect: who handles it, what is proposed, what the
-answer means.
+"""Route a user's write request to the leader and apply it exactly once.
 
-Each attempt has an id that follows from the request's, and the store remembers ids with their
-verdicts. So a request asked again, of another leader too, walks the same attempts and finds the one
-that was made; what was under way when leadership was lost is unknown, and is asked again.
+Each attempt has an id derived from the request id, and the store remembers the result under that
+id. A retried request therefore finds its earlier result, even on a different leader.
 """
 
 import functools
@@ -17,15 +15,14 @@ from swarm.manager.core.store.ids import id_from_number
 from swarm.manager.core.validate import ErrorCode, InvalidRequest, rejection_error, result_of
 
 _ATTEMPTS = 5
-# Of one call to the leader; another manager may lead by then.
+# A call to the leader times out after this many seconds, since the leader may have changed.
 _CALL_S = 5.0
-# How long to wait for somebody else to lead before looking again.
+# The polling interval while waiting for a leader to be elected.
 LEADER_POLL_S = 0.1
 
 
 class RequestIds:
-    """Ids that follow from a request's id: asked again of another leader, the same request
-    makes the same objects."""
+    """Generates object ids from a request id, so that a retry creates the same objects."""
 
     def __init__(self, request_id: str) -> None:
         self._request_id = request_id
@@ -38,23 +35,21 @@ class RequestIds:
 
 @functools.lru_cache(maxsize=64)
 def _id_for(text: str) -> str:
-    """Asked for when the transaction is built, and again when it is answered."""
+    """Hash a text into an object id. The result is cached, as each request needs it twice."""
     return id_from_number(int.from_bytes(hashlib.sha256(text.encode()).digest()[:16], "big"))
 
 
 def commit(
     request_id: str, store: Callable[[], Store], build: Callable[[], api.Transaction]
 ) -> Generator[api.Transaction, api.Verdict, api.Verdict]:
-    """Build a transaction from the store as it is, and commit it. Where another change came
-    between, it is built again; what can't be is an InvalidRequest.
+    """Build and commit a transaction, rebuilding it after a version conflict.
 
-    Yields what to propose, is sent the verdict on it, and returns that of the attempt that took
-    effect. `store` gives the store of the moment: a snapshot may replace it. Without a request
-    id nothing is remembered.
+    The generator yields each transaction to propose, receives its result, and returns the
+    successful one. It raises InvalidRequest on rejection. `store` is a function, because a snapshot
+    can replace the store. An empty request id disables deduplication.
 
-    The same request may be on its way a second time, because its sender had no answer. So a
-    refusal that follows from what is stored is proposed as well: the log decides whether it or
-    the effect came first, and no copy that arrives late undoes what a client was told.
+    Rejections that depend on the store's contents are committed too. Otherwise a delayed duplicate
+    could succeed after the client was told that the request failed.
     """
     verdict = api.Verdict()
     for attempt_id in _attempt_ids(request_id):
@@ -68,7 +63,7 @@ def commit(
 
 
 def earlier_success(store: Store, request_id: str) -> api.Verdict | None:
-    """The verdict with which an earlier asking of this request took effect, if one did."""
+    """Return the result of an earlier successful attempt of this request, if there is one."""
     if not request_id:
         return None
     verdicts = map(store.request_result, _attempt_ids(request_id))
@@ -82,7 +77,10 @@ def _attempt_ids(request_id: str) -> list[str]:
 def _build_attempt(
     attempt_id: str, store: Callable[[], Store], build: Callable[[], api.Transaction]
 ) -> api.Transaction:
-    """Raises InvalidRequest for what is wrong whenever it is asked, and without an id."""
+    """Build the transaction for one attempt, or a transaction that records its rejection.
+
+    Raise InvalidRequest instead if the request is malformed or has no id.
+    """
     try:
         transaction = build()
         no_room = check_capacity(store(), transaction)
@@ -98,12 +96,12 @@ def _build_attempt(
 
 @dataclass(frozen=True, slots=True)
 class HandleLocally:
-    """This manager leads: perform it."""
+    """Handle the request here, because this manager is the leader."""
 
 
 @dataclass(frozen=True, slots=True)
 class ForwardToLeader:
-    """Pass it on, once; no answer within `timeout_s` means that the outcome is unknown."""
+    """Forward the request to the leader. After a timeout, its outcome is unknown."""
 
     raft_id: int
     timeout_s: float
@@ -111,7 +109,7 @@ class ForwardToLeader:
 
 @dataclass(frozen=True, slots=True)
 class NoLeader:
-    """There is nobody to ask now."""
+    """No leader is available to handle the request."""
 
 
 Step = HandleLocally | ForwardToLeader | NoLeader
@@ -119,29 +117,33 @@ Step = HandleLocally | ForwardToLeader | NoLeader
 
 @dataclass(frozen=True, slots=True)
 class Route:
-    """Where a change is made: by the leader, to whom a follower passes it on with one hop.
+    """Decides which manager handles a write request.
 
-    `forwarded`: it came from a follower. `deadline`: until when it is worth trying, in the clock
-    of the `now` of each call, with the time taken off that telling why takes.
+    A request is forwarded at most once.
+    `forwarded` is True if the request came from a follower. Retries stop at `deadline`, which
+    should leave time to return an error to the client.
     """
 
     forwarded: bool
     deadline: float
 
     def next_step(self, *, leads: bool, leader: int, myself: int, now: float) -> Step:
-        """`leads`: and knows all that was committed before. `leader`: 0 for nobody."""
+        """Decide whether to handle the request, forward it or wait for a leader.
+
+        `leads` is True if this manager is a ready leader. `leader` is 0 if no leader is known.
+        """
         if leads:
             return HandleLocally()
         if self.forwarded or leader in (0, myself):
-            # Its sender knows better now, or soon; and one that has just begun to lead will know.
+            # Leadership is changing. The manager that first received the request will retry it.
             return NoLeader()
         return ForwardToLeader(leader, max(LEADER_POLL_S, min(_CALL_S, self.deadline - now)))
 
     def should_retry(self, now: float) -> bool:
-        """Whether what is unknown or could not be asked is asked again, with its id."""
+        """Return True if this manager should retry a request that got no definite answer."""
         return not self.forwarded and now <= self.deadline
 
 
 def is_leader_replaced(asked: int, leader: int) -> bool:
-    """A leader that fell silent answers nobody: who waits for it gives up when another leads."""
+    """Return True if a different manager now leads, so a call to `asked` can be abandoned."""
     return leader not in (0, asked)

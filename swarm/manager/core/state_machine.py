@@ -1,10 +1,8 @@
-"""A manager as one state machine: Raft, the store, the proposer, sessions, and while it leads
-the reconciler. `handle(event, now, now_ns) -> [effect]`; the shell and the simulator perform the
-same effects.
+"""The manager as a pure state machine: `handle(event, now, now_ns)` returns effects.
 
-One turn goes one way round: the event, then Raft's Readys (`consensus`), then what follows from
-what was applied (answers, sessions, the reconciler), then what is to be proposed, then Raft once
-more to send that off.
+It combines Raft, the store, the proposer, agent sessions and, on the leader, the reconciler. Each
+call handles the event, processes Raft's output, reacts to applied entries and submits new
+proposals. The real manager and the simulator both run this code.
 """
 
 from collections.abc import Callable, Sequence
@@ -30,17 +28,20 @@ from swarm.manager.core.store import Ids, Store, StoreChange
 TICK_S = 0.1
 # Status reports are batched for up to this many seconds before they are forwarded.
 _FLUSH_S = 0.05
-# The reconciler waits up to this many seconds while users' changes are on their way. Each step of a
-# change would otherwise wait for a pass.
+# The reconciler is delayed for up to this many seconds while user writes are in flight. Otherwise
+# each step of a write would have to wait for a reconciler pass.
 _USERS_FIRST_S = 0.005
-# A leader without room for its log asks another one to lead so often: perhaps none has any.
+# A leader with a full disk tries to transfer leadership this often. Others may be full too.
 _DISK_FULL_TRANSFER_RETRY_S = 60.0
-# Rounds of Raft, follow-ups and proposals in one turn.
+# One call alternates between applying and proposing entries at most this many times.
 _ROUNDS_MAX = 4
 
 
 class ManagerCore:
-    """`storage` and `store` are what the disk held; `nonce` is eight random bytes."""
+    """All decision logic of one manager, without any I/O.
+
+    `storage` and `store` hold the state loaded from disk. `nonce` is eight random bytes.
+    """
 
     def __init__(
         self,
@@ -59,7 +60,7 @@ class ManagerCore:
         self.sessions = Sessions()
         self._intake = Intake()
         self._known_store = store
-        # Streams by session, from before their hello on.
+        # This includes sessions whose agent hasn't sent its hello message yet.
         self._node_id_by_session: dict[str, str] = {}
         self._ids = ids
         self._budget = budget or Budget()
@@ -67,13 +68,13 @@ class ManagerCore:
         self._leadership: Leadership | None = None
         self._forwarder = StatusForwarder()
         self._flush_at = 0.0
-        # When the reconciler began to wait for users' changes. Not when the users began to wait:
-        # on a slow disk their answers would come after its passes.
+        # The time at which the reconciler was first delayed for user writes. Measuring from the
+        # start of the write instead would use up the whole delay on a slow disk.
         self._yielding_since: float | None = None
         self._leaderless_since: float | None = None
         self._ticked_at: float | None = None
         self._has_disk_space = True
-        # From when on somebody else is asked to lead, because there is not.
+        # The earliest time of the next leadership transfer because of a full disk.
         self._disk_full_transfer_at = 0.0
         self._resigning = False
         self._logged_superseded = False
@@ -105,7 +106,7 @@ class ManagerCore:
 
     @property
     def leader(self) -> int:
-        """Raft id of the leader as far as this manager knows; 0 for none."""
+        """The Raft id of the current leader, or 0 if none is known."""
         return self.consensus.leader
 
     @property
@@ -114,7 +115,7 @@ class ManagerCore:
 
     @property
     def is_leader_ready(self) -> bool:
-        """Leading, with all that earlier leaders committed applied here."""
+        """True if this manager leads and has applied all entries of earlier terms."""
         return self.consensus.is_leader_ready
 
     def is_up(self, node_id: str) -> bool:
@@ -122,7 +123,7 @@ class ManagerCore:
         return node is not None and node.status.state == api.NODE_STATE_READY
 
     def reachable_members(self) -> frozenset[int] | None:
-        """Members heard of lately; only the leader knows, others say None."""
+        """Return the Raft ids of recently active members, or None if this isn't the leader."""
         if not self.leading:
             return None
         progress = self.consensus.node.status().progress
@@ -133,12 +134,11 @@ class ManagerCore:
         )
 
     def handle(self, event: ev.Event, now: float, now_ns: int) -> list[fx.Effect]:
-        """Take one event; what is returned is to be performed in order."""
+        """Handle one event and return the effects to perform, in order."""
         return self.handle_all((event,), now, now_ns)
 
     def handle_all(self, events: Sequence[ev.Event], now: float, now_ns: int) -> list[fx.Effect]:
-        """Take events that came together, in order: one Ready, one batch to each peer and one
-        append to the log for all of them."""
+        """Handle several events as a batch that shares one log append and one send per peer."""
         out: list[fx.Effect] = []
         for event in events:
             if type(event) in _REQUESTS:
@@ -159,16 +159,14 @@ class ManagerCore:
             if not self._propose_pending(now, now_ns, out):
                 break
         more = self._flush_sessions(now, out)
-        if (
-            self._reconciler_wants_turn(now) or more
-        ):  # asked every time: it notes who goes before whom
+        if self._reconciler_wants_turn(now) or more:
             out.append(fx.Yield())
         return out
 
     def _handle_request(
         self, event: ev.Event, now: float, now_ns: int, out: list[fx.Effect]
     ) -> None:
-        """Take an event that a user or an agent caused. An exception is their error alone."""
+        """Handle an event from a user or an agent. An exception fails only that request."""
         try:
             self._handlers[type(event)](event, now, now_ns, out)
         except Exception as error:
@@ -192,8 +190,8 @@ class ManagerCore:
         self.consensus.tick(now, TICK_S)
         if self._leadership is not None and self._ticked_at is not None:
             late_s = now - self._ticked_at - TICK_S
-            # Every tick is a little late. Only one that another should have followed counts:
-            # otherwise all those moments add up to the deadlines of nodes that are gone.
+            # Only count delays longer than a whole tick. Normal timer jitter would otherwise add up
+            # and delay the detection of dead nodes.
             if late_s > TICK_S:
                 self._leadership.extend_deadlines(late_s)
         self._ticked_at = now
@@ -247,8 +245,7 @@ class ManagerCore:
     def _on_disk_space(
         self, event: ev.DiskSpace, now: float, now_ns: int, out: list[fx.Effect]
     ) -> None:
-        """Without room for another log segment, writes are refused before an append can fail,
-        and somebody with room leads."""
+        """Record whether the disk is full. A full leader rejects writes and steps down."""
         self._has_disk_space = event.enough
         if not event.enough:
             out.append(fx.Notice("The disk is too full for the cluster's log. Free some space."))
@@ -256,8 +253,10 @@ class ManagerCore:
             self._transfer_if_disk_full(now)
 
     def _transfer_if_disk_full(self, now: float) -> None:
-        """Also later on: this manager may be elected without room, and nobody else be heard of
-        at first."""
+        """Try to transfer leadership if the disk is full.
+
+        This runs on every tick, because a manager can be elected while its disk is already full.
+        """
         if self._has_disk_space or not self.leading or now < self._disk_full_transfer_at:
             return
         if self.consensus.transfer_leadership():
@@ -334,14 +333,16 @@ class ManagerCore:
     def _enforce_limits(
         self, node_id: str, message: Message, now: float, out: list[fx.Effect]
     ) -> None:
-        """Bring a node's words within the limits, whoever passes them on."""
+        """Truncate a node's message to the size limits, with a rate-limited log warning."""
         notice = self._intake.enforce_limits(node_id, message, now)
         if notice is not None:
             out.append(fx.Notice(notice))
 
     def _is_superseded(self, hello: api.SessionHello, out: list[fx.Effect]) -> bool:
-        """Whether the agent has seen a later incarnation than this manager's. One agent's word
-        does not end a manager: it is only said, and the agent sent on."""
+        """Return True if the agent has seen a newer incarnation of the cluster.
+
+        This only logs a warning, because a single agent must not be able to stop a manager.
+        """
         cluster = self.store.cluster()
         if cluster is None or hello.incarnation <= cluster.incarnation:
             return False
@@ -363,7 +364,7 @@ class ManagerCore:
         self.sessions.close_session(event.session_id)
 
     def _on_relayed(self, event: ev.Relayed, now: float, now_ns: int, out: list[fx.Effect]) -> None:
-        """Dropped where this manager leads no more: its sender tells the new leader again."""
+        """Apply forwarded agent reports if this manager leads. Otherwise the sender retries."""
         if self._leadership is None:
             return
         for heard in event.batch.nodes:
@@ -374,7 +375,7 @@ class ManagerCore:
         self._leadership.apply_reports(event.batch, now, self._proposer)
 
     def _close_sessions_without_leader(self, now: float, out: list[fx.Effect]) -> None:
-        """Agents of a manager that lost touch look for one that has not."""
+        """Disconnect agents after a long time without a leader, so they try another manager."""
         if self.leader:
             self._leaderless_since = None
             return
@@ -390,10 +391,10 @@ class ManagerCore:
         self.sessions.close_session(session_id)
         out.append(fx.SessionClose(session_id, reason))
 
-    # What follows
+    # Reacting to applied entries
 
     def _on_applied(self, entry: AppliedEntry, now: float, out: list[fx.Effect]) -> None:
-        """An entry was applied: answer, tell sessions, let the reconciler know."""
+        """Pass an applied entry to waiting clients, agent sessions and the reconciler."""
         out.extend(self._proposer.on_applied(entry.index, entry.verdicts))
         if entry.changes:
             self.sessions.apply_changes(entry.changes, self.store, now)
@@ -414,7 +415,7 @@ class ManagerCore:
                 self._forwarder.node_stored(row.id, self.store.node(row.id))
 
     def _users_go_first(self, now: float) -> bool:
-        """Does somebody wait for a change, and the reconciler not yet for too long?"""
+        """Return True if the reconciler should be delayed in favor of pending user writes."""
         since = self._yielding_since
         if self._proposer.has_waiters and (since is None or now - since < _USERS_FIRST_S):
             return True
@@ -422,8 +423,11 @@ class ManagerCore:
         return False
 
     def _reconciler_wants_turn(self, now: float) -> bool:
-        """Return True if the reconciler wants another turn now. While users wait, their changes
-        bring the next turn."""
+        """Return True if the reconciler should run again immediately.
+
+        If user writes are pending, start the reconciler's delay instead. Their completion triggers
+        its next run.
+        """
         if self._leadership is None or not self._leadership.has_work(now):
             return False
         if not self._proposer.has_waiters:
@@ -443,7 +447,7 @@ class ManagerCore:
         if self._leadership is None:
             if self.is_leader_ready:
                 self._leadership = Leadership(self.consensus, self._ids, now, self._budget)
-                # Not when it was elected: whoever waits for a leader can ask it from now on.
+                # Announce leadership only now, because the manager couldn't accept writes earlier.
                 out.append(fx.RoleChanged(self.consensus.term, self.leader, leading=True))
         elif not users_first:
             self._leadership.run_reconciler(now, now_ns, out)
@@ -459,7 +463,7 @@ class ManagerCore:
                 out.extend(self._proposer.lost_leadership())
 
     def _propose_pending(self, now: float, now_ns: int, out: list[fx.Effect]) -> bool:
-        """Put what waits into log entries; True when Raft has something to do."""
+        """Submit waiting transactions to Raft. Return True if any entry was proposed."""
         proposed = False
         if not self.is_leader_ready:
             return proposed
@@ -480,7 +484,7 @@ class ManagerCore:
         return proposed
 
     def _flush_sessions(self, now: float, out: list[fx.Effect]) -> bool:
-        """True: there is more to be sent at once."""
+        """Send the messages that are due to agents. Return True if more are waiting."""
         flush = self.sessions.flush(self.store, now)
         self._report_failures(out)
         out.extend(flush.messages)
@@ -489,7 +493,7 @@ class ManagerCore:
         return flush.more
 
     def _report_failures(self, out: list[fx.Effect]) -> None:
-        """Objects that agents can't be told of: the leader notes them in the store."""
+        """Quarantine objects that failed in the dispatcher. A follower only logs them."""
         failures = self.sessions.quarantine.pop_failures()
         if failures and self._leadership is not None:
             self._leadership.quarantine_objects(failures)
@@ -497,7 +501,7 @@ class ManagerCore:
             out.extend(failure.to_notice(self.store) for failure in failures)
 
     def _forward_reports(self, now: float, out: list[fx.Effect]) -> None:
-        """What agents said goes to the leader in batches: at once where that is this manager."""
+        """Send batched agent reports to the leader, or apply them if this manager leads."""
         if self._leadership is not None:
             batch = self._forwarder.next_batch(now)
             if batch is not None:
@@ -509,8 +513,8 @@ class ManagerCore:
                 self._flush_at = now + _FLUSH_S
 
 
-# Raft's own events are not among them. After an exception there, or while an entry is applied, this
-# manager can't know what it has promised, so the process ends.
+# Exceptions are caught only for these events. An exception in a Raft event ends the process,
+# because the manager's state can no longer be trusted.
 _REQUESTS = (
     ev.Propose,
     ev.JoinRaft,

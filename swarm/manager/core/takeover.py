@@ -1,4 +1,4 @@
-"""What a new leader counts before it decides: what each task holds of its node."""
+"""Load the resource usage of all tasks into a new leader's scheduler."""
 
 from __future__ import annotations
 
@@ -13,10 +13,9 @@ from swarm.manager.core.store import View, is_terminal, slot_key
 
 
 class Takeover:
-    """Goes over all tasks in slices, so that no turn of the loop is long.
+    """Loads all tasks into a new leader's scheduler, in batches that don't block the loop.
 
-    A task that must leave its node (the last leader died before it could say so) is found on the
-    way.
+    It also queues tasks that the previous leader should have evicted from their nodes.
     """
 
     def __init__(
@@ -28,7 +27,7 @@ class Takeover:
         self._quarantine = quarantine
 
     def count(self, view: View, most: int) -> bool:
-        """Count the next tasks, `most` of them. Return False if there was none."""
+        """Load up to `most` tasks into the scheduler. Return False if none were left."""
         any_left = False
         for task_id in islice(self._task_ids, most):
             any_left = True

@@ -1,4 +1,4 @@
-"""Which rows a transaction was to change: what its refusal makes the reconciler look at again."""
+"""Find the rows of a rejected transaction, so that the reconciler can retry them."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ Row = api.Task | api.Node | api.Service | api.ServiceRevision | api.Image
 
 
 def touched_rows(transaction: api.Transaction) -> Iterator[Row]:
-    """The rows as they were proposed; of a deletion only the key is known."""
+    """Yield the rows that a transaction writes. Deleted rows contain only their key."""
     for change in transaction.changes:
         match change.WhichOneof("operation"):
             case "create":

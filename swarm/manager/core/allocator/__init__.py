@@ -1,1 +1,1 @@
-"""What is handed out once in a cluster: published ports."""
+"""Allocate published ports and revision numbers for services."""

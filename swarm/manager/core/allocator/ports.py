@@ -1,7 +1,7 @@
-"""Published ports: those a service asks for must be free, the others are picked.
+"""Check requested published ports and allocate missing ones from Docker's range.
 
-The range is Docker's, 30000 to 32767. Uniqueness is settled where the transaction is applied;
-this is what tells a user early, and what picks numbers that will hardly clash.
+The store enforces uniqueness when it applies the transaction. This module reports conflicts early
+and picks ports that are unlikely to collide.
 """
 
 from collections.abc import Collection, Sequence
@@ -21,7 +21,7 @@ _COUNT = LAST - FIRST + 1
 
 
 class PortUnavailable(Exception):  # noqa: N818  # an outcome, not a fault
-    """The message names the holder, or says that the range is used up."""
+    """A published port is used by another service, or no free port is left."""
 
 
 def allocate_ports(
@@ -30,13 +30,13 @@ def allocate_ports(
     start: int,
     current: api.Service | None = None,
 ) -> list[api.PortConfig]:
-    """The ports as `Service.ports` has them, every published ingress port filled in.
+    """Return the requested ports with a published port filled in for each ingress port.
 
-    A picked port stays with its target port when the service (`current`) is updated. The
-    search begins at `start`, any number: those of two services should differ, so that services
-    created at once do not pick the same. A port in host mode with no number stays so: its node
-    picks one; with a number it can't be another's ingress port, which every node listens on, nor
-    the other way round. Raises PortUnavailable.
+    An updated service (`current`) keeps the ports allocated to it earlier. The search begins at
+    offset `start`, which should differ between services so that concurrent requests don't collide.
+    Host-mode ports without a number are left for the node to choose.
+
+    Raise PortUnavailable on a conflict, including one between a host port and an ingress port.
     """
     own_id = current.id if current is not None else ""
     taken: dict[PortKey, None] = {}
@@ -68,7 +68,7 @@ def _check_free(view: View, port: api.PortConfig, own_id: str) -> None:
 
 
 def _picked_before(current: api.Service | None, taken: Collection[PortKey]) -> dict[PortKey, int]:
-    """The numbers that the service has from the range, by protocol and target port."""
+    """Map (protocol, target port) to the published port allocated to the service earlier."""
     if current is None:
         return {}
     return {

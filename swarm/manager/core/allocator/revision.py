@@ -1,4 +1,4 @@
-"""A service's next revision: its number, whose tasks it keeps, and the ports it publishes."""
+"""Create a service's next revision and decide whether its tasks have to be replaced."""
 
 from __future__ import annotations
 
@@ -18,9 +18,9 @@ from swarm.model.modes import is_job
 def next_revision(
     view: View, current: api.Service, spec: api.ServiceSpec, who: str
 ) -> tuple[api.Service, api.ServiceRevision]:
-    """The service with `spec` wanted, and the row of that revision; its update is yet to begin.
+    """Return the updated service and the new revision that holds `spec`.
 
-    Raises PortUnavailable.
+    Raise PortUnavailable if a published port can't be allocated.
     """
     number = max(view.revisions_of_service(current.id)) + 1
     service = with_ports(view, current, spec)
@@ -34,9 +34,11 @@ def next_revision(
 
 
 def _keeps_rollback_target(view: View, current: api.Service, service: api.Service) -> bool:
-    """Is the spec that the service has now nothing to roll back to, but what was before it? An
-    update to it failed; or one is under way, and the service is only scaled, say: the tasks that
-    may be failing are the same."""
+    """Return True if the current spec shouldn't become the target of a rollback.
+
+    This is the case if the update to it has failed, or if that update is still running and the new
+    spec has the same tasks, as when scaling.
+    """
     state, same_tasks = current.update.state, service.task_revision == current.task_revision
     failed = state == api.UPDATE_STATE_PAUSED and not _runs_everywhere(view, current)
     return current.previous_revision > 0 and (
@@ -45,7 +47,7 @@ def _keeps_rollback_target(view: View, current: api.Service, service: api.Servic
 
 
 def _runs_everywhere(view: View, service: api.Service) -> bool:
-    """Did the service come up after all? What was before may be long ago then."""
+    """Return True if all of the service's active tasks are running its current revision."""
     tasks = [task for task in view.tasks_of_service(service.id) if is_desired_running(task)]
     return bool(tasks) and all(
         task.revision == service.task_revision and task.status.state == api.TASK_STATE_RUNNING
@@ -54,7 +56,7 @@ def _runs_everywhere(view: View, service: api.Service) -> bool:
 
 
 def with_ports(view: View, current: api.Service, spec: api.ServiceSpec) -> api.Service:
-    """A copy with the ports of `spec`, those it has being kept. Raises PortUnavailable."""
+    """Return a copy of the service with ports allocated for `spec`, or raise PortUnavailable."""
     service = api.Service()
     service.CopyFrom(current)
     service.ClearField("quarantine")
@@ -79,9 +81,9 @@ def revision_row(
 
 
 def task_revision(view: View, service_id: str, spec: api.ServiceSpec) -> int:
-    """The oldest revision whose tasks need not be replaced to run `spec`; 0 for none.
+    """Return the oldest revision with the same tasks as `spec`, or 0 if there is none.
 
-    Not one that nobody needs: the reconciler may be deleting it at this moment.
+    Unused revisions are skipped, because the reconciler may be deleting them.
     """
     going = prunable_revisions(view, service_id)
     for number in view.revisions_of_service(service_id):
@@ -94,7 +96,7 @@ def task_revision(view: View, service_id: str, spec: api.ServiceSpec) -> int:
 
 
 def run_the_same(one: api.ServiceSpec, other: api.ServiceSpec) -> bool:
-    """Do their tasks differ at most in where they may be placed?"""
+    """Return True if two specs produce the same tasks, ignoring placement rules."""
     return _run_the_same(_without_placement(one), _without_placement(other))
 
 
@@ -106,10 +108,9 @@ def _without_placement(spec: api.ServiceSpec) -> api.ServiceSpec:
 
 
 def _run_the_same(one: api.ServiceSpec, other: api.ServiceSpec) -> bool:
-    """Return True if both specs make the same tasks.
+    """Return True if two specs produce the same tasks.
 
-    The number under which an ingress port is published isn't part of a task. It can change while
-    the task keeps running.
+    Published ingress port numbers are ignored, because they can change without a restart.
     """
     ordered = api.ServiceSpec()
     ordered.CopyFrom(other)

@@ -1,8 +1,8 @@
-"""The secrets, configs and logins that one session's tasks need: what is to be sent or forgotten.
+"""Track the secrets, configs and registry logins that an agent needs for its tasks.
 
-Each is sent once, to nodes that need it alone, and withdrawn when no task there needs it any more.
-A task needs them until it has ended or is to stop: what it runs with is laid out for it by then.
-A service's login to its registry goes by the service's id; a new one goes out with the next task.
+Each is sent once, only to nodes that need it. It is withdrawn when the last task that uses it has
+ended or been told to stop. A login is keyed by service id, and a changed login is sent with the
+next task.
 """
 
 from __future__ import annotations
@@ -18,12 +18,12 @@ from swarm.manager.core.store import (
     is_terminal,
 )
 
-# What is larger goes in several messages: a stream of many tasks is not to be held up for long.
+# Larger payloads are split into several messages, so that they don't block the stream.
 MESSAGE_BYTES = 1 << 20
 
 
 def needed_by(task: api.Task | None, view: View) -> tuple[FileKey, ...]:
-    """What its node has to be given for it."""
+    """Return the keys of the secrets, configs and registry login that a task needs."""
     if (
         task is None
         or task.status.state < api.TASK_STATE_ASSIGNED
@@ -42,21 +42,21 @@ class SentDependencies:
     def __init__(self) -> None:
         self._needs: dict[str, tuple[FileKey, ...]] = {}
         self._users: dict[FileKey, dict[str, None]] = {}
-        # Of a login what it was: all else is never another under its id.
+        # The value is the login that was sent, or "" for secrets and configs, which are immutable.
         self._sent: dict[FileKey, str] = {}
 
     def has_needs(self, task_id: str) -> bool:
-        """Whether something was needed for this task."""
+        """Return True if the task uses any secret, config or registry login."""
         return task_id in self._needs
 
     def start_over(self) -> None:
-        """The session is to be told all of it anew."""
+        """Forget what was sent, so that the agent receives everything again."""
         self._needs.clear()
         self._users.clear()
         self._sent.clear()
 
     def set_needs(self, task_id: str, needed: tuple[FileKey, ...]) -> None:
-        """What the task needs now."""
+        """Replace the set of secrets, configs and logins that a task needs."""
         for key in self._needs.pop(task_id, ()):
             users = self._users[key]
             del users[task_id]
@@ -68,11 +68,11 @@ class SentDependencies:
             self._users.setdefault(key, {})[task_id] = None
 
     def unsent_messages(self, view: View) -> Iterator[api.Dependencies]:
-        """Messages with all that is needed and was not sent."""
+        """Yield messages with the secrets, configs and logins that the agent still lacks."""
         message = api.Dependencies()
         for key in [key for key in self._users if self._sent.get(key) != _login_of(key, view)]:
             if not _add_dependency(message, key, view):
-                continue  # removed meanwhile: the node rejects the task
+                continue  # The object was deleted, so the agent will reject the task.
             self._sent[key] = _login_of(key, view)
             if message.ByteSize() >= MESSAGE_BYTES:
                 yield message
@@ -81,8 +81,7 @@ class SentDependencies:
             yield message
 
     def withdraw_unused(self) -> tuple[list[str], list[str], list[str]]:
-        """Ids of secrets, of configs and of services with a login, that were sent and that no task
-        needs any more."""
+        """Forget the secrets, configs and logins that no task needs, and return their ids."""
         gone = [key for key in self._sent if key not in self._users]
         for key in gone:
             del self._sent[key]
@@ -117,7 +116,7 @@ def _login_of(key: FileKey, view: View) -> str:
 
 
 def _registry_auth(view: View, service_id: str) -> str:
-    """Empty where there is none, or no such service any more."""
+    """Return the service's registry credentials, or "" if there are none."""
     service = view.service(service_id)
     return service.registry_auth if service is not None else ""
 

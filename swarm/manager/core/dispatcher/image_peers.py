@@ -1,7 +1,7 @@
-"""From which nodes a node takes an image: those that have it, and those that take it just now.
+"""Find the peers from which a node can download an image.
 
-Who takes it is what was asked of this manager a moment ago; it is not stored. So those that begin
-together hear of each other, and need the node that had it first only once.
+Peers are nodes that have the image or recently asked this manager for it. Nodes that download at
+the same time thus share data, which takes load off the original source.
 """
 
 from __future__ import annotations
@@ -14,24 +14,24 @@ from swarm.manager.core.store import Store
 
 DOWNLOAD_WINDOW_S = 30.0
 PEERS_MAX = 24
-# Of so many it is seen whether they are up: thousands may take an image at once, and each asks.
+# Only a sample of nodes is checked per request, because thousands may ask at once.
 _CANDIDATES_MAX = 4 * PEERS_MAX
 
 
 class ImagePeers:
-    """Deterministic with `now`, monotonic seconds."""
+    """Tracks which nodes have or are downloading each image. Times are monotonic seconds."""
 
     def __init__(self) -> None:
-        # The latest to ask is the last.
+        # Maps an image digest to the time of each node's last request, oldest first.
         self._downloaders: dict[str, dict[str, float]] = {}
-        # Of the images that are being taken: which nodes had them at this revision of the store.
+        # Caches the nodes that have each requested image, as of `_store_version`.
         self._holders: dict[str, dict[str, None]] = {}
         self._store_version = 0
 
     def find_peers(
         self, image: api.Image, node_id: str, store: Store, now: float
     ) -> list[api.ImagePeerAddress]:
-        """A node takes it: whom to ask. Each gets others in another order."""
+        """Register a node's download and return its peers, in a different order per node."""
         self._forget_old(now)
         taking = self._downloaders.setdefault(image.id, {})
         taking.pop(node_id, None)
@@ -54,7 +54,7 @@ class ImagePeers:
                 self._holders.pop(digest, None)
 
     def _nodes_with(self, digest: str, store: Store) -> dict[str, None]:
-        """Looks at all nodes once, and then at those that change."""
+        """Return the nodes that have an image, using an incrementally updated cache."""
         changes = store.changes_since(self._store_version)
         self._store_version = store.store_version
         if changes is None:
@@ -78,8 +78,10 @@ def _serves_images(node: api.Node) -> bool:
 
 
 def _sample_nodes(nodes: Sequence[str], asker: str) -> list[str]:
-    """Of very many those that chance gives, which is another one for each asker: so all are a few
-    steps from each other."""
+    """Return a pseudo-random sample of nodes, seeded by the requesting node's id.
+
+    Different samples keep every node within a few hops of every other.
+    """
     if len(nodes) > _CANDIDATES_MAX:
         drawn = (_hash_pair(asker, str(number)) for number in range(_CANDIDATES_MAX))
         nodes = [nodes[int.from_bytes(weight[:8], "big") % len(nodes)] for weight in drawn]

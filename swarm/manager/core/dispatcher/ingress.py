@@ -1,6 +1,6 @@
-"""The ingress table: which running tasks are behind each service's published ports and names.
+"""The ingress table, which maps each service's published ports and names to its running tasks.
 
-Computed once per change and shared by all sessions.
+It is computed once per change and shared by all agent sessions.
 """
 
 from __future__ import annotations
@@ -14,24 +14,24 @@ from swarm.model.stacks import short_name, stack_of
 
 
 class IngressTable:
-    """Entries are numbered as they change, so that a session knows what it has not got."""
+    """Routing entries with sequence numbers, so that agents can be sent only the changes."""
 
     def __init__(self, quarantine: Quarantine | None = None) -> None:
         self._quarantine = quarantine or Quarantine()
         self._dirty: dict[str, None] = {}
-        # Oldest change first. An entry without ports and names: the service has none any more.
+        # Entries are ordered by their last change. One without ports and names marks a deletion.
         self._entries: dict[str, tuple[int, api.IngressService]] = {}
         self.number = 0
 
     def start(self, view: View) -> None:
-        """Begin from a store: every service is looked at."""
+        """Reset the table and mark every routable service for recomputation."""
         self._entries.clear()
         self._dirty = {
             service.id: None for service in view.services() if _is_routable(service, view)
         }
 
     def apply_change(self, change: StoreChange, view: View) -> None:
-        """Note which services a store change concerns."""
+        """Mark the services whose routing may be affected by a store change."""
         row = change.new if change.new is not None else change.old
         if isinstance(row, api.Task):
             if not _same_backend(change.old, change.new):
@@ -43,7 +43,7 @@ class IngressTable:
                 self._mark_dirty(task.service_id, view)
 
     def refresh(self, view: View) -> None:
-        """Work out the entries that may have changed."""
+        """Recompute the routing entries that are marked as out of date."""
         for service_id in self._dirty:
             with self._quarantine.guard(api.TABLE_SERVICE, service_id):
                 self._refresh_entry(service_id, view)
@@ -60,7 +60,7 @@ class IngressTable:
             self._entries[service_id] = (self.number, entry)
 
     def entries_since(self, number: int) -> Iterator[api.IngressService]:
-        """Entries that changed after `number`, newest first; after 0: those of use to somebody."""
+        """Yield the entries changed after sequence `number`, or all live entries if it is 0."""
         for changed_at, entry in reversed(self._entries.values()):
             if changed_at <= number:
                 return
@@ -69,7 +69,6 @@ class IngressTable:
 
     @property
     def is_dirty(self) -> bool:
-        """Is `refresh` to be called?"""
         return bool(self._dirty)
 
     def _mark_dirty(self, service_id: str, view: View) -> None:
@@ -102,7 +101,7 @@ def _build_entry(service_id: str, view: View) -> api.IngressService:
 
 
 def _is_routable(service: api.Service | None, view: View) -> bool:
-    """By a published port, or by its name in a stack."""
+    """Return True if the service publishes an ingress port or belongs to a stack."""
     if service is None:
         return False
     spec = view.spec(service.id, service.revision)
@@ -122,7 +121,7 @@ def _is_backend(task: api.Task) -> bool:
 
 
 def _same_backend(old: object, new: object) -> bool:
-    """Is the task behind the ports before and after alike, or neither?"""
+    """Return True if a change to a task doesn't affect how traffic is routed to it."""
     before = isinstance(old, api.Task) and _is_backend(old)
     after = isinstance(new, api.Task) and _is_backend(new)
     if before and after:

@@ -1,7 +1,6 @@
-"""Who is alive, judged on the leader from what it heard of each agent (DESIGN: Who is alive).
+"""The leader's failure detector, which marks nodes READY or DOWN based on heartbeats.
 
-Heartbeats are never stored. What is stored is a node's state, and only when it changes: this
-module says which nodes should be READY or DOWN and are not yet, until the store agrees.
+Heartbeats are never stored. Only a change of a node's state is written to the store.
 """
 
 from __future__ import annotations
@@ -16,10 +15,11 @@ from swarm.manager.core.quarantine import Quarantine
 from swarm.manager.core.store import StoreChange, View
 
 DEFAULT_PERIOD_NS = 1_000_000_000
-# A node is down after this many heartbeat periods of silence: less than the five in which a lost
-# one is to be known as such. The rest is for the tick that notices it, a relay and the commit.
+# A node is marked down after this many heartbeat periods of silence. The goal is five periods,
+# which leaves half a period to notice the timeout and commit the change.
 PERIODS = 4.5
-# Where most of the cluster falls silent at once, the fault is more likely here than there.
+# Wait this many extra periods if most nodes go silent at once, since the leader's own network is
+# the likelier cause.
 MASS_DOWN_PERIODS = 2
 
 SILENT = "heartbeat failure"
@@ -28,7 +28,7 @@ DEREGISTERED = "the node has logged off"
 
 @dataclass(slots=True)
 class Transition:
-    """The state a node should have, and has not."""
+    """A change of a node's state that still has to be stored."""
 
     node_id: str
     state: api.NodeState.ValueType
@@ -38,31 +38,31 @@ class Transition:
 @dataclass(slots=True)
 class LivenessReport:
     transitions: list[Transition] = field(default_factory=list[Transition])
-    # One line each, for the log.
+    # Messages for the manager's log.
     notices: list[str] = field(default_factory=list[str])
 
 
 @dataclass(slots=True)
 class _Watched:
     stored: api.NodeState.ValueType
-    # Time of the last sign of life, or from when silence counts.
+    # The time of the last heartbeat, or the time at which monitoring began.
     heard_at: float
-    # Value of Liveness._shift at that time: lateness since then is credited.
+    # The leader's total stall time at the last heartbeat. Later stalls extend the deadline.
     shift: float
     alive: bool = False
     down: bool = False
     gone_at: float | None = None
-    # Seconds granted by the mass-down guard for this silence.
+    # Extra seconds of grace, granted if most nodes went silent at once.
     held: float = 0.0
-    # Is an entry of it in the heap?
+    # True if the node has an entry in the deadline heap.
     queued: bool = False
 
 
 class Liveness:
-    """Deadlines of all nodes. Times are monotonic seconds of this manager.
+    """Tracks the heartbeat deadlines of all nodes, in monotonic seconds.
 
-    `heard` is O(1): a node has one heap entry, which is looked at when it is due and put back
-    at its true deadline if the node was heard of meanwhile.
+    Recording a heartbeat is O(1), because it doesn't update the heap. When a heap entry expires, it
+    is requeued if the node has sent a heartbeat since.
     """
 
     def __init__(self, quarantine: Quarantine | None = None) -> None:
@@ -71,11 +71,11 @@ class Liveness:
         self._shift = 0.0
         self._nodes: dict[str, _Watched] = {}
         self._heap: list[tuple[float, str]] = []
-        # Nodes whose stored state is not the right one; insertion ordered.
+        # The ids of nodes whose stored state differs from their observed state.
         self._dirty: dict[str, None] = {}
 
     def start(self, view: View, now: float) -> None:
-        """Begin a leadership: every node has a full time-out from `now`."""
+        """Start monitoring after an election, giving every node a full timeout."""
         self.__init__(self._quarantine)
         self._set_period(view)
         for node in view.nodes():
@@ -83,7 +83,7 @@ class Liveness:
                 self._watch_node(node, now)
 
     def apply_changes(self, changes: Sequence[StoreChange], view: View, now: float) -> None:
-        """Follow the store: new and removed nodes, their states, the heartbeat period."""
+        """Process changes to nodes and to the cluster's heartbeat period."""
         for change in changes:
             row = change.new if change.new is not None else change.old
             if isinstance(row, api.Node):
@@ -92,7 +92,7 @@ class Liveness:
                 self._set_period(view)
 
     def record_heartbeat(self, node_id: str, at: float) -> None:
-        """A sign of life at `at` (now minus the age that a relay gives)."""
+        """Record a heartbeat that a manager received at time `at`."""
         node = self._nodes.get(node_id)
         if node is None or (node.gone_at is not None and at < node.gone_at):
             return
@@ -109,24 +109,24 @@ class Liveness:
             self._dirty[node_id] = None
 
     def deregister_node(self, node_id: str, at: float) -> None:
-        """The agent closes on purpose: down now, and nothing heard before `at` counts."""
+        """Mark a node down because its agent shut down. Earlier heartbeats are then ignored."""
         node = self._nodes.get(node_id)
         if node is not None and at >= node.heard_at:
             node.gone_at = at
             self._mark_down(node_id, node)
 
     def forget_node(self, node_id: str) -> None:
-        """Watch the node no more, until its row changes."""
+        """Stop monitoring a node until it next changes in the store."""
         self._nodes.pop(node_id, None)
         self._dirty.pop(node_id, None)
 
     def extend_deadlines(self, seconds: float) -> None:
-        """This loop or a relay was late: silence up to now was partly ours."""
+        """Extend all deadlines, so that nodes aren't blamed for a stall of the leader."""
         if seconds > 0:
             self._shift += seconds
 
     def due_transitions(self, now: float) -> LivenessReport:
-        """Every transition that the store lacks. Repeats itself until the store has it."""
+        """Expire overdue nodes and return all state changes that aren't stored yet."""
         report = LivenessReport()
         self._expire_nodes(now, report)
         for node_id in list(self._dirty):
@@ -135,12 +135,12 @@ class Liveness:
         return report
 
     def next_deadline(self) -> float | None:
-        """When `due` may have something new; never later than the first true deadline."""
+        """Return the earliest time at which a node may time out."""
         return self._heap[0][0] if self._heap else None
 
     @property
     def has_news(self) -> bool:
-        """Does `due` have a transition that the store lacks?"""
+        """True if a change of a node's state is waiting to be stored."""
         return bool(self._dirty)
 
     @property
@@ -155,7 +155,7 @@ class Liveness:
         if period == self._period:
             return
         self._period = period
-        # A shorter period makes deadlines earlier than their entries: all are queued anew.
+        # Rebuild the heap, because a shorter heartbeat period makes deadlines earlier.
         self._heap.clear()
         for node_id, node in self._nodes.items():
             node.queued = False
@@ -215,7 +215,7 @@ class Liveness:
             report.notices.append(self._mass_notice(len(fresh)))
             for node_id in fresh:
                 node = self._nodes[node_id]
-                # From now, not from the deadline: the loop may look late.
+                # The grace period starts now, because this check may run well after the deadline.
                 node.held = now - self._deadline_of(node) + MASS_DOWN_PERIODS * self._period
                 self._queue_deadline(node_id, node)
             fresh = []
@@ -224,7 +224,7 @@ class Liveness:
                 self._mark_down(node_id, self._nodes[node_id])
 
     def _pop_overdue(self, now: float) -> list[str]:
-        """Nodes past their true deadline, taken off the heap; others go back to theirs."""
+        """Pop and return the nodes that timed out. Requeue those with a newer heartbeat."""
         overdue: list[str] = []
         while self._heap and self._heap[0][0] <= now:
             _, node_id = heapq.heappop(self._heap)
@@ -243,14 +243,14 @@ class Liveness:
 
     @contextmanager
     def _isolate_failure(self, node_id: str) -> Generator[None]:
-        """Watch a node no more that an exception comes of: else it would come again at once."""
+        """Quarantine a node on an exception and stop monitoring it, to avoid a busy loop."""
         with self._quarantine.guard(api.TABLE_NODE, node_id) as attempt:
             yield
         if attempt.failed:
             self.forget_node(node_id)
 
     def _most_are_silent(self, now: float) -> bool:
-        """Would more than half of the nodes that are up go down within one period?"""
+        """Return True if over half of the live nodes will time out within one period."""
         up = silent = 0
         for node in self._nodes.values():
             if node.down:

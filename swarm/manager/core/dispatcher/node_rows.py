@@ -1,4 +1,4 @@
-"""What was heard of nodes, written into their rows: only where it differs from what is stored."""
+"""Write the reported state, description and address of nodes to the store if they changed."""
 
 from __future__ import annotations
 
@@ -11,14 +11,14 @@ from swarm.manager.core.store import Draft
 
 
 class NodeRows:
-    """Keeps descriptions and addresses until the store has them."""
+    """Buffers reported node descriptions and addresses until they are stored."""
 
     def __init__(self, quarantine: Quarantine) -> None:
         self._quarantine = quarantine
         self._reported: dict[str, tuple[api.NodeDescription | None, str]] = {}
 
     def record_heartbeat(self, heard: api.NodeHeartbeat) -> None:
-        """Take over a description or address that came with a sign of life."""
+        """Buffer the node description and address in a heartbeat, if it has any."""
         described = heard.HasField("description")
         if not described and not heard.address:
             return
@@ -28,17 +28,16 @@ class NodeRows:
 
     @property
     def has_news(self) -> bool:
-        """May a row have to be written?"""
+        """True if a reported description or address may still have to be stored."""
         return bool(self._reported)
 
     def forget_node(self, node_id: str) -> None:
-        """The node's row is gone."""
         self._reported.pop(node_id, None)
 
     def write_rows(
         self, draft: Draft, transitions: Sequence[Transition], now_ns: int
     ) -> tuple[list[str], list[str]]:
-        """Replace the rows that differ. Returns the ids of these, and of nodes whose row failed."""
+        """Write changed nodes to the draft. Return the written ids and the failed ids."""
         wishes = {transition.node_id: transition for transition in transitions}
         written: list[str] = []
         failed: list[str] = []
@@ -48,13 +47,14 @@ class NodeRows:
                     written.append(node_id)
                     continue
             self._reported.pop(node_id, None)
-            # The store has the state already, and whoever wishes for it has failed to notice.
+            # A transition that changes nothing means that the failure detector missed a store
+            # change.
             if attempt.failed or node_id in wishes:
                 failed.append(node_id)
         return written, failed
 
     def _write_row(self, draft: Draft, node_id: str, wish: Transition | None, now_ns: int) -> bool:
-        """True if the row was another one."""
+        """Apply a node's pending changes to the draft. Return True if anything changed."""
         node = draft.node(node_id)
         if node is None:
             return False
@@ -69,7 +69,7 @@ class NodeRows:
         return True
 
     def set_role(self, draft: Draft, node_id: str, role: api.NodeRole.ValueType) -> None:
-        """Change what the node's certificate is to say."""
+        """Set the role for which the node's next certificate will be issued."""
         node = draft.node(node_id)
         if node is not None and node.role != role:
             changed = api.Node()

@@ -1,4 +1,4 @@
-"""Task statuses on their way from agents to the store: kept until the store has them."""
+"""Acknowledge task statuses to agents once the statuses are in the store."""
 
 from __future__ import annotations
 
@@ -21,21 +21,22 @@ class Reported:
 
 @dataclass(slots=True)
 class Reports:
-    """Those of one session: the latest status per task."""
+    """The latest unacknowledged status of each task in one agent session."""
 
     node_id: str
     waiting: dict[str, api.TaskStatusUpdate] = field(
         default_factory=dict[str, api.TaskStatusUpdate]
     )
-    # The agent may forget these; sent with the next flush.
+    # These statuses will be acknowledged in the next flush, so the agent can discard them.
     acks: list[api.TaskStatusUpdate] = field(default_factory=list[api.TaskStatusUpdate])
 
     def ingest_statuses(
         self, updates: Iterable[api.TaskStatusUpdate], view: View, *, is_behind: bool = False
     ) -> Reported:
-        """Sort a report into what is news, what the store has, and what is none of the node's.
+        """Return the statuses to forward to the leader, and acknowledge the others.
 
-        If the store is behind what the agent has seen, a task that it lacks may be yet to come.
+        Statuses for another node's tasks are ignored. If the local store `is_behind` the agent,
+        statuses for unknown tasks are kept, because those tasks may still appear.
         """
         reported = Reported()
         for update in updates:
@@ -52,12 +53,12 @@ class Reports:
         return reported
 
     def caught_up(self, view: View) -> None:
-        """The store has all that the agent has seen: a task that it lacks is gone."""
+        """Recheck all pending statuses once the local store has caught up with the agent."""
         for task_id in list(self.waiting):
             self.task_changed(task_id, view.task(task_id))
 
     def task_changed(self, task_id: str, task: api.Task | None) -> bool:
-        """The store has something new of the task. True if an acknowledgement is due."""
+        """Acknowledge a task's pending status if it is stored or obsolete. Return True if so."""
         update = self.waiting.get(task_id)
         if update is None or not (task is None or supersedes(task, update.status)):
             return False
@@ -67,7 +68,7 @@ class Reports:
 
 
 def supersedes(task: api.Task, status: api.TaskStatus) -> bool:
-    """Does the store know as much as the status says, or more? States never go back."""
+    """Return True if the task's stored status is the same as `status` or newer."""
     stored = task.status
     if stored.state != status.state:
         return stored.state > status.state

@@ -1,8 +1,8 @@
-"""What each worker is owed, worked out by any manager from its own applied store.
+"""Compute the messages for connected agents from this manager's copy of the store.
 
-A session first gets SessionInfo and all its assignments, once the store is as new as what the
-agent has seen, and then only what changed: work per change, never per session and task.
-Changes are collected for up to 100 ms; a session that was quiet gets the first at once.
+Once the store has caught up with what an agent has seen, the agent gets SessionInfo and all its
+assignments. After that it gets only changes. These are batched for up to 100 ms, but the first
+change after an idle period is sent immediately.
 """
 
 from __future__ import annotations
@@ -21,26 +21,26 @@ from swarm.manager.core.effects import SessionSend
 from swarm.manager.core.quarantine import Quarantine, subject_of_change
 from swarm.manager.core.store import FileKey, StoreChange, View, is_terminal
 
-# Changes are collected so long (swarmkit dispatcher.go).
+# Changes for an agent are batched for this many seconds, as in SwarmKit's dispatcher.go.
 BATCH_S = 0.1
-# A node says what it has taken in before the request that makes it known is through, and that may
-# have to wait for a leader: so long nothing of it is forgotten.
+# Wait this long before telling a node to delete an unknown image. A node reports a new image before
+# its registration commits, and that may have to wait for an election.
 UNKNOWN_IMAGE_GRACE_S = 60.0
-# An agent that can't be told what it is owed is told later: its node may have changed.
+# If building an agent's messages raises an exception, retry after this many seconds.
 FLUSH_RETRY_S = 30.0
-# Where many agents come at once, each is sent the whole ingress table, of 100,000 tasks some 6 MB:
-# after so much the loop's other events have their turn.
+# Yield to the event loop after sending this many bytes of ingress data. Every new agent gets the
+# whole table, which is about 6 MB for 100,000 tasks.
 _SHARED_PER_TURN = 16 << 20
 
 
 @dataclass(slots=True)
 class Flush:
-    """What is due: messages in order per session, and sessions to be closed."""
+    """The messages to send to agents and the sessions to close."""
 
     messages: list[SessionSend] = field(default_factory=list[SessionSend])
-    # Of nodes that are no part of the cluster any more.
+    # The ids of sessions whose node was removed from the cluster.
     close: list[str] = field(default_factory=list[str])
-    # More is due, and was left for the next turn.
+    # True if the flush stopped early and more messages are due.
     more: bool = False
 
 
@@ -48,7 +48,7 @@ class Flush:
 class _Session:
     id: str
     node_id: str
-    # What the agent has seen already, from this manager or another.
+    # The newest cluster state that the agent has received from any manager.
     seen_incarnation: int
     seen_revision: int
     reports: Reports
@@ -56,43 +56,46 @@ class _Session:
     owes_complete: bool = True
     owes_duties: bool = True
     duties: api.ImageDuties = field(default_factory=api.ImageDuties)
-    # Images that the node has and the cluster does not know: when it is to forget each.
+    # Maps the digest of each unregistered image on the node to the time to delete it.
     unknown: dict[str, float] = field(default_factory=dict[str, float])
-    # Tasks that are new, other or gone since the last flush.
+    # The ids of tasks that were added, changed or removed since the last flush.
     tasks: dict[str, None] = field(default_factory=dict[str, None])
-    # Services that are gone, and left anonymous volumes on the node.
+    # The ids of removed services that left anonymous volumes on the node.
     removed_services: dict[str, None] = field(default_factory=dict[str, None])
     sent_revisions: set[tuple[str, int]] = field(default_factory=set[tuple[str, int]])
     dependencies: SentDependencies = field(default_factory=SentDependencies)
     ingress_number: int = 0
     flushed_at: float = float("-inf")
-    # When it is to be flushed; None: nothing is owed.
+    # The time of the next flush, or None if there is nothing to send.
     due_at: float | None = None
 
     def start_over(self) -> None:
-        """Nothing that was sent can be built upon."""
+        """Make the next flush send the full state instead of changes."""
         self.owes_info = self.owes_complete = self.owes_duties = True
         self.ingress_number = 0
         self.sent_revisions.clear()
 
 
 class Sessions:
-    """Deterministic with `now`, monotonic seconds. Messages returned are shared: don't change."""
+    """The agent sessions of one manager.
+
+    Times are monotonic seconds. Returned messages are shared and must not be modified.
+    """
 
     def __init__(self) -> None:
         self._sessions: dict[str, _Session] = {}
         self._session_by_node: dict[str, _Session] = {}
         self._due: list[tuple[float, str]] = []
-        # Objects that agents can't be told of: each is said once, until it works again.
+        # Tracks objects that raised an exception here, so that each failure is reported once.
         self.quarantine = Quarantine()
         self._ingress = IngressTable(self.quarantine)
-        # When the ingress table is to be worked out next, and when it was last.
+        # The times of the next and the previous refresh of the ingress table.
         self._ingress_due: float | None = None
         self._ingress_done = float("-inf")
-        # What sessions lack of it, serialised, by the number that each has got.
+        # Caches serialized ingress updates by the sequence number that they start from.
         self._ingress_deltas: dict[int, bytes] = {}
         self._started = False
-        # Those whose store is behind what their agent has seen.
+        # The ids of sessions whose agent has seen a newer state than this manager has.
         self._behind: dict[str, None] = {}
         self._managers: Sequence[api.ManagerAddress] | None = None
         self._slot_volumes = SlotVolumes()
@@ -102,7 +105,7 @@ class Sessions:
     def open_session(
         self, session_id: str, node_id: str, hello: api.SessionHello, now: float
     ) -> str | None:
-        """An agent said hello. Returns the id of its older session, which is to be closed."""
+        """Open a session. Return the id of the node's previous session, which must be closed."""
         older = self._session_by_node.get(node_id)
         if older is not None:
             self.close_session(older.id)
@@ -112,7 +115,6 @@ class Sessions:
         return older.id if older is not None else None
 
     def close_session(self, session_id: str) -> None:
-        """The stream has ended."""
         session = self._sessions.pop(session_id, None)
         if session is not None:
             self._behind.pop(session_id, None)
@@ -121,7 +123,7 @@ class Sessions:
                 self._slot_volumes.forget_node(session.node_id)
 
     def apply_changes(self, changes: Sequence[StoreChange], view: View, now: float) -> None:
-        """An entry was applied: note who is owed what."""
+        """Schedule messages for the agents that are affected by store changes."""
         for change in changes:
             self.quarantine.lift_if_changed(change)
             with self.quarantine.guard(*subject_of_change(change)):
@@ -152,7 +154,7 @@ class Sessions:
             self._resend_info(now)
 
     def store_restored(self, view: View, now: float) -> None:
-        """The store was swapped for another: nothing that was sent can be built upon."""
+        """Resend the full state to every agent after a snapshot has replaced the store."""
         self._managers = None
         self._started = False
         for session in self._sessions.values():
@@ -164,7 +166,7 @@ class Sessions:
     def ingest_statuses(
         self, session_id: str, updates: Iterable[api.TaskStatusUpdate], view: View, now: float
     ) -> Reported:
-        """Statuses from an agent: what of it is for the leader."""
+        """Accept task statuses from an agent and return those to forward to the leader."""
         session = self._sessions.get(session_id)
         if session is None:
             return Reported()
@@ -190,7 +192,7 @@ class Sessions:
         session = self._session_by_node.get(node_id)
         return session.id if session is not None else None
 
-    # What is due
+    # Flushing
 
     def next_flush(self) -> float | None:
         """When `flush` has something next."""
@@ -207,7 +209,7 @@ class Sessions:
         return None
 
     def flush(self, view: View, now: float) -> Flush:
-        """Everything due by `now`, or as much as a turn takes."""
+        """Return the messages for agents that are due, up to a size limit per call."""
         flush = Flush()
         self._refresh_ingress(view, now)
         shared = 0
@@ -220,7 +222,7 @@ class Sessions:
             with self.quarantine.guard(api.TABLE_NODE, session.node_id) as attempt:
                 shared += self._flush_session(session, view, now, flush)
             if attempt.failed:
-                # Its tasks stay as they are meanwhile.
+                # The agent keeps its current tasks until the retry succeeds.
                 session.start_over()
                 self._schedule_at(session, now + FLUSH_RETRY_S)
             elif self.quarantine.contains(api.TABLE_NODE, session.node_id):
@@ -228,7 +230,7 @@ class Sessions:
         return flush
 
     def _flush_session(self, session: _Session, view: View, now: float, flush: Flush) -> int:
-        """Returns how many bytes of it were serialised before."""
+        """Add one session's messages to `flush`. Return the bytes of ingress data added."""
         node = view.node(session.node_id)
         incarnation = _incarnation_of(view)
         if _is_behind(session, incarnation, view.store_version):
@@ -266,7 +268,7 @@ class Sessions:
         flush.messages += messages
         return len(ingress)
 
-    # Noting
+    # Processing store changes
 
     def _task_changed(self, old: object, new: object, row: api.Task, now: float) -> None:
         if not row.node_id:
@@ -303,9 +305,9 @@ class Sessions:
             self._schedule_flush(session, now)
 
     def _remove_slot_volumes(self, service_id: str, now: float) -> None:
-        """Tell the nodes that have anonymous volumes of a service that it is gone.
+        """Tell nodes to delete the anonymous volumes of a removed service.
 
-        They are told again when its last task is: it may have created a volume meanwhile.
+        This is repeated as its tasks are deleted, because they may have created more volumes.
         """
         for node_id in self._slot_volumes.nodes_with(service_id):
             session = self._session_by_node[node_id]
@@ -313,7 +315,7 @@ class Sessions:
             self._schedule_flush(session, now)
 
     def _image_changed(self, old: object, new: object, now: float) -> None:
-        """Its keepers are told; that it is gone, all that may have it."""
+        """Notify the nodes that store an image's replicas, or all nodes if it was deleted."""
         nodes = {
             node_id: None
             for row in (old, new)
@@ -336,7 +338,7 @@ class Sessions:
             self._schedule_flush(session, now)
 
     def _refresh_ingress(self, view: View, now: float) -> None:
-        """At most every 100 ms: a service of many tasks makes a large entry."""
+        """Refresh the ingress table at most every 100 ms, since large services are costly."""
         if not self._started:
             self._started = True
             self._ingress.start(view)
@@ -358,7 +360,7 @@ class Sessions:
             session.due_at = at
             heapq.heappush(self._due, (at, session.id))
 
-    # Messages
+    # Building messages
 
     def _session_info(self, session: _Session, node: api.Node, view: View) -> api.SessionInfo:
         cluster = view.cluster() or api.Cluster()
@@ -395,8 +397,7 @@ class Sessions:
         return [api.ManagerMessage(image_duties=duties)]
 
     def _ingress_delta(self, session: _Session) -> bytes:
-        """What the session has not got of the ingress table, as a part of its Assignments: worked
-        out once for all that lack the same."""
+        """Return the serialized ingress changes that a session hasn't received yet."""
         since, session.ingress_number = session.ingress_number, self._ingress.number
         lacking = self._ingress_deltas.get(since)
         if lacking is None:
@@ -409,7 +410,10 @@ class Sessions:
     def _build_assignments(
         self, session: _Session, incarnation: int, view: View, *, more: bool
     ) -> api.Assignments | None:
-        """But for the ingress table; `more`: something of that is new."""
+        """Build a session's assignments without the ingress table, or None if unchanged.
+
+        `more` forces a message, so that ingress changes can be appended to it.
+        """
         complete = session.owes_complete
         if complete:
             ids: Iterable[str] = [task.id for task in view.tasks_of_node(session.node_id)]
@@ -466,7 +470,7 @@ def _unsent_revisions(
 
 
 def _is_behind(session: _Session, incarnation: int, revision: int) -> bool:
-    """Revisions of an older incarnation say nothing: the cluster was set back since."""
+    """Return True if the agent has seen a newer cluster state than this manager has."""
     if session.seen_incarnation != incarnation:
         return session.seen_incarnation > incarnation
     return session.seen_revision > revision
@@ -477,7 +481,7 @@ def _is_assigned(task: api.Task) -> bool:
 
 
 def _is_news(old: api.Task | None, new: api.Task | None) -> bool:
-    """To the agent, which wrote the status itself."""
+    """Return True if the agent must be told of a task change. Its own statuses are skipped."""
     if old is None or new is None:
         task = old or new
         return task is not None and _is_assigned(task)
@@ -492,7 +496,7 @@ def _incarnation_of(view: View) -> int:
 
 
 def _affects_session_info(old: object, new: object) -> bool:
-    """Did something of the cluster change that SessionInfo carries?"""
+    """Return True if the cluster's root certificate or heartbeat period has changed."""
     if not isinstance(old, api.Cluster) or not isinstance(new, api.Cluster):
         return True
     return (

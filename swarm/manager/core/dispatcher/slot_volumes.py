@@ -1,4 +1,4 @@
-"""Which connected nodes have anonymous volumes, and of which services."""
+"""Track which connected nodes hold anonymous volumes of which services."""
 
 from __future__ import annotations
 
@@ -10,13 +10,13 @@ from swarm import api
 
 @dataclass(slots=True)
 class SlotVolumes:
-    """An anonymous volume belongs to a slot of a service, and is deleted when the service is."""
+    """Finds the nodes whose anonymous volumes must be deleted when a service is removed."""
 
     _service_ids: dict[str, frozenset[str]] = field(default_factory=dict[str, "frozenset[str]"])
     _node_ids: dict[str, dict[str, None]] = field(default_factory=dict[str, "dict[str, None]"])
 
     def follow_node(self, node: api.Node) -> None:
-        """Take over what the node reports."""
+        """Update the index from the volumes that a node reports."""
         now = frozenset(v.service_id for v in node.description.volumes if v.service_id)
         if now != self._service_ids.get(node.id, frozenset()):
             self.forget_node(node.id)
@@ -25,7 +25,6 @@ class SlotVolumes:
                 self._node_ids.setdefault(service_id, {})[node.id] = None
 
     def forget_node(self, node_id: str) -> None:
-        """The node has no session any more."""
         for service_id in self._service_ids.pop(node_id, ()):
             nodes = self._node_ids[service_id]
             del nodes[node_id]
@@ -33,5 +32,5 @@ class SlotVolumes:
                 del self._node_ids[service_id]
 
     def nodes_with(self, service_id: str) -> Collection[str]:
-        """Return the nodes that have volumes of the service's slots."""
+        """Return the ids of the nodes that hold anonymous volumes of the service."""
         return self._node_ids.get(service_id, {}).keys()

@@ -1,7 +1,7 @@
-"""Wanted roles against Raft's members: the next safe change, one at a time.
+"""Reconcile Raft membership with the desired node roles, one safe change at a time.
 
-Order matters (moby/swarmkit role_manager.go, design/raft.md): a new manager gets its role
-first and its vote last; one that is demoted loses its vote first and its role last.
+A promoted node gets the manager role before its vote. A demoted node loses its vote before its
+role. See SwarmKit's role_manager.go and design/raft.md.
 """
 
 from __future__ import annotations
@@ -14,23 +14,24 @@ from swarm.manager.core.quarantine import Guard, Quarantine
 from swarm.manager.core.raft import Status
 from swarm.manager.core.store import View
 
-# A learner may vote once it lacks no more entries than this.
+# A learner is promoted to voter once it is at most this many entries behind.
 CAUGHT_UP_ENTRIES = 100
-# A learner that is silent for so long is let go; it joins anew when it comes back.
+# A learner is removed after this many seconds of silence. It can join again later.
 LEARNER_TIMEOUT_S = 60.0
-# While something is unsettled, look again this often.
+# Membership is rechecked at this interval while a change is pending.
 RECHECK_S = 1.0
-# A proposal that nothing was heard of is made again.
+# A membership change is proposed again if it has no result after this many seconds.
 REPEAT_S = 10.0
-# Raft itself gives a transfer up after an election time-out, and says nothing.
+# A leadership transfer is retried after this long, because Raft abandons it silently.
 TRANSFER_S = 2.0
-# Activity is counted per election time-out, so a moment without it means nothing.
+# Wait this long before warning of unreachable managers. Raft resets its activity flags at every
+# election timeout, so a brief gap means nothing.
 HELD_BACK_NOTICE_S = 5.0
 
 
 @dataclass(frozen=True, slots=True)
 class ProposeConfChange:
-    """To be proposed to Raft; `reason` is for the log."""
+    """A decision to propose a Raft membership change. `reason` is logged."""
 
     conf_change: api.ConfChange
     reason: str
@@ -38,7 +39,7 @@ class ProposeConfChange:
 
 @dataclass(frozen=True, slots=True)
 class TransferLeadership:
-    """This leader is to go, and hands over to the member `to` first."""
+    """A decision to transfer leadership to member `to` before this leader is removed."""
 
     to: int
     reason: str
@@ -46,7 +47,7 @@ class TransferLeadership:
 
 @dataclass(frozen=True, slots=True)
 class SetRole:
-    """Node.role is to become `role`: its agent then renews its certificate."""
+    """A decision to change a node's role, which makes its agent renew its certificate."""
 
     node_id: str
     role: api.NodeRole.ValueType
@@ -57,30 +58,30 @@ class Decision:
     roles: list[SetRole] = field(default_factory=list[SetRole])
     raft: ProposeConfChange | TransferLeadership | None = None
     notices: list[str] = field(default_factory=list[str])
-    # Seconds, monotonic: when to decide again though nothing changed.
+    # The monotonic time of the next membership check, if one is needed.
     again_at: float | None = None
 
 
 class Membership:
-    """Only the leader has one; it begins with an empty memory at each start of a term."""
+    """Decides on Raft membership changes. It runs on the leader and is reset every term."""
 
     def __init__(self, quarantine: Quarantine | None = None) -> None:
         self._quarantine = quarantine or Quarantine()
-        # Nodes that are, or shall be, managers.
+        # The ids of nodes whose current or desired role is manager.
         self._manager_ids: dict[str, None] = {}
         self._active_at: dict[int, float] = {}
-        # How long to wait for what was proposed.
+        # No new membership change is proposed before this time while one is in flight.
         self._waits_until: float | None = None
         self._held_since: dict[int, float] = {}
 
     def start(self, nodes: Iterable[api.Node]) -> None:
-        """Look at every node once."""
+        """Reset the state and find the managers among the nodes."""
         self.__init__(self._quarantine)
         for node in nodes:
             self.node_changed(node.id, node)
 
     def node_changed(self, node_id: str, node: api.Node | None) -> bool:
-        """Follow the store. True if this node's part in the group may have to change."""
+        """Record a node change. Return True if it may affect Raft membership."""
         known = node_id in self._manager_ids
         concerned = node is not None and api.NODE_ROLE_MANAGER in (node.role, node.spec.role)
         if concerned:
@@ -90,11 +91,11 @@ class Membership:
         return known or concerned
 
     def conf_change_done(self) -> None:
-        """The proposed change was applied, refused or dropped."""
+        """Allow the next membership change, now that the previous one has finished."""
         self._waits_until = None
 
     def decide(self, view: View, status: Status, now: float, now_ns: int) -> Decision:
-        """The next step, or none. A change already proposed is waited for."""
+        """Return the role changes that are due, and at most one Raft membership change."""
         decision = Decision()
         members = [member for member in view.members() if not member.removed]
         self._set_roles(view, members, decision)
@@ -125,7 +126,7 @@ class Membership:
                 decision.roles.append(SetRole(node_id, api.NODE_ROLE_WORKER))
 
     def _track_learners(self, members: Sequence[api.Member], status: Status, now: float) -> bool:
-        """When each learner was last active. True while there is one to watch."""
+        """Record when each learner was last active. Return True if there are any learners."""
         learners = [member.raft_id for member in members if member.learner]
         self._active_at = {
             raft_id: now if _is_active(status, raft_id) else self._active_at.get(raft_id, now)
@@ -142,7 +143,7 @@ class Membership:
         now_ns: int,
         decision: Decision,
     ) -> bool:
-        """Members whose node is gone or has a newer membership, and silent learners."""
+        """Remove a member whose node was deleted or has rejoined, or a silent learner."""
         newest = {member.node_id: member.raft_id for member in members}
         for member in members:
             if member.raft_id == status.id:
@@ -168,7 +169,7 @@ class Membership:
         now_ns: int,
         decision: Decision,
     ) -> bool:
-        """A learner that has caught up, and whose node is wanted as a manager, may vote."""
+        """Promote a learner to voter if it has caught up and its node should be a manager."""
         for member in members:
             node = view.node(member.node_id)
             if not member.learner or node is None or node.spec.role != api.NODE_ROLE_MANAGER:
@@ -194,7 +195,7 @@ class Membership:
         now_ns: int,
         decision: Decision,
     ) -> bool:
-        """Members whose node is wanted as a worker; the leader itself last."""
+        """Remove a demoted member, the leader last. Return True if any is still in the group."""
         waits = False
         for member in sorted(members, key=lambda member: member.raft_id == status.id):
             node = view.node(member.node_id)
@@ -218,7 +219,7 @@ class Membership:
         now_ns: int,
         decision: Decision,
     ) -> bool:
-        """Decide on the removal if the rest can do without. True if decided."""
+        """Decide to remove a member if the others still have a quorum. Return True if so."""
         rest = [voter for voter in status.conf_state.voters if voter != member.raft_id]
         if not member.learner and not _has_quorum(status, rest):
             self._postpone_removal(member, rest, status, now, decision)
@@ -248,7 +249,7 @@ class Membership:
         since = self._held_since.setdefault(member.raft_id, now)
         if now < since + HELD_BACK_NOTICE_S:
             return
-        # Said once: the next time is far off.
+        # Infinity ensures that the warning is logged only once.
         self._held_since[member.raft_id] = float("inf")
         reachable = sum(_is_active(status, voter) for voter in rest)
         decision.notices.append(
@@ -270,7 +271,8 @@ def _caught_up(status: Status, raft_id: int) -> bool:
     return (
         progress is not None
         and progress.recent_active
-        # A new one counts as active before it was ever heard of: it must have answered.
+        # Raft marks a new member as active before it responds, so also require an acknowledged
+        # entry.
         and progress.match > 0
         and progress.match + CAUGHT_UP_ENTRIES >= status.last_index
     )

@@ -1,9 +1,4 @@
-"""Tasks that an update leaves as they are: nothing but the placement changed for them.
-
-As in Swarm they stay where the new constraints hold, and only the others are replaced, in their
-turn (swarmkit orchestrator/task.go: IsTaskDirty). They then name the service's revision like any
-other task of it, so that what happens to nodes later on is judged by the new placement.
-"""
+"""Keep tasks running if an update changes only their placement rules."""
 
 from __future__ import annotations
 
@@ -20,8 +15,11 @@ from swarm.manager.core.store.objects import is_desired_running
 def keep_in_place(
     work: PassContext, service: api.Service, tasks: Sequence[api.Task]
 ) -> Sequence[api.Task]:
-    """The slot's tasks, with the one that fills it taken over to the service's revision if it may
-    stay as it is."""
+    """Keep a slot's task running if an update changed only placement rules that it meets.
+
+    The task is relabeled with the new revision, so that later node changes are checked against the
+    new rules. Return the slot's tasks. See IsTaskDirty in SwarmKit's orchestrator/task.go.
+    """
     current = slots.newest_desired(tasks)
     if current is None or current.revision == service.task_revision:
         return tasks
@@ -48,8 +46,10 @@ def _fits_new_placement(work: PassContext, service: api.Service, task: api.Task)
 def _exceeds_max_replicas(
     work: PassContext, task: api.Task, demand: Demand, node: api.Node
 ) -> bool:
-    """Are more of the service there than may be? Those that this draft stops count until that is
-    stored."""
+    """Return True if the node has more tasks of the service than its per-node limit allows.
+
+    Tasks that this pass stops still count, because that change isn't committed yet.
+    """
     most = demand.max_replicas_per_node
     if not most or not task.slot:
         return False

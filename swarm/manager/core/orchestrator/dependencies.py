@@ -1,7 +1,7 @@
-"""What a service depends on (`depends_on`): its tasks are held back until that has come so far.
+"""Implement `depends_on`: delay a new service's tasks until its dependencies are ready.
 
-It is waited for once, when the service is created: then `Service.held` is taken off for good, and
-what its dependencies do later is no affair of this one's.
+The wait happens only once, after the service is created. Later failures of a dependency don't
+affect the service.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from swarm.model.modes import is_job, is_per_node
 
 
 class Dependents:
-    """Which held services wait for which: so that a task's progress concerns those alone."""
+    """An index from a service's name to the services that are waiting for it to be ready."""
 
     def __init__(self) -> None:
         self._ids_by_dependency: dict[str, dict[str, None]] = {}
@@ -23,7 +23,7 @@ class Dependents:
     def index_service(
         self, service_id: str, service: api.Service | None, spec: api.ServiceSpec | None
     ) -> None:
-        """The service is so now."""
+        """Update the index after a service was created, changed or removed."""
         for name in self._dependencies_by_id.pop(service_id, ()):
             waiting = self._ids_by_dependency[name]
             del waiting[service_id]
@@ -37,16 +37,16 @@ class Dependents:
             self._ids_by_dependency.setdefault(name, {})[service_id] = None
 
     def waiting_for(self, service_name: str) -> Iterable[str]:
-        """The ids of the held services that wait for it."""
+        """Return the ids of the services that are waiting for the named service."""
         return list(self._ids_by_dependency.get(service_name, ()))
 
     def held_services(self) -> Iterable[str]:
-        """All that are held."""
+        """Return the ids of all services that are waiting for a dependency."""
         return list(self._dependencies_by_id)
 
 
 def unmet_dependencies(view: View, spec: api.ServiceSpec) -> Iterator[api.ServiceDependency]:
-    """What the service still waits for. A service that is gone is not waited for."""
+    """Yield the dependencies that aren't ready yet. Removed services are skipped."""
     for dependency in spec.depends_on:
         service = view.service_by_name(dependency.service_name)
         its_spec = view.spec(service.id, service.revision) if service is not None else None
@@ -57,7 +57,7 @@ def unmet_dependencies(view: View, spec: api.ServiceSpec) -> Iterator[api.Servic
 
 
 def waited_for(view: View, service: api.Service) -> list[str]:
-    """What a held service still waits for: "db to be healthy"."""
+    """Describe each unmet dependency of a service, for example "db to be healthy"."""
     spec = view.spec(service.id, service.revision) if service.held else None
     return (
         [_describe_wait(dependency) for dependency in unmet_dependencies(view, spec)]
@@ -77,7 +77,7 @@ def _describe_wait(dependency: api.ServiceDependency) -> str:
 
 
 def find_cycle(specs: Sequence[api.ServiceSpec]) -> list[str]:
-    """Names of services that wait for each other in a ring, the first one twice; or empty."""
+    """Return the service names in a dependency cycle, such as [a, b, a], or an empty list."""
     needs = {s.annotations.name: [d.service_name for d in s.depends_on] for s in specs}
     done: set[str] = set()
 
@@ -106,16 +106,16 @@ def _is_met(
     if service.held:
         return False
     tasks = view.tasks_of_service(service.id)
-    # What an earlier update's task completed is not what is waited for.
+    # Only tasks of the current revision count as completed.
     of_newest = [task for task in tasks if task.revision == service.task_revision]
     come = _slots_in_state(of_newest, api.TASK_STATE_COMPLETE)
     if dependency.condition != api.DEPENDENCY_CONDITION_COMPLETED:
-        # Of whatever revision: one whose update is paused runs all the same.
+        # Running tasks of any revision count, since a service with a paused update still works.
         come |= _slots_in_state(tasks, api.TASK_STATE_RUNNING)
         if is_job(spec):
             return bool(come)
     if is_per_node(spec):
-        # On each node that takes it, and on one at least.
+        # A global service must be ready on every eligible node, and on at least one.
         return bool(come) and all(
             slot_key(task) in come for task in tasks if is_desired_running(task)
         )
@@ -123,5 +123,4 @@ def _is_met(
 
 
 def _slots_in_state(tasks: Iterable[api.Task], state: api.TaskState.ValueType) -> set[SlotKey]:
-    """Slots with a task in that state."""
     return {slot_key(task) for task in tasks if task.status.state == state}

@@ -1,6 +1,6 @@
-"""Services that are gone once they have run (`run --rm`): whoever asked for them need not be there.
+"""Remove a `run --rm` service after it has finished, even if its client has disconnected.
 
-Decided from what is stored and by the leader's clock, so that any leader comes to the same end.
+The decision depends only on the store and the clock, so it survives a change of leader.
 """
 
 from __future__ import annotations
@@ -15,22 +15,22 @@ from swarm.manager.core.store import SlotKey, is_desired_running, is_terminal, p
 
 
 def slot_of(service_id: str) -> SlotKey:
-    """The only one that such a service has (validate/service_spec.py)."""
+    """Return the key of slot 1. Validation ensures that a `run --rm` service has no other."""
     return SlotKey(service_id, 1, "")
 
 
 def remove_if_expired(work: PassContext, service: api.Service, spec: api.ServiceSpec) -> None:
-    """Remove the service if it is due, or look again when it will be."""
+    """Remove a finished service if its delay has passed, or set a timer to do so."""
     key = slot_of(service.id)
     tasks = slots.tasks_of(work, key)
     if tasks != slots.stored_tasks_of(work, key):
-        return  # looked at again once that is stored
+        return  # The slot is checked again once its pending changes are committed.
     over_ns = _finished_at_ns(work, service, spec, tasks)
     if over_ns is None:
         return
     due_ns = over_ns + spec.remove_after_ns
-    # Over since a moment that is still to come: the last leader's clock was ahead of this one's,
-    # and nobody knows how long is left.
+    # A finish time in the future means that the previous leader's clock was ahead. The remaining
+    # delay is then unknown, so the service is removed now.
     if over_ns <= work.now_ns < due_ns:
         work.work_queue.wake_at(key, due_ns)
         return
@@ -40,15 +40,18 @@ def remove_if_expired(work: PassContext, service: api.Service, spec: api.Service
 
 
 def is_being_removed(work: PassContext, service_id: str) -> bool:
-    """Does this draft remove it? Its tasks are left until that is stored: without them, a service
-    that stays after all would run again."""
+    """Return True if a service that is missing from the draft is still in the store.
+
+    Its tasks must be kept until the removal commits. Otherwise a rejected removal would make the
+    service run again.
+    """
     return work.draft.base.service(service_id) is not None
 
 
 def _finished_at_ns(
     work: PassContext, service: api.Service, spec: api.ServiceSpec, tasks: Sequence[api.Task]
 ) -> int | None:
-    """When it was stored that nothing of the service runs or will; None: something does."""
+    """Return the time at which the service finished, or None if it may still run a task."""
     if not slots.may_start(work, tasks):
         return None
     if not spec.replicated.replicas:
@@ -58,7 +61,7 @@ def _finished_at_ns(
         standing is not None
         and not is_desired_running(standing)
         and is_terminal(standing)
-        # A task of the newest spec that failed may be forgotten; a paused update makes no other.
+        # An outdated task is final too if the update is paused, since nothing will replace it.
         and (standing.revision == service.task_revision or is_paused(service))
     )
     return standing.meta.updated_at_ns if standing is not None and is_over else None

@@ -1,4 +1,4 @@
-"""Global services: a task on every node that takes it; the slot is the node."""
+"""Orchestrate global services, which run one task on every eligible node."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from swarm.manager.core.store.objects import is_desired_running
 
 
 def plan_slots(service: api.Service) -> Plan:
-    """Every node, and every slot of a node that is gone: eligibility is looked at per slot."""
+    """Queue a check of the service's slot on every node, including removed nodes."""
     work = yield EMPTY_SLICE
     for nodes_ in in_slices(work.draft.nodes()):
         keys = [slot_on(service.id, node.id) for node in nodes_]
@@ -28,7 +28,7 @@ def plan_slots(service: api.Service) -> Plan:
 
 
 def slot_on(service_id: str, node_id: str) -> SlotKey:
-    """The service's slot on a node."""
+    """Return the key of a global service's slot on a node."""
     return SlotKey(service_id, 0, node_id)
 
 
@@ -40,10 +40,10 @@ def reconcile_slot(
     intent: Intent,
     tasks: Sequence[api.Task],
 ) -> None:
-    """Put the slot of one node right.
+    """Reconcile a global service's tasks on one node.
 
-    On a node that is down nothing is stopped: its task has nowhere else to go, and is still
-    there when the node comes back. (Swarm stops it then, and starts another.)
+    Unlike in Docker Swarm, a task on a down node isn't stopped. It can't move elsewhere, and it may
+    still be running when the node returns.
     """
     node = work.draft.node(key.node_id)
     slots.clean_up_stopped(work, tasks)
@@ -93,10 +93,9 @@ def _reconcile_up_node(
 def reconcile_current(
     work: PassContext, service: api.Service, key: SlotKey, current: api.Task, *, fits: bool
 ) -> None:
-    """Follow the task that fills the slot, or stop it if its node has no room for it any more.
+    """Start, restart or stop a global service's current task on one node.
 
-    `fits`: the node could run another task in its place. If not, it keeps what it runs, and no task
-    waits there.
+    `fits` is True if the node could run a new task. If not, no replacement is created.
     """
     if is_terminal(current) and (fits or slots.gave_up(work, current)):
         slots.restart_task(work, service, key, current)

@@ -1,7 +1,7 @@
-"""Which nodes keep a copy of an image, so that the death of one loses none.
+"""Choose the nodes that store a replica of each image, so that it survives a node failure.
 
-A keeper stays one while it is ready. A new one is rather a node that has the image already, else
-whichever a hash of both gives, so that many images are spread over the nodes.
+A node keeps its replicas as long as it is ready. New replicas go to nodes that already have the
+image, and are otherwise spread by rendezvous hashing.
 """
 
 from __future__ import annotations
@@ -17,12 +17,12 @@ COPIES = 2
 
 
 class ImagePlacement:
-    """Works on the images alone whose keepers may have to change."""
+    """Assigns image replicas to nodes, revisiting only the images affected by a change."""
 
     def __init__(self, quarantine: Quarantine | None = None) -> None:
         self._quarantine = quarantine or Quarantine()
         self._dirty: dict[str, None] = {}
-        # Those that have fewer keepers than they should: there are too few nodes.
+        # The ids of images with too few replicas, because the cluster has too few nodes.
         self._under_replicated: dict[str, None] = {}
 
     @property
@@ -44,7 +44,7 @@ class ImagePlacement:
             self._dirty.update(self._under_replicated)
 
     def requeue_image(self, image_id: str) -> None:
-        """What was written of it was refused."""
+        """Place an image again after the previous placement was rejected."""
         self._dirty[image_id] = None
 
     def place_images(self, draft: Draft) -> None:
@@ -73,7 +73,7 @@ class ImagePlacement:
 
 
 def choose_nodes(image: api.Image, nodes: Mapping[str, api.Node]) -> list[str]:
-    """Of the nodes that are ready, in order of preference."""
+    """Return the ids of the nodes that should store the image, in order of preference."""
     kept = [node_id for node_id in image.keeper_node_ids if node_id in nodes][:COPIES]
     if len(kept) == COPIES:
         return kept

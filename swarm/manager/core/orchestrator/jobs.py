@@ -1,8 +1,8 @@
-"""Jobs: each slot's task runs to completion, once per update of the service.
+"""Orchestrate jobs, whose tasks run to completion once per service update.
 
-A completion is a slot with a COMPLETE task of the service's task revision, however many of its
-tasks said so: under a partition two may. Which slots come next is kept like an update's turns
-(update.py): `max_concurrent` slots are at work at a time. A slot that gave up stays quiet.
+Completions are counted per slot, because two tasks of one slot can both complete during a
+partition. At most `max_concurrent` slots run at a time, using the same queue as rolling updates. A
+slot that has used up its restart attempts isn't retried.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from swarm.model.modes import is_per_node
 
 
 def plan_slots(rollouts: Rollouts, service: api.Service, spec: api.ServiceSpec) -> Plan:
-    """Slots with tasks are looked at; those without wait for their turn, the lowest first."""
+    """Queue checks for a job's existing slots, and line up its empty slots to run in order."""
     if is_per_node(spec):
         return global_.plan_slots(service)
     return _plan_completions(rollouts, service, spec)
@@ -43,7 +43,7 @@ def _plan_completions(rollouts: Rollouts, service: api.Service, spec: api.Servic
 def reconcile_slot(
     work: PassContext, service: api.Service, key: SlotKey, intent: Intent, spec: api.ServiceSpec
 ) -> None:
-    """Put one slot right."""
+    """Start, restart or stop the tasks in one slot of a job."""
     tasks = slots.tasks_of(work, key)
     slots.clean_up_stopped(work, tasks)
     if _is_surplus(key, spec) or is_complete(service, tasks):
@@ -66,7 +66,7 @@ def progress_of(
     key: SlotKey,
     tasks: Sequence[api.Task],
 ) -> Progress:
-    """Is the slot at work, over, or waiting for its turn?"""
+    """Return whether a job's slot is waiting to run, running or finished."""
     if is_per_node(spec) or _is_surplus(key, spec) or is_complete(service, tasks):
         return Progress.DONE
     standing = _latest_attempt(service, tasks)
@@ -76,7 +76,7 @@ def progress_of(
 
 
 def is_complete(service: api.Service, tasks: Sequence[api.Task]) -> bool:
-    """Did the slot's task run to completion since the last update?"""
+    """Return True if one of the tasks has completed since the job was last updated."""
     return any(
         task.revision == service.task_revision and task.status.state == api.TASK_STATE_COMPLETE
         for task in tasks
@@ -84,8 +84,10 @@ def is_complete(service: api.Service, tasks: Sequence[api.Task]) -> bool:
 
 
 def has_active_task(service: api.Service, tasks: Sequence[api.Task]) -> bool:
-    """Is one of them wanted, and not ended? Beside one that is complete too: that of a node which
-    was given up completes beside its replacement."""
+    """Return True if a task of the job's current revision is starting or running.
+
+    This can be true of a completed slot, if a task on a down node completed after it was replaced.
+    """
     current = (task for task in tasks if task.revision == service.task_revision)
     return any(is_desired_running(task) and not is_terminal(task) for task in current)
 
@@ -93,7 +95,7 @@ def has_active_task(service: api.Service, tasks: Sequence[api.Task]) -> bool:
 def _reconcile_on_node(
     work: PassContext, service: api.Service, key: SlotKey, standing: api.Task | None
 ) -> None:
-    """Nodes that come later get their task too; on one that is down it is waited for."""
+    """Reconcile a global job on one node. A task on a down node is left in place."""
     node = work.draft.node(key.node_id)
     demand = work.demand(service.id, service.task_revision)
     if not nodes.keeps_tasks(node, demand):
@@ -113,7 +115,7 @@ def _reconcile_on_node(
 
 
 def _latest_attempt(service: api.Service, tasks: Sequence[api.Task]) -> api.Task | None:
-    """The slot's newest task since the last update."""
+    """Return the slot's newest task of the current revision, if any."""
     return next((t for t in reversed(tasks) if t.revision == service.task_revision), None)
 
 

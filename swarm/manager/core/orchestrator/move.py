@@ -1,10 +1,8 @@
-"""Tasks that leave a node which is drained in turn: the replacement runs first, then they stop.
+"""Rolling drain: move tasks off a node, stopping each only after its replacement runs.
 
-How far a slot is is in the store: the replacement names the task that it takes over from
-(`Task.replaces`). Whose turn it is is kept in memory, and found again from the tasks. Of one
-service no more slots are on their way at once than the node's `max_unavailable` says. Tasks that do
-not run have nothing to lose and are replaced at once; those of a job run to their end; those of a
-global service have nowhere to go and are stopped.
+Each replacement names its predecessor in `Task.replaces`, so a new leader can resume the drain. At
+most `max_unavailable` slots of a service move at a time. Tasks that aren't running are replaced
+immediately, job tasks run to completion, and tasks of global services are stopped.
 """
 
 from __future__ import annotations
@@ -24,24 +22,23 @@ from swarm.manager.core.store.objects import is_desired_running
 
 
 class Drains:
-    """The slots that are to leave their nodes, per service."""
+    """Tracks, for each service, the slots that have to move off draining nodes."""
 
     def __init__(self) -> None:
         self._by_service: dict[str, Rollout] = {}
         self._dirty: dict[str, None] = {}
 
     def forget_service(self, service_id: str) -> None:
-        """The service is gone."""
         self._by_service.pop(service_id, None)
 
     def requeue_slots(self, work_queue: WorkQueue, service_id: str) -> None:
-        """The service is planned anew: what was wanted of slots whose turn had come is void."""
+        """Requeue the slots that are moving, because replanning a service drops their intents."""
         moves = self._by_service.get(service_id)
         for key in moves.in_flux if moves is not None else ():
             work_queue.add_slot(key)
 
     def set_progress(self, key: SlotKey, progress: Progress) -> None:
-        """A slot was looked at."""
+        """Record how far a slot has moved off its draining node."""
         moves = self._by_service.get(key.service_id)
         if moves is None:
             if progress is Progress.DONE:
@@ -52,11 +49,10 @@ class Drains:
 
     @property
     def has_work(self) -> bool:
-        """Has `advance` something to look at?"""
         return bool(self._dirty)
 
     def queue_next_slots(self, work: PassContext) -> None:
-        """Put the slots whose turn it is on the work queue."""
+        """Queue the next slots to move, as far as `max_unavailable` allows."""
         noted, self._dirty = self._dirty, {}
         for service_id in noted:
             with work.guard_service(service_id):
@@ -75,7 +71,7 @@ class Drains:
 
 
 def _max_unavailable(work: PassContext, key: SlotKey) -> int:
-    """How many slots of the service may be on their way, for this one to be another."""
+    """Return the limit on concurrent moves that is set on the slot's node."""
     current = slots.newest_desired(slots.tasks_of(work, key))
     node = work.node_of(current) if current is not None else None
     return node.spec.drain.max_unavailable if node is not None else 0
@@ -84,9 +80,9 @@ def _max_unavailable(work: PassContext, key: SlotKey) -> int:
 def must_move(
     work: PassContext, service: api.Service, spec: api.ServiceSpec, tasks: Sequence[api.Task]
 ) -> bool:
-    """Is the slot's only task one that runs, and has to leave its node?
+    """Return True if the slot's only task is running on a node with a rolling drain.
 
-    Not while an update is to replace it anyway.
+    Tasks that an ongoing update will replace anyway are excluded.
     """
     live = [task for task in tasks if is_desired_running(task)]
     if (
@@ -100,7 +96,7 @@ def must_move(
 
 
 def is_under_way(work: PassContext, tasks: Sequence[api.Task]) -> bool:
-    """Has a replacement begun that does not run yet?"""
+    """Return True if a task on a draining node is waiting for its replacement to start."""
     current = slots.newest_desired(tasks)
     return current is not None and any(
         is_desired_running(task) and slots.covers_drain(work, task, current) for task in tasks
@@ -108,14 +104,16 @@ def is_under_way(work: PassContext, tasks: Sequence[api.Task]) -> bool:
 
 
 def start_move(work: PassContext, service: api.Service, key: SlotKey, old: api.Task) -> None:
-    """Start a task beside `old`, to take its place once it runs."""
+    """Create a replacement for a task, leaving the old task running for now."""
     carried = list(old.restarts_at_ns) if old.revision == service.task_revision else []
     work.create_task(service, key, api.TASK_STATE_RUNNING, 0, carried, replaces=old.id)
 
 
 def cancel_move(work: PassContext, tasks: Sequence[api.Task]) -> Sequence[api.Task]:
-    """The slot's tasks, without a replacement that does not run yet and is not needed any more: the
-    drain was called off, or the old task has ended for good meanwhile."""
+    """Remove an unstarted replacement that is no longer needed, and return the other tasks.
+
+    This happens if the drain was cancelled or the old task has exited permanently.
+    """
     new = slots.newest_desired(tasks)
     if new is None or new.status.state >= api.TASK_STATE_RUNNING:
         return tasks
@@ -143,8 +141,10 @@ def progress_of(
     key: SlotKey,
     tasks: Sequence[api.Task],
 ) -> Progress:
-    """Where the slot is. Sets a timer where a replacement failed: attempts are never closer than
-    the service's restart delay."""
+    """Return the slot's progress in a rolling drain.
+
+    If a replacement has failed, set a timer to retry after the service's restart delay.
+    """
     current = slots.newest_desired(tasks)
     if is_under_way(work, tasks):
         return Progress.IN_FLUX

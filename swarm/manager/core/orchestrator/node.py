@@ -1,4 +1,4 @@
-"""What a node's state, availability and labels mean for the tasks on it."""
+"""Rules for how a node's state, availability and labels affect its tasks."""
 
 from __future__ import annotations
 
@@ -6,28 +6,28 @@ from swarm import api
 from swarm.manager.core.scheduler.demand import Demand
 from swarm.manager.core.store import is_down
 
-# A node that stays down for so long won't tell how its tasks ended (swarmkit dispatcher.go).
+# Tasks are marked ORPHANED once their node has been down this long (SwarmKit's dispatcher.go).
 ORPHAN_AFTER_NS = 24 * 3600 * 1_000_000_000
 
 
 def is_lost(node: api.Node | None, now_ns: int) -> bool:
-    """Will nothing ever be heard of what ran there?"""
+    """Return True if the node was removed or has been down long enough to orphan its tasks."""
     return node is None or (is_down(node) and now_ns >= orphaned_at_ns(node))
 
 
 def orphaned_at_ns(node: api.Node) -> int:
-    """When a node that is down counts as lost."""
+    """Return the time at which the tasks of a down node become orphaned."""
     return node.status.changed_at_ns + ORPHAN_AFTER_NS
 
 
 class OrphanTimers:
-    """When the tasks of each node that is down are given up, in unix nanoseconds."""
+    """Tracks when the tasks of each down node become orphaned, in Unix nanoseconds."""
 
     def __init__(self) -> None:
         self._at_ns: dict[str, int] = {}
 
     def track_node(self, node: api.Node) -> None:
-        """Follow the node's row."""
+        """Start the node's timer if it is down, and cancel the timer otherwise."""
         if is_down(node):
             self._at_ns[node.id] = orphaned_at_ns(node)
         else:
@@ -37,7 +37,7 @@ class OrphanTimers:
         self._at_ns.pop(node_id, None)
 
     def pop_due(self, now_ns: int) -> list[str]:
-        """Return the ids of nodes that count as lost by now, each once."""
+        """Remove the expired timers and return their node ids."""
         due = [node_id for node_id, at_ns in self._at_ns.items() if at_ns <= now_ns]
         for node_id in due:
             del self._at_ns[node_id]
@@ -56,7 +56,7 @@ def takes_tasks(node: api.Node) -> bool:
 
 
 def is_rolling_drain(node: api.Node | None) -> bool:
-    """Do its tasks run on until their replacements do?"""
+    """Return True if the node is draining and its tasks run until they are replaced."""
     return (
         node is not None
         and node.spec.availability == api.NODE_AVAILABILITY_DRAIN
@@ -65,15 +65,15 @@ def is_rolling_drain(node: api.Node | None) -> bool:
 
 
 def is_immediate_drain(node: api.Node | None) -> bool:
-    """Are its tasks to stop whether others run in their stead or not?"""
+    """Return True if the node is draining without waiting for replacement tasks."""
     drains = node is not None and node.spec.availability == api.NODE_AVAILABILITY_DRAIN
     return drains and not is_rolling_drain(node)
 
 
 def keeps_tasks(node: api.Node | None, demand: Demand) -> bool:
-    """May a task stay there? Pause keeps, drain evicts, and so does a constraint that fails.
+    """Return True if the node exists, isn't draining and meets the placement constraints.
 
-    As in Swarm a changed label evicts at once (constraint_enforcer.go).
+    As in SwarmKit's constraint_enforcer.go, a label change can evict tasks immediately.
     """
     return (
         node is not None

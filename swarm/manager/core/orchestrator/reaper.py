@@ -1,4 +1,4 @@
-"""What may be forgotten: old tasks of a slot, and old revisions of a service."""
+"""Delete old tasks and unused service revisions."""
 
 from __future__ import annotations
 
@@ -13,11 +13,10 @@ from swarm.manager.core.store.objects import is_desired_running, revision_id
 def reap_slot(
     work: PassContext, tasks: Sequence[api.Task], max_attempts: int, kept: Sequence[api.Task | None]
 ) -> None:
-    """Keep the newest tasks of a slot, the live one included, up to the cluster's limit.
+    """Delete a slot's oldest finished tasks beyond the cluster's task history limit.
 
-    Those that still run or stop are kept whatever the limit, and so are `kept` and the newest: how
-    that ended says when the next attempt may begin. With a limit of attempts, one task more than
-    that is kept, as in Swarm (task_reaper.go).
+    Tasks in `kept` are never deleted. Neither is the newest task, which determines the next
+    restart. As in SwarmKit's task_reaper.go, the limit is at least `max_attempts + 1`.
     """
     limit = history_limit(work.draft)
     if limit < 0:
@@ -34,16 +33,16 @@ def reap_slot(
 
 
 def history_limit(view: View) -> int:
-    """Tasks kept per slot; negative for all."""
+    """Return the number of tasks to keep per slot. A negative number means no limit."""
     cluster = view.cluster()
     limit = cluster.spec.task_history_limit if cluster is not None else -1
     return max(1, limit) if limit >= 0 else limit
 
 
 def prune_revisions(work: PassContext, committed: View, service_id: str) -> None:
-    """Delete the service's revisions that nobody needs.
+    """Delete the service's unused revisions.
 
-    Decided from what is committed: a task that this draft deletes may yet stay.
+    This reads the committed store, because task deletions in the draft may still be rejected.
     """
     revisions = prunable_revisions(committed, service_id)
     if not revisions:

@@ -1,4 +1,4 @@
-"""Replicated services: as many slots as replicas, one wanted task in each."""
+"""Orchestrate replicated services, which have one slot with one active task per replica."""
 
 from __future__ import annotations
 
@@ -20,10 +20,10 @@ from swarm.manager.core.store.objects import is_desired_running
 
 
 def plan_slots(service: api.Service, spec: api.ServiceSpec) -> Plan:
-    """Which slots differ from what the spec wants, and how. Looks at every task once.
+    """Compare a service with its spec and yield the slots to create, check or remove.
 
-    Nothing else makes or empties slots of the service meanwhile: only tasks within them come and
-    go, and whatever happens to those is looked at for itself.
+    The scan can safely span several passes, because nothing else adds or removes the service's
+    slots.
     """
     work = yield EMPTY_SLICE
     standing: dict[int, _Occupant] = {}
@@ -43,7 +43,7 @@ def plan_slots(service: api.Service, spec: api.ServiceSpec) -> Plan:
             if (
                 not _is_converged(service, task, tasks)
                 or _is_updating(work, service, spec, tasks)
-                # One that an update was to replace, and is not any more, has still to leave.
+                # The drain may have skipped this task for an update that has since been stopped.
                 or nodes.is_rolling_drain(work.node_of(task))
             ):
                 intents[number] = Intent.CHECK
@@ -60,7 +60,7 @@ def plan_slots(service: api.Service, spec: api.ServiceSpec) -> Plan:
 
 
 class _Occupant(NamedTuple):
-    """Of the task that fills a slot."""
+    """The node and state of a slot's current task, used to choose slots when scaling down."""
 
     node_id: str
     runs: bool
@@ -82,7 +82,7 @@ def reconcile_slot(
     intent: Intent,
     tasks: Sequence[api.Task],
 ) -> None:
-    """Put one slot right."""
+    """Carry out an intent on one slot of a replicated service."""
     if intent is Intent.REMOVE:
         slots.remove_tasks(work, tasks)
         return
@@ -121,9 +121,9 @@ def _is_converged(service: api.Service, standing: api.Task, tasks: Sequence[api.
 def _is_updating(
     work: PassContext, service: api.Service, spec: api.ServiceSpec, tasks: Sequence[api.Task]
 ) -> bool:
-    """Return True while the slot's update is under way, its delay included.
+    """Return True while the slot is being updated or is within the update delay.
 
-    A user's next update may have begun meanwhile. It must not shorten the delay.
+    Starting another update must not cut that delay short.
     """
     made = last_update_task(service, tasks)
     if made is None:
@@ -135,11 +135,11 @@ def _is_updating(
 def reconcile_current(
     work: PassContext, service: api.Service, key: SlotKey, current: api.Task
 ) -> None:
-    """The task that fills the slot: followed when it has ended, moved when it can't stay."""
+    """Restart a task that has exited, replace it if it is evicted, or start it when due."""
     if is_terminal(current):
         slots.restart_task(work, service, key, current)
     elif current.node_id and not slots.may_stay(work, current):
-        # It did not end by itself, so the restart policy has no say.
+        # The restart policy doesn't apply to evictions.
         slots.replace_task(work, service, key, current)
     else:
         slots.start_if_due(work, key, current)
@@ -150,13 +150,16 @@ def _can_keep_running(work: PassContext, task: api.Task) -> bool:
 
 
 def _slots_to_remove(standing: dict[int, _Occupant], surplus: int) -> Sequence[int]:
-    """Slots to remove: those without a node, then from the nodes with most copies, of these
-    rather those that do not run (swarmkit: slotsByRunningState, slotsByIndex)."""
+    """Choose the slots to remove when scaling down.
+
+    Unassigned slots go first, then slots on the nodes with the most replicas, preferring those that
+    aren't running. See slotsByRunningState and slotsByIndex in SwarmKit.
+    """
     numbers = sorted(standing)
     running_first = [number for number in numbers if standing[number].runs]
     running_first += [number for number in numbers if not standing[number].runs]
     copies: dict[str, int] = {}
-    # The first slot of each node, the second of each, and so on; at last those without a node.
+    # Layer n holds the nth slot of every node, so removing from the end evens out the nodes.
     layers: list[list[int]] = []
     without: list[int] = []
     for number in running_first:
@@ -168,5 +171,5 @@ def _slots_to_remove(standing: dict[int, _Occupant], surplus: int) -> Sequence[i
         if layer == len(layers):
             layers.append([])
         layers[layer].append(number)
-    # Within a layer the running ones and the lower numbers are in front, and are kept.
+    # Each layer starts with the running and lowest-numbered slots, so they are removed last.
     return [*chain(*layers), *without][-surplus:]

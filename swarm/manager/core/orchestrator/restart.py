@@ -1,4 +1,4 @@
-"""Whether, and when, an ended task is followed by another (Docker: --restart-*)."""
+"""Decide whether and when to restart a task, following Docker's --restart-* flags."""
 
 from __future__ import annotations
 
@@ -10,15 +10,14 @@ from swarm.model import defaults
 from swarm.model.modes import is_job
 
 _SECOND_NS = 1_000_000_000
-_START_NS = _SECOND_NS  # a task that fails at once takes about this long to be placed and started
+_START_NS = _SECOND_NS  # Scheduling and starting a task takes about this long.
 
 
 def should_restart(task: api.Task, policy: api.RestartPolicy) -> bool:
-    """Does the policy want another attempt after this task? It has no say where the task did not
-    end by itself.
+    """Return True if the restart policy allows another attempt after this task.
 
-    A function of the stored task alone (attempts are counted back from the moment it ended),
-    so that every leader at any time answers the same.
+    The policy only restricts tasks that completed, failed or were rejected. Attempts are counted
+    back from the task's end, so the result doesn't depend on the current time.
     """
     if task.status.state not in (
         api.TASK_STATE_COMPLETE,
@@ -37,10 +36,7 @@ def should_restart(task: api.Task, policy: api.RestartPolicy) -> bool:
 
 
 def has_run(service: api.Service, spec: api.ServiceSpec, tasks: Iterable[api.Task]) -> bool:
-    """Return True if all of the service has run to its end, and no other task follows.
-
-    Only its user can start it again.
-    """
+    """Return True if all of a service's tasks have finished and none will be restarted."""
     of_service = list(tasks)
     if not all(map(is_terminal, of_service)):
         return False
@@ -61,7 +57,7 @@ def has_run(service: api.Service, spec: api.ServiceSpec, tasks: Iterable[api.Tas
 
 
 def furthest_per_slot(tasks: Iterable[api.Task]) -> list[api.Task]:
-    """Return of each slot the task that is complete, else the newest."""
+    """Return one task per slot: the completed one if there is one, otherwise the newest."""
     slots: dict[SlotKey, api.Task] = {}
     for task in sorted(tasks, key=lambda task: (task.meta.created_at_ns, task.id)):
         known = slots.get(slot_key(task))
@@ -71,20 +67,22 @@ def furthest_per_slot(tasks: Iterable[api.Task]) -> list[api.Task]:
 
 
 def delay_ns(policy: api.RestartPolicy) -> int:
-    """How long after the end the next attempt starts; 5 s unless set."""
+    """Return the policy's restart delay, or the default if it has none."""
     return policy.delay_ns if policy.HasField("delay_ns") else defaults.RESTART_DELAY_NS
 
 
 def restarts_after(task: api.Task, policy: api.RestartPolicy, now_ns: int) -> list[int]:
-    """restarts_at_ns of the task that follows: as many as max_attempts needs, newest last."""
+    """Return the restart times to store in the next task, limited to `max_attempts` entries."""
     if not policy.max_attempts:
         return []
     return [*task.restarts_at_ns, now_ns][-policy.max_attempts :]
 
 
 def is_window_too_short(policy: api.RestartPolicy) -> bool:
-    """Return True if not even a task that fails at once is restarted max_attempts times within the
-    window, because of the delays. In Docker such a task is restarted forever (swarmkit#2936)."""
+    """Return True if the restart delays make `max_attempts` unreachable within the window.
+
+    Docker restarts such a task forever (swarmkit#2936).
+    """
     delay = delay_ns(policy)
     return delay > 0 and 0 < policy.window_ns <= policy.max_attempts * (delay + _START_NS)
 
@@ -100,7 +98,7 @@ def _count_attempts(task: api.Task, policy: api.RestartPolicy) -> int:
 
 
 def _ended_at_ns(task: api.Task) -> int:
-    """As its worker says, unless that can't be by the leaders' clocks, which restarts go by."""
+    """Return when a task ended, using the leader's time if the worker's is implausible."""
     said_ns, stored_ns = task.status.timestamp_ns, task.meta.updated_at_ns
     began_ns = max(task.running_at_ns, task.meta.created_at_ns)
     return said_ns if not stored_ns or began_ns <= said_ns <= stored_ns else stored_ns

@@ -1,4 +1,4 @@
-"""From a service or slot on the work queue to the orchestrator of its mode."""
+"""Dispatch queued services and slots to the replicated, global or job orchestrator."""
 
 from __future__ import annotations
 
@@ -56,10 +56,9 @@ def plan_service(work: PassContext, rollouts: Rollouts, moves: Drains, service_i
 def reconcile_slot(
     work: PassContext, rollouts: Rollouts, moves: Drains, key: SlotKey, intent: Intent
 ) -> None:
-    """Make a slot's tasks what they should be; all changes to it are one transaction.
+    """Reconcile the tasks of one slot in a single transaction.
 
-    The transaction holds only while the service is what it was (the guard), so that an
-    update or removal in the meantime drops it.
+    The transaction is rejected if the service is updated or removed before it commits.
     """
     service = work.draft.service(key.service_id)
     tasks = slots.tasks_of(work, key)
@@ -77,9 +76,9 @@ def reconcile_slot(
     before, stored = work.changes, slots.stored_tasks_of(work, key)
     guards = [precondition(service)]
     if is_job(spec) or sum(map(is_desired_running, tasks)) > 1:
-        # One that is stopping may say at any moment that it is complete: then nothing is begun. One
-        # that has just taken over from another may fail: then that other one is not stopped.
-        # Those that this draft made are not there to be guarded.
+        # Reject the transaction if a stored task changes first. A stopping job task may still
+        # complete and need no retry. A new task may fail, so that its predecessor must keep
+        # running.
         guards += [
             precondition(task) for task in tasks if task.meta.version and not is_terminal(task)
         ]
@@ -92,17 +91,16 @@ def reconcile_slot(
             jobs.reconcile_slot(work, service, key, intent, spec)
         if work.changes != before:
             tasks = slots.tasks_of(work, key)
-        # What says that a job's slot is complete is no history, however many came after it.
+        # Never reap a job's completed task, because it is the only record of the completion.
         history = [t for t in tasks if not (is_job(spec) and jobs.is_complete(service, [t]))]
-        # Nor is what says that a slot gave up, how long an update has to wait in it, or whether its
-        # task is to run once.
+        # Also keep the tasks on which later restart and update decisions depend.
         kept = [slots.current_task(work, tasks)]
         if update_status.in_progress(service):
             kept.append(last_update_task(service, tasks))
             if spec.task.restart.condition != api.RESTART_CONDITION_ANY:
                 kept.append(update_status.reference_task(service.task_revision, tasks))
         reap_slot(work, history, spec.task.restart.max_attempts, kept)
-    # What this draft takes away from a slot holds up the others until it is stored.
+    # A slot counts against the drain's concurrency limit until the end of its move is committed.
     moved = move.progress_of(work, service, spec, key, tasks)
     moves.set_progress(key, Progress.IN_FLUX if move.is_under_way(work, stored) else moved)
     now = work.draft.service(service.id)
@@ -120,12 +118,14 @@ def reconcile_slot(
 
 
 def clear_slot(work: PassContext, key: SlotKey) -> None:
-    """Remove the tasks of a service that is gone, and that is in quarantine. This goes by the tasks
-    alone, so that whatever is stored can be removed. The tasks of a service that is there stay."""
+    """Remove the tasks of a quarantined service once the service has been deleted.
+
+    This doesn't read the spec, so it works even if the spec caused the quarantine.
+    """
     if work.draft.service(key.service_id) is not None:
         return
     for task in list(work.draft.tasks_of_slot(*key)):
-        # Nobody has it, or nobody who has it is there.
+        # Without an agent, nobody will confirm that the task has stopped.
         is_nowhere = task.status.state < api.TASK_STATE_ASSIGNED or not work.draft.node(
             task.node_id
         )
@@ -140,7 +140,7 @@ def clear_slot(work: PassContext, key: SlotKey) -> None:
 
 
 def _release_if_ready(work: PassContext, service: api.Service) -> None:
-    """Once what it depends on has come so far, the service is planned as any other."""
+    """Allow a waiting service to start if all its dependencies are ready."""
     spec = work.draft.spec(service.id, service.revision)
     if spec is None or any(dependencies.unmet_dependencies(work.draft, spec)):
         return

@@ -1,4 +1,27 @@
-"""What replicated and global services do alike with one slot's tasks."""
+"""Operations on the tasks of one slot, shared by all service modes.
+
+A slot is one replica of a service. Its newest task that should run is the current task. The
+orchestrators choose an action for each task from its state:
+
+    task     state                              action                       function
+    -------  ---------------------------------  ---------------------------  ----------------
+    none     the slot should be filled          create a task                replace_task
+    current  READY, delay over, others stopped  set desired state RUNNING    start_if_due
+    current  exited, policy allows a restart    replace after the delay      restart_task
+    current  exited, policy allows no restart   stop, leave the slot idle    restart_task
+    current  evicted (see may_stay)             replace immediately          replace_task
+    current  outdated only in its placement     relabel, keep running        keep_in_place
+    current  outdated, next in the update       replace with new revision    update_task
+    current  next in a rolling drain            start a second task          drain.start_move
+    older    its replacement isn't running yet  keep (start-first or drain)  stop_older
+    older    a rollback restored its revision   keep                         stop_older
+    older    anything else                      stop                         stop_older
+    stopped  never assigned                     delete                       clean_up_stopped
+    stopped  unconfirmed, its node is lost      mark ORPHANED                clean_up_stopped
+    any      the slot is removed                stop, then delete            remove_tasks
+
+See also SwarmKit's design/task_model.md.
+"""
 
 from __future__ import annotations
 
@@ -15,28 +38,30 @@ from swarm.manager.core.store import SlotKey, is_terminal, slot_key
 from swarm.manager.core.store.objects import is_desired_running
 from swarm.model.limits import time_after
 
-# Beyond its grace period, a task that never started is awaited this long (swarmkit restart.go).
+# Wait this long, plus the grace period, for an unstarted task to stop (SwarmKit's restart.go).
 STOP_WAIT_NS = 60 * 1_000_000_000
 
 
 def tasks_of(work: PassContext, key: SlotKey) -> list[api.Task]:
-    """The slot's tasks, oldest first."""
+    """Return the slot's tasks including uncommitted changes, oldest first."""
     return list(work.draft.tasks_of_slot(key.service_id, key.slot, key.node_id))
 
 
 def stored_tasks_of(work: PassContext, key: SlotKey) -> list[api.Task]:
-    """As they are stored, without this draft's changes; oldest first."""
+    """Return the slot's committed tasks, oldest first."""
     return list(work.draft.base.tasks_of_slot(key.service_id, key.slot, key.node_id))
 
 
 def newest_desired(tasks: Sequence[api.Task]) -> api.Task | None:
-    """The task that fills the slot."""
+    """Return the newest task that hasn't been told to stop, if any."""
     return next((task for task in reversed(tasks) if is_desired_running(task)), None)
 
 
 def current_task(work: PassContext, tasks: Sequence[api.Task]) -> api.Task | None:
-    """The task that fills the slot, or the one that gave up and leaves it quiet: then what an
-    update made after it, and was stopped when the update was taken back, says nothing."""
+    """Return the slot's active task, or else the finished task that won't be restarted.
+
+    Stopped tasks from an update that was rolled back are skipped.
+    """
     current = newest_desired(tasks)
     if current is not None or not tasks:
         return current
@@ -52,17 +77,17 @@ def current_task(work: PassContext, tasks: Sequence[api.Task]) -> api.Task | Non
 
 
 def gave_up(work: PassContext, task: api.Task) -> bool:
-    """Did it end by itself, for good? Its slot counts as filled, and stays quiet."""
+    """Return True if the task has exited and its restart policy allows no further attempt."""
     return not restart.should_restart(task, work.restart_policy(task))
 
 
 def never_assigned(task: api.Task) -> bool:
-    """No agent ever heard of it, so none will say how it ended."""
+    """Return True if the task was never sent to an agent."""
     return task.status.state < api.TASK_STATE_ASSIGNED
 
 
 def stop_task(work: PassContext, task: api.Task) -> None:
-    """The task shall not run any more; it stays as history."""
+    """Shut down a task and keep it as history. An unassigned task is deleted instead."""
     if never_assigned(task):
         work.delete_task(task)
     elif not is_terminal(task) and nodes.is_lost(work.node_of(task), work.now_ns):
@@ -75,18 +100,20 @@ def stop_task(work: PassContext, task: api.Task) -> None:
 
 
 def _eviction_reason(work: PassContext, task: api.Task) -> str:
-    """What its node has changed to its harm; nothing of nodes that are down or drained, which say
-    so themselves."""
+    """Return why a task is evicted from its node, or an empty string.
+
+    Down and drained nodes need no reason, because their status already shows it.
+    """
     node = work.node_of(task)
     if node is None or nodes.is_down(node) or node.spec.availability == api.NODE_AVAILABILITY_DRAIN:
         return ""
     if not work.demand(task.service_id, task.revision).allows_node(node):
-        return "assigned node no longer meets constraints"  # Docker's words
+        return "assigned node no longer meets constraints"  # Docker uses the same message.
     return "assigned node no longer has room for it" if work.is_in_excess(task) else ""
 
 
 def remove_task(work: PassContext, task: api.Task) -> None:
-    """The task shall be gone without history, once its agent has let go of it."""
+    """Delete a task, or mark it for deletion if its agent has to stop it first."""
     if is_terminal(task) or never_assigned(task) or nodes.is_lost(work.node_of(task), work.now_ns):
         work.delete_task(task)
     elif task.desired_state != api.TASK_STATE_REMOVE:
@@ -94,13 +121,12 @@ def remove_task(work: PassContext, task: api.Task) -> None:
 
 
 def remove_tasks(work: PassContext, tasks: Sequence[api.Task]) -> None:
-    """Nothing shall be left in the slot."""
     for task in tasks:
         remove_task(work, task)
 
 
 def clean_up_stopped(work: PassContext, tasks: Sequence[api.Task]) -> None:
-    """Tasks on their way out: deleted when they may be, orphaned with a lost node."""
+    """Delete stopped tasks that are due for removal, and orphan those on lost nodes."""
     for task in tasks:
         if is_desired_running(task):
             continue
@@ -117,9 +143,10 @@ def stop_older(
     current: api.Task,
     tasks: Sequence[api.Task],
 ) -> None:
-    """Wanted tasks beside the newest: stopped, but for the one that a start-first update still
-    needs, or that an update which is taken back comes back to. More would hold what the newest is
-    waiting for."""
+    """Stop the slot's older tasks, except one that an update, rollback or drain still needs.
+
+    Keeping more than one could hold resources that the newest task is waiting for.
+    """
     older = [task for task in tasks if is_desired_running(task) and task.id != current.id]
     covering = [
         task
@@ -144,11 +171,10 @@ def replace_task(
     by_update: bool = False,
     start_first: bool = False,
 ) -> None:
-    """A new task at once, because of the cluster's wish: counts as no restart, and where an update
-    made the old one and does not know yet whether it runs, the new one takes its part.
+    """Replace a task immediately, without counting it as a restart.
 
-    Not where one of the service's revision is there beside the old one: an update was taken back,
-    and it stands in for it.
+    If an update created the old task and it never ran, the update monitors the new task instead. No
+    task is created if the slot already has another up-to-date one, as it can after a rollback.
     """
     carried: list[int] = []
     if old is not None:
@@ -176,9 +202,11 @@ def update_task(
     *,
     start_first: bool,
 ) -> None:
-    """A task of the service's revision in place of one of another. Where an update is taken back
-    before it came through, the task that still stands in for it stays. What there was no room for
-    before says nothing of the update, and holds none up."""
+    """Replace an outdated task with one of the service's current revision.
+
+    After a rollback, a task of that revision may still be running and is kept instead. The update
+    doesn't wait for a slot that was already unschedulable.
+    """
     tasks = tasks_of(work, key)
     kept = next((task for task in reversed(tasks) if _is_up_to_date(service, task)), None)
     if kept is None:
@@ -193,8 +221,11 @@ def update_task(
 
 
 def waits_for_room(work: PassContext, service: api.Service, task: api.Task) -> bool:
-    """Has it no node, and would one of the service's revision have none either? Not where an update
-    made it: that it finds no node may be the update's fault, unless one of its kind had a node."""
+    """Return True if the task is unschedulable and its replacement would be too.
+
+    This excludes tasks from an update whose revision was never placed in this slot, because the
+    update itself may be at fault.
+    """
     return (
         never_assigned(task)
         and work.demand(service.id, task.revision) == work.demand(service.id, service.task_revision)
@@ -209,12 +240,11 @@ def waits_for_room(work: PassContext, service: api.Service, task: api.Task) -> b
 
 
 def is_filled(service: api.Service, tasks: Sequence[api.Task]) -> bool:
-    """Is one of them what the service wants in the slot?"""
+    """Return True if one of the tasks is active and has the service's current revision."""
     return any(_is_up_to_date(service, task) for task in tasks)
 
 
 def _is_up_to_date(service: api.Service, task: api.Task) -> bool:
-    """Is it wanted, of the service's revision, and not ended?"""
     return (
         is_desired_running(task)
         and task.revision == service.task_revision
@@ -223,10 +253,10 @@ def _is_up_to_date(service: api.Service, task: api.Task) -> bool:
 
 
 def restart_task(work: PassContext, service: api.Service, key: SlotKey, old: api.Task) -> None:
-    """After an end: another attempt when the policy's delay is over, or none.
+    """Replace an exited task after the restart delay, if the restart policy allows it.
 
-    Where it ended before its own delay was over (its image was missing), that is waited for first:
-    attempts are never closer than the delay (swarmkit: Supervisor.waitRestart).
+    A task can fail before its own delay is over, for example if its image is missing. That delay is
+    then waited out first, as in SwarmKit's Supervisor.waitRestart.
     """
     policy = work.restart_policy(old)
     if restart.should_restart(old, policy) and _is_delayed(work, old):
@@ -247,7 +277,7 @@ def restart_task(work: PassContext, service: api.Service, key: SlotKey, old: api
 
 
 def start_if_due(work: PassContext, key: SlotKey, current: api.Task) -> None:
-    """READY becomes RUNNING when its delay is over and its predecessors have stopped."""
+    """Start a READY task once its delay is over and the slot's older tasks have stopped."""
     if current.desired_state != api.TASK_STATE_READY:
         return
     if _is_delayed(work, current):
@@ -261,29 +291,29 @@ def start_if_due(work: PassContext, key: SlotKey, current: api.Task) -> None:
 
 
 def _is_delayed(work: PassContext, task: api.Task) -> bool:
-    """Does it wait for its restart delay to be over?"""
-    # Made by a leader whose clock is ahead of this one's: nobody knows how long is left.
+    """Return True if the task's restart delay hasn't passed yet."""
+    # If the previous leader's clock was ahead, the remaining delay is unknown and is skipped.
     ahead = task.meta.created_at_ns > work.now_ns
     return work.now_ns < task.start_after_ns and not ahead
 
 
 def may_start(work: PassContext, tasks: Sequence[api.Task]) -> bool:
-    """Return True if every task that was told to stop has stopped, as far as it can be known."""
+    """Return True if no task in the slot is still shutting down."""
     return _free_at_ns(work, tasks) <= work.now_ns
 
 
 def _free_at_ns(work: PassContext, tasks: Sequence[api.Task]) -> float:
-    """Return when another task may start in the slot: inf until a node reports an end."""
+    """Return when the slot's next task may start, or inf while an old one is still running."""
     return max(
         (_stopped_at_ns(work, task) for task in tasks if not is_desired_running(task)), default=0
     )
 
 
 def _stopped_at_ns(work: PassContext, task: api.Task) -> float:
-    """Return when a task that was told to stop counts as stopped.
+    """Return the time from which a stopping task can be treated as stopped.
 
-    A node that is up is believed: what it has started runs until it says otherwise, however long
-    that takes. If it has started nothing and does not answer, the wait has a limit.
+    A started task on a live node is awaited indefinitely. For a task that never started, the wait
+    has a timeout.
     """
     if is_terminal(task) or never_assigned(task) or nodes.is_down(work.node_of(task)):
         return 0
@@ -297,7 +327,7 @@ def _stopped_at_ns(work: PassContext, task: api.Task) -> float:
 def _covers_update(
     work: PassContext, config: api.UpdateConfig, old: api.Task, current: api.Task
 ) -> bool:
-    """Does `old` stand in for `current`, which a start-first update made?"""
+    """Return True if a start-first update keeps `old` running until `current` has started."""
     return (
         config.order == api.UPDATE_ORDER_START_FIRST
         and old.revision != current.revision
@@ -307,8 +337,7 @@ def _covers_update(
 
 
 def covers_drain(work: PassContext, old: api.Task, current: api.Task) -> bool:
-    """Is `current` to take the place of `old` on a node that is drained in turn, and not there
-    yet? A start-first update's task takes it too."""
+    """Return True if a rolling drain keeps `old` running until `current` has started."""
     return (
         current.replaces == old.id
         and old.status.state == api.TASK_STATE_RUNNING
@@ -317,8 +346,10 @@ def covers_drain(work: PassContext, old: api.Task, current: api.Task) -> bool:
 
 
 def _may_overlap(work: PassContext, old: api.Task, current: api.Task) -> bool:
-    """May `old` stay until `current` runs where it may stay itself, or has run to its end? What is
-    to run again has not."""
+    """Return True if `old` can keep running and `current` hasn't taken over yet.
+
+    A task has taken over once it runs on a suitable node or has completed permanently.
+    """
     state = current.status.state
     stands = state == api.TASK_STATE_RUNNING and may_stay(work, current)
     has_run = stands or (state == api.TASK_STATE_COMPLETE and gave_up(work, current))
@@ -326,8 +357,10 @@ def _may_overlap(work: PassContext, old: api.Task, current: api.Task) -> bool:
 
 
 def may_stay(work: PassContext, task: api.Task, demand: Demand | None = None) -> bool:
-    """May the task go on where it is, for now at least? With the demand of its own revision,
-    unless another is given."""
+    """Return True if the task doesn't have to be evicted from its node now.
+
+    `demand` defaults to the requirements of the task's own revision.
+    """
     node = work.node_of(task)
     if demand is None:
         demand = work.demand(task.service_id, task.revision)
@@ -339,7 +372,7 @@ def may_stay(work: PassContext, task: api.Task, demand: Demand | None = None) ->
 
 
 def may_await_drain(work: PassContext, task: api.Task) -> bool:
-    """May the task run on where it is until its turn comes?"""
+    """Return True if the task may keep running until a rolling drain replaces it."""
     node = work.node_of(task)
     return (
         nodes.is_rolling_drain(node)
@@ -352,7 +385,7 @@ def may_await_drain(work: PassContext, task: api.Task) -> bool:
 def _is_rollback_target(
     work: PassContext, service: api.Service, old: api.Task, current: api.Task
 ) -> bool:
-    """Is `old` what the service wants again, and `current` what it wants no more?"""
+    """Return True if the service was rolled back to the revision that `old` still runs."""
     return (
         old.revision == service.task_revision != current.revision
         and not is_terminal(old)

@@ -1,9 +1,8 @@
-"""Rolling updates: which slots run an older revision, and whose turn it is.
+"""Rolling updates: replace outdated tasks, `parallelism` slots at a time.
 
-Whose turn it is is kept in memory and found again from the tasks; how far the update is, and how
-it ended, is in the store (update_status.py). A slot is outdated while the task that fills it
-names another revision than the service's, and in flux from its replacement until the new task
-runs or has ended (and `delay` is over). `parallelism` slots are in flux at a time.
+A slot is outdated if its task has a different revision than the service. It is in flux from the
+replacement until the new task has started or exited and `delay` has passed. This state lives in
+memory, and a new leader rebuilds it from the tasks. See update_status.py for the stored state.
 """
 
 from __future__ import annotations
@@ -23,17 +22,17 @@ from swarm.manager.core.scheduler.fit import why_unfit
 from swarm.manager.core.store import SlotKey, is_desired_running, precondition
 from swarm.model.modes import is_job
 
-# What is more follows when the first of these were looked at.
+# At most this many slots are queued at once, even if parallelism is unlimited.
 BATCH_SLOTS_MAX = 500
 
 
 class Progress(Enum):
-    """Where one slot is on its way to the service's revision."""
+    """The state of one slot in a rolling update, a rolling drain or a job."""
 
-    # Outdated, and nothing runs in it: it goes first.
+    # The slot is outdated and has no running task, so it is updated first.
     BROKEN = "broken"
     OUTDATED = "outdated"
-    # Outdated, and waits for room that its replacement would wait for as well: it goes last.
+    # The slot is outdated and no node has room for it, so it is updated last.
     WAITING = "waiting"
     IN_FLUX = "in flux"
     DONE = "done"
@@ -41,7 +40,7 @@ class Progress(Enum):
 
 @dataclass(slots=True)
 class Rollout:
-    """One service's update; insertion ordered."""
+    """The unfinished slots of one service's rollout, grouped by their progress."""
 
     broken: OrderedDict[SlotKey, None] = field(default_factory=OrderedDict[SlotKey, None])
     outdated: OrderedDict[SlotKey, None] = field(default_factory=OrderedDict[SlotKey, None])
@@ -50,11 +49,10 @@ class Rollout:
 
     @property
     def to_update(self) -> int:
-        """Slots whose turn has not come yet."""
+        """The number of slots whose update hasn't started."""
         return len(self.broken) + len(self.outdated) + len(self.waiting)
 
     def set_progress(self, key: SlotKey, progress: Progress) -> None:
-        """The slot was looked at."""
         for slots_of, state in (
             (self.broken, Progress.BROKEN),
             (self.outdated, Progress.OUTDATED),
@@ -67,8 +65,7 @@ class Rollout:
                 slots_of[key] = None
 
     def next_batch(self, parallelism: int) -> list[SlotKey]:
-        """The slots to be updated now, TAKEN_AT_ONCE at most. They count as in flux until they are
-        noted again."""
+        """Return the next slots to update and mark them as in progress."""
         free = BATCH_SLOTS_MAX if not parallelism else parallelism - len(self.in_flux)
         in_order = chain(self.broken, self.outdated, self.waiting)
         keys = list(islice(in_order, max(0, min(free, BATCH_SLOTS_MAX))))
@@ -78,35 +75,34 @@ class Rollout:
 
 
 class Rollouts:
-    """The updates under way."""
+    """Tracks the rolling updates of all services."""
 
     def __init__(self) -> None:
         self._rollouts: dict[str, Rollout] = {}
         self._dirty: dict[str, None] = {}
-        # Their spec has just been replaced by the reconciler itself: what is said of their slots is
-        # void until they are planned anew.
+        # These services were just rolled back. Their slots are ignored until they are replanned.
         self._suspended: dict[str, None] = {}
-        # All their slots are updated. Unix: when they are complete, unless a task fails before.
+        # Maps each fully updated service to the end of its monitoring period, in Unix nanoseconds.
         self._complete_at: dict[str, int] = {}
 
     def forget_service(self, service_id: str) -> None:
-        """The service is planned anew, or gone."""
+        """Discard the rollout state of a service that was changed or removed."""
         self._rollouts.pop(service_id, None)
         self._suspended.pop(service_id, None)
         self._complete_at.pop(service_id, None)
 
     def suspend_service(self, service_id: str) -> None:
-        """Do nothing until the service is planned anew."""
+        """Suspend a service's rollout until the service is replanned."""
         self.forget_service(service_id)
         self._suspended[service_id] = None
 
     def mark_dirty(self, service_id: str) -> None:
-        """Its update may go on, or be over."""
+        """Schedule a check of whether the service's update can advance or complete."""
         self._rollouts.setdefault(service_id, Rollout())
         self._dirty[service_id] = None
 
     def set_progress(self, key: SlotKey, progress: Progress) -> None:
-        """A slot was looked at: an update begins with the first that is outdated."""
+        """Record a slot's progress. The first outdated slot starts a rollout."""
         rollout = self._rollouts.get(key.service_id)
         if rollout is None:
             if progress is Progress.DONE or key.service_id in self._suspended:
@@ -117,19 +113,18 @@ class Rollouts:
 
     @property
     def has_work(self) -> bool:
-        """Has `advance` something to look at?"""
         return bool(self._dirty)
 
     def next_timer_ns(self) -> int | None:
-        """When `advance` has something next."""
+        """Return the earliest time at which an update's monitoring period ends."""
         return min(self._complete_at.values(), default=None)
 
     def shift_timers(self, by_ns: int) -> None:
-        """The clock was set forward by so much: what was to be waited for goes along."""
+        """Shift the monitoring deadlines after the wall clock has jumped by `by_ns`."""
         self._complete_at = {key: at_ns + by_ns for key, at_ns in self._complete_at.items()}
 
     def queue_next_slots(self, work: PassContext) -> None:
-        """Put the slots whose turn it is on the work queue; end what is over."""
+        """Queue the next batch of slots for each update, and complete finished updates."""
         noted, self._dirty = self._dirty, {}
         noted |= {key: None for key, at_ns in self._complete_at.items() if at_ns <= work.now_ns}
         for service_id in noted:
@@ -154,7 +149,7 @@ class Rollouts:
     def _complete_if_due(
         self, work: PassContext, service: api.Service, spec: api.ServiceSpec
     ) -> bool:
-        """All slots are updated; an update that had any is watched a little longer."""
+        """Complete an update once its monitoring period is over. Return True if it has ended."""
         if not update_status.in_progress(service):
             return True
         watched_ns = update_status.monitor_ns(update_status.config_of(service, spec))
@@ -186,7 +181,7 @@ def progress_of(
     key: SlotKey,
     tasks: Sequence[api.Task],
 ) -> Progress:
-    """Where the slot is. Sets a timer where only the update's delay is to be waited for."""
+    """Return the slot's update progress, and set a timer if it is in the update delay."""
     standing = slots.current_task(work, tasks)
     if standing is None or not _can_update(work, service, key):
         return Progress.DONE
@@ -203,7 +198,7 @@ def progress_of(
     until_ns = updating_until_ns(made, update_status.config_of(service, spec))
     if until_ns is None:
         return Progress.IN_FLUX
-    # By the leaders' clocks, not the worker's; what lies ahead of this one's is not waited for.
+    # Skip the delay if it starts in the future, because the previous leader's clock was ahead.
     since_ns = made.running_at_ns or made.meta.updated_at_ns
     if not since_ns <= work.now_ns < until_ns:
         return Progress.DONE
@@ -212,7 +207,7 @@ def progress_of(
 
 
 def updating_until_ns(made: api.Task, config: api.UpdateConfig) -> int | None:
-    """When the slot of a task that an update made is updated; None: not known yet."""
+    """Return when the update delay after a new task ends, or None if it hasn't started yet."""
     if made.status.state < api.TASK_STATE_RUNNING:
         return None
     return (made.running_at_ns or made.meta.updated_at_ns) + config.delay_ns
@@ -221,7 +216,7 @@ def updating_until_ns(made: api.Task, config: api.UpdateConfig) -> int | None:
 def _replacement_gave_up(
     work: PassContext, service: api.Service, tasks: Sequence[api.Task]
 ) -> bool:
-    """Did what this update began beside the old task give up? The old one runs on, then."""
+    """Return True if this update's new task has exited and won't be restarted."""
     newest, began_ns = tasks[-1], service.update.started_at_ns
     return (
         newest.revision == service.task_revision
@@ -231,8 +226,7 @@ def _replacement_gave_up(
 
 
 def last_update_task(service: api.Service, tasks: Sequence[api.Task]) -> api.Task | None:
-    """The task by which the slot was updated last. One that was told to stop before it ran was not:
-    another took its part."""
+    """Return the newest task created by the update, skipping any stopped before they ran."""
     return next(
         (
             task
@@ -246,7 +240,7 @@ def last_update_task(service: api.Service, tasks: Sequence[api.Task]) -> api.Tas
 
 
 def _can_update(work: PassContext, service: api.Service, key: SlotKey) -> bool:
-    """Return False if the slot is a node's, and that can't run the service's newest spec now."""
+    """Return False for a global service's slot whose node can't run the new spec."""
     if not key.node_id:
         return True
     node = work.draft.node(key.node_id)

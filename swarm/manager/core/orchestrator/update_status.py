@@ -1,7 +1,7 @@
-"""What the store says of a service's update: begun, paused, rolled back, completed.
+"""Maintain the stored status of a service update: started, paused, rolled back or completed.
 
-It is all that a new leader needs to go on where the last one was. Sources of words and rules:
-swarmkit manager/orchestrator/update/updater.go.
+A new leader resumes the update from this status. The rules and messages follow SwarmKit's
+manager/orchestrator/update/updater.go.
 """
 
 from __future__ import annotations
@@ -26,17 +26,17 @@ _DEFAULT_CONFIG = api.UpdateConfig(parallelism=defaults.UPDATE_PARALLELISM)
 
 
 def in_progress(service: api.Service) -> bool:
-    """Has it begun, and not come to any end?"""
+    """Return True if an update or a rollback of the service is running."""
     return service.update.state in (api.UPDATE_STATE_UPDATING, api.UPDATE_STATE_ROLLBACK_STARTED)
 
 
 def is_paused(service: api.Service) -> bool:
-    """Does it wait for a user's next update?"""
+    """Return True if an update or a rollback was paused after task failures."""
     return service.update.state in (api.UPDATE_STATE_PAUSED, api.UPDATE_STATE_ROLLBACK_PAUSED)
 
 
 def config_of(service: api.Service, spec: api.ServiceSpec) -> api.UpdateConfig:
-    """How this update goes about it; a rollback is configured by itself."""
+    """Return the rollback config during a rollback, and the update config otherwise."""
     name = "rollback" if service.update.state in _ROLLBACK_STATES else "update"
     if not spec.HasField(name):
         return _DEFAULT_CONFIG
@@ -44,13 +44,13 @@ def config_of(service: api.Service, spec: api.ServiceSpec) -> api.UpdateConfig:
 
 
 def monitor_ns(config: api.UpdateConfig) -> int:
-    """How long a task is watched after it runs; longer than the delay between tasks."""
+    """Return how long a new task is monitored for failure, extended past the update delay."""
     monitor = config.monitor_ns if config.HasField("monitor_ns") else defaults.UPDATE_MONITOR_NS
     return config.delay_ns + _SECOND_NS if 0 < monitor <= config.delay_ns else monitor
 
 
 def start_update(work: PassContext, service: api.Service, outdated: int) -> api.Service:
-    """So many slots are to be updated. Returns the service as it then is."""
+    """Record the start of an update of `outdated` slots and return the changed service."""
     if in_progress(service) and service.update.slots:
         return service
     status = api.UpdateStatus()
@@ -64,7 +64,7 @@ def start_update(work: PassContext, service: api.Service, outdated: int) -> api.
 
 
 def complete_update(work: PassContext, service: api.Service) -> None:
-    """Every slot is updated, and was watched for long enough."""
+    """Mark the service's update or rollback as completed."""
     back = service.update.state == api.UPDATE_STATE_ROLLBACK_STARTED
     status = api.UpdateStatus()
     status.CopyFrom(service.update)
@@ -75,11 +75,10 @@ def complete_update(work: PassContext, service: api.Service) -> None:
 
 
 def count_failure(work: PassContext, task: api.Task) -> None:
-    """The task ended by itself: where an update made it and still watches it, that is a failure,
-    unless it was to run once and did.
+    """Count a task's unexpected exit against the update that created it.
 
-    Enough of them pause the update, or roll it back; a rollback is never rolled back.
-    Call it in the transaction in which the task ceases to be wanted: it then counts once.
+    Too many failures pause the update or roll it back. A failing rollback is paused. Call this in
+    the transaction that stops the task, so that each failure counts once.
     """
     service = work.draft.service(task.service_id)
     spec = work.draft.spec(service.id, service.revision) if service is not None else None
@@ -93,7 +92,7 @@ def count_failure(work: PassContext, task: api.Task) -> None:
     status = api.UpdateStatus()
     status.CopyFrom(service.update)
     status.failures += 1
-    # As exact as the ratio that was asked for: 1 of 25 is not more than 0.04.
+    # Round to the config field's 32-bit precision, so that 1 of 25 doesn't exceed 0.04.
     failed = api.UpdateConfig(max_failure_ratio=status.failures / max(1, status.slots))
     if failed.max_failure_ratio > config.max_failure_ratio:
         _apply_failure_action(work, service, status, config, task)
@@ -102,8 +101,11 @@ def count_failure(work: PassContext, task: api.Task) -> None:
 
 
 def _is_expected_exit(work: PassContext, task: api.Task) -> bool:
-    """Did it end well, as it was to? Not where it took the place of one that ran on until it was
-    stopped: then it was to run on too, whatever the restart policy."""
+    """Return True if a one-shot task exited successfully.
+
+    A task that replaced a long-running one is expected to keep running, whatever its restart
+    policy.
+    """
     if (
         task.status.state != api.TASK_STATE_COMPLETE
         or work.restart_policy(task).condition == api.RESTART_CONDITION_ANY
@@ -115,8 +117,10 @@ def _is_expected_exit(work: PassContext, task: api.Task) -> bool:
 
 
 def reference_task(revision: int, tasks: Sequence[api.Task]) -> api.Task | None:
-    """The slot's last task of another revision that says whether one is to run on or once. One that
-    was stopped before it ran does not; one that failed only where no other does."""
+    """Return the earlier task that shows whether the service is one-shot or long-running.
+
+    This is the newest task of another revision that ran. Failed tasks are used only as a fallback.
+    """
     before = [task for task in reversed(tasks) if task.revision != revision]
     failed = [task for task in before if task.status.state in _FAILED]
     told = [
@@ -161,7 +165,7 @@ def _apply_failure_action(
 def _roll_back(
     work: PassContext, service: api.Service, status: api.UpdateStatus, message: str
 ) -> str:
-    """Returns why it can't be done, to go behind another sentence; "" when it is done."""
+    """Start a rollback. Return "" on success, or an explanation to append to the status."""
     previous = work.draft.spec(service.id, service.previous_revision)
     if previous is None:
         return ". It can't be rolled back, because the service has no previous version"
@@ -199,10 +203,10 @@ def _write_status(work: PassContext, service: api.Service, status: api.UpdateSta
 
 
 def was_resumed(old: api.Service, new: api.Service) -> bool:
-    """A user's update with nothing new in it: one that was paused goes on."""
+    """Return True if a user has resumed a paused update by submitting the same spec."""
     return old.HasField("update") and not new.HasField("update")
 
 
 def was_paused(old: api.Service, new: api.Service) -> bool:
-    """An update is paused: what it was to replace is left to drains, as anything else is."""
+    """Return True if this change of the service paused its update."""
     return in_progress(old) and is_paused(new)

@@ -1,4 +1,4 @@
-"""One pass of the reconciler: the draft it writes to, and what orchestrators need beside it."""
+"""The state that the orchestrators share during one reconciler pass."""
 
 from __future__ import annotations
 
@@ -18,21 +18,21 @@ from swarm.model.modes import is_job
 
 PENDING_MESSAGE = "pending task scheduling"
 ORPHANED_MESSAGE = "its node was removed"
-# Of a plan, so that no turn of the loop is long: some 3 ms each.
+# A service is scanned this many items at a time, which takes about 3 ms.
 SLICE = 500
 
 _T = TypeVar("_T")
 
 
 def in_slices(items: Iterable[_T]) -> Iterator[Sequence[_T]]:
-    """What is there now, in pieces for one step of a plan each."""
+    """Copy the items and split them into batches of at most `SLICE`."""
     all_ = list(items)
     return (all_[start : start + SLICE] for start in range(0, len(all_), SLICE))
 
 
 @dataclass(slots=True)
 class PassContext:
-    """Every write goes through here, so that the scheduler counts it at once."""
+    """Writes the changes of one reconciler pass to a draft and keeps the scheduler in sync."""
 
     draft: Draft
     scheduler: Scheduler
@@ -40,17 +40,17 @@ class PassContext:
     ids: Ids
     now_ns: int
     quarantine: Quarantine
-    # Writes so far: what bounds a pass.
+    # The number of writes so far, used to limit the length of a pass.
     changes: int = 0
-    # By node: the tasks that there is no room for any more.
+    # Caches, for each node id, the tasks that exceed the node's resources.
     _excess: dict[str, frozenset[str]] = field(default_factory=dict[str, "frozenset[str]"])
-    # Whether these revisions of a service differ in placement alone.
+    # Caches whether two revisions of a service differ only in placement.
     _placement_alone: dict[tuple[str, int, int], bool] = field(
         default_factory=dict[tuple[str, int, int], bool]
     )
 
     def guard_service(self, service_id: str) -> Guard:
-        """Return a context for decisions about one service."""
+        """Return a context manager that quarantines the service on an exception."""
         return self.quarantine.guard(api.TABLE_SERVICE, service_id)
 
     def create_task(
@@ -63,9 +63,9 @@ class PassContext:
         by_update: bool = False,
         replaces: str = "",
     ) -> api.Task:
-        """A task of the service's newest task revision, without a node as yet.
+        """Create a pending task with the service's current task revision.
 
-        A global service's is bound to the slot's node, and waits for the scheduler's consent.
+        A global service's task already names its node, but the scheduler still has to assign it.
         """
         status = api.TaskStatus(
             state=api.TASK_STATE_PENDING, timestamp_ns=self.now_ns, message=PENDING_MESSAGE
@@ -92,7 +92,7 @@ class PassContext:
     def set_desired(
         self, task: api.Task, state: api.TaskState.ValueType, evicted: str = ""
     ) -> None:
-        """Set what the task's agent is to reach. `evicted`: why it may not stay there."""
+        """Set a task's desired state. `evicted` is the reason for an eviction, if any."""
         changed = api.Task()
         changed.CopyFrom(task)
         changed.desired_state = state
@@ -100,7 +100,7 @@ class PassContext:
         self._replace_task(changed)
 
     def orphan_task(self, task: api.Task, desired: api.TaskState.ValueType) -> None:
-        """Nobody will ever say how it ended: say so in its stead."""
+        """Mark a task as ORPHANED, because its node will never report a final state."""
         changed = api.Task()
         changed.CopyFrom(task)
         changed.desired_state = desired
@@ -110,7 +110,7 @@ class PassContext:
         self._replace_task(changed)
 
     def set_revision(self, task: api.Task, revision: int) -> api.Task:
-        """It is as good as one of that revision, and named so from now on."""
+        """Relabel a task with an equivalent revision, without restarting it."""
         changed = api.Task()
         changed.CopyFrom(task)
         changed.revision = revision
@@ -118,40 +118,37 @@ class PassContext:
         return changed
 
     def delete_task(self, task: api.Task) -> None:
-        """The task leaves the store."""
         self.changes += 1
         self.draft.delete(api.TABLE_TASK, task.id)
         self.scheduler.task_removed(task)
 
     def replace_service(self, service: api.Service) -> None:
-        """Its row says something else. Tasks of it in this pass are guarded as before."""
         self.changes += 1
         self.draft.replace(service)
 
     def create_revision(self, row: api.ServiceRevision) -> None:
-        """A spec of the reconciler's own making."""
         self.changes += 1
         self.draft.create(row)
 
     def restart_policy(self, task: api.Task) -> api.RestartPolicy:
-        """Of the revision that the task runs."""
+        """Return the effective restart policy of the task's revision."""
         spec = self.draft.spec(task.service_id, task.revision)
         if spec is None:
             return api.RestartPolicy()
         policy = spec.task.restart
         if is_job(spec) and policy.condition == api.RESTART_CONDITION_ANY:
-            # What is complete is not run again (swarmkit restart.go).
+            # A job never restarts a completed task (SwarmKit's restart.go).
             policy = api.RestartPolicy()
             policy.CopyFrom(spec.task.restart)
             policy.condition = api.RESTART_CONDITION_ON_FAILURE
         return policy
 
     def demand(self, service_id: str, revision: int) -> Demand:
-        """Constraints and reservations of a revision."""
+        """Return the placement constraints and resource reservations of a service revision."""
         return self.scheduler.nodes.demand(self.draft, service_id, revision)
 
     def only_placement_differs(self, service: api.Service, task: api.Task) -> bool:
-        """Does nothing but where it may run tell the task's revision from the service's?"""
+        """Return True if the task's spec differs from the service's only in placement."""
         key = (service.id, task.revision, service.task_revision)
         if key not in self._placement_alone:
             of_task = self.draft.spec(service.id, task.revision)
@@ -162,7 +159,7 @@ class PassContext:
         return self._placement_alone[key]
 
     def is_in_excess(self, task: api.Task) -> bool:
-        """Is there no room for it any more on the node that it is on?"""
+        """Return True if the task must be evicted because its node is overcommitted."""
         node_id = task.node_id
         if node_id not in self._excess:
             self._excess[node_id] = excess_tasks(self.draft, self.scheduler.nodes, node_id)

@@ -1,4 +1,4 @@
-"""What is to be looked at: services, slots, and moments in time. Never everything."""
+"""The reconciler's queue of services and slots to process, with timers for delayed checks."""
 
 from __future__ import annotations
 
@@ -16,17 +16,17 @@ if TYPE_CHECKING:
 
 
 class Intent(Enum):
-    """What a service's plan wants of a slot."""
+    """The action requested for a queued slot."""
 
-    # Put right what is wrong with it.
+    # Repair the slot if necessary, for example by restarting its task.
     CHECK = "check"
-    # Fill it.
+    # Create a task in an empty slot.
     CREATE = "create"
-    # Empty it.
+    # Remove all of the slot's tasks.
     REMOVE = "remove"
-    # Give it a task of the newest revision.
+    # Replace the slot's task with one of the newest revision.
     UPDATE = "update"
-    # Give it a task on another node, beside the one that it has.
+    # Start a replacement on another node while the old task keeps running.
     MOVE = "move"
 
 
@@ -34,22 +34,22 @@ Intents = dict[SlotKey, Intent]
 
 
 class Slice(NamedTuple):
-    """One step of a plan: what is wanted of slots, and how many were looked at for it."""
+    """The result of one planning step: actions for slots, and the number of items scanned."""
 
     intents: Intents
     looked_at: int
 
 
-# A service compared with its spec, a slice at a time, each given the work of the pass it is in.
+# A plan is a generator that compares a service with its spec in small steps. Each step is sent the
+# context of the current reconciler pass.
 Plan = Generator[Slice, "PassContext", None]
 EMPTY_SLICE = Slice({}, 0)
 
 
 class WorkQueue:
-    """Insertion ordered, so that the same events give the same decisions.
+    """The reconciler's pending work, kept in insertion order for determinism.
 
-    What is taken from the front is in an OrderedDict: a dict would step over all that was
-    taken before.
+    The queues use OrderedDict, because repeatedly popping from the front of a dict is slow.
     """
 
     def __init__(self) -> None:
@@ -59,11 +59,11 @@ class WorkQueue:
         self._planned: OrderedDict[str, OrderedDict[SlotKey, Intent]] = OrderedDict()
         self._timers: list[tuple[int, SlotKey]] = []
         self._timer_of: dict[SlotKey, int] = {}
-        # When the wait for a task to stop ends, by the task's id.
+        # Maps the id of a stopping task to the time at which the wait for it expires.
         self._wait_ends: dict[str, int] = {}
 
     def add_dirty(self, view: View) -> None:
-        """Add what the store's indexes say is unsettled: where a new leader begins."""
+        """Queue all unfinished work found in the store's indexes. A new leader starts here."""
         for service_id in view.dirty_services():
             self.add_service(service_id)
         for bucket in (view.tasks_delayed(), view.tasks_to_reap(), view.tasks_to_restart()):
@@ -73,32 +73,31 @@ class WorkQueue:
             self.add_slot(key)
 
     def add_service(self, service_id: str) -> None:
-        """Compare the service's slots with its spec again; what was planned is void."""
+        """Queue a service for planning and discard its previous plan."""
         self._services[service_id] = None
         self._plans.pop(service_id, None)
         self._planned.pop(service_id, None)
 
     def add_slot(self, key: SlotKey) -> None:
-        """Check one slot."""
         self._slots[key] = None
 
     def forget_service(self, service_id: str) -> None:
-        """Drop what was to be done for the service. A slot that waits for a check stays."""
+        """Drop the service's plan and planned actions. Queued slot checks remain."""
         for of_services in (self._services, self._plans, self._planned):
             of_services.pop(service_id, None)
 
     def add_intents(self, service_id: str, intents: Mapping[SlotKey, Intent]) -> None:
-        """Add to what is wanted of a service's slots."""
+        """Queue actions for slots of a service."""
         if intents:
             self._planned.setdefault(service_id, OrderedDict()).update(intents)
 
     def start_plan(self, service_id: str, plan: Plan) -> None:
-        """What it gives is all that is wanted of a service's slots."""
+        """Start a new plan for a service, discarding the actions of the previous one."""
         self._planned.pop(service_id, None)
         self._plans[service_id] = plan
 
     def step_plan(self, work: PassContext) -> int | None:
-        """One slice of a plan under way: how many slots it looked at. None: there is no plan."""
+        """Run one step of the oldest plan. Return the items scanned, or None without a plan."""
         if not self._plans:
             return None
         service_id, plan = next(iter(self._plans.items()))
@@ -114,11 +113,13 @@ class WorkQueue:
         return 0
 
     def pop_service(self) -> str | None:
-        """The next service to plan for."""
         return self._services.popitem(last=False)[0] if self._services else None
 
     def pop_slot(self) -> tuple[SlotKey, Intent] | None:
-        """The next slot: planned ones first, as they may free what others wait for."""
+        """Return the next slot to reconcile.
+
+        Planned actions come before plain checks, because they may free resources for other slots.
+        """
         if self._planned:
             service_id, intents = next(iter(self._planned.items()))
             taken = intents.popitem(last=False)
@@ -130,14 +131,14 @@ class WorkQueue:
         return None
 
     def wake_at(self, key: SlotKey, at_ns: int) -> None:
-        """Check the slot at `at_ns` (unix) or soon after; an earlier wish stays."""
+        """Schedule a check of the slot at Unix time `at_ns`, unless an earlier one is set."""
         wish = self._timer_of.get(key)
         if wish is None or at_ns < wish:
             self._timer_of[key] = at_ns
             heapq.heappush(self._timers, (at_ns, key))
 
     def fire_timers(self, now_ns: int) -> None:
-        """Add the slots whose time has come."""
+        """Queue the slots whose timers have expired."""
         while self._timers and self._timers[0][0] <= now_ns:
             at_ns, key = heapq.heappop(self._timers)
             if self._timer_of.get(key) == at_ns:
@@ -145,29 +146,27 @@ class WorkQueue:
                 self.add_slot(key)
 
     def stop_deadline_ns(self, task_id: str, duration_ns: int, now_ns: int) -> int:
-        """Return when the wait for the task ends, in unix nanoseconds.
+        """Return the deadline for a task to stop, in Unix nanoseconds.
 
-        The wait starts with the first call on this leader. A stored time would come from an earlier
-        leader's clock, which may be an hour behind this one.
+        The timeout starts at the first call on this leader. It isn't stored, because another
+        leader's clock may differ widely.
         """
         return self._wait_ends.setdefault(task_id, time_after(now_ns, duration_ns))
 
     def cancel_wait(self, task_id: str) -> None:
-        """Forget the wait for a task that has ended, or that still is to run."""
+        """Discard a task's stop deadline."""
         self._wait_ends.pop(task_id, None)
 
     def shift_timers(self, by_ns: int) -> None:
-        """The clock was set forward by so much: what was to be waited for goes along."""
+        """Shift all timers after the wall clock has jumped by `by_ns`."""
         self._wait_ends = {task_id: at + by_ns for task_id, at in self._wait_ends.items()}
         self._timer_of = {key: at_ns + by_ns for key, at_ns in self._timer_of.items()}
         self._timers = [(at_ns, key) for key, at_ns in self._timer_of.items()]
         heapq.heapify(self._timers)
 
     def next_timer_ns(self) -> int | None:
-        """When `expire` has something next."""
         return self._timers[0][0] if self._timers else None
 
     @property
     def has_work(self) -> bool:
-        """Is anything to be looked at now?"""
         return bool(self._services or self._plans or self._slots or self._planned)

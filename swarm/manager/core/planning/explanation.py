@@ -1,7 +1,7 @@
-"""`explain`: why a task is where it is, or nowhere; why it fails; what a node has room for.
+"""Implement `explain`: why tasks are placed, pending or failing, and how full a node is.
 
-All of it is computed from the state of now, by the scheduler's own filters and ranking. Why a task
-was placed as it was when it was placed is stored nowhere.
+Past scheduling decisions aren't stored. The answers come from running the scheduler's filters and
+ranking on the current state.
 """
 
 from __future__ import annotations
@@ -34,12 +34,12 @@ from swarm.model.modes import desired_tasks, is_per_node
 _PLACED_MAX = 100
 _FAILING_MAX = 20
 _ATTEMPTS_MAX = 5
-# A task that runs for so long again does not fail any more.
+# A running slot is no longer listed as failing this long after its last failure.
 _STEADY_NS = 5 * 60 * 1_000_000_000
 
 
 def explain(view: Store, request: api.ExplainRequest, now_ns: int) -> api.ExplainResponse:
-    """Raises InvalidRequest for what is not there."""
+    """Explain a service, a task or a node. Raise InvalidRequest if it doesn't exist."""
     match request.WhichOneof("reference"):
         case "service":
             service = resolve.service(view, request.service)
@@ -74,7 +74,7 @@ def explain(view: Store, request: api.ExplainRequest, now_ns: int) -> api.Explai
 def _explain_quarantine(
     view: View, name: str, tasks: Iterable[api.Task], quarantine: api.Quarantine
 ) -> api.ExplainResponse:
-    """Nothing is worked out: that is what fails."""
+    """Report only task counts and the quarantine reason, since a full analysis could fail."""
     live = [task for task in tasks if is_desired_running(task)]
     return api.ExplainResponse(
         index=view.store_version,
@@ -177,7 +177,7 @@ def _filter_by_node(groups: Iterable[api.WaitingTasks], node_id: str) -> list[ap
     return here
 
 
-# Where tasks are
+# Explaining placement
 
 
 def _placed_task(view: View, nodes: NodeSet, task: api.Task, now_ns: int) -> api.PlacedTask:
@@ -205,7 +205,7 @@ def _placement_reason(
     if spec is not None and is_per_node(spec):
         return "The service runs on every node that can run it."
     demand = nodes.demand(view, task.service_id, task.revision)
-    # As if it had no node yet.
+    # Temporarily release the task's reservation to see where it would be scheduled now.
     nodes.remove_task(task)
     refused = explain_rejection(own, task.service_id, demand)
     taking = [info for info in nodes if explain_rejection(info, task.service_id, demand) is None]
@@ -232,7 +232,7 @@ def _placement_reason(
 
 
 def _still_stopping(view: View, task: api.Task) -> api.Task | None:
-    """Return the task for whose end this one is held back."""
+    """Return the earlier task that has to stop before this task can start, if any."""
     if task.desired_state != api.TASK_STATE_READY:
         return None
     of_slot = view.tasks_of_slot(*slot_key(task))
@@ -242,7 +242,7 @@ def _still_stopping(view: View, task: api.Task) -> api.Task | None:
 def _best_node(
     view: View, nodes: NodeSet, task: api.Task, demand: Demand, now_ns: int
 ) -> NodeInfo | None:
-    """Where the scheduler would put it now. Leaves the nodes as they were."""
+    """Return the node that the scheduler would choose now, without reserving it."""
     key = (task.service_id, task.revision)
     claim = nodes.claim_for(view, *key, active=True)
     for node_id in Ranking(nodes, key, demand, now_ns).place_tasks([task.id], claim):
@@ -262,7 +262,7 @@ def _node_rejections(nodes: NodeSet, task: api.Task, demand: Demand) -> Iterable
             )
 
 
-# Why they fail
+# Explaining failures
 
 
 def _failing_slots(view: View, tasks: Iterable[api.Task], now_ns: int) -> list[api.FailingSlot]:
@@ -326,7 +326,7 @@ def _is_delayed(task: api.Task, now_ns: int) -> bool:
     return task.desired_state == api.TASK_STATE_READY and task.start_after_ns > now_ns
 
 
-# Nodes
+# Explaining node usage
 
 
 def _resource_uses(info: NodeInfo) -> list[api.ResourceUse]:

@@ -1,6 +1,6 @@
-"""`--plan`: requests as users make them, and what they would lead to. Nothing is changed.
+"""Implement `--plan`: predict the effects of requests without changing the cluster.
 
-Several requests are planned as one, in their order: a stack's services at once.
+Several requests, such as those for a stack's services, can be planned together.
 """
 
 from __future__ import annotations
@@ -29,14 +29,14 @@ from swarm.manager.core.validate import (
     stack,
 )
 
-# Tasks that are listed; beyond that they are counted.
+# A plan lists at most this many tasks. The rest are only counted.
 _LISTED_MAX = 5_000
 _WHO = "plan"
 
 
 @dataclass(slots=True)
 class _Objects:
-    """The specs before and after, by the object's id."""
+    """The original specs and the names of the changed services and nodes, keyed by id."""
 
     services: dict[str, api.ServiceSpec | None] = field(
         default_factory=dict[str, api.ServiceSpec | None]
@@ -52,11 +52,10 @@ def plan(
     now_ns: int,
     is_awaited: Callable[[], bool] = lambda: True,
 ) -> api.PlanResponse:
-    """What `changes` would lead to. `store` is a copy, and of no use afterwards.
+    """Apply changes to a disposable copy of the store and report their effects.
 
-    What is under way already is brought to its end first, and is no part of the answer. Once nobody
-    waits for it any more, it ends early.
-    Raises InvalidRequest, as the requests themselves would.
+    Work that is already in progress is finished first and isn't reported. Planning stops early if
+    `is_awaited` returns False. Raise InvalidRequest if the real request would be rejected.
     """
     index = store.store_version
     for change in changes:
@@ -86,7 +85,7 @@ def plan(
 
 
 def _check_version(view: View, change: api.PlannedChange) -> None:
-    """What the changes were made from must be what is there. Raises InvalidRequest."""
+    """Raise InvalidRequest if an update is based on an outdated version of its object."""
     match change.WhichOneof("kind"):
         case "update_service":
             asked = change.update_service
@@ -145,7 +144,7 @@ def _deploy_stack(
 
 
 def _commit_or_raise(rehearsal: Rehearsal, transaction: api.Transaction) -> None:
-    """Raises InvalidRequest."""
+    """Apply a transaction to the store copy. Raise InvalidRequest if it is rejected."""
     if no_room := check_capacity(rehearsal.store, transaction):
         raise InvalidRequest(no_room)
     verdict = rehearsal.commit(transaction)
@@ -189,7 +188,7 @@ def _planned_objects(view: View, objects: _Objects) -> Iterable[api.PlannedObjec
 
 
 def _is_live(task: api.Task) -> bool:
-    """Has a node been told to run it, and does it?"""
+    """Return True if the task is assigned to a node and is neither stopping nor finished."""
     return (
         is_desired_running(task)
         and not is_terminal(task)
@@ -204,7 +203,7 @@ def _still_lives(task: api.Task | None) -> bool:
 def _newly_waiting(
     view: View, waited: Collection[str], services: Mapping[str, object]
 ) -> list[api.Task]:
-    """Of the services that are changed all, of others those that did not wait before."""
+    """Return the pending tasks that are new or belong to one of the changed services."""
     return [
         task
         for task in view.tasks_unassigned()

@@ -1,8 +1,6 @@
-"""What would become of the store, found out by doing it to a copy.
+"""Predict the effects of a change by running the real reconciler on a copy of the store.
 
-The copy has its own reconciler, which starts from the store as after every change of leader, and
-workers that do immediately what they are told. Time is virtual: what is waited for is jumped
-to. So a plan is made by the very code that would do it.
+Simulated workers start and stop tasks instantly, and a virtual clock skips all delays.
 """
 
 from __future__ import annotations
@@ -19,21 +17,21 @@ from swarm.model.modes import is_job
 
 _TERM = 1
 _SECOND_NS = 1_000_000_000
-# Turns of the reconciler; what needs more is cut off.
+# A dry run is cut off after this many reconciler passes.
 _TURNS_MAX = 5_000
-# A rolling update goes on in at most so many turns, for the sake of those.
+# Rolling updates are compressed into this many batches to stay within the pass limit.
 _UPDATE_TURNS = 50
-# Timers further away are none of a plan's business.
+# A dry run ignores timers that are further in the future than this.
 _HORIZON_S = 24 * 3600.0
-# Timers in a row that change nothing.
+# A dry run ends after this many consecutive timers that change nothing.
 _IDLE_MAX = 20
 _STATUS_BATCH = 1_000
-# Nodes that are up are heard of until long after.
+# Heartbeats are dated this far into the future, so that no node times out in a dry run.
 _YEARS_NS = 10 * 365 * 24 * 3600 * _SECOND_NS
 
 
 class Rehearsal:
-    """`store` is its own from now on. It ends early when `is_awaited` says no."""
+    """A dry run that modifies the given store. It stops if `is_awaited` returns False."""
 
     def __init__(
         self, store: Store, ids: Ids, now_ns: int, is_awaited: Callable[[], bool] = lambda: True
@@ -41,7 +39,7 @@ class Rehearsal:
         self.store = store
         self._is_awaited = is_awaited
         self._changes_left = PLANNED_CHANGES_MAX
-        # Tasks that got a node while `_noting`, as they are now.
+        # The latest version of each task that was assigned since `record_placements` was called.
         self.placed: dict[str, api.Task] = {}
         self._recording = False
         self._now, self._began_ns = 0.0, now_ns
@@ -60,15 +58,15 @@ class Rehearsal:
         return self._began_ns + int(self._now * _SECOND_NS)
 
     def record_placements(self) -> None:
-        """From now on keep the tasks that get a node."""
+        """Start collecting newly assigned tasks in `placed`."""
         self._recording = True
 
     def commit(self, transaction: api.Transaction) -> api.Verdict:
-        """A user's change."""
+        """Apply a user's transaction to the store copy and return its result."""
         return self._apply_entry([_speed_up_updates(transaction)])[0]
 
     def run_until_idle(self) -> bool:
-        """Until nothing is left to be done; False where that takes too long."""
+        """Run until the cluster converges. Return False if the run was cut off."""
         idle = 0
         for _ in range(_TURNS_MAX):
             if self._changes_left <= 0 or not self._is_awaited():
@@ -90,7 +88,7 @@ class Rehearsal:
         return False
 
     def _has_timers(self) -> bool:
-        """Does time alone bring more?"""
+        """Return True if a delayed task or a rolling update is waiting for time to pass."""
         if self.store.tasks_delayed():
             return True
         services = map(self.store.service, self.store.dirty_services())
@@ -109,7 +107,7 @@ class Rehearsal:
         return applied.verdicts
 
     def _run_workers(self) -> bool:
-        """Workers do what is asked of them. True if anything was."""
+        """Advance tasks towards their desired state. Return True if any task changed."""
         looked_at, self._changed_tasks = self._changed_tasks, {}
         reports = [report for task_id in looked_at if (report := self._next_status(task_id))]
         for start in range(0, len(reports), _STATUS_BATCH):
@@ -137,12 +135,12 @@ class Rehearsal:
         if task.status.state < api.TASK_STATE_RUNNING:
             return api.TASK_STATE_RUNNING
         spec = self.store.spec(task.service_id, task.revision)
-        # What runs now may run for long; what the plan starts makes room for the job's next.
+        # Only job tasks started by this dry run complete. Existing ones may run indefinitely.
         is_over = task.id in self.placed and spec is not None and is_job(spec)
         return api.TASK_STATE_COMPLETE if is_over else None
 
     def _raft_status(self) -> Status:
-        """Of a lone leader: what becomes of the group of managers is not rehearsed."""
+        """Return a fixed single-leader status, since membership changes aren't simulated."""
         return Status(1, Role.LEADER, _TERM, 1, 1, 0, 1, 1, 1, api.ConfState(voters=[1]), {})
 
 
@@ -153,7 +151,7 @@ def _gets_node(change: StoreChange) -> bool:
 
 
 def _speed_up_updates(transaction: api.Transaction) -> api.Transaction:
-    """The same, with updates that do more at once: which tasks go and come is what counts."""
+    """Return a copy of the transaction with higher update parallelism, to plan faster."""
     quick = api.Transaction()
     quick.CopyFrom(transaction)
     for change in quick.changes:

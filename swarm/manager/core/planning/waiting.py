@@ -1,4 +1,4 @@
-"""Tasks that find no node: for every node the first filter that refuses them, and by how much."""
+"""Report pending tasks together with the reason why each node rejects them."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ _SLOTS_MAX = 20
 
 
 def count_nodes(view: View) -> NodeSet:
-    """Return all nodes with what their tasks claim. Nodes in quarantine are set aside."""
+    """Build the scheduler's view of all nodes and reservations, without quarantined nodes."""
     nodes = NodeSet()
     for node in view.nodes():
         if node.HasField("quarantine"):
@@ -27,8 +27,7 @@ def count_nodes(view: View) -> NodeSet:
 def waiting_groups(
     view: View, tasks: Sequence[api.Task], nodes: NodeSet | None = None
 ) -> list[api.WaitingTasks]:
-    """`tasks`, which have no node, in groups that wait for the same: one per service revision, and
-    of global services one per node. Tasks with volumes also wait for the nodes that have them."""
+    """Group pending tasks by service revision and required nodes, and explain each group."""
     if not tasks:
         return []
     counted = nodes or count_nodes(view)

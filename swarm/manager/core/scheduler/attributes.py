@@ -1,7 +1,6 @@
-"""Which nodes have which value of what constraints compare, so that not all are looked at.
+"""Index nodes by attribute, so that placement constraints don't have to scan every node.
 
-A key costs one look at every node when a constraint first names it, and is kept up to date from
-then on. The nodes for a list of constraints are then set algebra.
+An attribute is indexed when a constraint first uses it, and is kept up to date from then on.
 """
 
 from __future__ import annotations
@@ -13,14 +12,14 @@ from swarm.manager.core.scheduler.constraint import Constraint, value_of
 
 
 class AttributeIndex:
-    """Nodes go by their numbers (nodes.py)."""
+    """Maps attribute values to the nodes that have them, identified by `NodeInfo.number`."""
 
     def __init__(self) -> None:
         self._nodes: dict[int, api.Node] = {}
         self._numbers: dict[str, dict[str | None, set[int]]] = {}
 
     def put_node(self, number: int, node: api.Node) -> None:
-        """A new or changed row."""
+        """Index a new or changed node."""
         old = self._nodes.get(number)
         self._nodes[number] = node
         for key, numbers in self._numbers.items():
@@ -35,7 +34,7 @@ class AttributeIndex:
             _discard_number(numbers, value_of(key, node), number)
 
     def find_matching(self, constraints: Sequence[Constraint]) -> Iterable[int]:
-        """The nodes on which all constraints hold. In no order."""
+        """Return the numbers of the nodes that meet all constraints, in arbitrary order."""
         if not constraints:
             return self._nodes.keys()
         found: set[int] | None = None

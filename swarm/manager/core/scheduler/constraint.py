@@ -1,7 +1,7 @@
-"""Placement constraints: "node.labels.zone == north". Docker's syntax and meaning.
+"""Parse and evaluate Docker's placement constraints, such as "node.labels.zone == north".
 
-A key, `==` or `!=`, a value. Values are compared without regard to case, label keys with it;
-node.ip takes an address or a network. Source: swarmkit manager/constraint/constraint.go.
+Values are case-insensitive and label names are case-sensitive. `node.ip` accepts an address or a
+network. See SwarmKit's manager/constraint/constraint.go.
 """
 
 import re
@@ -23,12 +23,12 @@ _PLAIN_KEYS = (
 )
 _KEY = re.compile(r"[a-z0-9](?:[a-z0-9_.\-]*[a-z0-9])?", re.IGNORECASE)
 _VALUE = re.compile(r"[a-z0-9:\-_\s.*()?+\[\]\\^$|/]+", re.IGNORECASE)
-# Docker takes the machine's own name for the architecture, and Go's.
+# Docker accepts both the uname and the Go name of an architecture.
 _ARCHITECTURES = {"x86_64": "amd64", "aarch64": "arm64"}
 
 
 class InvalidConstraint(ValueError):  # noqa: N818  # what it is, as InvalidRequest
-    """The expression can't be read; the message says what to write."""
+    """A placement constraint or preference can't be parsed."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,14 +37,14 @@ class Constraint:
     # True for ==, False for !=.
     equal: bool
     value: str
-    # Of node.ip alone.
+    # The parsed value of a `node.ip` constraint.
     network: IPv4Network | IPv6Network | None = None
 
     def matches(self, node: api.Node) -> bool:
         return self.allows_value(value_of(self.key, node))
 
     def allows_value(self, value: str | None) -> bool:
-        """May a node have this value of the key? None: it has none, and so not this one."""
+        """Return True if an attribute value meets the constraint. None means it is unset."""
         return self._equals_value(value) == self.equal
 
     def __str__(self) -> str:
@@ -63,11 +63,11 @@ class Constraint:
         try:
             return self.network is not None and ip_address(address) in self.network
         except ValueError:
-            return False  # a node known by a name has no address to compare
+            return False  # The node's address is a hostname, not an IP address.
 
 
 def parse(expression: str) -> Constraint:
-    """Raises InvalidConstraint."""
+    """Parse KEY==VALUE or KEY!=VALUE. Raise InvalidConstraint if it is malformed."""
     position, equal = _find_operator(expression)
     key, value = expression[:position].strip(), expression[position + 2 :].strip()
     if not _KEY.fullmatch(key):
@@ -82,17 +82,16 @@ def parse(expression: str) -> Constraint:
 
 
 def parse_all(expressions: Iterable[str]) -> list[Constraint]:
-    """All must hold. Raises InvalidConstraint for the first that can't be read."""
     return [parse(expression) for expression in expressions]
 
 
 def matches(constraints: Iterable[Constraint], node: api.Node) -> bool:
-    """Do all of them hold on the node?"""
+    """Return True if the node meets all constraints."""
     return all(constraint.matches(node) for constraint in constraints)
 
 
 def check_spread(descriptor: str) -> None:
-    """A preference can spread over labels. Raises InvalidConstraint."""
+    """Raise InvalidConstraint unless a spread preference names a node or engine label."""
     for prefix in (_NODE_LABEL, _ENGINE_LABEL):
         if descriptor.startswith(prefix) and len(descriptor) > len(prefix):
             return
@@ -139,7 +138,7 @@ def _parse_network(value: str, expression: str) -> IPv4Network | IPv6Network:
 
 
 def value_of(key: str, node: api.Node) -> str | None:
-    """What a constraint with this key compares."""
+    """Return the node attribute that a constraint key refers to, or None if it is unset."""
     if key.startswith(_NODE_LABEL):
         return node.spec.annotations.labels.get(key[len(_NODE_LABEL) :])
     if key.startswith(_ENGINE_LABEL):

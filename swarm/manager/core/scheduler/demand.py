@@ -1,4 +1,4 @@
-"""What a task of one service revision asks of a node, worked out once per revision."""
+"""Extract a task's scheduling requirements from its service spec."""
 
 from __future__ import annotations
 
@@ -8,10 +8,10 @@ from dataclasses import dataclass
 from swarm import api
 from swarm.manager.core.scheduler.constraint import Constraint, matches, parse_all
 
-# Go's names on the left, `uname`'s as Docker's images and nodes may give them on the right.
+# Maps Go's architecture names to those of `uname`. Images and nodes may use either.
 _ARCHITECTURES = {"amd64": "x86_64", "arm64": "aarch64"}
 
-# Types of file systems whose data is not on the node that mounts them, or is nowhere after that.
+# Volumes on these file systems are remote or temporary, so they don't tie a task to a node.
 _NON_LOCAL_FILESYSTEMS = ("nfs", "cifs", "smb", "ceph", "gluster", "9p", "fuse.", "tmpfs")
 
 HostPort = tuple[int, int]
@@ -19,30 +19,30 @@ HostPort = tuple[int, int]
 
 @dataclass(frozen=True, slots=True)
 class Demand:
-    """Reservations (limits do not count), host ports and placement of a service revision."""
+    """The resource reservations, host ports and placement rules of a service revision."""
 
     nano_cpus: int = 0
     memory_bytes: int = 0
-    # (protocol, port) published on the node of the task.
+    # The (protocol, port) pairs that are published in host mode.
     host_ports: tuple[HostPort, ...] = ()
-    # (kind, how many) of generic resources.
+    # The reserved generic resources, as (kind, amount) pairs.
     generic: tuple[tuple[str, int], ...] = ()
     constraints: tuple[Constraint, ...] = ()
-    # (os, architecture), normalised; empty: any.
+    # The supported (os, architecture) pairs. An empty tuple allows any platform.
     platforms: tuple[tuple[str, str], ...] = ()
-    # 0 for no limit.
+    # Zero means that there is no limit.
     max_replicas_per_node: int = 0
-    # Spread descriptors, outermost first.
+    # The labels to spread tasks over, in order of priority.
     preferences: tuple[str, ...] = ()
-    # Names of the volumes whose data is on a node's own disk, with their placeholders.
+    # The names of the node-local volumes. Templates in them are not yet expanded.
     volumes: tuple[str, ...] = ()
 
     def allows_node(self, node: api.Node) -> bool:
-        """Do the constraints hold on this node?"""
+        """Return True if the node meets all placement constraints."""
         return not self.constraints or matches(self.constraints, node)
 
     def runs_on_platform(self, node: api.Node) -> bool:
-        """Does the node have one of the platforms the image is built for?"""
+        """Return True if the image supports the node's platform."""
         if not self.platforms:
             return True
         os, architecture = _platform_key(node.description.platform)
@@ -56,7 +56,7 @@ NO_DEMAND = Demand()
 
 
 def demand_of(spec: api.ServiceSpec | None) -> Demand:
-    """The demand of a spec; a revision that is gone demands nothing."""
+    """Return a spec's scheduling requirements. A missing spec has none."""
     if spec is None:
         return NO_DEMAND
     reserved, placement = spec.task.resources.reservations, spec.task.placement
@@ -78,7 +78,7 @@ def demand_of(spec: api.ServiceSpec | None) -> Demand:
 
 
 def amounts_of(resources: api.Resources) -> dict[str, int]:
-    """How many there are of each kind of generic resource, counted or named."""
+    """Return the total amount of each kind of generic resource."""
     amounts: dict[str, int] = {}
     for generic in resources.generic:
         amount = generic.count + len(generic.names)
@@ -88,12 +88,12 @@ def amounts_of(resources: api.Resources) -> dict[str, int]:
 
 
 def names_of(generic: Iterable[api.GenericResource]) -> set[tuple[str, str]]:
-    """(kind, name) of generic resources that are named."""
+    """Return a (kind, name) pair for each named generic resource."""
     return {(resource.kind, name) for resource in generic for name in resource.names}
 
 
 def spread_value(node: api.Node, descriptor: str) -> str:
-    """The node's value of "node.labels.X" or "engine.labels.X"; "" where it has no such label."""
+    """Return the node's value for a label such as "node.labels.zone", or "" if it is unset."""
     scope, _, label = descriptor.partition(".labels.")
     of_engine = scope.lower() == "engine"
     labels = node.description.engine.labels if of_engine else node.spec.annotations.labels

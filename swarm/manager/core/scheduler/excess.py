@@ -1,7 +1,6 @@
-"""What is too much on a node that reports less than its tasks reserve.
+"""Choose the tasks to evict from a node that has fewer resources than its tasks reserve.
 
-The oldest tasks that fit stay. Swarm rejects what is too much in whatever order it comes upon it
-(swarmkit constraint_enforcer.go).
+The oldest tasks that fit are kept. SwarmKit's constraint_enforcer.go uses an arbitrary order.
 """
 
 from __future__ import annotations
@@ -15,8 +14,11 @@ from swarm.manager.core.store import View, is_desired_running, is_terminal
 
 
 def excess_tasks(view: View, nodes: NodeSet, node_id: str) -> frozenset[str]:
-    """The ids of tasks that are to leave. None on a node that is down, paused or drained: pause
-    touches nothing, and from the others all go anyway."""
+    """Return the ids of the tasks to evict from an overcommitted node.
+
+    Unavailable nodes are skipped. A paused node keeps all its tasks, and a down or drained node
+    loses them anyway.
+    """
     info = nodes.get(node_id)
     if info is None or not info.available or not info.is_overcommitted:
         return frozenset()
@@ -37,7 +39,7 @@ class _Room:
     nano_cpus: int
     memory_bytes: int
     generic: dict[str, int]
-    # (kind, name) of what there is of named generic resources.
+    # The unclaimed named generic resources, as (kind, name) pairs.
     names: set[tuple[str, str]]
 
     @classmethod
@@ -46,7 +48,7 @@ class _Room:
         return cls(has.nano_cpus, has.memory_bytes, amounts_of(has), names_of(has.generic))
 
     def take(self, task: api.Task, demand: Demand) -> bool:
-        """False where there is not enough left for it; then it takes nothing."""
+        """Reserve a task's resources, or return False if not enough are left."""
         names = names_of(task.assigned_generic)
         if (
             demand.nano_cpus > self.nano_cpus
@@ -64,7 +66,7 @@ class _Room:
 
 
 def _holds_resources(task: api.Task) -> bool:
-    """What is told to stop gives back what it holds by itself."""
+    """Return True if the task is assigned to a node and is neither stopping nor finished."""
     return (
         is_desired_running(task)
         and not is_terminal(task)

@@ -1,7 +1,6 @@
-"""Why a task has no node: in Docker Swarm's words how many nodes each filter refused, and of one
-node by how much.
+"""Build the messages that explain why a task can't be scheduled.
 
-Source: moby/swarmkit manager/scheduler: Explain in filter.go, pipeline.go, scheduler.go.
+The summaries use Docker's wording. See Explain in SwarmKit's manager/scheduler/filter.go.
 """
 
 from __future__ import annotations
@@ -51,7 +50,7 @@ _NUMBERS = re.compile(r"\b\d+ nodes?\b")
 
 
 def count_reasons(reasons: Iterable[Reason]) -> dict[Reason, int]:
-    """How many nodes each filter rejected, in the filters' order."""
+    """Count the nodes that each scheduler filter rejected."""
     counts = dict.fromkeys(Reason, 0)
     for reason in reasons:
         counts[reason] += 1
@@ -59,7 +58,7 @@ def count_reasons(reasons: Iterable[Reason]) -> dict[Reason, int]:
 
 
 def explain_counts(counts: Mapping[Reason, int]) -> str:
-    """One line: the filters that rejected most nodes first, equals in the filters' order."""
+    """Format the "no suitable node" message, with the most frequent reason first."""
     ordered = sorted(counts, key=lambda reason: (-counts[reason], reason))
     if not ordered:
         return "no suitable node"
@@ -71,7 +70,7 @@ def explain_counts(counts: Mapping[Reason, int]) -> str:
 
 
 def same_kinds(message: str, other: str) -> bool:
-    """Do two explanations name the same filters, whatever the numbers and the order?"""
+    """Return True if two messages give the same reasons, ignoring node counts and order."""
     return _reason_kinds(message) == _reason_kinds(other)
 
 
@@ -81,7 +80,7 @@ def _reason_kinds(message: str) -> tuple[list[str], str]:
 
 
 def advice_for(view: View, nodes: NodeSet, task: api.Task) -> str:
-    """Return what to do for a task that finds no node; "" if nothing is known."""
+    """Return a hint on how to get a pending task scheduled, or "" if there is none."""
     home = affinity_of(view, nodes, task)
     if home is not None and not may_go_elsewhere(nodes, task, home):
         return _volume_advice(view, home)
@@ -89,14 +88,14 @@ def advice_for(view: View, nodes: NodeSet, task: api.Task) -> str:
 
 
 def _volume_advice(view: View, home: VolumeAffinity) -> str:
-    """Return the volumes that a task waits for, where they are, and how to go on without them."""
+    """Describe where a pending task's volumes are and how to start it without them."""
     places = {
         short_volume_name(name): " or ".join(_describe_node(view, node_id) for node_id in node_ids)
         for name, node_ids in home.node_ids_by_volume.items()
     }
     where = ", and ".join(f"volume {name} is on {place}" for name, place in places.items())
     if any(map(_takes_tasks, map(view.node, home.node_ids))):
-        # The task waits for room on that node. The task that it replaces may still be using it.
+        # The volume's node is available but full, so don't suggest abandoning the volume.
         return where
     first = next(iter(places))
     return (
@@ -121,8 +120,7 @@ def _takes_tasks(node: api.Node | None) -> bool:
 
 
 def _start_first_advice(view: View, nodes: NodeSet, task: api.Task) -> str:
-    """What to do for a task that finds no node because the one that it replaces runs until it does
-    (--update-order start-first); "" where that one is not in its way, or not alone."""
+    """Suggest stop-first order if the task is blocked only by the task that it replaces."""
     demand = nodes.demand(view, task.service_id, task.revision)
     for old in view.tasks_of_slot(*slot_key(task)):
         info = nodes.get(old.node_id)
@@ -137,7 +135,7 @@ def _start_first_advice(view: View, nodes: NodeSet, task: api.Task) -> str:
 
 
 def explain_for_task(view: View, nodes: NodeSet, task: api.Task, info: NodeInfo) -> str | None:
-    """Return why this task can't go to the node, its volumes considered; None if it can."""
+    """Return why a task can't run on a node, considering its volumes, or None if it can."""
     home = affinity_of(view, nodes, task)
     if home is not None and not may_go_elsewhere(nodes, task, home):
         for name, node_ids in home.node_ids_by_volume.items():
@@ -152,8 +150,7 @@ def explain_for_task(view: View, nodes: NodeSet, task: api.Task, info: NodeInfo)
 
 
 def explain_rejection(info: NodeInfo, service_id: str, demand: Demand) -> str | None:
-    """Why one more task of the service can't go to the node, and by how much, by the first filter
-    that refuses it; None: it can."""
+    """Return why a node can't accept another task of the service, or None if it can."""
     reason = first_rejection(info, service_id, demand)
     match reason:
         case None:
@@ -180,7 +177,7 @@ def explain_rejection(info: NodeInfo, service_id: str, demand: Demand) -> str | 
 
 
 def format_reservations(demand: Demand) -> str:
-    """What a task holds of its node: "2 CPUs, 512MiB of memory"; "" for nothing."""
+    """Format a task's reservations, for example as "2 CPUs, 512MiB of memory"."""
     parts = [_cpu_count(demand.nano_cpus)] if demand.nano_cpus else []
     parts += [f"{bytes_size(demand.memory_bytes)} of memory"] if demand.memory_bytes else []
     return ", ".join(parts + [f"{amount} {kind}" for kind, amount in demand.generic])

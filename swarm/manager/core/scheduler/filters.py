@@ -1,7 +1,7 @@
-"""Which nodes a task may go to: Swarm's filters, in Swarm's order.
+"""The filters that decide whether a node can accept a task.
 
-Source: moby/swarmkit manager/scheduler/filter.go and pipeline.go. The first filter that
-rejects a node is the one that counts in an explanation.
+They run in the same order as in SwarmKit's manager/scheduler/pipeline.go. Users are shown the first
+filter that rejects a node.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from swarm.manager.core.scheduler.nodes import NodeInfo
 
 
 class Reason(IntEnum):
-    """Why a node was rejected; the values are the filters' order."""
+    """The reasons for rejecting a node, in the order in which they are checked."""
 
     NOT_AVAILABLE = 0
     RESOURCES = 1
@@ -22,18 +22,18 @@ class Reason(IntEnum):
     PLATFORM = 3
     HOST_PORT = 4
     MAX_REPLICAS = 5
-    # A task with the same volume was told to stop there, and has not yet (home.py).
+    # An earlier task that uses the same volume is still shutting down on the node.
     STILL_STOPPING = 6
 
 
-# What a task that ends on a node may give back.
+# These rejections can go away when another task on the node ends.
 USAGE_REASONS = frozenset(
     {Reason.RESOURCES, Reason.HOST_PORT, Reason.MAX_REPLICAS, Reason.STILL_STOPPING}
 )
 
 
 def first_rejection(info: NodeInfo, service_id: str, demand: Demand) -> Reason | None:
-    """The first filter that keeps one more task of the service off the node; None: it fits."""
+    """Return the first reason why the node can't accept the task, or None if it can."""
     if not info.available:
         return Reason.NOT_AVAILABLE
     if _lacks_resources(info, demand):
@@ -52,18 +52,18 @@ def first_rejection(info: NodeInfo, service_id: str, demand: Demand) -> Reason |
 def rejections_by_node(
     nodes: Iterable[NodeInfo], service_id: str, demand: Demand
 ) -> dict[str, Reason]:
-    """Why not one more task of the service fits, by node. Looks at all of them."""
+    """Map the id of each node that can't accept the task to the reason."""
     reasons = {info.node.id: first_rejection(info, service_id, demand) for info in nodes}
     return {node_id: reason for node_id, reason in reasons.items() if reason is not None}
 
 
 def is_eligible(info: NodeInfo, demand: Demand) -> bool:
-    """May tasks with the demand go there, as far as the node's row says?"""
+    """Return True if the node is available and matches the constraints and the platform."""
     return info.available and demand.allows_node(info.node) and demand.runs_on_platform(info.node)
 
 
 def has_room(info: NodeInfo, service_id: str, demand: Demand) -> bool:
-    """Is there room for one more task, on a node that suits?"""
+    """Return True if resources, host ports and the replica limit allow one more task."""
     return not (
         _lacks_resources(info, demand)
         or _lacks_port(info, demand)

@@ -1,4 +1,4 @@
-"""Which nodes could run a task if nothing else ran there, and why no node could."""
+"""Check whether nodes could run a task if they were empty."""
 
 from __future__ import annotations
 
@@ -12,9 +12,9 @@ from swarm.manager.core.scheduler.nodes import NodeInfo
 
 
 def why_unfit(node: api.Node, demand: Demand) -> Reason | None:
-    """Return the first filter that would reject the node even if it were empty; None if it fits.
+    """Return why the node couldn't run the task even if it were empty, or None if it could.
 
-    A global service has no task on a node that doesn't fit, and doesn't wait for one there.
+    Global services skip such nodes.
     """
     empty = NodeInfo(api.Node(), 0)
     empty.set_node(node)
@@ -22,7 +22,7 @@ def why_unfit(node: api.Node, demand: Demand) -> Reason | None:
 
 
 def why_no_node(nodes: Sequence[api.Node], demand: Demand) -> str:
-    """Return in Docker's words why no node fits, and what exactly none has; "" if one fits."""
+    """Explain why no node could run the task even if it were empty, or return "" if one can."""
     reasons: list[Reason] = []
     for node in nodes:
         reason = why_unfit(node, demand)

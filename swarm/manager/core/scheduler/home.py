@@ -1,7 +1,8 @@
-"""Where a task's data is. A task goes to the node that has its volumes, ahead of spreading.
+"""Volume affinity: schedule a task on the node that holds its volumes.
 
-A slot's task goes back to the node where the slot had its volumes last. A slot that has none yet
-goes where a volume of that name is. If no node has one, the task can go anywhere.
+Affinity takes priority over spreading. A replacement task returns to the node on which its slot
+last used the volumes. A new slot goes to a node that has a volume of that name, or to any node if
+none has.
 """
 
 from __future__ import annotations
@@ -18,19 +19,18 @@ from swarm.manager.core.store import View, is_desired_running, is_terminal, slot
 
 
 class VolumeAffinity(NamedTuple):
-    """The nodes that have all volumes of a task; none if the volumes are on different nodes."""
+    """The nodes that hold all of a task's volumes. There may be no such node."""
 
     node_ids: Sequence[str]
-    # Node ids by the volumes' names.
     node_ids_by_volume: dict[str, Sequence[str]]
-    # The slot has had no task on a node yet: other tasks use these volumes, and it would join them.
+    # True if the slot has never run a task, so the existing volumes belong to other tasks.
     is_new_slot: bool
 
 
 def affinity_of(view: View, nodes: NodeSet, task: api.Task) -> VolumeAffinity | None:
-    """Return where the task has to run because of its volumes; None if it can run anywhere.
+    """Return the nodes to which volumes tie a task, or None if there is no such restriction.
 
-    Tasks of global services are bound to their nodes anyway.
+    The result is always None for global services, whose tasks already have a fixed node.
     """
     if not is_bound_to_data(view, nodes, task):
         return None
@@ -66,7 +66,7 @@ def is_bound_to_data(view: View, nodes: NodeSet, task: api.Task) -> bool:
 def choose_node(
     view: View, nodes: NodeSet, task: api.Task, home: VolumeAffinity, now_ns: int
 ) -> str | None:
-    """Return the node of `home` that is best for the task; None if none can take it now."""
+    """Return the best node that has the task's volumes, or None if none can accept it now."""
     key = (task.service_id, task.revision)
     demand = nodes.demand(view, *key)
     fitting = [
@@ -101,10 +101,10 @@ def _rejection_on(view: View, task: api.Task, info: NodeInfo, demand: Demand) ->
 
 
 def may_go_elsewhere(nodes: NodeSet, task: api.Task, home: VolumeAffinity) -> bool:
-    """Return True if the task is one replica more than there are copies of its volumes.
+    """Return True if the task is a new replica and all nodes with its volumes already run one.
 
-    It then gets a volume of its own on another node, unless one with a copy has room for it. A
-    service that wants one replica on each node at the most could not grow otherwise.
+    Such a task may get a new volume on another node. Otherwise a service limited to one replica per
+    node could never scale up.
     """
     infos = [nodes.get(node_id) for node_id in home.node_ids]
     return (
@@ -115,7 +115,7 @@ def may_go_elsewhere(nodes: NodeSet, task: api.Task, home: VolumeAffinity) -> bo
 
 
 def _earlier_tasks(view: View, task: api.Task) -> list[api.Task]:
-    """Return the slot's other tasks that had a node, newest first."""
+    """Return the slot's other tasks that were assigned to a node, newest first."""
     return [
         other
         for other in reversed(list(view.tasks_of_slot(*slot_key(task))))
@@ -124,9 +124,9 @@ def _earlier_tasks(view: View, task: api.Task) -> list[api.Task]:
 
 
 def _is_used_by_earlier(view: View, task: api.Task, node_id: str) -> bool:
-    """Return True if a task of the slot that was told to stop still runs on the node.
+    """Return True if an earlier task of the slot is still shutting down on the node.
 
-    This happens after the node was down: two databases must not write to one volume.
+    This can happen after a node outage. The two tasks must not write to the same volume at once.
     """
     return task.desired_state == api.TASK_STATE_RUNNING and any(
         other.node_id == node_id and not is_desired_running(other) and not is_terminal(other)
@@ -137,9 +137,10 @@ def _is_used_by_earlier(view: View, task: api.Task, node_id: str) -> bool:
 def _locate_volume(
     view: View, nodes: NodeSet, task: api.Task, source: str, earlier: Sequence[api.Task]
 ) -> dict[str, Sequence[str]]:
-    """Return the node where the slot had the volume last, else all nodes that have it.
+    """Map a volume's expanded name to the nodes that hold it.
 
-    The key is the volume's name there. Empty: no node has it.
+    If the slot has used the volume before, only the most recent node is returned. The result is
+    empty if no node has the volume.
     """
     for other in earlier:
         node = view.node(other.node_id)
@@ -169,7 +170,7 @@ def _had_volume(view: View, nodes: NodeSet, task: api.Task, node: api.Node, sour
 
 
 def volume_name(view: View, task: api.Task, source: str, node: api.Node) -> str | None:
-    """Return the volume's name on a node with its placeholders filled in; None if that fails."""
+    """Expand the template in a volume name for a node. Return None if that fails."""
     if "{{" not in source:
         return source
     spec = view.spec(task.service_id, task.revision)
@@ -187,4 +188,4 @@ def volume_name(view: View, task: api.Task, source: str, node: api.Node) -> str 
     try:
         return Template.parse(source).render(values, strict=True, limits=UNTRUSTED_LIMITS)
     except TemplateError:
-        return None  # the task's id is in it, so no other task has this volume
+        return None  # A name that depends on the task id can't refer to an existing volume.

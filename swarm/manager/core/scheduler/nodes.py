@@ -1,4 +1,4 @@
-"""The nodes as the scheduler sees them: kept from store changes, never rebuilt per decision."""
+"""The scheduler's view of nodes and their free resources, updated incrementally."""
 
 from __future__ import annotations
 
@@ -21,12 +21,12 @@ from swarm.manager.core.scheduler.demand import (
 from swarm.manager.core.scheduler.volumes import VolumeIndex
 from swarm.manager.core.store import View
 
-# A node where this many tasks of a service revision failed within this time goes last
-# (moby/swarmkit#1552: otherwise one broken node attracts every retry).
+# A node is ranked last after this many recent failures of a service revision. Otherwise one broken
+# node would attract every retry (moby/swarmkit#1552).
 FAILURES_MAX = 5
 FAILURE_WINDOW_NS = 5 * 60 * 1_000_000_000
 
-# The journal of changed nodes keeps four times their number, and at least so many.
+# The journal of changed nodes holds this many entries plus four per node.
 _JOURNAL_MIN = 1_024
 
 RevisionKey = tuple[str, int]
@@ -44,22 +44,22 @@ def is_available(node: api.Node) -> bool:
 
 @dataclass(frozen=True, slots=True)
 class Claim:
-    """What one task holds of its node, from being assigned until it has ended."""
+    """The resources that a task reserves on its node from assignment until it ends."""
 
     service_id: str
     demand: Demand
-    # Counts for spreading: it is meant to run, not only still stopping.
+    # False while the task is shutting down. Only active tasks count for spreading.
     active: bool
 
 
 @dataclass(slots=True)
 class NodeInfo:
-    """One node and what is claimed of it."""
+    """A node with its free resources and the reservations of its tasks."""
 
     node: api.Node
-    # Order of arrival: the last tie-break, the same on every run.
+    # Nodes are numbered as they are added, which gives a deterministic tie-breaker.
     number: int
-    # Of all nodes that are looked at together.
+    # All nodes of a NodeSet share this index.
     volumes: VolumeIndex = field(default_factory=VolumeIndex)
     available: bool = False
     free_nano_cpus: int = 0
@@ -69,14 +69,14 @@ class NodeInfo:
     tasks_of: dict[str, int] = field(default_factory=dict[str, int])
     total: int = 0
     claims: dict[str, Claim] = field(default_factory=dict[str, Claim])
-    # (kind, name) of the named generic resources that each task holds.
+    # Maps a task id to the (kind, name) pairs of its named generic resources.
     names_of: dict[str, set[tuple[str, str]]] = field(
         default_factory=dict[str, "set[tuple[str, str]]"]
     )
     failures: dict[RevisionKey, deque[int]] = field(default_factory=dict[RevisionKey, deque[int]])
 
     def set_node(self, node: api.Node) -> None:
-        """Take over a new row; claims stay."""
+        """Update the node's capacity and availability, keeping existing reservations."""
         old, new = self.node.description.resources, node.description.resources
         self.free_nano_cpus += new.nano_cpus - old.nano_cpus
         self.free_memory_bytes += new.memory_bytes - old.memory_bytes
@@ -89,7 +89,7 @@ class NodeInfo:
 
     @property
     def is_overcommitted(self) -> bool:
-        """Has the node less than what its tasks hold? Its row says less than it did, then."""
+        """True if the node now reports fewer resources than its tasks have reserved."""
         return (
             self.free_nano_cpus < 0
             or self.free_memory_bytes < 0
@@ -104,12 +104,12 @@ class NodeInfo:
         return any(not names <= there for names in self.names_of.values())
 
     def add_claim(self, task_id: str, claim: Claim) -> None:
-        """The task now holds `claim`."""
+        """Reserve resources on this node for a task."""
         self.claims[task_id] = claim
         self._count_claim(claim, 1)
 
     def release_claim(self, task_id: str) -> bool:
-        """The task holds nothing any more. True if it did."""
+        """Release a task's reservation. Return True if it had one."""
         claim = self.claims.pop(task_id, None)
         if claim is None:
             return False
@@ -118,15 +118,16 @@ class NodeInfo:
         return True
 
     def hold_generic(self, task_id: str, assigned: Iterable[api.GenericResource]) -> None:
-        """The task was given these generic resources."""
+        """Record the named generic resources that are assigned to a task."""
         names = names_of(assigned)
         if names:
             self.names_of[task_id] = names
 
     def assign_generic(self, task_id: str, demand: Demand) -> list[api.GenericResource]:
-        """Which generic resources the task is given: where a kind has names, the first free ones.
+        """Assign generic resources to a task, choosing the first free names of each kind.
 
-        It has been added; that there are enough is what the filters are for."""
+        The caller must have checked that enough are free.
+        """
         assigned: list[api.GenericResource] = []
         taken = {held for names in self.names_of.values() for held in names}
         for kind, amount in demand.generic:
@@ -145,7 +146,7 @@ class NodeInfo:
         return assigned
 
     def record_failure(self, key: RevisionKey, at_ns: int) -> None:
-        """A task of that revision failed here."""
+        """Record that a task of the given service revision failed on this node."""
         times = self.failures.setdefault(key, deque(maxlen=FAILURES_MAX))
         times.append(at_ns)
         for other, their in list(self.failures.items()):
@@ -153,7 +154,7 @@ class NodeInfo:
                 del self.failures[other]
 
     def is_failing(self, key: RevisionKey, now_ns: int) -> bool:
-        """Did FAILURES_MAX tasks of that revision fail here within the window?"""
+        """Return True if the service revision has recently failed too often on this node."""
         times = self.failures.get(key)
         return (
             times is not None
@@ -185,10 +186,10 @@ def _add_count(counts: dict[_K, int], key: _K, by: int) -> None:
 
 
 class NodeSet:
-    """All nodes, and the demands of the revisions that tasks name.
+    """All nodes known to the scheduler, with the resources reserved on them.
 
-    `put` and `forget` are idempotent per task, so that a placement may be counted before it
-    is committed, and put right if it is dropped.
+    `put_task` and `remove_task` are idempotent. A placement can therefore be counted before it
+    commits, and corrected if it is rejected.
     """
 
     def __init__(self, quarantine: Quarantine | None = None) -> None:
@@ -198,11 +199,11 @@ class NodeSet:
         self.volumes = VolumeIndex()
         self._attributes = AttributeIndex()
         self._demands: dict[RevisionKey, Demand] = {}
-        # The same claim object for all tasks of a revision: compared by identity.
+        # All tasks of a revision share one Claim object, so claims can be compared by identity.
         self._claims: dict[tuple[str, int, bool], Claim] = {}
         self._arrivals = 0
         self._journal: list[int] = []
-        # How much of the journal has been cut off.
+        # The number of entries that have been dropped from the front of the journal.
         self._journal_start = 0
 
     def __iter__(self) -> Iterator[NodeInfo]:
@@ -215,29 +216,31 @@ class NodeSet:
         return self._infos.get(node_id)
 
     def by_number(self, number: int) -> NodeInfo | None:
-        """By the order of arrival."""
         return self._by_number.get(number)
 
     def find_matching(self, demand: Demand) -> Iterator[NodeInfo]:
-        """Those on which the demand's constraints hold, in no order."""
+        """Yield the nodes that meet the placement constraints, in arbitrary order."""
         by_number = self._by_number
         return (by_number[number] for number in self._attributes.find_matching(demand.constraints))
 
-    # What changed
+    # Change journal
 
     @property
     def journal_position(self) -> int:
-        """The moment now, for `changed_since`."""
+        """The current end of the change journal, to be passed to `changed_since` later."""
         return self._journal_start + len(self._journal)
 
     def changed_since(self, mark: int) -> Iterable[int] | None:
-        """The numbers of nodes whose claims changed, and inverted (`~number`) those whose rows
-        did; None: too many, look at all."""
+        """Return the numbers of the nodes that changed after a journal position.
+
+        A plain number means changed reservations, and `~number` means that the node itself changed.
+        Return None if the journal no longer reaches back that far.
+        """
         start = mark - self._journal_start
         return set(self._journal[start:]) if start >= 0 else None
 
     def mark_changed(self, number: int) -> None:
-        """The node's claims changed; inverted: its row did."""
+        """Record that a node's reservations changed. Pass `~number` if the node itself did."""
         journal = self._journal
         journal.append(number)
         if len(journal) > 4 * len(self._infos) + _JOURNAL_MIN:
@@ -245,10 +248,10 @@ class NodeSet:
             del journal[:cut]
             self._journal_start += cut
 
-    # Demands and claims
+    # Cached scheduling requirements
 
     def demand(self, view: View, service_id: str, revision: int) -> Demand:
-        """Of a service revision. Revisions never change, so it is worked out once."""
+        """Return a revision's scheduling requirements. They are immutable and so are cached."""
         key = (service_id, revision)
         demand = self._demands.get(key)
         if demand is None:
@@ -259,17 +262,17 @@ class NodeSet:
         return demand
 
     def known_demand(self, service_id: str, revision: int) -> Demand:
-        """Of a revision that was asked for before."""
+        """Return a revision's scheduling requirements from the cache, without the store."""
         return self._demands.get((service_id, revision), NO_DEMAND)
 
     def forget_revision(self, service_id: str, revision: int) -> None:
-        """The revision's row is gone."""
+        """Drop the cached requirements of a service revision that is no longer used."""
         self._demands.pop((service_id, revision), None)
         self._claims.pop((service_id, revision, True), None)
         self._claims.pop((service_id, revision, False), None)
 
     def claim_for(self, view: View, service_id: str, revision: int, *, active: bool) -> Claim:
-        """What any task of the revision holds of its node."""
+        """Return the resource reservation that all tasks of a revision share."""
         key = (service_id, revision, active)
         claim = self._claims.get(key)
         if claim is None:
@@ -277,10 +280,10 @@ class NodeSet:
             claim = self._claims[key] = Claim(service_id, demand, active)
         return claim
 
-    # Following the store
+    # Processing store changes
 
     def put_node(self, node: api.Node, tasks: Iterable[api.Task], view: View) -> None:
-        """A new or changed row; `tasks` are those of the node, looked at where it is new."""
+        """Add or update a node. Its `tasks` are counted only if the node is new."""
         self.volumes.put_node(node)
         info = self._infos.get(node.id)
         if info is None:
@@ -301,7 +304,7 @@ class NodeSet:
         self._remove_info(node_id)
 
     def exclude_node(self, node: api.Node) -> None:
-        """Place no tasks on a node in quarantine. Tasks that need a volume there wait for it."""
+        """Stop scheduling on a quarantined node, but remember which volumes it holds."""
         self.volumes.put_node(node)
         self._remove_info(node.id)
 
@@ -327,8 +330,10 @@ class NodeSet:
         self.mark_changed(~info.number)
 
     def recount_service(self, service_id: str, tasks: Iterable[api.Task], view: View) -> list[str]:
-        """Count a service's tasks again after an exception, which may have left claims of tasks
-        that were never placed. Looks at every node. Returns the ids of those that had any."""
+        """Rebuild a service's reservations, which an exception may have left inconsistent.
+
+        This scans every node. Return the ids of the nodes that had tasks of the service.
+        """
         recounted = [info for info in self if service_id in info.tasks_of]
         for info in recounted:
             for task_id in [i for i, c in info.claims.items() if c.service_id == service_id]:
@@ -339,7 +344,7 @@ class NodeSet:
         return [info.node.id for info in recounted]
 
     def put_task(self, task: api.Task, view: View) -> bool:
-        """Count the task as it is now. True if it gave back something its node can use."""
+        """Update a task's reservation. Return True if this may have freed room on its node."""
         info = self._infos.get(task.node_id)
         if info is None:
             return False
@@ -355,7 +360,7 @@ class NodeSet:
         return old is not None
 
     def remove_task(self, task: api.Task) -> bool:
-        """The task is deleted. True if it gave back something its node can use."""
+        """Release a deleted task's reservation. Return True if it had one."""
         info = self._infos.get(task.node_id)
         if info is None or not info.release_claim(task.id):
             return False
@@ -363,11 +368,11 @@ class NodeSet:
         return True
 
     def record_failure(self, task: api.Task) -> None:
-        """The task has just ended; remember where, if it failed."""
+        """Count a failed or rejected task against its node."""
         if task.status.state in (api.TASK_STATE_FAILED, api.TASK_STATE_REJECTED):
             info = self._infos.get(task.node_id)
             if info is not None:
-                # Not as the node says: its clock may be off.
+                # Use the leader's timestamp, because the node's clock may be wrong.
                 info.record_failure((task.service_id, task.revision), task.meta.updated_at_ns)
                 self.mark_changed(info.number)
 

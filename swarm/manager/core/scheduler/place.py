@@ -1,10 +1,10 @@
-"""Placing a whole group: all tasks of one service revision that have no node yet.
+"""Rank the nodes for a service revision and place its tasks on the best ones.
 
-The nodes that have room stand in a ranking, kept from one group of the revision to the next: a
-heap over nodes, not tasks times nodes, and a single task costs the nodes that changed meanwhile.
-Order of nodes (moby/swarmkit scheduler.go): those where the revision keeps failing last, then
-fewer tasks of the service, then fewer tasks, then who came first. With spread preferences, each
-level first evens out the service's tasks over the label's values.
+As in SwarmKit's scheduler.go, nodes on which the revision keeps failing come last. The others are
+ordered by their tasks of this service, then by total tasks, then by age. Spread preferences first
+balance the tasks across label values.
+
+Rankings are cached heaps, so placing one more task only revisits the nodes that have changed.
 """
 
 from __future__ import annotations
@@ -18,31 +18,31 @@ from swarm.manager.core.scheduler.demand import Demand, spread_value
 from swarm.manager.core.scheduler.filters import has_room, is_eligible
 from swarm.manager.core.scheduler.nodes import Claim, NodeInfo, NodeSet, RevisionKey
 
-# Kept rankings hold so many nodes together: some 80 MB.
+# The cached rankings hold at most this many nodes in total, which takes about 80 MB.
 _KEPT_NODES = 500_000
 
-# (failing, tasks of the service, tasks, number of the node)
+# A node's sort key is (keeps failing, tasks of the service, total tasks, node number).
 _Rank = tuple[bool, int, int, int]
 _Path = tuple[str, ...]
 
 
 class Rankings:
-    """Those of the revisions that tasks were placed of last."""
+    """An LRU cache of node rankings, keyed by service revision."""
 
     def __init__(self, nodes: NodeSet) -> None:
         self._nodes = nodes
         self._rankings: OrderedDict[RevisionKey, Ranking] = OrderedDict()
-        # How many nodes each held when it was last used.
+        # The number of nodes in each ranking when it was last used.
         self._sizes: dict[RevisionKey, int] = {}
         self._size = 0
 
     def ranking_for(self, key: RevisionKey, demand: Demand, now_ns: int) -> Ranking:
-        """Up to date."""
+        """Return an up-to-date node ranking for a service revision."""
         ranking = self._rankings.get(key)
         self.forget_revision(key)
         if ranking is None or not ranking.catch_up(now_ns):
             ranking = Ranking(self._nodes, key, demand, now_ns)
-        # Who is failing is a matter of time, and of few nodes: no changes would tell of its end.
+        # A node's failure penalty expires without any event, so such a ranking can't be cached.
         if not ranking.has_failing:
             self._cache_ranking(key, ranking)
         return ranking
@@ -60,7 +60,7 @@ class Rankings:
 
 
 class Ranking:
-    """The nodes that have room for a service revision, the best first."""
+    """The nodes that have room for a service revision, ordered from best to worst."""
 
     def __init__(self, nodes: NodeSet, key: RevisionKey, demand: Demand, now_ns: int) -> None:
         self.has_failing = False
@@ -70,9 +70,9 @@ class Ranking:
         self._now_ns = now_ns
         self._mark = nodes.journal_position
         self._root = _Level() if demand.preferences else _Leaf()
-        # The nodes whose rows suit.
+        # The numbers of the eligible nodes, including those that are currently full.
         self._suitable: set[int] = set()
-        # Where each node's tasks of the service are counted, and how many.
+        # Maps a node number to its spread label values and its count of the service's tasks.
         self._counted: dict[int, tuple[_Path, int]] = {}
         if demand.preferences:
             for info in nodes:
@@ -82,11 +82,11 @@ class Ranking:
 
     @property
     def size(self) -> int:
-        """How many nodes it holds."""
+        """The number of nodes in this ranking."""
         return max(len(self._suitable), len(self._counted))
 
     def catch_up(self, now_ns: int) -> bool:
-        """Take in what changed. False: it was too much, a new ranking is quicker."""
+        """Apply recent node changes. Return False if the ranking must be rebuilt instead."""
         self._now_ns = now_ns
         changed = self._nodes.changed_since(self._mark)
         if changed is None:
@@ -100,7 +100,7 @@ class Ranking:
         return True
 
     def place_tasks(self, task_ids: Iterable[str], claim: Claim) -> list[str]:
-        """Nodes for the tasks in their order, as many as fit; they are counted there at once."""
+        """Reserve a node for each task until all nodes are full, and return the node ids."""
         service_id, demand, nodes = self._key[0], self._demand, self._nodes
         taken: list[str] = []
         for task_id in task_ids:
@@ -135,7 +135,7 @@ class Ranking:
         )
 
     def _refresh_node(self, number: int) -> None:
-        """The node is new, other or gone: see where it belongs."""
+        """Recompute the eligibility and rank of a node that was added, changed or removed."""
         info = self._nodes.by_number(number)
         path, _ = self._counted.get(number, ((), 0))
         if info is None or _spread_path(info, self._demand) != path:
@@ -148,7 +148,7 @@ class Ranking:
         self._refresh_rank(number)
 
     def _refresh_rank(self, number: int) -> None:
-        """Put the node where it stands now."""
+        """Recompute a node's rank, or drop the node if it can't accept another task."""
         info = self._nodes.by_number(number)
         if info is None:
             return
@@ -166,18 +166,18 @@ class Ranking:
         self.has_failing |= failing
         return failing, info.tasks_of.get(self._key[0], 0), info.total, info.number
 
-    # Levels of preferences
+    # The tree of spread preferences
 
     def _leaf_at(self, path: _Path) -> _Leaf:
         level = self._root
         for depth, value in enumerate(path, 1):
             assert isinstance(level, _Level)
             level = level.child_for(value, last=depth == len(self._demand.preferences))
-        # The empty path of a node that was not seen yet ends above: nothing is kept there.
+        # A new node has no place in the tree yet, so it gets a throwaway leaf.
         return level if isinstance(level, _Leaf) else _Leaf()
 
     def _count_node(self, info: NodeInfo, of_service: int) -> None:
-        """Tasks on nodes that are no candidates count for their branch too, as in Swarm."""
+        """Update the spread tree's task counts. As in Swarm, ineligible nodes count too."""
         if not self._demand.preferences:
             return
         path, counted = self._counted.get(info.number, (_spread_path(info, self._demand), 0))
@@ -200,7 +200,7 @@ class Ranking:
             level = child
 
     def _open(self, path: _Path) -> None:
-        """The leaf has room: so have the levels above it."""
+        """Requeue every branch on the path to a leaf that has room again."""
         level = self._root
         for depth, value in enumerate(path, 1):
             assert isinstance(level, _Level)
@@ -210,9 +210,9 @@ class Ranking:
 
 
 class _Leaf:
-    """Nodes that no preference tells apart.
+    """A heap of nodes that have the same values for all spread labels.
 
-    What is not a node's newest rank any more stays in the heap until it comes up.
+    Stale entries are removed lazily when they reach the top.
     """
 
     __slots__ = ("_newest", "heap", "number", "tasks")
@@ -239,7 +239,7 @@ class _Leaf:
         self._newest.pop(number, None)
 
     def best_leaf(self) -> _Leaf | None:
-        """Itself, with the best node at the top of the heap; None: full."""
+        """Drop stale entries from the top of the heap. Return this leaf, or None if empty."""
         heap, newest = self.heap, self._newest
         while heap:
             rank = heap[0]
@@ -258,13 +258,13 @@ class _Leaf:
 
 @dataclass(slots=True)
 class _Level:
-    """One level of a spread preference: a child per value of the label."""
+    """One level of the spread tree, with a child for each value of its label."""
 
     number: int = 0
     tasks: int = 0
     _by_value: dict[str, _Level | _Leaf] = field(default_factory=dict[str, "_Level | _Leaf"])
     _children: list[_Level | _Leaf] = field(default_factory=list["_Level | _Leaf"])
-    # (tasks of the service below, number of the child): old ones stay until they come up.
+    # A heap of (task count, child number) pairs. Stale entries are removed lazily.
     _heap: list[tuple[int, int]] = field(default_factory=list[tuple[int, int]])
 
     def child_for(self, value: str, *, last: bool) -> _Level | _Leaf:
@@ -276,14 +276,14 @@ class _Level:
         return child
 
     def queue_child(self, child: _Level | _Leaf) -> None:
-        """The child's number of tasks is another one, or it has room again."""
+        """Requeue a branch whose task count has changed or that has room again."""
         heapq.heappush(self._heap, (child.tasks, child.number))
         if len(self._heap) > 2 * len(self._children) + 16:
             self._heap = [(c.tasks, c.number) for c in self._children]
             heapq.heapify(self._heap)
 
     def best_leaf(self) -> _Leaf | None:
-        """In the child with the fewest tasks of the service that has room; None: full."""
+        """Return the leaf in the least loaded branch with room, or None if all are full."""
         while self._heap:
             tasks, number = self._heap[0]
             child = self._children[number]

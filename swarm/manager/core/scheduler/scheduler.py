@@ -1,9 +1,8 @@
-"""Tasks to nodes: which groups wait, what for, and when they are tried again.
+"""Assign pending tasks to nodes, and retry those that don't fit when nodes change.
 
-A group is all unassigned tasks of one service revision. Of a global service it is those of one
-node, and of a service whose data is on nodes' disks those of one slot (home.py).
-A group that found no room is blocked; per node it remembers the filter that rejected it, so
-that a change of one node costs one check per blocked group and nothing is rescanned.
+Tasks are scheduled in groups, one per service revision. Global services have a group per node, and
+services with local volumes a group per slot. A group that doesn't fit is blocked and remembers why
+each node rejected it. A node change then costs one check per blocked group.
 """
 
 from __future__ import annotations
@@ -47,43 +46,44 @@ ASSIGNED_MESSAGE = "scheduler assigned task to node"
 class GroupKey(NamedTuple):
     service_id: str
     revision: int
-    # Set for tasks of global services, which can go nowhere else.
+    # This is set only for global services, whose tasks have a fixed node.
     node_id: str
-    # Set for tasks that have to go where their volumes are.
+    # This is set only for tasks that must run on the node with their volumes.
     slot: int
 
 
 @dataclass(slots=True)
 class _Blocked:
     tasks: OrderedDict[str, None]
-    # Why each node was rejected.
+    # Maps a node id to the reason why that node can't accept the tasks.
     rejected: dict[str, Reason] = field(default_factory=dict[str, Reason])
 
 
 def needs_node(task: api.Task) -> bool:
-    """Is it to run, and no node has it yet?"""
+    """Return True if the task should run but hasn't been assigned to a node."""
     return task.status.state < api.TASK_STATE_ASSIGNED and is_desired_running(task)
 
 
 class Scheduler:
-    """Follows the store by `task_changed` and `node_changed`; decides in `run`."""
+    """Assigns tasks to nodes. Report task and node changes to it, then call `run`."""
 
     def __init__(self, quarantine: Quarantine) -> None:
         self._quarantine = quarantine
         self.nodes = NodeSet(quarantine)
         self._rankings = Rankings(self.nodes)
-        # Ordered dicts, as tasks are taken from the front.
+        # OrderedDict makes it cheap to pop tasks from the front.
         self._queue: dict[GroupKey, OrderedDict[str, None]] = {}
         self._blocked: dict[GroupKey, _Blocked] = {}
         self._blocked_of: dict[str, dict[GroupKey, None]] = {}
         self._group_of: dict[str, GroupKey] = {}
-        # Nodes that may suit a blocked group now; True: more than room was given back.
+        # Changed nodes that may now fit a blocked task. The value is True if the node itself
+        # changed, and False if a task only released resources.
         self._touched: dict[str, bool] = {}
-        # Services whose stored reason may be out of date.
+        # The ids of services whose `pending` message may be out of date.
         self._reasons: dict[str, None] = {}
 
     def node_changed(self, node_id: str, view: View) -> None:
-        """The node's row is new, other or gone."""
+        """Update the scheduler after a node was added, changed or removed."""
         node = view.node(node_id)
         with self._quarantine.guard(api.TABLE_NODE, node_id) as attempt:
             if node is None:
@@ -97,7 +97,7 @@ class Scheduler:
         self._touched[node_id] = True
 
     def task_changed(self, task: api.Task, view: View) -> None:
-        """The task is new or other: count it, and queue it where it needs a node."""
+        """Update a task's reservation, and queue the task if it needs a node."""
         if self.nodes.put_task(task, view):
             self._touched.setdefault(task.node_id, False)
         if needs_node(task):
@@ -108,14 +108,14 @@ class Scheduler:
             self._dequeue_task(task.id)
 
     def task_removed(self, task: api.Task) -> None:
-        """The task is gone from the store, or never came to be."""
+        """Forget a task that was deleted or whose creation was rejected."""
         if self.nodes.remove_task(task):
             self._touched.setdefault(task.node_id, False)
         if task.id in self._group_of:
             self._dequeue_task(task.id)
 
     def exclude_service(self, service_id: str, view: View) -> None:
-        """Place none of the service's tasks, and count them as they are stored."""
+        """Stop scheduling a quarantined service and rebuild its reservations from the store."""
         for task_id in [i for i, key in self._group_of.items() if key.service_id == service_id]:
             del self._group_of[task_id]
         for key in [key for key in self._queue if key.service_id == service_id]:
@@ -129,21 +129,20 @@ class Scheduler:
         self._touched |= dict.fromkeys(recounted, True)
 
     def reason_changed(self, service_id: str) -> None:
-        """Look again at what the service row says of waiting tasks."""
+        """Schedule a refresh of the message that says why a service's tasks are pending."""
         self._reasons[service_id] = None
 
     def forget_revision(self, service_id: str, revision: int) -> None:
-        """No task names it any more."""
+        """Drop the cached data of a service revision that no task uses any more."""
         self.nodes.forget_revision(service_id, revision)
         self._rankings.forget_revision((service_id, revision))
 
     @property
     def has_work(self) -> bool:
-        """Would `run` have anything to look at?"""
         return bool(self._queue or self._reasons or (self._touched and self._blocked))
 
     def run(self, draft: Draft, now_ns: int, most: int) -> list[api.Task]:
-        """Place what waits, `most` tasks at a time, into `draft`. Returns the placed ones."""
+        """Assign up to `most` pending tasks to nodes in the draft, and return those tasks."""
         self._wake_blocked()
         placed: list[api.Task] = []
         for key in _scheduling_order(draft, self._queue):
@@ -156,7 +155,7 @@ class Scheduler:
         return placed
 
     def write_reasons(self, draft: Draft) -> None:
-        """Service.pending of services whose reason changed in kind; call it after `run`."""
+        """Store why each service's tasks are pending, if that changed. Call this after `run`."""
         for service_id in self._reasons:
             service = draft.service(service_id)
             with self._quarantine.guard(api.TABLE_SERVICE, service_id):
@@ -165,7 +164,7 @@ class Scheduler:
         self._reasons.clear()
 
     def rejection_counts(self, service_id: str) -> dict[Reason, int]:
-        """How many nodes reject the newest waiting revision of the service, per filter."""
+        """Return how many nodes each filter rejects for the newest blocked revision."""
         return self._newest_blocked(service_id)[1]
 
     # Queueing
@@ -196,7 +195,7 @@ class Scheduler:
         return blocked
 
     def _wake_blocked(self) -> None:
-        """Queue the blocked groups that fit on a node that changed."""
+        """Requeue blocked tasks that may fit on one of the recently changed nodes."""
         touched, self._touched = self._touched, {}
         if not touched:
             return
@@ -207,7 +206,8 @@ class Scheduler:
             with self._quarantine.guard(api.TABLE_SERVICE, key.service_id):
                 for node_id, row_changed in nodes.items():
                     if key.slot and row_changed:
-                        # The node may have got or lost a volume: the task may go elsewhere now.
+                        # The node may have gained or lost a volume, which changes where the task
+                        # can run.
                         self._queue.setdefault(key, OrderedDict())
                     elif row_changed or blocked.rejected.get(node_id) in USAGE_REASONS:
                         self._recheck_node(key, blocked, node_id)
@@ -263,7 +263,7 @@ class Scheduler:
     def _choose_nodes(
         self, draft: Draft, key: GroupKey, tasks: Sequence[api.Task], now_ns: int
     ) -> Sequence[str]:
-        """Nodes for the first of the tasks, as many as fit."""
+        """Return a node id for each task in order, stopping at the first that doesn't fit."""
         demand = self.nodes.demand(draft, key.service_id, key.revision)
         if key.node_id:
             fits = self._reason_on(key.node_id, key.service_id, demand) is None
@@ -311,8 +311,10 @@ class Scheduler:
         tasks: OrderedDict[str, None],
         known: dict[str, Reason],
     ) -> None:
-        """Remember what the group waits for, as things are after its placement. Nodes that rejected
-        it before, and have not changed since, are `known`: they are not looked at again."""
+        """Mark a group of tasks as unschedulable and record why each node rejects them.
+
+        `known` holds earlier rejections that are still valid, so those nodes aren't checked again.
+        """
         first = draft.task(next(iter(tasks)))
         home = affinity_of(draft, self.nodes, first) if key.slot and first is not None else None
         if first is not None and home is not None and not may_go_elsewhere(self.nodes, first, home):
@@ -333,10 +335,10 @@ class Scheduler:
         others = (info for info in self.nodes if info.node.id not in known)
         return known | rejections_by_node(others, key.service_id, demand)
 
-    # Reasons
+    # Explaining pending tasks
 
     def _newest_blocked(self, service_id: str) -> tuple[int, dict[Reason, int]]:
-        """The newest blocked revision of the service (0: none), and its rejections."""
+        """Return the service's newest blocked revision (or 0) and its rejection counts."""
         keys = list(self._blocked_of.get(service_id, ()))
         newest = max((key.revision for key in keys), default=0)
         reasons = {
@@ -355,15 +357,17 @@ class Scheduler:
         return api.PendingReason(revision=revision, message=": ".join(filter(None, parts)))
 
     def _pending_advice(self, draft: Draft, service_id: str, revision: int) -> str:
-        """For the first that waits: the others are like it."""
+        """Return a hint for the revision's first blocked task, which represents the others."""
         keys = (key for key in self._blocked_of[service_id] if key.revision == revision)
         first = draft.task(next(iter(self._blocked[next(keys)].tasks)))
         return advice_for(draft, self.nodes, first) if first is not None else ""
 
 
 def _scheduling_order(view: View, queue: Collection[GroupKey]) -> list[GroupKey]:
-    """As they came; but of one service those first that it wants now: what an update makes waits
-    for the room that it freed, and goes before what it has not come to."""
+    """Return the task groups in arrival order, with each service's current revision first.
+
+    This gives the resources freed by an update to its new tasks rather than to outdated ones.
+    """
     anywhere = [key for key in queue if not key.node_id]
     if len(anywhere) == len({key.service_id for key in anywhere}):
         return list(queue)
@@ -379,8 +383,10 @@ def _scheduling_order(view: View, queue: Collection[GroupKey]) -> list[GroupKey]
 
 
 def _slots_making_room(draft: Draft, placed: api.Task) -> list[SlotKey]:
-    """Slots that this draft stops a task of on the same node: what counts on that stands or falls
-    with it."""
+    """Return the service's slots whose tasks this draft stops on the placed task's node.
+
+    The placement must commit atomically with them, or it could exceed the per-node replica limit.
+    """
     return [
         slot_key(task)
         for task in draft.tasks_of_node(placed.node_id)

@@ -1,4 +1,4 @@
-"""Which nodes have which volumes: by what nodes report, and by what tasks mount."""
+"""Track which nodes hold which volumes, based on node reports and task mounts."""
 
 from __future__ import annotations
 
@@ -19,32 +19,32 @@ _ANONYMOUS = re.compile(r"[0-9a-f]{64}")
 
 
 def short_volume_name(name: str) -> str:
-    """Return the name as users type it: of an anonymous volume the first 12 digits."""
+    """Shorten an anonymous volume's name to 12 digits. Other names are unchanged."""
     return name[:12] if _ANONYMOUS.fullmatch(name) else name
 
 
 def volumes_in_use(node: api.Node) -> set[str]:
-    """Return the names of the node's volumes, except those that a user gave up."""
+    """Return the names of the node's volumes, except those that a user has abandoned."""
     return {volume.name for volume in node.description.volumes} - set(node.abandoned_volumes)
 
 
 @dataclass(slots=True)
 class VolumeIndex:
-    """Finds volumes by name and by the slot that they belong to.
+    """Finds the nodes that hold a volume, by its name or by the slot that owns it.
 
-    Nodes report a volume some moments after it was created. Until then the tasks that mount it say
-    where it is.
+    Nodes report new volumes with a delay. Until then, a volume is located by the tasks that mount
+    it.
     """
 
-    # The rows that the index was made from.
+    # The last indexed version of each node.
     _node_by_id: dict[str, api.Node] = field(default_factory=dict[str, api.Node])
-    # Node ids by the volumes' names.
+    # Maps a volume name to the ids of the nodes that report it.
     _reported: dict[str, dict[str, None]] = field(default_factory=dict[str, "dict[str, None]"])
-    # Anonymous volumes: the names of a slot's volumes by node id.
+    # Maps a slot to the names of its anonymous volumes on each node.
     _of_slot: dict[SlotOfService, dict[str, list[str]]] = field(
         default_factory=dict[SlotOfService, "dict[str, list[str]]"]
     )
-    # How many tasks mount a volume, by (node id, service id).
+    # Maps a volume name to the number of tasks that mount it, per (node id, service id).
     _mounted: dict[str, dict[tuple[str, str], int]] = field(
         default_factory=dict[str, "dict[tuple[str, str], int]"]
     )
@@ -78,7 +78,7 @@ class VolumeIndex:
             _discard_member(self._of_slot, (volume.service_id, volume.slot), node.id)
 
     def count_mounts(self, node_id: str, service_id: str, names: Iterable[str], by: int) -> None:
-        """A task of the service that mounts these volumes came to the node (1) or left it (-1)."""
+        """Adjust the mount counts when a task is added to a node (by=1) or removed (by=-1)."""
         for name in names:
             users = self._mounted.setdefault(name, {})
             count = users.get((node_id, service_id), 0) + by
@@ -88,10 +88,10 @@ class VolumeIndex:
                 _discard_member(self._mounted, name, (node_id, service_id))
 
     def nodes_with(self, name: str, service_id: str) -> set[str]:
-        """Return the nodes where a task of the service finds the volume.
+        """Return the ids of the nodes that hold the named volume.
 
-        A volume that only the service's own tasks mount, and that no node has reported, doesn't
-        count: replicas that are created together each get a volume on their own node.
+        Unreported volumes that only this service mounts are ignored, so that replicas created
+        together can spread across nodes.
         """
         mounted = self._mounted.get(name, ())
         others = {node_id for node_id, user in mounted if user != service_id}

@@ -1,4 +1,4 @@
-"""Store changes as Docker's events."""
+"""Tests for translating store changes into Docker-style events."""
 
 from swarm import api
 from swarm.manager.core.cluster_events import events_of
@@ -11,7 +11,7 @@ class Log:
         self.index = 0
 
     def apply(self, *changes: api.Change) -> list[tuple[str, str, dict[str, str]]]:
-        """What the entry is told as."""
+        """Apply the changes and return the resulting events."""
         self.index += 1
         payload = api.LogPayload(
             proposed_at_ns=1_000 + self.index, transactions=[api.Transaction(changes=changes)]

@@ -1,4 +1,4 @@
-"""The driver of Raft, where the simulator can't lead."""
+"""Tests for cases in the Raft driver that the simulator doesn't reach."""
 
 import gc
 import random
@@ -61,7 +61,7 @@ def test_what_cannot_be_of_a_peer_is_passed_over():
 
 
 def asked(consensus: Consensus) -> list[bytes]:
-    """What one turn asks the leader for reads."""
+    """Process Raft's output and return the ReadIndex requests sent to the leader."""
     out: list[Effect] = []
     consensus.process_readys(0.0, out)
     messages = [
@@ -71,7 +71,7 @@ def asked(consensus: Consensus) -> list[bytes]:
 
 
 def test_a_read_is_asked_for_in_the_turn_in_which_it_can_be() -> None:
-    """Nothing may happen for a tenth of a second after it."""
+    """Otherwise the read could wait up to 100 ms for the next tick."""
     consensus = follower()
     consensus.request_read(1)
     assert not asked(consensus), "nobody leads"
@@ -96,13 +96,13 @@ EMPTY = api.LogPayload(proposed_at_ns=1).SerializeToString()
 
 @dataclass
 class Driven:
-    """A consensus whose disk is quick, and whose messages nobody gets."""
+    """A Raft driver whose disk writes finish instantly and whose messages are dropped."""
 
     consensus: Consensus
     effects: list[Effect] = field(default_factory=list[Effect])
 
     def turn(self) -> None:
-        """Until nothing is left to do."""
+        """Process Raft's output until it is idle."""
         while True:
             out: list[Effect] = []
             self.consensus.process_readys(0.0, out)
@@ -162,7 +162,7 @@ def test_others_wait_for_an_election(voters: Sequence[int]) -> None:
 
 
 def test_whoever_votes_by_a_committed_entry_is_heard_first() -> None:
-    """The snapshot says that it is alone, the log behind it does not."""
+    """The snapshot lists a single voter, but a later log entry adds a second one."""
     change = api.ConfChange(changes=[api.ConfChangeSingle(node_id=2)])
     entry = api.Entry(index=2, term=1, type=api.ENTRY_CONF_CHANGE, data=change.SerializeToString())
     not_alone = driven(entries=[entry], committed=2)
@@ -204,14 +204,14 @@ def test_log_after_snapshot_in_flight_is_kept_two_intervals() -> None:
     alone.propose(20)
     assert alone.saved()[-1] == 81
     assert alone.consensus.storage.first_index() == 81 - 2 * 20 + 1
-    # What it lacks is gone: it will need another snapshot, and holds nothing up any more.
+    # The follower needs a new snapshot anyway, so it no longer delays compaction.
     alone.propose(20)
     assert alone.saved()[-1] == 101
     assert alone.consensus.storage.first_index() == 101 - 5 + 1
 
 
 def with_learner(alone: Driven) -> None:
-    """A member joins that has nothing."""
+    """Add a learner with an empty log."""
     member = api.Member(id="2", raft_id=2, node_id="n", learner=True)
     change = api.ConfChange(
         changes=[api.ConfChangeSingle(type=api.CONF_CHANGE_ADD_LEARNER_NODE, node_id=2)],

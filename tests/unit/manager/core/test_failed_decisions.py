@@ -1,4 +1,4 @@
-"""What an exception does to a manager: nothing, unless it is Raft's, the disk's or the store's."""
+"""A manager survives all exceptions except those from Raft, the disk or the store."""
 
 import random
 
@@ -20,7 +20,7 @@ def fail(*_: object) -> None:
 
 
 class Leader:
-    """The one manager of a cluster, on a disk that is done at once."""
+    """A single manager whose disk writes finish instantly."""
 
     def __init__(self) -> None:
         rng = random.Random(1)
@@ -38,7 +38,7 @@ class Leader:
         assert self.core.is_leader_ready
 
     def turn(self, event: ev.Event) -> list[fx.Effect]:
-        """Take the event, and what follows from it."""
+        """Handle an event and all follow-up events, and return the effects."""
         all_effects: list[fx.Effect] = []
         events: list[ev.Event] = [event]
         while events:

@@ -1,4 +1,4 @@
-"""A worker with a valid certificate says what it likes, and its cluster keeps taking writes."""
+"""The cluster keeps accepting writes when an authenticated worker sends malicious messages."""
 
 from __future__ import annotations
 
@@ -18,13 +18,13 @@ from swarm.model.limits import ENTRY_BYTES_MAX, TIME_NS_MAX
 
 NOW_NS = 1_800_000_000 * 10**9
 WORKER = "w"
-# Its session is with another manager.
+# This node is connected to a different manager.
 ELSEWHERE = "e"
 MIB = 1 << 20
 
 
 class Leader:
-    """The one manager of a cluster with a worker that has a session and may run tasks."""
+    """A single manager with one connected worker."""
 
     def __init__(self, timing: Timing | None = None) -> None:
         rng = random.Random(1)
@@ -57,7 +57,7 @@ class Leader:
         self.says(api.AgentMessage(hello={}))  # type: ignore[arg-type]
 
     def handle(self, *events: ev.Event) -> None:
-        """Until nothing follows any more."""
+        """Handle the events and all follow-up events."""
         waiting = list(events)
         while waiting:
             effects = self.core.handle_all(waiting, self.now, NOW_NS + int(self.now * 1e9))
@@ -92,7 +92,7 @@ class Leader:
             self.handle(ev.Tick())
 
     def create(self, name: str, **restart: int) -> api.Task:
-        """A service of one task, which is on the worker then."""
+        """Create a service with one replica and return its task on the worker."""
         spec = api.ServiceSpec()
         spec.annotations.name = name
         spec.task.container.image = "nginx"
@@ -191,7 +191,7 @@ def test_node_that_says_goodbye_all_the_time_moves_few_tasks(leader: Leader) -> 
 
 
 def test_stored_delay_whose_sum_with_now_overflows_ends_nobody(leader: Leader) -> None:
-    """As it was stored by a version that had no limit, or comes with a backup."""
+    """Such a delay can come from a backup, or from an older version without the limit."""
     task = leader.create("forever", delay_ns=2_200_000 * 3600 * 10**9)
     leader.says(reported(task, api.TASK_STATE_FAILED))
     leader.run(1)

@@ -1,4 +1,4 @@
-"""Decisions about managers are sent in the same turn, not with the next tick."""
+"""Membership changes are sent immediately instead of waiting for the next tick."""
 
 import random
 

@@ -1,4 +1,4 @@
-"""What is told to the leader: the latest of each, again until the store has it."""
+"""The latest agent reports are resent to the leader until they are stored."""
 
 from swarm import api
 from swarm.manager.core.outgoing import REPEAT_S, StatusForwarder

@@ -1,4 +1,4 @@
-"""Group commit: what waits goes together, each transaction gets its own verdict."""
+"""Tests for group commit, which batches transactions but answers each one separately."""
 
 from swarm import api
 from swarm.manager.core.effects import Answer

@@ -1,4 +1,4 @@
-"""Linearizable reads: many wait for one round, and none is answered too early."""
+"""Linearizable reads share ReadIndex rounds and are never answered too early."""
 
 from swarm.manager.core.reads import Reads
 

@@ -1,4 +1,4 @@
-"""A new cluster out of a store and a log: what stays, what is raised, who is a member."""
+"""Tests for recovering a single-manager cluster from a store and a log."""
 
 import pytest
 
@@ -25,7 +25,7 @@ def a_member(raft_id: int, name: str, learner: bool = False) -> api.Member:
 
 
 def begun() -> Store:
-    """Two managers and a worker, with snapshots at index 1."""
+    """Return a store with two managers and a worker."""
     rows: list[StoreObject] = [
         api.Cluster(id="c", incarnation=4),
         a_node("a"),
@@ -41,7 +41,7 @@ def begun() -> Store:
 
 
 def normal(index: int, *rows: StoreObject, expected: int = 0, term: int = 2) -> api.Entry:
-    """Creates, or replaces those of which a version is expected."""
+    """Return a log entry that creates the rows, or replaces them if `expected` is set."""
     changes = [
         api.Change(replace=wrap(row), expected_version=expected) if expected
         else api.Change(create=wrap(row))
@@ -72,8 +72,7 @@ def read_back(made: NewCluster) -> Store:
 
 
 def test_whole_log_is_applied_regardless_of_commit_index() -> None:
-    """Promoting a learner changes its row, which a later entry may build upon: the versions have
-    to be those that the leader had."""
+    """Replaying a learner's promotion must produce the row versions that later entries expect."""
     learner, voter = a_member(3, "w", learner=True), a_member(3, "w")
     entries = [
         api.Entry(index=2, term=2),
@@ -129,11 +128,11 @@ def test_the_incarnation_is_higher_than_any_before() -> None:
     once = read_back(made_anew(begun())).cluster()
     assert once is not None
     assert once.incarnation == NOW_NS // 10**9
-    # A backup restored twice: agents may have seen the first one's later revisions.
+    # Restoring the same backup again must produce a higher incarnation.
     twice = read_back(made_anew(begun(), now_ns=NOW_NS + 60 * 10**9)).cluster()
     assert twice is not None
     assert twice.incarnation > once.incarnation
-    # A clock that is wrong.
+    # The incarnation increases even if the clock is wrong.
     slow = read_back(made_anew(begun(), now_ns=0)).cluster()
     assert slow is not None
     assert slow.incarnation == 5

@@ -1,4 +1,4 @@
-"""Requests on their way to one effect, without a manager."""
+"""Tests for routing write requests and applying them exactly once."""
 
 from __future__ import annotations
 

@@ -18,7 +18,7 @@ ANSWERS = {
 
 
 class OneOfThree:
-    """Manager 1, whose peers agree to all that it says."""
+    """One of three managers, with simulated peers that accept all its messages."""
 
     def __init__(self) -> None:
         rng = random.Random(1)
@@ -35,9 +35,9 @@ class OneOfThree:
             nonce=b"12345678",
         )
         self.now = 1.0
-        # At what time which peer was asked to lead.
+        # The (time, peer id) of each leadership transfer.
         self.heirs: list[tuple[float, int]] = []
-        # Peers that answer, but do not get on with the log.
+        # These peers respond, but their logs don't advance.
         self.behind: set[int] = set()
 
     def run(self, seconds: float) -> None:
@@ -90,7 +90,7 @@ def test_leadership_does_not_circle_if_all_disks_are_full() -> None:
 
 
 def test_who_lacks_much_of_the_log_is_not_asked_for_a_change() -> None:
-    """While it is waited for, nothing can be written."""
+    """Writes would be blocked while the lagging peer catches up."""
     manager = OneOfThree()
     manager.core.consensus.timing = Timing(kept_entries=0)
     manager.behind = {2}

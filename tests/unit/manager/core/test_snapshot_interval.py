@@ -1,4 +1,4 @@
-"""The driver of a Ready, on a manager that is alone: what it does of its own accord."""
+"""Tests for when a manager takes snapshots."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ _ME = 1
 
 
 class Lone:
-    """A group of one, with a disk that is always done at once."""
+    """A single-member Raft group whose disk writes finish instantly."""
 
     def __init__(self, snapshot_interval: int) -> None:
         conf_state = api.ConfState(voters=[_ME])
@@ -37,7 +37,7 @@ class Lone:
         storage = storage_from(snapshot, api.HardState(term=1, commit=1), [])
         self.consensus = Consensus(_ME, storage, store, random.Random(1), b"nonce000")
         self.saved: list[int] = []
-        # How many older ones each was to leave.
+        # The number of older snapshots that each save was told to keep.
         self.older: list[int] = []
         while not self.consensus.is_leader_ready:
             self.consensus.tick(0.0, 0.1)

@@ -1,4 +1,4 @@
-"""A manager of a cluster that was made anew elsewhere, and the agents that know of it."""
+"""Tests for a manager whose cluster was recreated without it."""
 
 import random
 

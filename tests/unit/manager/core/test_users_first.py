@@ -1,4 +1,4 @@
-"""Whoever waits for a change goes before the reconciler's passes, though not for ever."""
+"""User writes take priority over reconciler passes, but can't starve them."""
 
 import random
 
@@ -14,7 +14,7 @@ from swarm.manager.core.validate import service
 
 
 class Leader:
-    """The one manager of a cluster, whose disk is done when `persist` says so."""
+    """A single manager whose disk writes finish only when `persist` is called."""
 
     def __init__(self) -> None:
         rng = random.Random(1)
@@ -33,7 +33,7 @@ class Leader:
         )
         self.now = 1.0
         self.unwritten: list[int] = []
-        # What it could do each time when it was said that it leads.
+        # Records whether the manager accepted writes each time it announced its leadership.
         self.took_changes: list[bool] = []
         self.settle(self.turn(ev.Tick()))
         assert self.core.is_leader_ready
@@ -51,7 +51,7 @@ class Leader:
         return self.turn(ev.Persisted(number))
 
     def settle(self, effects: list[fx.Effect]) -> None:
-        """Until nothing follows any more."""
+        """Complete disk writes and resume the manager until it is idle."""
         while self.unwritten or any(isinstance(e, fx.Yield) for e in effects):
             effects = self.persist() if self.unwritten else self.turn(ev.Resume())
 
@@ -73,7 +73,7 @@ def leader() -> Leader:
 
 
 def test_it_is_said_who_leads_once_that_one_takes_changes(leader: Leader) -> None:
-    """Whoever waited for it would be refused, and ask again a tenth of a second later."""
+    """An earlier announcement would make waiting clients fail and retry 100 ms later."""
     assert leader.took_changes == [True]
 
 
@@ -94,7 +94,8 @@ def test_an_answer_has_no_pass_of_the_reconciler_before_it(leader: Leader, disk_
 def test_constant_writes_do_not_starve_the_reconciler(leader: Leader) -> None:
     for number in range(20):
         leader.create(f"web{number}", token=number + 1)
-        leader.turn(ev.Propose(100 + number, api.Transaction()))  # waits for the next entry
+        # This keeps a user write pending at all times.
+        leader.turn(ev.Propose(100 + number, api.Transaction()))
         leader.persist()
         leader.now += 0.001
     assert leader.tasks

@@ -1,4 +1,4 @@
-"""Published ports: picked from Docker's range, kept over updates, refused with the holder."""
+"""Tests for allocating published ports, keeping them across updates and reporting conflicts."""
 
 import pytest
 

@@ -82,7 +82,7 @@ class Manager:
         self.sessions.open_session(f"s-{node}", node, api.SessionHello(), self.now)
 
     def flush(self, node="a"):
-        """What one node is told: ids that it is given, and ids that it is to forget."""
+        """Return the ids of the secrets and configs sent to a node and withdrawn from it."""
         self.now += 0.2
         given, gone = [], []
         for sent in self.sessions.flush(self.store, self.now).messages:

@@ -1,4 +1,4 @@
-"""Whom a node asks for an image."""
+"""Tests for choosing the peers from which a node downloads an image."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ IMAGE = api.Image(id="sha256:1")
 
 
 class Nodes(Store):
-    """Counts how often all of them are looked at."""
+    """A store that counts full scans of its nodes."""
 
     walks = 0
 

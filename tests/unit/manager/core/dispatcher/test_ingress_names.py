@@ -1,4 +1,4 @@
-"""The ingress table tells nodes the names of a stack's services, published ports or none."""
+"""The ingress table includes the names of a stack's services, even without published ports."""
 
 from swarm import api
 from swarm.manager.core.dispatcher.ingress import IngressTable

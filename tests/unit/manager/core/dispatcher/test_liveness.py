@@ -1,4 +1,4 @@
-"""Who is late, to the letter of DESIGN's "Who is alive"."""
+"""Tests for detecting failed nodes from missed heartbeats."""
 
 import pytest
 
@@ -10,7 +10,7 @@ NAMES = "abcde"
 
 
 class Leader:
-    """A store with nodes, and the liveness that follows it."""
+    """A store with nodes and a failure detector that monitors them."""
 
     def __init__(self, state=api.NODE_STATE_READY, names=NAMES):
         self.store = Store(check_mutation=True)

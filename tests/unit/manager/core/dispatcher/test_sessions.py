@@ -1,4 +1,4 @@
-"""What agents are sent, and what becomes of their statuses."""
+"""Tests for sending assignments to agents and acknowledging their task statuses."""
 
 import pytest
 
@@ -9,7 +9,7 @@ from swarm.manager.core.store import Draft, Store
 
 
 class Manager:
-    """A store and the sessions that follow it."""
+    """A store whose changes are passed to agent sessions."""
 
     def __init__(self):
         self.store = Store(check_mutation=True)
@@ -71,7 +71,7 @@ class Manager:
         return self.sessions.open_session(session, node, hello, self.now)
 
     def flush(self, session="s"):
-        """Messages to one session that are due, by kind."""
+        """Return the messages that are due for one session, keyed by kind."""
         messages = [message for to, message in self.flush_all() if to == session]
         return {
             message.WhichOneof("kind"): getattr(message, message.WhichOneof("kind"))
@@ -79,7 +79,7 @@ class Manager:
         }
 
     def flush_all(self):
-        """Messages that are due, as agents read them, each with its session."""
+        """Return all messages that are due, as (session id, message) pairs."""
         flushed = self.sessions.flush(self.store, self.now)
         return [(sent.session_id, sent.full_message()) for sent in flushed.messages]
 
@@ -325,7 +325,7 @@ def test_another_store_makes_everything_complete_again(opened):
 
 
 def takes_in(manager, digest):
-    """The agent of node a says that it has the image."""
+    """Make node a report that it has the image."""
     node = api.Node()
     node.CopyFrom(manager.store.node("a"))
     node.description.images.digests.append(digest)
@@ -347,7 +347,7 @@ def test_image_registered_within_grace_period_is_kept(opened):
 def test_unregistered_image_is_eventually_dropped(opened):
     takes_in(opened, "sha256:1")
     opened.later()
-    opened.status("t1", api.TASK_STATE_RUNNING)  # what is owed at once is not kept back by it
+    opened.status("t1", api.TASK_STATE_RUNNING)  # The image timer must not delay other messages.
     assert opened.sessions.next_flush() <= opened.now + 0.1
     opened.later()
     opened.now = opened.sessions.next_flush()
@@ -364,7 +364,7 @@ def test_an_image_that_is_removed_is_forgotten_at_once(opened):
 
 
 def test_ingress_table_is_serialized_once_for_many_agents(manager):
-    """For 100,000 tasks that takes a tenth of a second: of five hundred agents, a minute."""
+    """Serializing 100,000 tasks takes 0.1 s, which would add up to a minute for 500 agents."""
     for number in range(50):
         manager.task(f"t{number}", node="b")
         manager.status(f"t{number}", api.TASK_STATE_RUNNING)

@@ -1,4 +1,4 @@
-"""Whose Raft messages are taken."""
+"""Tests for accepting or rejecting Raft messages from peers."""
 
 from swarm import api
 from swarm.manager.core.membership.admission import peer_rejection
@@ -37,6 +37,6 @@ def test_who_was_removed_or_is_another_is_told_so() -> None:
 
 
 def test_whoever_is_of_an_earlier_incarnation_is_of_the_past() -> None:
-    """Members that were removed by it, and those that joined after the backup was taken."""
+    """This covers members removed by a restore and members that joined after the backup."""
     for raft_id, node_id in ((1, "a"), (2, "b"), (7, "z")):
         assert peer_rejection(a_store(5), raft_id, node_id, 4).startswith("superseded:")

@@ -1,4 +1,4 @@
-"""Wanted roles against Raft's members: what is decided, step by step, until nothing is left."""
+"""Tests for reconciling Raft membership with the desired node roles."""
 
 import pytest
 
@@ -15,7 +15,7 @@ MANAGER, WORKER = api.NODE_ROLE_MANAGER, api.NODE_ROLE_WORKER
 
 
 class Group:
-    """Nodes and members of a Raft group, and what its leader (member 1) sees of it."""
+    """A fake Raft group as seen by its leader, member 1."""
 
     def __init__(self, voters: int = 3) -> None:
         self.rows: dict[str, api.Node] = {}
@@ -28,7 +28,7 @@ class Group:
             self.node(f"m{number}", MANAGER, MANAGER)
             self.member(number, f"m{number}")
 
-    # A View, as far as it is asked.
+    # These methods stand in for the store.
 
     def node(self, name, spec=None, role=None):
         if spec is not None:
@@ -70,7 +70,7 @@ class Group:
         return self.membership.decide(self, self.status(), self.now, 0)
 
     def step(self):
-        """Decide and carry it out."""
+        """Make one membership decision and apply it."""
         decision = self.decide()
         for change in decision.roles:
             self.node(change.node_id, self.rows[change.node_id].spec.role, change.role)
@@ -134,7 +134,7 @@ def test_the_leader_hands_over_before_it_goes(group):
     group.match[2] = 990
     decision = group.decide()
     assert decision.raft == TransferLeadership(3, "its node was demoted")
-    # Raft says nothing when that fails, as on a machine that is busy.
+    # A leadership transfer can fail silently, so it must be retried.
     group.now = decision.again_at = group.now + 2.0
     assert isinstance(group.decide().raft, TransferLeadership)
 

@@ -1,4 +1,4 @@
-"""A cluster of one manager's store and reconciler, and of obedient workers; time stands still."""
+"""A test cluster with a real store and reconciler, simulated workers and a manual clock."""
 
 import random
 from collections import Counter
@@ -20,7 +20,7 @@ SECOND = 1_000_000_000
 
 
 class SmallCluster:
-    """Verbs for scenarios. Names stand for ids: node "a", service "web"."""
+    """A cluster for test scenarios. Names such as "a" or "web" also serve as object ids."""
 
     def __init__(self, seed: int = 1, **budget: int) -> None:
         self.store = Store(check_mutation=True)
@@ -29,13 +29,13 @@ class SmallCluster:
         self.index = 0
         self.term = 1
         self.now = 1_000.0
-        # By how much the clock was set.
+        # The offset of the wall clock, used to simulate clock jumps.
         self.clock_set_s = 0.0
         self.silent: set[str] = set()
         self.notices: list[str] = []
         self.failures: list[Failure] = []
         self.largest_proposal = 0
-        # A slow Raft: proposals are in flight until `deliver` or `drop`.
+        # If True, proposals stay in flight until `deliver` or `drop` is called.
         self.slow = False
         self.in_flight: list[list[api.Transaction]] = []
         self.propose(
@@ -52,7 +52,7 @@ class SmallCluster:
         return int((self.now + self.clock_set_s) * SECOND) + 1_700_000_000 * SECOND
 
     def fail_over(self) -> None:
-        """Another manager leads; it knows the store alone."""
+        """Simulate a leader change by starting a new reconciler from the store."""
         self.term += 1
         self.slow, self.in_flight = False, []
         self.reconciler = Reconciler(self.ids, self._raft_status, self.budget)
@@ -69,7 +69,7 @@ class SmallCluster:
         return self.store.apply(self.index, self.term, payload)
 
     def propose(self, write: Callable[[Draft], None]) -> None:
-        """A user's change."""
+        """Commit a change as if a user had requested it."""
         draft = Draft(self.store)
         write(draft)
         applied = self.apply(draft.transactions("user"))
@@ -84,7 +84,7 @@ class SmallCluster:
         return output
 
     def commit(self, output: ReconcilerOutput) -> int:
-        """Apply what the reconciler wants and feed it the changes, until it wants no more now."""
+        """Apply the reconciler's proposals and feed the changes back until it is idle."""
         proposals = idle = 0
         if self.slow and output.proposals:
             self.in_flight += output.proposals
@@ -107,7 +107,7 @@ class SmallCluster:
         return proposals
 
     def deliver(self) -> None:
-        """What is in flight is applied, after everything that came meanwhile."""
+        """Apply the proposals that were held in flight."""
         self.slow = False
         entries, self.in_flight = self.in_flight, []
         for transactions in entries:
@@ -117,7 +117,7 @@ class SmallCluster:
         self.run()
 
     def drop(self) -> None:
-        """What is in flight never takes effect."""
+        """Discard the proposals that were held in flight."""
         self.slow = False
         entries, self.in_flight = self.in_flight, []
         for transactions in entries:
@@ -125,11 +125,11 @@ class SmallCluster:
         self.run()
 
     def run(self) -> int:
-        """Let the reconciler decide until it is quiet. Returns how much it proposed."""
+        """Run the reconciler until it is idle and return the number of proposals."""
         return self.commit(self.handle())
 
     def pass_time(self, seconds: float) -> None:
-        """Heartbeats go on, timers fire, workers obey."""
+        """Advance the clock while sending heartbeats, firing timers and running workers."""
         end = self.now + seconds
         while self.now < end:
             for node in self.store.nodes():
@@ -179,7 +179,7 @@ class SmallCluster:
 
     @staticmethod
     def spec(replicas: int | None = 1, image: str = "nginx", **task) -> api.ServiceSpec:
-        """With replicas=None a global one."""
+        """Return a service spec. Pass replicas=None for a global service."""
         spec = api.ServiceSpec(task=api.TaskSpec(container=api.ContainerSpec(image=image), **task))
         if replicas is None:
             spec.global_service.CopyFrom(api.GlobalService())
@@ -202,14 +202,14 @@ class SmallCluster:
         self._write_service(service, row)
 
     def keep_tasks(self, limit: int) -> None:
-        """So many of each slot; negative: all."""
+        """Set the task history limit per slot. A negative limit keeps all tasks."""
         cluster = api.Cluster()
         cluster.CopyFrom(self.store.cluster())
         cluster.spec.task_history_limit = limit
         self.propose(lambda draft: draft.replace(cluster))
 
     def roll_back(self, name: str) -> None:
-        """What `service rollback` asks for."""
+        """Roll the service back, as `service rollback` does."""
         version = self.store.service(name).meta.version
         (transaction,) = [validate.rollback(self.store, name, version, self.now_ns, "user")]
         applied = self.apply([transaction])
@@ -217,7 +217,7 @@ class SmallCluster:
         self.commit(self.handle(applied.changes))
 
     def resume(self, name: str) -> None:
-        """An update with nothing new in it."""
+        """Resume a paused update, as an update with an unchanged spec does."""
         service = api.Service()
         service.CopyFrom(self.store.service(name))
         service.ClearField("update")
@@ -250,7 +250,7 @@ class SmallCluster:
         self.commit(self.handle(applied.changes))
 
     def obey(self, most: int = 10_000) -> int:
-        """Workers that are not silent do what is asked, until there is nothing to do."""
+        """Let all responsive workers move their tasks to the desired state."""
         self.run()
         done = 0
         while done < most:
@@ -276,7 +276,7 @@ class SmallCluster:
             return api.TASK_STATE_RUNNING
         return api.TASK_STATE_SHUTDOWN if task.desired_state >= api.TASK_STATE_SHUTDOWN else None
 
-    # What is seen
+    # Queries
 
     def tasks(self, service: str) -> list[api.Task]:
         return list(self.store.tasks_of_service(service))
@@ -307,7 +307,7 @@ def new_cluster() -> type[SmallCluster]:
 
 @pytest.fixture
 def cluster() -> SmallCluster:
-    """Three nodes: a, b, c."""
+    """Return a cluster with the three nodes a, b and c."""
     small = SmallCluster()
     for name in "abc":
         small.add_node(name)

@@ -16,7 +16,7 @@ def with_volume(cluster, source: str = "data", replicas: int | None = 1, **task)
 
 
 def report(cluster, node: str, volumes: Iterable[api.NodeVolume]) -> None:
-    """The node says which volumes it has."""
+    """Set the volumes that a node reports."""
 
     def change(row: api.Node) -> None:
         row.description.ClearField("volumes")

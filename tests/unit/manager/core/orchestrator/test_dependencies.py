@@ -1,4 +1,4 @@
-"""Tasks are held back until what their service depends on has come so far; once, and no more."""
+"""A new service's tasks wait until its `depends_on` services are ready."""
 
 import random
 
@@ -10,7 +10,7 @@ from swarm.manager.core.planning.explanation import explain
 
 
 def create_held(cluster, name, needs, condition=api.DEPENDENCY_CONDITION_STARTED, spec=None):
-    """As a deployment does it: held from its first row on."""
+    """Create a service that waits for dependencies, as a stack deployment does."""
     spec = spec or cluster.spec()
     spec.depends_on.extend(
         api.ServiceDependency(service_name=other, condition=condition) for other in needs
@@ -148,7 +148,7 @@ def test_nothing_to_start_is_nothing_to_wait_for(cluster):
 
 @pytest.mark.parametrize("goes", ["remove_node", "drain"])
 def test_a_node_that_goes_is_waited_for_no_longer(cluster, goes):
-    """Of a global service, on the node that never came so far."""
+    """The dependency is a global service whose task never started on the departing node."""
     create_held(cluster, "db", [], spec=cluster.spec(None))
     create_held(cluster, "web", ["db"])
     for task in cluster.tasks("db"):
@@ -164,8 +164,7 @@ def test_a_node_that_goes_is_waited_for_no_longer(cluster, goes):
 
 @pytest.mark.parametrize("seed", range(60))
 def test_by_chance(new_cluster, seed):
-    """Services in a random order of dependence, tasks that start and fail, leaders that change:
-    no task is made before what its service waits for has come, and in the end all run."""
+    """Services start in dependency order despite random task failures and leader changes."""
     rng = random.Random(seed)
     cluster = new_cluster(seed)
     for node in "ab":

@@ -1,5 +1,4 @@
-"""A drain in turn: the replacement runs first, at most so many tasks of a service move at once,
-and the node ends empty."""
+"""A rolling drain empties a node a few tasks at a time, starting each replacement first."""
 
 import random
 
@@ -60,7 +59,7 @@ def test_replacement_failing_during_stop_keeps_old_task(cluster) -> None:
 
 
 def test_replacement_that_exits_and_restarts_keeps_old_task(cluster) -> None:
-    """So quickly that nobody saw it run."""
+    """The replacement exits before it is ever reported as running."""
     cluster.create_service("web", cluster.spec(1))
     cluster.obey()
     (old,) = cluster.running("web")
@@ -248,8 +247,7 @@ def test_a_label_that_goes_moves_at_once(cluster) -> None:
 
 @pytest.mark.parametrize("seed", range(40))
 def test_by_chance(new_cluster, seed: int) -> None:
-    """Drains, leaders that change, updates and failures: never fewer than are wanted, less those
-    that failed; and every drained node ends empty."""
+    """Drains finish without losing replicas despite random updates and leader changes."""
     chance = random.Random(seed)
     cluster = new_cluster(seed, changes=chance.choice([3, 10, 200]))
     for name in "abcd":
@@ -286,7 +284,7 @@ def test_by_chance(new_cluster, seed: int) -> None:
 
 
 def test_a_change_of_the_service_meanwhile_stops_no_drain(new_cluster) -> None:
-    """What was about to move is compared with the new spec, and moves then."""
+    """Tasks that were queued to move still move after the service's spec changes."""
     cluster = new_cluster(changes=2)
     cluster.add_node("a")
     cluster.create_service("web", cluster.spec(6))
@@ -333,7 +331,7 @@ def test_drain_continues_after_update_is_rolled_back(cluster):
 
 
 def test_replacement_that_loses_its_room_stops_nothing(new_cluster) -> None:
-    """Its node says that it has less in the same moment in which the replacement runs."""
+    """The new node reports fewer resources just as the replacement starts running."""
     cluster = new_cluster()
     cluster.add_node("a")
     reserved = api.ResourceRequirements(reservations=api.Resources(nano_cpus=2 * CPU))

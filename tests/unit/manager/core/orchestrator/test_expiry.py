@@ -1,4 +1,4 @@
-"""`run --rm`: the leader removes the service when its task has ended for good, whoever leads."""
+"""The leader removes a `run --rm` service once its task has finished."""
 
 import pytest
 
@@ -126,7 +126,7 @@ def test_what_has_run_stays_known_until_the_removal_is_stored(cluster):
         c.WhichOneof("operation") for ts in cluster.in_flight for t in ts for c in t.changes
     ]
     assert operations == ["delete"]
-    cluster.resume("run")  # a user changes it meanwhile, and the removal is refused
+    cluster.resume("run")  # A concurrent update causes the removal to be rejected.
     assert cluster.store.task(task.id) is not None
     cluster.deliver()
     assert cluster.store.service("run") is None

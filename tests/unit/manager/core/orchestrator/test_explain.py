@@ -1,4 +1,4 @@
-"""explain: by how much each filter refuses a node, why a task is where it is, why one fails."""
+"""Tests for how `explain` describes pending, placed and failing tasks."""
 
 import pytest
 
@@ -31,7 +31,7 @@ def reserving(**amounts) -> api.ResourceRequirements:
 
 
 def fill(cluster, node: str, **amounts) -> None:
-    """A task that takes so much of one node."""
+    """Start a task that reserves the given resources on a node."""
     placement = api.Placement(constraints=[f"node.hostname=={node}"])
     name = f"filler{len(list(cluster.store.services()))}"
     cluster.create_service(
@@ -61,7 +61,7 @@ def set_platform(cluster) -> None:
     )
 
 
-# Each filter: how it is come by, what it says of node a, and what the task waits for.
+# Each scheduler filter has a setup, an expected message for node a, and a fix.
 FILTERS = {
     "drained": (
         lambda c: c.set_availability("a", api.NODE_AVAILABILITY_DRAIN),
@@ -167,7 +167,7 @@ def test_each_filter_says_by_how_much_and_wakes_what_waits(new_cluster, name: st
     assert ask(cluster, node="a").waiting[0].refusals[0].reason == reason
     if appear is not None:
         appear(cluster)
-        # Not after some time: in the very pass that saw it.
+        # The task must be scheduled in the same pass, without any time passing.
         assert not cluster.store.tasks_unassigned()
         assert not ask(cluster, service="web").waiting
 

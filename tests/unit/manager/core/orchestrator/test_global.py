@@ -1,4 +1,4 @@
-"""Global services: a task on every node that takes it."""
+"""Global services run one task on every eligible node."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""What the simulator found: updates that overtake each other, clocks that differ, refusals."""
+"""Regression tests from the simulator: overlapping updates, clock skew and rejected proposals."""
 
 from swarm import api
 

@@ -1,4 +1,4 @@
-"""Which nodes keep copies of an image."""
+"""Tests for choosing the nodes that store replicas of an image."""
 
 from __future__ import annotations
 

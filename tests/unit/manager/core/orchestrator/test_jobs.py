@@ -1,4 +1,4 @@
-"""Jobs: every slot once to completion, so many at a time, anew with every update."""
+"""Jobs run each slot to completion once per update, with limited concurrency."""
 
 import pytest
 
@@ -29,7 +29,7 @@ def active(cluster):
 
 
 def completed(cluster):
-    """Slots, each once."""
+    """Return the sorted numbers of the completed slots."""
     service = cluster.store.service("web")
     return sorted(
         {
@@ -160,7 +160,7 @@ def test_the_history_of_a_slot_is_bounded(cluster):
 
 
 def test_a_completion_is_never_reaped(cluster):
-    """The simulator's seed 94053: tasks on a node that is down are kept, and the newest went."""
+    """In simulator seed 94053, tasks on a down node pushed a completed task out of history."""
     change = api.Cluster()
     change.CopyFrom(cluster.store.cluster())
     change.spec.task_history_limit = 1

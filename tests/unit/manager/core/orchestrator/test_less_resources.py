@@ -1,4 +1,4 @@
-"""A node that has less than its tasks reserve keeps what fits, the oldest first."""
+"""A node whose resources shrink keeps the oldest tasks that still fit."""
 
 import pytest
 
@@ -18,14 +18,14 @@ def reserving(cluster, replicas=2, **resources) -> api.ServiceSpec:
 
 
 def report(cluster, name, **resources):
-    """What the node's agent says of it from now on."""
+    """Set the resources that a node reports."""
     cluster.change_node(
         name, lambda node: node.description.resources.CopyFrom(api.Resources(**resources))
     )
 
 
 def only_on_a(cluster, spec):
-    """All of it is on the node a, and others could take it."""
+    """Start all tasks of a service on node a, leaving the other nodes free."""
     for name in "bc":
         cluster.set_availability(name, api.NODE_AVAILABILITY_PAUSE)
     cluster.create_service("web", spec)

@@ -1,4 +1,4 @@
-"""At most so many replicas on a node, whatever comes in between."""
+"""The limit on replicas per node holds even if proposals conflict."""
 
 from collections import Counter
 
@@ -24,12 +24,11 @@ def test_what_has_no_node_left_waits_and_says_so(cluster):
 
 
 def test_a_task_that_makes_room_but_is_not_stopped_after_all(cluster):
-    """All are replaced at once; one of the old ones says something meanwhile, and so stays a
-    while longer. Nothing may have been put in its place."""
+    """If a status report conflicts with stopping an old task, no new task takes its place."""
     cluster.create_service("web", spec(cluster))
     old = cluster.tasks("web")
     assert [task.node_id for task in old] == ["a", "b", "c"]
-    # So that the new ones would go to other nodes than those which they replace.
+    # Load node a, so that new tasks prefer different nodes than their predecessors.
     only_a = api.Placement(constraints=["node.id==a"])
     cluster.create_service("other", cluster.spec(2, placement=only_a))
     cluster.slow = True

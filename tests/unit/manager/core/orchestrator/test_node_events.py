@@ -36,7 +36,7 @@ def test_a_node_that_comes_back_stops_what_was_replaced(cluster):
 
 
 def test_no_restart_policy_keeps_a_lost_task_from_being_replaced(cluster):
-    """It did not end: its node did."""
+    """The restart policy doesn't apply, because the node failed rather than the task."""
     cluster.create_service("web", cluster.spec(replicas=3, restart=api.RestartPolicy(condition=2)))
     cluster.obey()
     cluster.say_goodbye("a")
@@ -58,7 +58,7 @@ def test_drain_evicts_and_waits_for_the_old_task_to_stop(cluster):
 
 
 def keep_busy(cluster, *busy):
-    """These tasks' agents never report anything of them again."""
+    """Make the simulated workers stop reporting on the given tasks."""
     ids = {task.id for task in busy}
     obedient = cluster._next_state
     cluster._next_state = lambda task: None if task.id in ids else obedient(task)

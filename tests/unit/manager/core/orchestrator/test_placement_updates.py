@@ -1,4 +1,4 @@
-"""An update of nothing but the placement replaces only what may not stay where it is."""
+"""An update of only the placement rules replaces just the tasks that violate them."""
 
 import pytest
 
@@ -114,7 +114,7 @@ def test_a_rollback_replaces_nothing_either(cluster):
 
 
 def test_an_update_under_way_is_not_overtaken(cluster):
-    """The slot that the last update has begun with is still its one that is down."""
+    """The slot that the previous update is replacing still counts against parallelism."""
     start(cluster)
     cluster.update_service("web", spec(cluster, image="nginx:2"))
     begun = [t for t in cluster.live("web") if t.revision == 2]
@@ -128,7 +128,7 @@ def test_an_update_under_way_is_not_overtaken(cluster):
 
 
 def test_running_task_is_preferred_to_starting_task(cluster):
-    """Start-first to another zone and back at once: the old task is what is wanted again."""
+    """Reverting a start-first move to another zone keeps the original task."""
     wish = spec(cluster, replicas=1, constraints=["node.labels.zone==north"])
     before = start(cluster, replicas=1, constraints=["node.labels.zone==south"])
     wish.update.order = api.UPDATE_ORDER_START_FIRST

@@ -1,4 +1,4 @@
-"""--plan: what would change, where it would run, what would not fit; and that it comes true."""
+"""Tests that `--plan` correctly predicts started, stopped and pending tasks."""
 
 import random
 from collections import Counter
@@ -17,7 +17,7 @@ CPU = 1_000_000_000
 
 
 def plan_of(cluster, *changes: api.PlannedChange) -> api.PlanResponse:
-    """And nothing is changed by it."""
+    """Return the plan for the changes, and assert that the store wasn't modified."""
     digest = cluster.store.snapshot(0, 0, api.ConfState()).rows
     before = [[row.SerializeToString() for row in rows] for rows in digest]
     copy = Store.from_image(cluster.store.snapshot(0, 0, api.ConfState()))
@@ -34,7 +34,7 @@ def new(name: str, spec: api.ServiceSpec) -> api.PlannedChange:
 
 
 def make(cluster, name: str, spec: api.ServiceSpec) -> None:
-    """A service as a user's request makes it, with Docker's defaults."""
+    """Create a service with Docker's defaults filled in."""
     spec.annotations.name = name
     cluster.create_service(name, with_defaults(spec))
 
@@ -186,8 +186,10 @@ def test_a_large_update_takes_few_turns(new_cluster) -> None:
 
 @pytest.mark.parametrize("seed", range(40))
 def test_plans_come_true(new_cluster, seed: int) -> None:
-    """What was planned is then done, by a cluster whose workers act one at a time. (Of updates that
-    do several at once, which node a task comes to depends on who is quicker.)"""
+    """Applying a change gives the planned result.
+
+    Workers act one at a time here, because placement in parallel updates depends on timing.
+    """
     chance = random.Random(seed)
     cluster = new_cluster(seed)
     for name in "abcde"[: chance.randint(2, 5)]:

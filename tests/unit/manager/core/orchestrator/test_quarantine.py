@@ -1,4 +1,4 @@
-"""One object that decisions fail on is left alone, and nothing else notices."""
+"""An object that raises exceptions is quarantined without affecting other objects."""
 
 import pytest
 
@@ -16,7 +16,7 @@ GOOD = ("web", "api", "db")
 
 @pytest.fixture
 def plant(monkeypatch):
-    """Make a function raise while a service named "bad" is looked at."""
+    """Make a function raise an exception when it processes the service named "bad"."""
 
     def plant_in(owner, name, concerns):
         original = getattr(owner, name)
@@ -85,7 +85,7 @@ def test_others_are_updated_beside_a_service_in_quarantine(cluster, plant, place
 
 
 def assert_counts_are_right(cluster):
-    """The scheduler has counted what a new leader would count."""
+    """Assert that the scheduler's reservations match those rebuilt from the store."""
     ours = cluster.reconciler._scheduler.nodes
     cluster.store.check()
     for node in cluster.store.nodes():
@@ -132,7 +132,7 @@ def test_new_leader_tries_a_service_in_quarantine_once(cluster, plant, monkeypat
     cluster.fail_over()
     cluster.pass_time(5)
     assert cluster.store.store_version == revision, "it fails as before, and nothing new is stored"
-    monkeypatch.undo()  # a version without the fault
+    monkeypatch.undo()  # Simulate an upgrade that fixes the bug.
     cluster.fail_over()
     cluster.pass_time(5)
     assert len(cluster.running("bad")) == 2

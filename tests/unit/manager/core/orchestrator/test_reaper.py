@@ -1,4 +1,4 @@
-"""History is bounded: tasks per slot, revisions per service."""
+"""Tests for deleting old tasks and unused service revisions."""
 
 from swarm import api
 
@@ -59,7 +59,7 @@ def test_unused_revisions_beyond_last_20_are_pruned(cluster):
 
 
 def test_a_rollback_names_no_revision_that_is_being_deleted(cluster):
-    """The last task of the first revision is forgotten in the moment in which the update fails."""
+    """The last task of the first revision is reaped just as the update fails."""
 
     def update(image, number=0):
         spec = cluster.spec(2, image=image)

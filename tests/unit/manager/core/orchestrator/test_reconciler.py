@@ -1,4 +1,4 @@
-"""The reconciler as a whole: what it takes in, and that it says the same every time."""
+"""Tests for the reconciler's input handling and determinism."""
 
 import os
 import subprocess

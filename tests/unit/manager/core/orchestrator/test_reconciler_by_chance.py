@@ -1,4 +1,4 @@
-"""From any state, with any statuses, conflicts and failovers: the wanted replicas, then silence."""
+"""The reconciler converges after any sequence of statuses, conflicts and failovers."""
 
 import pytest
 from hypothesis import HealthCheck, settings
@@ -34,7 +34,7 @@ def machine(new_cluster):
                 self.cluster.add_node(name)
 
         def with_raft(self, raft, act):
-            """Do it; what the reconciler makes of it is applied, still in flight, or dropped."""
+            """Run an action, then apply, delay or drop the resulting proposals."""
             self.cluster.slow = self.cluster.slow or raft != "applied"
             act()
             if raft == "dropped":
@@ -123,7 +123,7 @@ def machine(new_cluster):
 
         @rule()
         def raft_is_slow(self):
-            """From now on things change while the reconciler's proposal is in flight."""
+            """Hold proposals in flight, so that later actions race with them."""
             self.cluster.slow = True
 
         @rule()

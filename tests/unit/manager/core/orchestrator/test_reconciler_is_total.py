@@ -1,4 +1,4 @@
-"""Whatever is stored, the reconciler can think, and all of it can be removed."""
+"""No stored object can crash the reconciler, and every object can be removed."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ REMOVED = (api.TABLE_SERVICE, api.TABLE_NODE, api.TABLE_SECRET, api.TABLE_CONFIG
 
 
 def think(cluster, changes=(), turns=15):
-    """A few turns: what some of these services want has no end."""
+    """Run a limited number of passes, since some generated services never converge."""
     for _ in range(turns):
         output = cluster.handle(changes)
         changes = []

@@ -1,4 +1,4 @@
-"""Tasks that find no node: why is said once, and they go the moment there is room."""
+"""Pending tasks get an explanation and are scheduled as soon as a node has room."""
 
 import pytest
 
@@ -77,7 +77,7 @@ def test_a_host_port_is_waited_for_node_by_node(cluster):
 
 
 def publishing(cluster, image: str, *, cpus: float = 0, start_first: bool = True):
-    """On a port of each of the three nodes."""
+    """Return a spec with three replicas that each publish the same host port."""
     spec = cluster.spec(3, image, resources=needing(cpus))
     spec.endpoint.ports.add(target_port=80, published_port=8080, publish_mode=1)
     spec.update.CopyFrom(api.UpdateConfig(parallelism=1, order=1 if start_first else 0))

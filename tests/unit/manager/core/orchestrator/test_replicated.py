@@ -1,4 +1,4 @@
-"""Replicated services: slots are filled, spread, scaled and emptied."""
+"""Tests for creating, spreading, scaling and removing replicated services."""
 
 from swarm import api
 from swarm.manager.core.orchestrator import replicated, work
@@ -114,7 +114,7 @@ def go_on_counted(looked_at):
 
 
 def test_concurrent_update_drops_stale_slot_changes(cluster):
-    """The proposal was computed from 5 replicas, but 2 are wanted when it is applied."""
+    """The service is scaled to 2 replicas while a proposal for 5 is in flight."""
     cluster.slow = True
     cluster.create_service("web", cluster.spec(replicas=5))
     cluster.scale("web", 2)
@@ -133,7 +133,7 @@ def test_a_dropped_proposal_is_made_again(cluster):
 
 
 def test_service_scaled_to_zero_stays_empty_after_failover(cluster):
-    """Its only task had given up, so nothing was wanted before either."""
+    """The service's only task had already exited permanently before the scale-down."""
     never = api.RestartPolicy(condition=api.RESTART_CONDITION_NONE)
     cluster.create_service("web", cluster.spec(replicas=1, restart=never))
     (task,) = cluster.tasks("web")

@@ -1,4 +1,4 @@
-"""Restarts: the policy's condition, delay, attempts and window."""
+"""Tests for the restart policy's condition, delay, attempt limit and window."""
 
 import pytest
 
@@ -16,7 +16,7 @@ def start(cluster, **policy):
 
 
 def end(cluster, state):
-    """The running task ends by itself."""
+    """Report that the running task has exited with the given state."""
     cluster.report(cluster.running("web")[0], state)
 
 
@@ -80,7 +80,7 @@ def test_the_condition_decides(cluster, condition, state, restarted):
 
 
 def test_shut_down_task_restarts_under_any_condition(cluster):
-    """Its agent has stopped it for managers that were set back since, to a backup."""
+    """This happens if the cluster is restored from a backup taken before the task stopped."""
     start(cluster, condition=api.RESTART_CONDITION_NONE, delay_ns=0)
     end(cluster, api.TASK_STATE_SHUTDOWN)
     cluster.obey()
@@ -126,7 +126,7 @@ def test_attempts_outside_of_the_window_do_not_count(cluster):
 
 @pytest.mark.parametrize("window_s", [2, 4, 5])
 def test_attempts_run_out_in_window_shorter_than_delays(cluster, window_s):
-    """Docker never counts two of these in one window, and restarts forever."""
+    """Docker never sees two attempts within such a window, so it restarts forever."""
     start(cluster, max_attempts=2, delay_ns=2 * SECOND, window_ns=window_s * SECOND)
     for _ in range(2):
         end(cluster, api.TASK_STATE_FAILED)

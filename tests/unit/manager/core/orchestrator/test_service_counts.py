@@ -1,5 +1,4 @@
-"""What `service ls`, `explain` and a command that waits say of a service, with nodes that are down,
-paused, or can't run it."""
+"""Tests for the replica counts shown to users when nodes are down, paused or unsuitable."""
 
 import pytest
 
@@ -12,7 +11,7 @@ from swarm.manager.core.scheduler.fit import why_no_node
 
 
 def shown(cluster, name):
-    """As `service ls` has it; `explain` must say the same."""
+    """Return the counts that `service ls` shows, and assert that `explain` agrees."""
     view = service_view(cluster.store.service(name), cluster.store)
     explained = explain(cluster.store, api.ExplainRequest(service=name), cluster.now_ns)
     assert (explained.running, explained.wanted) == (view.running_tasks, view.desired_tasks)
@@ -20,7 +19,7 @@ def shown(cluster, name):
 
 
 def seen(cluster, name):
-    """How far the service is to a command that waits for it."""
+    """Return the progress that a command sees while it waits for the service."""
     view = service_view(cluster.store.service(name), cluster.store)
     view.no_node = why_no_node(list(cluster.store.nodes()), demand_of(view.spec))
     return progress_of(view, [task_view(task, cluster.store) for task in cluster.tasks(name)])

@@ -1,4 +1,4 @@
-"""Rolling updates: outdated slots are replaced, parallelism at a time."""
+"""Rolling updates replace outdated tasks in batches of `parallelism`."""
 
 import pytest
 

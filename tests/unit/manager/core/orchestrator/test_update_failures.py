@@ -1,4 +1,4 @@
-"""What an update does when its tasks fail: pause, go on, roll back; and how it ends."""
+"""Tests for how updates pause, continue or roll back when their tasks fail."""
 
 import pytest
 
@@ -21,7 +21,7 @@ def spec(cluster, image, replicas=4, rollback=None, restart_s=1, **config):
 
 
 def once(cluster, image, **config):
-    """One task that is not started again when it exits with 0."""
+    """Return a spec for a single task that isn't restarted after a successful exit."""
     made = spec(cluster, image, 1, **config)
     made.task.restart.condition = api.RESTART_CONDITION_ON_FAILURE
     return made
@@ -51,7 +51,7 @@ def new_ones(cluster):
 
 
 def fail_the_new_one(cluster):
-    """Its predecessor stops, and it fails before it runs."""
+    """Let the old task stop, then fail its replacement before it starts."""
     (new,) = [
         t for t in new_ones(cluster) if t.by_update and t.status.state < api.TASK_STATE_FAILED
     ]
@@ -118,7 +118,7 @@ def test_a_task_that_ends_while_it_is_watched_is_a_failure(cluster):
     "condition", [api.RESTART_CONDITION_NONE, api.RESTART_CONDITION_ON_FAILURE]
 )
 def test_a_task_that_is_to_run_once_and_does_is_no_failure(cluster, condition):
-    """A stack's migration, say: it was rolled back, and the old one ran again."""
+    """A successful one-shot task, such as a migration, must not trigger a rollback."""
 
     def wish(image):
         made = spec(cluster, image, 1, failure_action=BACK)
@@ -258,7 +258,7 @@ def test_continue_goes_on_whatever_fails(cluster):
 
 
 def test_a_new_task_that_gives_up_leaves_its_slot_to_the_old_one(cluster):
-    """Start-first, and once per update: not again and again."""
+    """A start-first update tries the failing replacement only once."""
 
     def wish(image):
         made = spec(cluster, image, 1, order=1, failure_action=api.UPDATE_FAILURE_ACTION_CONTINUE)
@@ -279,7 +279,7 @@ def test_a_new_task_that_gives_up_leaves_its_slot_to_the_old_one(cluster):
 
 
 def test_completed_new_task_replaces_old_task(cluster):
-    """So quickly that nobody saw it run."""
+    """The new task completes before it is ever reported as running."""
 
     def wish(image):
         made = spec(cluster, image, 1, order=1)
@@ -313,7 +313,7 @@ def test_a_failure_counts_on_a_paused_node_too(cluster):
 
 
 def test_what_was_stopped_before_it_ran_holds_no_update_up(cluster):
-    """On a node that is down, while all that came after it is forgotten."""
+    """The stopped task is on a down node, and its successors have been reaped."""
     start(cluster, replicas=1)
     cluster.keep_tasks(1)
     update(cluster, replicas=1, failure_action=api.UPDATE_FAILURE_ACTION_CONTINUE)
@@ -328,7 +328,7 @@ def test_what_was_stopped_before_it_ran_holds_no_update_up(cluster):
 
 @pytest.mark.parametrize("kept", [1, 5])
 def test_the_delay_is_kept_after_a_failure_too(cluster, kept):
-    """By the next leader, and where no history is kept."""
+    """The update delay also survives a leader change and a minimal task history."""
     start(cluster)
     cluster.keep_tasks(kept)
     update(cluster, delay_ns=60 * SECOND, failure_action=api.UPDATE_FAILURE_ACTION_CONTINUE)
@@ -401,7 +401,7 @@ def test_no_rollback_ends_at_a_spec_that_failed_before(cluster):
 
 
 def test_paused_but_fully_deployed_spec_is_rollback_target(cluster):
-    """It failed once, as what it needs was not up yet, and has run well since."""
+    """The spec failed once because a dependency was down, and has run well since."""
     start(cluster, replicas=1)
     update(cluster, replicas=1)
     fail_the_new_one(cluster)
@@ -450,8 +450,7 @@ def test_start_first_keeps_old_task_if_new_one_fails(cluster):
 
 
 def test_two_that_fail_at_once_leave_their_old_tasks_alone(cluster):
-    """The simulator's seed 99120: the second one's slot got a task of the old spec beside the old
-    task."""
+    """In simulator seed 99120, the second failed slot got a duplicate of its old task."""
     start(cluster)
     before = {task.id for task in cluster.live("web")}
     update(cluster, order=1, parallelism=2, failure_action=BACK)

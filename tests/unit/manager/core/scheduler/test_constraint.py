@@ -1,4 +1,4 @@
-"""Constraint expressions: what they match, and what is said where they can't be read."""
+"""Tests for matching placement constraints and for their parse errors."""
 
 import pytest
 

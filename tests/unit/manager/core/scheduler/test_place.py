@@ -1,4 +1,4 @@
-"""Placement of groups, against a scheduler that is slow and obvious."""
+"""Compare the scheduler's placements with a simple reference implementation."""
 
 import itertools
 from collections import Counter
@@ -21,7 +21,7 @@ MINUTE = 60 * 1_000_000_000
 
 
 class Specs:
-    """All of a View that a NodeSet asks for."""
+    """A minimal stand-in for the store that only provides service specs."""
 
     def __init__(self, **specs: api.ServiceSpec) -> None:
         self.specs = specs
@@ -112,8 +112,7 @@ def place_group(node_set, view, count, service="web", now_ns=0) -> list[str]:
 
 
 def best_nodes(node_set, view, service) -> list[str]:
-    """Slow and obvious: those that pass all filters now; of these the ones in the best branches,
-    level by level; of these the one with the best rank. More than one where branches are equal."""
+    """Find the best nodes by brute force. There are several if spread branches are tied."""
     demand = node_set.demand(view, service, 1)
     fitting = [info for info in node_set if first_rejection(info, service, demand) is None]
     return _best_below(node_set, fitting, service, demand.preferences)
@@ -145,7 +144,7 @@ def _best_below(members, fitting, service, preferences) -> list[str]:
 
 
 def place_slowly(node_set, view, count, service="web") -> list[str]:
-    """Task by task."""
+    """Place tasks one at a time with the reference implementation."""
     placed: list[str] = []
     for number in range(count):
         best = best_nodes(node_set, view, service)
@@ -422,6 +421,6 @@ def test_placing_one_task_checks_only_changed_nodes(monkeypatch):
     monkeypatch.setattr(place, "has_room", lambda info, *_: looked_at.append(info) or True)
     node_set.remove_task(api.Task(id="t7", node_id=chosen[7]))
     assert take(node_set, view, ["again"], rankings=rankings) == [chosen[7]]
-    # That it has room, and that it has for one more.
+    # Only the changed node is checked, once before the placement and once after it.
     assert {info.node.id for info in looked_at} == {"n7"}
     assert len(looked_at) == 2
