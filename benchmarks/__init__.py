@@ -1,5 +1,5 @@
-"""Measurements beside Docker Swarm and etcd, each in one run on one machine.
+"""Benchmarks that compare this project with Docker Swarm and etcd on one machine.
 
-`python -m benchmarks.replicas`, `.failover` and `.writes`; docs/about/speed.md says how figures
-were taken. What is started here is ended here, also when interrupted.
+Run them as modules, for example `python -m benchmarks.writes`. docs/about/speed.md describes the
+method. Each benchmark cleans up after itself, even if it is interrupted.
 """

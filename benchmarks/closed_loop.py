@@ -1,4 +1,4 @@
-"""Clients that ask again as soon as they are answered."""
+"""Measure throughput with clients that send each request as soon as the last is answered."""
 
 from __future__ import annotations
 
@@ -6,12 +6,12 @@ import asyncio
 import time
 from collections.abc import Awaitable, Callable
 
-# Does it once; the client's number, and a number of its own.
+# Sends one request, given the client's index and the request's sequence number.
 Act = Callable[[int, int], Awaitable[None]]
 
 
 async def closed_loop(clients: int, seconds: float, act: Act) -> tuple[list[float], float]:
-    """Latencies in seconds, and how long it took."""
+    """Run the clients for `seconds`. Return all latencies and the elapsed time, in seconds."""
     latencies: list[float] = []
     started = time.perf_counter()
     end = started + seconds

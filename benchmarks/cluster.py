@@ -1,4 +1,4 @@
-"""Our own cluster: real swarmd processes on loopback addresses, in a folder of its own."""
+"""A temporary cluster of real swarmd processes for benchmarks."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ if TYPE_CHECKING:
 
 
 def channel_to(path: Path) -> grpc.aio.Channel:
-    """A connection of its own to a daemon's socket, soon retried when it is lost."""
+    """Open a dedicated channel to a daemon's socket, with a short reconnect backoff."""
     return grpc.aio.secure_channel(
         f"unix:{path}",
         grpc.local_channel_credentials(grpc.LocalConnectionType.UDS),
@@ -54,7 +54,7 @@ def channel_to(path: Path) -> grpc.aio.Channel:
 async def wait_until(
     condition: Callable[[], Awaitable[bool]], timeout_s: float, every_s: float
 ) -> None:
-    """TimeoutError where it does not come true."""
+    """Poll `condition` until it is true, or raise TimeoutError."""
     deadline = time.monotonic() + timeout_s
     while not await condition():
         if time.monotonic() > deadline:
@@ -63,7 +63,7 @@ async def wait_until(
 
 
 def sleeping_service(name: str, replicas: int) -> api.ServiceSpec:
-    """`docker service create --restart-delay 0s --stop-grace-period 0s IMAGE sleep 100000`."""
+    """Return the spec of a service that only sleeps, with no restart delay or grace period."""
     spec = api.ServiceSpec()
     spec.annotations.name = name
     spec.task.container.image = DEMO
@@ -76,10 +76,10 @@ def sleeping_service(name: str, replicas: int) -> api.ServiceSpec:
 
 @dataclass(slots=True)
 class NodeProcess:
-    """A swarmd. `node_id` once it is in the cluster."""
+    """One swarmd process. `node_id` is set once it has joined the cluster."""
 
     name: str
-    # From 1: on a Network, its machine's.
+    # Nodes are numbered from 1. On a Network, this is also the machine number.
     number: int
     folder: Path
     address: str
@@ -110,7 +110,7 @@ class NodeProcess:
         return self.process is not None and self.process.poll() is None
 
     def pids(self) -> list[int]:
-        """The daemon and its agent."""
+        """Return the PIDs of the daemon and its agent."""
         if self.process is None:
             return []
         return [self.process.pid, *processes.children_of(self.process.pid)]
@@ -118,21 +118,21 @@ class NodeProcess:
 
 @dataclass(slots=True)
 class Cluster:
-    """`async with Cluster(managers=3)`: ready inside, nothing left after."""
+    """An async context manager that starts a cluster on entry and removes it on exit."""
 
     managers: int = 1
     workers: int = 0
     runtime: str = "process"
     environment: Mapping[str, str] = field(default_factory=dict[str, str])
-    # Every node on a machine of its own there; else all on loopback addresses.
+    # If set, each node gets its own network namespace instead of a loopback address.
     network: Network | None = None
-    # How the first manager makes the cluster.
+    # The request with which the first manager initializes the cluster.
     init: api.InitRequest = field(default_factory=api.InitRequest)
-    # What the first node, which makes the cluster and leads it first, runs in swarmd's place.
+    # The Python module that the first node, the initial leader, runs as its daemon.
     leader_program: str = "swarm.node.main"
     folder: Path = field(init=False)
     nodes: list[NodeProcess] = field(init=False)
-    # What another node joins with.
+    # The address and tokens that additional nodes need to join.
     join_address: str = field(init=False, default="")
     manager_token: str = field(init=False, default="")
     worker_token: str = field(init=False, default="")
@@ -156,7 +156,7 @@ class Cluster:
         return node
 
     def add_spare(self) -> NodeProcess:
-        """One more node, in no cluster and not started; its end is the cluster's."""
+        """Add a node that is neither started nor joined, but is cleaned up with the cluster."""
         return self._add_node(f"s{len(self.nodes) + 1}")
 
     async def __aenter__(self) -> Cluster:
@@ -171,8 +171,6 @@ class Cluster:
 
     async def __aexit__(self, *_: object) -> None:
         await self.close()
-
-    # Nodes
 
     async def start(self, node: NodeProcess) -> None:
         """Start a node's daemon, and wait for its socket to answer."""
@@ -194,7 +192,7 @@ class Cluster:
             await asyncio.sleep(0.05)
 
     def launch(self, node: NodeProcess, *before: str) -> None:
-        """Start a node's daemon, under a command of `before` if that is given, and do not wait."""
+        """Start a node's daemon without waiting. `before` is a wrapper command such as strace."""
         node.process = processes.start(
             [
                 *before,
@@ -212,7 +210,7 @@ class Cluster:
         return self.leader_program if node is self.nodes[0] else "swarm.node.main"
 
     def power_cut(self, node: NodeProcess) -> None:
-        """The daemon, its agent and its tasks die at once."""
+        """Simulate a power failure by killing the node's daemon, agent and tasks."""
         assert node.process is not None
         processes.kill(node.pids())
         node.process.wait()
@@ -222,7 +220,7 @@ class Cluster:
         return await node.daemon.Info(api.InfoRequest(), timeout=2)
 
     async def leader(self) -> NodeProcess:
-        """The manager that leads, as the running ones see it."""
+        """Wait until a running manager reports that it is the leader, and return it."""
 
         async def leading() -> NodeProcess | None:
             for node in self.nodes[: self.managers]:
@@ -244,7 +242,6 @@ class Cluster:
         return found[-1]
 
     def other_managers(self, node: NodeProcess) -> list[NodeProcess]:
-        """The other managers."""
         return [n for n in self.nodes[: self.managers] if n is not node]
 
     async def all_ready(self) -> None:
@@ -281,15 +278,13 @@ class Cluster:
             node.node_id = (await node.daemon.Join(request, timeout=60)).node_id
         await self.all_ready()
 
-    # Services
-
     async def create_service(self, node: NodeProcess, spec: api.ServiceSpec) -> str:
         request = api.CreateServiceRequest(request_id=secrets.token_hex(16), spec=spec)
         answer = await node.control.CreateService(request, timeout=30)
         return answer.service.service.id
 
     async def running_tasks(self, node: NodeProcess, service_id: str) -> list[api.Task]:
-        """Tasks of a service that run, and are to."""
+        """Return the service's tasks whose actual and desired states are both RUNNING."""
         request = api.ListTasksRequest(service_ids=[service_id])
         listed = await node.control.ListTasks(request, timeout=5)
         tasks = [view.task for view in listed.tasks]
@@ -319,14 +314,12 @@ class Cluster:
         await wait_until(gone, 120, 0.1)
 
     async def remove_service(self, node: NodeProcess, service_id: str) -> None:
-        """Its tasks go behind it; those of a node that is down once that is back."""
+        """Remove a service without waiting for its tasks to stop."""
         request = api.RemoveServiceRequest(request_id=secrets.token_hex(16), reference=service_id)
         await node.control.RemoveService(request, timeout=30)
 
-    # The end
-
     async def close(self) -> None:
-        """Tasks, daemons and files go."""
+        """Stop all tasks and daemons, and delete the cluster's files."""
         await asyncio.gather(
             *(self._leave_cluster(node) for node in self.nodes), return_exceptions=True
         )
@@ -340,7 +333,7 @@ class Cluster:
         shutil.rmtree(self.folder, ignore_errors=True)
 
     async def _leave_cluster(self, node: NodeProcess) -> None:
-        """A daemon that was killed comes back for this: it knows best what it left behind."""
+        """Make a node leave, restarting a killed daemon so that it removes its containers."""
         if node.process is None:
             return
         if not node.running and self.runtime == "oci":
@@ -350,7 +343,7 @@ class Cluster:
 
 
 def _free_block() -> str:
-    """127.X.Y, with nobody on the ports of its first address."""
+    """Return a loopback prefix 127.X.Y whose first address has a free join port."""
     while True:
         block = f"127.{random.randint(200, 250)}.{random.randint(1, 250)}"
         with contextlib.suppress(OSError), socket.socket() as probe:
@@ -359,7 +352,7 @@ def _free_block() -> str:
 
 
 def _unmount_below(folder: Path) -> None:
-    """What a node left mounted that was never started again."""
+    """Unmount everything that killed nodes left mounted under `folder`."""
     with contextlib.suppress(OSError):
         mounts = [line.split()[4] for line in Path("/proc/self/mountinfo").read_text().splitlines()]
         for point in sorted(mounts, reverse=True):

@@ -1,6 +1,6 @@
-"""A leader's store and reconciler in one process, without log, disk and network.
+"""A leader's store and reconciler in one process, without Raft, disk or network.
 
-Time stands still; the turns of the loop are what is measured, in CPU time.
+The clock is frozen, and each pass of the loop is measured in CPU time.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ _Result = TypeVar("_Result")
 
 
 def node_of(number: int) -> api.Node:
-    """32 CPUs and 64 GiB, in one of 5 zones, 4 racks and 3 kinds of disk."""
+    """Return a node with 32 CPUs and 64 GiB, labelled with a zone, rack and disk type."""
     labels = {"zone": f"z{number % 5}", "rack": f"r{number % 4}", "disk": f"d{number % 3}"}
     return api.Node(
         id=f"node{number}",
@@ -41,7 +41,7 @@ def node_of(number: int) -> api.Node:
 
 
 class ControlLoop:
-    """Leads a cluster of `nodes` nodes."""
+    """Runs the leader's control loop for a cluster of `nodes` fake nodes."""
 
     def __init__(self, nodes: int) -> None:
         self.store = Store()
@@ -49,8 +49,8 @@ class ControlLoop:
         self._draws = random.Random(1)
         self._now = 1_000.0
         self._new_rows = NewRows()
-        # CPU seconds of the reconciler's turns and of applied entries, since the last reading.
-        self.thought: list[float] = []
+        # CPU seconds spent on each reconciler pass and on applying each log entry.
+        self.reconciled: list[float] = []
         self.applied: list[float] = []
         self.create_rows([api.Cluster(id="cluster", spec=api.ClusterSpec(task_history_limit=5))])
         for start in range(0, nodes, _BATCH):
@@ -65,14 +65,14 @@ class ControlLoop:
     def create_rows(
         self, rows: Sequence[api.Cluster | api.Node | api.Service | api.ServiceRevision]
     ) -> None:
-        """Rows that the reconciler does not hear of: for the beginning."""
+        """Insert initial rows into the store without notifying the reconciler."""
         draft = Draft(self.store)
         for row in rows:
             draft.create(row)
         self.apply_entry(draft.transactions("user"))
 
     def create_service(self, service_id: str, spec: api.ServiceSpec) -> None:
-        """As a user does, until the reconciler is at rest."""
+        """Create a service and run the reconciler until it is idle."""
         draft = Draft(self.store)
         with draft.group("service"):
             draft.create(api.Service(id=service_id, name=service_id, revision=1, task_revision=1))
@@ -86,7 +86,7 @@ class ControlLoop:
     def report_state(
         self, tasks: Sequence[api.Task], state: api.TaskState.ValueType
     ) -> list[StoreChange]:
-        """Their agents say so; the changes are for `settle`."""
+        """Set the tasks' state as agents would, and return the changes for `run_until_idle`."""
         changes: list[StoreChange] = []
         for start in range(0, len(tasks), _BATCH):
             together = [
@@ -101,7 +101,7 @@ class ControlLoop:
         return changes
 
     def apply_entry(self, transactions: Sequence[api.Transaction]) -> list[StoreChange]:
-        """One entry."""
+        """Apply the transactions to the store as one log entry."""
         self._index += 1
         payload = api.LogPayload(proposed_at_ns=_NOW_NS, transactions=transactions)
         applied, taken = _time_cpu(lambda: self.store.apply(self._index, _TERM, payload))
@@ -111,14 +111,14 @@ class ControlLoop:
         return list(applied.changes)
 
     def run_until_idle(self, changes: Sequence[StoreChange]) -> None:
-        """Turns of the reconciler, each proposal applied at once, until there is nothing to do."""
+        """Run the reconciler until it is idle, applying each proposal immediately."""
         while True:
             output, taken = _time_cpu(
                 lambda changes=changes: self._reconciler.handle(
                     changes, self.store, self._now, _NOW_NS
                 )
             )
-            self.thought.append(taken)
+            self.reconciled.append(taken)
             for number, piece in enumerate(output.proposals):
                 changes = self.apply_entry(piece)
                 self._reconciler.proposal_done(piece, self._verdicts, self.store)

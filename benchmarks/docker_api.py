@@ -1,5 +1,4 @@
-"""The Docker Engine API over its unix socket, as far as the benchmarks need it: one
-connection, kept open."""
+"""A minimal Docker Engine API client that keeps one Unix socket connection open."""
 
 from __future__ import annotations
 
@@ -14,7 +13,7 @@ _VERSION = "v1.41"
 
 
 class EngineError(Exception):
-    """The engine's answer, with its status."""
+    """The Docker Engine responded with an HTTP error status."""
 
 
 class _UnixConnection(http.client.HTTPConnection):
@@ -33,7 +32,7 @@ class EngineApi:
         self._connection = _UnixConnection(path, timeout_s)
 
     def call(self, method: str, path: str, body: object = None) -> Any:
-        """The parsed answer. EngineError, OSError."""
+        """Send a request and return the parsed JSON, or raise EngineError or OSError."""
         try:
             self._connection.request(
                 method,
@@ -51,7 +50,7 @@ class EngineApi:
         return json.loads(content) if content.strip() else None
 
     def running_tasks(self, service: str, lost_node_id: str = "") -> int:
-        """Return how many tasks of the service run, without those of a lost node."""
+        """Count the service's running tasks, excluding those on the lost node."""
         filters = {"service": {service: True}, "desired-state": {"running": True}}
         tasks = self.call("GET", f"/tasks?filters={quote(json.dumps(filters))}")
         return sum(

@@ -1,4 +1,4 @@
-"""Three managers of Docker Swarm, each in namespaces of its own: writes, and a lost leader."""
+"""Measure write throughput and failover of Docker Swarm with three managers."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ _RECOVERY_TIMEOUT_S = 180.0
 
 @contextlib.contextmanager
 def three_managers() -> Generator[list[Engine], None, None]:
-    """The first one leads."""
+    """Yield three Docker Engines that manage one swarm. The first is the leader."""
     with contextlib.ExitStack() as stack:
         network = Network()
         stack.callback(network.close)
@@ -71,7 +71,7 @@ def _service_json(name: str, replicas: int = 0) -> dict[str, object]:
     }
 
 
-# Makes one write of a client, with a number of its own.
+# Performs one write, given a connection and the write's sequence number.
 _Write = Callable[[EngineApi, int], None]
 
 
@@ -85,7 +85,7 @@ def _service_creator(client: int) -> _Write:
 
 
 def _service_updater(client: int) -> _Write:
-    """A label of a service of the client's own."""
+    """Return a function that updates a label on this client's own service."""
     name = f"{secrets.token_hex(4)}-{client}"
     found: dict[str, Any] = {}
 
@@ -103,7 +103,7 @@ def _service_updater(client: int) -> _Write:
 def _closed_loop(
     engine: Engine, kind: str, clients: int, seconds: float
 ) -> tuple[list[float], float]:
-    """A thread and a connection a client."""
+    """Run clients that write back to back, each with its own thread and connection."""
     latencies: list[float] = []
     started = time.perf_counter()
 
@@ -138,7 +138,7 @@ async def measure_writes(counts: list[int], seconds: float, rounds: int, report:
 
 @dataclass(slots=True)
 class LeaderLost:
-    """Seconds since the leader was killed, one value for each round."""
+    """Recovery times in seconds after the leader was killed, with one value per round."""
 
     first_write: list[float] = field(default_factory=list[float])
     replaced: list[float] = field(default_factory=list[float])
@@ -185,12 +185,12 @@ def _accepts_write(api: EngineApi) -> bool:
     return True
 
 
-def _wait_until(is_so: Callable[[], bool]) -> None:
-    """Ask again until the answer is yes. Without a leader every answer is an error."""
+def _wait_until(condition: Callable[[], bool]) -> None:
+    """Poll a condition until it is true, ignoring the errors of a leaderless swarm."""
     deadline = time.monotonic() + _RECOVERY_TIMEOUT_S
     while time.monotonic() < deadline:
         with contextlib.suppress(EngineError, OSError):
-            if is_so():
+            if condition():
                 return
         time.sleep(0.02)
     raise TimeoutError("Docker Swarm has not recovered")

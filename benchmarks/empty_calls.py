@@ -1,7 +1,6 @@
-"""A server that answers every creation of a service at once, with nothing done: what a call costs
-before any of our code.
+"""A server whose CreateService does nothing, used to measure the overhead of gRPC.
 
-    python -m benchmarks.empty_calls SOCKET
+Usage: python -m benchmarks.empty_calls SOCKET
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""Docker Engines of the benchmark's own, each in namespaces of its own.
+"""Run private Docker Engines for benchmarks.
 
-Network, mounts, processes and host name are the engine's alone; when its first process ends, so
-does everything it started, and its network goes with it. Nothing of another engine is touched.
+Each engine has its own network, mount, PID and UTS namespaces, so it can't affect other engines.
+When its first process exits, the kernel removes all its processes and its network.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ _PROGRAMS = ("dockerd", "containerd", "runc", "docker", "unshare", "nsenter", "i
 
 
 def why_unavailable() -> str:
-    """Why no engine can be run here; "" where one can."""
+    """Return why Docker Engine can't run on this machine, or "" if it can."""
     if os.geteuid() != 0:
         return "an engine needs root"
     absent = [program for program in _PROGRAMS if shutil.which(program) is None]
@@ -32,10 +32,14 @@ def why_unavailable() -> str:
 
 
 class Engine:
-    """`start` and `stop`; `socket` answers in between. `kill` is a power cut."""
+    """An isolated dockerd that serves `socket` between `start` and `stop`."""
 
     def __init__(self, name: str = "engine", place: Namespace | None = None) -> None:
-        """In `place`, another's namespace, it has no docker0 bridge and no packet filter."""
+        """Prepare the engine's folder.
+
+        If `place` is given, the engine runs in that network namespace without a docker0 bridge or
+        iptables rules.
+        """
         self.name = name
         self.folder = Path(tempfile.mkdtemp(prefix="bench-engine-"))
         self.socket = self.folder / "docker.sock"
@@ -50,7 +54,7 @@ class Engine:
         return EngineApi(self.socket)
 
     def start(self) -> None:
-        """RuntimeError with the end of its log where it does not start."""
+        """Start dockerd and wait for it. On failure, raise RuntimeError quoting its log."""
         shutil.rmtree(self.folder / "run", ignore_errors=True)
         (self.folder / "run").mkdir()
         self.socket.unlink(missing_ok=True)
@@ -92,12 +96,12 @@ class Engine:
         self.docker("load", "-qi", str(archive))
 
     def docker(self, *arguments: str) -> str:
-        """Docker's own command line."""
+        """Run the docker CLI against this engine and return its output."""
         command = ["docker", "-H", f"unix://{self.socket}", *arguments]
         return subprocess.run(command, check=True, capture_output=True, text=True).stdout
 
     def pids(self) -> list[int]:
-        """dockerd and containerd."""
+        """Return the PIDs of dockerd and containerd."""
         found: list[int] = []
         if self._process is not None:
             pending = processes.children_of(self._process.pid)
@@ -110,7 +114,7 @@ class Engine:
         return found
 
     def kill(self) -> None:
-        """All its processes and containers at once."""
+        """Simulate a power failure by killing the engine and all its containers."""
         if self._process is not None:
             processes.kill(processes.children_of(self._process.pid))
             self._process.kill()
@@ -132,7 +136,7 @@ class Engine:
 
 
 def _remove_folder(folder: Path) -> None:
-    """Its last processes may still be on the way out."""
+    """Delete an engine's folder, retrying while its last processes exit."""
     for _ in range(20):
         shutil.rmtree(folder, ignore_errors=True)
         if not folder.exists():

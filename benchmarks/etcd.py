@@ -1,4 +1,4 @@
-"""Three members of etcd on loopback, and puts to their leader."""
+"""Measure the write throughput of a three-member etcd cluster on loopback."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ class Etcd:
         self.processes: list[subprocess.Popen[bytes]] = []
 
     async def start(self) -> None:
-        """RuntimeError where it has no leader in time."""
+        """Start the etcd members. Raise RuntimeError if they don't elect a leader in time."""
         group = ",".join(f"e{n}=http://127.0.0.1:{port}" for n, port in enumerate(self._peers))
         for number, (client, peer) in enumerate(zip(self._clients, self._peers, strict=True)):
             urls = {"client": f"http://127.0.0.1:{client}", "peer": f"http://127.0.0.1:{peer}"}
@@ -67,7 +67,8 @@ class Etcd:
                     answer = decode_fields(
                         await _unary_call(channel, "Maintenance/Status")(b"", timeout=1)
                     )
-                # StatusResponse: header 1 (member_id 2), leader 4.
+                # In etcd's StatusResponse, field 4 is the leader's ID and field 1 is the header,
+                # whose field 2 is the member's own ID.
                 header = answer.get(1)
                 if isinstance(header, bytes) and answer.get(4) == decode_fields(header).get(2):
                     return address
@@ -90,12 +91,12 @@ def _unary_call(
 
 
 def put_request(key: bytes, value: bytes) -> bytes:
-    """etcd's PutRequest: key 1, value 2."""
+    """Encode an etcd PutRequest, with the key in field 1 and the value in field 2."""
     return b"\x0a" + _encode_varint(len(key)) + key + b"\x12" + _encode_varint(len(value)) + value
 
 
 def decode_fields(message: bytes) -> dict[int, int | bytes]:
-    """The last value of each field of a protobuf message of numbers and messages."""
+    """Decode a protobuf message into a dict from field number to the field's last value."""
     found: dict[int, int | bytes] = {}
     position = 0
 
@@ -137,7 +138,7 @@ def _free_port() -> int:
 
 
 def _put_action(channels: list[grpc.aio.Channel], kind: str) -> Act:
-    """New keys, or each client's own one again and again."""
+    """Return a function that puts a new key or overwrites the client's key, per `kind`."""
     calls = [_unary_call(channel, "KV/Put") for channel in channels]
 
     async def put(client: int, number: int) -> None:

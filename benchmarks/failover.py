@@ -1,8 +1,10 @@
-"""A leader and a worker lost, with writers at work: how long until writes are accepted, until
-the node is down, until its tasks run elsewhere; and is every acknowledged write still there?
+"""Measure how quickly a cluster recovers from losing its leader or a worker.
 
-Three managers and two workers. A node is lost by SIGKILL of its daemon, agent and tasks at once,
-or (`--silent`, as root) by its packets, which are dropped without a word: no connection is reset.
+The benchmark times how long it takes until writes succeed, the node is marked down and its tasks
+run elsewhere. It also checks that no acknowledged write is lost.
+
+The cluster has three managers and two workers. A node's daemon, agent and tasks are killed with
+SIGKILL. With `--silent` (needs root), its packets are dropped instead, so no connection is reset.
 """
 
 from __future__ import annotations
@@ -37,12 +39,14 @@ _LOST_S = 60.0
 
 @dataclass(slots=True)
 class Writers:
-    """Clients that create services all along, each asking the next manager when one does not
-    answer, with the same request id until it is acknowledged."""
+    """Clients that keep creating services.
+
+    A failed request is retried on the next manager with the same request ID.
+    """
 
     cluster: Cluster
     acknowledged: list[str] = field(default_factory=list[str])
-    # Longest wait for an acknowledgement since this was last set to 0.
+    # The longest wait for an acknowledgement in the current round.
     longest_s: float = 0.0
     _tasks: list[asyncio.Task[None]] = field(default_factory=list[asyncio.Task[None]])
     _stopping: bool = False
@@ -76,7 +80,7 @@ class Writers:
             await asyncio.sleep(pause_s)
 
     async def lost_writes(self) -> list[str]:
-        """Acknowledged, and not there."""
+        """Return the names of services that were acknowledged but don't exist."""
         leader = await self.cluster.leader()
         listed = await leader.control.ListServices(api.ListServicesRequest(), timeout=30)
         there = {view.service.name for view in listed.services}
@@ -84,7 +88,7 @@ class Writers:
 
 
 async def write_accepted(node: NodeProcess) -> float:
-    """Ask one manager until it has accepted a write. When that was."""
+    """Retry a write on one manager, and return the time at which it succeeded."""
     channel = channel_to(node.socket)
     request = api.CreateServiceRequest(
         request_id=secrets.token_hex(16), spec=sleeping_service(f"p-{secrets.token_hex(8)}", 0)
@@ -108,7 +112,7 @@ async def is_down(node: NodeProcess, lost: NodeProcess) -> bool:
 
 @dataclass(slots=True)
 class Times:
-    """Seconds since the node was lost, a value a round."""
+    """Recovery times in seconds after a node was lost, with one value per round."""
 
     first_write: list[float] = field(default_factory=list[float])
     every_survivor: list[float] = field(default_factory=list[float])
@@ -120,8 +124,10 @@ class Times:
 async def lose_node(
     cluster: Cluster, lost: NodeProcess, cut: Callable[[], None], writers: Writers, times: Times
 ) -> None:
-    """One round: a service over all nodes, one node lost, and how it goes on. The service goes with
-    the round: the next node to be lost has tasks of its own round alone."""
+    """Run one round: start a service, fail a node and time the recovery.
+
+    The service is removed afterwards so that it doesn't affect the next round.
+    """
     asked = next(node for node in cluster.nodes[: cluster.managers] if node is not lost)
     service_id = await cluster.create_service(
         asked, sleeping_service(f"s-{secrets.token_hex(4)}", _REPLICAS)

@@ -1,8 +1,7 @@
-"""What one task's failure costs the leader until it is repaired, however large the cluster.
+"""Measure the leader's CPU time to replace one failed task, at several cluster sizes.
 
-In CPU time, from the change that says so to the store that has the replacement on a node: the
-turns of the reconciler and the entries that they make, without log, disk and wire. Each cluster's
-tasks are those of one service, and of a hundred.
+The time runs from the failure report until the replacement is assigned in the store. It excludes
+Raft, disk and network. Each size is measured with one service and with a hundred.
 """
 
 from __future__ import annotations
@@ -19,7 +18,7 @@ from swarm.manager.core.store import is_desired_running
 
 _FAILURES = 300
 _OURS = "ours"
-# Constraints leave a few nodes of ten without any of a service.
+# Smaller clusters get no constraints, because some services would match no node.
 _CONSTRAINED_FROM = 100
 
 
@@ -33,13 +32,13 @@ def specs_of(nodes: int, tasks: int, services: int) -> list[api.ServiceSpec]:
 
 
 def measure_repair(nodes: int, tasks: int, services: int) -> Row:
-    """Failures of tasks picked by chance, one after the other, each repaired before the next."""
+    """Fail random tasks one at a time and measure the CPU time to replace each."""
     loop = ControlLoop(nodes)
     for number, spec in enumerate(specs_of(nodes, tasks, services)):
         loop.create_service(f"service{number}", spec)
     running = list(loop.store.tasks())
     loop.run_until_idle(loop.report_state(running, api.TASK_STATE_RUNNING))
-    # One of each service first: what is worked out once in a while is worked out then.
+    # Warm up the caches by first failing one task of each service.
     firsts = list({task.service_id: task for task in running}.values())
     picked = firsts + random.Random(2).sample(sorted(running, key=lambda t: t.id), _FAILURES)
     spent: list[float] = []
@@ -47,10 +46,10 @@ def measure_repair(nodes: int, tasks: int, services: int) -> Row:
         stored = loop.store.task(task.id)
         if stored is None or stored.status.state == api.TASK_STATE_FAILED:
             continue
-        loop.thought.clear()
+        loop.reconciled.clear()
         loop.applied.clear()
         loop.run_until_idle(loop.report_state([task], api.TASK_STATE_FAILED))
-        spent.append(1e3 * (sum(loop.thought) + sum(loop.applied)))
+        spent.append(1e3 * (sum(loop.reconciled) + sum(loop.applied)))
         in_slot = loop.store.tasks_of_slot(task.service_id, task.slot)
         if sum(is_desired_running(t) and bool(t.node_id) for t in in_slot) != 1:
             raise SystemExit(f"the slot of task {task.id} was not repaired")

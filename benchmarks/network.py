@@ -1,5 +1,6 @@
-"""Machines on a network of the benchmark's own: a network namespace each, joined by a switch in
-another one. Needs root. When the benchmark ends, however it ends, the kernel takes it all away.
+"""A virtual network with one network namespace per machine, joined by a bridge.
+
+It needs root. The kernel removes the namespaces when the benchmark exits, even after a crash.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ _SWITCH = "br0"
 
 
 class Namespace:
-    """A network namespace, as long as it is not closed."""
+    """A network namespace that exists until `close` is called."""
 
     def __init__(self) -> None:
         self._holder = processes.start(["unshare", "-n", "sleep", "infinity"], Path(os.devnull))
@@ -33,7 +34,7 @@ class Namespace:
         return self._holder.pid
 
     def inside(self) -> list[str]:
-        """What to put in front of a command."""
+        """Return the prefix that runs a command inside this namespace."""
         return ["nsenter", f"--net=/proc/{self.pid}/ns/net"]
 
     def ip(self, *arguments: str) -> None:
@@ -45,7 +46,7 @@ class Namespace:
 
 
 class Network:
-    """Numbered machines, with addresses 10.231.0.NUMBER."""
+    """A network of numbered machines with the addresses 10.231.0.NUMBER."""
 
     def __init__(self) -> None:
         self._switch = Namespace()
@@ -54,7 +55,7 @@ class Network:
         self._machines: dict[int, Namespace] = {}
 
     def machine(self, number: int) -> Namespace:
-        """The machine with this number, made when it is first asked for."""
+        """Return the namespace of a machine, creating it on first use."""
         if number not in self._machines:
             machine = self._machines[number] = Namespace()
             peer = ("type", "veth", "peer", "name", "e0", "netns", str(machine.pid))
@@ -69,14 +70,14 @@ class Network:
         return f"10.231.0.{number}"
 
     def cut(self, number: int) -> None:
-        """From now on every packet from and to the machine is lost; it sees no link go down."""
+        """Drop all packets to and from a machine while its link stays up."""
         self._switch.ip("link", "set", f"v{number}", "nomaster")
 
     def heal(self, number: int) -> None:
         self._switch.ip("link", "set", f"v{number}", "master", _SWITCH)
 
     def drop(self, lost: Collection[tuple[int, int]]) -> None:
-        """From now on every packet of these (sender, receiver) is lost, and no others are."""
+        """Drop packets between these (sender, receiver) pairs, replacing any earlier rules."""
         for receiver, machine in self._machines.items():
             senders = [self.address(sender) for sender, other in lost if other == receiver]
             rules = ["add table ip lost", "delete table ip lost"]

@@ -1,4 +1,4 @@
-"""Daemons that end with the benchmark, whatever happens to it."""
+"""Start and measure daemons, and make sure that they exit with the benchmark."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from pathlib import Path
 
 
 def run(benchmark: Coroutine[None, None, None]) -> None:
-    """Run it to its end. SIGTERM and SIGHUP end it as Ctrl-C does: with everything cleaned up."""
+    """Run a benchmark, cleaning up on SIGTERM and SIGHUP just as on Ctrl-C."""
 
     def interrupt(number: int, _frame: object) -> None:
         raise SystemExit(128 + number)
@@ -29,10 +29,11 @@ def run(benchmark: Coroutine[None, None, None]) -> None:
 def start(
     command: Sequence[str | Path], log: Path, environment: Mapping[str, str] | None = None
 ) -> subprocess.Popen[bytes]:
-    """A daemon in a session of its own, so that Ctrl-C reaches the benchmark alone. It is
-    killed by the kernel when the thread that called this ends without cleaning up (Linux).
-    Its session goes before other work, as swarmd's does by itself: no system is measured with more
-    of a busy machine than another."""
+    """Start a daemon in its own session, so that Ctrl-C only reaches the benchmark.
+
+    On Linux, the kernel kills the daemon if the calling thread exits. For a fair comparison, every
+    daemon gets the same raised priority that swarmd gives itself.
+    """
     arguments = [str(word) for word in command]
     if shutil.which("setpriv") is not None:
         arguments = ["setpriv", "--pdeathsig", "KILL", "--", *arguments]
@@ -51,7 +52,7 @@ def start(
 
 
 def stop_process(process: subprocess.Popen[bytes], timeout_s: float = 20.0) -> None:
-    """SIGTERM, and SIGKILL where that is not heeded."""
+    """Stop a process with SIGTERM, followed by SIGKILL after the timeout."""
     if process.poll() is None:
         process.terminate()
         try:
@@ -75,7 +76,7 @@ def kill(pids: Sequence[int]) -> None:
 
 
 def cpu_seconds(pids: Sequence[int]) -> float:
-    """User and system time that these processes have used so far (Linux)."""
+    """Return the total user and system CPU time of these processes (Linux only)."""
     ticks = 0
     for pid in pids:
         with contextlib.suppress(OSError):
@@ -92,7 +93,7 @@ def resident_mib(pid: int) -> float:
 
 
 def reset_peak(pid: int) -> None:
-    """Let `peak_mib` count from now on."""
+    """Reset the peak memory usage that `peak_mib` reports for a process."""
     with contextlib.suppress(OSError):
         Path(f"/proc/{pid}/clear_refs").write_text("5")
 

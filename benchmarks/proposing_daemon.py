@@ -1,10 +1,9 @@
-"""A swarmd whose manager also proposes by itself when it is told to: what Raft, disk and wire take
-for a write, with no API in front.
+"""A swarmd that submits Raft proposals itself, to measure writes without the API.
 
-    python -m benchmarks.proposing_daemon OPTIONS OF SWARMD
+Usage: python -m benchmarks.proposing_daemon [SWARMD OPTIONS]
 
-It listens on `proposals.sock` beside the daemon's socket. A line there is CLIENTS SECONDS; the
-answer is a line of JSON: latencies in seconds, and how long it took.
+It reads a line "CLIENTS SECONDS" from `proposals.sock`, next to the daemon's socket. It replies
+with a JSON line holding the latencies and the elapsed time, in seconds.
 """
 
 from __future__ import annotations
@@ -20,7 +19,7 @@ from swarm.node.main import main
 from swarm.node.node import Node
 
 SOCKET = "proposals.sock"
-# As many bytes as a put to etcd has.
+# The payload has the same size as the values in the etcd benchmark.
 _PAYLOAD = "v" * 256
 
 

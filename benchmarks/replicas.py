@@ -1,8 +1,8 @@
-"""From `service create` to all replicas running: ours beside Docker Swarm.
+"""Compare with Docker Swarm the time from `service create` until all replicas run.
 
-One node each. Docker Swarm is the real `docker service create` on an engine of the benchmark's
-own; ours runs on the same engine (`docker`), without one (`oci`), and as plain processes. The
-systems take turns, so that what else the machine does falls on all of them.
+Each system has one node. Docker Swarm runs on a private engine. This project runs on the same
+engine (`docker`), without an engine (`oci`), and with plain processes. The systems take turns, so
+that background load affects them equally.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ _TIMEOUT_S = 180.0
 _POLL_S = 0.02
 _REST_S = 0.5
 
-# Creates so many replicas, waits until they run, and removes them; seconds until they ran.
+# Starts the given number of replicas, removes them, and returns the startup time in seconds.
 Measure = Callable[[int], Awaitable[float]]
 
 
@@ -53,7 +53,10 @@ def _docker_swarm(engine: Engine, replicas: int) -> float:
 
 
 async def time_ours(cluster: Cluster, replicas: int) -> float:
-    """`swarmctl service create` without its start; that of Docker's client takes 20 ms."""
+    """Return the seconds until all replicas run.
+
+    This excludes CLI startup, whereas Docker's figure includes about 20 ms for it.
+    """
     node = cluster.nodes[0]
     started = time.perf_counter()
     service_id = await cluster.create_service(node, sleeping_service("bench", replicas))

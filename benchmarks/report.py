@@ -1,4 +1,4 @@
-"""How figures are shown: a table to read, and JSON to keep."""
+"""Collect benchmark results and output them as a table or as JSON."""
 
 from __future__ import annotations
 
@@ -23,13 +23,13 @@ def quantile(values: Sequence[float], part: float) -> float:
 
 @dataclass(slots=True)
 class Row:
-    """One thing measured on one system. `values`: the single measurements, in `unit`."""
+    """The samples of one metric on one system, measured in `unit`."""
 
     what: str
     system: str
     unit: str
     values: list[float]
-    # What else is worth knowing: percentiles, ratios, counts.
+    # Additional figures, such as percentiles, ratios and counts.
     extra: dict[str, float | int | str] = field(default_factory=dict[str, "float | int | str"])
 
     @property
@@ -45,7 +45,7 @@ class Report:
     load_at_start: float = field(default_factory=lambda: os.getloadavg()[0])
 
     def add(self, row: Row) -> None:
-        """Taken in, and said at once: a long run shows where it is."""
+        """Add a row and print it immediately, so that long runs show progress."""
         self.rows.append(row)
         extra = ", ".join(f"{key} {_format_value(value)}" for key, value in row.extra.items())
         print(
@@ -60,7 +60,7 @@ class Report:
         return found[0] if found else None
 
     def compare(self, what: str, ours: str, theirs: str, *, more_is_better: bool = False) -> None:
-        """Write how many times better ours is into our row."""
+        """Add our speedup over another system to our row for the metric `what`."""
         mine, other = self.find_row(what, ours), self.find_row(what, theirs)
         if mine is None or other is None or not mine.median or not other.median:
             return

@@ -1,10 +1,9 @@
-"""A manager that has written 1,000,000 log entries is started again: how long until it answers?
+"""Measure how long a manager takes to restart after writing 1,000,000 log entries.
 
-A node is made by `swarmctl init`'s own request and stopped. Its manager writes the entries in this
-process (`stopped_manager`), the last 10,000 one fsync each, and ends just before a snapshot is
-due: most of the log that a start may have to read. Then the real daemon is started on that
-folder, again and again, until its socket answers a read that is linearizable. Which files of the
-log and the snapshots it opens is recorded with strace in one start more, if there is one.
+A node is initialized and stopped, and `stopped_manager` fills its log. The last 10,000 entries get
+one fsync each. Writing stops just before a snapshot is due, which is the worst case for replay. The
+real daemon is then restarted repeatedly and timed until it serves a linearizable read. If strace is
+installed, one more start records which log and snapshot files are opened.
 """
 
 from __future__ import annotations
@@ -42,7 +41,7 @@ _ANSWER_S = 60.0
 
 
 def create_payloads(view: View, count: int) -> Iterator[api.LogPayload]:
-    """Each creates a service, as the API would; the one of a thousand entries ago goes."""
+    """Yield log entries that each create a service and remove the one from 1,000 entries ago."""
     ids = RandomIds(secrets.randbits)
     run = secrets.token_hex(4)
     spec = sleeping_service(run, 0)
@@ -72,11 +71,11 @@ def _removal_changes(service_id: str) -> list[api.Change]:
 
 
 async def fill_log(node: NodeProcess, entries: int, report: Report) -> int:
-    """Returns the index of the last entry."""
+    """Fill a stopped manager's log and return the index of the last entry."""
     started, cpu = time.perf_counter(), time.process_time()
     async with stopped_manager(node.folder / "state") as manager:
         consensus = manager.core.consensus
-        # The next snapshot would be due at a multiple; starts write a few entries of their own.
+        # Stop short of the next snapshot, leaving room for the entries that each restart writes.
         last = (entries - 1) // _INTERVAL * _INTERVAL + _INTERVAL - _SPARED
         rest = last - consensus.applied_index
         single = min(_SINGLE, rest)
@@ -97,7 +96,7 @@ def _first(payloads: Iterator[api.LogPayload], count: int) -> Iterator[api.LogPa
 
 
 def on_disk(node: NodeProcess) -> dict[str, float | int | str]:
-    """What is left of the log and the snapshots."""
+    """Return the size and file counts of the node's Raft log and snapshots."""
     raft = node.folder / "state" / "raft"
     files = [path.stat() for path in raft.rglob("*") if path.is_file()]
     segments = list_segments(raft / "wal")
@@ -110,7 +109,7 @@ def on_disk(node: NodeProcess) -> dict[str, float | int | str]:
 
 
 async def start_and_read(cluster: Cluster, node: NodeProcess, *before: str) -> tuple[float, float]:
-    """Seconds from the daemon's start to a linearizable read, and CPU seconds that it took."""
+    """Start a daemon and return the wall and CPU seconds until it serves a read."""
     started = time.perf_counter()
     cluster.launch(node, *before)
     while True:
@@ -132,7 +131,7 @@ async def stop_node(node: NodeProcess) -> None:
 async def time_restarts(
     cluster: Cluster, node: NodeProcess, rounds: int
 ) -> tuple[list[float], float]:
-    """Seconds of each start, and the mean CPU seconds."""
+    """Restart a node repeatedly. Return each startup time and the mean CPU time in seconds."""
     took: list[float] = []
     cpu = 0.0
     for _ in range(rounds):
@@ -144,7 +143,7 @@ async def time_restarts(
 
 
 async def opened_files(cluster: Cluster, node: NodeProcess) -> list[str]:
-    """Names of the log's and the snapshots' files that a start opens."""
+    """Return the names of the log and snapshot files that the daemon opens at startup."""
     await stop_node(node)
     trace = cluster.folder / "trace"
     await start_and_read(

@@ -1,8 +1,7 @@
-"""How many tasks a second find their node, in CPU time, and what making and committing them costs.
+"""Measure how many tasks the scheduler places per second of CPU time.
 
-Placement alone: a group's tasks to nodes, each counted on its node, all groups one after the
-other on nodes that fill up. Compared with it: the same tasks through the reconciler and the store,
-made, placed in slices, proposed, applied, without log, disk and wire.
+The first measurement covers placement only, one service after another. The second also creates and
+commits the tasks through the reconciler and the store, without Raft, disk or network.
 """
 
 from __future__ import annotations
@@ -25,7 +24,7 @@ _OURS = "ours"
 
 
 def constrained_spec(number: int, replicas: int) -> api.ServiceSpec:
-    """Three constraints, in one of sixty ways."""
+    """Return a spec with three placement constraints, in one of sixty combinations."""
     constraints = [
         f"node.labels.zone==z{number % 5}",
         f"node.labels.disk!=d{number % 3}",
@@ -54,7 +53,7 @@ def workloads() -> dict[str, list[api.ServiceSpec]]:
 
 
 class _Specs(Draft):
-    """A view with nothing in it but specs."""
+    """A store view that contains only service specs."""
 
     def __init__(self, specs: list[api.ServiceSpec]) -> None:
         super().__init__(Store())
@@ -65,7 +64,7 @@ class _Specs(Draft):
 
 
 def placed_per_second(nodes: int, specs: list[api.ServiceSpec], together: int) -> float:
-    """Of groups, `together` tasks of a service at a time."""
+    """Return the placement rate when tasks are placed in batches of `together`."""
     view = _Specs(specs)
     node_set = NodeSet()
     for number in range(nodes):
@@ -90,7 +89,7 @@ def placed_per_second(nodes: int, specs: list[api.ServiceSpec], together: int) -
 
 
 def _check_spread(node_set: NodeSet, specs: list[api.ServiceSpec]) -> None:
-    """Every task is placed, and no node has two more of a service than another that it may use."""
+    """Exit unless all tasks are placed and spread evenly over their eligible nodes."""
     for service, spec in enumerate(specs):
         demand = node_set.known_demand(str(service), 1)
         counts = [
@@ -101,24 +100,24 @@ def _check_spread(node_set: NodeSet, specs: list[api.ServiceSpec]) -> None:
 
 
 def measure_pipeline(nodes: int, specs: list[api.ServiceSpec]) -> Row:
-    """Through the reconciler and the store."""
+    """Measure creating, placing and committing tasks through the reconciler and the store."""
     loop = ControlLoop(nodes)
-    loop.thought.clear()
+    loop.reconciled.clear()
     loop.applied.clear()
     for number, spec in enumerate(specs):
         loop.create_service(f"service{number}", spec)
-    thought, applied = sum(loop.thought), sum(loop.applied)
+    reconciled, applied = sum(loop.reconciled), sum(loop.applied)
     return Row(
         "",
         _OURS,
         "tasks/s",
-        [_TASKS / (thought + applied)],
+        [_TASKS / (reconciled + applied)],
         extra={
-            "making and placing µs a task": round(1e6 * thought / _TASKS),
+            "making and placing µs a task": round(1e6 * reconciled / _TASKS),
             "committing µs a task": round(1e6 * applied / _TASKS),
-            "turn ms p50": round(1e3 * quantile(loop.thought, 0.5), 1),
-            "p99": round(1e3 * quantile(loop.thought, 0.99), 1),
-            "longest": round(1e3 * max(loop.thought), 1),
+            "turn ms p50": round(1e3 * quantile(loop.reconciled, 0.5), 1),
+            "p99": round(1e3 * quantile(loop.reconciled, 0.99), 1),
+            "longest": round(1e3 * max(loop.reconciled), 1),
         },
     )
 

@@ -1,5 +1,4 @@
-"""Workers without a machine: nodes that joined as any other, whose agents hold a real session each
-and say of every task that it runs. Nothing is started."""
+"""Fake workers that hold real sessions and report tasks as running without starting them."""
 
 from __future__ import annotations
 
@@ -31,16 +30,16 @@ _JOIN_TIMEOUT_S = 60.0
 class _Worker:
     hostname: str
     bundle: NodeBundle
-    # Tried in turn, the first of them first.
+    # Manager addresses, in the order in which they are tried.
     managers: Sequence[str]
-    # Ids of tasks whose RUNNING is committed.
+    # IDs of the tasks whose RUNNING status the managers have committed.
     running: set[str] = field(default_factory=set[str])
     _outgoing: asyncio.Queue[api.AgentMessage] = field(
         default_factory=asyncio.Queue[api.AgentMessage]
     )
     _incarnation: int = 0
     _revision: int = 0
-    # A call may answer to its cancellation with an error of its own.
+    # Cancelling isn't enough to stop the worker, because gRPC may turn it into an RPC error.
     _stopping: bool = False
 
     def stop(self) -> None:
@@ -125,7 +124,7 @@ def _describe_node(hostname: str) -> api.NodeDescription:
 
 
 class SimulatedWorkers:
-    """`async with SimulatedWorkers(...)`: they are there inside, and gone without a word after."""
+    """An async context manager that joins fake workers and disconnects them on exit."""
 
     def __init__(self, count: int, join_address: str, token: str) -> None:
         self._count = count
@@ -136,7 +135,7 @@ class SimulatedWorkers:
 
     @property
     def running(self) -> int:
-        """Tasks that run, as far as the managers have acknowledged it."""
+        """The number of tasks that the managers have acknowledged as running."""
         return sum(len(worker.running) for worker in self._workers)
 
     async def __aenter__(self) -> SimulatedWorkers:
@@ -172,7 +171,7 @@ class SimulatedWorkers:
     async def _request_join(
         self, request: api.JoinClusterRequest, keys: Request
     ) -> tuple[NodeBundle, api.JoinClusterResponse]:
-        """Asked again, it is the same node: managers let in so many a second."""
+        """Join the cluster, retrying with the same key because managers rate-limit joins."""
         deadline = time.monotonic() + _JOIN_TIMEOUT_S
         while True:
             try:

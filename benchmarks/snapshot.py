@@ -1,9 +1,9 @@
-"""100,000 tasks: a new manager takes their snapshot while clients write. What do the writes notice?
+"""Measure write latency while a new manager receives a snapshot of 100,000 tasks.
 
-Three managers, and simulated workers (see there) on which a hundred services run. Once the log
-below a snapshot is gone, a fourth manager joins: it gets the snapshot, and then the log behind it,
-until it has a vote. Clients create services all along; their latencies without and with that are
-compared, and those while the leader saves a snapshot of its own. Then a follower is started again.
+Three managers run a hundred services on simulated workers. After the log is compacted, a fourth
+manager joins and catches up until it becomes a voter. Clients create services throughout. Their
+latency is measured before the join, during it, and while the leader saves a snapshot. Finally, the
+restart of a follower is timed.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ OURS = "ours"
 _RUNNING_S = 1800.0
 _JOINED_S = 300.0
 _PING_S = 0.01
-# Entries from one snapshot to the next: the default, and before the first one.
+# Log entries between snapshots. The shorter interval triggers the first snapshot early.
 _INTERVAL = 10_000
 _FIRST_INTERVAL = 1_000
 _SAVED_S = 600.0
@@ -46,11 +46,13 @@ _SAVED_S = 600.0
 
 @dataclass(slots=True)
 class Writers:
-    """Clients of the leader's socket that write again as soon as they are answered, and one that
-    asks it for nothing at all, to see how long its loop lets others wait."""
+    """Clients that write to the leader back to back.
+
+    One more client sends pings to measure how long the leader's event loop stalls.
+    """
 
     socket: Path
-    # When each write was begun, and how long it took.
+    # The start time and the latency of each write.
     begun: list[float] = field(default_factory=list[float])
     took: list[float] = field(default_factory=list[float])
     pings: list[float] = field(default_factory=list[float])
@@ -86,7 +88,7 @@ class Writers:
                 await asyncio.sleep(_PING_S)
 
     def between(self, start: float, end: float) -> list[float]:
-        """Latencies of writes that were under way in this time."""
+        """Return the latencies of the writes that overlapped this interval."""
         return [
             took
             for begun, took in zip(self.begun, self.took, strict=True)
@@ -95,7 +97,7 @@ class Writers:
 
 
 async def _create_with_retry(stub: ControlAsyncStub, request: api.CreateServiceRequest) -> None:
-    """Asked again with the same id while leadership changes: that is part of the latency."""
+    """Create a service, retrying across leader changes. Retries count towards the latency."""
     while True:
         try:
             await stub.CreateService(request, timeout=60)
@@ -125,7 +127,7 @@ async def create_tasks(
     run = secrets.token_hex(3)
     for number in range(services):
         spec = sleeping_service(f"s-{run}-{number}", tasks // services)
-        # The managers' own agents are real ones.
+        # Keep tasks off the managers, whose agents would really start them.
         spec.task.placement.constraints.append("node.role==worker")
         await cluster.create_service(leader, spec)
 
@@ -140,7 +142,7 @@ def newest_snapshot(node: NodeProcess) -> Path:
 
 
 async def set_interval(leader: NodeProcess, entries: int) -> None:
-    """As `swarmctl update --snapshot-interval` does."""
+    """Set the number of log entries between snapshots."""
     spec = (
         await leader.control.GetCluster(api.GetClusterRequest(), timeout=10)
     ).cluster.cluster.spec
@@ -150,8 +152,10 @@ async def set_interval(leader: NodeProcess, entries: int) -> None:
 
 
 async def until_saved(leader: NodeProcess, report: Report) -> None:
-    """One client writes until the leader has saved a snapshot, sooner than usual: what lies below
-    goes from its log, and who joins needs the snapshot."""
+    """Measure writes until the leader has saved a snapshot.
+
+    This compacts its log, so that a joining manager needs the snapshot.
+    """
     before = newest_snapshot(leader)
 
     async def is_saving() -> bool:
@@ -227,7 +231,7 @@ async def measure_join(
 
 
 async def remove_manager(leader: NodeProcess, node: NodeProcess) -> None:
-    """No manager any more, and then no node."""
+    """Demote a manager and make it leave the cluster."""
     view = (
         await leader.control.GetNode(api.GetNodeRequest(reference=node.node_id), timeout=5)
     ).node
@@ -259,7 +263,7 @@ async def measure(arguments: argparse.Namespace, report: Report) -> None:
         await create_tasks(cluster, leader, workers, arguments.tasks, arguments.services)
         took = time.perf_counter() - started
         report.add(Row("tasks made and running", OURS, "/s", [workers.running / took]))
-        # This process holds a message for each task: see swarm.manager.garbage.
+        # Avoid long GC pauses caused by holding one message per task (see swarm.manager.garbage).
         gc.freeze()
         leader = await cluster.leader()
         await until_saved(leader, report)

@@ -1,7 +1,7 @@
-"""The only manager of a stopped daemon, run in this process to fill its log quickly.
+"""Run a stopped single-node cluster's manager in this process, to fill its log quickly.
 
-Core, log, snapshots and reconciler are the daemon's own, and every batch is synced. Only the API is
-left out, and with it a round trip for each entry.
+It uses the real state machine, log and snapshots, and syncs every batch. Only the API is skipped,
+which saves a round trip per entry.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ from swarm.node.state import StateFolder
 
 @asynccontextmanager
 async def stopped_manager(state_dir: Path) -> AsyncGenerator[Manager]:
-    """Leading inside. The daemon of this folder must not run."""
+    """Yield the manager of a stopped daemon's state folder, once it has become leader."""
     folder = StateFolder(state_dir)
     opened = RaftDisk.open(folder.raft)
     core = ManagerCore(
@@ -53,7 +53,7 @@ async def stopped_manager(state_dir: Path) -> AsyncGenerator[Manager]:
 async def write_entries(
     manager: Manager, payloads: Iterable[api.LogPayload], together: int
 ) -> None:
-    """Each payload is an entry of its own; so many share one fsync."""
+    """Write each payload as one log entry, with one fsync per `together` entries."""
     consensus = manager.core.consensus
     waiting = iter(payloads)
     while batch := list(islice(waiting, together)):

@@ -1,9 +1,10 @@
-"""Writes a second through three managers, with 1 to 256 clients: services created, services
-updated, proposals that go to Raft with no API in front, and calls with nothing behind.
+"""Measure writes per second through three managers, with 1 to 256 clients.
 
-Beside: Docker Swarm with three managers, and three members of etcd (puts of 256 bytes to new keys,
-and to keys that are there), on the same disk in the same run. All clients are one Python process on
-the same machine, and take CPU from the servers; those of raw proposals are in the leader itself.
+The workloads are service creations, service updates, raw Raft proposals and empty gRPC calls.
+Docker Swarm and etcd (256-byte puts) can be measured on the same disk, with three members each.
+
+All clients share one Python process and compete with the servers for CPU. Raw proposals are
+generated inside the leader.
 """
 
 from __future__ import annotations
@@ -48,7 +49,7 @@ def row_title(kind: str, clients: int) -> str:
 
 @dataclass(slots=True)
 class CpuMeter:
-    """CPU time that servers and this process have used since this was made."""
+    """Measures the CPU time that the servers and this process use after its creation."""
 
     pids: list[int]
     _servers_s: float = field(init=False)
@@ -110,8 +111,7 @@ async def measure_ours(counts: list[int], seconds: float, rounds: int, report: R
 
 
 def _stubs_by_transport(channels: list[grpc.aio.Channel]) -> dict[str, list[ControlAsyncStub]]:
-    """A stub for each client: with gRPC's own calls, with a stream in their place, and with one
-    stream for all of them, as a program with many requests has."""
+    """Return client stubs for unary calls, for a stream per client and for a shared stream."""
     streams = [_stream_stub(CallStream(channel)) for channel in channels]
     return {
         OURS: [ControlStub(channel) for channel in channels],
@@ -125,7 +125,7 @@ def _stream_stub(calls: CallStream) -> ControlAsyncStub:
 
 
 async def empty_calls(counts: list[int], seconds: float, rounds: int, report: Report) -> None:
-    """What gRPC's Python server and client take for a call: no write can take less."""
+    """Measure empty gRPC calls, which give a lower bound for the cost of a write."""
     with tempfile.TemporaryDirectory(prefix="swarm-bench-") as folder:
         socket = Path(folder) / "sock"
         command = [sys.executable, "-m", "benchmarks.empty_calls", socket]
@@ -162,7 +162,7 @@ async def _create_service(stub: ControlAsyncStub, name: str) -> api.ServiceView:
 
 
 async def _update_action(stubs: list[ControlAsyncStub]) -> Act:
-    """Each client changes a label of a service of its own, again and again."""
+    """Return a function that updates a label on the calling client's own service."""
     run = secrets.token_hex(4)
     views = [await _create_service(stub, f"{run}-{number}") for number, stub in enumerate(stubs)]
 

@@ -1,4 +1,4 @@
-"""Whether the code under swarm/api/v1 is what protos/ generates. `make protos` repairs it."""
+"""Check that the generated code in swarm/api/v1 is up to date. `make protos` updates it."""
 
 import os
 import subprocess
@@ -16,7 +16,7 @@ def main() -> int:
         kinds = ("python", "grpc_python", "mypy", "mypy_grpc")
         outputs = [f"--{kind}_out={name}" for kind in kinds]
         command = [sys.executable, "-m", "grpc_tools.protoc", "-Iprotos", *outputs, *protos]
-        # protoc looks for the plugins of mypy on the PATH.
+        # protoc looks for the mypy plugins on the PATH.
         path = os.pathsep.join([str(Path(sys.executable).parent), os.environ.get("PATH", "")])
         environment = {**os.environ, "PATH": path}
         done = subprocess.run(command, env=environment, capture_output=True, text=True)

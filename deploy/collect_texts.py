@@ -20,14 +20,14 @@ from swarm.cli.main import cli
 from swarm.node.main import command as swarmd
 
 SOURCE = Path(__file__).resolve().parent.parent / "swarm"
-# Their strings are read by developers, or are generated.
+# These packages are skipped, because their strings are generated or meant for developers.
 _NOT_FOR_USERS = ("api/v1", "simulation", "manager/core/raft")
-# Strings in these calls are not messages, or are help texts.
+# String arguments of these functions are not user-facing messages.
 _OTHER_CALLS = {
     "AssertionError", "LazyCommand", "NotImplementedError", "TypeVar", "cast", "compile", "debug",
     "execute", "executescript", "fullmatch", "getattr", "match", "search", "sub",
 }  # fmt: skip
-# Rules for nft, and programs for another Python.
+# Matches strings that contain nftables rules or Python code.
 _CODE = re.compile(r"\b(table|chain|element) ip\b|\bimport \w+[,;]")
 _HELP_KEYWORDS = {"help", "short_help", "epilog", "metavar"}
 _WORD = re.compile(r"(?<!\S)[`'\"(]?[A-Za-z][a-z'-]*[`'\").,:]*(?!\S)")
@@ -53,7 +53,7 @@ def main() -> int:
 
 
 def _help_texts(command: click.Command, name: str, parent: click.Context | None) -> Iterator[str]:
-    """Yield the title, the description and the flags of a command and of those below it."""
+    """Yield the title, description and flag help of a command and its subcommands."""
     context = click.Context(command, info_name=name, parent=parent)
     yield f"## {context.command_path}"
     yield from (_one_line(text) for text in (command.help, command.epilog) if text)
@@ -68,7 +68,7 @@ def _help_texts(command: click.Command, name: str, parent: click.Context | None)
 
 
 def _find_messages(node: ast.AST) -> Iterator[str]:
-    """Yield the sentences below a syntax node, in the order of the source."""
+    """Yield the user-facing messages in a syntax tree, in source order."""
     if isinstance(node, ast.Call) and _callee_name(node) in _OTHER_CALLS:
         return
     if isinstance(node, ast.Assert) or _is_docstring(node):

@@ -1,6 +1,6 @@
-"""Write docs/reference/commands/, a page for each noun, from the help texts.
+"""Generate the pages in docs/reference/commands/ from the CLI's help texts.
 
-With `--check` only say whether the pages are up to date.
+With `--check`, only report whether the pages are up to date.
 """
 
 import sys
@@ -61,7 +61,7 @@ def _render_page(command: click.Command, name: str, parent: click.Context | None
 
 
 def _help_sections(command: click.Command, name: str, parent: click.Context | None) -> list[str]:
-    """Return heading and help of a command, then those of all commands below it."""
+    """Return the heading and help text of a command and of all its subcommands."""
     context = _new_context(command, name, parent)
     with context:
         text = "\n".join(line.rstrip() for line in command.get_help(context).splitlines())
@@ -72,7 +72,7 @@ def _help_sections(command: click.Command, name: str, parent: click.Context | No
 
 
 def _new_context(command: click.Command, name: str, parent: click.Context | None) -> click.Context:
-    # click wraps swarmd's help to the terminal. The pages always have the same width.
+    # Use a fixed width, because click would otherwise wrap the help to the terminal.
     return click.Context(
         command, info_name=name, parent=parent, terminal_width=_WIDTH, max_content_width=_WIDTH
     )

@@ -1,14 +1,16 @@
-"""Make or refresh the checkout's virtual environment, .venv.
+"""Create or update the checkout's virtual environment, .venv.
 
-    python3 deploy/environment.py           swarm as installed by `pip install .`
-    python3 deploy/environment.py --dev     swarm from the checkout, and what tests and checks need
+Options:
 
-With --venv DIR elsewhere than in .venv; with --wheelhouse DIR from a folder of wheels (`pip
-download -r requirements.txt --only-binary=:all: -d DIR` fills one) and without an index; with
---root DIR below that folder, for a machine whose / it will be.
+    --dev             install in editable mode, with the test and lint tools
+    --venv DIR        use DIR instead of .venv
+    --wheelhouse DIR  install offline from a folder of wheels
+    --root DIR        install under DIR, which will become another machine's root
 
-Only Python's own library is used here. Packages are those of requirements.txt, checked by hash;
-what is up to date is not touched, and what was interrupted is done again.
+Fill a wheelhouse with `pip download -r requirements.txt --only-binary=:all: -d DIR`.
+
+This script only uses the standard library. Packages are verified by hash. An up-to-date environment
+is left unchanged, and an interrupted installation is repeated.
 """
 
 import argparse
@@ -25,7 +27,7 @@ PIP = ("-m", "pip", "--disable-pip-version-check", "--no-input", "--quiet")
 
 
 class SetupError(Exception):
-    """One line: what is wrong, and what to do."""
+    """The environment can't be set up. The message says why and what to do."""
 
 
 def main() -> int:
@@ -39,7 +41,7 @@ def main() -> int:
     if given.root is not None:
         folder = given.root.absolute() / folder.relative_to("/")
     try:
-        # pip runs in the checkout, wherever this was called.
+        # The path must be absolute, because pip runs in the checkout.
         wheelhouse = given.wheelhouse.absolute() if given.wheelhouse is not None else None
         environment = Environment(folder, wheelhouse)
         environment.make(dev=given.dev)
@@ -54,7 +56,7 @@ def main() -> int:
 
 
 class Environment:
-    """The stamp in it says what was installed, once that has succeeded."""
+    """A virtual environment, with a stamp file that records the last successful install."""
 
     def __init__(self, folder: Path, wheelhouse: Path | None = None) -> None:
         self.folder = folder
@@ -80,7 +82,7 @@ class Environment:
         self.stamp.write_text(f"{packages}\n{source}\n")
 
     def is_current(self, packages: str, source: str) -> bool:
-        """An environment for development serves those who only use it, too."""
+        """Return True if the environment is up to date. A development install also counts."""
         if not self.stamp.exists() or not self.is_usable():
             return False
         found_packages, found_source = self.stamp.read_text().split()
@@ -90,7 +92,7 @@ class Environment:
         return (found_packages, found_source) == (packages, source)
 
     def is_usable(self) -> bool:
-        """Whether it has a Python that runs, of the version that was asked for."""
+        """Return True if the environment has pip and the same Python version as this script."""
         if not self.python.exists():
             return False
         code = "import sys, pip; print(sys.version_info[:2])"
@@ -98,7 +100,7 @@ class Environment:
         return done.returncode == 0 and done.stdout.strip() == str(sys.version_info[:2])
 
     def create(self) -> None:
-        """In place of one that does not work, and of nothing else."""
+        """Create the environment. Replace a broken one, but never an unrelated folder."""
         others = set(self.folder.iterdir()) if self.folder.exists() else set[Path]()
         if others and self.folder / "pyvenv.cfg" not in others:
             raise SetupError(
@@ -110,7 +112,7 @@ class Environment:
         if ensurepip_works():
             run(sys.executable, "-m", "venv", str(self.folder))
             return
-        # The system's own pip can install into an environment that has none.
+        # Without ensurepip, use the system's pip to install pip into the environment.
         if importlib.util.find_spec("pip") is None:
             raise SetupError(
                 f"{sys.executable} can't create virtual environments. Install python3-venv."
@@ -119,12 +121,12 @@ class Environment:
         run(sys.executable, "-m", "pip", "--python", str(self.python), "install", "--quiet", "pip")
 
     def pip_install(self, *words: str) -> None:
-        # Nothing is written outside of the environment, no cache in the home folder either.
+        # The cache is disabled so that pip writes nothing outside the environment.
         wheels = ("--no-index", "--find-links", str(self.wheelhouse)) if self.wheelhouse else ()
         run(str(self.python), *PIP, "install", "--no-cache-dir", *wheels, *words)
 
     def move_to(self, folder: Path) -> None:
-        """Its programs name the Python that will be theirs there."""
+        """Rewrite the scripts' shebang lines for the environment's final location."""
         here, there = f"#!{self.folder}/".encode(), f"#!{folder}/".encode()
         for path in (self.folder / "bin").iterdir():
             if path.is_file() and not path.is_symlink():
@@ -149,13 +151,13 @@ def hash_files(paths: list[Path]) -> str:
 
 
 def ensurepip_works() -> bool:
-    """Asked anew: the package may have come since this process started."""
+    """Test for ensurepip in a new process, because it may have just been installed."""
     done = subprocess.run([sys.executable, "-c", "import ensurepip, venv"], capture_output=True)
     return done.returncode == 0
 
 
 def install_python3_venv() -> None:
-    """As root on a Debian-like machine; elsewhere there are other ways, or none."""
+    """Install python3-venv if running as root on a system with apt-get."""
     if os.geteuid() != 0 or shutil.which("apt-get") is None:
         return
     print("Installing python3-venv with apt-get", flush=True)
@@ -166,7 +168,7 @@ def install_python3_venv() -> None:
 
 
 def run(*command: str) -> None:
-    # A user's own settings for pip must not lead it elsewhere.
+    # Override user settings that would make pip install elsewhere or refuse to run.
     environment = {**os.environ, "PIP_USER": "0", "PIP_REQUIRE_VIRTUALENV": "0"}
     done = subprocess.run(command, stdin=subprocess.DEVNULL, cwd=ROOT, env=environment)
     if done.returncode != 0:

@@ -1,6 +1,7 @@
-"""Run on a manager that stays: a line on stdin says "now", and the answer is who leads next.
+"""Time a leader election from a surviving manager, for demo-failover.sh.
 
-Both moments are this machine's, so that no two clocks are compared. Used by demo-failover.sh.
+A line on stdin starts the timer. The script then prints the new leader and the elapsed
+milliseconds. Both times are taken on this machine, so clock skew doesn't matter.
 """
 
 import sys

@@ -1,7 +1,7 @@
-"""`make pictures`: write the pictures of the README and the documentation from real runs.
+"""Generate the pictures for the README and the docs from real runs (`make pictures`).
 
-A benchmark of this system and of Docker Swarm gives the chart's figures. A cluster on this machine
-gives the recording and the stills. Takes root, Docker and about ten minutes.
+The chart comes from the failover benchmark. The recording and screenshots come from a local
+cluster. This needs root and Docker, and takes about ten minutes.
 """
 
 from __future__ import annotations
@@ -31,12 +31,12 @@ OUT = ROOT / "docs" / "pictures"
 COLUMNS, ROWS = 112, 22
 BINARIES = Path(sys.executable).parent
 OURS, THEIRS = "swarm", "Docker Swarm"
-# What the benchmark measures, and how the chart says it.
+# Maps the benchmark's metric names to their titles in the chart.
 TITLES = {
     "leader lost, SIGKILL: first write accepted": "The cluster accepts changes again",
     "leader lost, SIGKILL: its tasks run elsewhere": "Its containers run on other machines",
 }
-# asciicast's names of colours: 16 for the terminal's own.
+# Colour themes in asciicast format. The palette lists the 16 ANSI colours.
 THEMES = {
     "light": {
         "fg": "#1f2328",
@@ -75,7 +75,7 @@ def main() -> None:
 
 
 def run_benchmark(figures: Path, rounds: int) -> None:
-    """Lose the leaders of both systems, in one run."""
+    """Run the failover benchmark on both systems and save the results to `figures`."""
     subprocess.run(
         [
             *(sys.executable, "-m", "benchmarks.failover", "--json", str(figures)),
@@ -102,7 +102,7 @@ def write_charts(figures: Path) -> None:
 
 @contextmanager
 def demo_cluster(folder: str) -> Iterator[None]:
-    """Five nodes on this machine, with a service `web` and a service `db` that can't run."""
+    """Run a five-node local cluster with a service `web` and an unschedulable service `db`."""
     os.environ["SWARM_LOCAL_DIR"] = f"{folder}/cluster"
     os.environ["PATH"] = f"{BINARIES}:{os.environ['PATH']}"
     swarmctl("local", "up", "--managers", "3", "--workers", "2")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 
-# Text, our bars, other bars.
+# Each theme lists the colours of the text, our bars and the other system's bars.
 _COLOURS = {
     "light": ("#1f2328", "#0969da", "#afb8c1"),
     "dark": ("#f0f6fc", "#4493f8", "#3d444d"),
@@ -16,7 +16,10 @@ Bars = Sequence[tuple[str, Mapping[str, float]]]
 
 
 def draw_chart(bars: Bars, ours: str, theme: str) -> str:
-    """Return the SVG. `bars` has a title and seconds by system; `ours` is the system in colour."""
+    """Return an SVG chart that highlights the system `ours`.
+
+    Each entry of `bars` is a title and a map from system name to seconds.
+    """
     ink, our_colour, other_colour = _COLOURS[theme]
     pixels_per_s = _BARS_WIDTH / max(s for _, seconds in bars for s in seconds.values())
     y, shapes = 22, list[str]()

@@ -12,7 +12,7 @@ import termios
 import time
 from pathlib import Path
 
-_DONE = "\x1b]9;done\x07"  # printed after each command, so that its end is noticed
+_DONE = "\x1b]9;done\x07"  # The shell prints this marker when a command has finished.
 _SILENCE_MAX_S = 120
 _SHOWN_PAUSE_MAX_S = 1.5
 _KEY_S, _LINE_S = 0.03, 0.4
@@ -20,7 +20,7 @@ _LAST_PICTURE_S = 4.0
 
 
 class Recorder:
-    """A bash on a terminal of `columns` x `rows`, and what it showed with the time in seconds."""
+    """Runs bash in a pseudo-terminal and records its output with timestamps."""
 
     def __init__(self, columns: int, rows: int) -> None:
         self._size = (columns, rows)
@@ -35,8 +35,11 @@ class Recorder:
         self._run_command("stty -echo", is_hidden=True)
 
     def play(self, scenario: str) -> None:
-        """Type each line. `@ COMMAND` runs unseen, `# TEXT` is only typed, an empty line is a
-        pause."""
+        """Type and run each line of a scenario.
+
+        `@ COMMAND` runs without being shown, `# TEXT` is shown but not run, and an empty line adds
+        a pause.
+        """
         for line in scenario.splitlines():
             if line.startswith("@ "):
                 self._run_command(line[2:], is_hidden=True)

@@ -1,9 +1,8 @@
-"""An address a node: each cluster has a block 127.X.Y.0/24 of the loopback network.
+"""Allocate a loopback block 127.X.Y.0/24 to each local cluster, one address per node.
 
-No file outside of the cluster's folder says who has which block. The folder's name leads to one
-of 64,000 blocks, so that two clusters mostly want different ones; a cluster that is starting
-holds a port in its block, and one that runs has its first manager's, so that a block in use is
-found out by binding to it.
+There is no central registry of blocks. The cluster's folder name is hashed to one of about 64,000
+blocks, so collisions are rare. Binding to a block shows whether it is in use: a starting cluster
+holds a placeholder port, and a running cluster holds its first manager's port.
 """
 
 from __future__ import annotations
@@ -21,26 +20,29 @@ from swarm.node.addresses import JOIN_PORT
 SHARED_HOST = "127.0.0.1"
 NODES_MAX = 200
 
-_BLOCKS = 254 * 256  # 127.1.0.0/24 and up: 127.0.*.* is used by machines' own names
+_BLOCKS = 254 * 256  # Blocks start at 127.1.0.0/24, because hostnames often resolve to 127.0.*.*.
 _TRIES = 64
 _CLAIM_HOST = 254
-# An address of no cluster's: what is taken on it is taken on all, by somebody who listens on
-# 0.0.0.0, as Docker Swarm does.
+# No cluster uses this address. If a port is taken on it, some program such as Docker Swarm listens
+# on 0.0.0.0, and the port is taken on all addresses.
 _PROBE_HOST = "127.0.254.254"
 _JOIN_PORTS = (JOIN_PORT, *range(12377, 65000, 10000))
 
 
 @dataclass(frozen=True, slots=True)
 class ListenAddress:
-    """Where a node listens: `port` for those that join, the next one for nodes."""
+    """A node's listen address. `port` accepts joins, and `port + 1` serves cluster members."""
 
     host: str
     port: int
 
 
 class Claim:
-    """Addresses for a cluster that is starting. Others see that they are taken until `release`;
-    from then on the cluster's first manager must be listening."""
+    """Addresses reserved for a cluster while it starts.
+
+    The first manager must be listening before `release` is called, or another cluster could take
+    them.
+    """
 
     def __init__(
         self, block: str, addresses: list[ListenAddress], held: list[socket.socket]
@@ -51,11 +53,11 @@ class Claim:
 
     @property
     def shared(self) -> bool:
-        """Whether the nodes share one address, having different ports."""
+        """Whether all nodes share one IP address and use different ports."""
         return not self.block
 
     def free_ports(self) -> None:
-        """Let the nodes listen where placeholders were."""
+        """Close the placeholder sockets, so that the nodes can bind their ports."""
         for held in self._held[1:]:
             held.close()
 
@@ -65,8 +67,10 @@ class Claim:
 
 
 def claim(folder: Path, nodes: int) -> Claim:
-    """A block of its own for the cluster in `folder`; where this machine has no such addresses
-    (macOS), ports on one address. Raises LocalError."""
+    """Reserve an address block for the cluster in `folder`, or raise LocalError.
+
+    If the machine has only one loopback address, as on macOS, reserve ports on it instead.
+    """
     if nodes > NODES_MAX:
         raise LocalError(
             f"{nodes} nodes are too many. A local cluster can have at most {NODES_MAX}."
@@ -102,7 +106,8 @@ def _host_in(block: str, number: int) -> str:
 
 def _bind_port(host: str, port: int) -> socket.socket:
     held = socket.socket()
-    held.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)  # ended connections don't count
+    # Connections in TIME_WAIT must not make the port look taken.
+    held.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
     try:
         held.bind((host, port))
         held.listen(1)
@@ -113,7 +118,7 @@ def _bind_port(host: str, port: int) -> socket.socket:
 
 
 def _are_free(host: str, port: int) -> bool:
-    """The port for joining and the next one, for nodes."""
+    """Return True if both ports that a node needs, `port` and `port + 1`, are free."""
     try:
         _bind_port(host, port).close()
         _bind_port(host, port + 1).close()
@@ -123,7 +128,7 @@ def _are_free(host: str, port: int) -> bool:
 
 
 def _claim_ports(nodes: int) -> Claim:
-    """Two neighbouring ports a node, held until the nodes are about to start."""
+    """Reserve two consecutive ports for each node on 127.0.0.1."""
     anchor = _bind_port(SHARED_HOST, 0)
     held = [anchor]
     addresses: list[ListenAddress] = []

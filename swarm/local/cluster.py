@@ -1,4 +1,4 @@
-"""A cluster on this machine, from `up` to `down`."""
+"""Create, control and remove a local cluster."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ _SHARED = (
 
 
 def default_folder() -> Path:
-    """$SWARM_LOCAL_DIR, or in the user's state folder."""
+    """Return $SWARM_LOCAL_DIR, or else a folder in the user's XDG state directory."""
     if folder := os.environ.get("SWARM_LOCAL_DIR"):
         return Path(os.path.abspath(folder))  # noqa: PTH100 - also without `..`
     state = os.environ.get("XDG_STATE_HOME") or str(Path.home() / ".local" / "state")
@@ -43,8 +43,11 @@ def default_folder() -> Path:
 
 
 def up(folder: Path, managers: int, workers: int, runtime: str, say: Say) -> LocalCluster:
-    """Start a cluster; all its nodes are ready when this returns. What fails, or is interrupted,
-    leaves nothing. LocalError, CliError, RuntimeFailed."""
+    """Start a cluster and wait until all its nodes are ready.
+
+    If this fails or is interrupted, remove the partial cluster. Raise LocalError, SwarmError or
+    RuntimeFailed.
+    """
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     with record.locked(folder):
         _remove_unfinished(folder)
@@ -56,7 +59,7 @@ def up(folder: Path, managers: int, workers: int, runtime: str, say: Say) -> Loc
 
 
 def clear(folder: Path) -> None:
-    """Whatever is there goes; nothing there is no error. LocalError as of `down`."""
+    """Remove the cluster in `folder` if there is one. Raise LocalError if that fails."""
     if folder.is_dir():
         with record.locked(folder):
             _remove_everything(folder)
@@ -87,7 +90,7 @@ def _start_cluster(
 
 
 def runtime_works(folder: Path, runtime: str) -> bool:
-    """Whether a container of this runtime just ran here."""
+    """Return True if the runtime can run a test container on this machine."""
     try:
         _probe_runtime(folder, runtime)
     except RuntimeFailed:
@@ -96,7 +99,7 @@ def runtime_works(folder: Path, runtime: str) -> bool:
 
 
 def _choose_runtime(folder: Path, runtime: str, say: Say) -> str:
-    """One for all nodes, tried before anything is started. RuntimeFailed."""
+    """Choose and test the runtime that all nodes will use, or raise RuntimeFailed."""
     choice = _probe_runtime(folder, runtime)
     if why := explain_choice(choice):
         say(f"{' '.join(why.split())}.")
@@ -118,7 +121,7 @@ def _probe_runtime(folder: Path, runtime: str) -> Choice:
 
 
 def _probe_identity(folder: Path) -> Identity:
-    """Follows from the folder, so that what a killed probe left can be found again."""
+    """Derive the test container's identity from the folder, so cleanup can find it later."""
     return Identity("local", hashlib.sha256(bytes(folder)).hexdigest()[:16])
 
 
@@ -149,7 +152,7 @@ def _plan_cluster(
 
 
 def _socket_folder(folder: Path) -> Path | None:
-    """A short one where the nodes' own would make a socket's name too long."""
+    """Create a temporary folder for sockets if paths under `folder` would be too long."""
     longest = folder / f"{MANAGER}-{addresses.NODES_MAX}" / _SOCKET
     if len(os.fsencode(longest)) <= _SOCKET_BYTES_MAX:
         return None
@@ -160,12 +163,11 @@ def _count(number: int, role: str) -> str:
     return f"{number} {role}{'' if number == 1 else 's'}"
 
 
-# One node
-
-
 def kill(cluster: LocalCluster, names: Sequence[str], *, daemon_only: bool) -> None:
-    """A power cut: the nodes' daemons, agents and tasks die, all at once and unseen. With
-    `daemon_only` the tasks go on. LocalError for one that does not run."""
+    """Simulate a power failure by killing the nodes' daemons, agents and tasks.
+
+    With `daemon_only`, the tasks keep running. Raise LocalError if a node isn't running.
+    """
     nodes = [cluster.node(name) for name in names]
     families = [_running_family(node) for node in nodes]
     processes.kill_all({process for family in families for process in family})
@@ -175,7 +177,10 @@ def kill(cluster: LocalCluster, names: Sequence[str], *, daemon_only: bool) -> N
 
 
 def pause(cluster: LocalCluster, names: Sequence[str]) -> None:
-    """Stop the nodes' daemons and agents where they are; their tasks go on. LocalError."""
+    """Freeze the nodes' daemons and agents with SIGSTOP.
+
+    Their tasks keep running. Raise LocalError if a node isn't running.
+    """
     families = [_running_family(cluster.node(name)) for name in names]
     for family in families:
         processes.signal_all(family, signal.SIGSTOP)
@@ -188,8 +193,11 @@ def unpause(cluster: LocalCluster, names: Sequence[str]) -> None:
 
 
 def start(cluster: LocalCluster, names: Sequence[str]) -> list[str]:
-    """Start the daemons of these nodes and wait until they are ready, where enough managers run
-    to say so. Those that run already are left alone; the names of the others. LocalError."""
+    """Start the named nodes that are stopped, and return their names.
+
+    If a majority of managers is running, also wait until the nodes are ready. Raise LocalError on
+    failure.
+    """
     nodes = [cluster.node(name) for name in names]
     stopped = [node for node in nodes if processes.find_daemon(node) is None]
     for node in stopped:
@@ -210,12 +218,9 @@ def _running_family(node: LocalNode) -> set[processes.ProcessId]:
     return found
 
 
-# All of it
-
-
 @dataclass(frozen=True, slots=True)
 class NodeState:
-    """A line of `swarmctl local ps`. `pid` is 0 where the daemon does not run."""
+    """One row of `swarmctl local ps`. `pid` is 0 if the daemon isn't running."""
 
     node: LocalNode
     pid: int
@@ -224,7 +229,7 @@ class NodeState:
 
 
 def node_states(cluster: LocalCluster) -> list[NodeState]:
-    """How the nodes are, managers first, as their processes and they themselves say."""
+    """Return the state of every node, managers first."""
     return [_node_state(node) for node in cluster.nodes]
 
 
@@ -240,8 +245,11 @@ def _node_state(node: LocalNode) -> NodeState:
 
 
 def down(folder: Path) -> None:
-    """Nothing of the cluster is left. LocalError where there is none, or where something could
-    not be removed; then its folder stays, so that `down` can be repeated."""
+    """Remove the cluster with all its processes and files.
+
+    Raise LocalError if there is no cluster or cleanup fails. After a failure the folder is kept, so
+    that the user can retry.
+    """
     if not folder.is_dir():
         record.load(folder)
     with record.locked(folder):
@@ -288,9 +296,9 @@ def _kill_daemons(cluster: LocalCluster) -> None:
 
 
 def _remove_folder(folder: Path, made: Sequence[Path]) -> None:
-    """What we made; the folder itself goes when nothing else is in it."""
+    """Delete the cluster's files, and the folder itself if it is then empty."""
     for path in made:
-        # A build that was killed leaves its containers' roots.
+        # A killed build leaves its containers' root filesystems mounted.
         unmount_below(path)
         shutil.rmtree(path, ignore_errors=True)
     (folder / record.FILE).unlink(missing_ok=True)
@@ -300,7 +308,7 @@ def _remove_folder(folder: Path, made: Sequence[Path]) -> None:
 
 
 class _ignore_sigint:  # noqa: N801 - reads as a statement where it is used
-    """A second Ctrl-C does not leave half of a cluster behind."""
+    """Ignore SIGINT, so that a second Ctrl-C can't interrupt the cleanup."""
 
     def __enter__(self) -> None:
         self._before = signal.signal(signal.SIGINT, signal.SIG_IGN)

@@ -1,4 +1,4 @@
-"""`swarmctl local demo failover`: a leader and a worker are lost, and what becomes of that."""
+"""`swarmctl local demo failover`, which kills a leader and a worker and shows the recovery."""
 
 from __future__ import annotations
 
@@ -26,8 +26,10 @@ _TAKEOVER_TIMEOUT_S = 30.0
 
 
 def run(folder: Path, runtime: str, say: Say) -> None:
-    """On the cluster in `folder`, which is left as it was; or on one of its own, which is
-    removed. LocalError where a promise is broken."""
+    """Run the demo on the cluster in `folder`, or on a temporary one if there is none.
+
+    Raise LocalError if the cluster doesn't recover or loses an acknowledged write.
+    """
     if record.exists(folder):
         cluster = record.load(folder)
         _check_cluster(cluster)
@@ -118,7 +120,7 @@ class _Failover:
         self._show_recovery(victim, self._cut_power(victim))
 
     def _pick_victim(self) -> LocalNode:
-        """A node with a task; a worker if there is one, and the leader in no case."""
+        """Choose a node that runs a task, preferring workers and avoiding the leader."""
         self._stage.wait_running(SERVICE, _REPLICAS)
         names = self._stage.running_on(SERVICE)
         leader = self._stage.wait_for_leader().name
@@ -128,7 +130,7 @@ class _Failover:
         return found[0] if found else busy[0]
 
     def _cut_power(self, node: LocalNode) -> float:
-        """The moment at which its processes were gone."""
+        """Kill a node and return the monotonic time at which its processes were gone."""
         clusters.kill(self._stage.cluster, [node.name], daemon_only=False)
         return time.monotonic()
 

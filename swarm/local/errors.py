@@ -1,5 +1,5 @@
-"""What goes wrong with a local cluster."""
+"""The exception raised by operations on a local cluster."""
 
 
 class LocalError(Exception):
-    """One line: what is wrong, and what to do."""
+    """An operation on a local cluster failed. The message says why and what to do."""

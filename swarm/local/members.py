@@ -1,4 +1,4 @@
-"""Nodes of a local cluster as they see themselves and each other, asked over their sockets."""
+"""Join local nodes into a cluster and query their state over their Unix sockets."""
 
 from __future__ import annotations
 
@@ -22,13 +22,13 @@ _ENDING_S = 0.5
 
 @contextmanager
 def connect(cluster: LocalCluster) -> Generator[Client]:
-    """A client of all the cluster's managers."""
+    """Yield a client that can use any of the cluster's managers."""
     with Client(parse_endpoints(cluster.hosts)) as client:
         yield client
 
 
 def get_info(node: LocalNode, timeout_s: float = _INFO_TIMEOUT_S) -> api.InfoResponse | None:
-    """What the daemon says of itself; None where it does not answer."""
+    """Return the daemon's Info response, or None if it doesn't answer."""
     if not node.socket.exists():
         return None
     with Client(parse_endpoints([f"unix://{node.socket}"])) as client:
@@ -39,7 +39,7 @@ def get_info(node: LocalNode, timeout_s: float = _INFO_TIMEOUT_S) -> api.InfoRes
 
 
 def wait_for_daemons(nodes: Sequence[LocalNode], timeout_s: float) -> None:
-    """Until all their sockets answer. LocalError with the last words of one that ended."""
+    """Wait until all daemons answer. Raise LocalError on timeout or if one exits."""
     deadline = time.monotonic() + timeout_s
     for node in nodes:
         while get_info(node) is None:
@@ -50,19 +50,21 @@ def wait_for_daemons(nodes: Sequence[LocalNode], timeout_s: float) -> None:
 
 
 def _check_running(nodes: Sequence[LocalNode]) -> None:
-    """LocalError for one whose daemon has ended."""
+    """Raise LocalError, quoting the end of its log, if any daemon has exited."""
     for node in nodes:
         if processes.find_daemon(node) is None:
             raise LocalError(f"{node.name}: {processes.describe_exit(node)}")
 
 
 def form_cluster(cluster: LocalCluster) -> None:
-    """The first manager makes the cluster, the others join it. CliError as swarmctl says it;
-    LocalError where the reason is a daemon that ended."""
+    """Initialize the cluster on the first manager and join the other nodes to it.
+
+    Raise LocalError if a daemon exits, and SwarmError if a request fails for another reason.
+    """
     try:
         _init_and_join(cluster)
     except SwarmError:
-        # A process that dies closes its connections a moment before it is gone.
+        # A dying daemon closes its connections just before it exits, so wait briefly for the exit.
         deadline = time.monotonic() + _ENDING_S
         while time.monotonic() < deadline:
             _check_running(cluster.nodes)
@@ -89,8 +91,10 @@ def _init_and_join(cluster: LocalCluster) -> None:
 
 
 def wait_ready(cluster: LocalCluster, names: Collection[str], timeout_s: float) -> None:
-    """Until the managers have these nodes as Ready, and those of them that are managers as
-    reachable voters. LocalError, at once where one of their daemons ended."""
+    """Wait until the nodes are Ready and the managers among them are reachable voters.
+
+    Raise LocalError on timeout, or immediately if one of their daemons exits.
+    """
     deadline = time.monotonic() + timeout_s
     problem = ""
     with connect(cluster) as client:
@@ -109,7 +113,7 @@ def wait_ready(cluster: LocalCluster, names: Collection[str], timeout_s: float) 
 
 
 def find_leader(cluster: LocalCluster, client: Client) -> LocalNode | None:
-    """The node that leads, as far as the managers know. CliError without a quorum."""
+    """Return the leader, or None if there is none. Raise SwarmError without a quorum."""
     nodes = client.nodes.list()
     for view in nodes:
         if view.manager.leader:

@@ -1,6 +1,6 @@
-"""System packages that the quickstart may install: as root on a Debian-like machine, saying so.
+"""Install the system packages that the quickstart needs.
 
-Programs only, never a daemon.
+This only happens when running as root on a system with apt-get. No package starts a daemon.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ _APT = ("apt-get", "-y", "-qq", "-o", "Dpkg::Use-Pty=0")
 
 
 def missing_for_containers() -> list[str]:
-    """Packages without which the oci runtime can't run the demo image here."""
+    """Return the missing packages that the OCI runtime needs to run the demo image."""
     missing: list[str] = []
     if not (shutil.which("runc") or shutil.which("crun")):
         missing.append("runc")
@@ -30,7 +30,7 @@ def missing_for_containers() -> list[str]:
 
 
 def install(packages: list[str], say: Callable[[str], None]) -> bool:
-    """Whether they are there now."""
+    """Install packages with apt-get, and return True on success."""
     if os.geteuid() != 0 or shutil.which("apt-get") is None:
         return False
     say(f"Installing with apt-get: {', '.join(packages)}")

@@ -1,9 +1,8 @@
-"""Packets dropped in silence between two groups of a local cluster's nodes.
+"""Simulate a network partition in a local cluster by dropping packets with nftables.
 
-A node's clients come from 127.0.0.1, whatever the node's own address is, so an address alone
-does not tell who sends. The group id of a node's processes does (`LocalNode.group_id`): what
-they send to nodes of the other group is dropped. What is answered on connections that exist
-already is dropped by the ports of their clients' ends.
+All outgoing connections come from 127.0.0.1, so the source address doesn't identify a node. The
+rules match the group ID of the sending process instead (`LocalNode.group_id`). Replies on existing
+connections are matched by the client's port.
 """
 
 from __future__ import annotations
@@ -26,7 +25,7 @@ _SOCKET_LINK = re.compile(r"socket:\[(\d+)\]")
 
 
 def group_id(host: str) -> int:
-    """Of the processes of the node with this address: the address as a number. 0 without root."""
+    """Derive a node's Unix group ID from its IP address. Return 0 if not running as root."""
     if os.geteuid() != 0:
         return 0
     (number,) = struct.unpack("!I", socket.inet_aton(host))
@@ -34,8 +33,10 @@ def group_id(host: str) -> int:
 
 
 def cut(cluster: LocalCluster, names: Sequence[str]) -> None:
-    """Separate these nodes, as one group, from all others; an earlier cut is replaced.
-    LocalError where this can't be done."""
+    """Partition the named nodes from all others, replacing any earlier partition.
+
+    Raise LocalError if this machine doesn't support it.
+    """
     inside = [cluster.node(name) for name in names]
     outside = [node for node in cluster.nodes if node not in inside]
     if not outside:
@@ -44,14 +45,14 @@ def cut(cluster: LocalCluster, names: Sequence[str]) -> None:
     table = _table_name(cluster)
     senders = [_drop_sent(inside, outside), _drop_sent(outside, inside)]
     _run_nft("\n".join([*_new_table(table), *(f"add rule ip {table} output {r}" for r in senders)]))
-    # No new connection can be made by now, so the ports seen here are all there are.
+    # New connections are blocked by now, so the list of client ports is complete.
     replies = [*_drop_answers(inside, outside), *_drop_answers(outside, inside)]
     if replies:
         _run_nft("\n".join(f"add rule ip {table} output {rule}" for rule in replies))
 
 
 def heal(cluster: LocalCluster) -> None:
-    """All nodes reach each other again; no cut is no error."""
+    """Remove the network partition, if there is one."""
     if cluster.block and is_possible():
         table = _table_name(cluster)
         _run_nft(f"add table ip {table}\ndelete table ip {table}")
@@ -92,7 +93,10 @@ def _drop_sent(senders: Sequence[LocalNode], receivers: Sequence[LocalNode]) -> 
 
 
 def _drop_answers(clients: Sequence[LocalNode], servers: Sequence[LocalNode]) -> list[str]:
-    """Both ways, as packets of a connection that its process has closed have no group id."""
+    """Return nftables rules that drop the packets of existing connections.
+
+    They cover both directions, because packets of a closed socket carry no group ID.
+    """
     ports = sorted(_client_ports(clients, {node.host for node in servers}))
     if not ports:
         return []
@@ -113,7 +117,7 @@ def _client_ports(clients: Sequence[LocalNode], servers: set[str]) -> set[int]:
 
 
 def _sockets_of(groups: set[int]) -> set[str]:
-    """Inodes of the sockets that processes of these groups have open."""
+    """Return the inodes of all sockets opened by processes with these group IDs."""
     found: set[str] = set()
     for entry in Path("/proc").iterdir():
         if not entry.name.isdigit():
@@ -130,7 +134,7 @@ def _sockets_of(groups: set[int]) -> set[str]:
 
 
 def _tcp_connections() -> Iterator[tuple[int, str, str]]:
-    """Local port, peer's address and inode of each TCP connection; IPv4 in IPv6 counts too."""
+    """Yield the local port, peer address and inode of each established TCP connection."""
     for table in ("tcp", "tcp6"):
         with suppress(FileNotFoundError):
             for line in Path("/proc/net", table).read_text().splitlines()[1:]:
@@ -141,7 +145,7 @@ def _tcp_connections() -> Iterator[tuple[int, str, str]]:
 
 
 def _parse_address(text: str) -> str:
-    """The IPv4 address in a peer's column: the last four bytes, in the machine's order."""
+    """Parse an IPv4 address from /proc/net/tcp or tcp6, which use host byte order."""
     word = text.partition(":")[0][-8:]
     return socket.inet_ntoa(struct.pack("=I", int(word, 16)))
 

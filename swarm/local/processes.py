@@ -1,4 +1,4 @@
-"""The processes of a local cluster's nodes: a daemon, and its agent below it."""
+"""Start, find and kill the daemon and agent processes of local nodes."""
 
 from __future__ import annotations
 
@@ -33,20 +33,20 @@ _FATAL = "Fatal Python error"
 @dataclass(frozen=True, slots=True)
 class _Child:
     process: subprocess.Popen[bytes]
-    log_start: int  # bytes that earlier lives have written
+    log_start: int  # Offset in the log file at which this run's output starts.
 
 
-# Daemons that this process has started, by their nodes' folders: how a process ended is told to
-# its parent only.
+# Maps a node's state folder to the daemon that this process started for it. Only the parent can
+# read a daemon's exit status.
 _children: dict[Path, _Child] = {}
 
 
 def start(node: LocalNode, cluster: LocalCluster) -> None:
-    """Start the node's daemon; it outlives this process. LocalError where it runs already."""
+    """Start a node's daemon in the background. Raise LocalError if it is already running."""
     if find_daemon(node) is not None:
         raise LocalError(f"{node.name} runs already")
     node.state_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
-    node.socket.unlink(missing_ok=True)  # of a daemon that was killed: it would answer nobody
+    node.socket.unlink(missing_ok=True)  # A killed daemon leaves a stale socket behind.
     with node.log.open("ab") as log:
         log_start = log.tell()
         process = subprocess.Popen(
@@ -73,14 +73,14 @@ def start(node: LocalNode, cluster: LocalCluster) -> None:
 
 
 def _daemon_environment(cluster: LocalCluster) -> dict[str, str]:
-    """The cluster's settings are its own: none comes from the caller's SWARMD_*."""
+    """Return the environment for a daemon, without the caller's SWARMD_* settings."""
     values = {name: value for name, value in os.environ.items() if not name.startswith("SWARMD_")}
     values.pop("DOCKER_HOST", None)
     return {**values, "DOCKER_HOST": cluster.docker_host} if cluster.docker_host else values
 
 
 def find_daemon(node: LocalNode) -> ProcessId | None:
-    """The node's daemon, if it runs."""
+    """Return the node's daemon process, or None if it isn't running."""
     with suppress(OSError, ValueError, TypeError):
         found = ProcessId(*json.loads((node.state_dir / _PID_FILE).read_text()))
         if is_alive(found):
@@ -89,7 +89,7 @@ def find_daemon(node: LocalNode) -> ProcessId | None:
 
 
 def describe_exit(node: LocalNode) -> str:
-    """How the daemon that ran last ended, as far as it can be known, and its last words."""
+    """Describe how the node's daemon exited, including the last lines of its log."""
     child = _children.get(node.state_dir)
     code = child.process.poll() if child else None
     if code is None:
@@ -107,7 +107,7 @@ def _log_tail(node: LocalNode, start: int) -> str:
     except OSError:
         return "it has no log"
     fatal = [number for number, line in enumerate(lines) if line.startswith(_FATAL)]
-    if fatal:  # what follows is where each thread was
+    if fatal:  # Skip the thread dump that follows a fatal error.
         lines = lines[: fatal[-1] + 1]
     return " / ".join(line for line in lines[-_LAST_LINES:] if line) or "its log is empty"
 
@@ -119,7 +119,7 @@ def is_paused(process: ProcessId) -> bool:
 
 
 def daemon_and_agent(node: LocalNode) -> set[ProcessId]:
-    """The daemon and its agent; their tasks are children of neither."""
+    """Return the node's daemon and agent processes, without its tasks."""
     root = find_daemon(node)
     if root is None:
         return set()
@@ -133,7 +133,7 @@ def signal_all(processes: Iterable[ProcessId], number: signal.Signals) -> None:
 
 
 def kill_all(processes: Iterable[ProcessId]) -> None:
-    """SIGKILL them, and return when they are gone. LocalError when that takes too long."""
+    """Kill the processes and wait until they are gone. Raise LocalError on timeout."""
     descriptors = {process: open_pidfd(process) for process in processes}
     signal_all(descriptors, signal.SIGKILL)
     deadline = time.monotonic() + _GONE_TIMEOUT_S
@@ -149,7 +149,10 @@ def kill_all(processes: Iterable[ProcessId]) -> None:
 
 
 def find_orphans(folder: Path) -> set[ProcessId]:
-    """Daemons below this folder that nobody wrote down: of an `up` that was killed right then."""
+    """Find daemons in `folder` by their command line.
+
+    This catches daemons that have no PID file because `local up` was killed while starting them.
+    """
     mark = os.fsencode(folder) + b"/"
     found: set[int] = set()
     for entry in os.scandir("/proc"):
@@ -182,5 +185,5 @@ def _write_pid_file(node: LocalNode, pid: int) -> None:
 
 
 def _read_stat(pid: int) -> list[str]:
-    """The fields of /proc/PID/stat from the state (field 3) on."""
+    """Return the fields of /proc/PID/stat, starting with the process state (field 3)."""
     return Path(f"/proc/{pid}/stat").read_text(errors="replace").rpartition(")")[2].split()

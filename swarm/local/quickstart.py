@@ -1,6 +1,6 @@
-"""The first thing that a newcomer sees: a cluster, a service, and a leader that is lost.
+"""The quickstart demo, which starts a cluster, runs a service and kills the leader.
 
-`python -m swarm.local.quickstart --dir DIR`, called by deploy/quickstart.
+deploy/quickstart runs it as `python -m swarm.local.quickstart --dir DIR`.
 """
 
 from __future__ import annotations
@@ -63,7 +63,7 @@ def _run_quickstart(folder: Path, runtime: str) -> None:
 
 
 def _best_runtime(folder: Path) -> str:
-    """The best that works, with the packages that containers take, where we may install them."""
+    """Choose the runtime for the demo, first installing missing packages if possible."""
     missing = packages.missing_for_containers()
     if missing and clusters.runtime_works(folder, "docker"):
         missing = [name for name in missing if name == packages.BUSYBOX]
@@ -79,7 +79,7 @@ def _best_runtime(folder: Path) -> str:
 
 
 def _run_demo(stage: Stage) -> str:
-    """The URL at which the service answers in the end."""
+    """Run the demo and return the URL at which its service can be reached."""
     if stage.cluster.runtime == "process":
         _say("No container runtime works here, so tasks are plain processes without isolation.")
     stage.swarmctl("node", "ls")
@@ -132,7 +132,7 @@ To remove it:
 
 
 def _display_path(path: Path) -> str:
-    """Relative where it is below the current folder, so that it reads easily."""
+    """Return a shell-quoted path, relative to the current folder if it is inside it."""
     here = Path.cwd()
     return shlex.quote(str(path.relative_to(here) if path.is_relative_to(here) else path))
 

@@ -1,4 +1,4 @@
-"""What is known of a local cluster: one JSON file in its folder, and a lock beside it."""
+"""The JSON file that describes a local cluster, and the lock that protects it."""
 
 from __future__ import annotations
 
@@ -24,8 +24,11 @@ _LOCK_POLL_S = 0.05
 
 @dataclass(frozen=True, slots=True)
 class LocalNode:
-    """`name` is its hostname. `group_id`: its processes' own group id, by which the packet filter
-    tells who sends; 0 where there is none."""
+    """One node of a local cluster.
+
+    `name` is its hostname. `group_id` is the Unix group by which partition rules recognize its
+    processes, or 0 if it has none.
+    """
 
     name: str
     role: str
@@ -45,16 +48,19 @@ class LocalNode:
 
     @property
     def runtime_dir(self) -> Path:
-        """RuntimeConfig.state_dir of the node's agent."""
+        """The folder in which the node's container runtime keeps its state."""
         return self.state_dir / "worker" / "runtime"
 
 
 @dataclass(frozen=True, slots=True)
 class LocalCluster:
-    """`complete` is false while `up` is at work, and after one that was killed. `block` is empty
-    where the nodes share an address. `sockets` is the folder of the sockets where that is not
-    the nodes' own (its name would be too long for a socket's). `docker_host` is $DOCKER_HOST of
-    `up`: later verbs mean the same engine."""
+    """The saved description of a local cluster.
+
+    - `block`: its loopback subnet, or "" if all nodes share one address.
+    - `complete`: False until `local up` has finished.
+    - `sockets`: a separate folder for sockets, if their paths would otherwise be too long.
+    - `docker_host`: $DOCKER_HOST at creation, so that later commands use the same engine.
+    """
 
     folder: Path
     runtime: str
@@ -65,7 +71,7 @@ class LocalCluster:
     docker_host: str = ""
 
     def node(self, name: str) -> LocalNode:
-        """LocalError for a name that is none of its nodes'."""
+        """Return the node with this name, or raise LocalError."""
         for node in self.nodes:
             if node.name == name:
                 return node
@@ -78,12 +84,12 @@ class LocalCluster:
 
     @property
     def hosts(self) -> list[str]:
-        """All managers' sockets, as swarmctl takes them."""
+        """The socket URLs of all managers, in the format of SWARM_HOST."""
         return [f"unix://{node.socket}" for node in self.managers]
 
 
 def load(folder: Path) -> LocalCluster:
-    """LocalError where there is none."""
+    """Load the cluster saved in `folder`. Raise LocalError if it is missing or unreadable."""
     try:
         content: dict[str, Any] = json.loads((folder / FILE).read_text())
         nodes = tuple(_parse_node(values) for values in content.pop("nodes"))
@@ -103,14 +109,17 @@ def exists(folder: Path) -> bool:
 
 def save(cluster: LocalCluster) -> None:
     content = asdict(cluster)
-    del content["folder"]  # it is where the file is
+    del content["folder"]  # The folder is implied by the file's location.
     text = json.dumps(content, indent=2, default=str) + "\n"
     write_durably(cluster.folder / FILE, text.encode(), mode=0o600)
 
 
 @contextmanager
 def locked(folder: Path) -> Generator[None]:
-    """One verb at a time changes a cluster. The folder must be there. LocalError."""
+    """Lock the cluster so that only one command changes it at a time.
+
+    Raise LocalError on timeout or if the folder doesn't exist.
+    """
     deadline = time.monotonic() + _LOCK_TIMEOUT_S
     while (handle := _try_lock(folder)) is None:
         if time.monotonic() > deadline:
@@ -130,7 +139,7 @@ def _try_lock(folder: Path) -> IO[str] | None:
         raise LocalError(f"{folder} contains no local cluster.") from None
     try:
         fcntl.flock(handle, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        # A `down` that held it may have removed the file: then this lock is nobody's any more.
+        # `local down` may have deleted the lock file, and a lock on a deleted file excludes nobody.
         if os.fstat(handle.fileno()).st_ino == (folder / LOCK).stat().st_ino:
             return handle
     except (BlockingIOError, FileNotFoundError):

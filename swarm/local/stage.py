@@ -1,5 +1,4 @@
-"""A local cluster before an audience: commands shown as they are run, answers over HTTP, and
-waiting for what is announced."""
+"""Building blocks for the demos: run commands visibly and wait for their effects."""
 
 from __future__ import annotations
 
@@ -22,17 +21,17 @@ from swarm.local.record import LocalCluster, LocalNode
 T = TypeVar("T")
 
 PORT = 8080
-"""What the demonstration's service publishes, where it is free."""
+"""The first port that the demo service tries to publish."""
 _PORTS_TRIED = 50
 _POLL_S = 0.02
-# A look at tasks is three linearizable reads, on the machine that is to start them; and how long
-# they took is told in tenths of a second.
+# Polling tasks takes three linearizable reads and competes with starting them. The demo only
+# reports tenths of a second, so faster polling wouldn't help.
 _TASKS_POLL_S = 0.1
 _HTTP_TIMEOUT_S = 5.0
 
 
 class Stage:
-    """`say` gets a line at a time."""
+    """Runs demo steps on a local cluster and passes each line of output to `say`."""
 
     def __init__(self, cluster: LocalCluster, client: Client, say: Callable[[str], None]) -> None:
         self.cluster = cluster
@@ -40,7 +39,7 @@ class Stage:
         self.say = say
 
     def swarmctl(self, *words: str) -> None:
-        """Show the command and what it prints. LocalError where it fails."""
+        """Run a swarmctl command and show it with its output. Raise LocalError if it fails."""
         self.say("")
         self.say(f"$ swarmctl {' '.join(words)}")
         done = subprocess.run(
@@ -57,7 +56,7 @@ class Stage:
             raise LocalError(f"swarmctl {words[0]}: {' '.join(done.stderr.split())}")
 
     def wait_for_leader(self, timeout_s: float = 15.0, besides: str = "") -> LocalNode:
-        """Who leads, as soon as somebody other than `besides` does. LocalError."""
+        """Wait for a leader other than the node `besides`. Raise LocalError on timeout."""
 
         def look() -> LocalNode | None:
             found = members.find_leader(self.cluster, self.client)
@@ -66,7 +65,7 @@ class Stage:
         return self._poll_until(look, timeout_s, "the cluster had no leader")
 
     def running_on(self, service: str) -> list[str]:
-        """The node of each running task. CliError."""
+        """Return the node name of each running task of a service."""
         service_id = self.client.services.get(service).service.id
         tasks = self.client.tasks.list(service_ids=[service_id])
         nodes = self.client.nodes.list()
@@ -81,7 +80,10 @@ class Stage:
     def wait_running(
         self, service: str, replicas: int, *, without: Collection[str] = (), timeout_s: float = 60.0
     ) -> None:
-        """Until so many tasks run on nodes other than these. LocalError."""
+        """Wait until `replicas` tasks run on nodes that aren't in `without`.
+
+        Raise LocalError on timeout.
+        """
 
         def look() -> bool:
             nodes = [name for name in self.running_on(service) if name not in without]
@@ -91,7 +93,10 @@ class Stage:
         self._poll_until(look, timeout_s, problem, _TASKS_POLL_S)
 
     def fetch_page(self, url: str, timeout_s: float = 20.0) -> dict[str, str]:
-        """What the service says of itself over HTTP: service, slot, node, ... LocalError."""
+        """Fetch the demo service's page and return its fields, such as slot and node.
+
+        Raise LocalError on timeout.
+        """
 
         def get() -> dict[str, str]:
             opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
@@ -102,7 +107,6 @@ class Stage:
         return self._poll_until(get, timeout_s, f"{url} didn't answer")
 
     def published_port(self, service: str) -> int:
-        """CliError where there is no such service."""
         view = self.client.services.get(service)
         return view.service.ports[0].published_port
 
@@ -125,8 +129,10 @@ class Stage:
 
 
 def port_flag(cluster: LocalCluster) -> str:
-    """For `service create -p`: a port that is free on this machine; an automatic one where the
-    nodes share an address."""
+    """Return a --publish value with a port that is free on this machine.
+
+    If the nodes share one address, let the cluster choose the port.
+    """
     if not cluster.block:
         return "8000"
     for port in range(PORT, PORT + _PORTS_TRIED):

@@ -1,6 +1,6 @@
-"""What a node's tasks need when its daemon is not there: a power cut, and their removal.
+"""Kill or remove a node's tasks while its daemon isn't running.
 
-`python -m swarm.local.tasks DIR` removes those of the node with this state folder.
+`python -m swarm.local.tasks DIR` removes the tasks of the node whose state folder is DIR.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from swarm.worker.runtime.process import ProcessRuntime
 
 
 def cut_power(node: LocalNode, docker_host: str) -> None:
-    """All tasks of the node die at once; its daemon must be dead already. RuntimeFailed."""
+    """Kill all tasks of a node whose daemon is already dead, or raise RuntimeFailed."""
     kill_node(node.runtime_dir)
     asyncio.run(_remove_redirect(node.runtime_dir, identity_of(node.state_dir)))
     if (node.runtime_dir / "docker").is_dir():
@@ -41,8 +41,10 @@ async def _kill_containers(node: LocalNode, docker_host: str) -> None:
 
 
 def remove_all(places: Mapping[Path, Identity | None], docker_host: str) -> list[str]:
-    """Nothing is left of the tasks in these runtime folders: processes, containers, mounts,
-    namespaces. What could not be removed, a line each."""
+    """Remove all tasks in these runtime folders, including their mounts and namespaces.
+
+    Return an error message for each removal that failed.
+    """
 
     async def remove() -> list[list[str]]:
         return await asyncio.gather(*(_remove_in(*place, docker_host) for place in places.items()))
@@ -51,7 +53,7 @@ def remove_all(places: Mapping[Path, Identity | None], docker_host: str) -> list
 
 
 async def _remove_redirect(folder: Path, identity: Identity | None) -> list[str]:
-    """The kernel's rules for names, which outlive an agent that is killed. What went wrong."""
+    """Remove the nftables rules that a killed agent left behind, and return any errors."""
     has_containers = (folder / "docker").is_dir() or (folder / "oci").is_dir()
     if identity is None or not has_containers or not shutil.which("nft"):
         return []
@@ -76,7 +78,7 @@ async def _remove_in(folder: Path, identity: Identity | None, docker_host: str) 
 
 
 def _used_runtimes(folder: Path, identity: Identity | None, docker_host: str) -> list[Runtime]:
-    """The drivers that have been at work here."""
+    """Return a driver for each runtime that has state in `folder`."""
     found: list[Runtime] = []
     if identity is not None and (folder / "docker").is_dir():
         found.append(_docker_runtime(folder, identity, docker_host))
@@ -88,14 +90,14 @@ def _used_runtimes(folder: Path, identity: Identity | None, docker_host: str) ->
 
 
 def _docker_runtime(folder: Path, identity: Identity, docker_host: str) -> Runtime:
-    # Its HTTP client takes long to load, and most clusters never need it.
+    # Imported lazily, because Docker's HTTP client is slow to load and rarely needed.
     from swarm.worker.runtime.docker.runtime import DockerRuntime
 
     return DockerRuntime(identity, docker_host, folder / "docker")
 
 
 def identity_of(state_dir: Path) -> Identity | None:
-    """None while the node has been in no cluster."""
+    """Return the node's cluster and node IDs, or None if it never joined a cluster."""
     try:
         content = json.loads((state_dir / "node.json").read_text())
     except (OSError, ValueError):

@@ -1,4 +1,4 @@
-"""Clients that write all the time, and remember what was acknowledged."""
+"""Background clients for the failover demo, which record every acknowledged write."""
 
 from __future__ import annotations
 
@@ -9,13 +9,13 @@ from dataclasses import dataclass
 from swarm import api
 from swarm.client import Client, SwarmError
 
-# Each client; after a write that took longer, as one that waited for a leader, it goes on at once.
+# Each client starts a write this often, or immediately if its previous write took longer.
 _INTERVAL_S = 0.2
 
 
 @dataclass(frozen=True, slots=True)
 class Write:
-    """A service without replicas. Times are monotonic seconds."""
+    """An acknowledged creation of a service. Times are in monotonic seconds."""
 
     name: str
     began: float
@@ -23,7 +23,7 @@ class Write:
 
 
 class Writers:
-    """Between `start` and `stop`, each of `count` threads creates one service after another."""
+    """Threads that keep creating services between `start` and `stop`."""
 
     def __init__(self, client: Client, prefix: str, image: str, count: int = 2) -> None:
         self._prefix = prefix
@@ -41,14 +41,17 @@ class Writers:
             thread.start()
 
     def stop(self) -> list[Write]:
-        """All that was acknowledged."""
+        """Stop the threads and return all acknowledged writes."""
         self._stopping.set()
         for thread in self._threads:
             thread.join()
         return list(self._writes)
 
     def first_after(self, moment: float, timeout_s: float) -> Write | None:
-        """The first write that began after this moment and was acknowledged."""
+        """Wait for the first acknowledged write that began after `moment`.
+
+        Return None on timeout.
+        """
 
         def found() -> Write | None:
             later = [write for write in self._writes if write.began >= moment]
@@ -68,7 +71,7 @@ class Writers:
                 try:
                     client.services.create(self._make_spec(name))
                 except SwarmError:
-                    continue  # not acknowledged, so nothing was promised
+                    continue  # The cluster is allowed to lose an unacknowledged write.
                 ended = time.monotonic()
                 with self._changed:
                     self._writes.append(Write(name, began, ended))
@@ -83,14 +86,14 @@ class Writers:
 
 
 def find_lost(client: Client, writes: list[Write]) -> list[str]:
-    """Names of acknowledged writes that the cluster does not know. CliError."""
+    """Return the names of services that were acknowledged but don't exist."""
     services = client.services.list()
     known = {view.service.name for view in services}
     return [write.name for write in writes if write.name not in known]
 
 
 def remove_all(client: Client, prefix: str) -> None:
-    """The services of writers with this prefix. CliError."""
+    """Remove the services created by the writers with this name prefix."""
     services = client.services.list()
     for view in services:
         if view.service.name.startswith(f"{prefix}-"):

@@ -1,8 +1,8 @@
-"""The agent's shell: performs what the core asks for, and hands back how it went.
+"""The agent's I/O layer, which performs the effects that its state machine requests.
 
-It decides nothing. Each effect is a method; what takes time is an asyncio task that ends in one
-event. Runtimes raise RuntimeRefused and RuntimeFailed; anything else is a defect of theirs, which
-is logged and counts as a failure, so that no task hangs for want of an event.
+Each slow effect runs as an asyncio task and reports its result as one event. Runtimes should only
+raise RuntimeRefused or RuntimeFailed. Any other exception is logged as a bug and still reported as
+a failure, so that the state machine never waits forever.
 """
 
 from __future__ import annotations
@@ -36,13 +36,13 @@ from swarm.worker.session import ManagerStreams, OpenChannel
 log = logging.getLogger(__name__)
 
 FLUSH_TIMEOUT_S = 0.5
-# What is waited for the removal of one volume: other news of volumes is held up by it.
+# Removing a volume delays the next volume report, so the agent waits at most this long for it.
 VOLUME_REMOVAL_S = 2.0
 
 
 @dataclass(frozen=True, slots=True)
 class Stopping:
-    """A task was told to end, and is killed after so long; 0: it has ended."""
+    """A notice that a task will be killed in `within_s` seconds. 0 means it has stopped."""
 
     task_id: str
     within_s: float
@@ -61,7 +61,7 @@ NodeNotice = (
 
 @dataclass(frozen=True, slots=True)
 class AgentDependencies:
-    """What an agent works with; it closes `database` at its end, and not the runtime."""
+    """The resources that an agent uses. The agent closes the database but not the runtime."""
 
     node_id: str
     runtime: Runtime
@@ -69,35 +69,35 @@ class AgentDependencies:
     open_channel: OpenChannel
     listen_host: str
     advertise_host: str
-    # Tasks that the runtime prepares at once; more may wait for their images.
+    # Maximum number of tasks that the runtime prepares at once, not counting image downloads.
     parallel_prepares: int = 4
     images: NodeImages | None = None
-    # None where services are not found by name on this node.
+    # None if service discovery by name is unavailable on this node.
     names: StackNames | None = None
 
 
 class Agent:
-    """`report` gets what concerns the node as a whole. All in one event loop."""
+    """Drives an AgentCore in one event loop and passes node-level notices to `report`."""
 
     def __init__(
-        self, core: AgentCore, surroundings: AgentDependencies, report: Callable[[NodeNotice], None]
+        self, core: AgentCore, dependencies: AgentDependencies, report: Callable[[NodeNotice], None]
     ) -> None:
         self._core = core
-        self._node_id = surroundings.node_id
-        self._runtime = surroundings.runtime
-        self._preparing = asyncio.Semaphore(surroundings.parallel_prepares)
-        self._database = surroundings.database
-        self._images = surroundings.images
+        self._node_id = dependencies.node_id
+        self._runtime = dependencies.runtime
+        self._preparing = asyncio.Semaphore(dependencies.parallel_prepares)
+        self._database = dependencies.database
+        self._images = dependencies.images
         self._notify = report
         self._loop = asyncio.get_running_loop()
         self._disk = ThreadPoolExecutor(1, "agent-database")
-        self._streams = ManagerStreams(surroundings.open_channel, self.deliver)
+        self._streams = ManagerStreams(dependencies.open_channel, self.deliver)
         self._ports = TaskPorts(
-            surroundings.listen_host, surroundings.advertise_host, self._send_warning
+            dependencies.listen_host, dependencies.advertise_host, self._send_warning
         )
-        self._proxy = IngressProxy(surroundings.listen_host, self._ports, self._send_warning)
+        self._proxy = IngressProxy(dependencies.listen_host, self._ports, self._send_warning)
         self._ingress_news = IngressDiff()
-        self._names = surroundings.names
+        self._names = dependencies.names
         if self._names is not None:
             self._names.serve_with(self._ports)
         self._inbox: deque[ev.Event] = deque()
@@ -107,7 +107,7 @@ class Agent:
         self._closed = False
 
     def deliver(self, event: ev.Event) -> None:
-        """Hands an event to the core and has its effects performed."""
+        """Pass an event to the state machine and perform the resulting effects."""
         self._inbox.append(event)
         if self._delivering or self._closed:
             return
@@ -119,14 +119,17 @@ class Agent:
                     try:
                         self._perform_effect(effect)
                     except Exception:
-                        # A defect. What comes after it, as a save, is waited for all the same.
-                        log.exception("the agent could not do all of %s", type(effect).__name__)
+                        # This is a bug, but the remaining effects must still run, because the state
+                        # machine waits for their results.
+                        log.exception(
+                            "the agent failed to perform the effect %s", type(effect).__name__
+                        )
         finally:
             self._delivering = False
         self._set_timer()
 
     async def close(self) -> None:
-        """The agent ends; tasks stay as they are. What was said is still sent and saved."""
+        """Flush pending messages and writes, then shut down. Tasks keep running."""
         self._closed = True
         if self._timer is not None:
             self._timer.cancel()
@@ -233,8 +236,6 @@ class Agent:
             if name == (kind, key):
                 task.cancel()
 
-    # --- the database
-
     async def _save_rows(self, effect: do.Save) -> None:
         try:
             await self._loop.run_in_executor(
@@ -244,8 +245,6 @@ class Agent:
             self.deliver(ev.SaveFailed(effect.ticket, str(error)))
         else:
             self.deliver(ev.Saved(effect.ticket))
-
-    # --- the runtime
 
     async def _list_tasks(self) -> None:
         try:
@@ -259,7 +258,8 @@ class Agent:
         volumes = self._runtime.volumes
         try:
             for name in remove:
-                # A container has it, or its data takes long to delete: that goes on by itself.
+                # A volume that is in use is skipped, and a slow deletion continues in the
+                # background.
                 with suppress(RuntimeRefused, TimeoutError):
                     await asyncio.wait_for(volumes.remove(name), VOLUME_REMOVAL_S)
             found = await volumes.on_disk()
@@ -283,7 +283,7 @@ class Agent:
             self.deliver(ev.Prepared(run.task_id, volumes))
 
     async def _repair_image(self, run: TaskRun, error: RuntimeRefused) -> bool:
-        """Another attempt may find the image as it should be."""
+        """Evict the task's image if it is damaged, and return True if a retry may succeed."""
         return (
             error.field == "image"
             and self._images is not None
@@ -291,7 +291,10 @@ class Agent:
         )
 
     def _prepare_ended(self, task_id: str, task: asyncio.Task[None]) -> None:
-        """Here and not in `_prepare`, which may be cancelled before its first line."""
+        """Report a cancelled preparation as failed.
+
+        This is a callback because an asyncio task can be cancelled before its first line runs.
+        """
         if task.cancelled():
             self.deliver(ev.PrepareFailed(task_id, "cancelled"))
 
@@ -342,8 +345,6 @@ class Agent:
                 await self._names.task_removed(task_id)
             self.deliver(ev.Removed(task_id))
 
-    # --- ports
-
     async def _open_ports(self, effect: do.OpenPorts) -> None:
         try:
             endpoints = await self._ports.open(effect.task_id, effect.ports)
@@ -355,8 +356,6 @@ class Agent:
     async def _close_ports(self, effect: do.ClosePorts) -> None:
         await self._ports.close(effect.task_id, effect.drain_s, cut=effect.cut)
         self.deliver(ev.PortsDrained(effect.task_id))
-
-    # --- logs
 
     async def _read_logs(self, effect: do.ReadLogs) -> None:
         async def send(batch: api.LogBatch) -> None:
@@ -386,8 +385,8 @@ class Agent:
 
 
 def _error_text(error: Exception) -> str:
-    """For a user; a defect of a driver goes to the log in full."""
+    """Return an error message for the user, and log the traceback of unexpected exceptions."""
     if not isinstance(error, RuntimeRefused | RuntimeFailed | ConnectionError):
-        log.error("the runtime failed in a way that it should not", exc_info=error)
+        log.error("unexpected error in the runtime driver", exc_info=error)
         return f"{type(error).__name__}: {error}"
     return str(error)

@@ -1,7 +1,6 @@
-"""One who is attached to a task, or runs a command in it: a call to the manager that asked, and the
-stdio, joined.
+"""The agent's side of `attach` and `exec`, which relays a task's stdio over a gRPC call.
 
-Nothing is kept: what the one side does not take, the other does not read.
+Nothing is buffered, so a slow reader on one side slows down the writer on the other.
 """
 
 from __future__ import annotations
@@ -27,30 +26,32 @@ from swarm.worker.uninterrupted import uninterrupted
 Call = grpc.aio.StreamStreamCall[api.AttachOutput, api.AttachInput]
 ErrorText = Callable[[Exception], str]
 _DRAIN_S = 1.0
-# Tasks that are given their time to end, whoever waits for it: the loop alone would lose them.
+# Keeps references to running stop operations, because the event loop only holds weak ones.
 _stopping: set[asyncio.Task[None]] = set()
 
 
 async def attach(
-    runtime: Runtime, request: api.AttachRequest, call: Call, words: ErrorText
+    runtime: Runtime, request: api.AttachRequest, call: Call, error_text: ErrorText
 ) -> None:
-    """Until the task has ended and all is said, or the manager ends the call. `words`: of what the
-    runtime raises."""
+    """Relay a task's stdio until the task exits or the manager ends the call.
+
+    `error_text` converts runtime errors to messages for the user.
+    """
     attached = api.Attached(task_id=request.task_id, attach_id=request.id)
     try:
         attachment = await runtime.attach(request.task_id)
     except Exception as error:
-        await _finish_call(call, api.AttachExit(message=words(error)))
+        await _finish_call(call, api.AttachExit(message=error_text(error)))
         return
     if attachment is not None:
         attached.tty, attached.stdin = attachment.tty, attachment.stdin
         output = attachment.output()
-    else:  # it has ended, and its log is what there is of it
+    else:  # The task has already exited, so send its log instead.
         output = runtime.logs(request.task_id, follow=True)
 
     async def send_all() -> None:
         if await _try_send(call, api.AttachOutput(attached=attached)):
-            await _send_output(call, output, wait_exit, words)
+            await _send_output(call, output, wait_exit, error_text)
 
     async def wait_exit() -> api.AttachExit:
         ended = await runtime.wait(request.task_id)
@@ -60,13 +61,13 @@ async def attach(
 
 
 async def execute(
-    runtime: Runtime, request: api.AttachRequest, call: Call, words: ErrorText
+    runtime: Runtime, request: api.AttachRequest, call: Call, error_text: ErrorText
 ) -> None:
-    """A command in the task, until it has ended and all is said; killed where the manager ends the
-    call before. Or a signal to the task itself.
+    """Run a command in a task and relay its stdio, or send a signal to the task.
 
-    It begins when whoever asked has heard that they are attached: what is not heard of is asked of
-    another manager, and must not run twice.
+    The command is killed if the manager ends the call early. It only starts after the client has
+    confirmed the attachment. Until then the client may retry through another manager, and the
+    command must not run twice.
     """
     command = request.exec
     attached = api.Attached(
@@ -92,7 +93,7 @@ async def execute(
             return
         process = await _start_process(runtime.exec(request.task_id, _exec_options(command, size)))
     except Exception as error:
-        exit_ = api.AttachExit(message=words(error))
+        exit_ = api.AttachExit(message=error_text(error))
         if isinstance(error, RuntimeFailed) and error.exit_code is not None:
             exit_.exit_code = error.exit_code
         await _finish_call(call, exit_)
@@ -101,12 +102,13 @@ async def execute(
     async def wait_exit() -> api.AttachExit:
         return api.AttachExit(exit_code=await process.wait())
 
-    await _bridge_stdio(call, process, _send_output(call, process.output(), wait_exit, words))
+    await _bridge_stdio(call, process, _send_output(call, process.output(), wait_exit, error_text))
 
 
 async def _send_signal(runtime: Runtime, task_id: str, signal: api.TaskSignal) -> None:
     if signal.HasField("kill_after_ns"):
-        # Whoever began to stop it may leave before it has ended, and the agent may end as well.
+        # The stop is shielded so that it continues if the client disconnects. It doesn't delay the
+        # agent's shutdown.
         grace_s = signal.kill_after_ns / NS_PER_SECOND
         stopping = asyncio.ensure_future(runtime.stop(task_id, signal.name, grace_s))
         _stopping.add(stopping)
@@ -117,7 +119,7 @@ async def _send_signal(runtime: Runtime, task_id: str, signal: api.TaskSignal) -
 
 
 async def _start_process(starting: Coroutine[None, None, ExecProcess]) -> ExecProcess:
-    """Where it is given up meanwhile, the command ends as soon as it has begun."""
+    """Start an exec process. If cancelled, wait for it to start and then close it."""
     begun: list[ExecProcess] = []
 
     async def begin() -> None:
@@ -146,7 +148,7 @@ def _exec_options(command: api.ExecCommand, size: api.TerminalSize) -> ExecOptio
 
 
 async def _first_size(call: Call) -> api.TerminalSize | None:
-    """None: the manager has ended the call."""
+    """Wait for the client's terminal size. Return None if the manager ends the call first."""
     try:
         while isinstance(message := await call.read(), api.AttachInput):
             if message.HasField("size"):
@@ -157,7 +159,7 @@ async def _first_size(call: Call) -> api.TerminalSize | None:
 
 
 async def _finish_call(call: Call, exit_: api.AttachExit) -> None:
-    """There is nothing to be joined to."""
+    """Send the exit status, then discard input until the manager ends the call."""
     await _send_exit(call, exit_)
     await _forward_input(call, None)
 
@@ -171,13 +173,17 @@ async def _bridge_stdio(call: Call, stdio: Stdio | None, show: Coroutine[None, N
         if showing.done():
             await asyncio.wait({typing, leaving}, return_when=asyncio.FIRST_COMPLETED)
     finally:
-        # A moment after the call's end, the manager says on the session that nobody is attached.
+        # The manager's detach message cancels this task soon after the call ends, and must not
+        # interrupt the cleanup.
         await uninterrupted(_close_stdio(stdio, typing, showing, leaving))
 
 
 async def _wait_for_hangup(call: Call) -> None:
-    """A moment after the call's end, which `_type` does not hear of while a process takes nothing
-    of what was typed."""
+    """Return shortly after the call ends.
+
+    `_forward_input` can't notice the end while it is blocked on a process that doesn't read its
+    stdin.
+    """
     over = asyncio.Event()
     call.add_done_callback(lambda _: over.set())
     await over.wait()
@@ -185,7 +191,7 @@ async def _wait_for_hangup(call: Call) -> None:
 
 
 async def _close_stdio(stdio: Stdio | None, *ways: asyncio.Task[None]) -> None:
-    # To give up a read is to give up the call.
+    # Cancelling a pending read also cancels the gRPC call.
     for way in ways:
         way.cancel()
     await asyncio.gather(*ways, return_exceptions=True)
@@ -197,22 +203,24 @@ async def _send_output(
     call: Call,
     output: AsyncIterator[LogLine],
     end: Callable[[], Awaitable[api.AttachExit]],
-    words: ErrorText,
+    error_text: ErrorText,
 ) -> None:
     try:
         async for piece in output:
             await call.write(_output_message(piece))
         exit_ = await end()
     except (grpc.aio.AioRpcError, asyncio.InvalidStateError):
-        return  # the manager is gone, or who was attached; the task goes on
+        return  # The manager or the client disconnected. The task keeps running.
     except Exception as error:
-        exit_ = api.AttachExit(message=words(error))
+        exit_ = api.AttachExit(message=error_text(error))
     await _send_exit(call, exit_)
 
 
 async def _forward_input(call: Call, stdio: Stdio | None) -> None:
-    """Until the manager ends the call, once it has taken all that was shown. A process that reads
-    no more is no reason to end it."""
+    """Forward the client's input to the process until the manager ends the call.
+
+    The call stays open even if the process closes its stdin.
+    """
     try:
         while isinstance(message := await call.read(), api.AttachInput):
             if stdio is not None:
@@ -237,7 +245,7 @@ async def _apply_input(message: api.AttachInput, stdio: Stdio) -> None:
 
 
 async def _try_send(call: Call, output: api.AttachOutput) -> bool:
-    """Whether there is still somebody to hear it."""
+    """Send a message, and return False if the call has ended."""
     try:
         await call.write(output)
     except (grpc.aio.AioRpcError, asyncio.InvalidStateError):

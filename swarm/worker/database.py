@@ -1,8 +1,7 @@
-"""What an agent must know again after a restart: a small sqlite database.
+"""The SQLite database in which an agent keeps its state across restarts.
 
-One table of rows (`swarm.worker.core.events.Row`), written in transactions that are fsynced before
-`save` returns. Blocking: to be called from one worker thread. No secrets are in it; specs are, so
-only the owner may read it.
+It has one table of `swarm.worker.core.events.Row`. All methods block and should be called from a
+single worker thread. The file contains specs but no secrets, and only its owner can read it.
 """
 
 from __future__ import annotations
@@ -21,12 +20,12 @@ _DAMAGED = (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB)
 
 
 class DatabaseError(Exception):
-    """The database cannot be used; the message names the file and says what to do."""
+    """The database can't be used. The message names the file and says what to do."""
 
 
 class Database:
     def __init__(self, path: Path) -> None:
-        """Opens it, or makes a new one. Raises DatabaseError."""
+        """Open or create the database, or raise DatabaseError."""
         self._path = path
         try:
             path.parent.mkdir(parents=True, exist_ok=True)
@@ -34,7 +33,7 @@ class Database:
         except OSError as error:
             raise self._wrap_error(error) from None
         try:
-            # The thread of the worker is another one than that of closing.
+            # The connection is opened in one thread and used in another.
             self._connection = sqlite3.connect(path, isolation_level=None, check_same_thread=False)
         except sqlite3.Error as error:
             raise self._wrap_error(error) from None
@@ -56,7 +55,7 @@ class Database:
             raise self._wrap_error(error) from None
 
     def save(self, puts: Sequence[Row], deletes: Sequence[tuple[str, str]]) -> None:
-        """All of it or nothing, durable on return. Raises DatabaseError."""
+        """Apply the changes atomically and sync them to disk, or raise DatabaseError."""
         connection = self._connection
         try:
             connection.execute("BEGIN IMMEDIATE")
@@ -88,7 +87,7 @@ class Database:
         if isinstance(error, OSError):
             reason, advice = str(error.strerror), "Check its folder."
         else:
-            # The low byte is the kind of error, what is above it where it was met.
+            # The low byte of SQLite's extended result code is the primary error code.
             code = getattr(error, "sqlite_errorcode", 0) & 0xFF
             reason, advice = str(error), self._recovery_hint(code)
         if self._disk_is_full(error):
@@ -107,6 +106,6 @@ class Database:
             return is_no_space(error)
         if getattr(error, "sqlite_errorcode", 0) == sqlite3.SQLITE_FULL:
             return True
-        # What its shared memory lacks is told as an I/O error.
+        # SQLite reports a plain I/O error when there is no space for its shared-memory file.
         folder = next(path for path in self._path.parents if path.exists())
         return os.statvfs(folder).f_bavail == 0

@@ -1,4 +1,4 @@
-"""The output of one task on its way to a manager: lines gathered into batches."""
+"""Read a task's log and send it to a manager in batches."""
 
 from __future__ import annotations
 
@@ -13,12 +13,12 @@ BATCH_LINES = 500
 BATCH_BYTES = 256 * 1024
 LINES_WAITING = 1000
 BYTES_WAITING = 4 * 1024 * 1024
-# The rest of a long line is waited for, so that lines of other tasks don't come between.
+# Wait this long for the rest of a split line, so that other tasks' output doesn't interrupt it.
 UNFINISHED_S = 2.0
 
 
 class _LineQueue(asyncio.Queue[port.LogLine | None]):
-    """Lines between the runtime and the manager. None: there are no more."""
+    """A queue of log lines, bounded by count and by bytes. None marks the end of the log."""
 
     def __init__(self) -> None:
         super().__init__(LINES_WAITING)
@@ -45,9 +45,10 @@ async def send_logs(
     options: api.LogOptions,
     send: Callable[[api.LogBatch], Awaitable[None]],
 ) -> None:
-    """Reads to the end, or with `follow` to the task's end. What is not taken is not read on.
+    """Send a task's log in batches, reading only as fast as `send` accepts them.
 
-    Raises an ExceptionGroup of what the runtime or `send` raised.
+    With `options.follow`, continue until the task exits. Errors from the runtime or from `send` are
+    raised as an ExceptionGroup.
     """
     lines, joiner = _LineQueue(), LineJoiner()
     async with asyncio.TaskGroup() as group:
@@ -81,7 +82,7 @@ async def _read_lines(
 
 
 async def _next_batch(lines: _LineQueue, joiner: LineJoiner) -> list[port.LogLine]:
-    """Return the lines that are there already, or the next one. Empty at the end."""
+    """Return the queued lines, waiting for at least one. Return [] at the end of the log."""
     batch: list[port.LogLine] = []
     size = 0
     while len(batch) < BATCH_LINES and size < BATCH_BYTES and not (batch and lines.empty()):

@@ -1,8 +1,10 @@
-"""The agent's process: `python -m swarm.worker.main --config FILE`, or `-` for a line of stdin.
+"""The entry point of the agent process, which swarmd runs as a child.
 
-A child of swarmd. It takes commands on stdin and tells what happens on stdout, in lines of JSON;
-its log goes to stderr. It ends when stdin ends, when its parent dies, or on SIGTERM. Tasks stay,
-except after the command stop_all.
+Usage: `python -m swarm.worker.main --config FILE`. With `-`, the configuration is read from stdin.
+
+The agent reads commands from stdin and writes events to stdout, both as JSON lines. It logs to
+stderr. It exits when stdin closes, when its parent dies, or on SIGTERM. Tasks keep running unless
+it received the stop_all command.
 """
 
 from __future__ import annotations
@@ -50,20 +52,23 @@ from swarm.worker.runtime.select import Choice, RuntimeConfig, choose_runtime, e
 log = logging.getLogger(__name__)
 
 _PR_SET_PDEATHSIG = 1
-# What all published tasks of a cluster are reached by comes at once: of 50,000 it is more than gRPC
-# takes by itself.
+# The endpoints of all published tasks arrive in one message. With 50,000 tasks, that exceeds gRPC's
+# default size limit.
 CHANNEL_OPTIONS = (("grpc.max_receive_message_length", -1),)
-# Tasks that may wait for their images at once.
+# Maximum number of tasks that can wait for their images at the same time.
 IMAGES_AWAITED = 32
 
 
 class ConfigError(Exception):
-    """The configuration cannot be used; the message says why."""
+    """The agent's configuration is invalid."""
 
 
 @dataclass(frozen=True, slots=True)
 class Config:
-    """As swarmd gives it, in JSON. `bundle` is the node's certificate and key, `NodeBundle`'s."""
+    """The agent's configuration, sent by swarmd as JSON.
+
+    `bundle` is a serialized NodeBundle with the node's certificate and key.
+    """
 
     state_dir: str
     bundle: dict[str, str] = field(repr=False)
@@ -92,7 +97,7 @@ class Config:
 
 
 class EventWriter:
-    """Lines for swarmd; written by a thread of its own, as swarmd may be slow to read."""
+    """Writes events to swarmd from a separate thread, so a slow reader can't block the agent."""
 
     def __init__(self) -> None:
         self._thread = ThreadPoolExecutor(1, "agent-reports")
@@ -128,11 +133,11 @@ def _write_line(line: str) -> None:
         sys.stdout.write(line + "\n")
         sys.stdout.flush()
     except OSError:
-        pass  # swarmd is gone; stdin's end says so as well
+        pass  # swarmd has exited. The agent notices this when stdin closes.
 
 
 class Process:
-    """One run of the agent, from its configuration to its end."""
+    """Sets up the agent's components and runs them until shutdown."""
 
     def __init__(self, config: Config) -> None:
         self._config = config
@@ -144,7 +149,10 @@ class Process:
         self._images: NodeImages | None = None
 
     async def run(self, stdin: asyncio.StreamReader) -> None:
-        """Raises RuntimeFailed, DatabaseError or SecurityError where it cannot start."""
+        """Run the agent until it is told to stop.
+
+        Raise RuntimeFailed, DatabaseError or SecurityError if it can't start.
+        """
         loop = asyncio.get_running_loop()
         for number in (signal.SIGTERM, signal.SIGINT):
             loop.add_signal_handler(number, self._end.set)
@@ -198,21 +206,22 @@ class Process:
         )
         images.managers = lambda: core.managers
         await images.start(config.listen_host, config.advertise_host)
-        surroundings = AgentDependencies(
+        dependencies = AgentDependencies(
             node_id=config.node_id,
             runtime=choice.runtime,
             database=database,
             open_channel=lambda address: manager_channel(address, self._bundle, CHANNEL_OPTIONS),
             listen_host=config.listen_host,
             advertise_host=config.advertise_host,
-            # An engine pulls while it prepares: who waits for a registry holds nobody up.
+            # Docker pulls images while preparing a task, so a low limit would let a slow registry
+            # block other tasks.
             parallel_prepares=(
                 IMAGES_AWAITED if choice.runtime.name == "docker" else config.parallel_starts
             ),
             images=images,
             names=names,
         )
-        agent = self._agent = Agent(core, surroundings, self._on_notice)
+        agent = self._agent = Agent(core, dependencies, self._on_notice)
         description = self._describe_node()
         description.volumes.extend(volumes)
         commands = asyncio.create_task(self._read_commands(stdin))
@@ -248,12 +257,12 @@ class Process:
         description = describe(self._config, self._choice)
         if self._images is not None:
             description.images.CopyFrom(self._images.reported)
-        # `swarm.node.description` has said so.
+        # `swarm.node.description` has already warned about values that exceed the limits.
         clamp_message(description, FROM_NODE)
         return description
 
     async def _start_names(self, choice: Choice) -> StackNames | None:
-        """None, and a warning, where this node can't answer for the names of services."""
+        """Start service discovery. Return None if it is unavailable, with a warning on errors."""
         try:
             bridge = await choice.runtime.bridge()
             if not bridge:
@@ -274,12 +283,12 @@ class Process:
             self._end.set()
 
     async def _read_commands(self, stdin: asyncio.StreamReader) -> None:
-        """Commands, until stdin ends: then the parent has ended, or wants us to."""
+        """Handle commands from swarmd until stdin closes, then shut the agent down."""
         while line := await stdin.readline():
             try:
                 self._handle_command(json.loads(line))
             except (ValueError, KeyError, TypeError, AttributeError) as error:
-                log.warning("a command that means nothing: %r", error)
+                log.warning("invalid command from swarmd: %r", error)
         self._end.set()
 
     def _handle_command(self, command: dict[str, Any]) -> None:
@@ -306,7 +315,7 @@ class Process:
         self._agent.deliver(ev.CertificateRenewed(_node_role(self._bundle), self._bundle.root_pem))
 
     def _apply_settings(self, settings: dict[str, Any]) -> None:
-        """Of what swarmd has read anew; keys are those of Config."""
+        """Apply settings that swarmd has reloaded. The keys are field names of Config."""
         assert self._agent is not None
         assert self._choice is not None
         self._config = replace(self._config, **settings)
@@ -315,13 +324,17 @@ class Process:
 
 
 def _runtime_with_tasks(database: Database, chosen: Path) -> str:
-    """What an agent before this one chose, if it left tasks; else nothing."""
+    """Return the previously used runtime if the node still has tasks, otherwise ""."""
     has_tasks = any(row.kind == TASK for row in database.load())
     return chosen.read_text() if has_tasks and chosen.exists() else ""
 
 
 def remember_runtime(chosen: Path, name: str) -> None:
-    """Never half: on another runtime, tasks would be taken for gone while they run."""
+    """Save the name of the chosen runtime atomically.
+
+    If the name were lost, the next agent might pick another runtime and report running tasks as
+    gone.
+    """
     if chosen.exists() and chosen.read_text() == name:
         return
     chosen.parent.mkdir(parents=True, exist_ok=True)
@@ -334,7 +347,7 @@ def remember_runtime(chosen: Path, name: str) -> None:
 
 
 def _runtime_reason(asked_for: str, choice: Choice) -> str:
-    """Why this runtime, and what its users should know of it, in a line."""
+    """Return a one-line explanation of why this runtime was chosen."""
     if choice.stays:
         return "this node already has tasks in it"
     if asked_for == "auto":
@@ -368,7 +381,7 @@ def _node_role(bundle: NodeBundle) -> api.NodeRole.ValueType:
 
 
 def end_with_parent() -> None:
-    """SIGTERM when the parent dies, even if somebody else holds our stdin open."""
+    """Ask the kernel for SIGTERM when the parent dies, in case stdin stays open."""
     if sys.platform == "linux":
         ctypes.CDLL(None, use_errno=True).prctl(_PR_SET_PDEATHSIG, signal.SIGTERM)
 
@@ -381,7 +394,7 @@ async def _run_process(config_path: str) -> None:
     if config_path == "-":
         text = (await stdin.readline()).decode()
         if not text:
-            return  # swarmd ended before it had told us anything
+            return  # swarmd exited before sending the configuration.
     else:
         text = Path(config_path).read_text()  # noqa: ASYNC240 - nothing else runs yet
     config = Config.parse(text)
@@ -405,7 +418,7 @@ def main() -> int:
         sys.stderr.write(f"The agent can't start: {error}\n")
         return 1
     except (RuntimeFailed, DatabaseError, SecurityError, OSError) as error:
-        # swarmd shows it to its users, and tries again.
+        # swarmd shows the reason to users and restarts the agent.
         _write_line(json.dumps({"event": "failed", "reason": str(error)}))
         return 1
     return 0

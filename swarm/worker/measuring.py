@@ -1,4 +1,4 @@
-"""What tasks use of this node, for a manager that asks on a user's behalf."""
+"""The gRPC service that reports the resource usage of this node's tasks to managers."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from swarm.api.v1.usage_pb2_grpc import TaskNodeServicer
 from swarm.worker.runtime.port import ContainerState, Runtime, RuntimeFailed, RuntimeRefused
 
 Context = grpc.aio.ServicerContext[Any, Any]
-# Lets the caller of a service's method in.
+# Authorizes a gRPC call, given its context, service name and method name.
 Guard = Callable[[Context, str, str], AbstractAsyncContextManager[None]]
 
 
@@ -38,7 +38,7 @@ class TaskNode(TaskNodeServicer):
         raise AssertionError("the guard ends the call")
 
     async def _measure_task(self, task_id: str) -> api.TaskUsage | None:
-        """None: it does not run any more."""
+        """Return a task's resource usage, or None if it is no longer running."""
         try:
             stats = await self._runtime.stats(task_id)
         except (RuntimeFailed, RuntimeRefused):

@@ -1,4 +1,4 @@
-"""The streams to managers: a gRPC Session call each, opened, written and read as the core says."""
+"""The agent's gRPC session streams to managers."""
 
 from __future__ import annotations
 
@@ -14,7 +14,8 @@ from swarm.api.v1.dispatcher_pb2_grpc import DispatcherStub
 from swarm.security.clocks import clock_problem
 from swarm.worker.core.events import Event, Received, SessionClosed
 
-# Batches of log lines that may wait on a stream; heartbeats and statuses never wait for these.
+# Maximum number of log batches queued per stream, so that logs can't hold up heartbeats and status
+# reports.
 LOG_BATCHES_WAITING = 4
 _REJECTIONS = (grpc.StatusCode.PERMISSION_DENIED, grpc.StatusCode.UNAUTHENTICATED)
 
@@ -37,7 +38,7 @@ class _Stream:
 
 
 class ManagerStreams:
-    """`deliver` gets Received and SessionClosed."""
+    """Runs the session streams and passes Received and SessionClosed events to `deliver`."""
 
     def __init__(self, open_channel: OpenChannel, deliver: Callable[[Event], None]) -> None:
         self._open_channel = open_channel
@@ -57,7 +58,10 @@ class ManagerStreams:
             stream.outgoing.put_nowait((message, False))
 
     async def send_log(self, session: int, message: api.AgentMessage) -> None:
-        """Waits while the manager takes no more. Raises ConnectionError after the session."""
+        """Queue a log batch, waiting while the queue is full.
+
+        Raise ConnectionError if the session has ended.
+        """
         stream = self._streams.get(session)
         if stream is not None:
             await stream.log_room.acquire()
@@ -66,7 +70,10 @@ class ManagerStreams:
         stream.outgoing.put_nowait((message, True))
 
     def open_side_channel(self, session: int) -> grpc.aio.Channel | None:
-        """Another one to the session's manager, for what outlives the session. None: it is over."""
+        """Open a second channel to the session's manager, for calls that may outlive it.
+
+        Return None if the session has ended.
+        """
         stream = self._streams.get(session)
         return self._open_channel(stream.address) if stream is not None else None
 
@@ -75,12 +82,12 @@ class ManagerStreams:
         if stream is not None and stream.task is not None:
             stream.task.cancel()
 
-    async def close(self, patience_s: float) -> None:
-        """Ends every stream after what waits to be sent is on its way, within `patience_s`."""
+    async def close(self, timeout_s: float) -> None:
+        """Close all streams, allowing `timeout_s` seconds for queued messages to be sent."""
         for stream in self._streams.values():
             stream.outgoing.put_nowait(None)
         if self._running:
-            await asyncio.wait(self._running, timeout=patience_s)
+            await asyncio.wait(self._running, timeout=timeout_s)
         for task in list(self._running):
             task.cancel()
         await asyncio.gather(*self._running, return_exceptions=True)
@@ -100,8 +107,8 @@ class ManagerStreams:
         except Exception as error:
             reason = str(error)
         finally:
-            # Where the manager ended the call, gRPC waits for another message without end
-            # (grpc/grpc#29518).
+            # End the request iterator. If the manager ended the call, gRPC would otherwise wait on
+            # it forever (grpc/grpc#29518).
             stream.outgoing.put_nowait(None)
         if self._streams.pop(session, None) is stream:
             for _ in range(LOG_BATCHES_WAITING):

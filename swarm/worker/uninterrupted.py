@@ -1,4 +1,4 @@
-"""What must not be left in its middle, whoever gives up waiting for it."""
+"""Protect a coroutine from being cancelled halfway through."""
 
 from __future__ import annotations
 
@@ -11,15 +11,19 @@ T = TypeVar("T")
 
 
 async def uninterrupted(work: Coroutine[Any, Any, T]) -> T:
-    """Who is cancelled meanwhile waits for its end: threads, other programs and engines go on, and
-    what they make must be there for whoever clears up after it."""
+    """Await `work`, and delay any cancellation until it has finished.
+
+    Threads and external programs can't be cancelled, so cleanup must wait until they have created
+    their resources.
+    """
     running = asyncio.ensure_future(work)
     try:
         return await asyncio.shield(running)
     except asyncio.CancelledError:
         while not running.done():
-            with suppress(asyncio.CancelledError):  # once more, as where a server stops
+            # The caller may be cancelled again, for example when a server stops.
+            with suppress(asyncio.CancelledError):
                 await asyncio.wait({running})
         if not running.cancelled():
-            running.exception()  # nobody waits for it: asyncio would log a traceback
+            running.exception()  # Retrieve the exception so that asyncio doesn't log it.
         raise

@@ -1,4 +1,4 @@
-"""The node's named volumes, for a manager that asks on a user's behalf."""
+"""The gRPC service through which managers list and remove this node's volumes."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from swarm.worker.runtime.port import Runtime, RuntimeFailed, RuntimeRefused
 
 
 class VolumeNode(VolumeNodeServicer):
-    """`removed` is called after volumes were removed."""
+    """Serves volume requests, and calls `removed` after each removal request."""
 
     def __init__(self, runtime: Runtime, guard: Guard, removed: Callable[[], None]) -> None:
         self._runtime = runtime
@@ -45,7 +45,7 @@ class VolumeNode(VolumeNodeServicer):
         async with self._guard(context, "VolumeNode", "Remove"):
             try:
                 removals = await asyncio.gather(*map(self._remove_volume, request.names))
-            finally:  # also if the manager has waited long enough
+            finally:  # Report the removals even if the manager's call timed out.
                 self._removed()
             return api.RemoveNodeVolumesResponse(removals=removals)
         raise AssertionError("the guard ends the call")

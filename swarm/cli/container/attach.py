@@ -214,7 +214,8 @@ class Attachment:
     def _disconnect_error(self, reason: str) -> CliError:
         reason = reason.removeprefix("Error response from daemon: ").rstrip(".")
         return CliError(
-            f"swarmctl: The connection to the container was lost ({reason}). {self._disconnect_hint}"
+            f"swarmctl: The connection to the container was lost ({reason}). "
+            f"{self._disconnect_hint}"
         )
 
 

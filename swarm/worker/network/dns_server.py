@@ -1,8 +1,7 @@
-"""The DNS server of a node: names of services from its table, others from the servers that the
-container was given, or from the node's own.
+"""The node's DNS server, which resolves service names over UDP and TCP.
 
-Containers of a stack have it as their name server; what they send to its virtual address is
-redirected here (`redirect.py`). UDP and TCP.
+Other names are forwarded to the container's configured DNS servers, or else to the node's.
+Containers in a stack send their queries to a virtual address that `redirect.py` redirects here.
 """
 
 from __future__ import annotations
@@ -26,21 +25,21 @@ import dns.rrset
 
 from swarm.worker.network.names import NameTable
 
-# Tasks come and go; a service's own address stays.
+# The TTL is short because tasks are replaced often, although a service's address is stable.
 TTL_S = 5
 UPSTREAM_TIMEOUT_S = 2.0
-# Each may hold a socket for as long as another server does not answer; a container that asks for
-# more is not to take the agent's last descriptor. Who gets no answer asks again.
+# Each forwarded query holds a socket, so this limit keeps a container from exhausting the agent's
+# file descriptors. Excess queries are dropped, and clients retry them.
 QUESTIONS_MAX = 256
 _TCP_IDLE_S = 10.0
-# What is free for TCP may be another program's for UDP.
+# A free TCP port may be in use for UDP, so the server tries several ports.
 _PORTS_TRIED = 5
 _LENGTH = struct.Struct("!H")
 _TCP_BYTES_MAX = 65535
 
 
 def read_upstreams(resolv_conf: Path = Path("/etc/resolv.conf")) -> list[str]:
-    """The node's own name servers."""
+    """Return the name servers listed in the node's resolv.conf."""
     try:
         lines = resolv_conf.read_text(errors="replace").splitlines()
     except OSError:
@@ -51,10 +50,10 @@ def read_upstreams(resolv_conf: Path = Path("/etc/resolv.conf")) -> list[str]:
 
 
 class DnsServer(asyncio.DatagramProtocol):
-    """Listens on a free port of all addresses, for what is redirected to it.
+    """A DNS server that listens on a free port for redirected queries.
 
-    `servers` are asked for anew each time: a node that has just been started, or moves to another
-    network, learns of its name servers later.
+    `servers` is called for every forwarded query, because the node's name servers can change after
+    boot or when it moves to another network.
     """
 
     def __init__(
@@ -67,12 +66,12 @@ class DnsServer(asyncio.DatagramProtocol):
         self._answering: set[asyncio.Task[None]] = set()
         self._conversations = 0
         self.port = 0
-        # By the address of a container: those that it was given. A resolver that has had an answer
-        # from here, and be it that there is no such name, asks none of the others on its list.
+        # Maps a container's address to its configured DNS servers. Queries must be forwarded to
+        # them, because a resolver tries no other server once it gets an answer, even NXDOMAIN.
         self.servers_of: dict[str, Sequence[str]] = {}
 
     async def start(self, host: str) -> None:
-        """Raises OSError."""
+        """Listen on the same free port for TCP and UDP, or raise OSError."""
         loop = asyncio.get_running_loop()
         for left in reversed(range(_PORTS_TRIED)):
             self._tcp = await asyncio.start_server(self._serve_tcp, host, 0, family=socket.AF_INET)
@@ -94,10 +93,8 @@ class DnsServer(asyncio.DatagramProtocol):
             task.cancel()
         await asyncio.gather(*self._answering, return_exceptions=True)
 
-    # asyncio's callbacks
-
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        # What asyncio gives is one, and does not say so in its type.
+        # asyncio passes a datagram transport here but types it as BaseTransport.
         self._transport = cast("asyncio.DatagramTransport", transport)
 
     def datagram_received(self, data: bytes, addr: tuple[str | Any, int]) -> None:
@@ -115,7 +112,7 @@ class DnsServer(asyncio.DatagramProtocol):
             self._transport.sendto(_encode_answer(answer, answer.request_payload or 512), addr)
 
     async def _serve_tcp(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        # None where it has hung up already.
+        # The peer name is None if the client has already disconnected.
         asker, *_ = writer.get_extra_info("peername") or ("",)
         self._conversations += 1
         try:
@@ -134,10 +131,8 @@ class DnsServer(asyncio.DatagramProtocol):
             self._conversations -= 1
             writer.close()
 
-    # What is answered
-
     async def answer(self, wire: bytes, asker: str = "") -> dns.message.Message | None:
-        """None: this is no question."""
+        """Return the response to a DNS query, or None if the message isn't a valid query."""
         try:
             query = dns.message.from_wire(wire)
         except dns.exception.DNSException:
@@ -170,14 +165,17 @@ class DnsServer(asyncio.DatagramProtocol):
             answer.request_payload = query.payload
             return answer
         failed = dns.message.make_response(query, recursion_available=True)
-        # Without a server of its own, the node knows no other names.
+        # A node without upstream servers reports external names as nonexistent.
         failed.set_rcode(dns.rcode.SERVFAIL if servers else dns.rcode.NXDOMAIN)
         return failed
 
 
 def _encode_answer(answer: dns.message.Message, bytes_max: int) -> bytes:
-    """Cut short where it is too long, and said to be. Most ask again over TCP then; the resolver of
-    older Alpine images makes do with what it got."""
+    """Encode a response, truncating it and setting the TC flag if it is too long.
+
+    Most clients then retry over TCP. Older Alpine images use the partial answer, so some records
+    are kept.
+    """
     while True:
         try:
             return answer.to_wire(max_size=bytes_max)

@@ -1,6 +1,6 @@
-"""A client's connection goes on to the first of several tasks that can be reached.
+"""Forward a client's connection to the first reachable task of a service.
 
-So do those to a published port (proxy.py) and those to a service's name (stack_names.py).
+This is used for both published ports (proxy.py) and service names (stack_names.py).
 """
 
 from __future__ import annotations
@@ -17,7 +17,8 @@ from swarm.worker.network.task_ports import READY, TaskPorts
 CONNECT_TIMEOUT_S = 1.0
 WAIT_FOR_TASK_S = 2.0
 RETRY_S = 0.1
-# A node that is cut off reaches none of a thousand tasks: no client waits for each to fail.
+# Limits the total time spent connecting. On a partitioned node, a client would otherwise wait for
+# every task to time out in turn.
 GIVE_UP_S = 10.0
 
 
@@ -27,7 +28,7 @@ class Candidate(Protocol):
 
 
 class Table(Protocol):
-    """Remembers for a while who could not be reached."""
+    """A routing table that temporarily remembers which tasks were unreachable."""
 
     def failed(self, candidate: Any, now: float, /) -> None: ...
 
@@ -44,7 +45,7 @@ async def forward(
     candidates: Callable[[float], Iterator[Some]],
     connect_to: Callable[[Some], Awaitable[socket.socket]],
 ) -> None:
-    """To the connection's end; a client for whom there is no task is hung up on."""
+    """Relay a client's connection to a task, or reset it if no task is reachable."""
     try:
         found = await _connect_first(table, candidates, connect_to)
         if found is None:
@@ -64,7 +65,7 @@ async def _connect_first(
     candidates: Callable[[float], Iterator[Some]],
     connect_to: Callable[[Some], Awaitable[socket.socket]],
 ) -> tuple[Some, socket.socket] | None:
-    """Waits a moment for a task, as where one is just being replaced."""
+    """Connect to the first reachable task, retrying briefly in case one is being replaced."""
     loop = asyncio.get_running_loop()
     began = loop.time()
     while True:
@@ -84,7 +85,7 @@ async def _connect_first(
 
 
 async def connect_to_node(host: str, port: int, greeting: bytes = b"") -> socket.socket:
-    """To a task of another node, by the listener that it has there (task_ports.py)."""
+    """Connect to a task on another node through that node's listener (see task_ports.py)."""
     sock = await connect(host, port, CONNECT_TIMEOUT_S)
     loop = asyncio.get_running_loop()
     try:

@@ -1,7 +1,7 @@
-"""The routing table of published ports: which tasks a connection may go to, in which order.
+"""The routing table that maps published ports to tasks.
 
-Pure: no sockets, and the time is passed in. Backends take turns; one that could not be reached is
-asked last for a while, so a dead node costs a few connections some time, not every connection.
+Backends are chosen round-robin. An unreachable backend is tried last for a few seconds, so a dead
+node delays only a few connections. This module does no I/O.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ PROTOCOL_NAMES: dict[int, str] = {api.PROTOCOL_TCP: "tcp", api.PROTOCOL_UDP: "ud
 
 
 class Published(NamedTuple):
-    """A published port of the cluster."""
+    """A port that is published on every node of the cluster."""
 
     protocol: api.Protocol.ValueType
     port: int
@@ -29,7 +29,7 @@ class Published(NamedTuple):
 
 
 class Backend(NamedTuple):
-    """A task's port, and where its node listens for it."""
+    """A task's target port, and the address on its node that forwards to it."""
 
     task_id: str
     target_port: int
@@ -52,12 +52,15 @@ class IngressTable:
     _suspects: dict[Backend, float] = field(default_factory=dict[Backend, float])
 
     def update(self, services: Sequence[api.IngressService]) -> set[Published]:
-        """Replaces what is known of these services; one that is gone has no ports. Returns those
-        that it is about: each change comes to each node, and there are thousands of services."""
+        """Replace the routes of these services and return the affected ports.
+
+        A removed service is passed without ports. Updates are incremental, because every node
+        receives every change to thousands of services.
+        """
         before: dict[Published, _Route] = {}
         for service in services:
             for published in self._ports_of.pop(service.service_id, ()):
-                # Another one may have taken the port over.
+                # Another service may have taken over the port.
                 route = self._routes.get(published)
                 if route is not None and route.service_id == service.service_id:
                     before[published] = self._routes.pop(published)
@@ -93,7 +96,7 @@ class IngressTable:
         return route.backends if route is not None else ()
 
     def candidates(self, published: Published, now: float) -> Iterator[Backend]:
-        """For one connection: every backend once, the next in turn first, suspects last."""
+        """Yield the backends to try in round-robin order, with recently failed ones last."""
         route = self._routes.get(published)
         if route is None or not route.backends:
             return
@@ -109,7 +112,7 @@ class IngressTable:
         yield from suspects
 
     def failed(self, backend: Backend, now: float) -> None:
-        # Of tasks that are gone nobody asks again.
+        # Drop expired entries here, because those of removed tasks are never looked up again.
         for other in [other for other, until in self._suspects.items() if until <= now]:
             del self._suspects[other]
         self._suspects[backend] = now + SUSPECT_S
@@ -129,17 +132,20 @@ class IngressTable:
 
 
 class IngressDiff:
-    """What differs in what managers say. With each session all of it comes again, and is the same
-    as a rule: of 100,000 tasks it takes the tables a second, in which no connection goes on."""
+    """Filters routing updates from managers down to the services that really changed.
+
+    Each new session resends all routes. With 100,000 tasks, applying them would stall all
+    connections for a second.
+    """
 
     def __init__(self) -> None:
-        # Of what was said last of a service, by its id.
+        # Maps each service ID to the hash of its latest routing entry.
         self._hashes: dict[str, int] = {}
 
     def changed_services(
         self, *, complete: bool, services: Iterable[api.IngressService]
     ) -> list[api.IngressService]:
-        """To be taken for changes; a service that is gone has neither ports nor names."""
+        """Return the services that changed. A removed service has neither ports nor names."""
         gone = dict.fromkeys(self._hashes) if complete else {}
         news: list[api.IngressService] = []
         for service in services:

@@ -1,8 +1,8 @@
-"""Names of services, the addresses that they have on this node, and who is behind an address.
+"""The table that maps service names to virtual IP addresses, and addresses to tasks.
 
-Pure: no sockets. An address is virtual and means something on this node alone: its proxy forwards
-what is sent there. It follows from the service's id, or the task's, so that it is the same after a
-restart of the agent; where two ids want one, the later asked for takes the next free.
+A virtual address is only valid on this node, whose proxy forwards connections to it. It is derived
+from a hash of the service or task ID, so it survives an agent restart. On a collision, the next
+free address is used. This module does no I/O.
 """
 
 from __future__ import annotations
@@ -18,14 +18,14 @@ from swarm.model.stacks import NAMES_DOMAIN, NAMES_NETWORK
 from swarm.worker.network.ingress import SUSPECT_S
 
 _NETWORK = ipaddress.IPv4Network(NAMES_NETWORK)
-_FIRST = 256  # below are the server's own
+_FIRST = 256  # Lower addresses are reserved for the DNS server.
 _COUNT = _NETWORK.num_addresses - _FIRST - 1
 _TASKS = "tasks"
 
 
 @dataclass(frozen=True, slots=True)
 class TaskRoute:
-    """A task, and the way in to any of its ports."""
+    """The listener address and key through which any port of a task can be reached."""
 
     task_id: str
     host: str
@@ -43,10 +43,10 @@ class _Service:
 
 @dataclass(slots=True)
 class NameTable:
-    """Kept up to date with `update`; asked by the DNS server and the proxy."""
+    """The service names and virtual addresses that the DNS server and the proxy look up."""
 
     _services: dict[str, _Service] = field(default_factory=dict[str, _Service])
-    # (stack, name) in lower case, and the ids of the services that have it.
+    # Maps a lowercase (stack, name) pair to the IDs of the services with that name.
     _named: dict[tuple[str, str], dict[str, None]] = field(
         default_factory=dict[tuple[str, str], dict[str, None]]
     )
@@ -58,28 +58,28 @@ class NameTable:
     _holders: dict[int, str] = field(default_factory=dict[int, str])
     _service_of_task: dict[str, str] = field(default_factory=dict[str, str])
     _suspects: dict[str, float] = field(default_factory=dict[str, float])
-    # Numbers of addresses that were looked for among all services and tasks, and are nobody's.
-    _nobodys: set[int] = field(default_factory=set[int])
+    # Caches addresses known to have no owner, because searching for an owner is slow.
+    _unowned: set[int] = field(default_factory=set[int])
 
     def update(self, services: Iterable[api.IngressService]) -> None:
-        """Replaces what is known of these services; one that is gone has no names."""
+        """Replace the entries of these services. A removed service is passed without names."""
         gone: set[str] = set()
         for service in services:
             turn = self._services[service.service_id].turn if self._has_service(service) else 0
             gone |= self._remove_service(service.service_id)
             if service.names:
                 self._add_service(service, turn)
-        # Each by itself: to take sets from one another is to go through all tasks that there are.
+        # Check the keys one by one, because a set difference would iterate over all tasks.
         for key in gone:
             if key not in self._services and key not in self._service_of_task:
                 self._release_address(key)
 
     def resolve(self, name: str) -> list[str] | None:
-        """Addresses of a name, the last dot left away; None: there is no such name.
+        """Return the addresses of a name without a trailing dot, or None if it is unknown.
 
-        NAME.STACK.stack.swarm is what a container asks for that was told to search there; a name
-        alone is answered where one stack only has it, STACK_NAME anywhere. tasks.NAME gives an
-        address for each running task.
+        Containers query NAME.STACK.stack.swarm through their search domain. A bare NAME resolves if
+        only one stack has it, and STACK_NAME always resolves. tasks.NAME returns one address per
+        running task.
         """
         name = name.lower()
         stack, each = "", False
@@ -95,12 +95,11 @@ class NameTable:
         return [self._assign_address(found.id)]
 
     def is_ours(self, name: str) -> bool:
-        """Whether nobody else is to be asked for it."""
+        """Return True if the name is in the cluster's domain and must not be forwarded."""
         return name.lower().endswith(f".{NAMES_DOMAIN}") or name.lower() == NAMES_DOMAIN
 
     def reaches(self, address: str, now: float) -> Iterator[TaskRoute]:
-        """For one connection to an address: each task behind it once, the next in turn first,
-        those that could not be reached a moment ago last."""
+        """Yield the tasks behind an address in round-robin order, recently failed ones last."""
         key = self._owner_of(address)
         service = self._services.get(self._service_of_task.get(key, key))
         if service is None or not service.reaches:
@@ -128,7 +127,7 @@ class NameTable:
         stack = service.stack.lower()
         row = _Service(service.service_id, service.each_task, reaches, turn)
         self._services[row.id] = row
-        # Some may differ in their capitals alone.
+        # Remove duplicates, because names may differ only in case.
         names = dict.fromkeys((stack, name.lower()) for name in service.names)
         names["", service.service_name.lower()] = None
         self._names_of[row.id] = list(names)
@@ -138,13 +137,13 @@ class NameTable:
                 self._stacks_of.setdefault(key[1], {})[row.id] = None
         for reach in reaches:
             self._service_of_task[reach.task_id] = row.id
-        if self._nobodys:
-            self._nobodys.difference_update(
+        if self._unowned:
+            self._unowned.difference_update(
                 map(_home_slot, (row.id, *(r.task_id for r in reaches)))
             )
 
     def _remove_service(self, service_id: str) -> set[str]:
-        """The ids that may have no use for an address any more."""
+        """Remove a service and return its ID and task IDs, whose addresses may now be unused."""
         row = self._services.pop(service_id, None)
         if row is None:
             return set()
@@ -157,7 +156,7 @@ class NameTable:
         return {service_id, *(reach.task_id for reach in row.reaches)}
 
     def _release_address(self, key: str) -> None:
-        """Tasks come and go for years, and addresses are not without end."""
+        """Free the address of a removed service or task, so that the pool doesn't run out."""
         self._suspects.pop(key, None)
         number = self._addresses.pop(key, None)
         if number is not None:
@@ -186,15 +185,18 @@ class NameTable:
         return str(_NETWORK[number])
 
     def _owner_of(self, address: str) -> str:
-        """Who has the address; after a restart, who would have it if it were asked for."""
+        """Return the ID of the service or task that owns an address, or "".
+
+        Addresses handed out before an agent restart are recovered by hashing all IDs.
+        """
         number = int(ipaddress.IPv4Address(address)) - int(_NETWORK.network_address)
-        if number not in self._holders and number not in self._nobodys:
+        if number not in self._holders and number not in self._unowned:
             for key in (*self._services, *self._service_of_task):
                 if key not in self._addresses and _home_slot(key) == number:
                     self._assign_address(key)
                     break
             else:
-                self._nobodys.add(number)
+                self._unowned.add(number)
         return self._holders.get(number, "")
 
 

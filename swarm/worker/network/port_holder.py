@@ -1,4 +1,4 @@
-"""Which process listens on a port of this machine, as far as /proc tells."""
+"""Find out from /proc which process listens on a port."""
 
 from __future__ import annotations
 
@@ -11,9 +11,10 @@ _UNCONNECTED = "07"
 
 
 def holder_of(port: int, proc: Path = Path("/proc"), *, host: str = "", udp: bool = False) -> str:
-    """ "pid 123 (nginx)", or "another program" where that cannot be seen. Blocking.
+    """Describe the process using a port, as "pid 123 (nginx)" or "another program".
 
-    With an IPv4 `host`, whoever listens on other addresses only is not meant.
+    If `host` is an IPv4 address, listeners that don't conflict with it are ignored. This call
+    blocks.
     """
     inodes = _listening_inodes(port, proc, _conflicting_hosts(host), udp=udp)
     if inodes:
@@ -25,14 +26,14 @@ def holder_of(port: int, proc: Path = Path("/proc"), *, host: str = "", udp: boo
 
 
 def _conflicting_hosts(host: str) -> frozenset[str]:
-    """The addresses, as /proc writes them, whose listeners are in this one's way; empty: all."""
+    """Return the addresses that conflict with `host`, in /proc format. Empty means all do."""
     try:
         address = socket.inet_aton(host)
     except OSError:
         return frozenset()
     if address == b"\0\0\0\0":
         return frozenset()
-    # Each word in the machine's byte order.
+    # /proc prints addresses in host byte order.
     return frozenset({f"{int.from_bytes(address, sys.byteorder):08X}", "0" * 8, "0" * 32})
 
 
@@ -61,7 +62,7 @@ def _has_socket(process: Path, wanted: set[str]) -> bool:
 
 
 def _link_target(descriptor: Path) -> str:
-    """ "" where it was closed in the meantime: others of its process may still be wanted."""
+    """Return what a file descriptor refers to, or "" if it has been closed in the meantime."""
     try:
         return str(descriptor.readlink())
     except OSError:

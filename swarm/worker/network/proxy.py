@@ -1,12 +1,11 @@
-"""The ingress proxy: every node listens on every published port and forwards to a running task.
+"""The ingress proxy, which forwards every published port to a running task.
 
-A user-space proxy in the agent's process. It connects each client to the next task in turn. If a
-task can't be reached, the client gets another one before a single byte is sent. If no task can be
-reached, the client waits a moment, because one may just be starting. Over UDP a client keeps its
-task as long as the two talk (swarm/daemon/sockets/datagrams.py).
+It runs inside each node's agent and picks tasks round-robin. If a task is unreachable, the next is
+tried before any data is sent. If none is reachable, the client waits briefly in case one is
+starting. A UDP client keeps its task while traffic flows (swarm/daemon/sockets/datagrams.py).
 
-The proxy uses at most one core, which it shares with the agent. A task sees the proxy's
-address, not the client's, as with Docker's routing mesh.
+The proxy shares one CPU core with the agent. As with Docker's routing mesh, tasks see the proxy's
+address instead of the client's.
 """
 
 from __future__ import annotations
@@ -29,7 +28,7 @@ RETRY_BIND_S = 2.0
 
 
 class IngressProxy:
-    """`task_ports` knows the tasks of this node, which are reached without a detour."""
+    """Listens on all published ports. Local tasks are reached directly through `task_ports`."""
 
     def __init__(
         self, listen_host: str, task_ports: TaskPorts, warn: Callable[[str], None]
@@ -39,20 +38,21 @@ class IngressProxy:
         self._warn = warn
         self._table = IngressTable()
         self._listeners: dict[Published, Listener | DatagramRelay] = {}
-        # Of the UDP ports, whose clients they have.
+        # Maps each published UDP port to the ID of the service that it was opened for.
         self._services: dict[Published, str] = {}
         self._binding: dict[Published, asyncio.Task[None]] = {}
         self._serving: set[asyncio.Task[None]] = set()
 
     def update(self, services: Sequence[api.IngressService]) -> None:
         touched = self._table.update(services)
-        # Each by itself: to take sets from one another is to go through all ports that there are.
+        # Visit only the changed ports, because a set difference would iterate over all ports.
         for published in touched:
             listener = self._listeners.get(published)
             if isinstance(listener, DatagramRelay):
                 listener.set_targets(self._table.backends(published))
                 if self._services[published] != self._table.service_id(published):
-                    self._close_port(published)  # its clients would stay with the other one's tasks
+                    # Reopen the port, or its clients would stay with the previous service's tasks.
+                    self._close_port(published)
             if published not in self._table.published:
                 self._close_port(published)
             elif published not in self._listeners and published not in self._binding:
@@ -75,7 +75,7 @@ class IngressProxy:
 
     def _open_port(self, published: Published) -> None:
         if published.protocol == api.PROTOCOL_SCTP:
-            return  # no manager takes one
+            return  # Managers reject SCTP ports.
         try:
             self._start_listener(published)
         except OSError as error:
@@ -101,7 +101,7 @@ class IngressProxy:
         self._listeners[published] = Listener(bind(self._listen_host, published.port), on_accept)
 
     async def _bind_later(self, published: Published, error: OSError) -> None:
-        """Says once who is in the way, then tries until the port is free."""
+        """Warn once that a port can't be bound, then retry until it succeeds."""
         name = self._table.service_name(published)
         if error.errno == errno.EADDRINUSE:
             is_udp = published.protocol == api.PROTOCOL_UDP

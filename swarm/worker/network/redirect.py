@@ -1,4 +1,4 @@
-"""Packets of this node's containers to virtual addresses, redirected to the agent by nftables."""
+"""The nftables rules that redirect container traffic for virtual addresses to the agent."""
 
 from __future__ import annotations
 
@@ -11,14 +11,14 @@ from swarm.model.stacks import NAMES_NETWORK, NAMES_SERVER
 
 
 class RedirectError(Exception):
-    """The kernel or its tool would not; one line."""
+    """The nft command is missing or failed."""
 
 
 class Redirect:
-    """A table of this node's own. A node that starts again replaces what it left behind.
+    """Manages this node's nftables table, replacing any left over from an earlier run.
 
-    `bridge` is the interface that the containers' packets come in by. Where several nodes of one
-    machine share an engine and so its bridge, `add` says which addresses are this node's.
+    `bridge` is the interface on which container traffic arrives. Several nodes on one machine may
+    share a bridge, so `add` registers the addresses that belong to this node.
     """
 
     def __init__(self, cluster_id: str, node_id: str, bridge: str) -> None:
@@ -27,18 +27,20 @@ class Redirect:
         self._bridge = bridge
         self._ports = 0, 0
         self._tasks: set[str] = set()
-        # Each change is a program that runs by itself: in their order only if they wait.
+        # Each change runs a separate nft process, so a lock keeps the changes in order.
         self._changing = asyncio.Lock()
 
     async def install(self, proxy_port: int, dns_port: int) -> None:
-        """Raises RedirectError."""
+        """Create the nftables table with the redirect rules, or raise RedirectError."""
         self._ports = proxy_port, dns_port
         async with self._changing:
             await self._install()
 
-    async def mend(self) -> bool:
-        """Whoever loads the node's firewall anew flushes all tables as a rule: was this one gone?
-        Raises RedirectError."""
+    async def restore_table(self) -> bool:
+        """Reinstall the table if it is missing, and return True if it was.
+
+        Reloading the node's firewall usually flushes all tables. Raise RedirectError on failure.
+        """
         async with self._changing:
             try:
                 await _nft(f"list chain ip {self.table} own")
@@ -84,19 +86,19 @@ class Redirect:
         )
 
     async def add(self, address: str) -> None:
-        """A container of this node has the address. Raises RedirectError."""
+        """Register the address of a container on this node, or raise RedirectError."""
         async with self._changing:
             self._tasks.add(address)
             await _nft(f"add element ip {self.table} tasks {{ {address} }}")
 
     async def remove(self, address: str) -> None:
-        """It is gone. Raises RedirectError."""
+        """Unregister the address of a removed container, or raise RedirectError."""
         async with self._changing:
             self._tasks.discard(address)
             await _nft(f"delete element ip {self.table} tasks {{ {address} }}")
 
     async def uninstall(self) -> None:
-        """Repeatable; what an agent left that was killed goes too. Raises RedirectError."""
+        """Delete this node's nftables table if it exists, or raise RedirectError."""
         await _nft(f"table ip {self.table}\ndelete table ip {self.table}\n")
 
 

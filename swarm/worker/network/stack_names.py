@@ -1,7 +1,8 @@
-"""Services of a stack reach each other by name: this node's DNS server and the proxy behind it.
+"""Service discovery, which lets the services of a stack reach each other by name.
 
-A container connects to a service's virtual address; the kernel redirects that here, the address
-that was meant is asked of it, and the connection goes on to a running task, on any port of it.
+A container resolves a name to a virtual address and connects to it. The kernel redirects the
+connection to this proxy, which looks up the original destination and forwards to that port of a
+running task.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ from swarm.worker.network.redirect import Redirect, RedirectError
 from swarm.worker.network.task_ports import TaskPorts, any_port_greeting
 from swarm.worker.uninterrupted import uninterrupted
 
-_SO_ORIGINAL_DST = 80  # linux/netfilter_ipv4.h
+_SO_ORIGINAL_DST = 80  # Defined in linux/netfilter_ipv4.h.
 _SOCKADDR_IN = struct.Struct("!2xH4s8x")
 _NETWORK = ipaddress.IPv4Network(NAMES_NETWORK)
 LOOK_AGAIN_S = 10.0
@@ -31,10 +32,10 @@ _ALL = "0.0.0.0"  # noqa: S104 - what was not redirected here is refused
 
 
 class StackNames:
-    """Between `start` and `close`. `update` may be called before."""
+    """Runs the DNS server and proxy for service names. `update` may be called before `start`."""
 
     def __init__(self, redirect: Redirect, warn: Callable[[str], None]) -> None:
-        # Loaded where it is used: a node whose tasks are plain processes starts without it.
+        # Imported lazily, because nodes that run plain processes don't need the DNS library.
         from swarm.worker.network.dns_server import DnsServer
 
         self._redirect = redirect
@@ -45,10 +46,13 @@ class StackNames:
         self._listener: Listener | None = None
         self._serving: set[asyncio.Task[None]] = set()
         self._addresses: dict[str, str] = {}
-        self._mending: asyncio.Task[None] | None = None
+        self._restoring: asyncio.Task[None] | None = None
 
     async def start(self) -> None:
-        """Raises RedirectError or OSError, and leaves nothing behind."""
+        """Start the DNS server and the proxy, and install the redirect rules.
+
+        On failure, clean up and raise RedirectError or OSError.
+        """
         try:
             await self._dns.start(_ALL)
             self._listener = Listener(bind(_ALL, 0), self._accepted)
@@ -56,15 +60,15 @@ class StackNames:
         except (RedirectError, OSError):
             await self._stop_listening()
             raise
-        self._mending = asyncio.create_task(self._mend())
+        self._restoring = asyncio.create_task(self._restore_rules())
 
     @property
     def ports(self) -> tuple[int, ...]:
-        """Where what was redirected arrives."""
+        """The ports on which the DNS server and the proxy receive redirected traffic."""
         return (self._dns.port, self._listener.port) if self._listener is not None else ()
 
     def serve_with(self, ports: TaskPorts) -> None:
-        """`ports` knows the tasks of this node, which are reached without a detour."""
+        """Set the TaskPorts through which tasks on this node are reached directly."""
         self._ports = ports
 
     def update(self, services: Sequence[api.IngressService]) -> None:
@@ -73,11 +77,11 @@ class StackNames:
     async def task_started(
         self, task_id: str, address: str, nameservers: Sequence[str] = ()
     ) -> None:
-        """Its packets are this node's to redirect. `nameservers` are those that it was given."""
+        """Start redirecting a task's traffic. `nameservers` are its configured DNS servers."""
         if not address or self._addresses.get(task_id) == address:
             return
         self._addresses[task_id] = address
-        # The address may have been another's, who had some.
+        # Always overwrite the entry, because an earlier container may have had this address.
         self._dns.servers_of[address] = nameservers
         try:
             await self._redirect.add(address)
@@ -93,22 +97,22 @@ class StackNames:
             except RedirectError as error:
                 self._warn(f"A firewall rule of task {task_id} can't be removed: {error}")
 
-    async def _mend(self) -> None:
+    async def _restore_rules(self) -> None:
         while True:
             await asyncio.sleep(LOOK_AGAIN_S)
             try:
-                if await uninterrupted(self._redirect.mend()):
+                if await uninterrupted(self._redirect.restore_table()):
                     self._warn(
                         "This node's firewall was reloaded. The rules for service names were "
                         "added again."
                     )
             except RedirectError:
-                continue  # its tool may be missing for a while, as in an update
+                continue  # nft may be missing briefly, for example during a package upgrade.
 
     async def close(self) -> None:
-        if self._mending is not None:
-            self._mending.cancel()
-            await asyncio.gather(self._mending, return_exceptions=True)
+        if self._restoring is not None:
+            self._restoring.cancel()
+            await asyncio.gather(self._restoring, return_exceptions=True)
         try:
             await self._redirect.uninstall()
         except RedirectError as error:
@@ -124,11 +128,11 @@ class StackNames:
         await asyncio.gather(*self._serving, return_exceptions=True)
 
     def _accepted(self, client: socket.socket) -> None:
-        meant = _meant(client)
-        if meant is None or self._ports is None:
+        destination = _original_destination(client)
+        if destination is None or self._ports is None:
             reset(client)
             return
-        address, port = meant
+        address, port = destination
         candidates = partial(self._table.reaches, address)
         connect_to = partial(self._connect, self._ports, port)
         task = asyncio.create_task(
@@ -143,8 +147,8 @@ class StackNames:
         return await connect_to_node(reach.host, reach.port, any_port_greeting(reach.key, port))
 
 
-def _meant(client: socket.socket) -> tuple[str, int] | None:
-    """The address and port that the client connected to. None: it is none of ours."""
+def _original_destination(client: socket.socket) -> tuple[str, int] | None:
+    """Return a redirected connection's original address and port, or None if not virtual."""
     try:
         raw = client.getsockopt(socket.SOL_IP, _SO_ORIGINAL_DST, _SOCKADDR_IN.size)
     except OSError:

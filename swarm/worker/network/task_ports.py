@@ -1,10 +1,9 @@
-"""The ports of this node's tasks: where other nodes' proxies, and host mode's clients, come in.
+"""Listeners through which other nodes and host-mode clients reach this node's tasks.
 
-For each published target port a task has a listener of its own on a free port, reported as its
-endpoint. A proxy that connects there gets one byte (`READY`) once the connection to the task
-stands, and only then sends what its client says. So a connection that cannot reach the task is
-known to have carried nothing, and goes to another one. Clients of a host-mode port get no such
-byte. Datagrams pass as they are.
+Each published target port of a task gets a listener on a free port, which is reported as its
+endpoint. The listener sends one byte (`READY`) once it has connected to the task, and only then
+does a proxy send data. A failed connection has therefore carried no data and can be retried on
+another task. Host-mode clients and UDP traffic skip this handshake.
 """
 
 from __future__ import annotations
@@ -35,12 +34,12 @@ DRAIN_CHECK_S = 0.05
 
 
 def any_port_greeting(key: bytes, port: int) -> bytes:
-    """What is said first to a listener for any port of a task."""
+    """Build the handshake that authenticates a proxy and selects the task's port."""
     return key + _PORT.pack(port)
 
 
 class PortError(Exception):
-    """A port that the task needs cannot be listened on; the message names it and its holder."""
+    """A task's port can't be bound. The message names the port and the process using it."""
 
 
 @dataclass(slots=True)
@@ -51,7 +50,7 @@ class _Task:
     connecting: int = 0
     relays: set[Relay] = field(default_factory=set[Relay])
     leaving: bool = False
-    # Where any port of it can be reached, and what must be known for that.
+    # The task's IP address, and the key that other nodes need to reach any of its ports.
     address: str = ""
     key: bytes = b""
 
@@ -66,7 +65,7 @@ class _Task:
 
 
 class TaskPorts:
-    """`listen_host` is bound, `advertise_host` is what other nodes are told."""
+    """Manages task listeners, binding `listen_host` and reporting `advertise_host`."""
 
     def __init__(self, listen_host: str, advertise_host: str, warn: Callable[[str], None]) -> None:
         self._listen_host = listen_host
@@ -76,7 +75,7 @@ class TaskPorts:
         self._running: set[asyncio.Task[None]] = set()
 
     async def open(self, task_id: str, ports: Sequence[TaskPort]) -> list[api.PortEndpoint]:
-        """Listens on all of them, or on none: raises PortError."""
+        """Listen on all of a task's ports. If one fails, close the rest and raise PortError."""
         task = self._tasks[task_id] = _Task()
         reported: list[api.PortEndpoint] = []
         try:
@@ -102,7 +101,7 @@ class TaskPorts:
         return reported
 
     async def connect(self, task_id: str, target_port: int, timeout_s: float) -> socket.socket:
-        """To a task of this node. OSError: it cannot be reached, or is leaving the rotation."""
+        """Connect to a local task. Raise OSError if it is unreachable or being drained."""
         task = self._tasks[task_id]
         endpoint = task.endpoints.get(target_port)
         if endpoint is None or task.leaving:
@@ -114,7 +113,7 @@ class TaskPorts:
             task.connecting -= 1
 
     async def connect_any(self, task_id: str, port: int, timeout_s: float) -> socket.socket:
-        """As `connect`, to a port that need not be published."""
+        """Connect to any port of a local task, whether or not it is published."""
         task = self._tasks[task_id]
         if not task.address or task.leaving:
             raise ConnectionRefusedError(errno.ECONNREFUSED, "the task is not in the rotation")
@@ -128,7 +127,7 @@ class TaskPorts:
         return task_id in self._tasks
 
     def relay_for(self, task_id: str) -> Relay:
-        """A relay that counts as one of the task's connections."""
+        """Return a relay that is tracked as one of the task's open connections."""
         task = self._tasks.get(task_id)
         if task is None:
             return Relay(lambda _: None)
@@ -137,14 +136,15 @@ class TaskPorts:
         return relay
 
     async def close(self, task_id: str, drain_s: float, *, cut: bool) -> None:
-        """No new connections; returns when none is busy, or after `drain_s`."""
+        """Stop accepting connections and wait up to `drain_s` seconds for busy ones to finish."""
         task = self._tasks.get(task_id)
         if task is None:
             return
         task.leaving = True
         self._close_listeners(task)
         if cut:
-            task.close_datagrams()  # nobody answers; and the next task may need the port
+            # The task no longer answers, and its replacement may need the port.
+            task.close_datagrams()
         loop = asyncio.get_running_loop()
         deadline = loop.time() + drain_s
         while task.is_busy and loop.time() < deadline:  # noqa: ASYNC110 - it changes with time
@@ -158,7 +158,7 @@ class TaskPorts:
                     relay.close()
 
     async def close_all(self) -> None:
-        """The agent ends: its connections end with it, whatever the tasks do."""
+        """Close all listeners and abort all connections when the agent shuts down."""
         for task in self._tasks.values():
             self._close_listeners(task)
             task.close_datagrams()
@@ -178,7 +178,7 @@ class TaskPorts:
         return Listener(await self._bind_port(port), on_accept)
 
     async def _listen_udp(self, port: TaskPort) -> DatagramRelay:
-        """Clients of the published port are the proxies of nodes: each has a flow for each."""
+        """Relay UDP to a task. Each node's proxy opens a separate flow for each of its clients."""
         return DatagramRelay(
             await self._bind_port(port), lambda _: port.endpoint, lambda _, __: None
         )
@@ -233,7 +233,7 @@ class TaskPorts:
             task.connecting -= 1
 
     async def _read_greeting(self, task: _Task, client: socket.socket) -> int:
-        """The port that the caller names, who must know the key. OSError where it does not."""
+        """Read the handshake and return the requested port. Raise OSError if the key is wrong."""
         loop = asyncio.get_running_loop()
         said = b""
         wanted = KEY_BYTES + _PORT.size

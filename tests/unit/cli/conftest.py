@@ -1,6 +1,6 @@
-"""A manager for the client's tests: real gRPC on unix sockets, over a small store in memory.
+"""Fake managers for CLI tests, serving an in-memory store over real gRPC sockets.
 
-Several sockets may serve one store, as the managers of one cluster do.
+Several managers can share one store, as in a real cluster.
 """
 
 import itertools
@@ -27,7 +27,7 @@ CODES = grpc.StatusCode
 
 @dataclass
 class Cluster:
-    """What the managers agreed on. `place` is the reconciler: what becomes of a service's tasks."""
+    """The state shared by the fake managers. `place` stands in for the reconciler."""
 
     nodes: dict[str, api.NodeView] = field(default_factory=dict)
     previous: dict[str, api.ServiceSpec] = field(default_factory=dict)
@@ -57,7 +57,7 @@ class Cluster:
             self.changed.notify_all()
 
     def add_node(self, node_id: str, hostname: str, leader: bool | None = None) -> None:
-        """`leader` None: a worker."""
+        """Add a manager, or a worker if `leader` is None."""
         role = api.NODE_ROLE_WORKER if leader is None else api.NODE_ROLE_MANAGER
         node = api.Node(
             id=node_id,
@@ -108,7 +108,7 @@ class Cluster:
         return task
 
     def run_all(self, service_id: str) -> None:
-        """The usual reconciler: as many tasks as are wanted, running."""
+        """Give a service its desired number of running tasks. This is the default reconciler."""
         service, spec = self.services[service_id], self.specs[service_id]
         slots = spec.replicated.replicas if spec.HasField("replicated") else 0
         wanted = {(slot, "m1") for slot in range(1, slots + 1)}
@@ -146,8 +146,11 @@ class Cluster:
 
 
 class Manager(ControlServicer, DaemonServicer):
-    """One socket of the cluster. `refuse` makes it unable, `lose_answers` makes it act and not
-    answer, `foreign` makes it a worker's."""
+    """A fake manager that can inject failures.
+
+    `refuse` rejects requests, `lose_answers` applies them without responding, and `foreign` makes
+    it respond like a worker.
+    """
 
     def __init__(self, cluster: Cluster, socket: Path | None, node_id: str) -> None:
         self.cluster = cluster
@@ -177,7 +180,7 @@ class Manager(ControlServicer, DaemonServicer):
         self.stopped = threading.Event()
 
     def stop(self) -> None:
-        """As if killed: connections drop, nothing answers."""
+        """Stop abruptly and drop all connections, as if the manager were killed."""
         self.stopped.set()
         with self.cluster.changed:
             self.cluster.changed.notify_all()
@@ -193,7 +196,7 @@ class Manager(ControlServicer, DaemonServicer):
             context.abort(CODES.FAILED_PRECONDITION, "This node is not a swarm manager: ask one")
 
     def _once(self, request: Any, context: grpc.ServicerContext, act: Callable[[], Any]) -> Any:
-        """Perform a change once per request id, and lose the answer where that is asked for."""
+        """Apply a change once per request ID, dropping the response if the test asks for it."""
         self.cluster.request_ids.append(request.request_id)
         if request.request_id not in self.cluster.answers:
             self.cluster.answers[request.request_id] = act()
@@ -413,7 +416,7 @@ class Manager(ControlServicer, DaemonServicer):
             context.abort(CODES.UNAVAILABLE, "shutting down")
 
     def _news(self, context: Any, revision: int) -> bool:
-        """Wait for a newer revision; False: the manager or the client is gone."""
+        """Wait for the store to change. Return False if the manager or the client is gone."""
         with self.cluster.changed:
             self.cluster.changed.wait_for(
                 lambda: (
@@ -456,7 +459,7 @@ class Manager(ControlServicer, DaemonServicer):
 
 @pytest.fixture
 def sockets() -> Iterator[Path]:
-    """A folder with a short path: a unix socket's has at most 107 characters."""
+    """Yield a folder with a short path, since socket paths are limited to 107 characters."""
     folder = Path(tempfile.mkdtemp(prefix="ctl"))
     yield folder
     shutil.rmtree(folder)
@@ -475,7 +478,7 @@ def cluster() -> Cluster:
 
 @pytest.fixture
 def start(sockets: Path, cluster: Cluster) -> Iterator[Callable[[], Manager]]:
-    """Starts one more manager of the cluster."""
+    """Yield a function that starts another fake manager."""
     started: list[Manager] = []
 
     def start_one() -> Manager:
@@ -491,13 +494,13 @@ def start(sockets: Path, cluster: Cluster) -> Iterator[Callable[[], Manager]]:
 
 @pytest.fixture
 def manager_class() -> type[Manager]:
-    """For a manager whose listener the test makes itself."""
+    """Return the fake manager class, for tests that patch it or create their own listener."""
     return Manager
 
 
 @pytest.fixture
 def manager(start: Callable[[], Manager], monkeypatch: pytest.MonkeyPatch) -> Manager:
-    """The manager that swarmctl finds without being told."""
+    """Start a fake manager and point SWARM_HOST at it."""
     only = start()
     monkeypatch.setenv("SWARM_HOST", only.host)
     return only
@@ -512,7 +515,7 @@ class Result:
 
 @pytest.fixture
 def swarmctl(capfd: pytest.CaptureFixture[str]) -> Callable[..., Result]:
-    """Runs a command line in this process."""
+    """Return a function that runs a swarmctl command in this process."""
     from swarm.cli.main import main
 
     def run(*words: str) -> Result:

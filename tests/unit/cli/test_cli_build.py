@@ -1,4 +1,4 @@
-"""`swarmctl build`: what is sent to be built."""
+"""Tests for the build context that `swarmctl build` uploads."""
 
 import io
 import tarfile
@@ -32,7 +32,7 @@ def test_a_dockerfile_from_stdin(tmp_path, manager, swarmctl, monkeypatch):
 
 @pytest.fixture
 def sent(monkeypatch) -> dict[str, bytes]:
-    """The files that a build is sent, the Dockerfile as "dockerfile"."""
+    """Capture the files uploaded for a build. The Dockerfile has the key "dockerfile"."""
     files: dict[str, bytes] = {}
 
     def converse(_client, settings, archive, *_, **__):

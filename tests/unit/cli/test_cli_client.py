@@ -1,4 +1,4 @@
-"""The client loses managers and leaders, and the user does not notice."""
+"""Tests that the client fails over transparently when managers or leaders are lost."""
 
 import contextlib
 import socket
@@ -64,7 +64,7 @@ def test_a_path_too_long_for_a_socket() -> None:
 
 
 def test_a_client_that_was_closed_opens_no_other_connection() -> None:
-    """Another thread may close it while it looks for a manager."""
+    """Another thread may close the client while it is looking for a manager."""
     client = Client(parse_endpoints(["/a.sock", "/b.sock"]))
     client.close()
     with pytest.raises(SwarmError, match="The connection was closed"):
@@ -94,8 +94,10 @@ def test_an_address_asks_for_a_certificate() -> None:
 
 @pytest.fixture
 def node_listener(request, cluster, sockets: Path, manager_class) -> Iterator[tuple[str, KeyPair]]:
-    """A manager's listener with mutual TLS, and its cluster's root. The parameter: how far the
-    manager's clock is ahead."""
+    """Yield the address of a manager with mutual TLS, and the cluster's root CA.
+
+    The fixture parameter sets how far the manager's clock is ahead.
+    """
     now = datetime.now(UTC) + getattr(request, "param", timedelta())
     root = create_root("cluster1", now=now - timedelta(days=30))
     keys = create_request()
@@ -124,7 +126,7 @@ def admin_folder(
     now: datetime | None = None,
     lifetime: timedelta = ADMIN_LIFETIME,
 ) -> Path:
-    """An administrator's certificate of `root`, beside the root that the server has."""
+    """Write an admin certificate signed by `root`, along with the server's root certificate."""
     request = create_request()
     certificate = issue_admin_certificate(
         root,
@@ -332,7 +334,7 @@ def test_a_worker_is_passed_over(start, cluster) -> None:
 
 
 def test_a_silent_manager_is_passed_over(start, sockets: Path) -> None:
-    """As one that is stopped (SIGSTOP): the kernel accepts, and nothing is ever answered."""
+    """A manager frozen by SIGSTOP still accepts connections but never responds."""
     path = sockets / "silent"
     with socket.socket(socket.AF_UNIX) as silent:
         silent.bind(str(path))
@@ -397,6 +399,6 @@ def test_logs_go_on_where_they_were(start, cluster, swarmctl) -> None:
     first.lose_answers = 1
     result = swarmctl("-H", f"{first.host},{second.host}", "service", "logs", "--raw", service.name)
     assert (result.code, result.out) == (0, "one\ntwo\n"), result
-    # The next manager can't reach that node either: that was said already.
+    # The second manager repeats the warning about w1, but it is printed only once.
     assert result.err == "warning: node w1 can't be reached\nwarning: node w2 is gone\n"
     assert cluster.log_requests[1].options.since_ns == 5

@@ -1,4 +1,4 @@
-"""Commands built on the layer, run as a user does: what they print, and the exit code."""
+"""Tests for the output and exit codes of commands built on the CLI framework."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Tab, in the shells themselves, against a manager that answers."""
+"""Tests for tab completion in real shells, against a fake manager."""
 
 from __future__ import annotations
 
@@ -95,7 +95,7 @@ def test_zsh_takes_the_script() -> None:
 def test_nobody_answers_and_nothing_is_said(monkeypatch: pytest.MonkeyPatch, tmp_path) -> None:
     monkeypatch.setenv("SWARM_HOST", f"unix://{tmp_path}/nobody")
     assert bash("service", "ps", "") == []
-    bash("nonsense", "ps", "")  # a complaint would fail it
+    bash("nonsense", "ps", "")  # Any error output would fail the test.
 
 
 def test_another_shell_is_refused(swarmctl) -> None:

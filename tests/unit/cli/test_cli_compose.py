@@ -1,4 +1,4 @@
-"""`swarmctl compose`: which files, which services of them, and what is said of them."""
+"""Tests for file selection, service selection and output of `swarmctl compose`."""
 
 import base64
 import io
@@ -39,7 +39,7 @@ def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 @pytest.fixture
 def shop(cluster, manager, folder):
-    """Its web and db run, and so does a service of nobody's."""
+    """Run a stack with the services web and db, plus one service outside any stack."""
     for name, stack in (("shop_web", "shop"), ("shop_db", "shop"), ("alone", "")):
         labels = {STACK_LABEL: stack} if stack else {}
         spec = api.ServiceSpec(annotations=api.Annotations(name=name, labels=labels))
@@ -204,7 +204,7 @@ def test_a_global_service_can_not_be_stopped(shop, swarmctl):
 def test_down_removes_volumes_after_tasks_are_gone(
     folder, cluster, manager_class, monkeypatch, request, swarmctl
 ):
-    """And tells of what others use."""
+    """Volumes that other containers still use are reported to the user."""
     volumes = [
         api.Volume(name=name, node_id="m1", hostname="alpha", labels={STACK_LABEL: stack})
         for name, stack in (("shop_rows", "shop"), ("shop_shared", "shop"), ("rows", "other"))
@@ -218,7 +218,8 @@ def test_down_removes_volumes_after_tasks_are_gone(
     def remove(_self, request, context):
         name = request.volumes[0].name
         done.append(name)
-        if name == "shop_shared" or done.count(name) == 1:  # its container is being removed
+        # The first attempt fails because the volume's container is still being removed.
+        if name == "shop_shared" or done.count(name) == 1:
             in_use = f"remove {name}: volume is in use - [t9]"
             context.abort(grpc.StatusCode.FAILED_PRECONDITION, in_use)
         return api.RemoveVolumesResponse(removals=[api.VolumeRemoval(name=name, node_id="m1")])

@@ -1,4 +1,4 @@
-"""`swarmctl run`: what is typed, as a service of one replica."""
+"""Tests that `swarmctl run` turns its flags into a service with one replica."""
 
 import subprocess
 import sys
@@ -322,13 +322,13 @@ def test_a_container_has_one_id_all_its_life(manager, swarmctl) -> None:
 
 @pytest.fixture
 def writes_and_ends(manager_class, cluster, monkeypatch) -> None:
-    """Every container does: its second line comes late."""
+    """Make every container write two lines and exit, with the second line arriving late."""
     lines = [api.LogLine(task_id="t", timestamp_ns=at, data=b"%d" % at) for at in (1, 2)]
 
     def service_logs(_self, request, _context):
         yield api.ServiceLogsResponse(lines=lines[:1])
         if request.options.follow:
-            threading.Event().wait(1)  # a manager never ends it
+            threading.Event().wait(1)  # A real manager keeps the log stream open.
         else:
             yield api.ServiceLogsResponse(lines=lines[1:])
 

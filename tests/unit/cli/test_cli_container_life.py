@@ -1,4 +1,4 @@
-"""`swarmctl start`, `restart`, `wait` and `port`."""
+"""Tests for `swarmctl start`, `restart`, `wait` and `port`."""
 
 import time
 
@@ -9,7 +9,7 @@ from swarm import api
 
 @pytest.fixture
 def watched(manager_class, cluster, monkeypatch) -> None:
-    """A watch shows the tasks, and one that has just begun to run."""
+    """Make watches report the existing tasks, followed by a newly started one."""
 
     def watch(_self, _request, _context):
         started = api.Task(id="new", meta={"created_at_ns": time.time_ns()})

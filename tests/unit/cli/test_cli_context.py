@@ -1,4 +1,4 @@
-"""`swarmctl context`, and which managers a command speaks to."""
+"""Tests for `swarmctl context` and for how commands choose their managers."""
 
 import json
 from pathlib import Path
@@ -11,7 +11,7 @@ from swarm.cli.framework.session import Session
 
 @pytest.fixture
 def home(tmp_path: Path, manager, cluster, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """Of somebody to whom no manager was named."""
+    """Provide the home folder of a user who has no manager configured."""
     monkeypatch.setenv("HOME", str(tmp_path))
     monkeypatch.delenv("SWARM_HOST")
     monkeypatch.delenv("SWARM_CERT_PATH", raising=False)

@@ -1,4 +1,4 @@
-"""`swarmctl events`: Docker's lines, filters and formats."""
+"""Tests that `swarmctl events` matches Docker's output, filters and formats."""
 
 import json
 

@@ -1,4 +1,4 @@
-"""`swarmctl exec`: which container is meant, and what is asked of the managers."""
+"""Tests for how `swarmctl exec` picks a container and builds its request."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ def test_exec_starts_after_client_is_attached() -> None:
 
 
 def test_exec_on_old_node_sends_no_input() -> None:
-    """In an upgrade, one of before today is asked: it attaches to the task's own process."""
+    """A node too old to support exec attaches to the task's main process instead."""
     asked: list[api.AttachInput] = []
 
     def converse(_: object, requests: Iterator[api.AttachInput]) -> Iterator[api.AttachOutput]:

@@ -1,4 +1,4 @@
-"""`swarmctl explain`: what a user reads."""
+"""Tests for the output of `swarmctl explain`."""
 
 import time
 

@@ -1,4 +1,4 @@
-"""`--secret` and `--config` of services, in Docker's syntax and words."""
+"""Tests that `--secret` and `--config` follow Docker's syntax and error messages."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""Command lines as pflag splits them; the messages are those of Docker's client 28.2."""
+"""Tests for flag parsing. The expected messages come from Docker CLI 28.2."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What all help texts have in common."""
+"""Tests for the conventions that all help texts follow."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ COLUMNS = 80
 
 
 def visible(command: click.Command, path: str) -> Iterator[tuple[str, click.Command]]:
-    """Yield a command and all commands below it, with what to type for each."""
+    """Yield a command and all its subcommands, each with its full command path."""
     yield path, command
     if isinstance(command, click.Group):
         context = click.Context(command)

@@ -1,4 +1,4 @@
-"""`swarmctl history service`, and `service rollback --to`."""
+"""Tests for `swarmctl history service` and `service rollback --to`."""
 
 import json
 import time

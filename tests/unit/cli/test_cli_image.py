@@ -1,4 +1,4 @@
-"""`swarmctl image`: which images a list shows."""
+"""Tests for the `swarmctl image` commands."""
 
 import time
 
@@ -12,7 +12,7 @@ HOUR_NS = 3_600_000_000_000
 
 @pytest.fixture
 def images(manager_class, monkeypatch):
-    """Before the manager starts, which only then is asked what it can answer."""
+    """Give the fake manager a list of images. This must run before the manager starts."""
     found = [
         api.Image(
             config_digest="sha256:a1", names=["shop/web:1", "shop/web:latest"], created_at_ns=1
@@ -61,7 +61,7 @@ def test_a_filter_with_a_value_that_nothing_has_is_refused(images, manager, swar
 
 @pytest.fixture
 def pruned(manager_class, monkeypatch):
-    """The images among which managers are asked to prune, a request each."""
+    """Record the candidate images of each prune request."""
     now_ns = time.time_ns()
     found = [
         api.Image(
@@ -149,7 +149,7 @@ def test_what_docker_has_more_is_said_to_be_not_there_yet(swarmctl, words, unsup
 
 
 def test_verbs_at_the_top_are_called_what_was_typed(swarmctl):
-    """`swarmctl rm` removes containers."""
+    """Errors must say `swarmctl rmi`, because `swarmctl rm` removes containers."""
     refused = swarmctl("rmi").err
     assert refused.startswith("swarmctl: 'swarmctl rmi' requires at least 1 argument\n")
     assert "Usage:  swarmctl rmi [OPTIONS] IMAGE" in refused

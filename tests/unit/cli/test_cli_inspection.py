@@ -1,4 +1,4 @@
-"""`swarmctl inspect`: anything by its name or id."""
+"""Tests that `swarmctl inspect` finds any kind of object by name or ID."""
 
 import json
 
@@ -11,7 +11,7 @@ from swarm.cli.container.list import RUN_LABEL
 
 @pytest.fixture
 def nothing_else(manager_class, monkeypatch):
-    """A swarm without images, secrets and configs."""
+    """Make the fake manager report no images, secrets or configs."""
     for noun in ("image", "secret", "config"):
 
         def get(_self, request, context, noun=noun):

@@ -1,4 +1,4 @@
-"""--since and --until, as Docker reads them."""
+"""Tests that --since and --until are parsed as in Docker."""
 
 import pytest
 

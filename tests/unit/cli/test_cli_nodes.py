@@ -1,4 +1,4 @@
-"""`swarmctl node …`, `swarmctl swarm …`, `info`, `version`, `task`, in Docker's words."""
+"""Tests for the `node`, `swarm`, `info`, `version` and `task` commands."""
 
 import json
 
@@ -281,7 +281,7 @@ def test_a_drain_in_turn_waits_until_the_node_is_empty(manager, cluster, swarmct
     assert swarmctl(*words, "-d", "beta").out == "beta\n"
     assert swarmctl("node", "update", "--label-add", "a=b", "beta").code == 0
     assert cluster.nodes["w1"].node.spec.drain.max_unavailable == 2
-    # Docker's drain, at once.
+    # As in Docker, --availability drain moves all tasks immediately.
     assert swarmctl("node", "update", "--availability", "drain", "beta").out == "beta\n"
     assert not cluster.nodes["w1"].node.spec.HasField("drain")
 

@@ -1,4 +1,4 @@
-"""`inspect`: JSON, templates, and what happens when some objects are not there."""
+"""Tests for the output of `inspect` with JSON, templates and missing objects."""
 
 from __future__ import annotations
 

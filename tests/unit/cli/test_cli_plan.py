@@ -1,4 +1,4 @@
-"""--plan and --check-index: what is asked, what is shown, and the exit code."""
+"""Tests for the requests, output and exit codes of --plan and --check-index."""
 
 import json
 
@@ -17,7 +17,7 @@ def spec(replicas: int = 1) -> api.ServiceSpec:
 
 @pytest.fixture
 def web(cluster):
-    """Scaled from 1 to 4: two start, one stops, one finds no node."""
+    """Set up a plan in which two tasks start, one stops and one can't be scheduled."""
     cluster.plan = api.PlanResponse(
         index=42,
         objects=[api.PlannedObject(id="x", name="web", old_service=spec(1), new_service=spec(4))],

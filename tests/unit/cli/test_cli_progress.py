@@ -1,4 +1,4 @@
-"""The display of a service that converges: the lines, and how they reach a terminal or a pipe."""
+"""Tests for the service progress display, in a terminal and in a pipe."""
 
 from __future__ import annotations
 
@@ -108,7 +108,7 @@ def test_quiet_writes_nothing() -> None:
 
 
 def screen(text: str) -> list[str]:
-    """What a terminal shows after `text`: the escape sequences that the display uses, no others."""
+    """Render `text` as a terminal would, handling only the escape sequences that we use."""
     lines, row = [""], 0
     for piece in re.findall(r"\x1b\[\d*[A-Z]|\r|\n|[^\x1b\r\n]+", text):
         if piece == "\n":

@@ -1,4 +1,4 @@
-"""What is taken out of a bug report's text."""
+"""Tests for redacting sensitive data from bug reports."""
 
 import pytest
 

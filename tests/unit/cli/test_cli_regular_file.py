@@ -1,4 +1,4 @@
-"""What a user names as a file is read at once, or said in a line not to be one."""
+"""Tests that reading a user-supplied path never blocks and rejects non-regular files."""
 
 import os
 from pathlib import Path
@@ -22,7 +22,7 @@ def test_a_file_and_a_pipe_of_the_shell(tmp_path):
 
 
 def test_there_is_nothing_in_dev_null(tmp_path):
-    """`compose --env-file /dev/null` is how one does without .env."""
+    """Users pass `compose --env-file /dev/null` to ignore the .env file."""
     (tmp_path / "link").symlink_to(os.devnull)
     assert regular_file.read(os.devnull) == regular_file.read(tmp_path / "link") == b""
 

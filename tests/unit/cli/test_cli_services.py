@@ -1,4 +1,4 @@
-"""`swarmctl service …` against a manager, in Docker's words."""
+"""Tests for the `swarmctl service` commands against a fake manager."""
 
 import base64
 import json
@@ -510,7 +510,7 @@ def test_inspect_shows_how_far_an_update_is(manager, cluster, swarmctl) -> None:
 
 
 def complete(cluster, service_id: str) -> None:
-    """A reconciler that runs jobs: the first of three slots is complete, the second at work."""
+    """Give a job one completed task and one running task."""
     service = cluster.services[service_id]
     for slot, state in ((1, api.TASK_STATE_COMPLETE), (2, api.TASK_STATE_RUNNING)):
         cluster.add_task(service, slot, "m1").status.state = state

@@ -1,4 +1,4 @@
-"""Flags to specs: values, `service create`, and the arithmetic of `service update`."""
+"""Tests for turning the flags of `service create` and `service update` into specs."""
 
 import json
 from pathlib import Path
@@ -27,7 +27,7 @@ from swarm.model.docker.service import ports_to_json, service_spec_to_json
 
 
 def flags_of(command: click.Command, *words: str) -> dict[str, Any]:
-    """What the command's function would be given."""
+    """Parse a command line and return the arguments that the command would receive."""
     context = command.make_context(command.name or "", list(words))
     return context.params
 
@@ -42,7 +42,7 @@ def updated(spec: api.ServiceSpec, *words: str) -> api.ServiceSpec:
 
 
 def changed(words: str, *more: str) -> api.ServiceSpec:
-    """A spec made by `words`, then updated by `more`."""
+    """Create a spec from the flags in `words`, then update it with the flags in `more`."""
     flags = flags_of(create, *words.split(), "demo:1")
     return updated(create_spec(flags, "demo:1", ()), *more)
 
@@ -206,7 +206,7 @@ def test_nothing_but_an_image() -> None:
 
 
 def test_every_flag_reaches_the_spec_that_docker_makes() -> None:
-    """The flags are those with which engine/service_full.json was made."""
+    """Docker produced engine/service_full.json from these same flags."""
     words = """
         --name full --replicas 2 --label a=b --container-label c=d --env X=1 --env Y --hostname h
         --user 1:2 --group 5 -w /tmp --tty --init --read-only --publish 8080:80
@@ -316,7 +316,7 @@ def test_an_images_own_check_can_be_had_back() -> None:
 
 
 def spec_with_files() -> api.ServiceSpec:
-    """Two secrets, `key` and `pass`, and a config `site`."""
+    """Return a spec with the secrets `key` and `pass` and the config `site`."""
     spec = api.ServiceSpec()
     container = spec.task.container
     container.secrets.add(secret_id="k1", secret_name="key").file.name = "pass"

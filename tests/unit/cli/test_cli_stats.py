@@ -1,4 +1,4 @@
-"""`swarmctl stats`: Docker's formats."""
+"""Tests that `swarmctl stats` matches Docker's output formats."""
 
 from typing import Any
 
@@ -30,7 +30,7 @@ def test_the_format_that_docker_shows_first_in_its_manual(
 def test_names_of_many_tasks_are_asked_for_at_once(
     manager: Any, cluster: Any, swarmctl: Any
 ) -> None:
-    """One by one they take long with a manager that is far away."""
+    """Fetching task names one by one is slow if the manager is far away."""
     service = api.Service(id="s1", name="web")
     cluster.specs["s1"] = api.ServiceSpec()
     tasks = [cluster.add_task(service, slot, "m1") for slot in range(1, 51)]

@@ -1,4 +1,4 @@
-"""`swarmctl system`: the noun over `info`, `events`, and `prune` of all."""
+"""Tests for `swarmctl system info`, `events` and `prune`."""
 
 from swarm import api
 

@@ -1,4 +1,4 @@
-"""Lists. The expected texts are what Docker's client 28.2 printed for the same two services."""
+"""Tests for table output. The expected texts were printed by Docker CLI 28.2."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The keys that detach, among all that is typed; a terminal that is put back."""
+"""Tests for detecting the detach keys and restoring the terminal's settings."""
 
 import os
 import pty

@@ -1,4 +1,4 @@
-"""`swarmctl volume`: which volumes of all nodes are shown, and which are to be removed."""
+"""Tests for listing and removing volumes across nodes with `swarmctl volume`."""
 
 import grpc
 import pytest
@@ -10,7 +10,7 @@ ANONYMOUS = {"com.docker.volume.anonymous": ""}
 
 @pytest.fixture
 def removed(manager_class, monkeypatch):
-    """What managers are asked to remove, a request each."""
+    """Record the volumes named in each removal request."""
     found = [
         api.Volume(name="data", hostname="beta", in_use=True, labels={"of": "web"}),
         api.Volume(name="data", hostname="alpha", labels={"of": "web"}),
@@ -28,7 +28,7 @@ def removed(manager_class, monkeypatch):
         if ("data", "beta") in places:
             said = "remove data: volume is in use - [t1]"
             context.abort(grpc.StatusCode.FAILED_PRECONDITION, said)
-        # A node that has much to delete says nothing of the last one yet.
+        # A node that is still deleting data omits the last volume from its response.
         gone = [
             api.VolumeRemoval(name=place.name, node_id=place.node_id, reclaimed_bytes=1000)
             for place in request.volumes
@@ -117,7 +117,7 @@ def test_rm_that_a_node_is_not_done_with_is_no_success(removed, manager, swarmct
         (["-af", "--filter", "label=of=web"], []),
         (["-f"], ["cafe"]),
         (["-f", "--filter", "label=of=db"], []),
-        (["-a"], []),  # nobody agrees
+        (["-a"], []),  # The user doesn't confirm the prompt.
     ],
 )
 def test_prune_removes_named_volumes_only_with_all(removed, manager, swarmctl, words, names):
@@ -128,7 +128,7 @@ def test_prune_removes_named_volumes_only_with_all(removed, manager, swarmctl, w
 
 
 def test_prune_knows_no_time(removed, manager, swarmctl):
-    """Of some volumes nobody knows when they were made."""
+    """The `until` filter is rejected because some volumes have no creation time."""
     assert (
         "invalid filter 'until'" in swarmctl("volume", "prune", "-af", "--filter", "until=1h").err
     )

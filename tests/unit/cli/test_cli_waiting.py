@@ -1,4 +1,4 @@
-"""When a service has converged, and what is said while it has not."""
+"""Tests for deciding when a service has converged, and for the messages until then."""
 
 import pytest
 
@@ -10,7 +10,7 @@ SHUTDOWN = api.TASK_STATE_SHUTDOWN
 
 
 def view(replicas: int | None = 2, revision: int = 1, pending: str = "") -> api.ServiceView:
-    """`replicas` None: a global service."""
+    """Return a replicated service, or a global one if `replicas` is None."""
     made = api.ServiceView(
         service=api.Service(
             id="s", task_revision=revision, pending=api.PendingReason(message=pending)
@@ -262,7 +262,7 @@ def test_a_rollback_says_why() -> None:
 
 
 def job_view(total: int | None = 3, concurrent: int = 2) -> api.ServiceView:
-    """`total` None: a global job."""
+    """Return a replicated job, or a global one if `total` is None."""
     made = api.ServiceView(service=api.Service(id="s", revision=2, task_revision=2))
     if total is None:
         made.spec.global_job.SetInParent()

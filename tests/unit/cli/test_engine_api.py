@@ -1,4 +1,4 @@
-"""What `swarmctl system serve` makes of requests."""
+"""Tests for how `swarmctl system serve` handles Docker Engine API requests."""
 
 import json
 from collections.abc import Mapping

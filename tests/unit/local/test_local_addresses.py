@@ -1,4 +1,4 @@
-"""Which addresses a local cluster takes, and that two never take the same."""
+"""Tests that local clusters get addresses that don't collide."""
 
 from __future__ import annotations
 
@@ -74,7 +74,7 @@ def test_a_port_taken_on_every_address_is_not_used(
 def test_where_there_is_one_address_nodes_differ_in_ports(
     held: ExitStack, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(addresses, "_PROBE_HOST", "192.0.2.1")  # no address of this machine
+    monkeypatch.setattr(addresses, "_PROBE_HOST", "192.0.2.1")  # This machine can't bind 192.0.2.1.
     made = claim(tmp_path, 4)
     held.callback(made.release)
     assert made.shared
@@ -87,7 +87,7 @@ def test_where_there_is_one_address_nodes_differ_in_ports(
     made.free_ports()
     free = 0
     for port in ports:
-        # A connection that any program makes may get one of them at once.
+        # Another program's outgoing connection may take a freed port immediately.
         with suppress(OSError):
             listen(held, SHARED_HOST, port)
             free += 1

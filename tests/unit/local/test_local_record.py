@@ -1,4 +1,4 @@
-"""What is written down of a local cluster, and the lock beside it."""
+"""Tests for the state file and the lock of a local cluster."""
 
 from __future__ import annotations
 
@@ -69,7 +69,7 @@ def test_a_verb_waits_for_the_one_before(tmp_path: Path) -> None:
 
 
 def test_a_lock_whose_file_was_removed_is_not_enough(tmp_path: Path) -> None:
-    """A `down` removes the file that others wait for; they must meet at the new one."""
+    """After `local down` deletes the lock file, waiting commands must lock the new file."""
     with (tmp_path / record.LOCK).open("a") as old:
         fcntl.flock(old, fcntl.LOCK_EX)
         (tmp_path / record.LOCK).unlink()

@@ -1,4 +1,4 @@
-"""Tasks whose daemon is not there."""
+"""Tests for cleaning up tasks while their daemon isn't running."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from swarm.worker.runtime.processes import ProcessId, is_alive
 
 
 async def _left_behind(folder: Path) -> ProcessId:
-    """A task whose agent has ended."""
+    """Start a task and leave it running, as an agent that exits would."""
     runtime = ProcessRuntime(folder)
     sleeps = (sys.executable, "-I", "-S", "-c", "import time; time.sleep(60)")
     await runtime.prepare(TaskRun("t1", "t1", "", command=sleeps))

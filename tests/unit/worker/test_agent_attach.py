@@ -1,4 +1,4 @@
-"""One who is attached to a task, and leaves; or the manager on the way does."""
+"""Tests for attachments whose client or manager disconnects."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from swarm.worker.runtime.port import Attachment, LogLine
 
 
 class Loud:
-    """Writes without an end."""
+    """A fake process that writes output forever."""
 
     tty, stdin = False, True
 

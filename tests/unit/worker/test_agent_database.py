@@ -1,4 +1,4 @@
-"""The agent's database on a real disk."""
+"""Tests for the agent's database on a real disk."""
 
 from __future__ import annotations
 
@@ -96,7 +96,7 @@ def test_a_full_disk_is_called_so_and_is_no_damage(tiny_disk: Path) -> None:
         database.save([Row("task", "b", b"2" * 100_000)], [])
     assert str(path) in str(raised.value)
     database.close()
-    # Opening it, and making a new one, fail in the same words.
+    # Opening an existing database and creating a new one fail with the same message.
     fill(filler.with_name("more"))
     for one in (path, tiny_disk / "new" / "agent.db"):
         with pytest.raises(DatabaseError, match="the disk is full") as raised:

@@ -1,4 +1,4 @@
-"""A command in a task begins when whoever asked for it is known to be attached, and once."""
+"""Tests that an exec command runs only once, and only after its client has attached."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ SIZE = api.AttachInput(size=api.TerminalSize(rows=33, columns=99))
 
 
 class Listing:
-    """A command that writes a line."""
+    """A fake exec process that writes one line."""
 
     def __init__(self) -> None:
         self.closed = False
@@ -53,7 +53,7 @@ class Runtime(FakeRuntime):
 
 
 class Manager:
-    """The other end of the call: types what it is given, and ends it after the last word."""
+    """A fake manager that sends the given input and ends the call after the exit status."""
 
     def __init__(self, *typed: api.AttachInput) -> None:
         self._typed = list(typed)
@@ -133,7 +133,7 @@ async def test_agent_exit_does_not_wait_for_grace_period() -> None:
         stopping.cancel()
         await asyncio.wait({stopping}, timeout=1)
         is_over = stopping.done()
-        (going_on,) = attach._stopping  # whoever asked may only have left
+        (going_on,) = attach._stopping  # The stop continues after the client has left.
         runtime.finish("t1", 0)
         await asyncio.gather(stopping, going_on, return_exceptions=True)
     assert is_over
@@ -142,7 +142,7 @@ async def test_agent_exit_does_not_wait_for_grace_period() -> None:
 async def test_exec_with_blocked_stdin_ends_with_its_manager(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """That manager, killed, can't say on its session that nobody is there."""
+    """A killed manager can't send a detach message on its session."""
     monkeypatch.setattr(attach, "_DRAIN_S", 0.01)
     runtime, manager = Runtime(), Manager(SIZE, api.AttachInput(stdin=b"much"))
 
@@ -161,7 +161,7 @@ async def test_exec_with_blocked_stdin_ends_with_its_manager(
 
 
 async def test_exec_is_killed_whenever_client_detaches() -> None:
-    """Which it does twice: by the end of the call, and then on the session."""
+    """A detach arrives twice: first as the end of the call, then as a session message."""
     ran = 0
     for turns in range(30):
         runtime, manager = Runtime(), Manager(SIZE)
@@ -170,7 +170,7 @@ async def test_exec_is_killed_whenever_client_detaches() -> None:
             await asyncio.sleep(0)
         running.cancel()
         await asyncio.sleep(0)
-        running.cancel()  # as where the agent stops then
+        running.cancel()  # Cancel again, as an agent shutdown would.
         await asyncio.gather(running, return_exceptions=True)
         assert runtime.listing.closed == bool(runtime.ran), turns
         ran += bool(runtime.ran)

@@ -1,4 +1,4 @@
-"""What an agent leaves for the one after it."""
+"""Tests for the state that an agent saves for its next run."""
 
 from __future__ import annotations
 

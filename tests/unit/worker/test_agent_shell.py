@@ -1,4 +1,4 @@
-"""What the agent's shell owes its core: an event for each effect, whatever comes between."""
+"""Tests that the agent answers every effect with an event, even after errors."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ from swarm.worker.runtime.port import Attachment, LogLine, RuntimeRefused, TaskR
 
 
 class Core:
-    """Wants `effects` at the next event, and nothing after."""
+    """A fake state machine that returns `effects` for the first event only."""
 
     def __init__(self, *effects: do.Effect) -> None:
         self.effects = list(effects)
@@ -74,7 +74,7 @@ async def test_what_is_given_up_before_it_began_has_an_end_too(tmp_path: Path) -
 async def test_what_comes_after_a_defect_is_done_all_the_same(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A save that was never begun would be waited for without end, and no task would start."""
+    """If a save were skipped, the agent would wait for it forever and start no tasks."""
 
     def fail(*_: object) -> None:
         raise KeyError("web")
@@ -89,7 +89,7 @@ async def test_what_comes_after_a_defect_is_done_all_the_same(
 
 
 async def test_it_says_how_long_a_task_may_take_to_end(tmp_path: Path) -> None:
-    """Whoever waits for its end, because the node leaves, gives up on it no earlier, nor later."""
+    """A node that leaves the cluster needs the grace period to know how long to wait."""
     reports: list[NodeNotice] = []
     core = Core(do.Stop("t1", 600.0))
     agent = an_agent(core, tmp_path, FakeRuntime(), report=reports.append)

@@ -1,4 +1,4 @@
-"""Lines of a task to batches for a manager."""
+"""Tests for batching a task's log lines."""
 
 from __future__ import annotations
 

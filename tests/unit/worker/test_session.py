@@ -1,4 +1,4 @@
-"""Streams to managers that end before they were of any use: nothing of them stays."""
+"""Tests that session streams which fail early leak no resources."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ class _Refusing(DispatcherServicer):
 
 
 def _waiting_for_messages() -> list[asyncio.Task[Any]]:
-    """gRPC's own tasks that take what is to be sent."""
+    """Return gRPC's internal tasks that consume request iterators."""
     return [task for task in asyncio.all_tasks() if "_consume_request_iterator" in repr(task)]
 
 

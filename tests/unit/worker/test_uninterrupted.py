@@ -1,4 +1,4 @@
-"""Work that is done to its end, however often somebody gives up waiting for it."""
+"""Tests that `uninterrupted` finishes its work however often it is cancelled."""
 
 import asyncio
 
@@ -9,7 +9,7 @@ from swarm.worker.uninterrupted import uninterrupted
 
 @pytest.mark.parametrize("times", [1, 2, 3])
 async def test_who_is_cancelled_waits_for_the_end(times: int) -> None:
-    """As a call whose client left, and whose server stops then."""
+    """A call is cancelled twice if its client leaves and the server then stops."""
     may_end = asyncio.Event()
     waiting = asyncio.create_task(uninterrupted(may_end.wait()))
     for _ in range(times):

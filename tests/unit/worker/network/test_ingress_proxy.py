@@ -1,4 +1,4 @@
-"""Real connections over loopback, through the ingress proxy and the ports of tasks."""
+"""Tests for the ingress proxy and task listeners, using real TCP connections."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def free_port() -> int:
 
 @asynccontextmanager
 async def serving(handler):
-    """A task's program: `handler` per connection; gives its endpoint."""
+    """Run a server that calls `handler` for each connection, and yield its endpoint."""
     tasks = set()
 
     async def on_connect(reader, writer):
@@ -127,9 +127,9 @@ async def test_unreachable_task_is_skipped_without_loss(nodes):
     async with serving(names_itself("a")) as one:
         backends = {
             "a": await here.run_task("a", one),
-            # Its program does not listen (yet): known before anything is sent.
+            # Task b isn't listening yet, which the proxy detects before sending data.
             "b": await there.run_task("b", Endpoint(LOOPBACK, free_port())),
-            # Its node does not answer at all.
+            # The node of task c doesn't answer at all.
             "c": [api.PortEndpoint(target_port=80, host=LOOPBACK, port=free_port())],
         }
         published = free_port()
@@ -158,7 +158,7 @@ async def test_without_any_task_the_client_is_told(nodes, monkeypatch):
 
 
 async def test_no_client_waits_until_each_of_many_tasks_has_failed(nodes, monkeypatch):
-    """As on a node that is cut off, where every one takes its second."""
+    """On a partitioned node, every connection attempt takes a second to time out."""
     monkeypatch.setattr(forwarding, "WAIT_FOR_TASK_S", 0.1)
     monkeypatch.setattr(forwarding, "GIVE_UP_S", 0.2)
     here, _ = nodes
@@ -220,7 +220,7 @@ async def test_much_goes_both_ways_and_half_close_is_kept(nodes):
 
 
 async def test_a_slow_reader_slows_the_sender_down(nodes):
-    """Backpressure reaches the task: it cannot get rid of more than what buffers hold."""
+    """Backpressure reaches the task, so it can't send more than the buffers hold."""
     here, there = nodes
     sent = 0
 
@@ -244,7 +244,7 @@ async def test_a_slow_reader_slows_the_sender_down(nodes):
 
 
 async def test_a_thousand_connections_at_once(nodes, monkeypatch):
-    """However long this machine takes for them."""
+    """The timeouts are raised so that the test also passes on a slow machine."""
     for module, name in (
         (forwarding, "CONNECT_TIMEOUT_S"),
         (forwarding, "WAIT_FOR_TASK_S"),
@@ -292,7 +292,7 @@ async def test_a_request_under_way_holds_up_the_leaving(nodes):
 
 
 async def test_an_answer_that_comes_in_pieces_holds_up_the_leaving(nodes):
-    """Between two of them the server has spoken last, as if it were done."""
+    """Between two chunks of a response, the connection looks idle although it isn't."""
     here, there = nodes
     task_has_ended = asyncio.Event()
 
@@ -301,7 +301,7 @@ async def test_an_answer_that_comes_in_pieces_holds_up_the_leaving(nodes):
         for piece in (b"first ", b"second ", b"third\n"):
             writer.write(piece)
             await writer.drain()
-            # As long as a page's script may take for each.
+            # Pause between chunks, as a slow web application would.
             with contextlib.suppress(TimeoutError):
                 await asyncio.wait_for(task_has_ended.wait(), 0.1)
                 return

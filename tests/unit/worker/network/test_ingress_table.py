@@ -1,4 +1,4 @@
-"""Which backend a connection goes to."""
+"""Tests for how the ingress table chooses a backend for a connection."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Names of services to virtual addresses, and addresses to the tasks behind them."""
+"""Tests for resolving service names to virtual addresses, and addresses to tasks."""
 
 import asyncio
 import random
@@ -84,8 +84,7 @@ def test_aliases_and_full_names(table):
 
 
 def test_a_name_may_be_there_twice_but_for_its_capitals(table):
-    """A compose file's service DB with the alias db. Each change of it came to a KeyError, and the
-    agent was left with half of what it had to do."""
+    """Updating a service named DB with the alias db used to raise KeyError in the agent."""
     for task in ("t1", "t2"):
         table.update([service("5", "shop", "Mail", "mail", "MAIL", tasks=[task])])
         (address,) = table.resolve("mail.shop.stack.swarm")
@@ -143,8 +142,7 @@ def test_addresses_survive_agent_restart(table):
 
 
 def test_unknown_address_is_cached_until_assigned(table, monkeypatch):
-    """Among 100,000 tasks that takes the agent a tenth of a second, and who has the address of a
-    service that is gone may try it again and again."""
+    """Searching 100,000 tasks takes 0.1 s, and clients may keep retrying a stale address."""
     (address,) = table.resolve("db.shop.stack.swarm")
     again = NameTable()
     again.update([service("3", "blog", "db", tasks=["b1"])])
@@ -236,7 +234,7 @@ async def test_it_is_asked_over_udp_and_tcp():
 
 @pytest.mark.parametrize("edns", [None, 0])
 async def test_large_answer_is_truncated_except_over_tcp(edns):
-    """Alpine's resolver of old takes what it gets, others ask again over TCP."""
+    """Old Alpine resolvers use the truncated answer, while others retry over TCP."""
     table = NameTable()
     table.update([service("1", "shop", "db", tasks=[f"t{number}" for number in range(200)])])
     server = DnsServer(table, list)
@@ -286,7 +284,7 @@ async def test_name_servers_that_the_node_learns_of_later_are_asked(tmp_path, mo
     server = DnsServer(NameTable(), lambda: read_upstreams(file))
     query = dns.message.make_query("example.com", "A").to_wire()
     assert (await server.answer(query)).rcode() == dns.rcode.NXDOMAIN
-    file.write_text("nameserver 127.0.0.2\n")  # which does not answer
+    file.write_text("nameserver 127.0.0.2\n")  # No DNS server listens on this address.
     assert (await server.answer(query)).rcode() == dns.rcode.SERVFAIL
 
 
@@ -327,7 +325,7 @@ async def test_a_name_server_that_hangs_up_is_passed_over(monkeypatch):
 
     async def ask(_, server, **__):
         if server == "127.0.0.2":
-            raise EOFError("EOF")  # its answer was too long for UDP, and TCP is not for us
+            raise EOFError("EOF")  # The answer was too long for UDP, and the server refuses TCP.
         return dns.message.make_response(query), False
 
     monkeypatch.setattr(dns.asyncquery, "udp_with_fallback", ask)

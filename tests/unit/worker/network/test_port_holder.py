@@ -1,4 +1,4 @@
-"""Whose listener is in the way, read from /proc."""
+"""Tests for finding the process that listens on a port."""
 
 import os
 import socket
@@ -28,6 +28,7 @@ def test_a_descriptor_that_is_closed_meanwhile_hides_no_other(tmp_path: Path) ->
     descriptors.mkdir(parents=True)
     (tmp_path / "12" / "comm").write_text("nginx\n")
     for gone in ("3", "5"):
-        (descriptors / gone).touch()  # no link: reading it fails, as where it was closed
+        # readlink fails on a regular file, just as on a closed descriptor.
+        (descriptors / gone).touch()
     (descriptors / "4").symlink_to("socket:[77]")
     assert holder_of(8080, tmp_path) == "pid 12 (nginx)"

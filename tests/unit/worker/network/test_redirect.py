@@ -1,4 +1,4 @@
-"""The redirection of names, where the kernel's tool can't be run, or takes its time."""
+"""Tests for the redirect rules when nft is slow or can't be run."""
 
 import asyncio
 from pathlib import Path

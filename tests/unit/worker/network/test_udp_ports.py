@@ -1,4 +1,4 @@
-"""Real datagrams over loopback, through the ingress proxy and the ports of tasks."""
+"""Tests for the ingress proxy and task listeners, using real UDP datagrams."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ TARGET = Port(53, "udp")
 
 
 class Program(asyncio.DatagramProtocol):
-    """A task's: answers with its name and what it was asked."""
+    """A UDP server that replies with its name followed by the request."""
 
     def __init__(self, name: str) -> None:
         self._name = name
@@ -81,7 +81,7 @@ def published(
 
 
 class Client:
-    """Takes answers from where it has asked alone, as a resolver does."""
+    """A UDP client that, like a resolver, only accepts replies from the address it queried."""
 
     def __init__(self, host: str, port: int) -> None:
         self.sock = socket.socket(socket.AF_INET, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
@@ -91,7 +91,7 @@ class Client:
         self.sock.close()
 
     async def ask(self, text: str) -> str:
-        """Again and again, as who knows that datagrams get lost."""
+        """Send a request until a reply arrives, because datagrams can be lost."""
         loop = asyncio.get_running_loop()
         for _ in range(50):
             self.sock.send(text.encode())
@@ -121,7 +121,7 @@ async def test_a_client_stays_with_its_task_and_others_get_the_next(node: Node) 
     ends = {f"t{n}": await node.run(f"t{n}", program) for n, program in enumerate(programs)}
     port = free_port()
     node.publish(port, ends)
-    # Also to an address that answers would not leave from by themselves.
+    # 127.0.0.9 checks that replies come from the queried address instead of the default one.
     clients = [node.client(host, port) for host in (LOOPBACK, "127.0.0.9", LOOPBACK, "127.0.0.9")]
     names = [(await client.ask("1")).split()[0] for client in clients]
     assert sorted(names) == ["a", "a", "b", "b"]
@@ -138,13 +138,13 @@ async def test_clients_of_a_task_that_ends_go_to_another(node: Node) -> None:
     client = node.client(LOOPBACK, port)
     assert await client.ask("1") == "a 1"
     node.publish(port, {"t2": ends["t2"]})
-    assert await client.ask("2") == "a 2"  # it is being drained, and still answers
+    assert await client.ask("2") == "a 2"  # The draining task still answers its client.
     await node.ports.close("t1", 0, cut=True)
     assert await client.ask("3") == "b 3"
 
 
 async def test_clients_of_a_port_go_with_it_to_another_service(node: Node) -> None:
-    """Also where the tasks that they had run on, under another number."""
+    """Clients switch even if their old tasks keep running behind another published port."""
     blue, green = [{name: await node.run(name, await node.program(name))} for name in "ab"]
     port, other = free_port(), free_port()
     node.proxy.update([published("blue", port, blue)])
@@ -157,7 +157,7 @@ async def test_clients_of_a_port_go_with_it_to_another_service(node: Node) -> No
 async def test_clients_of_silent_task_move_to_another(
     node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A node without power refuses nothing; the managers say after a while that it is gone."""
+    """A powered-off node sends no errors, so only the managers can report that it is gone."""
     monkeypatch.setattr(datagrams, "_ANSWERS_WITHIN_S", 0.05)
     silent = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
     silent.bind((LOOPBACK, 0))
@@ -175,7 +175,7 @@ async def test_clients_of_silent_task_move_to_another(
 
 
 async def test_a_client_stays_with_its_task_beyond_a_narrower_road(node: Node) -> None:
-    """As that of a VPN: a router says that a datagram was too large for it."""
+    """On a path with a small MTU, such as a VPN, routers report datagrams as too large."""
     ends = {name: await node.run(name, await node.program(name)) for name in "ab"}
     port = free_port()
     node.publish(port, ends)
@@ -189,12 +189,12 @@ async def test_a_client_stays_with_its_task_beyond_a_narrower_road(node: Node) -
 
 
 def say_too_large(sock: socket.socket) -> None:
-    """To who has sent from this socket."""
+    """Send an ICMP "fragmentation needed" error to this socket."""
     (own, own_port), (peer, peer_port) = sock.getsockname(), sock.getpeername()
     addresses = socket.inet_aton(own) + socket.inet_aton(peer)
     sent = struct.pack("!BBHHHBBH", 0x45, 0, 28, 0, 0, 64, socket.IPPROTO_UDP, 0) + addresses
     sent += struct.pack("!HHHH", own_port, peer_port, 8, 0)
-    # "Fragmentation needed", to a size that changes nothing on this machine.
+    # The reported MTU is so large that it doesn't affect this machine's routes.
     words = struct.unpack("!18H", struct.pack("!BBHHH", 3, 4, 0, 0, 65_535) + sent)
     checksum = 0xFFFF - (sum(words) % 0xFFFF)
     try:
@@ -238,7 +238,7 @@ async def test_a_port_in_host_mode_that_somebody_has(node: Node) -> None:
 
 
 async def test_a_port_in_host_mode_is_free_once_its_task_has_ended(node: Node) -> None:
-    """Also while a slow client still gets the last answer of its other port, over TCP."""
+    """The UDP port is freed even while a slow client still reads from the task's TCP port."""
     program = await node.program("a")
     with socket.create_server((LOOPBACK, 0)) as server:
         port = free_port()
