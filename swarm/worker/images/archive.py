@@ -1,4 +1,4 @@
-"""`docker save` and OCI archives, into a layout and out of it."""
+"""Import and export of images as `docker save` or OCI archives."""
 
 from __future__ import annotations
 
@@ -35,19 +35,23 @@ CONTAINERD_NAME = "io.containerd.image.name"
 
 @dataclass(frozen=True, slots=True)
 class Loaded:
-    """An image that was taken in; its blobs go again unless the layout's index names it."""
+    """An imported image, whose blobs are garbage-collected unless it is added to the index."""
 
     descriptor: Descriptor
     names: list[str]
 
 
 def load_archive(layout: Layout, archive: Path) -> list[Loaded]:
-    """The images that it held. Raises ImageDamaged, or OSError."""
+    """Copy an archive's blobs into the layout, and return its images.
+
+    Raise ImageDamaged for an invalid archive, or OSError for a disk error.
+    """
     try:
         with archive.open("rb") as file, tarfile.open(fileobj=_plain(file), mode="r:") as tar:
             source = _Archive(tar, _list_members(tar, archive.parent))
             names = source.names
-            # A newer `docker save` is both; as an OCI layout its digests are those of the registry.
+            # Newer `docker save` archives have both formats. Prefer OCI, which keeps the registry's
+            # digests.
             if "index.json" in names and "oci-layout" in names:
                 return _load_oci(layout, source)
             if "manifest.json" in names:
@@ -60,8 +64,7 @@ def load_archive(layout: Layout, archive: Path) -> list[Loaded]:
 
 
 class _BoundedReader:
-    """An archive's bytes. No single read may be larger than any that makes sense: a header says
-    itself how long it is, and is in memory at once."""
+    """A file wrapper that rejects huge reads, so a forged tar header can't exhaust memory."""
 
     def __init__(self, source: BinaryIO) -> None:
         self._source = source
@@ -83,7 +86,7 @@ def _plain(file: BinaryIO) -> BinaryIO:
 
 
 def _list_members(tar: tarfile.TarFile, folder: Path) -> dict[str, tarfile.TarInfo]:
-    """By name. What is compressed may become any size: it is refused before it does."""
+    """Return the archive's members by name, or raise NoRoom if they won't fit on the disk."""
     room = room_bytes(folder)
     members: dict[str, tarfile.TarInfo] = {}
     for count, member in enumerate(tar):
@@ -149,7 +152,10 @@ def _load_oci(layout: Layout, source: _Archive) -> list[Loaded]:
 
 
 def _copy_manifest(layout: Layout, source: _Archive, descriptor: Descriptor, needed: bool) -> None:
-    """A manifest or index with all below it; an index may name platforms that are left out."""
+    """Copy a manifest or index and all the blobs that it references.
+
+    An index may list platforms that the archive doesn't contain.
+    """
     path = f"blobs/{descriptor['digest'].replace(':', '/')}"
     layout.blob_path(descriptor["digest"])
     if not needed and path not in source.names:
@@ -171,7 +177,7 @@ def _short_names(names: list[str]) -> list[str]:
 
 
 def name_loaded(layout: Layout, loaded: list[Loaded]) -> list[str]:
-    """Gives the images their names in this layout; the names, or the digest of one without."""
+    """Tag the loaded images, and return their names, or the digests of unnamed images."""
     said: list[str] = []
     for image in loaded:
         for name in image.names or [""]:
@@ -183,7 +189,10 @@ def name_loaded(layout: Layout, loaded: list[Loaded]) -> list[str]:
 def save_archives(
     layout: Layout, images: Sequence[tuple[Descriptor, list[str]]], archive: Path
 ) -> None:
-    """An OCI archive that is a `docker save` archive too, so Docker loads it. Raises OSError."""
+    """Write images to an archive that is valid in both the OCI and `docker save` formats.
+
+    Raise OSError if it can't be written.
+    """
     entries: list[Descriptor] = []
     docker: list[dict[str, Any]] = []
     for descriptor, names in images:

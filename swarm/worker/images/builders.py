@@ -1,4 +1,4 @@
-"""Builds images by what the node has: the engine, or buildah. Neither is of our own making."""
+"""Image builds, which are delegated to the runtime's engine or to buildah."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ LINE_BYTES_MAX = 1 << 20
 READ_BYTES = 64 * 1024
 _REGISTRIES = Path("/etc/containers/registries.conf")
 _SEARCHED = "unqualified-search-registries"
-# How buildah prints the state of its own.
+# Matches the dumps of internal Go structs in buildah's error messages.
 _INTERNAL_STATE = re.compile(
     r"(error during bulk transfer for copier\.request|&imagebuilder\.Step)\{.*\}:? ?"
 )
@@ -31,24 +31,27 @@ _INTERNAL_STATE = re.compile(
 
 class Builder(Protocol):
     async def load_base(self, name: str, archive: Path) -> None:
-        """An image that the Dockerfile may name; the archive gives it this name."""
+        """Load a base image from an archive, so that a Dockerfile can refer to it as `name`."""
         ...
 
     def build(self, settings: api.BuildSettings, context: Path, result: Path) -> AsyncIterator[str]:
-        """What is going on, line by line; at the end `result` is an archive with the image.
+        """Build an image into the archive `result`, and yield progress lines.
 
-        `context` is a tar archive. Raises RuntimeRefused for what is wrong with it, RuntimeFailed.
+        `context` is a tar archive. Raise RuntimeRefused if the context or Dockerfile is at fault,
+        and RuntimeFailed for other errors.
         """
         ...
 
     async def prune(self, *, every: bool) -> int:
-        """The cache goes, with `every` also the images that builds began with; the bytes that they
-        took. While a build is under way nothing does."""
+        """Remove the build cache, and return the bytes freed.
+
+        With `every`, also remove base images. This must not be called during a build.
+        """
         ...
 
 
 class EngineBuilder:
-    """Docker Engine's `POST /build`."""
+    """Builds images with the Docker Engine's `POST /build` endpoint."""
 
     def __init__(self, images: Any, client: Any) -> None:
         self._images = images
@@ -111,13 +114,13 @@ class EngineBuilder:
             ) from None
 
     async def prune(self, *, every: bool) -> int:
-        """Nothing: an engine's cache is that of everybody who uses it (`docker builder prune`)."""
+        """Do nothing, because Docker's build cache is shared with its other users."""
         del every
         return 0
 
 
 class BuildahBuilder:
-    """`buildah build`, with storage and cache under `folder`."""
+    """Builds images with `buildah build`, keeping its storage and cache under `folder`."""
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder
@@ -125,7 +128,7 @@ class BuildahBuilder:
 
     async def prune(self, *, every: bool) -> int:
         before = await asyncio.to_thread(tree_bytes, self._folder)
-        # Of builds that were killed: these hold images.
+        # First remove the containers of killed builds, because they keep images in use.
         await self._run_buildah("rm", "--all")
         await self._run_buildah("rmi", "--force", "--all" if every else "--prune")
         return max(0, before - await asyncio.to_thread(tree_bytes, self._folder))
@@ -146,7 +149,8 @@ class BuildahBuilder:
         flags = [
             "--format=docker", "--isolation=chroot", "--network=host", "--layers", "--force-rm",
             "--identity-label=false", "--pull=false", f"--iidfile={identity}",
-            # What is ignored was not sent; a `NAME.dockerignore` goes before the one in there.
+            # The client has already applied the correct .dockerignore file, so buildah must not
+            # apply one.
             f"--file={dockerfile}", "--ignorefile=/dev/null",
         ]  # fmt: skip
         flags += [f"--build-arg={key}={value}" for key, value in settings.build_args.items()]
@@ -156,7 +160,8 @@ class BuildahBuilder:
         process = await asyncio.create_subprocess_exec(
             *await self._base_argv(), "build", *flags, str(folder),
             stdout=PIPE, stderr=STDOUT, start_new_session=True,
-            # Layers on their way: they are to go with the context, also where it is killed.
+            # Put temporary layers beside the context, so they are removed even if buildah is
+            # killed.
             env={**_buildah_env(), "TMPDIR": str(context.parent)},
         )  # fmt: skip
         last = held = ""
@@ -165,14 +170,15 @@ class BuildahBuilder:
             async for line in _read_lines(process.stdout):
                 text = line.decode(errors="replace")
                 last = text.strip() or last
-                # Why it failed is its last line, and is raised; others are shown.
+                # Hold back an error line. If it is the last line, it is raised instead of printed.
                 shown, held = (held, text) if text.startswith("Error: ") else (held + text, "")
                 if shown:
                     yield shown
             code = await process.wait()
         finally:
             if process.returncode is None:
-                await kill_process_tree(process)  # a RUN goes on by itself
+                # Killing only buildah would leave RUN steps running.
+                await kill_process_tree(process)
         if code != 0:
             raise RuntimeRefused(_clean_error(last, folder))
         image = await asyncio.to_thread(identity.read_text)
@@ -189,7 +195,7 @@ class BuildahBuilder:
         return out.decode()
 
     async def _base_argv(self) -> list[str]:
-        """Overlay mounts where the folder's file system has them."""
+        """Return the buildah command, using overlay storage if the file system supports it."""
         if not self._driver:
             await asyncio.to_thread(_write_registries, self._folder / "registries.conf")
         for driver in ("overlay", "vfs"):
@@ -206,13 +212,13 @@ class BuildahBuilder:
         options = ["--root", str(root), "--runroot", str(run), "--storage-driver", driver]
         options.append(f"--registries-conf={self._folder / 'registries.conf'}")
         if driver == "overlay":
-            # Else its folder stays a mount of its own, and nobody could remove it.
+            # Without this option, the storage folder stays mounted and can't be deleted.
             options += ["--storage-opt", "overlay.skip_mount_home=true"]
         return ["buildah", *options]
 
 
 async def _read_lines(output: asyncio.StreamReader) -> AsyncIterator[bytes]:
-    """With their ends. What a RUN writes may have none for long: then it comes in pieces."""
+    """Yield lines including their newlines, and split very long lines into chunks."""
     rest = b""
     while data := await output.read(READ_BYTES):
         *lines, rest = (rest + data).split(b"\n")
@@ -226,8 +232,7 @@ async def _read_lines(output: asyncio.StreamReader) -> AsyncIterator[bytes]:
 
 
 def _write_registries(path: Path) -> None:
-    """The node's own; where they say nothing of it, a name without a registry is of Docker Hub, as
-    Docker has it."""
+    """Copy the node's registries.conf, making Docker Hub the default registry if it has none."""
     known = _REGISTRIES.read_text() if _REGISTRIES.is_file() else ""
     if not re.search(f"^{_SEARCHED}", known, re.MULTILINE):
         known = f'{_SEARCHED} = ["docker.io"]\n{known}'
@@ -236,9 +241,9 @@ def _write_registries(path: Path) -> None:
 
 
 def _clean_error(last: str, context: Path) -> str:
-    """Buildah's last line, without what only its makers can read."""
+    """Turn buildah's last line of output into an error message without internal details."""
     if "Unknown instruction" in last:
-        # Who sent the Dockerfile has looked at its instructions: this is the text below one.
+        # The client has validated the instructions, so an unknown one must be here-document text.
         return (
             "This node's buildah doesn't support here-documents (<<). Install version 1.33 or "
             "later."
@@ -249,7 +254,7 @@ def _clean_error(last: str, context: Path) -> str:
 
 
 def builder_of(runtime: Any, folder: Path) -> Builder:
-    """Raises RuntimeFailed where the node has nothing to build with."""
+    """Return this node's image builder, or raise RuntimeFailed if it has none."""
     if runtime.name == "docker":
         return EngineBuilder(runtime.images, runtime.client)
     if shutil.which("buildah") is not None and os.geteuid() == 0:
@@ -261,7 +266,7 @@ def builder_of(runtime: Any, folder: Path) -> Builder:
 
 
 def unpack_context(archive: Path, folder: Path) -> None:
-    """Raises RuntimeRefused."""
+    """Extract a build context, or raise RuntimeRefused if the archive is invalid or unsafe."""
     folder.mkdir()
     try:
         with archive.open("rb") as file:
@@ -271,7 +276,7 @@ def unpack_context(archive: Path, folder: Path) -> None:
 
 
 def _find_dockerfile(folder: Path, name: str) -> Path:
-    """Raises RuntimeRefused: a file of the node is none of a context's."""
+    """Return the Dockerfile's path, or raise RuntimeRefused if it isn't inside the context."""
     path = (folder / (name or "Dockerfile")).resolve()
     if not path.is_relative_to(folder.resolve()) or not path.is_file():
         raise RuntimeRefused(f"The build context has no Dockerfile named {name or 'Dockerfile'}.")

@@ -1,4 +1,4 @@
-"""Takes images from peers: performs what `worker.core.fetch` decides."""
+"""Image downloads from other nodes, driven by the state machine in `worker.core.fetch`."""
 
 from __future__ import annotations
 
@@ -25,17 +25,18 @@ from swarm.worker.uninterrupted import uninterrupted
 if TYPE_CHECKING:
     from swarm.api.v1.image_pb2_grpc import ImagePeerAsyncStub
 
-# Metadata of calls to other nodes.
+# The gRPC metadata key for the ticket that authorizes downloads from other nodes.
 TICKET = "swarm-ticket-bin"
 PIECE_TIMEOUT_S = 20.0
-# Of all images together: what may be in memory, in MiB.
+# At most this many 1 MiB pieces are in memory at once, across all image downloads.
 PIECES_AT_ONCE = 16
 
 P = ParamSpec("P")
 T = TypeVar("T")
-# Raises UnknownImage, or ConnectionError where no manager answers.
+# Asks the managers which nodes have an image. Raises UnknownImage, or ConnectionError if no manager
+# answers.
 Find = Callable[[str], Awaitable[api.FindImageResponse]]
-# To a node, by address and id.
+# Opens a gRPC channel to a node, given its address and ID.
 OpenChannel = Callable[[str, str], grpc.aio.Channel]
 
 
@@ -44,7 +45,7 @@ class UnknownImage(RuntimeRefused):
 
 
 class ImageFetcher:
-    """Images at once, each by itself; a blob that several are made of is taken by the first."""
+    """Downloads images from other nodes concurrently, fetching shared blobs only once."""
 
     def __init__(
         self, store: ImageStore, node_id: str, find: Find, open_channel: OpenChannel
@@ -54,14 +55,15 @@ class ImageFetcher:
         self._find = find
         self._channels = _Channels(open_channel)
         self._underway: dict[str, _SharedFetch] = {}
-        # Blobs that an image takes at this moment; it is told of whoever waits for one.
+        # Maps each blob that is being downloaded to an event that is set when the download ends.
         self._claimed_blobs: dict[str, asyncio.Event] = {}
         self._pieces = asyncio.Semaphore(PIECES_AT_ONCE)
 
     async def ensure_image(self, digest: str) -> None:
-        """The image is here when this returns. Who asks for what is under way shares its end.
+        """Download an image unless it is already on this node.
 
-        Raises UnknownImage, RuntimeFailed.
+        Concurrent callers share one download. Raise UnknownImage if the cluster has no such image,
+        or RuntimeFailed if the download fails.
         """
         if digest in self._store.layout.pinned_digests():
             return
@@ -75,7 +77,7 @@ class ImageFetcher:
         finally:
             underway.waiting -= 1
             if not underway.waiting:
-                # Nobody wants it any more, or it is done.
+                # The last caller has left, so cancel the download if it is still running.
                 underway.task.cancel()
                 if self._underway.get(digest) is underway:
                     del self._underway[digest]
@@ -101,8 +103,11 @@ class ImageFetcher:
     async def _fetch_blobs(
         self, found: api.FindImageResponse, missing: Sequence[api.ImageBlob]
     ) -> None:
-        """Those that no other image takes; where others take all of them, waits for one: what they
-        can't have may still be had from this image's nodes."""
+        """Download the missing blobs that no other download has claimed.
+
+        If all are claimed, wait for one of those downloads. If that fails, the caller retries with
+        this image's peers.
+        """
         mine = [blob for blob in missing if blob.digest not in self._claimed_blobs]
         if not mine:
             await self._claimed_blobs[missing[0].digest].wait()
@@ -127,7 +132,7 @@ class _SharedFetch:
 
 
 class _Channels:
-    """To nodes, each open while an image is taken from there."""
+    """Reference-counted gRPC channels to the nodes that images are downloaded from."""
 
     def __init__(self, open_channel: OpenChannel) -> None:
         self._open_channel = open_channel
@@ -135,7 +140,7 @@ class _Channels:
         self._users: Counter[tuple[str, str]] = Counter()
 
     def acquire(self, address: str, node_id: str) -> grpc.aio.Channel:
-        """To be let go as often as it was used."""
+        """Return a channel to the node, which the caller must `release` later."""
         key = address, node_id
         self._users[key] += 1
         if key not in self._open:
@@ -170,14 +175,17 @@ class _Download:
         self._fetch = fetch
         self._stubs: dict[tuple[str, str], ImagePeerAsyncStub] = {}
         self._addresses: dict[str, str] = {}
-        # The newest: they are good for minutes, and come with each answer of managers.
+        # Tickets expire after minutes, so every response from a manager replaces this one.
         self._ticket = b""
         self._opening = {digest: asyncio.Lock() for digest in self._wanted}
         self._events: asyncio.Queue[core.Event] = asyncio.Queue()
         self._tasks: set[asyncio.Task[None]] = set()
 
     async def run(self) -> None:
-        """Raises RuntimeFailed when it can't be had, OSError."""
+        """Download the blobs.
+
+        Raise RuntimeFailed if no peer can supply them, or OSError for a disk error.
+        """
         try:
             async with asyncio.TaskGroup() as group:
                 await self._process_events(group)
@@ -227,14 +235,14 @@ class _Download:
         task.add_done_callback(self._tasks.discard)
 
     def _resume_partials(self) -> dict[str, set[int]]:
-        """What an attempt before this one had taken already."""
+        """Return the pieces of each blob that an earlier attempt has already downloaded."""
         here: dict[str, set[int]] = {}
         layout = self._store.layout
         for digest in self._wanted:
             if layout.partial_path(digest).exists() and layout.has_piece_list(digest):
                 pieces = layout.piece_list(digest)
                 if list_digest(pieces) != self._blobs[digest].pieces_digest:
-                    continue  # damaged: it is asked for anew
+                    continue  # The stored piece list is damaged and will be downloaded again.
                 partial = self._open_partial(digest, pieces)
                 if len(partial.here) == self._wanted[digest].pieces:
                     layout.adopt_partial(digest)
@@ -248,7 +256,6 @@ class _Download:
         self._store.partial[digest] = partial
         return partial
 
-    # What is asked
 
     async def _find_peers(self) -> None:
         try:
@@ -321,11 +328,11 @@ class _Download:
             try:
                 await _in_thread(self._store.layout.adopt_partial, digest)
             except ImageDamaged as error:
-                # Every piece was right: whoever made the image known was wrong about it.
+                # Every piece matched its digest, so the image's metadata must be wrong.
                 raise RuntimeFailed(str(error)) from None
 
     async def _get_partial(self, peer: str, digest: str) -> PartialBlob | None:
-        """None: the peer's piece list is not the blob's."""
+        """Open a blob's partial file, or return None if the peer sends a wrong piece list."""
         async with self._opening[digest]:
             partial = self._store.partial.get(digest)
             if partial is not None:
@@ -347,7 +354,10 @@ class _Download:
 
 
 async def _in_thread(work: Callable[P, T], /, *args: P.args, **named: P.kwargs) -> T:
-    """To its end, also where the image is given up: who wants it next finds its blobs at rest."""
+    """Run `work` in a thread, and wait for it even if cancelled.
+
+    This keeps the next download from racing with the thread.
+    """
     return await uninterrupted(asyncio.to_thread(work, *args, **named))
 
 
@@ -359,7 +369,7 @@ def _write_if_valid(partial: PartialBlob, number: int, data: bytes) -> bool:
 
 
 def _bytes_left(layout: Layout, blobs: Mapping[str, api.ImageBlob], missing: Iterable[str]) -> int:
-    """Bytes on the disk, without those that an earlier attempt left."""
+    """Return the disk space that the missing blobs need, minus what is already downloaded."""
     here = sum(layout.partial_bytes(digest) for digest in missing)
     return max(0, sum(blobs[digest].size_bytes for digest in missing) - here)
 

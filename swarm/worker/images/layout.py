@@ -1,4 +1,4 @@
-"""Images in an OCI image layout on disk: blobs by digest, `index.json` with the names."""
+"""An OCI image layout on disk, with blobs stored by digest and names in `index.json`."""
 
 from __future__ import annotations
 
@@ -31,13 +31,13 @@ INDEX_TYPES = (
 CONFIG_TYPE = "application/vnd.oci.image.config.v1+json"
 LAYER_TYPE = "application/vnd.oci.image.layer.v1.tar"
 NAME = "org.opencontainers.image.ref.name"
-# On images that managers know of; others are this node's own affair.
+# This annotation marks the cluster's images, as opposed to images that are local to this node.
 PINNED = "swarm.cluster"
 COPY_BYTES = 1024 * 1024
 JSON_BYTES_MAX = 16 * 1024 * 1024
-# Of a manifest or an index: what is larger is never looked into when blobs are counted.
+# Blobs above this size are never parsed as a manifest or index.
 MANIFEST_BYTES_MAX = 1024 * 1024
-# What a look into JSON ends with that has another shape than it should.
+# The exceptions that can result from reading JSON with an unexpected structure.
 MALFORMED = (KeyError, TypeError, ValueError, AttributeError, OverflowError, RecursionError)
 
 Descriptor = dict[str, Any]
@@ -45,12 +45,12 @@ T = TypeVar("T")
 
 
 class ImageDamaged(Exception):  # noqa: N818 - says what is the case
-    """A blob is missing, or is not what its digest says."""
+    """A blob is missing or doesn't match its digest."""
 
 
 @dataclass(frozen=True, slots=True)
 class StoredImage:
-    """An image of this platform: its manifest's digest, its config, its layers' blobs."""
+    """An image for this platform, with its manifest digest, configuration and layer digests."""
 
     digest: str
     config_digest: str
@@ -63,25 +63,25 @@ class StoredImage:
 
 
 class Layout:
-    """Blobs are written whole or not at all, so a crash leaves nothing half."""
+    """An OCI image layout whose blobs are written atomically, so that it survives crashes."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
         self._blobs = directory / "blobs" / "sha256"
-        # Held by whoever writes blobs that the index does not name yet, or removes such.
+        # This lock keeps garbage collection from deleting new blobs before they are in the index.
         self._changing = asyncio.Lock()
-        # Blobs of images that are taken from peers, by how many of these need it.
+        # Counts, for each blob, the running image downloads that need it.
         self._expected: Counter[str] = Counter()
         self._expecting = threading.Lock()
 
     async def run_locked(self, work: Callable[[], T]) -> T:
-        """Does it in a thread, alone and to its end."""
+        """Run `work` in a thread under the layout's lock, and finish it even if cancelled."""
         async with self._changing:
             return await uninterrupted(asyncio.to_thread(work))
 
     @contextmanager
     def protect_blobs(self, digests: Iterable[str]) -> Generator[None]:
-        """None of these blobs goes meanwhile, though no image that is here needs it."""
+        """Protect the given blobs from garbage collection for the duration of the block."""
         names = [self.blob_path(digest).name for digest in digests]
         with self._expecting:
             self._expected.update(names)
@@ -97,7 +97,7 @@ class Layout:
         return self._directory
 
     def blob_path(self, digest: str) -> Path:
-        """Raises ImageDamaged for what is no sha256 digest."""
+        """Return a blob's path, or raise ImageDamaged if the digest isn't a valid SHA-256."""
         kind, _, value = digest.partition(":")
         if kind != "sha256" or len(value) != 64 or not set(value) <= set("0123456789abcdef"):
             raise ImageDamaged(f'"{digest}" is not a sha256 digest')
@@ -107,18 +107,18 @@ class Layout:
         return self.blob_path(digest).exists()
 
     def partial_path(self, digest: str) -> Path:
-        """Where a blob grows that is taken from peers."""
+        """Return the path at which a blob is stored while it is being downloaded."""
         return self._directory / "partial" / self.blob_path(digest).name
 
     def partial_bytes(self, digest: str) -> int:
-        """What is on the disk of a blob that grows."""
+        """Return the disk space that a partly downloaded blob uses."""
         try:
             return _disk_bytes(self.partial_path(digest))
         except FileNotFoundError:
             return 0
 
     def piece_list(self, digest: str) -> bytes:
-        """The digests of the blob's pieces, worked out once. Raises OSError."""
+        """Return the digests of a blob's pieces, computing and caching them on first use."""
         path = self._directory / "pieces" / self.blob_path(digest).name
         try:
             return path.read_bytes()
@@ -126,7 +126,7 @@ class Layout:
             return self.make_piece_list(digest)
 
     def make_piece_list(self, digest: str) -> bytes:
-        """Raises OSError."""
+        """Compute and store the digests of a blob's pieces, or raise OSError."""
         pieces = piece_list(self.blob_path(digest))
         self.write_piece_list(digest, pieces)
         return pieces
@@ -141,13 +141,14 @@ class Layout:
         with fresh.open("wb") as file:
             file.write(pieces)
             file.flush()
-            os.fsync(file.fileno())  # a power cut may leave a name whose content never came
+            # Sync before the rename, or a power failure could leave an empty file.
+            os.fsync(file.fileno())
         fresh.rename(path)
 
     def adopt_partial(self, digest: str) -> None:
-        """The blob is there in full: checked, written through, and in its place.
+        """Verify a fully downloaded blob, sync it, and move it into the blob store.
 
-        Raises ImageDamaged, or OSError.
+        Raise ImageDamaged if its digest is wrong, or OSError for a disk error.
         """
         partial = self.partial_path(digest)
         with partial.open("rb") as file:
@@ -160,7 +161,10 @@ class Layout:
         partial.rename(self.blob_path(digest))
 
     def write_blob(self, source: BinaryIO, expected: str = "") -> tuple[str, int]:
-        """Copies a blob in; its digest and size. Raises ImageDamaged unless it is `expected`."""
+        """Store a blob, and return its digest and size.
+
+        Raise ImageDamaged if `expected` is given and differs from the digest.
+        """
         self._blobs.mkdir(parents=True, exist_ok=True)
         digest = hashlib.sha256()
         size = 0
@@ -205,7 +209,10 @@ class Layout:
             return []
 
     def tag_image(self, descriptor: Descriptor, name: str) -> None:
-        """Gives an image a name, "" for none; the name is taken from whichever had it."""
+        """Add an image to the index under `name`, replacing any image that had that name.
+
+        An empty name adds the image untagged.
+        """
         kept = [
             other
             for other in self.read_index()
@@ -218,7 +225,7 @@ class Layout:
         self.write_index([*kept, named])
 
     def write_index(self, manifests: list[Descriptor]) -> None:
-        """On the disk when it returns, and so are the blobs that it names."""
+        """Replace `index.json` atomically, and make it and its blobs durable."""
         self._directory.mkdir(parents=True, exist_ok=True)
         layout = self._directory / "oci-layout"
         if not layout.exists():
@@ -234,7 +241,7 @@ class Layout:
         _sync_folder(self._directory)
 
     def pin_image(self, descriptor: Descriptor) -> None:
-        """The image is the cluster's: it stays until `let_go`, whatever names it has here."""
+        """Mark an image as the cluster's, which keeps it until `unpin_images` is called."""
         if descriptor["digest"] in self.pinned_digests():
             return
         named = {key: value for key, value in descriptor.items() if key != "annotations"}
@@ -246,11 +253,11 @@ class Layout:
         )
 
     def pinned_digests(self) -> list[str]:
-        """The digests of the cluster's images."""
+        """Return the digests of the cluster's images that this node has."""
         return [descriptor["digest"] for descriptor in self.read_index() if is_pinned(descriptor)]
 
     def find_image(self, text: str) -> Descriptor | None:
-        """By name, or by the digest in it, which then decides alone."""
+        """Look up an image by digest if the reference contains one, and otherwise by name."""
         try:
             wanted = references.parse(text)
         except ValueError:
@@ -264,7 +271,10 @@ class Layout:
         return None
 
     def read_image(self, descriptor: Descriptor) -> StoredImage:
-        """Raises ImageDamaged where something is missing, or nothing is for this platform."""
+        """Read an image's manifest and configuration.
+
+        Raise ImageDamaged if either is missing or the image doesn't support this platform.
+        """
         manifest, digest = self._read_manifest(descriptor)
         config = self.read_json(manifest["config"]["digest"])
         layers = tuple(layer["digest"] for layer in manifest["layers"])
@@ -284,14 +294,14 @@ class Layout:
         raise ImageDamaged(f"image {descriptor['digest']} has no version for linux/{machine}")
 
     def read_children(self, digest: str) -> list[Descriptor]:
-        """The descriptors that a manifest or an index names; platforms that are not here fail."""
+        """Return the descriptors in a manifest or index, or raise ImageDamaged if it's missing."""
         content = self.read_json(digest, MANIFEST_BYTES_MAX)
         if "manifests" in content:
             return content["manifests"]
         return [content["config"], *content["layers"]]
 
     def reachable_blobs(self, descriptors: list[Descriptor]) -> set[str]:
-        """The digests of all blobs that these images need and that are here."""
+        """Return the digests of all local blobs that the given images reference."""
         found: set[str] = set()
         waiting = [descriptor["digest"] for descriptor in descriptors]
         while waiting:
@@ -305,7 +315,7 @@ class Layout:
         return found
 
     def needed_blobs(self, descriptor: Descriptor) -> set[str]:
-        """The digests of the image's blobs that are here, and of those that should be to run it."""
+        """Return the digests of an image's local blobs, plus missing ones that it needs to run."""
         found = self.reachable_blobs([descriptor])
         with suppress(ImageDamaged, *MALFORMED):
             manifest, _ = self._read_manifest(descriptor)
@@ -313,7 +323,7 @@ class Layout:
         return found
 
     def damaged_blobs(self, digests: Iterable[str]) -> set[str]:
-        """Those whose content is another one by now, or gone. Raises OSError."""
+        """Return the blobs that are missing or no longer match their digests."""
         return {digest for digest in digests if self._hash_blob(digest) != digest}
 
     def _hash_blob(self, digest: str) -> str:
@@ -324,8 +334,10 @@ class Layout:
             return ""
 
     def evict_damaged(self, damaged: set[str]) -> None:
-        """The images that need one of these blobs are not here any more. What is right of the blobs
-        need not be taken again."""
+        """Remove the images that use a damaged blob from the index.
+
+        The blobs become partial downloads, so their intact pieces aren't fetched again.
+        """
         self.write_index([one for one in self.read_index() if not damaged & self.needed_blobs(one)])
         for digest in damaged:
             partial = self.partial_path(digest)
@@ -334,22 +346,26 @@ class Layout:
                 self.blob_path(digest).rename(partial)
 
     def remove_unreachable(self, before: float = math.inf) -> int:
-        """What no image needs and has been there since then (unix seconds), but for blobs that are
-        on their way into one; the bytes that it took."""
+        """Delete unreferenced blobs older than `before`, and return the bytes freed.
+
+        `before` is in Unix seconds. Blobs that a running download needs are kept.
+        """
         needed = {digest.partition(":")[2] for digest in self.reachable_blobs(self.read_index())}
         garbage = [path for path in _list_files(self._blobs) if path.name not in needed]
         return sum(self._remove_blob(path, before) for path in garbage)
 
     def remove_partial(self, before: float = math.inf) -> int:
-        """Blobs of which nothing came since then (unix seconds), and that no image on its way
-        needs; the bytes that they took."""
+        """Delete partial downloads older than `before`, and return the bytes freed.
+
+        `before` is in Unix seconds. Blobs that a running download needs are kept.
+        """
         return sum(
             self._remove_blob(path, before) for path in _list_files(self._directory / "partial")
         )
 
     def _remove_blob(self, path: Path, before: float = math.inf) -> int:
         with self._expecting:
-            # One that has just become whole is in its place by now.
+            # The file may be gone, because a download that just finished has moved it.
             if path.name in self._expected or not path.exists() or path.stat().st_mtime >= before:
                 return 0
             taken = _disk_bytes(path)
@@ -375,5 +391,5 @@ def _sync_folder(folder: Path) -> None:
 
 
 def is_pinned(descriptor: Descriptor) -> bool:
-    """It is an image of the cluster."""
+    """Return True if the index entry is marked as one of the cluster's images."""
     return PINNED in (descriptor.get("annotations") or {})

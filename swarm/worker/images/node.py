@@ -1,4 +1,4 @@
-"""A node's part in the cluster's images: its store, what it serves, and what it takes."""
+"""A node's role in distributing the cluster's images: storing, serving and downloading them."""
 
 from __future__ import annotations
 
@@ -27,20 +27,24 @@ from swarm.worker.runtime.port import Images, Runtime, RuntimeFailed, RuntimeRef
 log = logging.getLogger(__name__)
 
 FIND_TIMEOUT_S = 6.0
-# After one has answered.
+# Once one manager has answered, wait only this long for the others.
 _OTHERS_ANSWER_S = 0.3
-# Doubled from failure to failure: a disk may be full for days.
+# The retry delay doubles after each failure, because a disk may stay full for days.
 _RETRY_S = 5.0
 _RETRY_MAX_S = 300.0
-# Of an image that did not arrive: who wants it within that time goes on where it was.
+# An interrupted image download can be resumed for this long before its data is deleted.
 _PARTIAL_KEPT_S = 24 * 3600.0
 _GC_INTERVAL_S = 3600.0
-# Images that no task here waits for leave room to those that one does.
+# Background replication is limited, to leave bandwidth for images that tasks are waiting for.
 _REPLICA_FETCHES_MAX = 4
 
 
 class NodeImages:
-    """`changed` is called when `reported` does, `volumes_removed` when a user removed volumes."""
+    """Provides images for this node's tasks and stores the replicas that managers assign to it.
+
+    `changed` is called when `reported` changes, and `volumes_removed` after a user has removed
+    volumes.
+    """
 
     def __init__(
         self,
@@ -75,7 +79,7 @@ class NodeImages:
         self._pulling: dict[str, asyncio.Lock] = {}
 
     async def start(self, listen_host: str, advertise_host: str) -> None:
-        """Serves from now on. Raises RuntimeFailed."""
+        """Start serving images to other nodes, or raise RuntimeFailed if listening fails."""
         await asyncio.to_thread(self.store.clear_scratch)
         self._ageing = asyncio.create_task(self._collect_garbage())
         port = await self._server.start(listen_host)
@@ -92,7 +96,6 @@ class NodeImages:
     def reported(self) -> api.NodeImages:
         return api.NodeImages(address=self._address, digests=self.store.pinned_digests())
 
-    # What managers want of this node
 
     def keep(self, digests: Sequence[str], forget: Sequence[str]) -> None:
         self._to_keep = digests
@@ -116,7 +119,7 @@ class NodeImages:
                 try:
                     return await self._fetcher.ensure_image(digest)
                 except UnknownImage:
-                    return None  # gone meanwhile
+                    return None  # The image was removed from the cluster in the meantime.
                 except RuntimeFailed as error:
                     log.warning("%s. Trying again.", str(error).rstrip("."))
             await asyncio.sleep(pause_s)
@@ -142,22 +145,24 @@ class NodeImages:
             await asyncio.sleep(_GC_INTERVAL_S)
 
     async def _prune_layers(self) -> None:
-        """Those of tasks that ended since their image went."""
+        """Delete unpacked layers that no image or task needs any more."""
         if isinstance(self._runtime, OciRuntime):
             await self._runtime.images.prune(every=False)
 
-    # What tasks need
 
     async def provide_image(self, run: TaskRun) -> TaskRun:
-        """The image is where the runtime looks for it: taken from other nodes if it is one of the
-        cluster's, from its registry if it is none. Raises RuntimeRefused, RuntimeFailed."""
+        """Make the task's image available to the runtime, and return the task to run.
+
+        The cluster's images come from other nodes, and all others from their registry. Raise
+        RuntimeRefused or RuntimeFailed on failure.
+        """
         if self._runtime.name not in ("oci", "docker") or is_demo(run.image):
             return run
         name, _, digest = run.image.partition("@")
         if not digest:
             if await self._runtime.images.has(run.image):
                 return run
-            # It may have been built or loaded since the service was made.
+            # The image may have been built or loaded after the service was created.
             digest = await self._digest_of(run.image)
         try:
             if digest:
@@ -171,8 +176,10 @@ class NodeImages:
         return replace(run, image=await self.load_into(self._runtime.images, name, digest))
 
     async def evict_if_damaged(self, reference: str) -> bool:
-        """Whether the image was damaged here, and not wrong from the beginning. Who needs it next
-        takes it anew."""
+        """Evict the image if its blobs were corrupted on this node, and return True if so.
+
+        The next task that needs the image downloads it again.
+        """
         layout = self.store.layout
         descriptor = layout.find_image(reference)
         if descriptor is None:
@@ -186,7 +193,10 @@ class NodeImages:
             return False
 
     async def _digest_of(self, reference: str) -> str:
-        """What the cluster means by the name; empty for nothing. Raises RuntimeFailed."""
+        """Return the digest of the cluster's image with this name, or "" if there is none.
+
+        Raise RuntimeFailed if no manager answers.
+        """
         try:
             found = await self._find_image(api.FindImageRequest(reference=reference))
         except UnknownImage:
@@ -196,7 +206,7 @@ class NodeImages:
         return found.image.id
 
     async def _from_registry(self, run: TaskRun) -> TaskRun:
-        """An engine pulls by itself; else skopeo does, for this node alone."""
+        """Pull the image with skopeo for this node only, unless the runtime pulls it itself."""
         if self._runtime.name != "oci" or not can_pull():
             return run
         async with self._pulling.setdefault(run.image, asyncio.Lock()):
@@ -215,7 +225,7 @@ class NodeImages:
         return replace(run, image=f"{run.image.partition('@')[0]}@{digest}")
 
     async def load_into(self, engine: Images, name: str, digest: str) -> str:
-        """Gives an engine with images of its own this one; what it calls it."""
+        """Load an image into an engine's own store, and return the ID that it has there."""
         try:
             config = self.store.layout.read_image(self.store.get_descriptor(digest)).config_digest
         except ImageDamaged as error:
@@ -234,8 +244,11 @@ class NodeImages:
             raise RuntimeFailed(f"Docker has loaded image {digest}, but can't find it.")
 
     async def _find_image(self, wanted: api.FindImageRequest) -> api.FindImageResponse:
-        """Asks all managers: each knows by itself who takes the image just now. Whether there is
-        one, any of them can say."""
+        """Ask all managers where an image is, and merge their lists of peers.
+
+        Any manager knows whether the image exists, but each sees only some of the running
+        downloads.
+        """
         asked = [
             asyncio.create_task(self._ask_manager(address, wanted)) for address in self.managers()
         ]
@@ -246,7 +259,7 @@ class NodeImages:
                     waiting, timeout=patience_s, return_when=asyncio.FIRST_COMPLETED
                 )
                 if not done:
-                    break  # one that is gone takes seconds to be known as such
+                    break  # Don't wait for a dead manager, whose request takes seconds to time out.
                 if not all(isinstance(task.exception(), ConnectionError) for task in done):
                     patience_s = _OTHERS_ANSWER_S
         finally:

@@ -1,4 +1,4 @@
-"""Blobs in pieces of a MiB, each with its own digest: what nodes give each other."""
+"""Splitting of blobs into 1 MiB pieces, which nodes exchange and verify individually."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ DIGEST_BYTES = 32
 
 
 def piece_list(blob: Path) -> bytes:
-    """The digests of its pieces, one after another. Raises OSError."""
+    """Return the concatenated SHA-256 digests of a blob's pieces."""
     digests: list[bytes] = []
     with blob.open("rb") as file:
         while data := file.read(PIECE_BYTES):
@@ -25,20 +25,21 @@ def list_digest(pieces: bytes) -> str:
 
 
 def is_piece(pieces: bytes, number: int, data: bytes) -> bool:
-    """Whether a blob with these pieces has this one there."""
+    """Return True if `data` matches the digest at index `number` in the piece list."""
     place = number * DIGEST_BYTES
     return hashlib.sha256(data).digest() == pieces[place : place + DIGEST_BYTES]
 
 
 def read_piece(path: Path, number: int) -> bytes:
-    """Raises OSError."""
     with path.open("rb") as file:
         return os.pread(file.fileno(), PIECE_BYTES, number * PIECE_BYTES)
 
 
 class PartialBlob:
-    """A blob of which some pieces are here. The file says itself which: each is checked anew when
-    it is taken up again, so nothing has to be written down beside it."""
+    """A partly downloaded blob.
+
+    Progress isn't stored separately. A resumed download finds the valid pieces by hashing the file.
+    """
 
     def __init__(self, path: Path, size_bytes: int, pieces: bytes) -> None:
         self.path = path
@@ -47,7 +48,7 @@ class PartialBlob:
         self.here: set[int] = set()
 
     def open(self) -> None:
-        """Makes the file, or looks what an earlier attempt left in it. Raises OSError."""
+        """Create the file, or find the valid pieces that an earlier download left in it."""
         self.path.parent.mkdir(parents=True, exist_ok=True)
         if not self.path.exists():
             with self.path.open("wb") as file:
@@ -63,11 +64,11 @@ class PartialBlob:
         return is_piece(self.pieces, number, data)
 
     def write(self, number: int, data: bytes) -> None:
-        """Raises OSError."""
         descriptor = os.open(self.path, os.O_WRONLY)
         try:
             written = 0
-            while written < len(data):  # a disk that becomes full takes a part, and says so next
+            # A nearly full disk causes a short write, and only the next write raises an error.
+            while written < len(data):
                 place = number * PIECE_BYTES + written
                 written += os.pwrite(descriptor, data[written:], place)
         finally:

@@ -1,4 +1,4 @@
-"""Images from registries, by what the node has for it: the engine, or skopeo."""
+"""Image pulls from registries, using the runtime's engine or skopeo."""
 
 from __future__ import annotations
 
@@ -20,21 +20,24 @@ from swarm.worker.runtime.port import RuntimeFailed, RuntimeRefused
 
 _LOGIN_WORDS = ("unauthorized", "authentication required", "invalid username/password")
 _MISSING_WORDS = ("manifest unknown", "name unknown", "not found", "statuscode: 404")
-# Of an image that is there for others, or not at all: Docker Hub does not say which.
+# Docker Hub gives these same errors for private images and for images that don't exist.
 _DENIED_WORDS = (": denied", "is denied", "statuscode: 403")
 _RATE_LIMIT_WORDS = ("toomanyrequests", "too many requests")
-# While an image comes whose size nobody has said.
+# Free disk space is checked this often during a pull, because the image's size is unknown.
 _DISK_POLL_S = 0.1
 
 
 def can_pull() -> bool:
-    """Without an engine."""
+    """Return True if skopeo is installed, so that images can be pulled without Docker."""
     return shutil.which("skopeo") is not None
 
 
 async def pull(runtime: Any, reference: str, registry_auth: str, archive: Path) -> None:
-    """The image as an archive. A missing image, a refused login (both RuntimeRefused) and an
-    unreachable registry (RuntimeFailed) are three different errors."""
+    """Pull an image from its registry into an archive.
+
+    Raise RuntimeRefused for a missing image or refused login, and RuntimeFailed for an unreachable
+    registry.
+    """
     if runtime.name == "docker":
         await runtime.images.pull(reference, registry_auth)
         await runtime.images.save(reference, archive)
@@ -53,7 +56,7 @@ async def _skopeo_copy(reference: str, registry_auth: str, archive: Path) -> Non
     registry = image.name.partition("/")[0]
     with _in_memory(json.dumps({"auths": _skopeo_auths(reference, registry_auth)})) as logins:
         process = await asyncio.create_subprocess_exec(
-            # What it lays aside goes with the archive's folder, also where it is killed.
+            # Put temporary files beside the archive, so they are removed even if skopeo is killed.
             "skopeo", "--tmpdir", str(archive.parent),
             "copy", "--quiet", "--retry-times=0", f"--authfile=/proc/self/fd/{logins}",
             f"--src-tls-verify={str(not is_loopback(registry)).lower()}",
@@ -77,7 +80,7 @@ async def _skopeo_copy(reference: str, registry_auth: str, archive: Path) -> Non
 
 @contextmanager
 def _in_memory(text: str) -> Generator[int]:
-    """A file on no disk, and nobody else's."""
+    """Yield the descriptor of a private in-memory file that contains `text`."""
     descriptor = os.memfd_create("registry-logins")
     try:
         os.fchmod(descriptor, 0o600)
@@ -88,7 +91,7 @@ def _in_memory(text: str) -> Generator[int]:
 
 
 def pull_error(reference: str, said: str) -> RuntimeRefused | RuntimeFailed:
-    """Of skopeo's words."""
+    """Translate skopeo's error output into an error with advice for the user."""
     lower = said.lower()
     if any(word in lower for word in _LOGIN_WORDS):
         return RuntimeRefused(
@@ -122,7 +125,7 @@ def _no_room(reference: str) -> RuntimeFailed:
 
 
 def _skopeo_auths(reference: str, registry_auth: str) -> dict[str, dict[str, str]]:
-    """As skopeo's file has them."""
+    """Convert a registry login to the "auths" object of skopeo's credentials file."""
     login = decode_login(reference, registry_auth)
     if not login:
         return {}

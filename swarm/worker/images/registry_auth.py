@@ -1,4 +1,4 @@
-"""Docker's X-Registry-Auth: a login to one registry, as it travels."""
+"""Decoding of registry credentials in Docker's X-Registry-Auth format."""
 
 from __future__ import annotations
 
@@ -10,8 +10,11 @@ from swarm.worker.runtime.port import RuntimeRefused
 
 
 def decode_login(reference: str, registry_auth: str) -> dict[str, str]:
-    """`username` and `password`, or `identitytoken`; nothing for a login to another registry than
-    the image's: that one is not to see it. Raises RuntimeRefused."""
+    """Decode a login into `username` and `password`, or `identitytoken`.
+
+    Return an empty dict if the login is for a different registry than the image's, so that
+    credentials don't leak. Raise RuntimeRefused if it can't be decoded.
+    """
     if not registry_auth:
         return {}
     try:

@@ -1,4 +1,4 @@
-"""Room on the node's disk. What would fill it is refused before: a manager's log needs some."""
+"""Disk space checks that stop images from using up the space that a manager's Raft log needs."""
 
 from __future__ import annotations
 
@@ -10,15 +10,15 @@ from pathlib import Path
 
 from swarm.model.units import human_size
 
-# Left free whatever comes; of a small disk a tenth.
+# Always keep 512 MiB free, or a tenth of the disk if that is less.
 RESERVE_BYTES_MAX = 512 << 20
 RESERVE_PART = 10
-BLOCK_BYTES = 512  # of st_blocks, stat(2)
+BLOCK_BYTES = 512  # stat(2) reports st_blocks in this unit.
 DISK_FULL_HINT = "Free some space there, for example with `swarmctl image prune`."
 
 
 def tree_bytes(folder: Path) -> int:
-    """What a folder with all in it takes on the disk; files that go meanwhile count as nothing."""
+    """Return the disk usage of a directory tree, ignoring files that vanish during the scan."""
     taken = 0
     for parent, folders, files in os.walk(folder):
         for name in (*folders, *files):
@@ -28,25 +28,25 @@ def tree_bytes(folder: Path) -> int:
 
 
 class NoRoom(OSError):  # noqa: N818 - says what is the case
-    """`strerror` says what was to come, and what to do."""
+    """The disk is too full for an operation, and `strerror` tells the user what to do."""
 
     def __init__(self, text: str) -> None:
         super().__init__(errno.ENOSPC, text)
 
 
 def reserve_bytes(folder: Path) -> int:
-    """What stays free of the folder's disk. Raises OSError."""
+    """Return the number of bytes that must stay free on the folder's disk."""
     return min(RESERVE_BYTES_MAX, shutil.disk_usage(folder).total // RESERVE_PART)
 
 
 def room_bytes(folder: Path) -> int:
-    """What may be written there. Raises OSError."""
+    """Return how many bytes can be written to the folder without using the reserved space."""
     folder.mkdir(parents=True, exist_ok=True)
     return max(0, shutil.disk_usage(folder).free - reserve_bytes(folder))
 
 
 def check_room(folder: Path, needed_bytes: int, what: str) -> None:
-    """Before `what`, which takes so much in all. Raises NoRoom, OSError."""
+    """Raise NoRoom unless `needed_bytes` fit on the disk, naming `what` in the message."""
     room = room_bytes(folder)
     if needed_bytes > room:
         raise NoRoom(
@@ -56,6 +56,6 @@ def check_room(folder: Path, needed_bytes: int, what: str) -> None:
 
 
 def check_more(folder: Path, more_bytes: int, what: str) -> None:
-    """Before each portion of `what`, whose end nobody knows. Raises NoRoom, OSError."""
+    """Raise NoRoom unless the next chunk of a stream of unknown size fits on the disk."""
     if more_bytes > room_bytes(folder):
         raise NoRoom(f"This node's disk has no room for {what}. {DISK_FULL_HINT}")

@@ -1,6 +1,6 @@
-"""The node's port: other nodes take pieces of images from it, managers do what users ask.
+"""The node's gRPC server, which serves image pieces to peers and requests from managers.
 
-Mutual TLS; who may call what is in `_ALLOWED`.
+Callers authenticate with mutual TLS, and `_ALLOWED` lists the roles that may call each method.
 """
 
 from __future__ import annotations
@@ -46,9 +46,9 @@ from swarm.worker.volumes import VolumeNode
 log = logging.getLogger(__name__)
 
 CHUNK_BYTES = 1 << 20
-# Pieces that are read at the same time: who asks for more waits a little.
+# At most this many pieces are read from disk at once. Further requests wait.
 _READS_MAX = 8
-# Pieces that came within it are told of together.
+# Pieces that arrive within this interval are announced to peers in one message.
 _BATCH_DELAY_S = 0.02
 _NODES: Final = frozenset({Role.MANAGER, Role.WORKER})
 _ALLOWED: Final = {
@@ -60,7 +60,7 @@ _ALLOWED: Final = {
     "/swarm.api.v1.TaskNode/Measure": frozenset({Role.MANAGER}),
     **{f"/swarm.api.v1.VolumeNode/{n}": frozenset({Role.MANAGER}) for n in ("List", "Remove")},
 }
-# Who asks for the rest has to be the manager on this node.
+# Any manager may call these methods. The other manager methods accept only this node's own manager.
 _OF_ANY_MANAGER: Final = frozenset({"Prune", "Measure", "List", "Remove"})
 _OPTIONS = (
     ("grpc.max_receive_message_length", 8 << 20),
@@ -91,7 +91,7 @@ class ImageServer:
         self._credentials = node_server_credentials(bundle)
 
     async def start(self, host: str) -> int:
-        """The port. Raises RuntimeFailed."""
+        """Listen on a free port and return it, or raise RuntimeFailed if `host` isn't local."""
         shown = f"[{host}]" if ":" in host else host
         try:
             port = self._server.add_secure_port(f"{shown}:0", self._credentials)
@@ -117,7 +117,7 @@ class _Guard:
 
     @asynccontextmanager
     async def __call__(self, context: Context, service: str, name: str) -> AsyncGenerator[None]:
-        """Lets the caller in, and says in a status what went wrong."""
+        """Authorize the caller, and convert errors in the block to gRPC status codes."""
         try:
             caller = caller_from_auth_context(context.auth_context())
             method = f"/swarm.api.v1.{service}/{name}"
@@ -143,7 +143,7 @@ class _Guard:
 
 
 def piece_to_send(store: ImageStore, blob: str, number: int) -> bytes | None:
-    """None: the disk has something else there by now. Raises OSError."""
+    """Read one piece of a blob, or return None if it no longer matches its digest."""
     path = store.layout.blob_path(blob)
     partial = store.partial.get(blob)
     if partial is not None and number in partial.here:
@@ -151,7 +151,7 @@ def piece_to_send(store: ImageStore, blob: str, number: int) -> bytes | None:
     try:
         data = read_piece(path, number)
     except FileNotFoundError:
-        # It grew up between the two looks.
+        # The download has just finished and moved the file into the blob store.
         data = read_piece(store.layout.blob_path(blob), number)
     pieces = partial.pieces if partial is not None else store.layout.piece_list(blob)
     return data if is_piece(pieces, number, data) else None
@@ -178,10 +178,11 @@ class _Peer(ImagePeerServicer):
                     yield api.WatchPiecesResponse(here=news)
                     answered = True
                 if len(whole) == len(set(request.blobs)):
-                    # It is all there: what remains is to be asked, until the caller has enough.
+                    # All blobs have been announced. Keep the stream open until the caller cancels
+                    # it.
                     await asyncio.Event().wait()
                 async with self._store.news:
-                    # Some may have come while the answer was on its way.
+                    # Don't wait if more pieces arrived while the last response was being sent.
                     if self._store.told == told_before:
                         await self._store.news.wait()
                 await asyncio.sleep(_BATCH_DELAY_S)
@@ -218,7 +219,7 @@ class _Peer(ImagePeerServicer):
             data = await asyncio.to_thread(piece_to_send, self._store, request.blob, request.piece)
             if data is None:
                 if not await self._store.evict_damaged([request.blob]):
-                    # Then it is the list of its pieces.
+                    # The blob is intact, so its piece list must be damaged.
                     await asyncio.to_thread(self._store.layout.make_piece_list, request.blob)
                 raise ImageDamaged(f"its blob {request.blob} is damaged")
             return api.ReadPieceResponse(data=data)
@@ -234,7 +235,7 @@ class _Node(ImageNodeServicer):
         self._runtime = runtime
         self._guard = guard
         self._builds = 0
-        # Held while a build begins, and while what builds left is removed.
+        # This lock keeps builds from starting while the build cache is being pruned.
         self._builder_free = asyncio.Lock()
 
     async def Prune(self, request: api.PruneNodeRequest, context: Context) -> api.PruneNodeResponse:
@@ -258,7 +259,7 @@ class _Node(ImageNodeServicer):
 
     @asynccontextmanager
     async def _use_builder(self) -> AsyncGenerator[Builder]:
-        """Raises RuntimeFailed where there is nothing to build with."""
+        """Yield the image builder and block pruning, or raise RuntimeFailed if there is none."""
         async with self._builder_free:
             builder = builder_of(self._runtime, self._builder_folder())
             self._builds += 1
@@ -353,7 +354,7 @@ async def load_bases(
     store: ImageStore,
     fetcher: ImageFetcher,
 ) -> None:
-    """Images of the cluster are never asked of a registry, nor is the demonstration image."""
+    """Load cluster and demo base images into the builder, so that it doesn't pull them."""
     for number, base in enumerate(settings.bases):
         name, _, digest = base.rpartition("=")
         archive = folder / f"base{number}.tar"
@@ -369,8 +370,11 @@ async def load_bases(
 
 @asynccontextmanager
 async def _drain_on_error(context: Context, requests: AsyncIterator[Any]) -> AsyncGenerator[None]:
-    """A refusal in the middle of an upload: metadata tell the sender to end it, as a call that ends
-    while it writes has no status for it but an internal error."""
+    """If an upload fails, ask the client to stop sending and discard the remaining data.
+
+    Initial metadata is the signal to stop. If the call were aborted while the client writes, the
+    client would see only an internal error.
+    """
     try:
         yield
     except OSError:

@@ -1,4 +1,4 @@
-"""The node's images: blobs by digest in an OCI layout, and which of them are the cluster's."""
+"""The node's image store, which tracks the cluster's images in an OCI layout."""
 
 from __future__ import annotations
 
@@ -23,8 +23,11 @@ from swarm.worker.uninterrupted import uninterrupted
 
 
 class ImageStore:
-    """`changed` is called when the node has another image of the cluster, or one less; `lost`, when
-    that was because of a damaged disk."""
+    """Loads, saves and removes the images on this node.
+
+    `changed` is called when a cluster image is added or removed. `lost` is also called if the cause
+    was disk corruption.
+    """
 
     def __init__(
         self,
@@ -36,16 +39,19 @@ class ImageStore:
         self.changed = changed
         self._lost = lost
         self._examining = asyncio.Lock()
-        # Blobs that grow, for those who want the pieces that are here already.
+        # The blobs that are being downloaded, whose finished pieces can already be served to peers.
         self.partial: dict[str, PartialBlob] = {}
         self.news = asyncio.Condition()
-        # How often there were some.
+        # Counts notifications, so that a watcher can tell whether it has missed one.
         self.told = 0
 
     @asynccontextmanager
     async def scratch_dir(self) -> AsyncGenerator[Path]:
-        """For archives on their way; on the same disk. What is unpacked of a build's context may be
-        100,000 files: while they are removed, the agent has to say that the node lives."""
+        """Yield a temporary directory on the same disk as the image store.
+
+        It is deleted in a thread, because removing a build context of 100,000 files would block the
+        agent's heartbeats.
+        """
         incoming = self.layout.directory / "incoming"
         incoming.mkdir(parents=True, exist_ok=True)
         folder = tempfile.TemporaryDirectory(dir=incoming, ignore_cleanup_errors=True)
@@ -55,19 +61,21 @@ class ImageStore:
             await uninterrupted(asyncio.to_thread(folder.cleanup))
 
     def pinned_digests(self) -> list[str]:
-        """The digests of the cluster's images that are here in full."""
+        """Return the digests of the cluster's images that are complete on this node."""
         return sorted(set(self.layout.pinned_digests()))
 
     def clear_scratch(self) -> None:
-        """What an agent that was killed left on its way. Blobs of images that were not whole are
-        kept: who wants them again goes on where it was."""
+        """Delete temporary files left by a crashed agent, but keep resumable downloads."""
         shutil.rmtree(self.layout.directory / "incoming", ignore_errors=True)
 
     async def spool_upload(
         self, portions: AsyncIterator[bytes], target: Path, size_bytes: int, what: str
     ) -> None:
-        """Writes what a user sends; `size_bytes` in all, or 0. What it is made into takes as much
-        again. Raises NoRoom, OSError."""
+        """Write an upload to `target`.
+
+        `size_bytes` is its total size, or 0 if unknown. Raise NoRoom unless twice that size is
+        free, because importing the upload makes a second copy.
+        """
         check_room(target.parent, 2 * size_bytes, what)
         written = 0
         file: IO[bytes] = await asyncio.to_thread(target.open, "wb")
@@ -79,8 +87,7 @@ class ImageStore:
             await asyncio.to_thread(file.close)
 
     async def prune(self) -> int:
-        """What no image needs goes, and what images that did not arrive left; its bytes. Raises
-        OSError."""
+        """Delete unreferenced blobs and abandoned downloads, and return the bytes freed."""
 
         def prune() -> int:
             return self.layout.remove_unreachable() + self.layout.remove_partial()
@@ -88,8 +95,7 @@ class ImageStore:
         return await self.layout.run_locked(prune)
 
     async def remove_stale(self, age_s: float) -> None:
-        """Blobs that nobody has gone on with for so long, and whole ones of images that did not
-        arrive. Raises OSError."""
+        """Delete unreferenced blobs and partial downloads that are older than `age_s`."""
         before = time.time() - age_s
 
         def forget() -> None:
@@ -99,9 +105,9 @@ class ImageStore:
         await self.layout.run_locked(forget)
 
     async def load(self, archive: Path, names: Sequence[str] | None = None) -> list[api.Image]:
-        """Takes in a `docker save` or OCI archive; `names` are those that it gets, if not its own.
+        """Import a `docker save` or OCI archive, with `names` overriding its image names.
 
-        Raises RuntimeRefused when the file is no such archive or is damaged, RuntimeFailed.
+        Raise RuntimeRefused if the archive is invalid, or RuntimeFailed for a disk error.
         """
         try:
             images = await self.layout.run_locked(lambda: self._load_archive(archive, names))
@@ -113,7 +119,7 @@ class ImageStore:
         return images
 
     def _load_archive(self, archive: Path, names: Sequence[str] | None) -> list[api.Image]:
-        """All that the archive holds, or nothing."""
+        """Import all the images in an archive, or none if any of them is invalid."""
         try:
             loaded = load_archive(self.layout, archive)
             images = [self._describe_image(one, names) for one in loaded]
@@ -132,15 +138,18 @@ class ImageStore:
         return images
 
     def pulled_digest(self, reference: str) -> str:
-        """The digest that an image of a registry's has here; empty where it is not."""
+        """Return the local digest of an image pulled from a registry, or "" if it is absent."""
         for descriptor in self.layout.read_index():
             if descriptor.get("annotations", {}).get(NAME) == _pulled_name(reference):
                 return str(descriptor["digest"])
         return ""
 
     async def keep_pulled(self, archive: Path, reference: str) -> str:
-        """For this node alone: the cluster does not know it. Its digest here, which need not be the
-        registry's. Raises RuntimeRefused, RuntimeFailed."""
+        """Store a pulled image on this node only, and return its local digest.
+
+        That digest may differ from the registry's. Raise RuntimeRefused for an invalid image, or
+        RuntimeFailed for a disk error.
+        """
 
         def keep() -> str:
             try:
@@ -181,7 +190,7 @@ class ImageStore:
         return image
 
     async def save(self, images: Sequence[tuple[str, list[str]]], archive: Path) -> None:
-        """Images by digest, each with the names that it gets in the archive."""
+        """Export images, given as (digest, names) pairs, to an archive."""
 
         def write() -> None:
             save_archives(
@@ -198,19 +207,19 @@ class ImageStore:
             raise RuntimeFailed(f"cannot save the image: {error.strerror}") from None
 
     def get_descriptor(self, digest: str) -> Descriptor:
-        """Raises ImageDamaged where it is not here."""
+        """Return an image's descriptor, or raise ImageDamaged if it isn't on this node."""
         found = self.layout.find_image(f"image@{digest}")
         if found is None:
             raise ImageDamaged(f"image {digest} is not on this node")
         return found
 
     def read_config(self, digest: str) -> bytes:
-        """The image's config, as it is. Raises ImageDamaged, or OSError."""
+        """Return an image's raw configuration JSON, or raise ImageDamaged if it is missing."""
         stored = self.layout.read_image(self.get_descriptor(digest))
         return self.layout.blob_path(stored.config_digest).read_bytes()
 
     async def adopt_image(self, image: api.Image) -> None:
-        """All blobs of it are here. Raises RuntimeFailed where they do not make an image."""
+        """Register an image whose blobs are downloaded, or raise RuntimeFailed if it's invalid."""
         descriptor: Descriptor = {"digest": image.id, **self._type_and_size(image.id)}
 
         def hold() -> None:
@@ -231,7 +240,7 @@ class ImageStore:
         return {"mediaType": content.get("mediaType", plain), "size": size}
 
     async def remove_images(self, digests: set[str]) -> None:
-        """The cluster has these no more."""
+        """Delete the local copies of images that were removed from the cluster."""
         if not digests & set(self.layout.pinned_digests()):
             return
 
@@ -243,8 +252,10 @@ class ImageStore:
         self.changed()
 
     async def evict_damaged(self, blobs: Iterable[str]) -> bool:
-        """Whether one of them was damaged. Images that need it are then not here any more, so that
-        they can be taken anew. Raises OSError."""
+        """Verify the blobs, and return True if any is damaged.
+
+        Images that use a damaged blob are evicted, so that they can be downloaded again.
+        """
         async with self._examining:
             damaged = await asyncio.to_thread(self.layout.damaged_blobs, blobs)
             if not damaged:
@@ -255,7 +266,7 @@ class ImageStore:
         return True
 
     async def notify_watchers(self) -> None:
-        """There is a new piece, or a whole blob."""
+        """Wake up the streams that announce new pieces and blobs to peers."""
         async with self.news:
             self.told += 1
             self.news.notify_all()
@@ -273,7 +284,7 @@ def _image_labels(config: dict[str, Any]) -> dict[str, str]:
 
 
 def _unix_ns(text: object) -> int:
-    """An image's own word of when it was made; 0 where it has none."""
+    """Convert an image's creation time to Unix nanoseconds, or return 0 if it is invalid."""
     try:
         return int(datetime.fromisoformat(str(text)).timestamp() * 1e9)
     except (ValueError, OverflowError):

@@ -1,7 +1,8 @@
-"""The demo image, `swarm/demo:latest`: made on the spot, needs no registry.
+"""The demo image, `swarm/demo:latest`, which is built locally and needs no registry.
 
-A static busybox and a script: it serves HTTP on `$PORT` (8000 unless told otherwise), answers with
-who it is and its environment on `/`, with "ok" on `/healthz`, and ends at once on SIGTERM.
+It contains a static busybox and a script that serves HTTP on `$PORT` (default 8000). `/` returns
+the task's identity and environment, and `/healthz` returns "ok". The server exits immediately on
+SIGTERM.
 """
 
 from __future__ import annotations
@@ -17,9 +18,9 @@ from swarm.worker.runtime.port import Images, RuntimeFailed
 DEMO_NAME = "swarm/demo"
 DEMO_REFERENCE = "swarm/demo:latest"
 BUSYBOX_PATHS = ("/bin/busybox", "/usr/bin/busybox", "/sbin/busybox")
-ELF_INTERPRETER = 3  # PT_INTERP: the program needs a loader, so it is not static
+ELF_INTERPRETER = 3  # A program with a PT_INTERP header is dynamically linked.
 
-# It says that it listens only when it does: the shell starts httpd beside itself.
+# The script starts httpd in the background and prints its message only once the port is open.
 SERVER = b"""#!/bin/sh
 port="${PORT:-8000}"
 httpd -f -p "$port" -h /www &
@@ -35,8 +36,8 @@ echo "demo listens on port $port"
 wait $server
 """
 
-# The environment is that of the container's first process: httpd adds to its own. All of it is
-# written at once: half an answer has no length by which a client could tell.
+# The page shows the environment of PID 1, because httpd adds variables to its own. It is sent in a
+# single write, because without a Content-Length a client can't detect a truncated response.
 PAGE = b"""#!/bin/sh
 value() { tr '\\000' '\\n' < /proc/1/environ | sed -n "s/^$1=//p"; }
 page="service: $(value SWARM_SERVICE)
@@ -51,15 +52,15 @@ printf 'Content-Type: text/plain\\n\\n%s\\n' "$page"
 
 
 def is_demo(reference: str) -> bool:
-    """Whether an image reference means the demo image, whatever its tag or digest."""
+    """Return True if the reference names the demo image, with any tag or digest."""
     name = reference.partition("@")[0].removeprefix("docker.io/")
     return name == DEMO_NAME or name.startswith(DEMO_NAME + ":")
 
 
 async def write_demo_image(archive: Path, reference: str = DEMO_REFERENCE) -> None:
-    """Writes the image as an archive for `Images.load`.
+    """Write the demo image as an archive that `Images.load` accepts.
 
-    Raises RuntimeFailed where this machine has no static busybox.
+    Raise RuntimeFailed if this machine has no static busybox.
     """
     busybox = await asyncio.to_thread(_require_busybox)
     listing = await asyncio.create_subprocess_exec(
@@ -78,9 +79,10 @@ async def write_demo_image(archive: Path, reference: str = DEMO_REFERENCE) -> No
 
 
 async def ensure_demo_image(images: Images, reference: str, scratch: Path) -> str:
-    """Makes and loads the demo image where it is missing; never pulls. Its name without a digest.
+    """Build and load the demo image if it is missing, and return its name without a digest.
 
-    `scratch` is an existing directory. Raises RuntimeFailed, see `write_demo_image`.
+    `scratch` must be an existing directory. Raise RuntimeFailed if this machine has no static
+    busybox.
     """
     name = reference.partition("@")[0].removeprefix("docker.io/")
     name = DEMO_REFERENCE if name == DEMO_NAME else name
@@ -93,7 +95,6 @@ async def ensure_demo_image(images: Images, reference: str, scratch: Path) -> st
 
 
 def has_static_busybox() -> bool:
-    """Whether this machine has what the image is made of."""
     return _find_busybox() is not None
 
 
@@ -116,7 +117,7 @@ def _find_busybox() -> Path | None:
 
 
 def is_static(path: Path) -> bool:
-    """Whether a 64-bit little-endian ELF program needs no loader."""
+    """Return True if the file is a statically linked, 64-bit little-endian ELF program."""
     with path.open("rb") as file:
         head = file.read(4096)
     if head[:6] != b"\x7fELF\x02\x01":

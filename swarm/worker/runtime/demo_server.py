@@ -1,4 +1,4 @@
-"""The demo image's server for the process runtime: run by path, it answers as the image does."""
+"""A standalone HTTP server that stands in for the demo image in the process runtime."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from types import FrameType
 
 
 def render_page() -> bytes:
-    """Who answers, and its environment."""
+    """Return the response body, which lists the task's identity and environment."""
     env = os.environ
     lines = [
         f"service: {env.get('SWARM_SERVICE', '')}",

@@ -1,4 +1,4 @@
-"""A runtime in memory, for tests of the agent: tasks run until they are told how to end."""
+"""An in-memory runtime for agent tests, whose tasks run until the test ends them."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ from swarm.worker.runtime.volumes import NoVolumes
 
 @dataclass
 class FakeTask:
-    """One container: `finish` ends it, `output` is its log."""
+    """The state of one fake container."""
 
     run: TaskRun
     started: Started | None = None
@@ -41,10 +41,10 @@ class FakeTask:
 
 
 class FakeRuntime:
-    """A Runtime (port.py). Failures are put in by the task's id before it gets there.
+    """A runtime driver that runs nothing and lets tests inject failures by task ID.
 
-    `refusals` and `failures` are raised by `prepare`, `start_failures` by `start`. A task whose
-    signal is in `deaf` ends by SIGKILL only. `calls` is what was asked, in order.
+    `prepare` raises the errors in `refusals` and `failures`, and `start` raises those in
+    `start_failures`. Tasks in `deaf` ignore their stop signal. `calls` records the calls in order.
     """
 
     name = "fake"
@@ -61,7 +61,7 @@ class FakeRuntime:
         self.now_ns = 1
 
     def finish(self, task_id: str, exit_code: int | None = 0, message: str = "") -> None:
-        """Ends a task that runs."""
+        """Make a running task exit with the given code."""
         task = self._get_task(task_id)
         if task.exit is None:
             task.exit = Exit(exit_code, self.now_ns, False, message)
@@ -205,7 +205,7 @@ def _task_state(task: FakeTask) -> ContainerState:
 
 
 class FakeImages:
-    """Images by reference; an archive "holds" its file's name."""
+    """A fake image store, in which loading an archive adds an image named after the file."""
 
     def __init__(self) -> None:
         self.present: set[str] = set()

@@ -1,4 +1,4 @@
-"""Runs a task's health check by Docker's rules, for drivers whose engine does not."""
+"""Health checks with Docker's semantics, for drivers that have to run them themselves."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ Check = Callable[[tuple[str, ...]], Awaitable[tuple[int, bytes]]]
 
 
 def merge_checks(spec: Healthcheck | None, image: Healthcheck | None) -> Healthcheck | None:
-    """The check to run: the spec's values before the image's; None where there is none to run."""
+    """Merge the spec's health check over the image's, or return None if no check applies."""
     if spec is None:
         chosen = image
     elif image is None or spec.test[:1] == ("NONE",):
@@ -40,14 +40,14 @@ def merge_checks(spec: Healthcheck | None, image: Healthcheck | None) -> Healthc
 
 
 def check_command(check: Healthcheck, shell: tuple[str, ...] = SHELL) -> tuple[str, ...]:
-    """The command of a check that has one."""
+    """Return the health check's command line, wrapped in a shell for CMD-SHELL."""
     kind, rest = check.test[0], check.test[1:]
     return (*shell, *rest) if kind == "CMD-SHELL" else rest
 
 
 @dataclass
 class HealthState:
-    """The verdict so far: docs.docker.com, "Dockerfile reference", HEALTHCHECK."""
+    """A task's health, following the HEALTHCHECK rules in Docker's Dockerfile reference."""
 
     check: Healthcheck
     started_at_ns: int
@@ -55,13 +55,13 @@ class HealthState:
     failing_streak: int = 0
 
     def pause_ns(self, now_ns: int) -> int:
-        """How long to wait until the next check."""
+        """Return the delay until the next health check."""
         if self._in_start_period(now_ns):
             return self.check.start_interval_ns or DEFAULT_START_INTERVAL_NS
         return self.check.interval_ns or DEFAULT_INTERVAL_NS
 
     def record_result(self, exit_code: int, began_ns: int) -> None:
-        """Takes in the result of a check that began then."""
+        """Update the health status with the result of a check that started at `began_ns`."""
         if exit_code == 0:
             self.status, self.failing_streak = HealthStatus.HEALTHY, 0
             return
@@ -72,7 +72,10 @@ class HealthState:
             self.status = HealthStatus.UNHEALTHY
 
     def _in_start_period(self, now_ns: int) -> bool:
-        """In the start period failures do not count; the first success ends it."""
+        """Return True during the start period, in which failed checks don't count.
+
+        The first successful check ends the period early.
+        """
         within = now_ns - self.started_at_ns < self.check.start_period_ns
         return within and self.status is HealthStatus.STARTING
 
@@ -84,9 +87,9 @@ async def watch_health(
     ended: Callable[[], Awaitable[Exit]],
     shell: tuple[str, ...] = SHELL,
 ) -> AsyncIterator[Health]:
-    """Yields STARTING and each change, until `ended()` returns.
+    """Yield STARTING and then every change of health, until `ended()` returns.
 
-    A task that an agent before this one has started is checked as soon as it is due.
+    After an agent restart, a check that is overdue runs immediately.
     """
     if check is None:
         yield Health(HealthStatus.NONE)

@@ -1,4 +1,4 @@
-"""Writes a small image as a `docker save` archive, the same bytes for the same content."""
+"""Reproducible `docker save` archives for the small built-in images."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ ARCHITECTURES = {"x86_64": "amd64", "aarch64": "arm64", "armv7l": "arm"}
 
 @dataclass(frozen=True, slots=True)
 class Entry:
-    """A file, or with `link` a symbolic link, or with neither data nor link a directory."""
+    """A tar entry: a file if `data` is set, a symlink if `link` is set, or else a directory."""
 
     path: str
     data: bytes | None = None
@@ -28,7 +28,7 @@ class Entry:
 def write_archive(
     archive: Path, reference: str, entries: Sequence[Entry], config: dict[str, Any]
 ) -> None:
-    """One image of one layer, named `reference`."""
+    """Write an archive that contains a single-layer image named `reference`."""
     layer = _build_layer(entries)
     layer_digest = hashlib.sha256(layer).hexdigest()
     content = json.dumps(

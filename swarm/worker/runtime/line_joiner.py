@@ -1,4 +1,4 @@
-"""Long lines of a log, which runtimes keep in pieces."""
+"""Reassembly of long log lines, which runtimes store in several chunks."""
 
 from __future__ import annotations
 
@@ -9,18 +9,21 @@ from swarm.worker.runtime.port import LogLine
 
 
 class LineJoiner:
-    """Joins the pieces of a line, up to `LINE_BYTES_MAX`. A line has the time of its last piece."""
+    """Joins log chunks into lines of up to `LINE_BYTES_MAX`.
+
+    A joined line has the timestamp of its last chunk.
+    """
 
     def __init__(self) -> None:
         self._unfinished_by_stream: dict[str, LogLine] = {}
 
     @property
     def has_partial(self) -> bool:
-        """Return True if the end of a line is still to come."""
+        """Whether an unfinished line is buffered."""
         return bool(self._unfinished_by_stream)
 
     def add(self, piece: LogLine) -> list[LogLine]:
-        """Return what is complete with this piece, or can't be kept together with it."""
+        """Add a chunk, and return the lines that are now complete or too long to buffer."""
         lines: list[LogLine] = []
         begun = self._unfinished_by_stream.get(piece.stream)
         if begun is not None and len(begun.data) + len(piece.data) > LINE_BYTES_MAX:
@@ -36,12 +39,12 @@ class LineJoiner:
         return lines
 
     def flush_overdue(self) -> list[LogLine]:
-        """Return what there is of lines whose end does not come."""
+        """Return the buffered partial lines without waiting for their newline."""
         lines = [self._pop_partial(line) for line in self._in_order()]
         return [line for line in lines if line.data]
 
     def flush(self) -> list[LogLine]:
-        """Return the last lines of a log, which may have no end."""
+        """Return all buffered partial lines at the end of the log."""
         lines = self._in_order()
         self._unfinished_by_stream.clear()
         return lines
@@ -50,7 +53,7 @@ class LineJoiner:
         return sorted(self._unfinished_by_stream.values(), key=lambda line: line.timestamp_ns)
 
     def _pop_partial(self, line: LogLine) -> LogLine:
-        """Keep a letter that is not complete yet."""
+        """Remove and return a partial line, but keep an incomplete UTF-8 character buffered."""
         end = complete_utf8_length(line.data)
         del self._unfinished_by_stream[line.stream]
         if end < len(line.data):

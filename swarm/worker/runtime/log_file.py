@@ -1,4 +1,4 @@
-"""Reads the log that a monitor writes: tail, since, follow, across rotation."""
+"""Reading of a task's rotated log files, with support for tail, since and follow."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ GENERATIONS_MAX = 1000
 
 
 def parse_record(record: bytes) -> LogLine | None:
-    """One record of the log, None for a torn one."""
+    """Parse one log record, or return None if it was only partly written."""
     parts = record.split(b" ", 3)
     if len(parts) != 4 or not parts[0].isdigit():
         return None
@@ -38,12 +38,16 @@ async def read_log(
     until_ns: int,
     streams: Sequence[str],
 ) -> AsyncIterator[LogLine]:
-    """The records of the log at `path`; with `follow`, until `ended()` and all is read."""
+    """Yield the lines of the log at `path`.
+
+    With `follow`, keep reading until `ended()` is true and no lines are left.
+    """
     reader = LogReader(path, follow)
     try:
         await asyncio.to_thread(reader.seek, tail)
         while True:
-            over = not follow or ended()  # asked before reading: nothing is written after the end
+            # Check for the task's exit before reading, so that its last lines aren't missed.
+            over = not follow or ended()
             lines = await asyncio.to_thread(reader.read)
             for line in lines:
                 if until_ns and line.timestamp_ns > until_ns:
@@ -60,10 +64,10 @@ async def read_log(
 
 
 class LogReader:
-    """Reads the log and its older generations (`log.2`, `log.1`, `log`) in order.
+    """Reads a log and its rotated files from oldest to newest (`log.2`, `log.1`, `log`).
 
-    Without `follow` it ends where the log does when `seek` is called: a task may write faster than
-    anybody reads.
+    Without `follow`, reading stops at the size that the log had when `seek` was called. Otherwise a
+    task that writes quickly could keep the reader busy forever.
     """
 
     def __init__(self, path: Path, follow: bool) -> None:
@@ -71,11 +75,11 @@ class LogReader:
         self._follow = follow
         self._file: BinaryIO | None = None
         self._rest = b""
-        # The inode of the newest file, and how long that was.
+        # The position at which reading stops, as the inode and size of the newest log file.
         self._end: tuple[int, int] | None = None
 
     def seek(self, tail: int | None) -> None:
-        """Stands at the last `tail` lines, or at the beginning."""
+        """Position the reader before the last `tail` lines, or at the start if it is None."""
         self._open_at_tail(tail)
         if not self._follow:
             with suppress(FileNotFoundError):
@@ -102,7 +106,7 @@ class LogReader:
                 break
 
     def read(self) -> list[LogLine]:
-        """The next lines; none at the end as it is now."""
+        """Return the next batch of lines, or an empty list at the current end of the log."""
         while True:
             if self._file is None:
                 self._file = _try_open(self._path)
@@ -114,7 +118,7 @@ class LogReader:
             newer = self._open_next(self._file)
             if newer is None:
                 return []
-            # What was written between our last read and the rotation.
+            # Lines may have been appended to the old file between the last read and the rotation.
             lines = self._read_chunk(self._file)
             if lines:
                 newer.close()
@@ -144,7 +148,7 @@ class LogReader:
         return min(CHUNK_BYTES, max(0, self._end[1] - file.tell()))
 
     def _open_next(self, file: BinaryIO) -> BinaryIO | None:
-        """The generation after `file`, None where that is the newest or the last wanted."""
+        """Open the next newer log file, or return None if `file` is the last one to read."""
         inode = _inode_of(file)
         generations = self._list_files()
         inodes = [_inode_at(generation) for generation in generations]
@@ -156,7 +160,7 @@ class LogReader:
         return _try_open(generations[position])
 
     def _list_files(self) -> list[Path]:
-        """The files that there are, oldest first."""
+        """Return the existing log files, oldest first."""
         files = [self._path] if self._path.exists() else []
         for number in range(1, GENERATIONS_MAX):
             older = self._path.with_name(f"{self._path.name}.{number}")
@@ -185,13 +189,13 @@ def _inode_at(path: Path) -> int:
 
 
 def _offset_of_last(file: BinaryIO, wanted: int) -> tuple[int, int]:
-    """Where the last `wanted` whole lines begin, and how many there are from there on."""
+    """Return the offset of the last `wanted` lines, and the number of lines actually found."""
     end = file.seek(0, os.SEEK_END)
     if wanted <= 0:
         return end, 0
     found = 0
     position = end
-    later = b""  # the beginning of a record that goes on in the block after this one
+    later = b""  # Holds the part of a record that was cut off at a block boundary.
     while position > 0:
         size = min(CHUNK_BYTES, position)
         position -= size

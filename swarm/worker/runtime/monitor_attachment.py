@@ -1,4 +1,4 @@
-"""The agent's side of a monitor's `attach` socket (monitor/frames.py says what goes over it)."""
+"""The agent's client for a monitor's `attach` socket (see monitor/frames.py)."""
 
 from __future__ import annotations
 
@@ -11,12 +11,12 @@ from pathlib import Path
 from swarm.worker.runtime.monitor import frames
 from swarm.worker.runtime.port import LogLine, RuntimeFailed
 
-# For what was typed last to be taken; a task may never read it.
+# Closing waits at most this long for pending input, because the task may never read it.
 _FLUSH_TIMEOUT_S = 1.0
 
 
 class MonitorAttachment:
-    """An Attachment (port.py)."""
+    """A connection to a task's standard streams through its monitor process."""
 
     def __init__(
         self,
@@ -33,7 +33,7 @@ class MonitorAttachment:
 
     @classmethod
     async def open(cls, directory: Path, *, tty: bool, stdin: bool) -> MonitorAttachment | None:
-        """None: the monitor has come to its end, or is about to."""
+        """Connect to a task's monitor, or return None if it has exited or is exiting."""
         try:
             reader, writer = await _open_socket(directory)
         except OSError:
@@ -64,11 +64,11 @@ class MonitorAttachment:
         try:
             async with asyncio.timeout(_FLUSH_TIMEOUT_S):
                 await self._writer.wait_closed()
-        except OSError:  # a TimeoutError is one
+        except OSError:  # OSError also covers TimeoutError.
             self._writer.transport.abort()
 
     async def _read_frame(self) -> tuple[bytes, bytes]:
-        """Two empty ones at the end."""
+        """Return the next frame's type and data, which are both empty after a disconnect."""
         try:
             kind, size = frames.HEAD.unpack(await self._reader.readexactly(frames.HEAD.size))
             return kind, await self._reader.readexactly(size)
@@ -84,7 +84,7 @@ class MonitorAttachment:
 
 
 async def _open_socket(directory: Path) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
-    """By the directory's descriptor: a socket's path may have 108 bytes at most."""
+    """Connect through /proc/self/fd, because Unix socket paths are limited to 108 bytes."""
     folder = os.open(directory, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         return await asyncio.open_unix_connection(f"/proc/self/fd/{folder}/attach")

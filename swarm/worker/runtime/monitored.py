@@ -1,4 +1,4 @@
-"""The tasks of one state directory, and their monitors: started, waited for, stopped, listed."""
+"""Starting, stopping and listing of tasks that are supervised by monitor processes."""
 
 from __future__ import annotations
 
@@ -26,7 +26,10 @@ KILL_WAIT_S = 10.0
 
 
 class MonitoredTasks:
-    """`end_leftovers` ends what still runs of a task whose monitor was killed."""
+    """The tasks in one state directory.
+
+    `end_leftovers` kills the remaining processes of a task whose monitor has died.
+    """
 
     def __init__(
         self, directory: Path, end_leftovers: Callable[[TaskDir], Awaitable[None]]
@@ -34,7 +37,7 @@ class MonitoredTasks:
         self._directory = directory
         self._end_leftovers = end_leftovers
         self._spawner = Spawner()
-        # More at once would only compete for the processors.
+        # Limit concurrent starts to the number of CPUs, because starting a task is CPU-bound.
         self._starting = asyncio.Semaphore(max(2, os.cpu_count() or 2))
         self._locks: dict[str, asyncio.Lock] = {}
 
@@ -51,7 +54,7 @@ class MonitoredTasks:
     async def start(
         self, task_id: str, launch: Callable[[], Awaitable[dict[str, Any]]]
     ) -> TaskProcess:
-        """Starts a prepared task by what `launch` returns; one that was started is adopted."""
+        """Start a prepared task with the settings from `launch`, unless it was already started."""
         task = self.task_dir(task_id)
         if task.read_run() is None:
             raise RuntimeFailed(f"task {task_id} is not prepared on this node")
@@ -67,7 +70,7 @@ class MonitoredTasks:
         return await self._wait_started(task)
 
     async def _wait_started(self, task: TaskDir) -> TaskProcess:
-        """What was started; a monitor that an earlier agent launched may still be at it."""
+        """Wait until the monitor has started the task, and return the task's main process."""
         while True:
             running = task.state() is ContainerState.RUNNING
             started = task.read_started()
@@ -77,7 +80,7 @@ class MonitoredTasks:
             if ended is not None:
                 raise RuntimeFailed(ended.message)
             if not running:
-                # What it was about to start may run all the same.
+                # The monitor may have started the task's process just before it was killed.
                 await self._end_leftovers(task)
                 raise RuntimeFailed(
                     "The task's monitor process was killed before the task started."
@@ -100,7 +103,7 @@ class MonitoredTasks:
         return task.write_lost() if task.exists() else Exit(None, 0, False, "the task was removed")
 
     async def stop(self, task_id: str, number: int, grace_s: float) -> None:
-        """Signals the task's first process, kills it after the grace, returns when it ended."""
+        """Signal the task, kill it after the grace period, and wait for it to exit."""
         task = self.task_dir(task_id)
         if not task.exists():
             return
@@ -126,11 +129,14 @@ class MonitoredTasks:
             raise RuntimeFailed(f"Task {task_id} doesn't stop, even with SIGKILL.") from None
 
     def signal(self, task_id: str, number: int) -> None:
-        """Raises RuntimeFailed where the task does not run."""
+        """Send a signal to the task, or raise RuntimeFailed if it isn't running."""
         _signal_task(self.task_dir(task_id), self.running_process(task_id), number)
 
     async def cancel_or_kill(self, task_id: str) -> None:
-        """For good. An agent that was killed may have launched a monitor that comes only now."""
+        """Kill the task, or prevent it from ever starting.
+
+        An agent that crashed may have launched a monitor that hasn't started the task yet.
+        """
         task = self.task_dir(task_id)
         while task.exists() and task.state() is ContainerState.CREATED:
             if task.forbid_start():
@@ -139,7 +145,7 @@ class MonitoredTasks:
         await self.stop(task_id, signal.SIGKILL, 0)
 
     async def remove_dir(self, task_id: str) -> None:
-        """Removes the directory of a task that has ended."""
+        """Wait for the task's monitor to exit, then delete the task's directory."""
         task = self.task_dir(task_id)
         monitor = task.read_monitor()
         if monitor is not None:
@@ -151,7 +157,7 @@ class MonitoredTasks:
         return self.task_dir(task_id).state() is ContainerState.RUNNING
 
     def running_process(self, task_id: str) -> TaskProcess:
-        """Raises RuntimeFailed where the task does not run."""
+        """Return the task's main process, or raise RuntimeFailed if it isn't running."""
         started = self.task_dir(task_id).read_started()
         if started is None or not is_alive(started.process):
             raise RuntimeFailed(f"Task {task_id} is not running on this node.")

@@ -1,4 +1,4 @@
-"""What every task that a monitor looks after may ask for: a log's limits, a signal, a check."""
+"""Task options that the process and oci runtimes share, such as log limits and stop signals."""
 
 from __future__ import annotations
 
@@ -12,14 +12,14 @@ from swarm.worker.runtime.port import Healthcheck, RuntimeRefused, TaskRun
 LOG_BYTES_MAX = 10 * 1024 * 1024
 LOG_FILES_MAX = 3
 
-# Of `run.json`, what the monitor is told.
+# These keys are copied from `run.json` to `launch.json`, which the monitor reads.
 _STDIO_KEYS = ("tty", "open_stdin", "attach_first", "log_bytes_max", "log_files_max")
 
 
 def run_options(
     run: TaskRun, image_signal: str = "", image_check: Healthcheck | None = None
 ) -> dict[str, Any]:
-    """As `run.json` keeps them. Raises RuntimeRefused for options that are not known here."""
+    """Return the shared fields of `run.json`, or raise RuntimeRefused for an invalid option."""
     bytes_max, files_max = log_limits(run.log_driver, dict(run.log_options))
     stop_signal = run.stop_signal or image_signal
     if stop_signal:
@@ -39,14 +39,14 @@ def run_options(
 
 
 def launch_options(run: dict[str, Any]) -> dict[str, Any]:
-    """As `launch.json` keeps them, out of `run.json`."""
+    """Return the fields of `run.json` that the monitor needs in `launch.json`."""
     return {name: run[name] for name in _STDIO_KEYS}
 
 
 def log_limits(driver: str, options: dict[str, str]) -> tuple[int, int]:
-    """Bytes a file and files of a log, from Docker's json-file options.
+    """Parse Docker's json-file log options into the maximum file size and file count.
 
-    Raises RuntimeRefused for another driver, another option, or a value that is no size.
+    Raise RuntimeRefused for another log driver, an unknown option or an invalid value.
     """
     if driver not in ("", "json-file", "local"):
         raise RuntimeRefused(
@@ -87,7 +87,7 @@ def _file_count(text: str) -> int:
 
 
 def stop_signal_number(text: str) -> int:
-    """Raises RuntimeRefused where there is no such signal: an image may ask for any."""
+    """Return a signal's number, or raise RuntimeRefused if there is no such signal."""
     try:
         return signal_number(text)
     except ValueError as error:

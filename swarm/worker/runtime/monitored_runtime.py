@@ -1,4 +1,4 @@
-"""What the runtimes `process` and `oci` do alike, as monitors look after the tasks of both."""
+"""The base class of the process and oci runtimes, which both use monitor processes."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ from swarm.worker.runtime.subprocess_exec import run_check
 
 
 class MonitoredRuntime(ABC):
-    """The part of a Runtime (port.py) that asks no more than a task's monitor and its files."""
+    """Implements the `Runtime` methods that need only a task's monitor and status files."""
 
     def __init__(self, tasks: MonitoredTasks) -> None:
         self._tasks = tasks
@@ -99,12 +99,12 @@ class MonitoredRuntime(ABC):
 
     @abstractmethod
     async def _start_check(self, task_id: str, command: tuple[str, ...]) -> ExecProcess:
-        """A health check's command, begun."""
+        """Start a health check command in the task."""
 
     async def close(self) -> None:
         await self._tasks.close()
 
 
 def _signal_number(run: Mapping[str, Any], signal: str) -> int:
-    """`run`: as run.json has it. "" is the task's or image's own, or SIGTERM."""
+    """Return the number of `signal`, defaulting to the task's stop signal and then SIGTERM."""
     return stop_signal_number(signal or run.get("stop_signal") or "SIGTERM")

@@ -1,8 +1,8 @@
-"""Which mounts a task's container gets, those that only its image declares among them. Pure.
+"""The mounts of a task's container, including the volumes that its image declares.
 
-A volume without a name belongs to the task's slot: all tasks of the slot on this node get the same
-one. So a database that declares no volume keeps its data when its task is replaced, as it does in
-`docker compose` when a container is recreated.
+An anonymous volume belongs to the task's slot, so all tasks of that slot on this node share it. A
+database therefore keeps its data when its task is replaced, as it does when `docker compose`
+recreates a container.
 """
 
 from __future__ import annotations
@@ -18,10 +18,10 @@ from swarm.worker.runtime.volumes import ANONYMOUS_LABEL, SERVICE_LABEL, SLOT_LA
 
 
 def container_mounts(run: TaskRun, image: Mapping[str, Any], node: str = "") -> tuple[Mount, ...]:
-    """Return the task's mounts, then a volume for each further VOLUME of its image.
+    """Return the task's mounts, plus a volume for each other VOLUME that its image declares.
 
-    `image` is the "config" object of the image's configuration. `node` tells nodes apart that share
-    one store of volumes: the tasks of a global service have no other number.
+    `image` is the "config" object of the image's configuration. `node` distinguishes nodes that
+    share a volume store, because tasks of a global service have no slot number.
     """
     taken = {_clean_path(place.target) for place in (*run.mounts, *run.files)}
     declared = dict.fromkeys(map(_clean_path, image.get("Volumes") or ()))
@@ -34,7 +34,10 @@ def _clean_path(target: str) -> str:
 
 
 def _name_anonymous(mount: Mount, run: TaskRun, node: str) -> Mount:
-    """Name an anonymous volume. One with options is left as it is: its data is elsewhere."""
+    """Give an anonymous volume a stable name derived from its service, slot and target.
+
+    Volumes with a driver or options are unchanged, because their data is stored elsewhere.
+    """
     has_name = mount.kind != "volume" or mount.source
     if has_name or run.slot is None or mount.volume_driver or mount.volume_options:
         return mount
@@ -53,5 +56,5 @@ def _name_anonymous(mount: Mount, run: TaskRun, node: str) -> Mount:
 
 
 def volume_names(mounts: Sequence[Mount]) -> list[str]:
-    """Return the names of the volumes that have one."""
+    """Return the names of the named volumes among the mounts."""
     return [mount.source for mount in mounts if mount.kind == "volume" and mount.source]

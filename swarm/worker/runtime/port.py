@@ -1,11 +1,11 @@
-"""The port between the agent and whatever runs its tasks.
+"""The interface between the agent and the runtime drivers that run its tasks.
 
-One task is one container and is started once; all methods are keyed by the task's id. A driver
-keeps what it needs to find its containers again (names, labels, files of its own), so an agent that
-was killed makes a new driver with the same identity and goes on: `list`, then `start` and `wait` on
-what it found. Every method may be called again after a crash in its middle.
+Each task is one container, is started once, and is identified by its task ID. A driver stores
+enough to find its containers again. After a crash, the agent creates a new driver with the same
+identity, calls `list`, and then calls `start` and `wait` for each container. Every method must be
+safe to repeat after a crash.
 
-Times are unix nanoseconds (`*_ns`) or seconds of patience (`*_s`).
+Timestamps are Unix nanoseconds (`*_ns`), and timeouts are seconds (`*_s`).
 """
 
 from __future__ import annotations
@@ -20,9 +20,9 @@ from swarm.worker.runtime.volumes import SERVICE_LABEL, Volumes
 
 
 class RuntimeRefused(Exception):  # noqa: N818 - it is the verdict REJECTED
-    """This task can never run on this node as it is: the task is REJECTED.
+    """The task can never run on this node as specified, so it becomes REJECTED.
 
-    `field` names what is at fault ("image", "mounts", "limits.memory", ...).
+    `field` names the setting at fault, such as "image", "mounts" or "limits.memory".
     """
 
     def __init__(self, message: str, field: str = "") -> None:
@@ -31,9 +31,9 @@ class RuntimeRefused(Exception):  # noqa: N818 - it is the verdict REJECTED
 
 
 class RuntimeFailed(Exception):  # noqa: N818 - it is the verdict FAILED
-    """The attempt failed, another may not: the task is FAILED.
+    """The operation failed but a retry may succeed, so the task becomes FAILED.
 
-    `exit_code` is that of a start that failed: as a shell's, 127 where there is no such command.
+    For a failed start, `exit_code` follows shell conventions, such as 127 for a missing command.
     """
 
     def __init__(self, message: str, exit_code: int | None = None) -> None:
@@ -49,13 +49,13 @@ class Port(NamedTuple):
 
 
 class Endpoint(NamedTuple):
-    """Where a target port of a task is reachable from this node."""
+    """The address at which this node can reach one of a task's ports."""
 
     host: str
     port: int
 
 
-# In a host entry: the address at which a container reaches its node.
+# In an /etc/hosts entry, this placeholder stands for the node's address as seen from the container.
 HOST_GATEWAY = "host-gateway"
 
 
@@ -78,7 +78,7 @@ class Mount:
 
 @dataclass(frozen=True, slots=True)
 class TaskFile:
-    """A secret or a config: laid at `target` (absolute), kept in memory only, never on disk."""
+    """A secret or config that is mounted at the absolute path `target` and never hits the disk."""
 
     target: str
     data: bytes = field(repr=False)
@@ -183,10 +183,10 @@ class TaskRun:
 
 @dataclass(frozen=True, slots=True)
 class Started:
-    """A task that runs, or has run: then `pid` is 0.
+    """Information about a task that was started.
 
-    `address` is the container's own IP address, "" where it has none (process). `netns` is a path
-    to its network namespace, "" where it shares the node's.
+    `pid` is 0 once the task has exited. `address` is the container's IP address and `netns` is the
+    path of its network namespace. Both are empty if the task shares the node's network.
     """
 
     container_id: str
@@ -199,9 +199,10 @@ class Started:
 
 @dataclass(frozen=True, slots=True)
 class Exit:
-    """How a task ended. `exit_code` is 128 + n after signal n, and None where nobody saw the end.
+    """How a task exited.
 
-    `message` is "" or one line: why it never started, or why its end is unknown.
+    `exit_code` is 128 + n after signal n, or None if it is unknown. `message` may explain why the
+    task never started or why its exit code is unknown.
     """
 
     exit_code: int | None
@@ -218,18 +219,18 @@ class ContainerState(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Found:
-    """A container of this cluster and node that `list` found."""
+    """An existing container, as returned by `Runtime.list`."""
 
     task_id: str
     name: str
     state: ContainerState
     labels: Mapping[str, str]
-    exit: Exit | None = None  # when EXITED
+    exit: Exit | None = None  # This is set only in the state EXITED.
 
 
 @dataclass(frozen=True, slots=True)
 class LogLine:
-    """`data` ends with a newline unless it has none yet. A long line may come in pieces."""
+    """A line of a task's output, or part of a line if `data` has no trailing newline."""
 
     stream: Literal["stdout", "stderr"]
     timestamp_ns: int
@@ -237,7 +238,7 @@ class LogLine:
 
 
 class HealthStatus(Enum):
-    NONE = "none"  # no health check
+    NONE = "none"  # The task has no health check.
     STARTING = "starting"
     HEALTHY = "healthy"
     UNHEALTHY = "unhealthy"
@@ -247,12 +248,12 @@ class HealthStatus(Enum):
 class Health:
     status: HealthStatus
     failing_streak: int = 0
-    output: str = ""  # of the last check, shortened
+    output: str = ""  # The truncated output of the last health check.
 
 
 @dataclass(frozen=True, slots=True)
 class Stats:
-    """A measurement of a running task; 0 where the driver cannot tell."""
+    """The resource usage of a running task, with 0 for values that the driver can't measure."""
 
     cpu_total_ns: int
     memory_bytes: int
@@ -262,7 +263,7 @@ class Stats:
 
 @dataclass(frozen=True, slots=True)
 class Probe:
-    """`works` means that a container was just run and removed; else `reason` says why not."""
+    """The result of running a test container, with the `reason` if that failed."""
 
     works: bool
     reason: str = ""
@@ -276,16 +277,16 @@ class ExecOptions:
     user: str = ""
     working_dir: str = ""
     tty: bool = False
-    # Rows and columns of its terminal from the beginning; zeros where nobody knows.
+    # The terminal's initial size as (rows, columns), or (0, 0) if it is unknown.
     size: tuple[int, int] = (0, 0)
     open_stdin: bool = False
 
 
 class Stdio(Protocol):
-    """What a process reads and writes, in somebody's hands: it waits while they do not take it."""
+    """A connection to a process's standard streams. The process blocks if its output isn't read."""
 
     def output(self) -> AsyncIterator[LogLine]:
-        """What it writes, raw pieces as they come; ends when the process ends."""
+        """Yield raw chunks of output as they arrive, until the process exits."""
         ...
 
     async def write(self, data: bytes) -> None: ...
@@ -295,15 +296,15 @@ class Stdio(Protocol):
     async def resize(self, rows: int, columns: int) -> None: ...
 
     async def close(self) -> None:
-        """Lets go of it."""
+        """Disconnect from the process."""
         ...
 
 
 class Attachment(Stdio, Protocol):
-    """Of a task's first process, which `close` leaves as it is. Others may be attached too.
+    """A connection to a task's main process, which keeps running after `close`.
 
-    Where nobody was before, and the task was run with `attach_first`, its output is there from its
-    beginning; `close_stdin` ends the stdin of such a task alone, and of no terminal.
+    Several clients can be attached at once. With `attach_first`, the first client gets all output
+    from the start. `close_stdin` only affects `attach_first` tasks without a TTY.
     """
 
     @property
@@ -311,37 +312,40 @@ class Attachment(Stdio, Protocol):
 
     @property
     def stdin(self) -> bool:
-        """Whether it reads what is written."""
+        """Whether the task's stdin is open for input."""
         ...
 
 
 class ExecProcess(Stdio, Protocol):
-    """A command running inside a task. `close` kills it where it still runs and the driver can."""
+    """A command running inside a task, which `close` kills if the driver supports that."""
 
     async def wait(self) -> int:
-        """The exit code; call it after `output` has ended."""
+        """Return the command's exit code, after `output` has been read to the end."""
         ...
 
 
 class Images(Protocol):
-    """The images on this node."""
+    """A runtime driver's local image store."""
 
     async def has(self, reference: str) -> bool: ...
 
     async def load(self, archive: Path) -> list[str]:
-        """Takes in a `docker save` or OCI archive; returns the references that it held.
+        """Load a `docker save` or OCI archive, and return the references of its images.
 
-        Raises RuntimeRefused when the file is no such archive or is damaged.
+        Raise RuntimeRefused if the file is not such an archive or is damaged.
         """
         ...
 
 
 class Runtime(Protocol):
-    """What the agent uses. Methods raise RuntimeRefused or RuntimeFailed, nothing else."""
+    """The interface that every runtime driver implements.
+
+    Methods raise only RuntimeRefused or RuntimeFailed.
+    """
 
     @property
     def name(self) -> str:
-        """ "docker", "oci", "process" or "fake"."""
+        """The driver's name, as given to `--runtime`."""
         ...
 
     @property
@@ -351,52 +355,52 @@ class Runtime(Protocol):
     def volumes(self) -> Volumes: ...
 
     async def probe(self) -> Probe:
-        """Runs and removes a container; never raises."""
+        """Run and remove a test container, and report a failure in the result without raising."""
         ...
 
     async def bridge(self) -> str:
-        """The interface by which tasks' packets come to this node; "" where there is none."""
+        """Return the name of the tasks' bridge interface, or "" if there is none."""
         ...
 
     async def prepare(self, run: TaskRun) -> Sequence[str]:
-        """Makes the image be there and the container be created. Again: adopts what exists.
+        """Create the task's container unless it exists, and return the names of its volumes.
 
-        Returns the names of its volumes. Raises RuntimeRefused when a field cannot be honoured, or
-        there is no such image.
+        Raise RuntimeRefused if a setting isn't supported or the image doesn't exist.
         """
         ...
 
     async def start(self, task_id: str) -> Started:
-        """Starts a prepared task; one that was started already is adopted, and told about.
+        """Start a prepared task, or just describe it if it was already started.
 
-        Raises RuntimeFailed when its process cannot be started (the container is then exited).
+        Raise RuntimeFailed if its process can't be started, which leaves the container EXITED.
         """
         ...
 
     async def wait(self, task_id: str) -> Exit:
-        """Returns when the task has ended; at once when it did so meanwhile."""
+        """Wait for the task to exit, and return immediately if it already has."""
         ...
 
     async def stop(self, task_id: str, signal: str = "", grace_s: float = 10.0) -> None:
-        """Sends `signal` ("" is the task's or image's, or SIGTERM), after `grace_s` SIGKILL.
+        """Send `signal`, then SIGKILL after `grace_s`, and wait for the task to exit.
 
-        Returns when it has ended. A task that is unknown or has ended is no error.
+        The default signal is the task's stop signal, the image's, or SIGTERM. Do nothing if the
+        task is unknown or has exited.
         """
         ...
 
     async def kill(self, task_id: str) -> None:
-        """`stop` without grace."""
+        """Stop the task with SIGKILL, without a grace period."""
         ...
 
     async def signal(self, task_id: str, signal: str = "") -> None:
-        """To the task's first process, whatever that makes of it; "" as for `stop`.
+        """Send a signal, by default the stop signal, to the task's main process.
 
-        Raises RuntimeFailed where it does not run, RuntimeRefused where there is no such signal.
+        Raise RuntimeFailed if the task isn't running, or RuntimeRefused for an unknown signal.
         """
         ...
 
     async def remove(self, task_id: str) -> None:
-        """Leaves nothing of the task: process, cgroup, mounts, network, files, log. Repeatable."""
+        """Remove the task's processes, cgroup, mounts, network, files and log, if they exist."""
         ...
 
     def logs(
@@ -409,44 +413,44 @@ class Runtime(Protocol):
         until_ns: int = 0,
         streams: Sequence[str] = ("stdout", "stderr"),
     ) -> AsyncIterator[LogLine]:
-        """The output in order; with `follow` it goes on until the task has ended.
+        """Yield the task's output in order, and with `follow` continue until it exits.
 
-        `tail` counts lines from the end. It works on ended tasks until they are removed.
+        `tail` limits the output to the last lines. Logs are available until the task is removed.
         """
         ...
 
     async def attach(self, task_id: str) -> Attachment | None:
-        """To a task that was started. None: it has ended, and its log is all there is of it."""
+        """Attach to a started task, or return None if it has already exited."""
         ...
 
     async def list(self) -> list[Found]:
-        """The containers of this cluster and node, no others."""
+        """Return the containers that belong to this cluster and node."""
         ...
 
     def health(self, task_id: str) -> AsyncIterator[Health]:
-        """The health now, then each change of status, until the task ends.
+        """Yield the task's current health, then every change until the task exits.
 
-        Without a health check: NONE, and the end. The check runs while this is iterated, where the
-        driver runs it (process, oci).
+        A task without a health check yields only NONE. The process and oci drivers run the checks
+        only while this iterator is consumed.
         """
         ...
 
     async def stats(self, task_id: str) -> Stats: ...
 
     async def exec(self, task_id: str, options: ExecOptions) -> ExecProcess:
-        """A command beside the task's own process, with its environment, user and folder where
-        `options` say nothing else.
+        """Run a command in the task, by default with its environment, user and directory.
 
-        RuntimeFailed where it cannot be run; or a driver says so in the command's output.
+        If the command can't be run, a driver either raises RuntimeFailed or reports the error in
+        the output.
         """
         ...
 
     async def exec_detached(self, task_id: str, options: ExecOptions) -> None:
-        """As `exec`, for a command that goes on by itself, heard by nobody."""
+        """Run a command in the task in the background, and discard its output."""
         ...
 
     async def close(self) -> None:
-        """Lets go of sockets and helpers; containers stay."""
+        """Close the driver's sockets and helper processes, but leave containers running."""
         ...
 
 
@@ -457,7 +461,7 @@ TASK_LABEL = "com.docker.swarm.task.id"
 
 @dataclass(frozen=True, slots=True)
 class Identity:
-    """Whose containers a driver looks after."""
+    """The cluster and node whose containers a driver manages."""
 
     cluster_id: str
     node_id: str
@@ -472,7 +476,7 @@ def task_labels(
     task_id: str,
     task_name: str,
 ) -> dict[str, str]:
-    """The container labels of a task as Docker Swarm sets them (moby executor/container)."""
+    """Return a task's container labels as Docker Swarm sets them (moby executor/container)."""
     return {
         **run_labels,
         "com.docker.swarm.task": "",

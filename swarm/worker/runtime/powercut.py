@@ -1,4 +1,4 @@
-"""A power cut for a node of a local test cluster: all of its tasks die at once, unseen."""
+"""Simulation of a power failure for a node of a local test cluster."""
 
 from __future__ import annotations
 
@@ -16,11 +16,11 @@ GONE_TIMEOUT_S = 10.0
 
 
 def kill_node(state_dir: Path) -> int:
-    """Kills the monitors and tasks of the `process` and `oci` runtimes under `state_dir`.
+    """Kill all monitors and tasks of the process and oci runtimes under `state_dir`.
 
-    That is RuntimeConfig's (select.py). Nothing is written, as in a power cut; what a reboot would
-    take away (mounts, namespaces) stays until the task is removed. Returns how many tasks ran,
-    when all are dead.
+    As in a real power failure, no exit status is recorded. Mounts and namespaces remain until the
+    tasks are removed. Wait for the processes to die, and return the number of tasks that were
+    running.
     """
     directories = [state_dir / kind / "tasks" for kind in ("process", "oci")]
     tasks = [
@@ -38,7 +38,7 @@ def kill_node(state_dir: Path) -> int:
         roots += alive
         running += bool(alive)
     pids = {process.pid for process in roots}
-    # Frozen first, so that no monitor sees its task die and no task gets another child.
+    # Freeze all processes first, so that no monitor records an exit and no task forks.
     _signal_all(process_tree(pids, pids), signal.SIGSTOP)
     doomed = process_tree(pids, pids)
     descriptors = [found for found in map(open_pidfd, doomed) if found is not None]
@@ -48,7 +48,7 @@ def kill_node(state_dir: Path) -> int:
 
 
 def _wait_gone(descriptors: list[int]) -> None:
-    """Waits for the processes of these pidfds, which are readable at their end."""
+    """Wait until the processes behind these pidfds have exited, and close the pidfds."""
     deadline = time.monotonic() + GONE_TIMEOUT_S
     for descriptor in descriptors:
         poll = select.poll()

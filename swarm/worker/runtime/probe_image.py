@@ -1,4 +1,4 @@
-"""The smallest image that runs: one program that ends with 0. What `probe` runs a container of."""
+"""A minimal image, whose only program exits with 0, for testing whether a runtime works."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ PROBE_REFERENCE = "swarm/probe:latest"
 LOAD_ADDRESS = 0x400000
 HEADERS_BYTES = 64 + 56
 
-# exit(0): machine type of the ELF header, instructions.
+# Maps each architecture to its ELF machine type and the machine code for exit(0).
 PROGRAMS = {
     "x86_64": (62, bytes.fromhex("31ffb83c0000000f05")),
     "aarch64": (183, bytes.fromhex("000080d2a80b80d2010000d4")),
@@ -23,7 +23,7 @@ PROGRAMS = {
 
 
 async def run_probe(runtime: Runtime, task_id: str, scratch: Path) -> None:
-    """A container to its end. Raises RuntimeRefused or RuntimeFailed where it does not work."""
+    """Run a test container, and raise RuntimeRefused or RuntimeFailed unless it succeeds."""
     await asyncio.to_thread(scratch.mkdir, parents=True, exist_ok=True)
     image, command = await _ensure_image(runtime.images, scratch)
     try:
@@ -39,7 +39,7 @@ async def run_probe(runtime: Runtime, task_id: str, scratch: Path) -> None:
 
 
 async def _ensure_image(images: Images, scratch: Path) -> tuple[str, tuple[str, ...]]:
-    """Loads the image where it is missing; its reference and the command to run in it."""
+    """Load the probe image if it is missing, and return its reference and command."""
     program = PROGRAMS.get(platform.machine())
     if not await images.has(PROBE_REFERENCE):
         archive = scratch / "probe.tar"
@@ -53,7 +53,7 @@ async def _ensure_image(images: Images, scratch: Path) -> tuple[str, tuple[str, 
 
 
 def build_elf(machine: int, code: bytes) -> bytes:
-    """A static 64-bit program of one segment (elf(5))."""
+    """Wrap machine code in a static 64-bit ELF executable with one segment (see elf(5))."""
     size = HEADERS_BYTES + len(code)
     entry = LOAD_ADDRESS + HEADERS_BYTES
     header = struct.pack(

@@ -1,10 +1,10 @@
-"""The process runtime: a task is a plain process of this machine, with no isolation.
+"""The process runtime, which runs each task as a plain process without isolation.
 
-For a laptop without root, and for tests. What the process could not be given (a file system,
-limits, a host name of its own) is refused by name. A task gets a free port in `$PORT`, to which its
-first published target port leads, and `$PORT_<target>` for each published target port. Its secrets
-are files in `$SECRETS_DIR` and its configs in `$CONFIGS_DIR`, both in memory, as it has no
-/run/secrets of its own.
+It is meant for tests and for laptops without root. Settings that need isolation, such as mounts,
+limits or a hostname, are rejected.
+
+A task gets a free port in `$PORT_<target>` for each published port, and the first of them also in
+`$PORT`. Its secrets and configs are in-memory files in `$SECRETS_DIR` and `$CONFIGS_DIR`.
 """
 
 from __future__ import annotations
@@ -61,7 +61,7 @@ class User(NamedTuple):
 
 
 class _ExecContext(TypedDict):
-    """Where a command runs, and as who."""
+    """The environment, working directory and user for a command that is run in a task."""
 
     env: dict[str, str]
     cwd: str
@@ -69,7 +69,7 @@ class _ExecContext(TypedDict):
 
 
 class ProcessRuntime(MonitoredRuntime):
-    """A Runtime (port.py) whose tasks live under `state_dir`."""
+    """A runtime driver that runs plain processes and keeps their state under `state_dir`."""
 
     name = "process"
 
@@ -125,7 +125,7 @@ class ProcessRuntime(MonitoredRuntime):
         return ()
 
     def _write_files(self, run: TaskRun, user: User | None) -> list[str]:
-        """The variables that say where they are."""
+        """Write the task's secrets and configs, and return the variables that point to them."""
         if not run.files:
             return []
         files = {_file_name(file): file for file in run.files}
@@ -193,7 +193,7 @@ class ProcessRuntime(MonitoredRuntime):
         start_detached(options.command, **self._exec_context(task_id, options))
 
     def _exec_context(self, task_id: str, options: ExecOptions) -> _ExecContext:
-        """That of the task's own process, but for what `options` say."""
+        """Return the task's environment, directory and user, overridden by `options`."""
         self._tasks.running_process(task_id)
         launch = self._tasks.task_dir(task_id).read_launch() or {}
         user = User(*launch["user"]) if launch["user"] else None
@@ -204,7 +204,7 @@ class ProcessRuntime(MonitoredRuntime):
 
 
 class ProcessImages:
-    """There are none but the demo, which is a program that this package brings."""
+    """An image store that has only the demo image, which a bundled script stands in for."""
 
     async def has(self, reference: str) -> bool:
         return is_demo(reference)
@@ -216,7 +216,7 @@ class ProcessImages:
 
 
 def _run_record(run: TaskRun) -> dict[str, Any]:
-    """What `run.json` keeps. Raises RuntimeRefused for what a plain process cannot be given."""
+    """Return the contents of `run.json`, or raise RuntimeRefused for an unsupported setting."""
     _refuse_isolation(run)
     for file in run.files:
         _file_name(file)
@@ -262,8 +262,10 @@ def _refuse_isolation(run: TaskRun) -> None:
 
 
 def _file_name(file: TaskFile) -> str:
-    """`secrets/NAME` or `configs/NAME`. Raises RuntimeRefused for a target anywhere else, which on
-    this machine is nobody's to write to."""
+    """Map a secret's or config's target path to `secrets/NAME` or `configs/NAME`.
+
+    Raise RuntimeRefused for other targets, because they would be paths on the host.
+    """
     target = PurePosixPath(file.target)
     if target.is_relative_to(SECRETS_FOLDER):
         return f"secrets/{target.relative_to(SECRETS_FOLDER)}"
@@ -313,9 +315,9 @@ def _parse_rlimit(name: str, soft: int, hard: int) -> tuple[int, int, int]:
 
 
 def _resolve_user(text: str, field: str) -> User | None:
-    """`name|uid[:group|gid]` of this machine, None where that is swarmd's own user already.
+    """Resolve `name|uid[:group|gid]` on the host, or return None if no switch is needed.
 
-    Raises RuntimeRefused where there is none, or it is not ours to become.
+    Raise RuntimeRefused if the user doesn't exist or swarmd isn't allowed to switch to it.
     """
     name, _, group = text.partition(":")
     try:
@@ -342,7 +344,7 @@ def _resolve_user(text: str, field: str) -> User | None:
 
 
 def _home_and_name(uid: int) -> tuple[str, str]:
-    """And the name of a user, who may have neither."""
+    """Return a user's home directory and name, or "/" and the UID for an unknown user."""
     try:
         entry = pwd.getpwuid(uid)
     except KeyError:
@@ -356,8 +358,11 @@ def _port(key: str) -> Port:
 
 
 def _free_ports(targets: Iterable[str]) -> dict[str, int]:
-    """For each a number that nothing uses now, be it over TCP or UDP: a target port may be both,
-    and has one variable. All are held until the last is found."""
+    """Pick a different free host port for each target port.
+
+    Each must be free for both TCP and UDP, because the two protocols share one `$PORT_<target>`
+    variable.
+    """
     with contextlib.ExitStack() as held:
 
         def bind_free() -> int:
@@ -373,7 +378,7 @@ def _free_ports(targets: Iterable[str]) -> dict[str, int]:
 
 
 async def _end_leftovers(task: TaskDir) -> None:
-    """The first process died with the monitor; what it left is still in its session."""
+    """Kill the processes that remain in a task's session after its monitor has died."""
     child = task.read_child()
     if child is None:
         return
@@ -385,12 +390,12 @@ async def _end_leftovers(task: TaskDir) -> None:
 def _session_pids(child: ProcessId) -> list[int]:
     found = process_tree(set(), {child.pid})
     if any(other.pid == child.pid and other != child for other in found):
-        return []  # the pid has been given to somebody else: nothing of the task is left
+        return []  # The PID was reused, so none of the task's processes are left.
     return [process.pid for process in found]
 
 
 def _read_stats(pid: int) -> Stats:
-    """The sum over the task's processes."""
+    """Return the total CPU time and memory of all the task's processes."""
     ticks, pages = os.sysconf("SC_CLK_TCK"), os.sysconf("SC_PAGE_SIZE")
     cpu_ticks = memory = count = 0
     for process in process_tree({pid}, {pid}):

@@ -1,4 +1,4 @@
-"""Processes of this machine by pid and start time, which together name one process for good."""
+"""Operations on local processes, identified by PID and start time to be safe against PID reuse."""
 
 from __future__ import annotations
 
@@ -12,11 +12,11 @@ from typing import NamedTuple
 
 class ProcessId(NamedTuple):
     pid: int
-    start_time: int  # clock ticks since boot, field 22 of /proc/PID/stat
+    start_time: int  # In clock ticks since boot, from field 22 of /proc/PID/stat.
 
 
 def _read_stat(pid: int) -> list[str] | None:
-    """The fields of /proc/PID/stat from the state (field 3) on; None where there is none."""
+    """Return the fields of /proc/PID/stat from the third on, or None if the process is gone."""
     try:
         text = Path(f"/proc/{pid}/stat").read_text(errors="replace")
     except OSError:
@@ -25,13 +25,13 @@ def _read_stat(pid: int) -> list[str] | None:
 
 
 def is_alive(process: ProcessId) -> bool:
-    """Whether that very process is there and no zombie."""
+    """Return True if the process exists, has the same start time and is not a zombie."""
     fields = _read_stat(process.pid)
     return fields is not None and fields[0] not in "ZX" and int(fields[19]) == process.start_time
 
 
 def open_pidfd(process: ProcessId) -> int | None:
-    """A pidfd of that very process, or None where it has ended. The caller closes it."""
+    """Return a pidfd that the caller must close, or None if the process has exited."""
     try:
         descriptor = os.pidfd_open(process.pid)
     except OSError:
@@ -43,9 +43,9 @@ def open_pidfd(process: ProcessId) -> int | None:
 
 
 def send_signal(process: ProcessId, number: int) -> None:
-    """Signals that very process; one that has ended is no error.
+    """Send a signal to the process, unless it has already exited.
 
-    Raises PermissionError where it has become another user's, as by sudo.
+    Raise PermissionError if it has switched to another user, for example through sudo.
     """
     descriptor = open_pidfd(process)
     if descriptor is None:
@@ -58,7 +58,7 @@ def send_signal(process: ProcessId, number: int) -> None:
 
 
 async def wait_gone(process: ProcessId) -> None:
-    """Returns when that very process has ended."""
+    """Wait until the process has exited."""
     descriptor = open_pidfd(process)
     if descriptor is None:
         return
@@ -73,7 +73,7 @@ async def wait_gone(process: ProcessId) -> None:
 
 
 def process_tree(roots: set[int], sessions: set[int]) -> set[ProcessId]:
-    """The roots that live, all below them, and all in `sessions`; one pass over /proc."""
+    """Return the live processes in `roots` and `sessions`, and all their descendants."""
     parents: dict[int, int] = {}
     found: dict[int, ProcessId] = {}
     members = set(roots)

@@ -1,4 +1,4 @@
-"""Picks the runtime of a node: the one that was named, or the first that works."""
+"""The table of runtime drivers, and the selection of one for a node."""
 
 from __future__ import annotations
 
@@ -44,9 +44,9 @@ class Choice:
 
 
 def explain_choice(choice: Choice) -> str:
-    """Return why better runtimes were passed over, and what runs the containers instead.
+    """Explain why preferred runtimes were skipped, or return "" if none was.
 
-    For example "Docker isn't running, so runc runs the containers", or "".
+    An example is "Docker isn't running, so runc runs the containers".
     """
     if not choice.reasons:
         return ""
@@ -58,10 +58,11 @@ def explain_choice(choice: Choice) -> str:
 
 
 async def choose_runtime(name: str, config: RuntimeConfig, with_tasks: str = "") -> Choice:
-    """The runtime `name`, or for "auto" the first of docker, oci, process that works.
+    """Return the named runtime, or for "auto" the first one that works.
 
-    Where this node has tasks, on `with_tasks`, "auto" is that and no other, which would take them
-    for gone while they run. Raises RuntimeFailed, with the reason of each, when none works.
+    `with_tasks` names the runtime that already has tasks on this node. "auto" then tries only that
+    one, because any other would report the running tasks as lost. Raise RuntimeFailed if no runtime
+    works.
     """
     makers: dict[str, Callable[[], Runtime]] = {
         "docker": lambda: _docker(config),

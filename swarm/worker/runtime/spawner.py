@@ -1,4 +1,4 @@
-"""The agent's side of monitor/main.py: one spawner process, a monitor forked for each launch."""
+"""The agent's client for the spawner process, which forks a monitor for each task."""
 
 from __future__ import annotations
 
@@ -13,10 +13,10 @@ from swarm.worker.runtime.monitor.identity import start_time
 from swarm.worker.runtime.port import RuntimeFailed
 from swarm.worker.runtime.processes import ProcessId, wait_gone
 
-# To have a monitor forked: whoever kills spawners for want of memory may do so again.
+# A fork is tried several times, because the OOM killer may kill the spawner more than once.
 ATTEMPTS = 3
 
-# Python starts faster with -I -S, and then knows no modules but its own until it is told.
+# Python starts faster with -I -S, but then this package has to be added to sys.path by hand.
 PROGRAM = (
     "import sys; sys.path.append(sys.argv[1]); "
     "from swarm.worker.runtime.monitor.main import main; main()"
@@ -24,7 +24,7 @@ PROGRAM = (
 
 
 class Spawner:
-    """Starts monitors. Its process is started at the first launch, and again if it was killed."""
+    """Launches monitors through a helper process, which is started or restarted on demand."""
 
     def __init__(self) -> None:
         self._process: Process | None = None
@@ -34,9 +34,10 @@ class Spawner:
         self._settled: dict[str, asyncio.Future[None]] = {}
 
     async def launch(self, directory: Path) -> None:
-        """Returns when the task of that directory has started, or its monitor has given up.
+        """Launch a monitor, and wait until its task has started or failed to start.
 
-        Its files tell which. Raises RuntimeFailed when no monitor can be started.
+        The outcome is recorded in the task's directory. Raise RuntimeFailed if no monitor can be
+        started.
         """
         key = str(directory)
         if "\n" in key:
@@ -60,8 +61,11 @@ class Spawner:
             settled.cancel()
 
     async def _fork_monitor(self, key: str, forked: asyncio.Future[int]) -> int:
-        """The monitor's pid. A spawner that is killed meanwhile may have forked it: of two monitors
-        the second ends at once."""
+        """Ask the spawner to fork a monitor, and return the monitor's PID.
+
+        Retrying after the spawner dies is safe, because a second monitor for the same task exits
+        immediately.
+        """
         for _ in range(ATTEMPTS):
             process, reader = await self._ensure_running()
             assert process.stdin is not None
@@ -72,7 +76,7 @@ class Spawner:
         raise RuntimeFailed("the process that starts tasks was killed")
 
     async def close(self) -> None:
-        """Ends the spawner; monitors stay."""
+        """Stop the spawner process, but leave the monitors running."""
         process, self._process = self._process, None
         if process is None:
             return
@@ -82,13 +86,13 @@ class Spawner:
             self._reader.cancel()
             await asyncio.gather(self._reader, return_exceptions=True)
         transport = process._transport  # pyright: ignore  # noqa: SLF001 - asyncio has no other way
-        # A monitor that still starts its task holds the pipe open, and asyncio would wait for it.
+        # Close stdout, or asyncio would wait for monitors that still hold the pipe open.
         transport.get_pipe_transport(1).close()  # pyright: ignore
         await process.wait()
         transport.close()  # pyright: ignore
 
     async def _ensure_running(self) -> tuple[Process, asyncio.Task[None]]:
-        """One that lives, and whoever reads what it says: to its end."""
+        """Start the spawner if needed, and return it with the task that reads its replies."""
         async with self._starting:
             if (
                 self._process is None
@@ -129,7 +133,7 @@ class Spawner:
 
 
 async def _wait_pid_gone(pid: int) -> None:
-    """The spawner reaps its monitors itself, so a pid may be gone, or a zombie, by now."""
+    """Wait until a monitor exits, allowing for a process that has already been reaped."""
     try:
         process = ProcessId(pid, start_time(pid))
     except (OSError, IndexError):

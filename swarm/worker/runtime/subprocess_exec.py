@@ -1,4 +1,4 @@
-"""A command in a task that is a child process of the agent: plain, or `runc exec`."""
+"""Commands for `exec` that run as child processes of the agent, directly or through runc."""
 
 from __future__ import annotations
 
@@ -26,7 +26,8 @@ from swarm.worker.runtime.processes import process_tree
 
 READ_BYTES = 64 * 1024
 CHECK_OUTPUT_BYTES_MAX = 64 * 1024
-# What a command has left behind may hold its output open: it is read for so long after its end.
+# Stop waiting for output this long after a command exits, because background processes may keep its
+# pipes open.
 _DRAIN_TIMEOUT_S = 1.0
 _KILL_WAIT_S = 5.0
 _POLL_S = 0.01
@@ -49,7 +50,7 @@ except OSError as error:
 
 
 class SubprocessExec:
-    """An ExecProcess over a child process, with pipes or a terminal of its own."""
+    """An `ExecProcess` backed by a child process with pipes or a pseudo-terminal."""
 
     def __init__(self, process: Process, terminal: int | None, *, reaper: bool = False) -> None:
         self._process = process
@@ -70,11 +71,11 @@ class SubprocessExec:
         user: tuple[int, int, Sequence[int]] | None = None,
         reaper: bool = False,
     ) -> SubprocessExec:
-        """Raises RuntimeFailed when the command cannot be run.
+        """Start the command, or raise RuntimeFailed if it can't be run.
 
-        `reaper`: `argv` is who waits for the command, and ends after it, never before.
-        With `control` the terminal is the command's controlling one, else it passes on what comes
-        from another; `user` is who it becomes.
+        With `control`, the PTY becomes the command's controlling terminal. Otherwise it is a raw
+        relay for another terminal. `user` is the (uid, gid, groups) to run as. `reaper` means that
+        `argv` is a wrapper that waits for the real command and must not be killed before it.
         """
         terminal, theirs = pty.openpty() if tty else (None, None)
         if terminal is not None:
@@ -82,10 +83,12 @@ class SubprocessExec:
         if theirs is not None and not control:
             setraw(theirs)
         if control and theirs is not None:
-            # Not by preexec_fn, which is unsafe in a process with threads.
+            # Use a wrapper script, because preexec_fn is unsafe in a process with threads.
             wrapper = (sys.executable, "-I", "-S", "-c", TAKE_TERMINAL)
             argv = (*wrapper, json.dumps(user), *argv)
-            user = None  # the wrapper becomes it, who may read the interpreter
+            # The wrapper switches user itself, because that user may be unable to read the Python
+            # interpreter.
+            user = None
         stdin = PIPE if open_stdin else DEVNULL
         uid, gid, groups = user or (None, None, None)
         try:
@@ -168,19 +171,21 @@ class SubprocessExec:
                     data = os.read(terminal, READ_BYTES)
                 except BlockingIOError:
                     continue
-                except OSError:  # EIO: the command has closed its side
+                except OSError:  # EIO means that the command has closed its terminal.
                     return
                 if not data:
                     return
                 yield data
         finally:
-            if self._terminal is not None:  # else it is another's descriptor by now
+            # After `close`, the file descriptor may already have been reused.
+            if self._terminal is not None:
                 loop.remove_reader(terminal)
 
     async def write(self, data: bytes) -> None:
         if self._terminal is not None:
             with suppress(OSError):
-                # On no thread, which would go on after a cancel, with what is another's file then.
+                # Poll instead of using a thread, which could outlive a cancellation and write to a
+                # reused file descriptor.
                 while True:
                     data = data[_try_write(self._terminal, data) :]
                     if not data:
@@ -201,7 +206,8 @@ class SubprocessExec:
     async def resize(self, rows: int, columns: int) -> None:
         if self._terminal is not None:
             _set_winsize(self._terminal, rows, columns)
-            with suppress(ProcessLookupError, PermissionError):  # by sudo it is another user's
+            # The command may have exited, or switched to another user through sudo.
+            with suppress(ProcessLookupError, PermissionError):
                 os.killpg(self._process.pid, signal.SIGWINCH)
 
     async def wait(self) -> int:
@@ -211,7 +217,8 @@ class SubprocessExec:
     async def close(self) -> None:
         if self._terminal is not None:
             asyncio.get_running_loop().remove_reader(self._terminal)
-            os.close(self._terminal)  # which ends what is another user's, too
+            # Closing the terminal also hangs up processes that run as another user.
+            os.close(self._terminal)
             self._terminal = None
         if self._process.returncode is None:
             await kill_process_tree(self._process, but=self._process.pid if self._reaper else 0)
@@ -219,7 +226,10 @@ class SubprocessExec:
 
 
 def merge_env(own: Iterable[str], given: Iterable[str]) -> dict[str, str]:
-    """A command's, by those of its task. A name alone takes one away, as in Docker."""
+    """Merge two lists of `NAME=value` entries, with later entries winning.
+
+    As in Docker, a name without `=` unsets the variable.
+    """
     found: dict[str, str] = {}
     for item in (*own, *given):
         name, equals, value = item.partition("=")
@@ -237,7 +247,7 @@ def start_detached(
     cwd: str | Path,
     user: tuple[int, int, Sequence[int]] | None = None,
 ) -> None:
-    """A command that outlives the agent. Raises RuntimeFailed when it cannot be run."""
+    """Start a command that outlives the agent, or raise RuntimeFailed if it can't be run."""
     uid, gid, groups = user or (None, None, None)
     try:
         process = subprocess.Popen(
@@ -258,27 +268,32 @@ def start_detached(
 
 
 async def kill_process_tree(process: Process, but: int = 0) -> None:
-    """Also what has a session of its own, as what `runc exec` runs in a container. `but`: the one
-    that ends by itself then."""
+    """Kill a process and all its descendants, including those in other sessions.
+
+    The process with the PID `but` is left to exit by itself.
+    """
     for found in await asyncio.to_thread(process_tree, {process.pid}, {process.pid}):
         if found.pid != but:
             with suppress(ProcessLookupError, PermissionError):
                 os.kill(found.pid, signal.SIGKILL)
-    with suppress(TimeoutError):  # there is what can't be killed
+    with suppress(TimeoutError):  # Some processes can't be killed, so don't wait forever.
         async with asyncio.timeout(_KILL_WAIT_S):
             await _wait_exit(process)
     _close_pipes(process)
 
 
 def _close_pipes(process: Process) -> None:
-    """Whatever got away may hold the other ends, and read nothing."""
+    """Close the process's pipes, even if a surviving child still holds the other ends."""
     if process.stdin is not None and process.stdin.transport.get_write_buffer_size():
         process.stdin.transport.abort()
     process._transport.close()  # pyright: ignore  # noqa: SLF001 - no other way
 
 
 async def _wait_exit(process: Process) -> int:
-    """Its exit code. asyncio's own `wait` is for its pipes too, which others may hold open."""
+    """Poll until the process exits, and return its exit code.
+
+    asyncio's `wait` also waits for the pipes to close, which background processes can prevent.
+    """
     while True:
         if process.returncode is not None:
             return process.returncode
@@ -286,7 +301,7 @@ async def _wait_exit(process: Process) -> int:
 
 
 async def run_check(process: ExecProcess) -> tuple[int, bytes]:
-    """Runs a health check's command to its end; its exit code and output."""
+    """Wait for a health check command to finish, and return its exit code and output."""
     output = bytearray()
     try:
         async for line in process.output():
@@ -298,13 +313,12 @@ async def run_check(process: ExecProcess) -> tuple[int, bytes]:
 
 
 def _set_winsize(terminal: int, rows: int, columns: int) -> None:
-    """As the kernel takes it, which wants its size in pixels too."""
     size = struct.pack("4H", rows & 0xFFFF, columns & 0xFFFF, 0, 0)
     fcntl.ioctl(terminal, termios.TIOCSWINSZ, size)
 
 
 def _try_write(descriptor: int, data: bytes) -> int:
-    """How much of it was taken."""
+    """Write without blocking, and return the number of bytes written."""
     try:
         return os.write(descriptor, data)
     except BlockingIOError:

@@ -1,4 +1,4 @@
-"""The directory of one task that a monitor looks after: its files, and what they say."""
+"""The agent's access to the status files in a task's directory."""
 
 from __future__ import annotations
 
@@ -18,18 +18,22 @@ from swarm.worker.runtime.processes import ProcessId, is_alive
 
 @dataclass(frozen=True, slots=True)
 class TaskProcess:
-    """The first process of a task."""
+    """The main process of a started task."""
 
     process: ProcessId
     started_at_ns: int
 
 
-# When no process started: of a monitor from before the machine was started anew.
+# A start time that matches no process, used for monitors from before the last reboot.
 NEVER = -1
 
 
 class TaskDir:
-    """`run.json` is the driver's and comes last in `prepare`; of the others monitor/ tells."""
+    """A task's state directory.
+
+    The driver writes `run.json` as the last step of `prepare`. The `monitor` package documents the
+    other files.
+    """
 
     def __init__(self, path: Path) -> None:
         self.path = path
@@ -46,7 +50,7 @@ class TaskDir:
         return self.path.is_dir()
 
     def read_run(self) -> dict[str, Any] | None:
-        """What `prepare` noted; None where it did not come to its end."""
+        """Return the contents of `run.json`, or None if `prepare` hasn't completed."""
         return self._read_json("run.json")
 
     def write_run(self, content: dict[str, Any]) -> None:
@@ -65,7 +69,7 @@ class TaskDir:
         return ProcessId(content["pid"], content["start_time"] if _is_this_boot(content) else NEVER)
 
     def read_started(self) -> TaskProcess | None:
-        """None also after a start of the machine: whoever has its number now is somebody else."""
+        """Return the task's main process, or None if it wasn't started since the last boot."""
         content = self._read_json("started.json")
         if content is None or not _is_this_boot(content):
             return None
@@ -73,9 +77,8 @@ class TaskDir:
         return TaskProcess(process, content["started_at_ns"])
 
     def read_child(self) -> ProcessId | None:
-        """What was to become the task's first process, also where the monitor was killed before it
-        could say that it has."""
-        # A monitor of an earlier version has not written the first.
+        """Return the task's forked process, even if the monitor died before recording a start."""
+        # Monitors from older versions don't write `child.json`.
         content = self._read_json("child.json") or self._read_json("started.json")
         if content is None or not _is_this_boot(content):
             return None
@@ -86,7 +89,7 @@ class TaskDir:
         return Exit(**content) if content else None
 
     def write_lost(self) -> Exit:
-        """Notes that nobody saw the end, as the monitor was killed."""
+        """Record that the task's exit status is unknown because its monitor was killed."""
         lost = Exit(
             None,
             time.time_ns(),
@@ -99,12 +102,13 @@ class TaskDir:
             "oom": lost.oom,
             "message": lost.message,
         }
-        with suppress(OSError):  # on a full disk it is found out again
+        # If the disk is full, the dead monitor is simply detected again next time.
+        with suppress(OSError):
             self._write_json("exit.json", content)
         return lost
 
     def state(self) -> ContainerState:
-        """EXITED without `exit()` means that the monitor was killed."""
+        """Return the task's state, which is also EXITED if its monitor was killed."""
         if self.read_exit() is not None:
             return ContainerState.EXITED
         monitor = self.read_monitor()
@@ -115,11 +119,11 @@ class TaskDir:
         return ContainerState.EXITED
 
     def forbid_start(self) -> bool:
-        """No monitor starts it from now on. False: one is about to, and will say who it is."""
+        """Prevent any monitor from starting the task, or return False if one is starting it."""
         try:
             lock = os.open(self.path / "lock", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         except OSError:
-            return True  # on a full disk a monitor gets no further, either
+            return True  # The disk is full, so a monitor can't start the task either.
         try:
             fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
             if self.read_monitor() is None:
@@ -134,7 +138,7 @@ class TaskDir:
         return True
 
     def _read_json(self, name: str) -> dict[str, Any] | None:
-        """None also where a power cut has left the name and not its content."""
+        """Read a JSON file, or return None if it is missing or a power failure truncated it."""
         try:
             return cast("dict[str, Any]", json.loads((self.path / name).read_bytes()))
         except (FileNotFoundError, NotADirectoryError, ValueError):
@@ -149,5 +153,5 @@ class TaskDir:
 
 
 def _is_this_boot(content: dict[str, Any]) -> bool:
-    """Whether the machine has run on since this was written."""
+    """Return True if the record was written since the machine last booted."""
     return content["boot"] == boot_id()

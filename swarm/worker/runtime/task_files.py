@@ -1,4 +1,4 @@
-"""Secrets and configs of tasks on this node: files in memory, mounted into the containers."""
+"""Tasks' secrets and configs, stored as in-memory files that are mounted into containers."""
 
 from __future__ import annotations
 
@@ -17,20 +17,20 @@ MEMORY_FILE_SYSTEMS = ("tmpfs", "ramfs")
 
 
 class MountedFile(NamedTuple):
-    path: Path  # on this machine
-    target: str  # in the container
+    path: Path  # The file's path on the host.
+    target: str  # The file's path in the container.
 
 
 class TaskFiles:
-    """Lays the files under a directory of this node's own on a tmpfs, whatever the disk."""
+    """Writes secrets and configs to a per-node directory on a tmpfs, so they stay off the disk."""
 
     def __init__(self, *owner: str) -> None:
-        """`owner`: words that are this runtime's on this node alone."""
+        """Derive the directory name from `owner`, which must be unique to this node's runtime."""
         name = "\0".join(owner)
         self._name = f"swarm-{hashlib.sha256(name.encode()).hexdigest()[:16]}"
 
     def write(self, task_id: str, files: tuple[TaskFile, ...]) -> list[MountedFile]:
-        """Raises RuntimeRefused where this machine has no tmpfs to write to."""
+        """Write a task's secrets and configs, or raise RuntimeRefused if there is no tmpfs."""
         if not files:
             return []
         names = [str(number) for number in range(len(files))]
@@ -43,9 +43,10 @@ class TaskFiles:
     def write_named(
         self, task_id: str, files: Mapping[str, TaskFile], user: tuple[int, int] | None = None
     ) -> Path:
-        """The directory with the files by their names in it, which is `user`'s (uid, gid).
+        """Write the files under the given names, and return their directory.
 
-        Raises RuntimeRefused where this machine has no tmpfs to write to.
+        `user` is the (uid, gid) that owns the directory. Raise RuntimeRefused if there is no
+        writable tmpfs.
         """
         _refuse_foreign_owners(files.values())
         directory = self._find_tmpfs() / self._name / task_id
@@ -56,14 +57,14 @@ class TaskFiles:
             for name, file in files.items():
                 for folder in reversed(Path(name).parents[:-1]):
                     (directory / folder).mkdir(exist_ok=True)
-                    (directory / folder).chmod(0o755)  # whatever our umask is
+                    (directory / folder).chmod(0o755)  # Set the mode regardless of the umask.
                 _write_file(directory / name, file)
         except OSError as error:
             raise RuntimeFailed(f"cannot write secrets to memory: {error.strerror}") from None
         return directory
 
     def remove(self, task_id: str) -> None:
-        """The node's directory goes with its last task."""
+        """Delete a task's secrets and configs, and the node's directory if it is now empty."""
         for root in memory_folders():
             directory = root / self._name / task_id
             if directory.is_dir():
@@ -82,23 +83,30 @@ class TaskFiles:
 
 
 def _make_task_dir(directory: Path) -> None:
-    """The directory of a task, in that of its node. Raises RuntimeRefused, OSError."""
+    """Create a task's private directory inside the node's directory.
+
+    Raise RuntimeRefused if another user owns the node's directory, or OSError if creation fails.
+    """
     parent = directory.parent
     while True:
         parent.mkdir(mode=0o700, exist_ok=True)
         found = parent.lstat()
-        # On /dev/shm anybody could have been here first.
+        # /dev/shm is world-writable, so another user could have created this path.
         if found.st_uid != os.geteuid() or not stat.S_ISDIR(found.st_mode):
             raise RuntimeRefused(f"{parent} belongs to another user. Remove it.", "files")
-        with suppress(FileNotFoundError):  # the node's last task was removed in between
-            # Others may go through, to a task's directory that is theirs, but see no names.
+        # Retry if the parent directory was just deleted along with the node's last task.
+        with suppress(FileNotFoundError):
+            # Mode 711 lets users reach their own task's directory without listing the others.
             parent.chmod(0o711)
             directory.mkdir(mode=0o700, exist_ok=True)
             return
 
 
 def _refuse_foreign_owners(files: Iterable[TaskFile]) -> None:
-    """Only root may give a file away; 0 stands for whoever swarmd runs as."""
+    """Raise RuntimeRefused if a file needs another owner and swarmd isn't running as root.
+
+    An ID of 0 stands for swarmd's own user or group.
+    """
     if os.geteuid() == 0:
         return
     for file in files:
@@ -127,7 +135,7 @@ def _write_file(path: Path, file: TaskFile) -> None:
 
 
 def memory_folders() -> list[Path]:
-    """Where a tmpfs may be; whether it is one is another question."""
+    """Return the directories that are usually on a tmpfs, without checking that they are."""
     own = os.environ.get("XDG_RUNTIME_DIR", "")
     return [Path(name) for name in ("/run", own, "/dev/shm") if name]  # noqa: S108 - it is a tmpfs
 

@@ -1,4 +1,4 @@
-"""The port's part about volumes, and which volumes are anonymous."""
+"""The volume interface of runtime drivers, and the labels that mark anonymous volumes."""
 
 from __future__ import annotations
 
@@ -10,49 +10,50 @@ from swarm import api
 
 SERVICE_LABEL = "com.docker.swarm.service.id"
 SLOT_LABEL = "swarm.slot"
-# Docker's own label: `docker volume prune` removes these volumes, and named ones only with --all.
+# Docker uses this label too. Without --all, `docker volume prune` removes only volumes that have
+# it.
 ANONYMOUS_LABEL = "com.docker.volume.anonymous"
 
 
 @dataclass(frozen=True, slots=True)
 class Volume:
-    """A volume that has a name. `in_use`: a container has it, whether that runs or not."""
+    """A named volume, which is `in_use` if any running or stopped container mounts it."""
 
     name: str
     driver: str
     mountpoint: str
-    created_at_ns: int = 0  # 0: nobody knows
+    created_at_ns: int = 0  # This is 0 if the creation time is unknown.
     labels: Mapping[str, str] = field(default_factory=dict[str, str])
     options: Mapping[str, str] = field(default_factory=dict[str, str])
     in_use: bool = False
 
 
 class Volumes(Protocol):
-    """The volumes on this node. Methods raise RuntimeRefused or RuntimeFailed, nothing else."""
+    """A runtime driver's volumes. Methods raise only RuntimeRefused or RuntimeFailed."""
 
     async def list(self) -> list[Volume]:
-        """Return the volumes that tasks of this cluster made, and no others."""
+        """Return the volumes that were created by this cluster's tasks."""
         ...
 
     async def on_disk(self, names: Collection[str] | None = None) -> list[api.NodeVolume]:
-        """Return the volumes whose data is on this node's own disk, also those made by hand.
+        """Return the volumes stored on this node's local disk, including manually created ones.
 
-        Volumes of other clusters and other people's anonymous ones are left out. With `names`,
-        return only the volumes that have one of these names.
+        Skip volumes of other clusters and anonymous volumes that we didn't create. If `names` is
+        given, return only those volumes.
         """
         ...
 
     async def remove(self, name: str) -> int | None:
-        """Remove a volume of this cluster. One that is not there is no error.
+        """Remove a volume of this cluster if it exists.
 
-        Return the bytes that it took, or None if the driver cannot tell. Raise RuntimeRefused
-        while a container has the volume, or is about to.
+        Return the bytes freed, or None if the driver can't tell. Raise RuntimeRefused if a
+        container uses the volume or is about to.
         """
         ...
 
 
 class NoVolumes:
-    """Of a driver whose tasks have none."""
+    """The `Volumes` implementation for drivers that don't support volumes."""
 
     async def list(self) -> list[Volume]:
         return []
@@ -68,7 +69,7 @@ class NoVolumes:
 
 
 def node_volume(name: str, labels: Mapping[str, str]) -> api.NodeVolume:
-    """Return what managers are told of a volume with these labels."""
+    """Build the description of a volume that the node reports to the managers."""
     if ANONYMOUS_LABEL not in labels:
         return api.NodeVolume(name=name)
     slot = labels.get(SLOT_LABEL, "")

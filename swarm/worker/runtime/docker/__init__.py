@@ -1,1 +1,1 @@
-"""The Docker Engine as a runtime, through its API; Podman's socket speaks it too."""
+"""The runtime driver for the Docker Engine API, which also works with Podman's socket."""

@@ -1,4 +1,4 @@
-"""A task as the Docker Engine's container configuration (Engine API, POST /containers/create)."""
+"""Conversion of a task to the request body of Docker's `POST /containers/create`."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ NANOSECONDS = 1_000_000_000
 def container_config(
     run: TaskRun, identity: Identity, files: Sequence[MountedFile], image: str
 ) -> dict[str, Any]:
-    """What to create, with the labels by which this node finds it again."""
+    """Return Docker's container configuration for a task, including its ownership labels."""
     config: dict[str, Any] = {
         "Image": image,
         "Entrypoint": list(run.command) or None,
@@ -32,7 +32,7 @@ def container_config(
         "Tty": run.tty,
         "OpenStdin": run.open_stdin,
         "StdinOnce": run.open_stdin and run.attach_first,
-        # Kept by the engine for whoever asks: says that somebody attaches at once.
+        # Docker stores this flag, so a restarted agent can tell that a client is about to attach.
         "AttachStdout": run.attach_first,
         "StopTimeout": -(-run.stop_grace_period_ns // NANOSECONDS),
         "ExposedPorts": {f"{port.target}/{port.protocol}": {} for port in run.ports},
@@ -110,7 +110,8 @@ def mount_config(mount: Mount, identity: Identity) -> dict[str, Any]:
     if mount.kind == "bind" and mount.propagation:
         config["BindOptions"] = {"Propagation": mount.propagation}
     if mount.kind == "volume":
-        # By it a volume is known to be this cluster's. One without a name goes with its container.
+        # The label marks a named volume as this cluster's. Unnamed volumes don't need it, because
+        # they are removed with their container.
         own = {CLUSTER_LABEL: identity.cluster_id} if mount.source else {}
         options: dict[str, Any] = {
             "NoCopy": mount.no_copy,

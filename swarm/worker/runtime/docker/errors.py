@@ -1,4 +1,4 @@
-"""The engine's words, made into the port's two verdicts."""
+"""Translation of Docker's errors into RuntimeRefused and RuntimeFailed."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from aiodocker import DockerError
 
 from swarm.worker.runtime.port import RuntimeFailed, RuntimeRefused
 
-CONNECTION_STATUS = 900  # aiodocker's own, for an engine that does not answer
+CONNECTION_STATUS = 900  # aiodocker reports this status when Docker is unreachable.
 
 LOGIN_WORDS = ("unauthorized", "authentication required", "incorrect username", "no basic auth")
 MISSING_WORDS = (
@@ -28,7 +28,7 @@ INVALID_WORDS = ("invalid reference format",)
 
 @asynccontextmanager
 async def engine_errors(what: str) -> AsyncGenerator[None, None]:
-    """Raises RuntimeFailed for what goes wrong inside, as "cannot <what>: <why>"."""
+    """Turn Docker and connection errors into RuntimeFailed("cannot <what>: <why>")."""
     try:
         yield
     except (DockerError, aiohttp.ClientError, OSError, TimeoutError) as error:
@@ -36,14 +36,14 @@ async def engine_errors(what: str) -> AsyncGenerator[None, None]:
 
 
 async def raise_for_status(response: aiohttp.ClientResponse) -> None:
-    """Raise DockerError for an answer that is one."""
+    """Raise DockerError if the HTTP status is 400 or higher."""
     if response.status >= 400:
         said = await response.json(content_type=None)
         raise DockerError(response.status, said.get("message", "refused"))
 
 
 def describe_error(error: Exception) -> str:
-    """One line."""
+    """Return the error's message as a single line."""
     if isinstance(error, asyncio.TimeoutError):
         return "Docker did not answer in time"
     text = error.message if isinstance(error, DockerError) else str(error)
@@ -51,7 +51,7 @@ def describe_error(error: Exception) -> str:
 
 
 def pull_error(image: str, error: Exception) -> RuntimeRefused | RuntimeFailed:
-    """A refused login, a missing image and an unreachable registry are three different things."""
+    """Classify a failed pull, for example as a refused login or an unreachable registry."""
     text = describe_error(error)
     lower = text.lower()
     if NO_ROOM_WORDS in lower:

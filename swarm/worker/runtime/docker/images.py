@@ -1,4 +1,4 @@
-"""The engine's images."""
+"""Loading, saving and pulling images through the Docker Engine API."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ CHUNK_BYTES = 1024 * 1024
 
 
 class DockerImages:
-    """An Images (port.py) over the engine's own store."""
+    """The `Images` interface, backed by Docker's own image store."""
 
     def __init__(self, docker: Docker) -> None:
         self._docker = docker
@@ -45,7 +45,7 @@ class DockerImages:
     async def load(self, archive: Path) -> list[str]:
         references: list[str] = []
         try:
-            # aiodocker does not type this call.
+            # aiodocker has no type annotations for `import_image`.
             pieces = cast(
                 "AsyncIterator[dict[str, Any]]",
                 self._docker.images.import_image(_read_chunks(archive), stream=True),
@@ -68,7 +68,7 @@ class DockerImages:
         return references
 
     async def save(self, reference: str, archive: Path) -> None:
-        """Writes an archive that `load` takes; RuntimeRefused when there is no such image."""
+        """Export an image as an archive, or raise RuntimeRefused if it doesn't exist."""
         if not await self.has(reference):
             raise RuntimeRefused(f'Image "{reference}" is not on this node.', "image")
         exported = cast(
@@ -84,10 +84,13 @@ class DockerImages:
                 await asyncio.to_thread(file.close)
 
     async def pull(self, reference: str, registry_auth: str) -> None:
-        """Raises RuntimeRefused or RuntimeFailed (`pull_verdict`)."""
+        """Pull an image from its registry.
+
+        Raise RuntimeRefused for a bad name or login, and RuntimeFailed if a retry may succeed.
+        """
         name, auth = reference, decode_login(reference, registry_auth)
         if auth and "/" not in reference:
-            # aiodocker wants a name with a slash where it is given credentials.
+            # aiodocker requires a slash in the image name when credentials are given.
             name = f"docker.io/library/{reference}"
         try:
             async for _ in self._docker.images.pull(name, auth=auth or None, stream=True):

@@ -1,4 +1,4 @@
-"""The engine's log stream, cut into lines with their times (Engine API, "Stream format")."""
+"""Parsing of Docker's log stream into timestamped lines (Engine API, "Stream format")."""
 
 from __future__ import annotations
 
@@ -14,20 +14,24 @@ from swarm.worker.runtime.line_joiner import LineJoiner
 from swarm.worker.runtime.port import LogLine
 
 _STAMP = re.compile(r"([\d-]{10}T[\d:]{8})(?:\.(\d{1,9}))?(Z|[+-]\d\d:\d\d)")
-# The engine keeps a longer line in pieces of this size, which all have the time of the first.
+# Docker splits long log lines into chunks of this size, which all share one timestamp.
 PIECE_BYTES = 16 * 1024
 HEADER = struct.Struct(">BxxxL")
 STREAMS: dict[int, Literal["stdout", "stderr"]] = {1: "stdout", 2: "stderr"}
 
 
-# Of more lines than this, the last ones are those of the engine, which counts pieces.
+# `tail` counts whole lines up to this limit. A larger value is passed to Docker, which counts
+# chunks.
 EXACT_TAIL_MAX = 10_000
-# So many may be written between the two requests of a tail.
+# Tailing takes two requests. This margin allows for log chunks that are written between them.
 _TAIL_MARGIN_CHUNKS = 10_000
 
 
 class EngineLog:
-    """The log of one container. `get` asks the engine for it, with these parameters."""
+    """Reader for one container's log.
+
+    `get` sends the log request to Docker with the given query parameters.
+    """
 
     def __init__(self, get: Callable[[Mapping[str, str]], Any], *, tty: bool) -> None:
         self._get = get
@@ -42,7 +46,10 @@ class EngineLog:
         until_ns: int,
         streams: Sequence[str],
     ) -> AsyncIterator[LogLine]:
-        """Yield lines, long ones in pieces. Raises what aiohttp and aiodocker raise."""
+        """Yield log lines, with long lines split into chunks.
+
+        Errors from aiohttp and aiodocker propagate.
+        """
         params = {
             "stdout": str(int("stdout" in streams)),
             "stderr": str(int("stderr" in streams)),
@@ -60,12 +67,12 @@ class EngineLog:
             yield line
 
     async def _locate_tail(self, count: int, params: Mapping[str, str]) -> tuple[int, int]:
-        """Return how many pieces the last lines have at most, and the time of the first line."""
+        """Return enough chunks to cover the last `count` lines, and the first line's time."""
         pieces = count
         while True:
             pieces *= 8
             joiner, found = LineJoiner(), 0
-            # One more line, as the first piece may be the end of a longer one.
+            # Keep one extra line, because the first chunk may be the end of a longer line.
             times_ns: deque[int] = deque(maxlen=count + 1)
             async for piece in self._read_chunks({**params, "tail": str(pieces)}):
                 found += 1
@@ -86,7 +93,7 @@ class EngineLog:
 
 
 class LogParser:
-    """Takes in the bytes of a log asked for with timestamps; with `tty` it has no frames."""
+    """Incremental parser for Docker's timestamped log stream, which is unframed with a TTY."""
 
     def __init__(self, tty: bool) -> None:
         self._tty = tty
@@ -97,7 +104,7 @@ class LogParser:
         return self._raw_lines() if self._tty else self._framed_lines()
 
     def flush(self) -> list[LogLine]:
-        """The last line of a terminal, if it had no end."""
+        """Return the last line of a TTY log if it has no trailing newline."""
         text, self._buffer = self._buffer, b""
         return _parse_line("stdout", text) if self._tty and text.partition(b" ")[2] else []
 
@@ -124,17 +131,17 @@ class LogParser:
             for line in _parse_line("stdout", _with_one_stamp(piece) + b"\n")
         ]
         if len(self._buffer) >= PIECE_BYTES:
-            # What draws on its terminal may never end a line.
+            # Emit a partial line, because a full-screen program may never write a newline.
             text = _with_one_stamp(self._buffer)
             stamp_size = text.find(b" ") + 1
             lines += _parse_line("stdout", text[:-stamp_size])
-            # The next piece's stamp may have begun.
+            # Keep the end of the buffer, which may hold the start of the next chunk's timestamp.
             self._buffer = text[:stamp_size] + text[-stamp_size:]
         return lines
 
 
 def _with_one_stamp(text: bytes) -> bytes:
-    """Remove the times of a line's further pieces, which nothing divides from a terminal's text."""
+    """Remove the timestamps that Docker inserts between the chunks of a long TTY line."""
     stamp, space, data = text.partition(b" ")
     return stamp + space + data.replace(stamp + space, b"")
 
@@ -152,7 +159,10 @@ def _format_seconds(unix_ns: int) -> str:
 
 
 def unix_ns(stamp: str) -> int:
-    """RFC 3339 with up to nine decimals; 0 for Go's zero time. Podman's logs are in local time."""
+    """Convert an RFC 3339 timestamp to Unix nanoseconds, and Go's zero time to 0.
+
+    Zone offsets are supported, because Podman logs in local time.
+    """
     if stamp.startswith("0001-"):
         return 0
     parts = _STAMP.fullmatch(stamp)

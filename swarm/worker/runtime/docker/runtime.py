@@ -1,4 +1,4 @@
-"""The docker runtime: a task is a container of the Docker Engine, named and labelled as Swarm's."""
+"""The docker runtime, which runs tasks as containers with Docker Swarm's names and labels."""
 
 from __future__ import annotations
 
@@ -58,22 +58,22 @@ from swarm.worker.uninterrupted import uninterrupted
 
 SOCKETS = ("/var/run/docker.sock", "/run/podman/podman.sock")
 PROBE_TIMEOUT_S = 30.0
-# The one that containers are on where nothing else is said.
+# Containers join this Docker network by default.
 BRIDGE_NETWORK = "bridge"
-# Docker names the interface of that network; Podman does not, and has this one for it.
+# Podman doesn't report the interface of its default network, but uses this name for it.
 PODMAN_BRIDGE = "podman0"
 RECONNECT_S = 1.0
 REMOVAL_POLL_S = 0.1
 REMOVAL_WAIT_S = 10.0
-# So long what a task with `attach_first` writes waits for somebody to attach.
+# The early output of an `attach_first` task is held this long for a client to attach.
 HOLD_S = 10.0
 
 
 class DockerRuntime:
-    """A Runtime (port.py) over an engine's socket.
+    """A runtime driver that talks to the Docker Engine over its socket.
 
-    `host` is a path or URL, "" for $DOCKER_HOST or the usual places. `scratch` is a directory for
-    archives of images on their way into the engine.
+    `host` is a path or URL. If it is empty, $DOCKER_HOST or a standard socket is used. `scratch` is
+    a directory for temporary image archives.
     """
 
     name = "docker"
@@ -85,10 +85,11 @@ class DockerRuntime:
         self._files = TaskFiles(identity.cluster_id, identity.node_id)
         self._client: Docker | None = None
         self._container_ids: dict[str, str] = {}
-        # Created by us, so not started by anybody yet; whether somebody attaches at once.
+        # Maps each task that was created but not yet started to its `attach_first` flag.
         self._unstarted: dict[str, bool] = {}
         self._demo = asyncio.Lock()
-        # Of tasks with `attach_first`, attached to before their start: for the first that comes.
+        # Attachments opened before an `attach_first` task starts are kept here for its first
+        # client.
         self._held: dict[str, DockerAttachment] = {}
 
     @property
@@ -99,13 +100,13 @@ class DockerRuntime:
                 self._client = Docker(url)
             except ValueError as error:
                 raise RuntimeFailed(f"{url}: {error}") from None
-            # Each task has a call that waits for its end: aiohttp's hundred are too few.
+            # Lift aiohttp's limit of 100 connections, because every running task holds one open.
             self._client.connector._limit = 0  # pyright: ignore  # noqa: SLF001 - no other way
         return self._client
 
     @property
     def client(self) -> Docker:
-        """For what the port does not have: building."""
+        """The underlying aiodocker client, for calls that the `Runtime` interface doesn't cover."""
         return self._docker
 
     @property
@@ -154,9 +155,12 @@ class DockerRuntime:
     async def _ensure_created(
         self, run: TaskRun, files: Sequence[MountedFile], image: str
     ) -> Sequence[str]:
-        """Creates the container; returns the names of its volumes. Raises DockerError."""
+        """Create or adopt the task's container, and return the names of its volumes.
+
+        Raise DockerError if Docker refuses.
+        """
         shown = await self._docker.images.inspect(image)
-        # Nodes of a local test cluster share an engine.
+        # Volume names must differ by node, because the nodes of a local cluster share one Docker.
         mounts = container_mounts(run, shown.get("Config") or {}, node=str(self._scratch))
         run = replace(run, mounts=mounts)
         config = container_config(run, self._identity, files, image)
@@ -173,7 +177,7 @@ class DockerRuntime:
         return names
 
     async def _adopt_container(self, run: TaskRun) -> None:
-        """The name is taken: by this very task, or by somebody else's container."""
+        """Reuse the container that has the task's name, or fail if it belongs to someone else."""
         found = await (await self._docker.containers.get(run.name)).show()
         labels: dict[str, str] = found["Config"].get("Labels") or {}
         ours = (self._identity.cluster_id, self._identity.node_id, run.task_id)
@@ -205,7 +209,11 @@ class DockerRuntime:
         return state.parse_started(await self._inspect(container))
 
     async def _start_once(self, container: DockerContainer) -> None:
-        """An engine that goes away in the middle is waited for: it alone knows what it has done."""
+        """Start the container exactly once.
+
+        If the connection drops, wait for Docker to come back and ask whether the container has
+        started.
+        """
         asked = False
         while True:
             try:
@@ -258,7 +266,8 @@ class DockerRuntime:
                     raise RuntimeFailed(describe_error(error)) from None
                 await asyncio.sleep(RECONNECT_S)
             except (aiohttp.ClientError, OSError):
-                await asyncio.sleep(RECONNECT_S)  # the engine restarts; its containers may live
+                # Docker may be restarting while the container keeps running.
+                await asyncio.sleep(RECONNECT_S)
 
     async def stop(self, task_id: str, signal: str = "", grace_s: float = 10.0) -> None:
         async with engine_errors(f"stop task {task_id}"):
@@ -302,7 +311,7 @@ class DockerRuntime:
                         break
                     if error.status != 409 or time.monotonic() > deadline:
                         raise
-                    await asyncio.sleep(REMOVAL_POLL_S)  # the engine is removing it already
+                    await asyncio.sleep(REMOVAL_POLL_S)  # Docker is already removing the container.
                 else:
                     break
         self._container_ids.pop(task_id, None)
@@ -353,7 +362,7 @@ class DockerRuntime:
         filters = {"container": [container.id], "event": ["health_status", "die", "destroy"]}
         while True:
             try:
-                # Listening comes before looking, so nothing falls between them.
+                # Subscribe to events before inspecting the container, so that no change is missed.
                 async with self._get_stream("events", {"filters": json.dumps(filters)}) as response:
                     await raise_for_status(response)
                     while True:
@@ -390,7 +399,7 @@ class DockerRuntime:
             await stream.__aenter__()
         process = DockerExec(command, stream)
         if options.tty and all(options.size):
-            with suppress(RuntimeFailed):  # it may have ended already
+            with suppress(RuntimeFailed):  # The command may already have exited.
                 await process.resize(*options.size)
         return process
 
@@ -417,13 +426,13 @@ class DockerRuntime:
             self._client = None
 
     def _get_stream(self, path: str, params: Mapping[str, str]) -> Any:
-        """A GET whose answer is a stream, which aiodocker has no call for."""
+        """Send a streaming GET request to an endpoint that aiodocker doesn't wrap."""
         docker = self._docker
         url = f"{docker.docker_host}/{docker.api_version}/{path}"
         return docker.session.get(url, params=params, timeout=aiohttp.ClientTimeout())
 
     async def _exit_code(self, container: DockerContainer) -> int | None:
-        """Of a start that failed; None where the engine does not say."""
+        """Return the exit code of a failed start, or None if Docker doesn't report one."""
         try:
             found = await container.show()
         except (DockerError, aiohttp.ClientError, OSError):
@@ -452,7 +461,7 @@ class DockerRuntime:
         return found[0]
 
     async def _list_containers(self, labels: list[str]) -> list[DockerContainer]:
-        """The containers of this cluster and node, and no others."""
+        """Return the containers of this cluster and node that have all the given labels."""
         wanted = [
             f"{CLUSTER_LABEL}={self._identity.cluster_id}",
             f"{NODE_LABEL}={self._identity.node_id}",
@@ -468,7 +477,7 @@ async def _attach(container: DockerContainer, config: Mapping[str, Any]) -> Dock
 
 
 def engine_url(host: str) -> str:
-    """Where the engine listens. Raises RuntimeFailed where there is nothing to try."""
+    """Return the URL of Docker's socket, or raise RuntimeFailed if none is found."""
     host = host or os.environ.get("DOCKER_HOST", "")
     if host:
         return f"unix://{host}" if host.startswith("/") else host

@@ -1,4 +1,4 @@
-"""What the engine shows of a container, as the port says it."""
+"""Conversion of Docker's inspect and stats responses to the runtime interface's types."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from swarm.worker.runtime.port import (
 )
 
 OUTPUT_CHARACTERS_MAX = 4096
-# Podman has the last one, for as long as a container takes to stop.
+# Only Podman uses the state "stopping", while it waits for a container to exit.
 RUNNING = ("running", "paused", "restarting", "stopping")
 
 
@@ -52,7 +52,7 @@ def _ip_address(shown: dict[str, Any]) -> str:
 
 
 def parse_exit(shown: dict[str, Any]) -> Exit | None:
-    """How it ended; None while it runs, and before it was started."""
+    """Return how the container exited, or None if it is running or hasn't started."""
     state = shown["State"]
     message = " ".join(str(state.get("Error") or "").split())
     if state.get("Running") or state["Status"] in RUNNING:
@@ -60,7 +60,7 @@ def parse_exit(shown: dict[str, Any]) -> Exit | None:
     if state["Status"] == "created":
         if not message:
             return None
-        # The engine could not start it: nothing ran, so nothing had an exit code.
+        # Docker could not start the container, so there is no exit code.
         return Exit(None, unix_ns(shown["Created"]), False, message)
     return Exit(
         int(state["ExitCode"]),
@@ -94,7 +94,7 @@ def parse_health(shown: dict[str, Any]) -> Health:
 
 
 def _cache_bytes(memory: dict[str, Any]) -> int:
-    """By the kernel when asked: of files that nobody reads. Groups of version 1, then 2."""
+    """Return the size of the reclaimable page cache, from cgroup v1 or v2 statistics."""
     details: dict[str, Any] = memory.get("stats") or {}
     return int(details.get("total_inactive_file", details.get("inactive_file", 0)))
 

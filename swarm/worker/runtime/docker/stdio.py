@@ -1,4 +1,4 @@
-"""Connections of the engine that carry stdio: of a command, and of a container's own process."""
+"""Docker connections that carry the standard streams for `exec` and `attach`."""
 
 from __future__ import annotations
 
@@ -14,14 +14,14 @@ from swarm.worker.runtime.docker.errors import engine_errors
 from swarm.worker.runtime.port import LogLine
 
 STDERR = 2
-# For what was typed last to be taken; a task may never read it.
+# Closing waits at most this long for pending input, because the task may never read it.
 _FLUSH_TIMEOUT_S = 1.0
-# The engine would take Docker's own keys for itself; whoever is attached looks for theirs.
+# An unlikely key sequence stops Docker from intercepting detach keys, which our client handles.
 _NO_DETACH_KEYS = "ctrl-^,ctrl-_,ctrl-],ctrl-^,ctrl-_,ctrl-]"
 
 
 class _Connection:
-    """A Stdio (port.py) but for the size of its terminal."""
+    """The stream handling that Docker's exec and attach connections share."""
 
     def __init__(self, stream: Stream) -> None:
         self._stream = stream
@@ -57,7 +57,10 @@ class _Connection:
 
 
 class DockerExec(_Connection):
-    """An ExecProcess (port.py). The engine cannot kill a command, so `close` only lets go."""
+    """A command started with Docker's exec API.
+
+    Docker can't kill such a command, so `close` only disconnects from it.
+    """
 
     def __init__(self, command: Exec, stream: Stream) -> None:
         super().__init__(stream)
@@ -74,10 +77,9 @@ class DockerExec(_Connection):
 
 
 class DockerAttachment(_Connection):
-    """An Attachment (port.py).
+    """A connection to the standard streams of a Docker container's main process.
 
-    Without a terminal, the engine ends the stdin of a container that was run with `attach_first`
-    when the connection ends, whoever ends it.
+    If the task has `attach_first` and no TTY, Docker closes its stdin when this connection ends.
     """
 
     def __init__(

@@ -1,4 +1,4 @@
-"""The engine's volumes, as far as they concern this cluster."""
+"""Listing and removal of the Docker volumes that this cluster uses."""
 
 from __future__ import annotations
 
@@ -18,18 +18,18 @@ from swarm.worker.runtime.volumes import Volume, node_volume
 
 _ANONYMOUS_NAME = re.compile(r"[0-9a-f]{64}")
 _MOUNTS = Path("/proc/self/mountinfo")
-# File systems whose data other machines have as well, or that have none on a disk.
+# Network and in-memory file systems, whose data doesn't tie a task to this node.
 _NOT_ON_DISK = re.compile(
     r"nfs\d?|cifs|smb\w*|ceph|glusterfs|lustre|beegfs|afs|ocfs2|gfs2|9p|virtiofs|fuse\..*|tmpfs|ramfs"
 )
 
 
 class DockerVolumes:
-    """A Volumes (runtime/volumes.py). The engine gives a volume its labels when it makes it: one
-    that was there before does not have ours.
+    """The `Volumes` interface, backed by Docker's volumes.
 
-    `adopted` is a folder. It has a file for each volume of another cluster that a task of this one
-    has had, by the volume's name.
+    Docker sets labels only when it creates a volume, so an existing volume can't be relabelled as
+    ours. Instead, the folder `adopted` has a marker file for each volume of another cluster that
+    one of our tasks has used.
     """
 
     def __init__(self, docker: Docker, cluster_id: str, adopted: Path) -> None:
@@ -46,7 +46,7 @@ class DockerVolumes:
         return [_parse_volume(shown, in_use=shown["Name"] not in names) for shown in found]
 
     async def _list_matching(self, filters: dict[str, list[str]]) -> list[dict[str, Any]]:
-        # aiodocker does not type its calls for volumes.
+        # aiodocker has no type annotations for its volume calls.
         answer = cast("dict[str, Any]", await self._docker.volumes.list(filters=filters))
         return answer["Volumes"] or []
 
@@ -62,7 +62,7 @@ class DockerVolumes:
         for shown in found:
             name: str = shown["Name"]
             labels: dict[str, str] = shown.get("Labels") or {}
-            # The engine takes a name for a pattern.
+            # Docker's name filter is a pattern, so check for an exact match.
             if names is not None and name not in names:
                 continue
             if self._is_relevant(name, labels, asked_for=names is not None) and _is_local(shown):
@@ -120,7 +120,7 @@ def _is_local(shown: Mapping[str, Any]) -> bool:
 
 
 def _file_system_of(path: str) -> str:
-    """Return the type of the file system that the path is on, "" if that can't be told."""
+    """Return the type of the file system that contains the path, or "" if it is unknown."""
     lines = _MOUNTS.read_text(errors="surrogateescape").splitlines() if _MOUNTS.exists() else ()
     places = {line.split(" ")[4]: line.partition(" - ")[2].split(" ")[0] for line in lines}
     parents = (str(parent) for parent in (Path(path), *Path(path).parents))

@@ -1,26 +1,26 @@
-"""The monitor: a small process that outlives swarmd and looks after one task each.
+"""The monitor, a small process that supervises one task and survives restarts of swarmd.
 
-What runs first is the spawner (main.py): it reads the path of a task's directory per line on stdin,
-forks a monitor for it, and ends at the end of stdin. A forked monitor costs 1 ms and shares its
-memory with the spawner. That is why nothing here imports anything else of the package, nor what is
-slow to import.
+The agent starts a single spawner process (main.py). The spawner reads one task directory per line
+from stdin, forks a monitor for each, and exits when stdin closes. A fork takes 1 ms and shares
+memory with the spawner. To keep it that cheap, this package imports no other part of swarm and no
+slow modules.
 
-A monitor has its own session and is the subreaper of its task, so it sees the end of everything the
-task leaves behind. In the task's directory it reads `launch.json` and writes, each by rename:
+A monitor runs in its own session and is its task's subreaper, so it also reaps the task's orphans.
+It holds a lock on the file `lock`, reads `launch.json`, and writes these files to the task's
+directory:
 
-    monitor.json  {"pid", "start_time", "boot"}          while it lives it holds a lock on `lock`
-    child.json    {"pid", "start_time", "boot"}          of a process, before it becomes the task
+    monitor.json  {"pid", "start_time", "boot"} of the monitor
+    child.json    {"pid", "start_time", "boot"} of a plain process, written before its exec
     started.json  {"pid", "start_time", "boot", "started_at_ns"}
-    log           one line a record: `<unix ns> <o|e> <F|P> <text>`, P where a line goes on
-    exit.json     {"exit_code", "finished_at_ns", "oom", "message"}   on disk before it ends
+    log           one record per line: `<unix ns> <o|e> <F|P> <text>`, with P for a partial line
+    exit.json     {"exit_code", "finished_at_ns", "oom", "message"}, synced before the monitor exits
 
-On its socket `attach` guests come and go. Frames (frames.py) go both ways: the monitor sends
-WELCOME, then what the task writes, STDOUT and STDERR, and ends the connection after the task's end;
-it takes STDIN, STDIN_END and SIZE. What a task with `attach_first` writes waits for the first
-guest, in memory and then in the task's own pipe, for HOLD_S at most. Its stdin, if it has no
-terminal, ends with STDIN_END or when the last guest has gone. A task whose output a guest does not
-take waits for them.
+Clients connect to the socket `attach` and exchange frames (frames.py). The monitor sends WELCOME,
+then STDOUT and STDERR, and disconnects when the task exits. Clients send STDIN, STDIN_END and SIZE.
+A slow client blocks the task's output. With `attach_first`, output is held for up to HOLD_S until a
+client connects. If such a task has no TTY, its stdin closes on STDIN_END or when the last client
+disconnects.
 
-On the spawner's stdout stands `forked <pid> <directory>`, and later, from the monitor itself,
-`settled <directory>`: the task has started or could not be.
+The spawner prints `forked <pid> <directory>` to stdout. The monitor prints `settled <directory>`
+there once the task has started or failed to start.
 """

@@ -1,4 +1,4 @@
-"""The directory of a task, as its monitor writes it. The agent's side is task_dir.py."""
+"""The monitor's access to a task's directory, which the agent reads through `TaskDir`."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import os
 import socket
 from typing import Any
 
-# What a file with a few numbers in it takes.
+# Status files are padded to this size, so that their disk space can be reserved in advance.
 RESERVED_BYTES = 512
 
 
@@ -19,7 +19,7 @@ class Directory:
         return f"{self.path}/{name}"
 
     def reserve_space(self, name: str) -> None:
-        """Room for `write`: the task may end because it has filled the disk."""
+        """Reserve disk space for a status file, in case the task fills the disk."""
         flags = os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC
         descriptor = os.open(self.file(f"{name}.new"), flags, 0o600)
         os.write(descriptor, b" " * RESERVED_BYTES)
@@ -41,7 +41,7 @@ class Directory:
 
     def listen(self, name: str) -> socket.socket:
         listener = socket.socket(socket.AF_UNIX)
-        # By a relative name: a socket's path may have 108 bytes at most.
+        # Bind to a relative path, because Unix socket paths are limited to 108 bytes.
         os.chdir(self.path)
         mask = os.umask(0o177)
         listener.bind(name)

@@ -1,14 +1,14 @@
-"""What goes over a monitor's socket `attach`: frames, each a kind, a length, and so many bytes."""
+"""The protocol of a monitor's `attach` socket, whose frames hold a type, a length and data."""
 
 from __future__ import annotations
 
 import struct
 
 HEAD = struct.Struct(">cI")
-SIZES = struct.Struct(">HH")  # rows, columns
+SIZES = struct.Struct(">HH")  # A terminal size is sent as rows, then columns.
 WELCOME, STDOUT, STDERR = b"a", b"o", b"e"
 STDIN, STDIN_END, SIZE = b"i", b"f", b"w"
-# As much is read of a stream at once.
+# The maximum number of bytes to read from a stream in one call.
 READ_BYTES = 64 * 1024
 
 
@@ -17,7 +17,7 @@ def encode_frame(kind: bytes, data: bytes = b"") -> bytes:
 
 
 def split_frames(received: bytes) -> tuple[list[tuple[bytes, bytes]], bytes]:
-    """The frames that have come whole, and the rest."""
+    """Return the complete frames in the buffer, and the bytes that are left over."""
     found: list[tuple[bytes, bytes]] = []
     while len(received) >= HEAD.size:
         kind, size = HEAD.unpack_from(received)

@@ -1,4 +1,4 @@
-"""Who is attached to a task: shows them what it writes, and hands it what they type."""
+"""The monitor's handling of clients that are attached to a task's standard streams."""
 
 from __future__ import annotations
 
@@ -23,12 +23,12 @@ from swarm.worker.runtime.monitor.frames import (
 )
 
 HOLD_S = 10.0
-# What may wait in memory for whoever is slow to take it.
+# At most this much data is buffered for a slow reader before the writer is blocked.
 WAITING_BYTES_MAX = 64 * 1024
 
 
 class AttachedClients:
-    """Who is attached to the task: shows them what it writes, and hands it what they type."""
+    """Sends a task's output to its attached clients and forwards their input to the task."""
 
     def __init__(
         self, listener: socket.socket, stdin: int | None, tty: bool, attach_first: bool
@@ -39,9 +39,9 @@ class AttachedClients:
         self._tty = tty
         self._attach_first = attach_first
         self._clients: dict[int, Client] = {}
-        self._input = b""  # what the task has not read yet
+        self._input = b""  # Client input that the task has not read yet.
         self._input_ended = False
-        # For the first to come; None: nobody is waited for (any more).
+        # Output that is held for the first client, or None if no client is expected.
         self._held: bytes | None = b"" if attach_first else None
         self._held_until = time.monotonic() + HOLD_S
         listener.setblocking(False)
@@ -50,13 +50,13 @@ class AttachedClients:
             os.set_blocking(stdin, False)
 
     def have_room(self) -> bool:
-        """Do all of them take what the task writes?"""
+        """Return True if every client's buffer has room for more output."""
         if self._held is not None and len(self._held) >= WAITING_BYTES_MAX:
             return False
         return all(len(guest.unsent) < WAITING_BYTES_MAX for guest in self._clients.values())
 
     def timeout_s(self) -> float | None:
-        """How long to wait for something to happen; None: for ever."""
+        """Return how long to keep waiting for the first client, or None if none is expected."""
         if self._held is None:
             return None
         left_s = self._held_until - time.monotonic()
@@ -65,7 +65,7 @@ class AttachedClients:
         return max(0.0, left_s)
 
     def send_output(self, stream: bytes, data: bytes) -> None:
-        """What the task wrote."""
+        """Send a chunk of the task's output to all attached clients."""
         shown = encode_frame(stream, data)
         if self._held is not None:
             self._held += shown
@@ -74,8 +74,11 @@ class AttachedClients:
             self._flush_client(guest)
 
     def close(self) -> None:
-        """The task has ended. Who is slow gets the rest from a process of its own: neither does the
-        task's end wait for them, nor do they lose it."""
+        """Stop accepting clients after the task has exited.
+
+        A forked child sends the remaining output to each slow client, so the monitor can exit
+        without losing data.
+        """
         self._listener.close()
         for guest in self._clients.values():
             if guest.unsent and os.fork() == 0:
@@ -93,7 +96,7 @@ class AttachedClients:
         try:
             connection, _ = self._listener.accept()
         except OSError:
-            return  # it was gone before its turn came
+            return  # The client disconnected before it was accepted.
         connection.setblocking(False)
         guest = Client(connection, encode_frame(WELCOME) + (self._held or b""))
         self._held = None
@@ -139,7 +142,7 @@ class AttachedClients:
         self._flush_stdin()
 
     def _flush_stdin(self, _descriptor: int = 0, _mask: int = 0) -> None:
-        """Hand the task what was typed, as far as it takes it."""
+        """Write as much buffered input to the task's stdin as is possible without blocking."""
         if self._stdin is None:
             return
         try:
@@ -147,7 +150,7 @@ class AttachedClients:
                 self._input = self._input[os.write(self._stdin, self._input) :]
         except BlockingIOError:
             pass
-        except OSError:  # it reads no more
+        except OSError:  # The task has closed its stdin.
             self._input, self._input_ended = b"", True
         waits = self._stdin in self.selector.get_map()
         if self._input and not waits:
@@ -161,7 +164,7 @@ class AttachedClients:
             self._update_selector(guest)
 
     def _update_selector(self, guest: Client) -> None:
-        """No more than the task reads, nor before it has room for what it sees."""
+        """Poll a client for reads while the input buffer has room, and for pending writes."""
         events = selectors.EVENT_READ if len(self._input) < WAITING_BYTES_MAX else 0
         events |= selectors.EVENT_WRITE if guest.unsent else 0
         known = guest.connection in self.selector.get_map()
@@ -178,7 +181,7 @@ class AttachedClients:
             self.selector.unregister(guest.connection)
         guest.connection.close()
         if not self._clients:
-            # They may have been killed, and nobody else would end it.
+            # Close stdin now, because a client that was killed never sends STDIN_END.
             self._end_stdin()
             self._flush_stdin()
 
@@ -187,14 +190,14 @@ class AttachedClients:
 
 
 class Client:
-    """One who is attached."""
+    """The connection and buffers of one attached client."""
 
     def __init__(self, connection: socket.socket, unsent: bytes) -> None:
         self.connection = connection
         self.unsent = unsent
-        self.received = b""  # the beginning of a frame
+        self.received = b""  # Holds an incomplete frame until the rest arrives.
 
 
 def _pack_winsize(size: bytes) -> bytes:
-    """As the kernel takes it, which wants its size in pixels too."""
+    """Convert a SIZE frame to the kernel's `struct winsize`, with zero pixel dimensions."""
     return struct.pack("HHHH", *SIZES.unpack(size), 0, 0)

@@ -1,4 +1,4 @@
-"""What names a process for good: its pid, when it started, and in which run of the machine."""
+"""A process identity that is safe against PID reuse: the PID, start time and boot ID."""
 
 from __future__ import annotations
 
@@ -10,12 +10,12 @@ def process_identity(pid: int) -> dict[str, Any]:
 
 
 def start_time(pid: int) -> int:
-    """When a process started, in clock ticks since boot (proc(5))."""
+    """Return a process's start time in clock ticks since boot, as described in proc(5)."""
     with open(f"/proc/{pid}/stat", "rb") as file:  # noqa: PTH123 - pathlib is slow to import
         return int(file.read().rpartition(b")")[2].split()[19])
 
 
 def boot_id() -> str:
-    """Machines that start alike give the same pids at the same times: this is another each time."""
+    """Return the kernel's boot ID, which is needed because PIDs and start times can repeat."""
     with open("/proc/sys/kernel/random/boot_id") as file:  # noqa: PTH123
         return file.read().strip()

@@ -1,4 +1,4 @@
-"""The log of a task on disk, and how what it writes becomes records. log_file.py reads them."""
+"""Writing of a task's output to rotating log files."""
 
 from __future__ import annotations
 
@@ -6,15 +6,19 @@ import codecs
 import os
 from collections.abc import Iterator
 
-LINE_BYTES_MAX = 1024 * 1024  # of memory for each stream; a longer line becomes several records
-# An unfinished line that is this long is written after this time: its end may never come.
+LINE_BYTES_MAX = 1024 * 1024  # Longer lines are split into several records to limit memory use.
+# A partial line of at least LONG_LINE_BYTES is logged after LONG_LINE_S, because its newline may
+# never come.
 LONG_LINE_BYTES = 16 * 1024
 LONG_LINE_S = 1.0
 
 
 class LineSplitter:
-    """Cuts one stream into records of the log. Those that come at once are a nanosecond apart: by
-    its time a reader who comes back knows what it has had."""
+    """Splits an output stream into log records.
+
+    Lines that arrive together get timestamps one nanosecond apart, so a reader can resume by
+    timestamp.
+    """
 
     def __init__(self, stream: bytes, log_bytes_max: int = LINE_BYTES_MAX) -> None:
         self.stream = stream
@@ -23,7 +27,7 @@ class LineSplitter:
         self._began_ns = 0
 
     def feed(self, data: bytes, now_ns: int) -> bytes:
-        """Return the records that are complete now."""
+        """Add output from the task, and return the log records that it completes."""
         first, *others = data.split(b"\n")
         if others or not self._unfinished:
             self._began_ns = now_ns
@@ -49,11 +53,11 @@ class LineSplitter:
         return piece
 
     def timeout_s(self) -> float | None:
-        """Return how long to wait for the end of the line, None for as long as it takes."""
+        """Return how long to wait for the current line's newline, or None for no limit."""
         return LONG_LINE_S if len(self._unfinished) >= LONG_LINE_BYTES else None
 
     def flush_overdue(self, now_ns: int) -> bytes:
-        """Return a record of a long line that has not ended in time."""
+        """Return a partial record for a long line whose newline is overdue."""
         if self.timeout_s() is None or now_ns - self._began_ns < LONG_LINE_S * 1e9:
             return b""
         self._began_ns = now_ns
@@ -61,13 +65,13 @@ class LineSplitter:
         return b"%d %b P %b\n" % (now_ns, self.stream, text)
 
     def flush(self, now_ns: int) -> bytes:
-        """The last line, if it had no end."""
+        """Return a partial record for the last line if it has no trailing newline."""
         text, self._unfinished = self._unfinished, bytearray()
         return b"%d %b P %b\n" % (now_ns, self.stream, text) if text else b""
 
 
 def complete_utf8_length(text: bytes | bytearray) -> int:
-    """Return the length of UTF-8 text without a letter at its end that is not complete."""
+    """Return the length in bytes of UTF-8 text, excluding an incomplete last character."""
     decoder = codecs.getincrementaldecoder("utf-8")("ignore")
     decoder.decode(text[-4:])
     incomplete, _ = decoder.getstate()
@@ -75,7 +79,7 @@ def complete_utf8_length(text: bytes | bytearray) -> int:
 
 
 class Log:
-    """The log on disk: `log`, and older ones `log.1`, `log.2`, ... up to the number wanted."""
+    """A log file that rotates to `log.1`, `log.2` and so on when it reaches its size limit."""
 
     def __init__(self, path: str, bytes_max: int, files_max: int) -> None:
         self._path = path
@@ -83,7 +87,7 @@ class Log:
         self._files_max = files_max
         self._descriptor = _open_log(path)
         self._size = os.fstat(self._descriptor).st_size
-        # The disk had room for a part of the last record.
+        # True if the last record was only partly written because the disk was full.
         self._is_torn = False
 
     def append(self, records: bytes) -> None:
@@ -98,10 +102,13 @@ class Log:
             self._size += written
             self._is_torn = written < len(records)
         except OSError:
-            pass  # a full disk costs log lines, and must not stop the task
+            pass  # A full disk loses log lines, but must not stop the task.
 
     def _rotate_files(self) -> None:
-        """The new one first: where the disk has no room for it, all stays as it is."""
+        """Rotate the log.
+
+        The new file is created first, so a full disk leaves the existing files unchanged.
+        """
         fresh = _open_log(f"{self._path}.new")
         os.close(self._descriptor)
         self._descriptor, self._size, self._is_torn = fresh, 0, False

@@ -1,4 +1,4 @@
-"""The spawner, and the life of each monitor that it forks."""
+"""The entry point of the spawner process, which forks one monitor per task."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from swarm.worker.runtime.monitor.start import StartError, describe_error, start
 
 
 def main() -> None:
-    """Forks a monitor for each line of stdin."""
+    """Fork a monitor for each task directory that is read from stdin."""
     signal.signal(signal.SIGCHLD, signal.SIG_IGN)
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     os.chdir("/")
@@ -40,8 +40,8 @@ def _become_monitor(directory: Directory) -> None:
         os.setsid()
         signal.signal(signal.SIGCHLD, signal.SIG_DFL)
         signal.signal(signal.SIGINT, signal.SIG_DFL)
-        # A machine that is switched off sends it to all: the task is to end first, and be heard.
-        # By a handler, as its task would inherit what is ignored.
+        # At shutdown every process gets SIGTERM, but the monitor must survive to record its task's
+        # exit. Use a handler, because the task would inherit SIG_IGN.
         signal.signal(signal.SIGTERM, noop_handler)
         speaker = fcntl.fcntl(1, fcntl.F_DUPFD_CLOEXEC, 3)
         null = os.open(os.devnull, os.O_RDWR)
@@ -57,8 +57,8 @@ def _become_monitor(directory: Directory) -> None:
 
 
 def _claim_task(directory: Directory) -> bool:
-    """Whether this process is now the task's only monitor and it has never had one."""
-    # Open until the end of this process, and the lock held with it.
+    """Lock the task's directory, and return False if the task has or had another monitor."""
+    # The file is never closed, so the lock is held until this process exits.
     lock = os.open(directory.file("lock"), os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
     try:
         fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -68,7 +68,7 @@ def _claim_task(directory: Directory) -> bool:
 
 
 def _supervise_task(directory: Directory, speaker: int) -> None:
-    """Starts the task, and stays until it has ended."""
+    """Start the task, relay its output, and record its exit status."""
     directory.write_json("monitor.json", process_identity(os.getpid()))
     directory.reserve_space("exit.json")
     try:
@@ -104,7 +104,7 @@ def _notify_agent(directory: Directory, speaker: int) -> None:
     try:
         os.write(speaker, b"settled %b\n" % os.fsencode(directory.path))
     except OSError:
-        pass  # the agent is gone; the files tell the next one
+        pass  # The agent has exited. Its successor will read the status files.
     os.close(speaker)
 
 

@@ -1,4 +1,4 @@
-"""What a process asks of the kernel for itself (prctl(2))."""
+"""Wrappers for the Linux prctl(2) system call."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ _libc = ctypes.CDLL(None)
 
 
 def become_subreaper() -> None:
-    """Who loses its parent, of all that are below this process, becomes its child."""
+    """Make this process the new parent of any of its descendants that become orphans."""
     _libc.prctl(_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
 
 
@@ -24,5 +24,5 @@ def set_name(name: bytes) -> None:
 
 def die_with_parent(parent: int) -> None:
     _libc.prctl(_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0)
-    if os.getppid() != parent:  # it was killed before that
+    if os.getppid() != parent:  # The parent died before prctl took effect.
         os.kill(os.getpid(), signal.SIGKILL)

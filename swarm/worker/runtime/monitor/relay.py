@@ -1,4 +1,4 @@
-"""Between a task that runs and all who care: its log, its guests, and whoever asks how it ended."""
+"""The monitor's event loop, which runs until the task exits."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from swarm.worker.runtime.monitor.log import LineSplitter, Log
 
 
 class Relay:
-    """Brings what the task writes into the log and to its guests, reaps, and ends with the task."""
+    """Copies a task's output to its log and attached clients, and reaps child processes."""
 
     def __init__(
         self, task: int, streams: dict[int, bytes], log: Log, guests: AttachedClients
@@ -38,8 +38,8 @@ class Relay:
             os.set_blocking(descriptor, False)
 
     def run(self) -> int:
-        """The task's exit code, 128 + n after signal n."""
-        self._reap_children()  # it may have ended before the handler was there
+        """Relay output until the task exits, and return its exit code (128 + n for signal n)."""
+        self._reap_children()  # The task may have exited before the SIGCHLD handler was installed.
         while self._code is None:
             self._set_reading(self._guests.have_room())
             for key, mask in self._selector.select(self._timeout_s()):
@@ -57,7 +57,7 @@ class Relay:
         return min((timeout for timeout in timeouts if timeout is not None), default=None)
 
     def _set_reading(self, wanted: bool) -> None:
-        """What is not read waits in the task's own pipe, and the task with it."""
+        """Pause or resume reading the task's output, which blocks the task on a full pipe."""
         if wanted == self._reading:
             return
         self._reading = wanted
@@ -79,7 +79,7 @@ class Relay:
             if self._code is not None:
                 self._close_stream(descriptor)
             return False
-        except OSError:  # the other side of a terminal is closed
+        except OSError:  # Reading from a PTY fails once its other end is closed.
             data = b""
         if data:
             self._log.append(lines.feed(data, time.time_ns()))
@@ -107,7 +107,7 @@ class Relay:
                 self._code = code if code >= 0 else 128 - code
 
     def _kill_descendants(self) -> None:
-        """What a task leaves behind dies with it; orphans become our children one by one."""
+        """Kill the processes that the task left behind, repeating as orphans are reparented."""
         children = f"/proc/self/task/{os.getpid()}/children"
         while True:
             try:
@@ -125,4 +125,4 @@ class Relay:
 
 
 def noop_handler(_number: int, _frame: object) -> None:
-    """The signal's byte in the wakeup pipe is all that is wanted of it."""
+    """Do nothing, so that the signal only wakes up the event loop."""

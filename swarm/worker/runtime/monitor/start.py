@@ -1,4 +1,4 @@
-"""Starts a task: a plain process, or a container by the OCI runtime."""
+"""Starting of a task, either as a plain process or as a container through runc or crun."""
 
 from __future__ import annotations
 
@@ -18,25 +18,25 @@ from swarm.worker.runtime.monitor.prctl import die_with_parent
 
 
 class StartError(Exception):
-    """The task could not be started; it says why."""
+    """The task could not be started."""
 
 
 class Stdio(NamedTuple):
-    """Our ends of the task's: what it writes, and its stdin if it has one."""
+    """The monitor's file descriptors for a task's output streams and optional stdin."""
 
     streams: dict[int, bytes]
     stdin: int | None
 
 
 def start_task(directory: Directory, launch: dict[str, Any]) -> tuple[int, Stdio]:
-    """The pid of the task's first process, which is ours to reap."""
+    """Start the task, and return its PID and streams. The caller must reap the process."""
     if launch["kind"] == "oci":
         return _start_container(directory, launch)
     return _start_process(directory, launch)
 
 
 def describe_error(error: Exception) -> str:
-    """One line for the user."""
+    """Return a one-line error message for the user."""
     if isinstance(error, FileNotFoundError | PermissionError | NotADirectoryError):
         return f'cannot run "{error.filename}": {error.strerror}'
     return " ".join(str(error).split()) or type(error).__name__
@@ -45,7 +45,8 @@ def describe_error(error: Exception) -> str:
 def _start_process(directory: Directory, launch: dict[str, Any]) -> tuple[int, Stdio]:
     child, stdio = _open_terminal() if launch["tty"] else _open_pipes(launch["open_stdin"])
     monitor = os.getpid()
-    refused, refuse = os.pipe()  # of an error in `_settle`, Popen does not say which it was
+    # Popen hides the message of an error in `preexec_fn`, so the child sends it through a pipe.
+    refused, refuse = os.pipe()
 
     def pre_exec() -> None:
         try:
@@ -73,12 +74,12 @@ def _start_process(directory: Directory, launch: dict[str, Any]) -> tuple[int, S
     os.close(refuse)
     for end in set(child):
         os.close(end)
-    process.returncode = 0  # reaped by Relay
+    process.returncode = 0  # Stop Popen from reaping the process, because Relay does that.
     return process.pid, stdio
 
 
 def _set_up_child(directory: Directory, launch: dict[str, Any], monitor: int) -> None:
-    """In the child, just before it becomes the task."""
+    """Apply the task's terminal, limits and user in the child process, just before exec."""
     directory.write_json("child.json", process_identity(os.getpid()))
     if launch["tty"]:
         fcntl.ioctl(0, termios.TIOCSCTTY, 0)
@@ -91,7 +92,7 @@ def _set_up_child(directory: Directory, launch: dict[str, Any], monitor: int) ->
         os.setgroups(groups)
         os.setgid(gid)
         os.setuid(uid)
-    # After setuid, which would clear it: a task does not outlive its monitor.
+    # Kill the task if its monitor dies. This must come after setuid, which clears the setting.
     die_with_parent(monitor)
 
 
@@ -105,7 +106,7 @@ def _set_oom_score(adjustment: int) -> None:
 
 
 def _start_container(directory: Directory, launch: dict[str, Any]) -> tuple[int, Stdio]:
-    """Runs the OCI runtime, which leaves the container's first process to us."""
+    """Start a container with runc or crun, whose main process then becomes our child."""
     child, stdio = _open_pipes(launch["open_stdin"])
     listener = directory.listen("console") if launch["tty"] else None
     monitor = os.getpid()
@@ -134,7 +135,7 @@ def _start_container(directory: Directory, launch: dict[str, Any]) -> tuple[int,
 
 
 def _receive_console(listener: socket.socket) -> int:
-    """The container's terminal, as the OCI runtime hands it over."""
+    """Receive the file descriptor of the container's terminal from the OCI runtime."""
     connection, _ = listener.accept()
     _, descriptors, _, _ = socket.recv_fds(connection, 1024, 1)
     connection.close()
@@ -160,14 +161,14 @@ def _parse_env(launch: dict[str, Any]) -> dict[str, str]:
 
 
 def _open_terminal() -> tuple[tuple[int, int, int], Stdio]:
-    """The child's stdin, stdout, stderr, and our ends."""
+    """Open a PTY, and return the child's three standard streams and the monitor's ends."""
     ours, theirs = pty.openpty()
     os.set_inheritable(theirs, False)
     return (theirs, theirs, theirs), Stdio({ours: STDOUT}, os.dup(ours))
 
 
 def _open_pipes(open_stdin: bool) -> tuple[tuple[int, int, int], Stdio]:
-    """The same, of a task without a terminal."""
+    """Open pipes, and return the child's three standard streams and the monitor's ends."""
     if open_stdin:
         stdin, stdin_ours = os.pipe()
     else:

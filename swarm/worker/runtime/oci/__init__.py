@@ -1,1 +1,1 @@
-"""Containers with no engine: an OCI image layout, overlay roots, runc or crun, namespaces."""
+"""The runtime driver that runs containers directly with runc or crun, without Docker."""

@@ -1,4 +1,4 @@
-"""Puts a container together on disk: root, files of its own, volumes, config.json."""
+"""Creation of a container's OCI bundle: root file system, /etc files, volumes and config.json."""
 
 from __future__ import annotations
 
@@ -34,14 +34,15 @@ from swarm.worker.runtime.task_files import MountedFile
 
 INIT_PROGRAMS = ("docker-init", "tini-static", "tini")
 VOLUME_NAME = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]*")
-# systemd-resolved names itself in the first, and whom it asks in the second.
+# With systemd-resolved, the first file lists only the local stub and the second lists the upstream
+# servers.
 RESOLV_CONFS = (Path("/etc/resolv.conf"), Path("/run/systemd/resolve/resolv.conf"))
 _making_volume = threading.Lock()
 
 
 @dataclass(frozen=True, slots=True)
 class BundleInputs:
-    """What the bundle of a task is made from, beside the task itself."""
+    """The paths, image and network settings that are needed to create a task's bundle."""
 
     directory: Path
     volumes: Path
@@ -49,14 +50,14 @@ class BundleInputs:
     image: Mapping[str, Any]
     files: list[MountedFile]
     address: str
-    # The node's address on the bridge.
+    # The node's IP address on the container bridge.
     gateway: str
     netns: str
     cgroup: str
 
 
 def check_supported(run: TaskRun, image: Mapping[str, Any]) -> None:
-    """Raises RuntimeRefused for what this runtime cannot give, before anything is made."""
+    """Raise RuntimeRefused if the task needs something that this runtime can't provide."""
     command_line(run, image)
     for mount in run.mounts:
         if mount.kind == "bind" and not Path(mount.source).exists():
@@ -88,7 +89,10 @@ def _init_program() -> str:
 
 
 def write_bundle(run: TaskRun, around: BundleInputs) -> None:
-    """Mounts the root and writes config.json. Blocking. Raises RuntimeRefused or RuntimeFailed."""
+    """Mount the container's root file system and write its config.json.
+
+    This call blocks. It raises RuntimeRefused or RuntimeFailed on failure.
+    """
     directory = around.directory
     root = directory / "rootfs"
     for name in ("rootfs", "upper", "work"):
@@ -124,7 +128,10 @@ def write_bundle(run: TaskRun, around: BundleInputs) -> None:
 
 
 def _bind_mounts(run: TaskRun, around: BundleInputs, root: Path) -> list[BindMount]:
-    """Binds and volumes. A volume without a name is the task's own, and goes with it."""
+    """Return the bind mounts for the task's binds and volumes, creating missing volumes.
+
+    Unnamed volumes live in the task's directory and are removed with it.
+    """
     binds: list[BindMount] = []
     for number, mount in enumerate(run.mounts):
         if mount.kind == "bind":
@@ -140,18 +147,17 @@ def _bind_mounts(run: TaskRun, around: BundleInputs, root: Path) -> list[BindMou
 
 
 def make_volume(path: Path, content: Path | None) -> None:
-    """It is there with all that the image has at its place, or not at all: a task that comes next,
-    or beside this one, takes what it finds for the whole."""
+    """Create a volume from `content` atomically, so that no task sees a partial copy."""
     with _making_volume:
         if path.exists():
             return
-        fresh = path.with_name(f".{path.name}.new")  # no volume is named so
-        shutil.rmtree(fresh, ignore_errors=True)  # an agent was killed in its middle
+        fresh = path.with_name(f".{path.name}.new")  # Volume names can't start with a dot.
+        shutil.rmtree(fresh, ignore_errors=True)  # A crashed agent may have left a partial copy.
         try:
             fresh.mkdir(parents=True, mode=0o755)
             if content is not None:
                 copy_up(content, fresh)
-                # Else a power cut could leave the volume with its files empty.
+                # Sync before the rename, or a power failure could leave the volume's files empty.
                 sync_file_system(fresh)
             fresh.rename(path)
         except BaseException:
@@ -182,8 +188,11 @@ def _write_etc_files(run: TaskRun, around: BundleInputs, hostname: str) -> list[
 
 
 def resolv_conf(run: TaskRun, *hosts: Path) -> str:
-    """The task's own, or this machine's without servers that only it can reach: of its files the
-    first that names another. Where there is none, the agent passes questions on to those."""
+    """Return a container's resolv.conf, with the task's DNS settings overriding the host's.
+
+    Use the first file in `hosts` that lists a non-loopback server. If there is none, use the
+    agent's DNS server, which can forward queries to loopback servers.
+    """
     read = [_read_resolv_conf(host) for host in hosts]
     settings = next((found for found in read if "nameserver" in dict(found)), read[0])
     kept: list[str] = []
@@ -203,7 +212,7 @@ def resolv_conf(run: TaskRun, *hosts: Path) -> str:
 
 
 def _read_resolv_conf(resolv_conf: Path) -> list[tuple[str, str]]:
-    """The lines of resolv.conf(5), a word and what follows it, but for servers on this machine."""
+    """Parse resolv.conf(5) into (keyword, value) pairs, skipping loopback name servers."""
     text = resolv_conf.read_text(errors="replace") if resolv_conf.exists() else ""
     settings: list[tuple[str, str]] = []
     for line in text.splitlines():

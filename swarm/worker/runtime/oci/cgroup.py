@@ -1,5 +1,4 @@
-"""A container's control group, in version 1 (hybrid too) or 2: what it used, and whether it was
-killed for want of memory."""
+"""Resource usage and out-of-memory counters from a container's cgroup (v1, hybrid or v2)."""
 
 from __future__ import annotations
 
@@ -12,25 +11,28 @@ ROOT = Path("/sys/fs/cgroup")
 
 
 def group_path(netns_name: str) -> str:
-    """Named as the task's network namespace, which no other task of this machine has.
+    """Return a task's cgroup path, which is named after its unique network namespace.
 
-    At the top, so that nothing is left when the runtime has removed it.
+    The cgroup is at the top level, so removing it leaves no empty parent behind.
     """
     return f"/swarm-{netns_name}"
 
 
 def oom_files(group: str) -> list[str]:
-    """Where a line `oom_kill n` may stand."""
+    """Return the cgroup v1 and v2 files that may contain the `oom_kill` counter."""
     return [f"{ROOT}/memory{group}/memory.oom_control", f"{ROOT}{group}/memory.events"]
 
 
 def is_unified() -> bool:
-    """Version 2 alone."""
+    """Return True if this machine uses only cgroup v2."""
     return (ROOT / "cgroup.controllers").exists()
 
 
 def can_limit_swap() -> bool:
-    """In version 2 its file is in every group but the first: looked for in our own."""
+    """Return True if cgroups can limit swap on this machine.
+
+    The v2 root cgroup has no swap file, so this checks the current process's cgroup.
+    """
     groups = Path("/proc/self/cgroup").read_text().splitlines()
     own = next((line.removeprefix("0::") for line in groups if line.startswith("0::")), "")
     places = (f"{ROOT}/memory/memory.memsw.limit_in_bytes", f"{ROOT}{own}/memory.swap.max")
@@ -38,8 +40,10 @@ def can_limit_swap() -> bool:
 
 
 def remove_group(group: str) -> None:
-    """Of a container that is no more. An OCI runtime that was killed while it made one knows
-    nothing of it, and so leaves its groups; where there are none all is well."""
+    """Remove a deleted container's cgroups if they still exist.
+
+    runc leaves them behind if it is killed while creating the container.
+    """
     for folder in (Path(f"{ROOT}{group}"), *ROOT.glob(f"*{group}")):
         with suppress(OSError):
             folder.rmdir()
@@ -60,19 +64,19 @@ def read_stats(group: str) -> Stats:
     return Stats(
         _read_number(Path(f"{ROOT}/cpuacct{group}/cpuacct.usage")),
         _without_cache(memory / "memory.usage_in_bytes", "total_inactive_file"),
-        limit if limit < 2**62 else 0,  # the kernel's word for none is a very large number
+        limit if limit < 2**62 else 0,  # cgroup v1 reports "no limit" as a huge number.
         _read_number(Path(f"{ROOT}/pids{group}/pids.current")),
     )
 
 
 def _without_cache(usage: Path, inactive: str) -> int:
-    """As Docker shows it: the kernel gives back what it keeps of files that nobody reads."""
+    """Return the memory usage without the reclaimable page cache, as `docker stats` does."""
     cached = _read_fields(usage.parent / "memory.stat").get(inactive, 0)
     return max(_read_number(usage) - cached, 0)
 
 
 def _read_number(path: Path) -> int:
-    with suppress(OSError, ValueError):  # "max" is no limit
+    with suppress(OSError, ValueError):  # The value "max" means that there is no limit.
         return int(path.read_text())
     return 0
 

@@ -1,6 +1,6 @@
-"""A task and its image as an OCI runtime configuration (runtime-spec config.json), pure.
+"""Conversion of a task and its image to an OCI runtime configuration (config.json).
 
-What a container gets is what Docker gives it: capabilities, masked paths, mounts, devices.
+The default capabilities, masked paths, mounts and devices match Docker's.
 """
 
 from __future__ import annotations
@@ -16,14 +16,14 @@ from swarm.worker.runtime.port import RuntimeRefused, TaskRun
 
 DEFAULT_PATH = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 CPU_PERIOD_US = 100_000
-# Whoever is not root may listen on port 80, and ping.
+# These sysctls let non-root users in a container bind ports below 1024 and use ping.
 DEFAULT_SYSCTLS = {"net.ipv4.ip_unprivileged_port_start": "0"}
 PINGS = {"net.ipv4.ping_group_range": "0 2147483647"}
 DEFAULT_CAPABILITIES = (
     "CHOWN", "DAC_OVERRIDE", "FSETID", "FOWNER", "MKNOD", "NET_RAW", "SETGID", "SETUID",
     "SETFCAP", "SETPCAP", "NET_BIND_SERVICE", "SYS_CHROOT", "KILL", "AUDIT_WRITE",
 )  # fmt: skip
-# In the kernel's order (linux/capability.h): the first is bit 0 of a set.
+# Each capability's index is its bit number in linux/capability.h.
 ALL_CAPABILITIES = (
     "CHOWN", "DAC_OVERRIDE", "DAC_READ_SEARCH", "FOWNER", "FSETID", "KILL", "SETGID", "SETUID",
     "SETPCAP", "LINUX_IMMUTABLE", "NET_BIND_SERVICE", "NET_BROADCAST", "NET_ADMIN", "NET_RAW",
@@ -38,8 +38,8 @@ MASKED_PATHS = (
 )  # fmt: skip
 READ_ONLY_PATHS = ("/proc/bus", "/proc/fs", "/proc/irq", "/proc/sys", "/proc/sysrq-trigger")
 
-# What Docker's profile denies, unless a capability that its default set has not allows it
-# (docs.docker.com, "Seccomp security profiles").
+# Docker's default seccomp profile blocks these system calls. Those in CALLS_ALLOWED_BY are allowed
+# with the matching capability (docs.docker.com, "Seccomp security profiles").
 DENIED_CALLS = (
     "_sysctl", "add_key", "create_module", "get_kernel_syms", "kexec_file_load", "kexec_load",
     "keyctl", "move_pages", "nfsservctl", "query_module", "request_key", "swapoff", "swapon",
@@ -60,7 +60,7 @@ CALLS_ALLOWED_BY: Mapping[str, Sequence[str]] = {
     "CAP_SYS_RAWIO": ("ioperm", "iopl"),
     "CAP_SYS_TIME": ("clock_adjtime", "clock_settime", "settimeofday", "stime"),
 }  # fmt: skip
-# A program of an architecture that is not named is killed at its first call: 32-bit ones run too.
+# Seccomp kills programs of unlisted architectures, so the 32-bit variants are listed too.
 ARCHITECTURES: Mapping[str, Sequence[str]] = {
     "x86_64": ("SCMP_ARCH_X86_64", "SCMP_ARCH_X86", "SCMP_ARCH_X32"),
     "aarch64": ("SCMP_ARCH_AARCH64", "SCMP_ARCH_ARM"),
@@ -116,7 +116,7 @@ STANDARD_MOUNTS: tuple[dict[str, Any], ...] = (
 
 @dataclass(frozen=True, slots=True)
 class BindMount:
-    """Something of this machine at a place in the container."""
+    """A host path that is mounted into the container."""
 
     source: str
     target: str
@@ -126,27 +126,30 @@ class BindMount:
 
 @dataclass(frozen=True, slots=True)
 class HostSetup:
-    """Where on this machine the container is put together."""
+    """The host paths and kernel features that a container's configuration depends on."""
 
     root: str
     cgroup: str
     netns: str
     hostname: str
     binds: Sequence[BindMount]
-    # swarmd's own: it can give no other.
+    # The capabilities that swarmd has, and can therefore grant to a container.
     capabilities: Collection[str] = ALL_CAPABILITIES
-    # Whether this machine can limit swap by control group.
+    # True if this machine's cgroups can limit swap.
     limits_swap: bool = False
-    # Whether control groups are those of version 2.
+    # True if this machine uses cgroup v2.
     unified: bool = False
-    # Whether all groups' numbers mean something here: not in a user namespace.
+    # True if all group IDs are mapped, which is not the case in a user namespace.
     all_groups: bool = False
 
 
 def runtime_config(
     run: TaskRun, image: Mapping[str, Any], user: ContainerUser, place: HostSetup
 ) -> dict[str, Any]:
-    """`image` is the "config" object of the image's configuration."""
+    """Return the contents of a container's config.json.
+
+    `image` is the "config" object of the image's configuration.
+    """
     capabilities = _resolve_capabilities(run, place.capabilities)
     return {
         "ociVersion": "1.0.2",
@@ -162,7 +165,8 @@ def runtime_config(
                 {"type": "uts"},
                 {"type": "mount"},
                 {"type": "network", "path": place.netns},
-                # As Docker: its own group is the root, where programs look for their limits.
+                # Like Docker, use a cgroup namespace so that programs find their limits at the
+                # root.
                 *([{"type": "cgroup"}] if place.unified else []),
             ],
             "resources": _resources_config(run, place.limits_swap),
@@ -175,9 +179,9 @@ def runtime_config(
 
 
 def command_line(run: TaskRun, image: Mapping[str, Any]) -> list[str]:
-    """ENTRYPOINT and CMD by Docker's rules: a new entrypoint drops the image's CMD.
+    """Combine ENTRYPOINT and CMD by Docker's rules, in which a new entrypoint drops the CMD.
 
-    Raises RuntimeRefused where there is nothing to run.
+    Raise RuntimeRefused if there is no command to run.
     """
     if run.command:
         argv = [*run.command, *run.args]
@@ -193,7 +197,7 @@ def command_line(run: TaskRun, image: Mapping[str, Any]) -> list[str]:
 
 
 def container_env(run: TaskRun, image: Mapping[str, Any], hostname: str, home: str) -> list[str]:
-    """Docker's own, then the image's, then the task's; a name alone takes a variable away."""
+    """Merge Docker's default variables, the image's and the task's, with later ones winning."""
     merged: dict[str, str] = {}
     first = [DEFAULT_PATH, f"HOSTNAME={hostname}", *(["TERM=xterm"] if run.tty else [])]
     for item in [*first, *(image.get("Env") or ()), *run.env]:
@@ -230,19 +234,19 @@ def _process_config(
 
 
 def user_config(user: ContainerUser, capabilities: list[str]) -> dict[str, Any]:
-    """Who a process is, and what it may do."""
-    # One that is not root gets no capability unless a file gives it (Docker 20.10 on).
+    """Return the user and capability fields of an OCI process configuration."""
+    # As in Docker 20.10 and later, non-root processes gain capabilities only from files.
     held = capabilities if user.uid == 0 else []
     return {
-        # Its own group among the others: else a program with setgid would rid a process of it, and
-        # so of what is denied to that group (CVE-2022-36109).
+        # List the primary group as a supplementary group too. Otherwise a setgid program could drop
+        # it and bypass restrictions on that group (CVE-2022-36109).
         "user": {"uid": user.uid, "gid": user.gid, "additionalGids": [user.gid, *user.groups]},
         "capabilities": {"bounding": capabilities, "effective": held, "permitted": held},
     }
 
 
 def default_hostname(task_id: str) -> str:
-    """As Docker names a container by its id's first twelve characters."""
+    """Return the first 12 characters of the task ID, as Docker does with container IDs."""
     return task_id[:12]
 
 
@@ -251,7 +255,7 @@ def _rlimit_value(value: int) -> int:
 
 
 def capabilities_of(status: str) -> list[str]:
-    """What a process may do, by its /proc/PID/status."""
+    """Parse a process's permitted capabilities from the text of /proc/PID/status."""
     permitted = next(line for line in status.splitlines() if line.startswith("CapPrm:"))
     bits = int(permitted.split()[1], 16)
     return [name for number, name in enumerate(ALL_CAPABILITIES) if bits >> number & 1]
@@ -287,7 +291,8 @@ def _resources_config(run: TaskRun, limits_swap: bool) -> dict[str, Any]:
     if limits.memory_and_swap_bytes is not None:
         memory["swap"] = limits.memory_and_swap_bytes
     elif limits.memory_bytes and limits_swap:
-        # As Docker: as much swap as memory. What has no limit would swap instead of being killed.
+        # Like Docker, allow as much swap as memory. With unlimited swap, a container over its
+        # memory limit would never be killed.
         memory["swap"] = 2 * limits.memory_bytes
     if limits.swappiness is not None:
         memory["swappiness"] = limits.swappiness
@@ -324,7 +329,7 @@ def _mounts_config(run: TaskRun, place: HostSetup) -> list[dict[str, Any]]:
                     "options": options,
                 }
             )
-    # A mount below another comes after it, whatever the order they were given in.
+    # Sort mounts by depth, so that parent directories are mounted before their children.
     return sorted(mounts, key=lambda mount: mount["destination"].rstrip("/").count("/"))
 
 
@@ -344,7 +349,7 @@ def _seccomp_config(capabilities: Collection[str]) -> dict[str, Any]:
         }
         rules += [
             {"names": ["clone"], "action": "SCMP_ACT_ERRNO", "errnoRet": 1, "args": [flag]},
-            # Its flags are in memory, out of a filter's sight: programs fall back to clone.
+            # Seccomp can't inspect clone3's flags. ENOSYS makes programs fall back to clone.
             {"names": ["clone3"], "action": "SCMP_ACT_ERRNO", "errnoRet": ENOSYS},
         ]
     return {

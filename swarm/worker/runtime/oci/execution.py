@@ -1,4 +1,4 @@
-"""A command beside a task's own process, in its container: `runc exec`."""
+"""Running of additional commands in a task's container with `runc exec`."""
 
 from __future__ import annotations
 
@@ -24,8 +24,8 @@ from swarm.worker.runtime.subprocess_exec import SubprocessExec, merge_env
 
 START_POLL_S = 0.01
 
-# A `runc exec` that stays copies output until nobody holds the command's pipes any more, and what
-# it has left behind may for long. So it does not stay: this waits for the command in its place.
+# A foreground `runc exec` doesn't exit while background processes hold the command's pipes open. So
+# runc is run with --detach, and this script waits for the command instead.
 REAPER = """
 import ctypes, os, sys
 SET_CHILD_SUBREAPER, PIPE, XFSZ = 36, 13, 25
@@ -46,8 +46,11 @@ sys.exit(wait(pid))
 
 @dataclasses.dataclass(frozen=True, slots=True)
 class Container:
-    """`program`: the OCI runtime with its own flags. `directory`: the task's. `groups`: those that
-    whoever runs in it is of."""
+    """A running container in which commands can be executed.
+
+    `program` is the runc command with its global flags, `directory` is the task's directory, and
+    `groups` are the task's supplementary groups.
+    """
 
     program: Sequence[str]
     task_id: str
@@ -56,12 +59,15 @@ class Container:
 
 
 async def start_check(container: Container, command: Sequence[str]) -> SubprocessExec:
-    """As the task's own process. Only output and end count: where it cannot be run, they say so."""
+    """Start a health check command with the same settings as the task's main process.
+
+    A failure to start appears in the command's output and exit code.
+    """
     return await _spawn([*container.program, "exec", container.task_id, *command], ExecOptions(()))
 
 
 async def start_exec(container: Container, options: ExecOptions) -> SubprocessExec:
-    """Returns when it runs. Raises RuntimeFailed where it cannot be run."""
+    """Start a command in the container, or raise RuntimeFailed if it can't be run."""
     with _exec_files(container, options) as notes:
         if options.tty:
             argv = notes.runc_argv("--tty", "--pid-file", str(notes.pid_file))
@@ -78,7 +84,7 @@ async def start_exec(container: Container, options: ExecOptions) -> SubprocessEx
 
 
 async def start_detached(container: Container, options: ExecOptions) -> None:
-    """Returns when it runs, and leaves it. Raises RuntimeFailed where it cannot be run."""
+    """Start a background command in the container, or raise RuntimeFailed if that fails."""
     with _exec_files(container, dataclasses.replace(options, tty=False)) as notes:
         process = await asyncio.create_subprocess_exec(
             *notes.runc_argv("--detach"),
@@ -107,14 +113,14 @@ async def _spawn(
 
 @dataclasses.dataclass(frozen=True, slots=True)
 class _ExecFiles:
-    """Files that pass between the OCI runtime and us until a command runs."""
+    """The temporary files that are exchanged with runc while it starts a command."""
 
     container: Container
     folder: Path
 
     @property
     def pid_file(self) -> Path:
-        """There once it runs."""
+        """The file that appears once the command is running."""
         return self.folder / "begun"
 
     def runc_argv(self, *flags: str) -> tuple[str, ...]:
@@ -142,8 +148,11 @@ def _exec_files(container: Container, options: ExecOptions) -> Generator[_ExecFi
 
 
 def _process_config(container: Container, options: ExecOptions) -> dict[str, Any]:
-    """The task's own, but for what `options` say. Not by flags, with which `--user` would keep the
-    groups and capabilities of the task's own."""
+    """Return the task's OCI process configuration with `options` applied.
+
+    runc's flags aren't enough, because `--user` would keep the main process's groups and
+    capabilities.
+    """
     directory = container.directory
     process: dict[str, Any] = json.loads((directory / "config.json").read_text())["process"]
     own: list[str] = process["env"]

@@ -1,4 +1,4 @@
-"""The images of an `oci` node: the layout, and the layers unpacked for overlay mounts."""
+"""The oci runtime's images, and their layers unpacked for overlay mounts."""
 
 from __future__ import annotations
 
@@ -25,21 +25,25 @@ from swarm.worker.runtime.monitor.identity import boot_id
 from swarm.worker.runtime.oci import unpack
 from swarm.worker.runtime.port import RuntimeFailed, RuntimeRefused
 
-# While it is unpacked.
+# A layer's directory has this suffix while it is being unpacked.
 TEMP_SUFFIX = ".new"
-# By then the kernel has written most of it by itself.
+# Unpacked layers are synced after this delay, when the kernel has already written most of the data.
 SYNC_AFTER_S = 600.0
-LAYER_NAME_CHARACTERS = 20  # short, as all layers' paths must fit into one page for mount(2)
+# Layer names are short, because mount(2) needs all layer paths to fit into one memory page.
+LAYER_NAME_CHARACTERS = 20
 
 
 def layer_name(diff_id: str) -> str:
-    """The directory of an unpacked layer."""
+    """Return the directory name of an unpacked layer."""
     return diff_id.partition(":")[2][:LAYER_NAME_CHARACTERS]
 
 
 class OciImages:
-    """An Images (port.py) with its layers under `directory`. `layers_in_use` are those of tasks, by
-    name. `layout` is the node's store of images, where it has one."""
+    """The `Images` interface, backed by an OCI layout and unpacked layers under `directory`.
+
+    `layers_in_use` returns the names of the layers that tasks use. Pass `layout` to share the
+    node's image store.
+    """
 
     def __init__(
         self,
@@ -50,7 +54,8 @@ class OciImages:
         self._layers_in_use = layers_in_use
         self._layout = layout or Layout(directory / "images")
         self._layers = directory / "layers"
-        # An empty file for each layer that may not be on the disk yet, named by it and the boot.
+        # This folder has a marker file `<layer>.<boot ID>` for each layer that isn't synced to disk
+        # yet.
         self._unsynced = directory / "unsettled"
         self._unpacking: dict[str, asyncio.Lock] = {}
 
@@ -73,8 +78,10 @@ class OciImages:
             raise
 
     async def prune(self, *, every: bool) -> int:
-        """Unpacked layers that neither an image here nor a task needs; with `every` first those
-        images that are none of the cluster's and that no task runs. The bytes that they took."""
+        """Remove unpacked layers that no image or task needs, and return the bytes freed.
+
+        With `every`, first remove unused images that don't belong to the cluster.
+        """
         return await self._layout.run_locked(lambda: self._prune_unused(every))
 
     def _prune_unused(self, every: bool) -> int:
@@ -91,7 +98,7 @@ class OciImages:
         return freed + self._remove_layers()
 
     def _in_use(self, descriptor: Descriptor, layers: set[str]) -> bool:
-        """A task has all the layers of this image; it need not be the one that it runs."""
+        """Return True if every layer of the image is used by some task."""
         with contextlib.suppress(ImageDamaged):
             return layers.issuperset(map(layer_name, self._layout.read_image(descriptor).diff_ids))
         return False
@@ -112,7 +119,7 @@ class OciImages:
         return freed
 
     async def get_image(self, reference: str) -> StoredImage:
-        """Raises RuntimeRefused where it is not on this node, or damaged."""
+        """Return a local image, or raise RuntimeRefused if it is missing or damaged."""
         descriptor = await asyncio.to_thread(self._layout.find_image, reference)
         if descriptor is None:
             raise RuntimeRefused(
@@ -126,7 +133,10 @@ class OciImages:
             raise RuntimeRefused(f'image "{reference}" is damaged: {error}', "image") from None
 
     async def unpack_layers(self, image: StoredImage) -> list[Path]:
-        """The unpacked layers, lowest first. Raises RuntimeRefused where one is damaged."""
+        """Unpack the image's layers if needed, and return their directories, lowest first.
+
+        Raise RuntimeRefused if a layer is damaged.
+        """
         paths: list[Path] = []
         for blob, diff_id in zip(image.layers, image.diff_ids, strict=True):
             path = self._layers / layer_name(diff_id)
@@ -137,7 +147,11 @@ class OciImages:
         return paths
 
     def _is_intact(self, layer: Path) -> bool:
-        """A power cut may have left names of files whose content never came."""
+        """Return True if the layer is unpacked and can be trusted.
+
+        A layer that wasn't synced before the last reboot is deleted, because its files may be
+        empty.
+        """
         marks = [mark for mark in self._list_marks() if mark.stem == layer.name]
         if any(mark.suffix != f".{boot_id()}" for mark in marks):
             if layer.is_dir():
@@ -150,7 +164,7 @@ class OciImages:
         return list(self._unsynced.iterdir()) if self._unsynced.is_dir() else []
 
     def _sync_layers(self) -> None:
-        """What was unpacked a while ago is on the disk from now on."""
+        """Sync the layers that were unpacked over SYNC_AFTER_S ago, and remove their markers."""
         before = time.time() - SYNC_AFTER_S
         marks = [
             mark
@@ -177,7 +191,7 @@ class OciImages:
             try:
                 out, err = await process.communicate()
             finally:
-                if process.returncode is None:  # nobody waits for it any more
+                if process.returncode is None:  # The caller was cancelled, so stop unpacking.
                     process.kill()
                     await process.wait()
         finally:
@@ -191,7 +205,7 @@ class OciImages:
             if process.returncode == unpack.NO_ROOM:
                 raise RuntimeFailed(why)
             raise RuntimeRefused(why, "image")
-        # Names come to the disk in the order in which they are made.
+        # Create the marker before renaming the layer, so that the marker reaches the disk first.
         self._unsynced.mkdir(exist_ok=True)
         (self._unsynced / f"{path.name}.{boot_id()}").touch()
         fresh.rename(path)

@@ -1,4 +1,4 @@
-"""A bridge for this node, and a network namespace with an address on it for each task."""
+"""Container networking with one bridge per node and one network namespace per task."""
 
 from __future__ import annotations
 
@@ -17,18 +17,18 @@ from pathlib import Path
 from swarm.worker.runtime.port import Identity, RuntimeFailed
 from swarm.worker.uninterrupted import uninterrupted
 
-# The second is for machines with a route to all of 10.0.0.0/8, as to a company's network.
+# The second pool is for machines that route all of 10.0.0.0/8, as in many company networks.
 POOLS = (ipaddress.IPv4Network("10.213.0.0/16"), ipaddress.IPv4Network("172.29.0.0/16"))
-PREFIX_LENGTH = 22  # about a thousand tasks a node, sixty-four nodes on a machine
+PREFIX_LENGTH = 22  # This allows about 1,000 tasks per node and 64 nodes per machine.
 SUBNET_LOCK = Path("/run/swarm-subnets.lock")
 NETNS_DIRECTORY = Path("/run/netns")
 LOOK_AGAIN_S = 10.0
 
 
 class NodeNetwork:
-    """The bridge comes with the first task and goes with the last; its subnet is chosen free.
+    """A node's container bridge, created for the first task and removed after the last.
 
-    Two clusters, or two nodes on one machine, have different bridges and subnets.
+    Each node picks an unused subnet, so several nodes or clusters can share a machine.
     """
 
     def __init__(self, identity: Identity, *, nat: bool) -> None:
@@ -38,24 +38,24 @@ class NodeNetwork:
         self._nat = nat
         self._subnet: ipaddress.IPv4Network | None = None
         self._used: dict[str, str] = {}
-        self._last_number = 1  # of the address in the subnet that was given out last
+        self._last_number = 1  # The index in the subnet of the last assigned address.
         self._lock = asyncio.Lock()
         self._nat_watcher: asyncio.Task[None] | None = None
 
     async def close(self) -> None:
-        """Tasks keep what they have."""
+        """Stop watching the NAT rules, but leave the tasks' networks in place."""
         if self._nat_watcher is not None:
             self._nat_watcher.cancel()
             await asyncio.gather(self._nat_watcher, return_exceptions=True)
             self._nat_watcher = None
 
     def restore_addresses(self, addresses: dict[str, str]) -> None:
-        """The addresses that tasks of an earlier agent have."""
+        """Record the IP addresses of the tasks that existed before the agent restarted."""
         self._used = dict(addresses)
 
     @property
     def gateway(self) -> str:
-        """The node's own address on the bridge, once a task is attached."""
+        """The node's IP address on the bridge, which exists once a task is attached."""
         assert self._subnet is not None, "the bridge comes with the first task"
         return str(self._subnet[1])
 
@@ -66,7 +66,10 @@ class NodeNetwork:
         return str(NETNS_DIRECTORY / self.netns_name(task_id))
 
     async def attach(self, task_id: str) -> str:
-        """Makes the task's namespace; its address. Raises RuntimeFailed."""
+        """Create the task's network namespace and return its IP address.
+
+        Raise RuntimeFailed if the network can't be set up.
+        """
         async with self._lock:
             subnet = await self._ensure_bridge()
             address = self._free_address(subnet)
@@ -98,7 +101,7 @@ class NodeNetwork:
         return address
 
     async def detach(self, task_id: str) -> None:
-        """The namespace and its link go; the bridge too, after the last task."""
+        """Remove the task's namespace and veth link, and the bridge if no tasks are left."""
         name = self.netns_name(task_id)
         if (NETNS_DIRECTORY / name).exists():
             await _remove_netns(name)
@@ -108,7 +111,10 @@ class NodeNetwork:
                 await self._remove_bridge()
 
     def _free_address(self, subnet: ipaddress.IPv4Network) -> str:
-        """Return the next address in turn: clients may still ask for the last owner of another."""
+        """Return a free address in round-robin order.
+
+        This delays reuse, because clients may still send traffic to a recently released address.
+        """
         taken = set(self._used.values())
         numbers = range(2, subnet.num_addresses - 1)
         first = self._last_number + 1 - numbers.start
@@ -142,19 +148,20 @@ class NodeNetwork:
         return own
 
     async def _adopt_bridge(self) -> None:
-        """Clean up after an earlier agent, which may have been an older version or killed."""
-        # A bridge takes another MAC address when a port leaves, unless it was given one.
+        """Take over an existing bridge, and remove namespaces that a crashed agent left."""
+        # Pin the bridge's MAC address, which can otherwise change when a port is removed.
         current = await asyncio.to_thread(Path(f"/sys/class/net/{self.bridge}/address").read_text)
         await _run_ip([f"link set {self.bridge} address {current.strip()}"])
         known = {self.netns_name(task_id) for task_id in self._used}
         for name in await asyncio.to_thread(_netns_names, self.netns_name("*")):
             if name not in known:
-                await _remove_netns(name)  # a new task may get its address
+                # An orphaned namespace could have the same IP address as a new task.
+                await _remove_netns(name)
 
     async def _list_subnets(
         self,
     ) -> tuple[list[ipaddress.IPv4Network], ipaddress.IPv4Network | None]:
-        """The subnets of this machine's links, and our bridge's, if it is there."""
+        """Return the subnets in use on this machine, and our bridge's subnet if it exists."""
         used: list[ipaddress.IPv4Network] = []
         own: ipaddress.IPv4Network | None = None
         for link in json.loads(await _run("ip", "-j", "-4", "addr")):
@@ -175,7 +182,9 @@ class NodeNetwork:
     def _choose_subnet(self, used: list[ipaddress.IPv4Network]) -> ipaddress.IPv4Network:
         for pool in POOLS:
             subnets = list(pool.subnets(new_prefix=PREFIX_LENGTH))
-            first = int(self._mark, 16) % len(subnets)  # so that a node mostly keeps its own
+            # Start the search at a hash of the node's ID, so that a node usually gets the same
+            # subnet.
+            first = int(self._mark, 16) % len(subnets)
             for subnet in subnets[first:] + subnets[:first]:
                 if not any(subnet.overlaps(other) for other in used):
                     return subnet
@@ -184,7 +193,7 @@ class NodeNetwork:
         )
 
     async def _add_nat(self, subnet: ipaddress.IPv4Network) -> None:
-        """Containers reach beyond this machine under its address."""
+        """Add a masquerade rule so that containers can reach other machines."""
         await asyncio.to_thread(_forward_packets)
         table = self._table
         rules = f"""
@@ -204,13 +213,13 @@ class NodeNetwork:
         return f"swarm_{self._mark}"
 
     async def _watch_nat(self, subnet: ipaddress.IPv4Network) -> None:
-        """Whoever loads the node's firewall anew flushes all tables as a rule, this one too."""
+        """Restore the NAT table if it disappears, as it does when the firewall is reloaded."""
         while True:
             await asyncio.sleep(LOOK_AGAIN_S)
             try:
                 await _run("nft", "list", "table", "ip", self._table)
             except (RuntimeFailed, OSError):
-                # Its tool may be missing for a while, or room for another process.
+                # Running nft can fail temporarily, so try again in the next round.
                 with suppress(RuntimeFailed, OSError):
                     await uninterrupted(self._add_nat(subnet))
 
@@ -225,9 +234,10 @@ class NodeNetwork:
 
 
 def _mac_address(address: str) -> str:
-    """Return the MAC address of whoever has this IP address, as Docker makes it.
+    """Derive a MAC address from an IP address, as Docker does.
 
-    Neighbours remember the two together. After a change they would lose packets for half a minute.
+    If a reused IP address had a new MAC address, stale ARP entries would drop packets for half a
+    minute.
     """
     return "02:42:" + ipaddress.IPv4Address(address).packed.hex(":")
 
@@ -237,13 +247,13 @@ def _netns_names(pattern: str) -> list[str]:
 
 
 async def _remove_netns(name: str) -> None:
-    # The link by itself, as the kernel takes it away with the namespace only later.
+    # Delete the veth link explicitly, because the kernel cleans up namespaces asynchronously.
     with suppress(RuntimeFailed):
         await _run_ip([f"link del {_link_name(name)}", f"netns del {name}"], "-force")
 
 
 def _link_name(netns_name: str) -> str:
-    """The node's end of a task's link; the kernel takes fifteen characters."""
+    """Return the name of the host end of a task's veth link, within the 15-character limit."""
     return f"sv{hashlib.sha256(netns_name.encode()).hexdigest()[:12]}"
 
 
@@ -255,7 +265,7 @@ def _forward_packets() -> None:
 
 @asynccontextmanager
 async def _subnet_lock() -> AsyncGenerator[None, None]:
-    """Held by one agent on this machine from looking for a free subnet to taking it."""
+    """Hold a machine-wide lock so that two agents can't choose the same subnet."""
     descriptor = os.open(SUBNET_LOCK, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
     try:
         await asyncio.to_thread(fcntl.flock, descriptor, fcntl.LOCK_EX)

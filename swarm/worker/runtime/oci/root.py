@@ -1,4 +1,4 @@
-"""A container's root: overlay mounts, and looking into it without being led out by its links."""
+"""Overlay mounts for container root file systems, and symlink-safe access to their files."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from pathlib import Path
 
 from swarm.worker.runtime.port import RuntimeFailed, RuntimeRefused
 
-OPTIONS_BYTES_MAX = 4095  # mount(2) takes a page
+OPTIONS_BYTES_MAX = 4095  # The options of mount(2) must fit into one memory page.
 MNT_DETACH = 2
 LINKS_MAX = 40
 _MOUNTS = Path("/proc/self/mountinfo")
@@ -20,7 +20,7 @@ _libc = ctypes.CDLL(None, use_errno=True)
 
 
 def mount_overlay(target: Path, layers: list[Path], upper: Path, work: Path) -> None:
-    """Mounts `layers` (lowest first) with `upper` on top. Raises RuntimeFailed."""
+    """Mount `layers` (lowest first) with `upper` as the writable layer, or raise RuntimeFailed."""
     lower = ":".join(str(layer) for layer in reversed(layers))
     options = f"lowerdir={lower},upperdir={upper},workdir={work}"
     if len(options) > OPTIONS_BYTES_MAX:
@@ -32,13 +32,13 @@ def mount_overlay(target: Path, layers: list[Path], upper: Path, work: Path) -> 
 
 
 def unmount(target: Path) -> None:
-    """Whatever is mounted there goes; nothing there is no error."""
+    """Unmount everything at `target`, and do nothing if it isn't a mount point."""
     while _libc.umount2(os.fsencode(target), MNT_DETACH) == 0:
         pass
 
 
 def unmount_below(folder: Path) -> None:
-    """Whatever is mounted in the folder goes, what lies deepest first."""
+    """Unmount everything below the folder, deepest mount point first."""
     if not _MOUNTS.exists():
         return
     prefix = f"{folder.resolve()}/"
@@ -50,14 +50,14 @@ def unmount_below(folder: Path) -> None:
 
 
 def _unescaped(place: str) -> str:
-    """The kernel writes a space as \\040 (proc(5))."""
+    """Decode the octal escapes that /proc/self/mountinfo uses for characters such as spaces."""
     return re.sub(r"\\([0-7]{3})", lambda found: chr(int(found[1], 8)), place)
 
 
 def resolve_inside(root: Path, path: str) -> Path:
-    """Where `path` leads inside `root`, its symbolic links followed as if root were `/`.
+    """Resolve `path` inside `root`, following symlinks as if `root` were `/`.
 
-    Only for a root that nobody changes meanwhile. Raises RuntimeRefused for a loop of links.
+    This is only safe while nothing modifies `root`. Raise RuntimeRefused for a symlink loop.
     """
     waiting = [part for part in path.split("/") if part not in ("", ".")][::-1]
     there: list[str] = []
@@ -81,7 +81,7 @@ def resolve_inside(root: Path, path: str) -> Path:
 
 
 def read_inside(root: Path, path: str) -> str:
-    """A small text file of the container, "" where there is none."""
+    """Read a small text file from a container's root, or return "" if it doesn't exist."""
     try:
         inside = resolve_inside(root, path)
         if not stat.S_ISREG(inside.lstat().st_mode):
@@ -92,7 +92,7 @@ def read_inside(root: Path, path: str) -> str:
 
 
 def copy_up(source: Path, volume: Path) -> None:
-    """Fills a new volume with what the image has at its place, owners and modes included."""
+    """Copy an image directory into a new volume, preserving owners and permissions."""
     if not source.is_dir():
         return
     shutil.copytree(source, volume, symlinks=True, dirs_exist_ok=True, copy_function=_copy_file)
@@ -105,9 +105,9 @@ def copy_up(source: Path, volume: Path) -> None:
 
 
 def sync_file_system(folder: Path) -> None:
-    """Make all that was written to the folder's file system durable. Raises OSError.
+    """Flush the whole file system that contains the folder, or raise OSError.
 
-    An image may have tens of thousands of files at a volume's place: one by one takes minutes.
+    A new volume can have tens of thousands of files, and syncing them one by one takes minutes.
     """
     descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
     try:

@@ -1,4 +1,4 @@
-"""The oci runtime: containers by runc or crun, with images, roots and networks of our own."""
+"""The oci runtime, which uses runc or crun and manages images, mounts and networks itself."""
 
 from __future__ import annotations
 
@@ -48,10 +48,10 @@ PROBE_TIMEOUT_S = 30.0
 
 
 class OciRuntime(MonitoredRuntime):
-    """A Runtime (port.py) whose images, layers and tasks live under `state_dir`.
+    """A runtime driver that uses runc or crun and keeps its state under `state_dir`.
 
-    `program` is the OCI runtime, "" for runc or crun, whichever works. `layout` is the node's store
-    of images; without one it has its own under `state_dir`.
+    If `program` is empty, the first of the two that works is used. Pass `layout` to share the
+    node's image store.
     """
 
     name = "oci"
@@ -70,7 +70,7 @@ class OciRuntime(MonitoredRuntime):
         self._program = next((name for name in self._programs if shutil.which(name)), "")
         super().__init__(MonitoredTasks(state_dir / "tasks", self._end_leftovers))
         self._images = OciImages(state_dir, self._layers_in_use, layout)
-        # They outlive the node's part in a swarm, too (`node.state`).
+        # The volumes folder is kept when the node leaves its cluster (see `node.state`).
         self._volumes = OciVolumes(
             state_dir / "volumes", identity.cluster_id, self._users_of_volumes
         )
@@ -123,7 +123,8 @@ class OciRuntime(MonitoredRuntime):
             if made is not None:
                 return made.get("volumes", ())
             if task.exists():
-                await self._tear_down(run.task_id)  # an earlier agent was killed in its middle
+                # Clean up after an agent that crashed while preparing this task.
+                await self._tear_down(run.task_id)
             stored = await self._get_image(run.image)
             image: dict[str, Any] = stored.config.get("config") or {}
             run = replace(run, mounts=container_mounts(run, image))
@@ -236,11 +237,11 @@ class OciRuntime(MonitoredRuntime):
         self._preparing.pop(task_id, None)
 
     async def _delete_container(self, task_id: str) -> None:
-        """Kills what runs of it and removes its cgroup; one that is not there is no error."""
+        """Kill the container's processes and remove its cgroup, if the container exists."""
         monitor = self._tasks.task_dir(task_id).read_monitor()
         if monitor is not None and monitor.start_time == NEVER:
-            # The machine was started anew. The OCI runtime knows its processes by pid and start
-            # time alone, and might kill whoever has those now.
+            # The machine has rebooted. runc identifies processes only by PID and start time, so
+            # `runc delete` could kill an unrelated process.
             state = self._directory / "containers" / task_id
             await asyncio.to_thread(shutil.rmtree, state, ignore_errors=True)
             return
@@ -280,7 +281,7 @@ class OciRuntime(MonitoredRuntime):
         await execution.start_detached(self._exec_target(task_id), options)
 
     def _exec_target(self, task_id: str) -> execution.Container:
-        """One that runs: raises RuntimeFailed."""
+        """Return the task's container for `exec`, or raise RuntimeFailed if it isn't running."""
         self._tasks.running_process(task_id)
         task = self._tasks.task_dir(task_id)
         groups = (task.read_run() or {}).get("groups", ())
@@ -296,7 +297,7 @@ async def _nothing() -> None:
 
 
 def _run_record(run: TaskRun, image: dict[str, Any]) -> dict[str, Any]:
-    """What `run.json` keeps. Raises RuntimeRefused for options that are not known here."""
+    """Return the contents of `run.json`, or raise RuntimeRefused for an unsupported option."""
     return {
         **run_options(run, str(image.get("StopSignal") or ""), _image_check(image)),
         "ports": [[port.target, port.protocol] for port in run.ports],
@@ -307,7 +308,7 @@ def _run_record(run: TaskRun, image: dict[str, Any]) -> dict[str, Any]:
 
 
 def _image_check(image: dict[str, Any]) -> Healthcheck | None:
-    """HEALTHCHECK of a Dockerfile, which Docker keeps in the image's config."""
+    """Return the HEALTHCHECK from the image's configuration, or None if it has none."""
     check: dict[str, Any] = image.get("Healthcheck") or {}
     if not check.get("Test"):
         return None

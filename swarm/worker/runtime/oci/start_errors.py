@@ -1,4 +1,4 @@
-"""What an OCI runtime says when a container does not start, in Docker's words. Pure."""
+"""Translation of runc's and crun's start errors into Docker's messages and exit codes."""
 
 from __future__ import annotations
 
@@ -6,17 +6,18 @@ import re
 
 from swarm.worker.runtime.port import RuntimeFailed
 
-# runc logs `time="…" level=error msg="runc run failed: …"`; crun writes `2026-… : …` or plain text.
+# runc logs `time="…" level=error msg="runc run failed: …"`, while crun writes plain text with an
+# optional timestamp.
 _LOGRUS = re.compile(r'\blevel=\w+ msg="((?:[^"\\]|\\.)*)"')
 _CRUN_MISSING = re.compile(r"executable file [`'\"]?(.+?)[`'\"]? not found in \$PATH.*")
-# Where in the runtime it was met is of no use to a user.
+# These prefixes are stripped from error messages, because they only describe runc's internals.
 _PREFIXES = (
     "runc run failed: ",
     "exec failed: ",
     "unable to start container process: ",
     "error during container init: ",
 )
-# moby daemon/errors.go: the exit codes of a shell.
+# Like Docker (moby daemon/errors.go), map these messages to the exit codes that a shell uses.
 _NOT_EXECUTABLE = ("permission denied", "is a directory", "exec format error")
 _NOT_FOUND = ("executable file not found", "no such file or directory", "not a directory")
 EXIT_NOT_EXECUTABLE = 126
@@ -25,7 +26,7 @@ EXIT_NOT_STARTED = 128
 
 
 def start_failure(line: str) -> RuntimeFailed:
-    """The error to raise for the last line that the OCI runtime wrote."""
+    """Convert the OCI runtime's last line of output into an error with an exit code."""
     logged = _LOGRUS.search(line)
     text = re.sub(r"\\(.)", r"\1", logged[1]) if logged else line
     for place in _PREFIXES:

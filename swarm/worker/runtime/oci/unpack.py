@@ -1,8 +1,8 @@
-"""Unpacks an image layer: run by path, it first makes the directory its root.
+"""A standalone script that unpacks an image layer inside a chroot.
 
-`python -I -S unpack.py DIRECTORY BYTES < layer` leaves so many bytes of the disk free, and prints
-the sha256 of the uncompressed layer. As Docker does it: inside the chroot no name in the archive,
-and no link it makes, can lead out of the directory. Whiteouts become overlayfs' own (kernel,
+`python -I -S unpack.py DIRECTORY BYTES < layer` keeps BYTES of disk space free and prints the
+SHA-256 of the uncompressed layer. As in Docker, the chroot stops paths and links in the archive
+from escaping the directory. Whiteouts are converted to the overlayfs format (kernel documentation,
 filesystems/overlayfs).
 """
 
@@ -25,12 +25,12 @@ WHITEOUT = ".wh."
 OPAQUE = ".wh..wh..opq"
 XATTR = "SCHILY.xattr."
 COPY_BYTES = 1024 * 1024
-# The exit code where nothing is wrong with the layer.
+# This exit code means that the disk is full, and not that the layer is damaged.
 NO_ROOM = 3
 
 
 class HashingReader:
-    """Passes reads on and digests what went by."""
+    """A file wrapper that computes the SHA-256 of everything that is read through it."""
 
     def __init__(self, source: BinaryIO) -> None:
         self._source = source
@@ -43,7 +43,10 @@ class HashingReader:
 
 
 def open_decompressed(source: BinaryIO) -> BinaryIO:
-    """By the first bytes. Raises ValueError for a compression that is not known."""
+    """Detect the compression from the first bytes, and return a decompressing reader.
+
+    Raise ValueError for zstd, which isn't supported.
+    """
     head = source.peek(6)[:6]  # type: ignore[attr-defined] # pyright: ignore
     if head.startswith(b"\x1f\x8b"):
         return cast("BinaryIO", gzip.GzipFile(fileobj=source))
@@ -57,8 +60,10 @@ def open_decompressed(source: BinaryIO) -> BinaryIO:
 
 
 def unpack(source: BinaryIO, root: str, reserve_bytes: int = 0) -> str:
-    """Unpacks into `root`; the sha256 of the uncompressed layer. What is compressed may become any
-    size: raises OSError where the disk would have less than `reserve_bytes` left."""
+    """Unpack a layer into `root`, and return the SHA-256 of its uncompressed contents.
+
+    Raise OSError if less than `reserve_bytes` of disk space would remain.
+    """
     hashed = HashingReader(open_decompressed(source))
     directories: list[tuple[str, int]] = []
     with tarfile.open(fileobj=cast("BinaryIO", hashed), mode="r|") as tar:
@@ -66,7 +71,7 @@ def unpack(source: BinaryIO, root: str, reserve_bytes: int = 0) -> str:
             _check_room(root, member.size + reserve_bytes)
             _extract_member(tar, member, root, directories)
     while hashed.read(COPY_BYTES):
-        pass  # padding after the archive's end belongs to the digest
+        pass  # The digest also covers the padding after the end of the archive.
     for path, mtime in reversed(directories):
         os.utime(path, (mtime, mtime))
     return hashed.digest.hexdigest()
@@ -104,7 +109,7 @@ def _extract_member(
 
 
 def _path_inside(root: str, name: str) -> str:
-    """A name of the archive as a path below the root, whatever dots and slashes it has."""
+    """Map an archive member's name to a path below `root`, even if the name contains `..`."""
     return posixpath.normpath(root + "/" + posixpath.normpath("/" + name).lstrip("/"))
 
 
@@ -143,7 +148,10 @@ def _create_file(tar: tarfile.TarFile, member: tarfile.TarInfo, path: str, root:
 
 
 def _set_metadata(path: str, member: tarfile.TarInfo) -> None:
-    """Owner, mode (after the owner: chown clears setuid), attributes, time."""
+    """Set a file's owner, mode, extended attributes and modification time.
+
+    The mode is set after the owner, because chown clears the setuid bit.
+    """
     os.chown(path, member.uid, member.gid, follow_symlinks=False)
     if member.issym():
         return
@@ -155,7 +163,7 @@ def _set_metadata(path: str, member: tarfile.TarInfo) -> None:
 
 
 def main() -> None:
-    # What unpacking may import must be in memory: in the chroot there is no Python.
+    # Load the codecs now, because Python can't import modules inside the chroot.
     "".encode("idna").decode("utf-8", "surrogateescape")
     os.chroot(sys.argv[1])
     os.chdir("/")

@@ -1,4 +1,4 @@
-"""`--user` and `--group` against the container's own /etc/passwd and /etc/group (pure)."""
+"""Resolution of `--user` and `--group` against a container's /etc/passwd and /etc/group."""
 
 from __future__ import annotations
 
@@ -15,9 +15,9 @@ class ContainerUser(NamedTuple):
 
 
 def resolve_user(user: str, groups: tuple[str, ...], passwd: str, group: str) -> ContainerUser:
-    """`name|uid[:name|gid]` by Docker's rules; "" is root.
+    """Resolve `name|uid[:name|gid]` by Docker's rules, with "" meaning root.
 
-    Raises RuntimeRefused for a name that the image does not know.
+    Raise RuntimeRefused if the image has no such user or group.
     """
     name, _, group_name = user.partition(":")
     accounts = _parse_rows(passwd, 7)

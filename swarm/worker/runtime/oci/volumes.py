@@ -1,4 +1,4 @@
-"""Volumes that outlive their tasks: folders, each with a record beside it of whose it is."""
+"""The oci runtime's volumes, each stored as a folder with a JSON ownership record beside it."""
 
 from __future__ import annotations
 
@@ -23,10 +23,13 @@ from swarm.worker.runtime.volumes import Volume, node_volume
 
 
 class OciVolumes:
-    """A Volumes (runtime/volumes.py). `users()` maps volumes' names to the tasks that have them.
+    """The `Volumes` interface, backed by local folders.
 
-    A volume is of the swarm whose task had it last: a node that joins another one keeps what is
-    there, and shows it once a task asks for it. One without a record is older than records are.
+    `users()` maps each volume name to the tasks that use it.
+
+    A volume belongs to the cluster whose task used it last. A node that joins another cluster keeps
+    its volumes, but lists one only after a task has mounted it. Volumes without a record count as
+    ours.
     """
 
     def __init__(
@@ -35,17 +38,17 @@ class OciVolumes:
         self.directory = directory
         self._cluster_id = cluster_id
         self._users = users
-        # Of tasks whose containers are being made.
+        # Maps each task whose container is being created to the names of its volumes.
         self._reserved: dict[str, Collection[str]] = {}
         self._claiming = threading.Lock()
         self._delete_lock = asyncio.Lock()
         self._deleting: set[asyncio.Task[int]] = set()
-        # An agent was killed while it deleted them.
+        # These folders were left by an agent that crashed while deleting volumes.
         self._leftovers = [*directory.glob(".*.gone")]
 
     @contextmanager
     def reserve_for(self, task_id: str, mounts: Sequence[Mount]) -> Generator[None]:
-        """While the task's container is made: nobody takes its volumes away."""
+        """Protect a task's volumes from removal while its container is being created."""
         self._reserved[task_id] = volume_names(mounts)
         try:
             yield
@@ -53,9 +56,10 @@ class OciVolumes:
             del self._reserved[task_id]
 
     def claim(self, mounts: Sequence[Mount]) -> None:
-        """Makes volumes that a task is about to get this swarm's. Blocking.
+        """Record that the named volumes in `mounts` belong to this cluster.
 
-        A volume is made after its record, so a crash leaves none that nobody knows the slot of.
+        This call blocks. It comes before the volumes are created, so a crash can't leave a volume
+        without a record.
         """
         self.directory.mkdir(parents=True, exist_ok=True)
         for mount in mounts:
@@ -84,7 +88,7 @@ class OciVolumes:
     def _own_volumes(
         self, names: Collection[str] | None = None
     ) -> list[tuple[Path, dict[str, Any]]]:
-        """This swarm's volumes by name, with their records. Blocking."""
+        """Read this cluster's volumes and their records from disk, sorted by name."""
         if not self.directory.is_dir():
             return []
         named = self.directory.iterdir() if names is None else map(self.directory.joinpath, names)
@@ -125,7 +129,7 @@ class OciVolumes:
         if not VOLUME_NAME.fullmatch(name):
             raise RuntimeRefused(f'"{name}" is not a volume name')
         try:
-            # At once: what is free now may be somebody's while the others are deleted.
+            # Rename the volume right away, or a task could mount it while the deletion is queued.
             folder = self._move_to_trash(name)
             deleting = asyncio.create_task(self._empty_trash(folder))
             self._deleting.add(deleting)
@@ -135,7 +139,10 @@ class OciVolumes:
             raise RuntimeFailed(f"remove {name}: {error.strerror}") from None
 
     def _move_to_trash(self, name: str) -> Path:
-        """Where it is to be deleted. Raises RuntimeRefused, OSError."""
+        """Rename a volume's folder for later deletion, and return the new path.
+
+        Raise RuntimeRefused if the volume is in use, or OSError if renaming fails.
+        """
         gone = self.directory / f".{name}.{secrets.token_hex(4)}.gone"
         if self._is_ours(self._read_record(name)):
             if users := self._in_use().get(name):
@@ -146,7 +153,10 @@ class OciVolumes:
         return gone
 
     async def _empty_trash(self, folder: Path) -> int:
-        """The bytes that it took. One at a time: tasks that start need threads as well."""
+        """Delete a removed volume's folder, and return the bytes freed.
+
+        Deletions run one at a time to leave threads free for starting tasks.
+        """
         async with self._delete_lock:
             freed = await asyncio.to_thread(_delete_folder, folder)
             while self._leftovers:
@@ -169,7 +179,7 @@ class OciVolumes:
     def _read_record(self, name: str) -> dict[str, Any]:
         try:
             return json.loads(self._record_path(name).read_text())
-        except (FileNotFoundError, ValueError):  # a power cut may have left it empty
+        except (FileNotFoundError, ValueError):  # A power failure can leave the record empty.
             return {}
 
 
