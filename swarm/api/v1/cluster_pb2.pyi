@@ -31,17 +31,17 @@ class ClusterSpec(_message.Message):
     MAX_SNAPSHOTS_FIELD_NUMBER: _builtins.int
     AUTO_LOCK_FIELD_NUMBER: _builtins.int
     task_history_limit: _builtins.int
-    """Tasks kept per slot, the live one included. 5 in Docker; negative for all."""
+    """The number of tasks kept per slot, including the current task. Negative keeps all. Default: 5."""
     heartbeat_period_ns: _builtins.int
-    """1 s unless set: agents send this often. A node is down after four and a half of them."""
+    """The interval between agent heartbeats. A node is down after 4.5 silent intervals. Default: 1 s."""
     certificate_expiry_ns: _builtins.int
     """Lifetime of node certificates, 90 days unless set."""
     snapshot_interval: _builtins.int
     """Log entries between snapshots, 10,000 unless set."""
     max_snapshots: _builtins.int
-    """Snapshots that a manager keeps beside the newest, however old."""
+    """The number of old snapshots that a manager keeps in addition to the newest."""
     auto_lock: _builtins.bool
-    """Managers' keys are under lock on their disks: who starts one gives the unlock key."""
+    """If set, managers encrypt their keys on disk and need the unlock key to start."""
     @_builtins.property
     def annotations(self) -> _types_pb2.Annotations: ...
     def __init__(
@@ -65,7 +65,7 @@ Global___ClusterSpec: _TypeAlias = ClusterSpec  # noqa: Y015
 
 @_typing.final
 class ClusterSecrets(_message.Message):
-    """Secret: in the store, its log and its snapshots (encrypted), in no answer to anybody."""
+    """The cluster's credentials. They are encrypted on disk and removed from the cluster's API view."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -96,7 +96,7 @@ Global___ClusterSecrets: _TypeAlias = ClusterSecrets  # noqa: Y015
 
 @_typing.final
 class AdminCertificate(_message.Message):
-    """A certificate to administrate the cluster with, from anywhere: noted before it is issued."""
+    """The record of a certificate for remote administration. It is stored before it is issued."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -106,10 +106,10 @@ class AdminCertificate(_message.Message):
     ISSUED_AT_NS_FIELD_NUMBER: _builtins.int
     EXPIRES_AT_NS_FIELD_NUMBER: _builtins.int
     id: _builtins.str
-    """Follows from its public key, as a node's id does."""
+    """The id is derived from the certificate's public key."""
     name: _builtins.str
     who: _builtins.str
-    """Who asked for it."""
+    """The user who requested the certificate."""
     issued_at_ns: _builtins.int
     expires_at_ns: _builtins.int
     def __init__(
@@ -144,9 +144,9 @@ class Cluster(_message.Message):
     id: _builtins.str
     root_certificate_pem: _builtins.bytes
     incarnation: _builtins.int
-    """Raised by force-new-cluster and restore: agents refuse assignments of an older one."""
+    """Increased by force-new-cluster and restore. Agents reject assignments from older incarnations."""
     feature_level: _builtins.int
-    """Operations up to this level may be in the log."""
+    """The log may contain operations up to this feature level."""
     @_builtins.property
     def meta(self) -> _types_pb2.Meta: ...
     @_builtins.property
@@ -155,7 +155,7 @@ class Cluster(_message.Message):
     def secrets(self) -> Global___ClusterSecrets: ...
     @_builtins.property
     def admin_certificates(self) -> _containers.RepeatedCompositeFieldContainer[Global___AdminCertificate]:
-        """Oldest first, the expired ones dropped."""
+        """The issued admin certificates, oldest first. Expired ones are dropped."""
 
     def __init__(
         self,

@@ -532,7 +532,7 @@ class ControlServicer:
         raise NotImplementedError('Method not implemented!')
 
     def ListVolumes(self, request, context):
-        """Any manager asks the nodes.
+        """The manager that receives a volume request queries the nodes directly.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -545,7 +545,7 @@ class ControlServicer:
         raise NotImplementedError('Method not implemented!')
 
     def AbandonVolume(self, request, context):
-        """Tasks don't wait for a volume on a node any more. Its data stays there.
+        """Stops tasks from waiting for a volume's node. The data stays on that node.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -570,8 +570,7 @@ class ControlServicer:
         raise NotImplementedError('Method not implemented!')
 
     def Stats(self, request, context):
-        """Waits for the task to start.
-        Once a second, without an end.
+        """Streams resource usage once a second.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -596,14 +595,14 @@ class ControlServicer:
         raise NotImplementedError('Method not implemented!')
 
     def Backup(self, request, context):
-        """The whole store at one index, encrypted. Answered by any manager, for users alone.
+        """Streams an encrypted snapshot of the store. Any manager serves it, but only to users.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Calls(self, request_iterator, context):
-        """The calls above that take one request and give one response, for who has many.
+        """Multiplexes the unary calls above over one stream, for clients with many requests.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

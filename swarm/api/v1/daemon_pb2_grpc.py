@@ -82,7 +82,7 @@ class DaemonServicer:
         raise NotImplementedError('Method not implemented!')
 
     def Restore(self, request_iterator, context):
-        """A backup as a new cluster, into a node that is in none.
+        """Restores a backup as a new cluster. The node must not be in a cluster.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

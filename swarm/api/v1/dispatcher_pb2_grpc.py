@@ -57,21 +57,21 @@ class DispatcherServicer:
     """Missing associated documentation comment in .proto file."""
 
     def Session(self, request_iterator, context):
-        """For the node in the caller's certificate alone.
+        """Opens a session for the node that the caller's certificate names.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def FindImage(self, request, context):
-        """What an image of the cluster is made of, and which nodes to take it from.
+        """Returns a cluster image's blobs and the nodes to fetch them from.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Attach(self, request_iterator, context):
-        """In answer to an AttachRequest: from the task, and to it. The manager ends the call.
+        """An agent calls this after an AttachRequest to stream the task's I/O. The manager ends the call.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

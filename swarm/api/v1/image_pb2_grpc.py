@@ -26,7 +26,7 @@ if _version_not_supported:
 
 
 class ImageNodeStub:
-    """What managers ask of a node, for users.
+    """Image operations that managers run on a node on behalf of users.
     """
 
     def __init__(self, channel):
@@ -68,7 +68,7 @@ class ImageNodeStub:
 
 
 class ImageNodeServicer:
-    """What managers ask of a node, for users.
+    """Image operations that managers run on a node on behalf of users.
     """
 
     def Prune(self, request, context):
@@ -149,7 +149,7 @@ def add_ImageNodeServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class ImageNode:
-    """What managers ask of a node, for users.
+    """Image operations that managers run on a node on behalf of users.
     """
 
     @staticmethod
@@ -316,7 +316,7 @@ class ImageNode:
 
 
 class ImagePeerStub:
-    """What nodes ask of each other.
+    """The service through which nodes copy image data from each other.
     """
 
     def __init__(self, channel):
@@ -343,7 +343,7 @@ class ImagePeerStub:
 
 
 class ImagePeerServicer:
-    """What nodes ask of each other.
+    """The service through which nodes copy image data from each other.
     """
 
     def WatchPieces(self, request, context):
@@ -391,7 +391,7 @@ def add_ImagePeerServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class ImagePeer:
-    """What nodes ask of each other.
+    """The service through which nodes copy image data from each other.
     """
 
     @staticmethod

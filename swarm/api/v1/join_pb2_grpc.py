@@ -160,7 +160,7 @@ class CertificatesServicer:
     """Missing associated documentation comment in .proto file."""
 
     def RenewCertificate(self, request, context):
-        """For the caller's own node, with the role that Node.role has now.
+        """Issues a new certificate for the calling node, with its current Node.role.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -47,14 +47,14 @@ class LogOptions(_message.Message):
     UNTIL_STOPPED_FIELD_NUMBER: _builtins.int
     follow: _builtins.bool
     tail: _builtins.int
-    """Lines from the end; negative for all."""
+    """The number of lines to return from the end of the log. Negative returns all lines."""
     since_ns: _builtins.int
-    """Unix nanoseconds; 0 for the beginning."""
+    """The start time in Unix nanoseconds. 0 means the beginning of the log."""
     until_ns: _builtins.int
     stdout: _builtins.bool
     stderr: _builtins.bool
     until_stopped: _builtins.bool
-    """With `follow`: a service that is scaled to 0 has ended, though it may be scaled again."""
+    """With `follow`, end the stream when the service is scaled to 0."""
     def __init__(
         self,
         *,
@@ -89,9 +89,9 @@ class LogLine(_message.Message):
     timestamp_ns: _builtins.int
     stream: Global___LogStream.ValueType
     data: _builtins.bytes
-    """Without its newline."""
+    """The line's content, without the trailing newline."""
     partial: _builtins.bool
-    """It had none: the rest of a long line follows, or the output ended there."""
+    """True if the line had no newline, because it continues or the output ended."""
     def __init__(
         self,
         *,
@@ -139,7 +139,7 @@ Global___LogSubscription: _TypeAlias = LogSubscription  # noqa: Y015
 
 @_typing.final
 class LogBatch(_message.Message):
-    """From an agent. `done` when nothing more will come for these tasks."""
+    """Log lines from an agent. `done` is set in the subscription's last batch."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -151,9 +151,9 @@ class LogBatch(_message.Message):
     subscription_id: _builtins.str
     done: _builtins.bool
     error: _builtins.str
-    """Why some are missing, in words."""
+    """Explains why some logs are missing."""
     node_id: _builtins.str
-    """Whose it is; set by the manager that has the agent's session."""
+    """The node that sent the batch. The manager that holds the agent's session sets this."""
     @_builtins.property
     def lines(self) -> _containers.RepeatedCompositeFieldContainer[Global___LogLine]: ...
     def __init__(

@@ -62,7 +62,7 @@ class ManagersServicer:
     """Missing associated documentation comment in .proto file."""
 
     def JoinRaft(self, request, context):
-        """Answered by the leader: adds the calling node as a learner under a fresh raft id.
+        """Adds the calling node as a learner with a new Raft id. Only the leader accepts this call.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -75,16 +75,15 @@ class ManagersServicer:
         raise NotImplementedError('Method not implemented!')
 
     def Logs(self, request, context):
-        """Logs from the agents whose sessions this manager holds. Node ids of tasks whose agent it does
-        not hold are absent from the answer.
+        """Streams logs from the agents connected to this manager. Tasks on other nodes are skipped.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Attach(self, request_iterator, context):
-        """To a task whose agent's session this manager holds: an empty answer first, before the agent's
-        own. NOT_FOUND where it does not hold it.
+        """Attaches to a task whose agent is connected to this manager, or fails with NOT_FOUND. An empty
+        frame is sent before the agent's output.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -26,7 +26,7 @@ if _version_not_supported:
 
 
 class RaftStub:
-    """Between managers only.
+    """The Raft transport. Only managers may call it.
     """
 
     def __init__(self, channel):
@@ -48,7 +48,7 @@ class RaftStub:
 
 
 class RaftServicer:
-    """Between managers only.
+    """The Raft transport. Only managers may call it.
     """
 
     def Stream(self, request_iterator, context):
@@ -85,7 +85,7 @@ def add_RaftServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class Raft:
-    """Between managers only.
+    """The Raft transport. Only managers may call it.
     """
 
     @staticmethod

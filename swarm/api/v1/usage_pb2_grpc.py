@@ -26,7 +26,7 @@ if _version_not_supported:
 
 
 class TaskNodeStub:
-    """What managers ask of a node's agent.
+    """The agent's service that managers call to measure tasks.
     """
 
     def __init__(self, channel):
@@ -43,7 +43,7 @@ class TaskNodeStub:
 
 
 class TaskNodeServicer:
-    """What managers ask of a node's agent.
+    """The agent's service that managers call to measure tasks.
     """
 
     def Measure(self, request, context):
@@ -69,7 +69,7 @@ def add_TaskNodeServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class TaskNode:
-    """What managers ask of a node's agent.
+    """The agent's service that managers call to measure tasks.
     """
 
     @staticmethod

@@ -26,7 +26,7 @@ if _version_not_supported:
 
 
 class VolumeNodeStub:
-    """What managers ask of a node's agent.
+    """The agent's service that managers call to list and remove volumes.
     """
 
     def __init__(self, channel):
@@ -48,7 +48,7 @@ class VolumeNodeStub:
 
 
 class VolumeNodeServicer:
-    """What managers ask of a node's agent.
+    """The agent's service that managers call to list and remove volumes.
     """
 
     def List(self, request, context):
@@ -85,7 +85,7 @@ def add_VolumeNodeServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class VolumeNode:
-    """What managers ask of a node's agent.
+    """The agent's service that managers call to list and remove volumes.
     """
 
     @staticmethod

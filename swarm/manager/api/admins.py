@@ -1,4 +1,4 @@
-"""Administrators' certificates: whoever may use this API may give another person the use of it."""
+"""The control API method that issues administrator certificates."""
 
 import time
 from datetime import UTC, datetime, timedelta
@@ -34,7 +34,7 @@ class AdminMethods(ControlRequests):
         made = cluster.admin_certificate(
             key_id, request.name, request.lifetime_ns, time.time_ns(), who
         )
-        # Noted first: none is out there that nobody knows of.
+        # Record the certificate before issuing it, so that no unrecorded certificate can exist.
         await self.commit(
             request.request_id, lambda: cluster.record_certificate(self.manager.store, made)
         )
@@ -51,7 +51,7 @@ class AdminMethods(ControlRequests):
 
 
 def _issue_recorded(found: api.Cluster, csr_pem: bytes) -> bytes:
-    """As it was noted, perhaps by an earlier leader that was asked the same."""
+    """Issue the certificate from its stored record, which an earlier leader may have written."""
     key_id = node_id_of(csr_pem)
     noted = next(made for made in found.admin_certificates if made.id == key_id)
     try:

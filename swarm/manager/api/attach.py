@@ -1,4 +1,4 @@
-"""To be attached to a task, from before its start if need be; or to a command that is run in it."""
+"""The control API method that attaches to a task or executes a command in it."""
 
 import asyncio
 from collections.abc import AsyncIterator, Callable
@@ -14,7 +14,7 @@ from swarm.manager.core.store import is_desired_running, is_terminal
 from swarm.manager.core.validate import ErrorCode, InvalidRequest, resolve
 from swarm.manager.manager import Manager
 
-# An agent that has a task's output says so within it; of one that never ran there is none.
+# After a task ends, its agent has this long to send output. A task that never ran has none.
 _OUTPUT_GRACE_S = 2.0
 _NOT_RUNNING = api.AttachExit(message="the container is not running")
 
@@ -56,14 +56,17 @@ class AttachMethods(ControlRequests):
             while output is not None:
                 no_code = output.HasField("exit") and not output.exit.HasField("exit_code")
                 if no_code and not is_exec:
-                    # Why it never ran is told better by what the agent made of it.
+                    # The task's stored status explains best why the container never ran.
                     await self._wait_until_ended(task_id, _OUTPUT_GRACE_S)
                     output = api.AttachOutput(exit=_stored_exit(self.manager.store.task(task_id)))
                 yield output
                 output = await anext(outputs, None)
 
     def _placed_task(self, reference: str) -> api.Task | None:
-        """The task, once it has a node; None: not yet. Raises InvalidRequest."""
+        """Return the task to attach to, or None while the service has no scheduled task.
+
+        Raise InvalidRequest if the reference is unknown or the service has several tasks.
+        """
         store = self.manager.store
         try:
             service = resolve.service(store, reference)
@@ -86,7 +89,7 @@ class AttachMethods(ControlRequests):
         await asyncio.sleep(_OUTPUT_GRACE_S)
 
     async def _wait_until_ended(self, task_id: str, patience_s: float | None) -> None:
-        """Returns when the store says that the task has ended, or is not there."""
+        """Wait until the task has ended or is deleted, or until the timeout expires."""
         store = self.manager.store
 
         def look() -> bool | None:
@@ -100,7 +103,7 @@ class AttachMethods(ControlRequests):
             pass
 
     async def _wait_for(self, look: Callable[[], _T | None]) -> _T:
-        """What `look` sees of the store as soon as it sees something."""
+        """Call `look` after each store change, and return its first result that is not None."""
         while True:
             watch = self.manager.watches.open()
             try:
@@ -114,7 +117,7 @@ class AttachMethods(ControlRequests):
 
 
 def _stored_exit(task: api.Task | None) -> api.AttachExit:
-    """Of a task that no agent has anything of."""
+    """Build an exit message from the task's stored status, for when no agent sends one."""
     if task is None:
         return api.AttachExit(message="the container was removed")
     end = api.AttachExit(message=task.status.err or task.status.message)

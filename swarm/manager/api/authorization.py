@@ -1,7 +1,7 @@
-"""Who may call what: every method of a manager's listeners, with the roles it is for.
+"""The roles that may call each gRPC method of a manager.
 
-A method that is not in the table is refused. A role is what a certificate says (OU), or LOCAL
-for the unix socket, whose file rights are the guard.
+Methods that are not in `ALLOWED` are denied. A caller's role is the OU of its certificate, or LOCAL
+on the unix socket, which is protected by file permissions.
 """
 
 from collections.abc import Awaitable, Callable, Collection, Mapping
@@ -102,34 +102,34 @@ ALLOWED: Final[Mapping[str, Collection[Role]]] = {
     "/swarm.api.v1.Dispatcher/FindImage": _NODES,
     "/swarm.api.v1.Dispatcher/Attach": _NODES,
     "/swarm.api.v1.Certificates/RenewCertificate": _NODES,
-    # What a node becomes is its own machine's affair.
+    # Only local users may change a node's cluster membership or unlock it.
     "/swarm.api.v1.Daemon/Init": _ON_THE_NODE,
     "/swarm.api.v1.Daemon/Join": _ON_THE_NODE,
     "/swarm.api.v1.Daemon/Unlock": _ON_THE_NODE,
     "/swarm.api.v1.Daemon/Leave": _ON_THE_NODE,
     "/swarm.api.v1.Daemon/Restore": _ON_THE_NODE,
     "/swarm.api.v1.Daemon/Info": _USERS,
-    # A manager calls these with a user's request that it passes on.
+    # Managers call control methods to forward users' requests to the leader. Each call inside a
+    # `Calls` stream is authorized separately.
     **{_CONTROL + name: _USERS | _MANAGERS for name in CONTROL_METHODS},
-    # Each call in it is checked by itself.
     _CONTROL + "Calls": _USERS | _MANAGERS,
-    # Any manager answers it itself, so none has a request of it to pass on.
+    # These methods are never forwarded, so managers don't need access.
     _CONTROL + "Backup": _USERS,
     _CONTROL + "Attach": _USERS,
-    # What their nodes have taken in, and nobody else's word.
+    # Only managers may register images, after their own node has stored the data.
     _CONTROL + "RegisterImages": _MANAGERS,
-    # By the node of the manager that is asked.
+    # Image transfers run on the node that receives the request and are never forwarded.
     **{_CONTROL + name: _USERS for name in ("LoadImage", "SaveImage", "PullImage", "BuildImage")},
 }
 
 RAFT_METHODS: Final = frozenset(name for name in ALLOWED if name.startswith("/swarm.api.v1.Raft/"))
 
-# Set by a manager that passes a user's request on; believed from a manager's certificate only.
+# This header names the user behind a forwarded request. It is trusted only from managers.
 FORWARDED_FOR: Final = "swarm-forwarded-for"
 
 
 def caller_of(context: "grpc.aio.ServicerContext[object, object]") -> Caller:
-    """Who calls, by certificate or socket. SecurityError when nobody can be made out."""
+    """Identify the caller by certificate or unix socket. Raise SecurityError if that fails."""
     caller = caller_from_auth_context(context.auth_context())
     if caller.role is Role.LOCAL:
         return local_caller(uid_of_peer(context.peer()))
@@ -137,7 +137,7 @@ def caller_of(context: "grpc.aio.ServicerContext[object, object]") -> Caller:
 
 
 def who_of(context: "grpc.aio.ServicerContext[object, object]") -> tuple[str, bool]:
-    """On whose behalf the call is, and whether another manager passed it on."""
+    """Return the user behind the call, and whether another manager forwarded it."""
     caller = caller_of(context)
     metadata = dict(context.invocation_metadata() or ())
     forwarded_for = metadata.get(FORWARDED_FOR)
@@ -151,8 +151,11 @@ def who_of(context: "grpc.aio.ServicerContext[object, object]") -> tuple[str, bo
 def check_certificates(
     cluster_id: Callable[[], str], refuse: Callable[[Caller, str], Awaitable[str]]
 ) -> "Callable[[grpc.aio.ServicerContext[object, object], str], Awaitable[None]]":
-    """For an `Interceptor`. `refuse(caller, method)` says why a caller whose certificate is in
-    order is not let in all the same (its node was removed), or gives an empty string."""
+    """Return an authorization check for an `Interceptor`.
+
+    `refuse(caller, method)` returns a reason to deny a caller with a valid certificate, such as a
+    removed node. It returns "" to allow the call.
+    """
 
     async def check(context: "grpc.aio.ServicerContext[object, object]", method: str) -> None:
         caller = caller_of(context)
@@ -165,9 +168,9 @@ def check_certificates(
 
 
 async def refuse_nobody(caller: Caller, method: str) -> str:  # noqa: ARG001
-    """For the unix socket: its callers are no nodes."""
+    """Deny no caller. This is for the unix socket, whose callers can't be removed nodes."""
     return ""
 
 
 async def check_nothing(context: object, method: str) -> None:
-    """For the join listener: its callers have no certificate yet."""
+    """Allow every call. This is for the join listener, whose callers have no certificate yet."""

@@ -1,4 +1,4 @@
-"""A backup of the store, from any manager and while it runs."""
+"""The control API method that streams a backup from a running manager."""
 
 import asyncio
 import logging
@@ -19,8 +19,11 @@ class BackupMethods(ControlRequests):
     async def Backup(
         self, request: api.BackupRequest, context: Context
     ) -> AsyncIterator[api.BackupResponse]:
-        """All that was committed before the call, at one index; encrypted on a thread, piece by
-        piece, so that neither the loop nor memory is held up."""
+        """Stream an encrypted snapshot of everything committed before the call.
+
+        Pieces are encrypted one at a time on a thread, to limit memory use and keep the event loop
+        free.
+        """
         try:
             check_passphrase(request.passphrase)
         except BackupError as error:

@@ -1,8 +1,7 @@
-"""Many calls over one stream, `Control.Calls`: the manager's end, and its caller's.
+"""Server and client of `Control.Calls`, which multiplexes unary calls over one gRPC stream.
 
-A message on a stream costs a fifth of a call, and what is asked or answered in one turn of a loop
-is one message. Who has many requests therefore waits for the log and not for gRPC: a follower that
-passes on what its users ask, or a program that makes a thousand services.
+A stream message costs a fifth of a unary call, and calls from one event loop iteration share a
+message. This helps busy clients, such as a follower that forwards requests to the leader.
 """
 
 import asyncio
@@ -23,14 +22,15 @@ from swarm.manager.api.incoming import check_request, safe_parser
 from swarm.manager.api.interceptor import Check, Context, status_of
 from swarm.manager.core.validate import InvalidRequest
 
-# A message takes no more once it has so much, and a larger request goes by itself: it would hold
-# up the others, and where it is too large for the manager, end the stream for all of them.
+# A batch is sent once it reaches this size. A larger request uses its own gRPC call, because it
+# would delay the other calls and could break the shared stream.
 _MESSAGE_BYTES = 1 << 20
-# Less than what managers take in one message, by what an answer may have for company.
+# This is below the gRPC message limit, to leave room for other responses in the same batch.
 _ANSWER_BYTES_MAX = 30 << 20
-# So many begin, or are answered, in one turn of the loop.
+# At most this many calls are started or completed per event loop iteration.
 _CALLS_PER_TURN = 32
-# How a stream ends that was never let in. Any other end says nothing of the calls on it.
+# These codes mean that the stream was never accepted. After any other error, the outcome of its
+# calls is unknown.
 _REJECTIONS = frozenset(
     {
         grpc.StatusCode.PERMISSION_DENIED,
@@ -39,7 +39,7 @@ _REJECTIONS = frozenset(
     }
 )
 _CODES = {code.value[0]: code for code in grpc.StatusCode}
-# By method, for those that take one request and give one response.
+# Maps each unary method to its request class.
 _REQUESTS = {
     f"/{DESCRIPTOR.package}.Control/{method.name}": GetMessageClass(method.input_type)
     for method in DESCRIPTOR.services_by_name["Control"].methods
@@ -51,7 +51,7 @@ Metadata = Iterable[tuple[str, str]]
 
 
 class ControlWithCalls:
-    """A control API with `Calls` to its methods. `check`: the listener's, made for each call."""
+    """Adds the `Calls` stream to a control API. `check` authorizes each call on the stream."""
 
     def __init__(self, control: object, check: Check) -> None:
         self._control = control
@@ -94,7 +94,7 @@ class ControlWithCalls:
         answer = api.CallAnswer(number=call.number)
         context = _CallContext(caller, call)
         try:
-            # At its deadline gRPC ends a call, too.
+            # Cancel the call at its deadline, as gRPC does for ordinary calls.
             async with asyncio.timeout(context.time_remaining()):
                 answer.response = await self._invoke_method(call, context)
         except TimeoutError:
@@ -124,14 +124,14 @@ class ControlWithCalls:
 
 @dataclass(frozen=True, slots=True)
 class _Caller:
-    """Who is at the other end of a stream: gRPC makes it anew whenever it is asked."""
+    """The identity of a stream's peer, cached because gRPC rebuilds it on every access."""
 
     peer: str
     auth_context: Mapping[str, Iterable[bytes]]
 
 
 class _CallContext:
-    """What the control API's methods ask of a gRPC call, for one on a stream."""
+    """A minimal stand-in for gRPC's ServicerContext, for one multiplexed call."""
 
     def __init__(self, caller: _Caller, call: api.Call) -> None:
         self._caller = caller
@@ -152,8 +152,10 @@ class _CallContext:
 
 
 class CallStream:
-    """In a channel's place for a stub of the control API: its calls with one request and one
-    response share a stream, opened with the first of them. Others go as they are."""
+    """A channel wrapper that sends unary calls over one lazily opened `Calls` stream.
+
+    Streaming calls use the underlying channel directly.
+    """
 
     def __init__(self, channel: grpc.aio.Channel) -> None:
         self._channel = channel
@@ -197,7 +199,7 @@ class CallStream:
         return self._stream
 
     async def close(self) -> None:
-        """What is under way is answered as unavailable. The channel stays open."""
+        """Close the stream and fail pending calls with UNAVAILABLE. The channel stays open."""
         if self._stream is not None:
             await self._stream.close()
 
@@ -215,7 +217,10 @@ class _Stream:
         return self._task.done()
 
     async def send_call(self, call: api.Call) -> api.CallAnswer:
-        """AioRpcError when the stream ends before the answer: whether it was done is unknown."""
+        """Send a call and wait for its response.
+
+        Raise AioRpcError if the stream ends first. The call may still have taken effect.
+        """
         self._number = call.number = self._number + 1
         answer = self._waiting[call.number] = asyncio.get_running_loop().create_future()
         self._calls.put_nowait(call)
@@ -252,7 +257,7 @@ class _Stream:
         self, stream: "grpc.aio.StreamStreamCall[api.CallBatch, api.CallAnswerBatch]"
     ) -> None:
         while together := await _next_batch(self._calls):
-            # What had to wait for a manager that hangs is not done once its asker has given up.
+            # Drop the calls whose callers gave up while they were queued.
             wanted = [call for call in together if call.number in self._waiting]
             if wanted:
                 await stream.write(api.CallBatch(calls=wanted))
@@ -268,7 +273,7 @@ class _Stream:
 
 
 async def _next_batch(queue: "asyncio.Queue[_Item | None]") -> list[_Item]:
-    """Waits for one, and takes along those that came with it; none at the end."""
+    """Wait for an item and return it with others that are queued. Return [] at the end."""
     items: list[_Item] = []
     size = 0
     item = await queue.get()
@@ -284,7 +289,7 @@ async def _next_batch(queue: "asyncio.Queue[_Item | None]") -> list[_Item]:
 
 
 async def _cooperative_iter(items: Iterable[_Item]) -> AsyncIterator[_Item]:
-    """Whoever asks for thousands at once keeps no heartbeat waiting."""
+    """Iterate over the items, yielding to the event loop so that heartbeats aren't delayed."""
     for taken, item in enumerate(items, 1):
         yield item
         if taken % _CALLS_PER_TURN == 0:

@@ -1,4 +1,4 @@
-"""The cluster object and its join tokens."""
+"""Control API methods for the cluster's settings, join tokens and unlock key."""
 
 import time
 

@@ -1,4 +1,4 @@
-"""The streams to the workers' agents."""
+"""The Dispatcher gRPC service, to which agents connect."""
 
 import asyncio
 import time
@@ -53,7 +53,10 @@ class DispatcherApi(DispatcherServicer):
     async def FindImage(
         self, request: api.FindImageRequest, context: Context
     ) -> api.FindImageResponse:
-        """What is committed by now: a task that names an image may be news to a follower."""
+        """Return an image and the peers to fetch it from.
+
+        The read is linearizable, because a lagging follower may not know the image yet.
+        """
         await self._manager.read(READ_TIMEOUT_S)
         store, wanted = self._manager.store, request.digest or request.reference
         image = store.image(wanted) if request.digest else images.find_by_name(store, wanted)
@@ -76,7 +79,7 @@ class DispatcherApi(DispatcherServicer):
     async def _read_messages(
         self, session: AgentSession, messages: AsyncIterator[api.AgentMessage]
     ) -> None:
-        """Read no faster than AGENT_MESSAGES. gRPC makes the agent wait meanwhile."""
+        """Read an agent's messages at a limited rate. Flow control slows down a faster agent."""
         bucket = TokenBucket(AGENT_MESSAGES)
         try:
             async for message in messages:

@@ -1,4 +1,4 @@
-"""What happened and what happens, from the changes that this manager's store keeps."""
+"""The control API method that streams past and live cluster events."""
 
 import asyncio
 import time
@@ -22,7 +22,7 @@ class EventMethods(ControlRequests):
         await self.read(context)
         watch = self.manager.watches.open()
         try:
-            # No await between opening the watch and reading the store: nothing falls between.
+            # Don't await between opening the watch and reading the store, or they get out of step.
             past, missed = self._past_changes(request)
             reached = self.manager.store.store_version
             yield api.EventsResponse(missed=missed)
@@ -41,7 +41,7 @@ class EventMethods(ControlRequests):
             self.manager.watches.close(watch)
 
     def _past_changes(self, request: api.EventsRequest) -> tuple[Sequence[StoreChange], bool]:
-        """What is to be told of what happened, and whether some of it is not kept any more."""
+        """Return the requested past changes, and whether some of them are no longer retained."""
         store = self.manager.store
         if request.after_revision:
             changes = store.changes_since(request.after_revision)
@@ -66,12 +66,12 @@ class EventMethods(ControlRequests):
 
 
 def _left_s(request: api.EventsRequest) -> float | None:
-    """Until the end that was asked for; None: there is none."""
+    """Return the seconds until the request's end time, or None if it has no end time."""
     return (request.until_ns - time.time_ns()) / 1e9 if request.until_ns else None
 
 
 async def _next_changes(watch: Watch, timeout_s: float | None) -> Sequence[StoreChange] | None:
-    """The next changes, none where the time is up; None where the watch was cut off."""
+    """Wait for the next changes. Return () on timeout, or None if the watch was dropped."""
     try:
         async with asyncio.timeout(timeout_s):
             return await watch.next()

@@ -1,6 +1,7 @@
-"""Changes are made by the leader: a follower passes a request on once, with who asked for it.
+"""Forwarding of requests from a follower to the leader.
 
-Where a request goes, and when it is asked again, is decided by `core.requests.Route`.
+A request is forwarded at most one hop and carries the user's identity. `core.requests.Route`
+decides where it goes and when it is retried.
 """
 
 import asyncio
@@ -29,9 +30,9 @@ from swarm.manager.manager import Manager, Unavailable
 if TYPE_CHECKING:
     from swarm.api.v1.control_pb2_grpc import ControlAsyncStub
 
-# For callers without a deadline. swarmctl has its own, and asks other managers too.
+# This timeout applies to callers that set no deadline of their own.
 _DEADLINE_S = 15.0
-# Before the caller's deadline, so that it is told why and not just that its time is up.
+# Give up this long before the caller's deadline, so it gets a reason and not just a timeout.
 _ANSWER_S = 0.3
 
 Request = TypeVar("Request")
@@ -40,7 +41,7 @@ OpenChannel = Callable[[str], grpc.aio.Channel]
 
 
 class Forwarding:
-    """Runs a change here when this manager leads, else at the leader."""
+    """Runs a request locally if this manager is the leader, and forwards it otherwise."""
 
     def __init__(self, manager: Manager, open_channel: OpenChannel) -> None:
         self.manager = manager
@@ -57,12 +58,13 @@ class Forwarding:
         there: Callable[["ControlAsyncStub"], Callable[..., Awaitable[Response]]],
         patience_s: float = 3600.0,
     ) -> Response:
-        """`here(request, who)` performs it on the leader; `there(leader)` gives the same method
-        of another manager. Without a leader it waits as long as the caller does, but no longer
-        than `patience_s`."""
+        """Call `here(request, who)` if this manager leads, or else the leader's RPC `method`.
+
+        If there is no leader, wait until the caller's deadline, but at most `timeout_s`.
+        """
         who, forwarded = who_of(context)
         if getattr(request, "request_id", None) == "":
-            # Asked again after a change of leader, it must be known as the same request.
+            # The request needs an id, so that a retry after a leader change takes effect only once.
             request.request_id = secrets.token_hex(16)  # type: ignore[attr-defined]
         patience_s = min(context.time_remaining() or _DEADLINE_S, patience_s)
         route = Route(forwarded, time.monotonic() + patience_s - _ANSWER_S)
@@ -130,7 +132,7 @@ class Forwarding:
             raise Unavailable("this manager is stopping")
         leader = self._leader
         if leader is None or leader.address != address or self._is_old:
-            # In its place at once: others that ask meanwhile are to find it.
+            # Swap the connection before awaiting, so that concurrent requests use the new one.
             before, leader = leader, _Leader(address, self._open_channel(address))
             self._leader, self._is_old = leader, False
             if before is not None:
@@ -138,18 +140,18 @@ class Forwarding:
         return leader.control
 
     def reconnect(self) -> None:
-        """This node's certificate changed: the next request goes over a new connection."""
+        """Use a new connection for the next request, after this node's certificate has changed."""
         self._is_old = True
 
     async def close(self) -> None:
-        """For good: requests by the node's own socket may still come."""
+        """Stop forwarding permanently, even if requests still arrive on the unix socket."""
         self._is_closed = True
         if self._leader is not None:
             await self._leader.close()
 
 
 class _Leader:
-    """The connection to a manager, and the stream on it for all that is passed on."""
+    """A connection to the leader, with one stream that all forwarded requests share."""
 
     def __init__(self, address: str, channel: grpc.aio.Channel) -> None:
         self.address = address

@@ -1,4 +1,4 @@
-"""Images, as users ask for them: the node of the manager that was asked handles the bytes."""
+"""Control API methods for images. The agent on the manager's node handles the image data."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from swarm.manager.core.validate.images import Removal
 from swarm.manager.image_nodes import ImageNodes, Upload
 from swarm.manager.manager import Manager, Unavailable
 
-# For what is shown of an image beside what managers know; an agent may be stuck.
+# Fetching an image's config is optional, so a stuck agent delays `inspect` only this long.
 _CONFIG_S = 3.0
 
 
@@ -123,7 +123,7 @@ class ImageMethods(ControlRequests):
     async def _with_bases(
         self, requests: AsyncIterator[api.BuildImageRequest]
     ) -> AsyncIterator[api.BuildImageRequest]:
-        """The images that the Dockerfile begins with, as far as the cluster knows them."""
+        """Pass the build requests through, adding the digests of base images in the cluster."""
         async for request in requests:
             if request.HasField("settings"):
                 found = [

@@ -1,4 +1,4 @@
-"""Every request that comes in is parsed and brought within its limits here, before its handler."""
+"""Parsing and size limits for incoming requests, applied before any handler runs."""
 
 from collections.abc import AsyncIterator, Callable
 from typing import Any
@@ -9,7 +9,7 @@ from swarm.manager.core.validate import InvalidRequest
 from swarm.model.limits import AGENT_MESSAGE_BYTES_MAX, FROM_NODE, FROM_USER
 from swarm.model.message_limits import clamp_message
 
-# A user is told what is wrong. From a machine that joins, what is too much is dropped.
+# Users' requests that exceed a limit are rejected. Requests from nodes are truncated.
 _REFUSED = ("/swarm.api.v1.Control/", "/swarm.api.v1.Daemon/")
 _CUT = (
     "/swarm.api.v1.Join/",
@@ -17,15 +17,15 @@ _CUT = (
     "/swarm.api.v1.Dispatcher/FindImage",
     "/swarm.api.v1.Managers/JoinRaft",
 )
-# The core limits agents' other messages (`swarm.manager.core.dispatcher.intake`), and so does the
-# simulator.
+# Field limits for agent sessions are in `swarm.manager.core.dispatcher.intake`, so that the
+# simulator covers them.
 _FROM_AGENTS = "/swarm.api.v1.Dispatcher/"
 
 
 def safe_parser(parse: Callable[[bytes], Any], method: str) -> Callable[[bytes], Any]:
-    """Return a deserializer for gRPC that returns an InvalidRequest instead of raising an error.
+    """Return a gRPC deserializer that returns an InvalidRequest instead of raising it.
 
-    For an error gRPC would log a traceback, and anybody could fill the disk with them.
+    If it raised, gRPC would log a traceback, and any caller could fill the disk that way.
     """
 
     def parse_or_refuse(data: bytes) -> Any:
@@ -40,7 +40,7 @@ def safe_parser(parse: Callable[[bytes], Any], method: str) -> Callable[[bytes],
 
 
 def check_request(request: Any, method: str) -> Any:
-    """Return the request, within its limits. Raises InvalidRequest."""
+    """Apply the size limits to a request, by truncating it or raising InvalidRequest."""
     if isinstance(request, InvalidRequest):
         raise request
     if isinstance(request, Message):
@@ -52,6 +52,6 @@ def check_request(request: Any, method: str) -> Any:
 
 
 async def check_stream(requests: AsyncIterator[Any], method: str) -> AsyncIterator[Any]:
-    """Do the same for each message of a stream."""
+    """Apply `check_request` to each message of a stream."""
     async for request in requests:
         yield check_request(request, method)

@@ -1,9 +1,7 @@
-"""What every call passes before its handler: who calls, whether that may be, and how errors
-are said.
+"""The gRPC interceptor that authorizes calls and converts exceptions to status codes.
 
-A handler raises `InvalidRequest`, `Unavailable` or a `SecurityError`; the caller gets a gRPC
-status with one line. Anything else is a bug: it is logged here, and the caller is told where to
-look, without a traceback.
+Handlers raise `InvalidRequest`, `Unavailable` or `SecurityError`, which become one-line errors. Any
+other exception is a bug. It is logged, and the caller gets no traceback.
 """
 
 import logging
@@ -36,13 +34,13 @@ _Handler = Callable[[Any, Context], Any]
 Check = Callable[[Context, str], Awaitable[None]]
 
 
-# Of the 8 KiB that a client takes of headers. gRPC writes all but these characters as three.
+# Clients accept 8 KiB of headers. gRPC percent-encodes all bytes outside _UNESCAPED.
 _STATUS_BYTES_MAX = 6 * 1024
 _UNESCAPED = frozenset(range(0x20, 0x7F)) - {ord("%")}
 
 
 class Interceptor(grpc.aio.ServerInterceptor):
-    """`check(context, method)` raises a SecurityError for a call that may not be made."""
+    """Runs `check(context, method)` before each call. A SecurityError denies the call."""
 
     def __init__(self, check: Check) -> None:
         self.check = check
@@ -102,7 +100,7 @@ class Interceptor(grpc.aio.ServerInterceptor):
 
 
 def _pass_bytes_through(serializer: Callable[[Any], bytes]) -> Callable[[Any], bytes]:
-    """What many callers are told alike comes serialised, and goes as it is."""
+    """Wrap a serializer so that responses which are already bytes are sent unchanged."""
     return lambda answer: answer if isinstance(answer, bytes) else serializer(answer)
 
 
@@ -114,7 +112,7 @@ async def _abort_call(context: Context, method: str, error: Exception) -> NoRetu
 
 
 def _truncate_status(said: str) -> str:
-    """As much as a status takes: of a longer one the caller would be told nothing at all."""
+    """Shorten an error message to fit a gRPC status. Clients drop messages that are too long."""
     data = said.encode(errors="replace")
     sizes = accumulate(1 if byte in _UNESCAPED else 3 for byte in data)
     fits = sum(size <= _STATUS_BYTES_MAX for size in sizes)
@@ -122,7 +120,7 @@ def _truncate_status(said: str) -> str:
 
 
 def status_of(error: Exception, method: str) -> tuple[grpc.StatusCode, str]:
-    """What the caller is told."""
+    """Return the gRPC status code and message for an exception."""
     match error:
         case InvalidRequest():
             return _STATUS[error.code], str(error)
@@ -133,7 +131,7 @@ def status_of(error: Exception, method: str) -> tuple[grpc.StatusCode, str]:
         case SecurityError():
             return grpc.StatusCode.UNAUTHENTICATED, str(error)
         case grpc.aio.AioRpcError():
-            # What another manager answered to a request that was passed on.
+            # Pass on the error that another manager returned for a forwarded request.
             return error.code(), error.details() or ""
         case _ if _is_grpcs_own(error):
             return (
@@ -148,7 +146,7 @@ def status_of(error: Exception, method: str) -> tuple[grpc.StatusCode, str]:
 
 
 def _is_grpcs_own(error: Exception) -> bool:
-    """As where a stream is read while its server stops. Calls on one end in a group of them."""
+    """Return True for gRPC's internal errors, or a group of them, as raised during shutdown."""
     if isinstance(error, ExceptionGroup):
         return error.split(grpc.aio.BaseError)[1] is None
     return isinstance(error, grpc.aio.BaseError)

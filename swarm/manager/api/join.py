@@ -1,7 +1,7 @@
-"""How machines become nodes: the join listener, and certificates for those that are.
+"""The gRPC services that let machines join the cluster and renew their certificates.
 
-The join listener is open to whoever reaches the port, so it is limited in size and rate, and
-gives away nothing but the root certificate until a token's secret is shown.
+The join listener is unauthenticated, so requests are limited in size and rate. Without a valid
+token it reveals only the root certificate.
 """
 
 import logging
@@ -31,14 +31,14 @@ log = logging.getLogger(__name__)
 
 _PASSED_ON = "swarm-passed-on"
 TOO_MANY = "Too many nodes are joining at the same time. Try again in a moment."
-# How long a join waits for a leader.
+# A join request waits this long for a leader to be elected.
 _LEADER_TIMEOUT_S = 5.0
 
 OpenChannel = Callable[[str], grpc.aio.Channel]
 
 
 class JoinApi(ControlRequests, JoinServicer):
-    """`open_join_channel` reaches another manager's join listener, with its root known."""
+    """The Join service. It forwards requests to the leader through `open_join_channel`."""
 
     open_join_channel: OpenChannel
     limit: TokenBucket = TokenBucket(JOIN_REQUESTS)
@@ -63,11 +63,11 @@ class JoinApi(ControlRequests, JoinServicer):
             except Unavailable:
                 if time.monotonic() > deadline:
                     raise
-            # An election takes a moment, and is no reason to send somebody away.
+            # Elections are short, so wait and retry instead of failing the join.
             await self.manager.role_change(0.1)
 
     def _count_request(self) -> None:
-        """Over all callers: an open port must not cost the manager its loop. Raises Unavailable."""
+        """Raise Unavailable if all callers together exceed the join listener's rate limit."""
         if not self.limit.try_acquire(time.monotonic()):
             raise Unavailable(TOO_MANY)
 
@@ -136,7 +136,7 @@ class JoinApi(ControlRequests, JoinServicer):
 
 
 class CertificatesApi(CertificatesServicer):
-    """Any manager signs: the root's key is in the store. The role is the one stored there."""
+    """Renews node certificates. Any manager can sign, because the root key is in the store."""
 
     def __init__(self, manager: Manager) -> None:
         self._manager = manager
@@ -149,7 +149,7 @@ class CertificatesApi(CertificatesServicer):
 
 
 def renew_certificate(view: View, node_id: str, csr_pem: bytes) -> api.RenewCertificateResponse:
-    """A certificate with the role that the store has for the node. InvalidRequest."""
+    """Issue a certificate with the node's stored role. Raise InvalidRequest if it was removed."""
     found: api.Node | None = view.node(node_id)
     cluster = view.cluster()
     if found is None or cluster is None:
@@ -164,7 +164,7 @@ def renew_certificate(view: View, node_id: str, csr_pem: bytes) -> api.RenewCert
 def sign_node_request(
     cluster: api.Cluster, csr_pem: bytes, node_id: str, role: api.NodeRole.ValueType
 ) -> bytes:
-    """A node certificate with the cluster's lifetime. SecurityError for a bad request."""
+    """Sign a node's certificate request. Raise SecurityError if the request is invalid."""
     return issue_node_certificate(
         KeyPair(cluster.root_certificate_pem, cluster.secrets.root_key_pem),
         csr_pem,
@@ -185,7 +185,7 @@ def manager_addresses(view: View) -> list[api.ManagerAddress]:
 
 
 def _role_mismatch(node: api.Node) -> InvalidRequest:
-    """Its join was cut off, and the token is of another role this time."""
+    """Return the error for a machine that retries a join with a token for another role."""
     name = "manager" if node.role == api.NODE_ROLE_MANAGER else "worker"
     return InvalidRequest(
         f"This machine is already in the cluster as {name} {node.id}. Use a {name}'s token, "

@@ -1,4 +1,4 @@
-"""What managers ask of each other beside Raft's own messages."""
+"""The gRPC service for calls between managers, other than Raft messages."""
 
 from collections.abc import AsyncIterator
 from contextlib import suppress
@@ -11,7 +11,7 @@ from swarm.manager.attach import AttachBroker
 from swarm.manager.logs import LogBroker
 from swarm.manager.manager import Manager, Unavailable
 
-# Without a leader this manager answers from what it knows.
+# If the manager can't catch up with a leader in this time, it answers from its local state.
 _CATCH_UP_S = 0.5
 
 
@@ -24,7 +24,7 @@ class ManagersApi(ManagersServicer):
     async def JoinRaft(
         self, request: api.JoinRaftRequest, context: Context
     ) -> api.JoinRaftResponse:  # type: ignore[override]
-        """Only the leader answers; the caller asks the managers it knows in turn."""
+        """Add the calling node to the Raft group. Followers reply with UNAVAILABLE."""
         if not self._manager.core.is_leader_ready:
             raise Unavailable(self._manager.no_leader_message())
         node_id = caller_of(context).node_id
@@ -41,7 +41,10 @@ class ManagersApi(ManagersServicer):
     async def Logs(
         self, request: api.LogSubscription, context: Context
     ) -> AsyncIterator[api.LogBatch]:  # type: ignore[override]
-        """Of tasks that may be news to this manager: whoever asks has seen them placed."""
+        """Stream logs from the agents that are connected to this manager.
+
+        Catch up with the leader first, because the tasks may have been scheduled very recently.
+        """
         with suppress(Unavailable):
             await self._manager.read(_CATCH_UP_S)
         async for batch in self._logs.read_local(request.task_ids, request.options):

@@ -1,4 +1,4 @@
-"""Nodes, as users ask for them."""
+"""Control API methods for nodes."""
 
 import time
 
@@ -11,7 +11,7 @@ from swarm.manager.core.validate import node, resolve
 
 class NodeMethods(ControlRequests):
     async def GetNode(self, request: api.GetNodeRequest, context: Context) -> api.GetNodeResponse:
-        """Whether another manager is reachable the leader knows, who then answers."""
+        """Return a node. If it is a manager whose reachability is unknown here, ask the leader."""
         await self.read(context)
         found = node_view(self._resolve_node(request.reference), self.manager)
         if not found.HasField("manager") or found.manager.reachability != api.REACHABILITY_UNKNOWN:
@@ -60,7 +60,7 @@ class NodeMethods(ControlRequests):
         answer = api.ListNodesResponse()
         async for row in cooperative_iter(core.store.nodes()):
             view = node_view(row, self.manager)
-            # Who has which image is for managers: of many nodes it is more than a message takes.
+            # Omit the image lists. In a large cluster they would exceed the message size limit.
             view.node.description.ClearField("images")
             answer.nodes.append(view)
         return answer

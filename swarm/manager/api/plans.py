@@ -1,5 +1,4 @@
-"""What requests would lead to, and why things are as they are: computed from a copy of the store,
-on the manager that is asked, beside its other work."""
+"""Control API methods for `--plan` and `explain`, which run on a copy of the local store."""
 
 import asyncio
 import random
@@ -39,11 +38,11 @@ class PlanMethods(ControlRequests):
     async def _run_on_copy(
         self, context: Context, work: Callable[[Store, Callable[[], bool]], _Answer]
     ) -> _Answer:
-        """Do the work in a thread, over a copy of the store as it is now. `work` also gets a
-        function that says whether the caller still waits.
+        """Run `work` in a thread on a copy of the store.
 
-        One at a time, because each takes as much memory as the store. The thread also takes time
-        from the manager's loop, which has as long for itself before the next one.
+        `work` also gets a function that tells whether the caller is still waiting. Only one runs at
+        a time, because each copy needs as much memory as the store. The thread slows down the event
+        loop, so each run is followed by a pause of the same length.
         """
         await self._turn.acquire()
         awaited = [True]
@@ -63,6 +62,6 @@ class PlanMethods(ControlRequests):
             awaited.clear()
             if running is not None and not running.done():
                 await asyncio.wait({running})
-                running.exception()  # nobody waits for it: asyncio would log a traceback
+                running.exception()  # retrieve the exception so that asyncio doesn't log it
             took_s = time.monotonic() - began
             asyncio.get_running_loop().call_later(took_s, self._turn.release)

@@ -1,4 +1,4 @@
-"""Raft's messages and snapshots from other managers."""
+"""The gRPC service that receives Raft messages and snapshots from other managers."""
 
 import asyncio
 import logging
@@ -20,8 +20,8 @@ from swarm.manager.transport import ADDRESS_METADATA, INCARNATION_METADATA, RAFT
 
 log = logging.getLogger(__name__)
 
-# After each piece of a snapshot, which takes about as long. Whoever takes one has no vote to give
-# meanwhile: it leaves time to the leader that sends, and to what else is on its own processors.
+# Pause after each snapshot piece, for about as long as it took to load. This leaves CPU time for
+# the sending leader and for other processes.
 _PAUSE_S = 0.004
 
 
@@ -35,7 +35,7 @@ class RaftApi(RaftServicer):
         sender = _Sender.from_context(context)
         self._admit_sender(sender)
         async for batch in request_iterator:
-            # A stream speaks for its own member alone, and for no longer than it is one.
+            # Check the sender for every batch, because it may be removed while the stream is open.
             self._admit_sender(sender)
             self._manager.receive_messages([m for m in batch.messages if m.from_ == sender.raft_id])
         return api.RaftStreamSummary()
@@ -43,7 +43,7 @@ class RaftApi(RaftServicer):
     async def SendSnapshot(  # type: ignore[override]
         self, request_iterator: AsyncIterator[api.SnapshotChunk], context: Context
     ) -> api.SnapshotReceipt:
-        """Write it down and read it into fresh tables, piece by piece, then hand both over."""
+        """Write an incoming snapshot to disk, load it into a new store, and pass it to Raft."""
         sender = _Sender.from_context(context)
         self._admit_sender(sender)
         first = await anext(aiter(request_iterator))
@@ -85,7 +85,7 @@ class RaftApi(RaftServicer):
         raise InvalidRequest("the end of the snapshot is missing", ErrorCode.INVALID)
 
     def _admit_sender(self, sender: "_Sender") -> None:
-        """One that was removed is told so, by a word that it knows."""
+        """Record the sender's address. Raise InvalidRequest if it is not an accepted member."""
         refused = admission.peer_rejection(
             self._manager.store, sender.raft_id, sender.node_id, sender.incarnation
         )
@@ -96,7 +96,7 @@ class RaftApi(RaftServicer):
 
 @dataclass(frozen=True, slots=True)
 class _Sender:
-    """The member that calls, by its certificate and as it introduces itself."""
+    """The calling Raft member, identified by its certificate and the call's metadata."""
 
     raft_id: int
     node_id: str

@@ -1,4 +1,4 @@
-"""Services, as users ask for them."""
+"""Control API methods for services."""
 
 import asyncio
 import time
@@ -15,7 +15,7 @@ from swarm.manager.core.validate.registry_login import without_login
 from swarm.manager.core.validate.service_spec import warnings_about
 from swarm.model.modes import is_per_node
 
-# Each is sent with two specs.
+# Services are listed in smaller batches than other rows, because each includes two specs.
 _SERVICES_PER_TURN = 50
 
 
@@ -36,7 +36,7 @@ class ServiceMethods(ControlRequests):
         answer = api.GetServiceResponse(service=service_view(found, store))
         if is_per_node(answer.service.spec) or found.HasField("pending"):
             nodes, demand = list(store.nodes()), demand_of(answer.service.spec)
-            # Aside, as it may look at every node.
+            # This runs in a thread because it may scan every node.
             answer.service.no_node = await asyncio.to_thread(why_no_node, nodes, demand)
         return answer
 
@@ -47,7 +47,7 @@ class ServiceMethods(ControlRequests):
         store = self.manager.store
         answer = api.ListServicesResponse()
         async for listed in cooperative_iter(store.services(), _SERVICES_PER_TURN):
-            # As it is by now, or gone.
+            # The service may have been changed or removed while this loop yielded.
             if (row := store.service(listed.id)) is not None:
                 answer.services.append(service_view(row, store))
         return answer
@@ -125,6 +125,6 @@ class ServiceMethods(ControlRequests):
         return api.RemoveServiceResponse(service_id=service_id)
 
     def _current_view(self, service_id: str) -> api.ServiceView:
-        """As it is now; empty if it was removed in the meantime."""
+        """Return the service's current view, or an empty one if it has been removed."""
         found = self.manager.store.service(service_id)
         return api.ServiceView() if found is None else service_view(found, self.manager.store)

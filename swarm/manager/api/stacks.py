@@ -1,4 +1,4 @@
-"""Stacks, as users ask for them."""
+"""Control API methods for stacks."""
 
 import time
 
@@ -62,7 +62,7 @@ class StackMethods(ControlRequests):
         return api.RemoveStackResponse(changes=changes)
 
     def _current_services(self, name: str) -> list[api.StackChange]:
-        """For a request that took effect before, and whose answer was lost."""
+        """List the stack's services, as the response to a retry of a completed deployment."""
         return [
             api.StackChange(table=api.TABLE_SERVICE, id=row.id, name=row.name)
             for row in stack.services_of(self.manager.store, name)

@@ -1,4 +1,4 @@
-"""Tasks, and the logs of services and tasks."""
+"""Control API methods for tasks, their logs and their resource usage."""
 
 from collections.abc import AsyncIterator, Collection, Iterable
 from contextlib import aclosing
@@ -22,14 +22,14 @@ _T = TypeVar("_T")
 
 @dataclass(frozen=True, slots=True)
 class _LogSource:
-    """Services and tasks whose logs are read. By id, as a name may be given to another service."""
+    """The services and tasks whose logs are read. They are held by id, as names can be reused."""
 
     store: View
     service_ids: list[str] = field(default_factory=list[str])
     task_ids: list[str] = field(default_factory=list[str])
 
     def tasks(self) -> list[api.Task]:
-        """Return all that a node began. Others have no log."""
+        """Return the tasks that can have logs, which excludes unscheduled and rejected tasks."""
         found = [self.store.task(task_id) for task_id in self.task_ids]
         for service_id in self.service_ids:
             found += self.store.tasks_of_service(service_id)
@@ -40,7 +40,7 @@ class _LogSource:
         ]
 
     def has_ended(self, until_stopped: bool) -> bool:
-        """Return True if nothing more will be written, unless a user starts a service again."""
+        """Return True if no more logs will be written, unless a user restarts a service."""
         tasks = map(self.store.task, self.task_ids)
         return all(task is None or is_terminal(task) for task in tasks) and all(
             self._service_has_ended(service_id, until_stopped) for service_id in self.service_ids
@@ -83,7 +83,7 @@ class TaskMethods(ControlRequests):
     async def ServiceLogs(
         self, request: api.ServiceLogsRequest, context: Context
     ) -> AsyncIterator[api.ServiceLogsResponse]:
-        """Lines of all tasks as they come; what is missing becomes a warning, not a failure."""
+        """Stream the tasks' log lines. Unavailable logs produce a warning, not an error."""
         await self.read(context)
         source = self._log_source(request.references)
         options = request.options
@@ -116,7 +116,7 @@ class TaskMethods(ControlRequests):
         self._resolve_tasks(references)
 
         def running() -> list[api.Task] | None:
-            """None: all."""
+            """Return the running tasks that were requested, or None to measure all tasks."""
             found = {task.id: task for task in self._resolve_tasks(references) if _is_running(task)}
             return list(found.values()) if references else None
 
@@ -125,7 +125,7 @@ class TaskMethods(ControlRequests):
                 yield api.StatsResponse(tasks=tasks)
 
     def _filter_tasks(self, request: api.ListTasksRequest) -> Iterable[api.Task]:
-        """The narrower of the two indexes, then the other condition."""
+        """Return the tasks that match the request's service and node filters."""
         store = self.manager.store
         services, nodes = set(request.service_ids), set(request.node_ids)
         if services:
@@ -136,7 +136,7 @@ class TaskMethods(ControlRequests):
         return store.tasks()
 
     def _log_source(self, references: Iterable[str]) -> "_LogSource":
-        """Raises InvalidRequest."""
+        """Resolve service and task references. Raise InvalidRequest for an unknown one."""
         store = self.manager.store
         source = _LogSource(store)
         for reference in references:
@@ -147,7 +147,7 @@ class TaskMethods(ControlRequests):
         return source
 
     def _resolve_tasks(self, references: Iterable[str]) -> list[api.Task]:
-        """Of services, all. Raises InvalidRequest."""
+        """Return the referenced tasks, expanding each service to all of its tasks."""
         store = self.manager.store
         tasks: list[api.Task] = []
         for reference in references:
@@ -155,7 +155,7 @@ class TaskMethods(ControlRequests):
                 tasks.extend(store.tasks_of_service(resolve.service(store, reference).id))
             except InvalidRequest as no_service:
                 try:
-                    # While one takes over from another, two have the name.
+                    # Two tasks share a name while one is replacing the other.
                     named = resolve.tasks_named(store, reference)
                     tasks.extend(named or [resolve.task(store, reference)])
                 except InvalidRequest:
@@ -166,7 +166,7 @@ class TaskMethods(ControlRequests):
         return {task.node_id for task in tasks if self.manager.core.is_up(task.node_id)}
 
     def _missing_logs(self, tasks: Iterable[api.Task], answered: Collection[str]) -> list[str]:
-        """A line for each node that has tasks that ran, and was not heard."""
+        """Return a warning for each node that ran one of the tasks but didn't respond."""
         ran = {task.node_id for task in tasks if task.status.state > api.TASK_STATE_ASSIGNED}
         nodes = [(node_id, self.manager.store.node(node_id)) for node_id in sorted(ran)]
         return [
@@ -183,7 +183,7 @@ def _is_running(task: api.Task) -> bool:
 
 
 async def _until_gone(answers: AsyncIterator[_T]) -> AsyncIterator[_T]:
-    """To follow a service that is removed is to come to its end."""
+    """Pass the responses through, and end the stream normally if the service is removed."""
     try:
         async for answer in answers:
             yield answer

@@ -1,4 +1,4 @@
-"""Stored objects as users see them: with what is computed when asked, without what is secret."""
+"""API views of stored objects, with computed fields added and secret fields removed."""
 
 from swarm import api
 from swarm.manager.core.orchestrator.dependencies import waited_for
@@ -19,7 +19,7 @@ def node_view(node: api.Node, manager: Manager) -> api.NodeView:
 
 
 def manager_view(member: api.Member, manager: Manager) -> api.ManagerView:
-    """Reachability as the leader knows it; a follower knows of itself and the leader only."""
+    """Return a manager's status. Followers know only their own and the leader's reachability."""
     core, reachable = manager.core, manager.reachable_members()
     if reachable is None:
         known = member.raft_id in (core.raft_id, core.leader)
@@ -69,7 +69,7 @@ def task_view(task: api.Task, view: View) -> api.TaskView:
     if service.HasField("quarantine") and is_desired_running(task):
         answer.task.status.err = service.quarantine.reason
     elif not task.node_id and service.pending.revision == task.revision:
-        # Why a group waits is stored once, with its service.
+        # The reason why tasks are pending is stored once on the service, not on each task.
         answer.task.status.err = service.pending.message
     return answer
 

@@ -1,4 +1,4 @@
-"""Named volumes, as users ask for them."""
+"""Control API methods for volumes."""
 
 from collections import defaultdict
 
@@ -20,7 +20,7 @@ class VolumeMethods(ControlRequests):
         self, request: api.ListVolumesRequest, context: Context
     ) -> api.ListVolumesResponse:
         found = await self._nodes.list()
-        # What came to name one meanwhile counts.
+        # Read the store after asking the nodes, so that services created meanwhile count as users.
         await self.read(context)
         store = self.manager.store
         needed = volumes.NeededVolumes(store)

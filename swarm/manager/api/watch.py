@@ -1,4 +1,4 @@
-"""Watching the store: what is, then what changes, with no gap between."""
+"""The control API method that streams the current objects and then every change to them."""
 
 from collections.abc import AsyncIterator, Iterable, Iterator, Sequence
 
@@ -20,7 +20,7 @@ class WatchMethods(ControlRequests):
         await self.read(context)
         watch = self.manager.watches.open()
         try:
-            # No await between opening the watch and reading the store: nothing falls between.
+            # Don't await between opening the watch and reading the store, or they get out of step.
             for page in self._initial_pages(request):
                 yield page
             while (changes := await watch.next()) is not None:
@@ -32,7 +32,7 @@ class WatchMethods(ControlRequests):
             self.manager.watches.close(watch)
 
     def _initial_pages(self, request: api.WatchRequest) -> Iterator[api.WatchResponse]:
-        """Read at once, and told page by page: others have their turns in between."""
+        """Yield the changes that a resuming client missed, or else the current rows in pages."""
         store = self.manager.store
         if request.after_revision:
             missed = store.changes_since(request.after_revision)

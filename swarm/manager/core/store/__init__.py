@@ -1,7 +1,7 @@
-"""The cluster's state: tables with indexes, transactions, snapshots, and drafts over them.
+"""The cluster's state: indexed tables, transactions, snapshots and drafts.
 
-`Store` is what is committed, `Draft` a view with changes that nobody has proposed yet;
-`View` is what both can be asked. Messages in it are never mutated: copy, change, replace.
+`Store` holds the committed state. A `Draft` adds uncommitted changes on top of it. Both implement
+the read interface `View`. Never mutate a stored message. Replace it with a changed copy.
 """
 
 from swarm.manager.core.store.changes import Applied, StoreChange

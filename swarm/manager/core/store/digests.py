@@ -1,6 +1,6 @@
-"""Digests that tell whether two managers' tables are the same, at a cost per change.
+"""Incremental table digests, used to check that two managers hold the same data.
 
-Also what finds a message that was changed after it was stored: it no longer has its digest.
+The digests also detect a message that was mutated after it was stored.
 """
 
 from hashlib import blake2b
@@ -17,7 +17,7 @@ def digest_of(obj: StoreObject) -> int:
 
 
 class Digests:
-    """A sum per table of its objects' digests, modulo 2**64: the order does not matter."""
+    """Per-table sums of row digests, modulo 2**64, so that row order doesn't matter."""
 
     def __init__(self, check_mutation: bool) -> None:
         self._check_mutation = check_mutation

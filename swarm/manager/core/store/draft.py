@@ -1,7 +1,7 @@
-"""A view plus the changes so far: what the reconciler and --plan write to.
+"""Uncommitted changes layered over the store.
 
-Each step of the reconciler thus sees what the steps before it did, and the whole is proposed, or
-thrown away (DESIGN, "The reconciler").
+The reconciler and `--plan` write to a draft, so each step sees the changes of earlier steps. At the
+end the draft is either proposed or discarded.
 """
 
 from collections import Counter
@@ -53,7 +53,7 @@ _Row = TypeVar(
 
 
 class Draft:
-    """Implements `View`. It costs what it changes, however large the view below is."""
+    """A writable overlay on a `View`. Its cost depends only on the number of changes."""
 
     def __init__(self, base: View) -> None:
         self._base = base
@@ -71,29 +71,27 @@ class Draft:
 
     @property
     def base(self) -> View:
-        """What is stored, without this draft's changes."""
+        """The underlying view, without this draft's changes."""
         return self._base
 
-    # Changes
-
     def create(self, obj: StoreObject) -> None:
-        """Raises ValueError where it is there already."""
+        """Add an object. Raise ValueError if its id already exists."""
         table = table_of(obj)
         if self._get(table, obj.id) is not None:
             raise ValueError(f"{noun_of(table)} {obj.id} already exists")
         self._record_change(table, obj.id, None, obj)
 
     def replace(self, obj: StoreObject) -> None:
-        """Raises ValueError where it is not there."""
+        """Replace the object that has the same id. Raise ValueError if there is none."""
         table = table_of(obj)
         self._record_change(table, obj.id, self._require_row(table, obj.id), obj)
 
     def delete(self, table: api.Table.ValueType, key: str) -> None:
-        """Raises ValueError where it is not there."""
+        """Delete an object. Raise ValueError if it doesn't exist."""
         self._record_change(table, key, self._require_row(table, key), None)
 
     def undo_changes(self, concerns: Callable[[StoreObject], bool]) -> None:
-        """Take back every change of the objects that `concerns` is True for."""
+        """Revert the changes to all objects that match the predicate `concerns`."""
         for row, original in list(self._originals.items()):
             table, key = row
             current = self._rows[table][key]
@@ -105,10 +103,9 @@ class Draft:
 
     @contextmanager
     def group(self, name: Hashable, guards: Iterable[api.Guard] = ()) -> Generator[None]:
-        """What is changed inside stands or falls together, with the guards.
+        """Put the changes made in this block into one transaction with these preconditions.
 
-        Entered again, a name goes on with its group. An object that is changed in two groups
-        makes them one.
+        Using a name again continues its group. Two groups that change the same object are merged.
         """
         outer = self._group
         self._group = self._groups.open_group(name, guards)
@@ -118,7 +115,7 @@ class Draft:
             self._group = outer
 
     def has_changed(self, obj: StoreObject) -> bool:
-        """Is the object changed here?"""
+        """Return True if this draft changes the object."""
         return obj.id in self._rows[table_of(obj)]
 
     @property
@@ -126,14 +123,14 @@ class Draft:
         return not self._net_changes()
 
     def changes(self) -> list[StoreChange]:
-        """From the base to this draft, one per object."""
+        """Return the net change of each object, compared with the base view."""
         return [
             StoreChange(self._base.store_version, row[0], old, new)
             for row, (old, new) in self._net_changes().items()
         ]
 
     def transactions(self, who: str = "reconciler") -> list[api.Transaction]:
-        """To be proposed, one per group. They take effect if what they replace is unchanged."""
+        """Return one transaction per group. Each fails if its rows have changed meanwhile."""
         return self._groups.build_transactions(self._net_changes(), who)
 
     def split(
@@ -142,7 +139,7 @@ class Draft:
         max_changes: int = BATCH_CHANGES_MAX,
         who: str = "reconciler",
     ) -> list[list[api.Transaction]]:
-        """The transactions in pieces, each for a log entry of its own, whole groups in each."""
+        """Return the transactions in batches that each fit into one log entry."""
         return split_batches(self.transactions(who), max_bytes, max_changes)
 
     def _net_changes(self) -> dict[RowKey, tuple[StoreObject | None, StoreObject | None]]:
@@ -201,11 +198,11 @@ class Draft:
             for port in published_ports(new):
                 self._ports.setdefault(port, {})[key] = True
 
-    # Reads: see View for what they mean.
+    # The read methods below are documented in `View`.
 
     @property
     def store_version(self) -> int:
-        """The base's: a draft has none of its own."""
+        """The version of the base view. Draft changes don't increase it."""
         return self._base.store_version
 
     def cluster(self) -> api.Cluster | None:
@@ -372,7 +369,7 @@ class Draft:
         return self._overlay_bucket(self._base.tasks_to_restart(), is_to_restart)
 
     def dirty_services(self) -> Collection[str]:
-        """Those of the base, and those that this draft touches."""
+        """Return the base view's dirty services and all services that this draft changes."""
         return list(dict.fromkeys((*self._base.dirty_services(), *self._touched_services)))
 
     def nodes_not_ready(self) -> Collection[api.Node]:
@@ -459,7 +456,7 @@ def _overlay_rows(
     changed: Mapping[str, _Row | None] | None,
     belongs: Callable[[_Row], bool],
 ) -> Collection[_Row]:
-    """The base's own collection where nothing in it changed."""
+    """Merge the changes into the base rows, without copying if there are no changes."""
     return _merge_rows(base, changed, belongs) if changed else base
 
 
@@ -468,7 +465,7 @@ def _merge_rows(
     changed: Mapping[str, _Row | None],
     belongs: Callable[[_Row], bool] = lambda _: True,
 ) -> list[_Row]:
-    """The base's rows in their order, each as it is now, then those that came."""
+    """Return the base rows with the changes applied, followed by the added rows."""
     rows: list[_Row] = []
     replaced: dict[str, None] = {}
     for row in base:

@@ -1,4 +1,4 @@
-"""Which changes of a draft stand or fall together: groups, each one a Transaction."""
+"""Grouping of a draft's changes into atomic transactions."""
 
 from collections.abc import Hashable, Iterable, Mapping
 
@@ -7,13 +7,13 @@ from swarm.manager.core.store.objects import StoreObject, precondition, wrap
 
 RowKey = tuple[api.Table.ValueType, str]
 
-# One log entry takes at most this much: it is applied in one go, in some 10 ms.
+# A log entry is applied without yielding. These limits keep that to about 10 ms.
 BATCH_BYTES_MAX = 1 << 20
 BATCH_CHANGES_MAX = 400
 
 
 class Groups:
-    """Groups that come to share an object are one from then on."""
+    """A union-find of change groups. Groups that change the same row are merged."""
 
     def __init__(self) -> None:
         self._by_name: dict[Hashable, int] = {}
@@ -30,7 +30,7 @@ class Groups:
         return group
 
     def add_row(self, row: RowKey, group: int | None) -> None:
-        """The row changes in this group; None: in its own, or the one it is in already."""
+        """Assign a row to a group. With None, the row keeps its group or gets a new one."""
         present = self._group_by_row.get(row)
         if present is None:
             self._group_by_row[row] = self._new_group() if group is None else group
@@ -38,7 +38,7 @@ class Groups:
             self._merge_groups(present, group)
 
     def forget_row(self, row: RowKey) -> None:
-        """The row does not change after all."""
+        """Remove a row whose change was reverted."""
         del self._group_by_row[row]
 
     def build_transactions(
@@ -46,11 +46,11 @@ class Groups:
         changes: Mapping[RowKey, tuple[StoreObject | None, StoreObject | None]],
         who: str,
     ) -> list[api.Transaction]:
-        """One per group that changes something, in the order in which the groups began.
+        """Return one transaction per non-empty group, in the order of their first changes.
 
-        Those that change an object which another group guards come last: they would make
-        the other's guard fail. Within one tasks are deleted last, and guarded, so that no deletion
-        is ever undone: a task that is put back would be the newest of its slot.
+        A transaction that would break another group's precondition is moved to the end. Within a
+        transaction, task deletions come last and have preconditions, so they are never rolled back.
+        A restored task would wrongly count as the newest of its slot.
         """
         rows_of: dict[int, list[RowKey]] = {}
         for row in changes:
@@ -77,7 +77,7 @@ class Groups:
         return first + last
 
     def _dependent_groups(self, groups: Iterable[int]) -> dict[RowKey, int]:
-        """Rows with the group that guards each; -1 where several do."""
+        """Map each row to the group that has a precondition on it, or to -1 if several do."""
         guarded_by: dict[RowKey, int] = {}
         for group in groups:
             for row in self._preconditions[group]:
@@ -105,7 +105,7 @@ class Groups:
 def split_batches(
     transactions: Iterable[api.Transaction], max_bytes: int, max_changes: int
 ) -> list[list[api.Transaction]]:
-    """In order, whole transactions; one that is larger than a batch is alone in its own."""
+    """Split transactions into ordered batches. An oversized transaction gets its own batch."""
     pieces: list[list[api.Transaction]] = []
     size = changes = 0
     for transaction in transactions:

@@ -1,4 +1,4 @@
-"""Identifiers as Docker Swarm makes them: 25 characters of lower-case base36."""
+"""Object ids in Docker Swarm's format: 25 lower-case base36 characters."""
 
 from collections.abc import Callable
 from typing import Protocol
@@ -10,13 +10,13 @@ _BITS = 128
 
 
 class Ids(Protocol):
-    """Makes identifiers; given to the core, which has no randomness of its own."""
+    """An id generator. It is injected because the core must not use randomness itself."""
 
     def new(self) -> str: ...
 
 
 class RandomIds:
-    """`getrandbits` is a random.Random's, seeded or of the system."""
+    """An id generator that draws from the `getrandbits` method of a `random.Random`."""
 
     def __init__(self, getrandbits: Callable[[int], int]) -> None:
         self._getrandbits = getrandbits
@@ -26,7 +26,7 @@ class RandomIds:
 
 
 def id_from_number(number: int) -> str:
-    """128 bits in base36, padded with zeros to 25 characters."""
+    """Encode a 128-bit number in base36, padded with zeros to 25 characters."""
     pairs: list[str] = []
     while number:
         number, pair = divmod(number, len(_PAIRS))

@@ -1,4 +1,4 @@
-"""The rows of the store: protobuf messages, and which table each kind is in."""
+"""Keys, envelopes and state predicates of the protobuf messages in the store."""
 
 from collections.abc import Mapping
 from typing import NamedTuple, cast
@@ -64,18 +64,18 @@ _NOUNS: Mapping[int, str] = {
 
 
 class UnknownOperation(Exception):  # noqa: N818  # the contract's name
-    """The log or a snapshot holds what this version does not know: the manager must stop.
+    """The log or a snapshot contains data from a newer version, so the manager must stop.
 
-    Skipping it would make this manager's store differ from the others'.
+    Skipping the data would make this manager's store diverge from the others.
     """
 
 
 class Malformed(ValueError):  # noqa: N818  # an outcome, not a fault
-    """An object or an operation that no version gives a meaning to."""
+    """An object or operation is invalid in every version of swarmd."""
 
 
 class SlotKey(NamedTuple):
-    """A replica's place: its number, or in a global service (slot 0) its node."""
+    """Identifies a replica by its slot number, or by its node in a global service (slot 0)."""
 
     service_id: str
     slot: int
@@ -97,16 +97,17 @@ def noun_of(table: int) -> str:
 
 
 def wrap(obj: StoreObject) -> api.Object:
-    """The object as it travels in a change or a snapshot; a copy."""
+    """Copy the object into the `Object` envelope that changes and snapshots use."""
     wrapped = api.Object()
     getattr(wrapped, kind_of(table_of(obj))).CopyFrom(obj)
     return wrapped
 
 
 def unwrap(wrapped: api.Object) -> tuple[api.Table.ValueType, StoreObject]:
-    """A copy of the object inside: a part of a message would keep all of that message alive.
+    """Return the table and a copy of the object in the envelope.
 
-    Raises UnknownOperation for a kind that a newer version made, and Malformed for no kind.
+    Without the copy, the object would keep its whole parent message in memory. Raise
+    UnknownOperation for a type from a newer version, and Malformed for an empty envelope.
     """
     kind = wrapped.WhichOneof("kind")
     if kind is None:
@@ -118,10 +119,9 @@ def unwrap(wrapped: api.Object) -> tuple[api.Table.ValueType, StoreObject]:
 
 
 def unknown_or_malformed(message: Message, what: str) -> UnknownOperation | Malformed:
-    """Return the exception for a message with nothing set that this version knows.
+    """Return the exception for a message in which no known field is set.
 
-    A newer version sets a field that is unknown here. If there is none, every version reads the
-    message alike.
+    Unknown fields mean that a newer version wrote the message. Otherwise it is malformed.
     """
     if len(UnknownFieldSet(message)):
         return UnknownOperation(
@@ -131,7 +131,7 @@ def unknown_or_malformed(message: Message, what: str) -> UnknownOperation | Malf
 
 
 def check_id(obj: StoreObject) -> None:
-    """Raise Malformed unless the id is the one by which the object will be looked up."""
+    """Raise Malformed if the object's id doesn't match the fields that it is derived from."""
     looked_up = obj.id
     if isinstance(obj, api.ServiceRevision):
         looked_up = revision_id(obj.service_id, obj.revision)
@@ -142,7 +142,7 @@ def check_id(obj: StoreObject) -> None:
 
 
 def revision_id(service_id: str, revision: int) -> str:
-    """The key of a row in the service_revisions table."""
+    """Return the id of a ServiceRevision row."""
     return f"{service_id}.{revision}"
 
 
@@ -155,12 +155,12 @@ def slot_key_of(service_id: str, slot: int, node_id: str) -> SlotKey:
 
 
 def is_terminal(task: api.Task) -> bool:
-    """It ran, or was refused, and will never run again."""
+    """Return True if the task has ended or was rejected, and will never run again."""
     return task.status.state > api.TASK_STATE_RUNNING
 
 
 def is_desired_running(task: api.Task) -> bool:
-    """It runs or shall run: it counts as one of the service's replicas."""
+    """Return True if the task is meant to run, and so counts as a replica of its service."""
     return task.desired_state <= api.TASK_STATE_RUNNING
 
 
@@ -170,5 +170,5 @@ def is_down(node: api.Node | None) -> bool:
 
 
 def precondition(obj: StoreObject) -> api.Guard:
-    """Holds while the object is there unchanged."""
+    """Return a precondition that holds as long as the object exists unchanged."""
     return api.Guard(table=table_of(obj), id=obj.id, version=obj.meta.version)

@@ -1,21 +1,21 @@
-"""Ids in order, for references that are a unique prefix of one."""
+"""A sorted list of ids, used to look up objects by id prefix."""
 
 from bisect import bisect_left, insort
 from collections.abc import Iterable, Iterator
 
-# Up to here, ids that came or went are put in place one by one; above, sorting anew is quicker.
+# With more pending changes than this, a full sort is faster than inserting ids one by one.
 _PENDING_MAX = 256
 
 
 class SortedIds:
-    """Sorted when first asked for: a change costs the same however many ids there are."""
+    """Ids that are sorted lazily on lookup, so that writes take constant time."""
 
     def __init__(self) -> None:
         self._sorted: list[str] | None = None
         self._changed: dict[str, bool] = {}
 
     def record_change(self, key: str, present: bool) -> None:
-        """The id came, or went."""
+        """Record that an id was added or removed."""
         if self._sorted is None:
             return
         self._changed[key] = present
@@ -24,7 +24,7 @@ class SortedIds:
             self._changed.clear()
 
     def with_prefix(self, prefix: str, keys: Iterable[str]) -> Iterator[str]:
-        """Those that begin with `prefix`, in order. `keys` are all ids that there are."""
+        """Yield the ids that start with `prefix`, in order. `keys` must be all current ids."""
         if self._sorted is None:
             self._sorted = sorted(keys)
         ordered = self._merge_changes(self._sorted)

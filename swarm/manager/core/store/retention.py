@@ -1,7 +1,7 @@
-"""Which revisions of a service are kept: those in use, and the last 20 (DESIGN).
+"""Retention of service revisions: the last 20 are kept, and any that are still in use.
 
-An update deletes the one too many that it makes. What tasks still ran then, or what a service
-leaves when it goes, the reconciler deletes later.
+An update deletes the surplus revision itself. The reconciler later deletes revisions that tasks
+were still using, and those of removed services.
 """
 
 from swarm.manager.core.store.view import View
@@ -10,14 +10,17 @@ KEPT_REVISIONS = 20
 
 
 def needs_pruning(view: View, service_id: str) -> bool:
-    """A cheap first question: more rows than are kept anyway, or rows of a service that is gone."""
+    """Return True if the service has surplus revisions, or was removed and left some behind."""
     revisions = view.revisions_of_service(service_id)
     kept = KEPT_REVISIONS if view.service(service_id) is not None else 0
     return len(revisions) > kept
 
 
 def prunable_revisions(view: View, service_id: str, coming: int = 0) -> list[int]:
-    """Those that may be deleted now, oldest first. `coming`: how many are about to be made."""
+    """Return the revisions that can be deleted, oldest first.
+
+    `coming` is the number of revisions that the caller is about to add.
+    """
     revisions = view.revisions_of_service(service_id)
     service = view.service(service_id)
     needed: tuple[int, ...] = ()

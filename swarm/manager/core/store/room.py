@@ -1,4 +1,4 @@
-"""Whether there is room for what a user asks for: in the log, in the store, for its tasks."""
+"""Capacity limits on the transaction size, the store size and the number of tasks."""
 
 from swarm import api
 from swarm.manager.core.store.settling import tasks_of
@@ -7,7 +7,7 @@ from swarm.model.limits import STORE_BYTES_MAX, TASKS_MAX, TASKS_PER_NODE_MAX, T
 
 
 def check_capacity(store: Store, transaction: api.Transaction) -> str | None:
-    """Return why the transaction can't be proposed, or None. Removing is always possible."""
+    """Return an error message if the transaction exceeds a capacity limit, otherwise None."""
     size = transaction.ByteSize()
     if size > TRANSACTION_BYTES_MAX:
         return (

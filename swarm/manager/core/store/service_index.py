@@ -1,7 +1,7 @@
-"""Services by what must be theirs alone (name, ports), and their revisions' numbers.
+"""Conflicts between the published ports of services.
 
-A port in ingress mode is one service's alone, as every node listens on it. One in host mode may be
-several services', on different nodes, but no service's ingress port.
+An ingress port belongs to one service, because every node listens on it. Several services can
+publish the same host-mode port on different nodes, unless it is also an ingress port.
 """
 
 from bisect import bisect_left, insort
@@ -30,7 +30,7 @@ def name_taken(name: str) -> str:
 
 
 def port_taken(key: PortKey, holder: api.Service) -> str:
-    """Docker's words, and what to do."""
+    """Return the error message for a port conflict, in Docker's wording."""
     is_known = key[0] in api.Protocol.values()
     protocol = api.Protocol.Name(key[0]).removeprefix("PROTOCOL_").lower() if is_known else key[0]
     is_ingress = (api.PUBLISH_MODE_INGRESS, *key) in published_ports(holder)
@@ -42,7 +42,7 @@ def port_taken(key: PortKey, holder: api.Service) -> str:
 
 
 def conflicting_service(view: View, port: api.PortConfig, own_id: str) -> str | None:
-    """The id of another service that keeps the service `own_id` from publishing the port."""
+    """Return the id of another service whose published ports conflict with `port`, or None."""
     if not port.published_port:
         return None
     rivals = [*view.port_holders(api.PUBLISH_MODE_INGRESS, *port_key(port))]

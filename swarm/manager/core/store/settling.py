@@ -1,6 +1,6 @@
-"""Which services' tasks may differ from what the specs want, kept up to date per change.
+"""Incremental tracking of dirty services, whose tasks may not match their spec.
 
-A new leader begins with these, without a look at the rest (DESIGN, law 4).
+A new leader reconciles only these services and doesn't have to scan the rest.
 """
 
 from collections.abc import Callable, Hashable, Iterable
@@ -15,15 +15,15 @@ _Key = TypeVar("_Key", bound=Hashable)
 
 @dataclass(slots=True)
 class Tally:
-    """Numbers of one service's tasks."""
+    """Task counts of one service."""
 
-    # Of tasks that are wanted, per slot and per revision.
+    # These three fields count the tasks that are meant to run: per slot, per revision and in total.
     slots: dict[SlotKey, int] = field(default_factory=dict[SlotKey, int])
     wanted_of: dict[int, int] = field(default_factory=dict[int, int])
     wanted: int = 0
-    # Of all tasks, per revision.
+    # Maps each revision to the number of its tasks, in any state.
     uses_of: dict[int, int] = field(default_factory=dict[int, int])
-    # Not to be removed yet.
+    # The number of tasks that are not yet marked for removal.
     lingering: int = 0
 
 
@@ -31,13 +31,13 @@ class DirtyServices:
     def __init__(self) -> None:
         self.unsettled: dict[str, None] = {}
         self.tallies: dict[str, Tally] = {}
-        # How many tasks the spec of each service asks for, and all of them.
+        # The number of tasks that each service's spec requests, and the total over all services.
         self.tasks_of_spec: dict[str, int] = {}
         self.tasks_of_specs = 0
         self._touched: dict[str, None] = {}
 
     def mark_changed(self, service_id: str) -> None:
-        """The service or its spec changed: it is looked at in the next `settle`."""
+        """Queue the service for the next `recheck_changed` call."""
         self._touched[service_id] = None
 
     def move_task(self, old: api.Task | None, new: api.Task | None) -> None:
@@ -53,7 +53,7 @@ class DirtyServices:
         service_of: Callable[[str], api.Service | None],
         spec_of: Callable[[str, int], api.ServiceSpec | None],
     ) -> Iterable[str]:
-        """Look again at what was touched; gives the ids of those services."""
+        """Recompute whether each changed service is dirty, and return the ids of all checked."""
         touched = list(self._touched)
         self._touched.clear()
         for service_id in touched:
@@ -79,7 +79,7 @@ class DirtyServices:
         return tally.uses_of.get(revision, 0) if tally is not None else 0
 
     def has_desired_tasks(self, service_id: str, revision: int) -> bool:
-        """Whether a task of the revision is wanted."""
+        """Return True if any task of the revision is meant to run."""
         tally = self.tallies.get(service_id)
         return tally is not None and revision in tally.wanted_of
 
@@ -101,7 +101,7 @@ class DirtyServices:
 
 
 def tasks_of(spec: api.ServiceSpec) -> int:
-    """Return how many tasks the spec asks for, as far as it says so itself."""
+    """Return the number of tasks that the spec requests. For global modes this is 0."""
     job = spec.replicated_job
     return spec.replicated.replicas + (job.total_completions or job.max_concurrent)
 
@@ -130,7 +130,7 @@ def _is_converged(service: api.Service, spec: api.ServiceSpec, tally: Tally) -> 
     if service.update.state in (api.UPDATE_STATE_UPDATING, api.UPDATE_STATE_ROLLBACK_STARTED):
         return False
     if not spec.replicated.replicas:
-        # Slots that are to be emptied may have tasks that gave up, and are not wanted any more.
+        # A service scaled to 0 may still have failed tasks that must be marked for removal.
         return not tally.lingering
     return (
         tally.wanted == len(tally.slots) == spec.replicated.replicas

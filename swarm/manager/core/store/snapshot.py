@@ -1,4 +1,4 @@
-"""The store at one index, to be written in pieces between other work, and read back."""
+"""Serialization of store snapshots in small pieces, so that the event loop isn't blocked."""
 
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
@@ -10,27 +10,29 @@ from swarm.manager.core.store.objects import TABLES, StoreObject, kind_of
 from swarm.manager.core.store.verdicts import Remembered
 
 FORMAT = 1
-# What this version knows; a cluster at a higher level needs a newer swarmd.
+# The highest feature level that this version supports. Higher levels need a newer swarmd.
 FEATURE_LEVEL = 1
-# What is read back in one go, between other work: some hundred rows.
+# A snapshot piece is restored without yielding, so it holds only a few hundred rows.
 PIECE_BYTES_MAX = 64 << 10
 
 
 @dataclass(frozen=True, slots=True)
 class StoreImage:
-    """A shallow copy: rows are never mutated, so it stays as it was."""
+    """A point-in-time copy of the store. It can be shallow because rows are never mutated."""
 
     header: api.SnapshotHeader
     rows: Sequence[Sequence[StoreObject]]
     verdicts: Sequence[Remembered]
 
     def pieces(self) -> Iterator[api.SnapshotPiece]:
-        """The header, then objects, then verdicts; each piece is at most 64 KiB unless one
-        object alone is larger."""
+        """Yield the snapshot's header, then its objects, then the remembered request results.
+
+        A piece is at most 64 KiB, unless a single object is larger.
+        """
         return (api.SnapshotPiece.FromString(piece) for piece in self.serialised())
 
     def serialised(self) -> Iterator[bytes]:
-        """The pieces as they are written and sent."""
+        """Yield the snapshot pieces as bytes, ready to be written or sent."""
         yield api.SnapshotPiece(header=self.header).SerializeToString()
         yield from _pack_pieces(self._encode_rows())
         yield from _pack_pieces(
@@ -38,11 +40,10 @@ class StoreImage:
         )
 
     def _encode_rows(self) -> Iterator[bytes]:
-        """Each row as an element of SnapshotPiece.objects.
+        """Yield each row encoded as an element of `SnapshotPiece.objects`.
 
-        Put together by hand, as protobuf's wire format is: a message is its fields one after the
-        other, a field its number, its length and its bytes. Rows that are copied into an Object
-        and a SnapshotPiece first take three times as long.
+        The protobuf wire format (tag, length, bytes) is written by hand. Copying the rows into
+        `Object` and `SnapshotPiece` messages first takes three times as long.
         """
         for table, rows in zip(TABLES, self.rows, strict=True):
             kind = _field_tag(api.Object, kind_of(table))
@@ -51,7 +52,7 @@ class StoreImage:
 
 
 def _pack_pieces(elements: Iterable[bytes]) -> Iterator[bytes]:
-    """Elements together in pieces."""
+    """Concatenate encoded elements into pieces of up to PIECE_BYTES_MAX bytes."""
     piece: list[bytes] = []
     size = 0
     for element in elements:
@@ -69,7 +70,7 @@ def _encode_field(tag: bytes, content: bytes) -> bytes:
 
 
 def _field_tag(message: type[Message], field: str) -> bytes:
-    """Of a field that has a length."""
+    """Return the protobuf wire tag of a length-delimited field."""
     return _encode_varint(message.DESCRIPTOR.fields_by_name[field].number << 3 | _HAS_LENGTH)
 
 

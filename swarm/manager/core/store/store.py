@@ -1,7 +1,7 @@
-"""Apply: what the log says becomes the cluster's state, the same on every manager.
+"""The replicated state machine, which applies Raft log entries to the cluster's state.
 
-Deterministic: no clock, no randomness, no id is made here. A transaction has its whole effect
-or none, and its verdict is the client's answer (DESIGN, "What is in the log").
+Applying is deterministic. It reads no clock, uses no randomness and generates no ids. Each
+transaction is atomic, and its result is returned to the client.
 """
 
 from collections.abc import Container, Iterable
@@ -25,7 +25,7 @@ from swarm.manager.core.store.snapshot import FEATURE_LEVEL, FORMAT, StoreImage
 from swarm.manager.core.store.tables import Tables
 from swarm.manager.core.store.verdicts import Remembered, RequestMemory
 
-# Their rows can't be deleted while tasks use them.
+# Rows of these tables can't be deleted while tasks use them.
 _HELD_TABLES = (api.TABLE_SECRET, api.TABLE_CONFIG, api.TABLE_IMAGE)
 
 
@@ -37,27 +37,23 @@ class _Rejected(Exception):  # noqa: N818  # an outcome, not a fault
 
 
 class Store(Tables):
-    """The committed state. It implements `View`.
+    """The committed state of the cluster.
 
-    With `check_mutation`, a message that was changed after it was stored is found when it is
-    replaced, or by `check`.
+    With `check_mutation`, replacing a row asserts that nobody mutated it while it was stored.
     """
 
     def __init__(self, check_mutation: bool = False) -> None:
         super().__init__(check_mutation)
-        # Of the last entry that was applied, or of the snapshot it was restored from.
+        # The log index of the last applied entry, or of the restored snapshot.
         self.applied_index = 0
         self._memory = RequestMemory()
         self._recent = RecentChanges()
 
-    # The log
-
     def apply(self, index: int, term: int, payload: api.LogPayload) -> Applied:
-        """Apply the entry at `index`, proposed in any term and committed with `term`.
+        """Apply the committed log entry that has this index and term.
 
-        Every transaction that this version can read gets a verdict, whatever it holds: an exception
-        would be the same on every manager. Raises UnknownOperation for what a newer version wrote:
-        this manager must stop.
+        An invalid transaction gets an error result, because an exception would crash every manager.
+        Raise UnknownOperation if a newer version wrote the entry. The manager must then stop.
         """
         self.applied_index = index
         if payload.only_in_term not in (0, term):
@@ -82,10 +78,10 @@ class Store(Tables):
     def apply_member_change(
         self, index: int, conf_change: api.ConfChange, conf_state: api.ConfState
     ) -> Applied:
-        """Bring the members table in line with the configuration of the entry at `index`.
+        """Update the members table after a Raft configuration change.
 
-        The configuration is Raft's and has taken effect: who is a learner or removed follows
-        from `conf_state`; the change's context adds addresses.
+        `conf_state` determines which members are learners or removed. The context of `conf_change`
+        supplies the addresses.
         """
         self.applied_index = index
         context = _context_of(conf_change)
@@ -107,23 +103,23 @@ class Store(Tables):
 
     @property
     def remembered_requests(self) -> int:
-        """How many requests' verdicts are remembered."""
+        """The number of requests whose results are kept for deduplication."""
         return len(self._memory)
 
     def request_result(self, request_id: str) -> api.Verdict | None:
-        """What a request was answered, while it is remembered."""
+        """Return the result of an earlier request, or None if it is unknown or has expired."""
         return self._memory.get(request_id)
 
     def changes_since(self, revision: int) -> list[StoreChange] | None:
-        """All changes after `revision`; None when they are not kept (or it is not reached
-        here): list anew."""
+        """Return all changes after the given store version.
+
+        Return None if that version is too old or not reached yet. The caller must then list again.
+        """
         return self._recent.newest_changes(self._version - revision)
 
     def changes_kept(self) -> list[StoreChange]:
-        """All that a watch can still be told of, oldest first."""
+        """Return all changes that are retained for watches, oldest first."""
         return self._recent.all_changes()
-
-    # Transactions
 
     def _apply_transaction(
         self, transaction: api.Transaction, at_ns: int, changes: list[StoreChange]
@@ -187,7 +183,7 @@ class Store(Tables):
         self._delete_tasks(deleted_tasks, revision, at_ns, done)
 
     def _check_ports(self, done: Iterable[StoreChange]) -> None:
-        """Judged by the end: services may swap their ports in one transaction."""
+        """Reject port conflicts. This runs last, so services can swap ports in a transaction."""
         for change in done:
             if change.table != api.TABLE_SERVICE or change.new is None:
                 continue
@@ -243,10 +239,10 @@ class Store(Tables):
     def _delete_tasks(
         self, tasks: dict[str, StoreObject], revision: int, at_ns: int, done: list[StoreChange]
     ) -> None:
-        """Delete these tasks, as late as possible: mostly when nothing can be refused any more.
+        """Perform the task deletions that were deferred to avoid rolling them back.
 
-        The order of a slot's tasks says which one is the newest. A deleted task that an undo brings
-        back would come last.
+        The order of a slot's tasks shows which is the newest. A rollback would put a deleted task
+        back at the end.
         """
         for key, old in tasks.items():
             self._swap_row(api.TABLE_TASK, key, old, None)
@@ -294,8 +290,8 @@ class Store(Tables):
     def _require_row(
         self, table: api.Table.ValueType, key: str, version: int, any_version: bool = False
     ) -> StoreObject:
-        """The row, which must be there with this version."""
-        # A newer version's table is empty: its first object would have stopped this manager.
+        """Return the row. Reject the transaction if the row is missing or has another version."""
+        # An unknown table counts as empty, because its first row would have stopped this manager.
         obj = self._rows.get(table, {}).get(key)
         if obj is None:
             raise _Rejected(api.VERDICT_NOT_FOUND, f"{noun_of(table)} {key} no longer exists")
@@ -310,7 +306,7 @@ class Store(Tables):
     def _members_after(
         self, context: api.MemberChange, conf_state: api.ConfState
     ) -> list[api.Member]:
-        """All members, without Meta, as the configuration has them now."""
+        """Return all members as the new Raft configuration defines them, without `meta`."""
         members = {key: _without_meta(member) for key, member in self._members.items()}
         if context.member.raft_id:
             named = _without_meta(context.member)
@@ -323,10 +319,8 @@ class Store(Tables):
             member.learner = member.raft_id in learners
         return list(members.values())
 
-    # Snapshots
-
     def snapshot(self, index: int, term: int, conf_state: api.ConfState) -> StoreImage:
-        """All of the store now; later changes do not show in it."""
+        """Return a point-in-time copy of the whole store."""
         cluster = self.cluster()
         header = api.SnapshotHeader(
             format=FORMAT,
@@ -341,7 +335,7 @@ class Store(Tables):
 
     @classmethod
     def from_image(cls, image: StoreImage) -> "Store":
-        """A store that goes its own way from there. Rows are shared: they are never mutated."""
+        """Return an independent store that shares the snapshot's immutable rows."""
         store = cls()
         for table, rows in zip(TABLES, image.rows, strict=True):
             for row in rows:
@@ -350,31 +344,30 @@ class Store(Tables):
         return store
 
     def load_row(self, table: api.Table.ValueType, obj: StoreObject) -> None:
-        """One row of a snapshot, into a store that is not in use yet: see Restoration."""
+        """Add a row from a snapshot. The store must not be in use yet."""
         self._swap_row(table, obj.id, self._rows[table].get(obj.id), obj)
 
     def finish_loading(self, header: api.SnapshotHeader, verdicts: Iterable[Remembered]) -> None:
-        """All rows are in: what is left of the snapshot."""
+        """Restore the snapshot's version and request results after all rows are loaded."""
         self.applied_index, self._version = header.index, header.revision
         self._memory = RequestMemory(verdicts)
         self._refresh_derived()
 
     @classmethod
     def restore(cls, pieces: Iterable[api.SnapshotPiece], check_mutation: bool = False) -> "Store":
-        """Fresh tables from a whole snapshot. Raises UnknownOperation, ValueError."""
+        """Build a store from a whole snapshot. See `Restoration.add` for the errors."""
         restoration = Restoration(check_mutation)
         for piece in pieces:
             restoration.add(piece)
         return restoration.finish()
 
     def check(self) -> None:
-        """Everything that is kept beside the rows is what the rows say. For tests and the
-        simulator: it looks at every row. Raises AssertionError."""
+        """Assert that all indexes match the rows. This full scan is for tests and simulation."""
         self._check_against(Store.restore(self.snapshot(0, 0, api.ConfState()).pieces()))
 
 
 class Restoration:
-    """Builds a store from a snapshot's pieces, one at a time between other work."""
+    """Builds a store from a snapshot one piece at a time, so the caller can yield in between."""
 
     def __init__(self, check_mutation: bool = False) -> None:
         self.header: api.SnapshotHeader | None = None
@@ -382,7 +375,10 @@ class Restoration:
         self._verdicts: list[Remembered] = []
 
     def add(self, piece: api.SnapshotPiece) -> None:
-        """Raises UnknownOperation for what a newer version wrote, ValueError without header."""
+        """Load one snapshot piece.
+
+        Raise UnknownOperation if a newer version wrote it, and ValueError if the header is missing.
+        """
         if piece.HasField("header"):
             self._read_header(piece.header)
         if self.header is None:
@@ -410,7 +406,7 @@ class Restoration:
 
 
 def _depends_on(change: api.Change, tasks: Container[str]) -> bool:
-    """Return True if the change names one of the tasks, or is refused while tasks use its row."""
+    """Return True if the change's outcome may depend on whether these tasks still exist."""
     operation = change.WhichOneof("operation")
     if operation == "delete":
         return change.delete.table in _HELD_TABLES or change.delete.id in tasks
@@ -421,14 +417,14 @@ def _depends_on(change: api.Change, tasks: Container[str]) -> bool:
 
 
 def _is_newer_status(old: api.TaskStatus, new: api.TaskStatus) -> bool:
-    """Observed state never goes back; within a state, neither does its time."""
+    """Return True if `new` has a later state, or updates the same state and is not older."""
     if new.state != old.state:
         return new.state > old.state
     return new.timestamp_ns >= old.timestamp_ns and new != old
 
 
 def _context_of(conf_change: api.ConfChange) -> api.MemberChange:
-    """Return who is added where. Bytes that say nothing change no address."""
+    """Parse the member details of a configuration change. Invalid bytes count as empty."""
     try:
         return api.MemberChange.FromString(conf_change.context)
     except DecodeError:

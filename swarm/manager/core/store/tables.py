@@ -1,7 +1,7 @@
-"""The committed rows with their indexes, and every read of them.
+"""The committed rows, their indexes, and the methods that read them.
 
-One way in: `_swap`, which exchanges one row for another, also to undo. What is kept per row
-(indexes, digests) changes there, so nothing can be forgotten.
+Every write, including a rollback, goes through `_swap_row`. This keeps indexes and digests
+consistent with the rows.
 """
 
 from collections.abc import Collection, Mapping, Sequence
@@ -83,7 +83,7 @@ class Tables:
         self._not_ready: dict[str, api.Node] = {}
         self._to_prune: dict[str, None] = {}
 
-    # Reads: see View for what they mean.
+    # Read methods without a docstring are documented in `View`.
 
     @property
     def store_version(self) -> int:
@@ -91,7 +91,7 @@ class Tables:
 
     @property
     def size(self) -> int:
-        """Roughly the bytes of memory that all rows take."""
+        """The approximate memory use of all rows, in bytes."""
         return self._size
 
     @property
@@ -99,12 +99,12 @@ class Tables:
         return len(self._nodes)
 
     def tasks_of_spec(self, service_id: str) -> int:
-        """How many tasks the service's spec asks for."""
+        """Return the number of tasks that the service's spec requests."""
         return self._dirty.tasks_of_spec.get(service_id, 0)
 
     @property
     def tasks_of_specs(self) -> int:
-        """How many tasks the specs of all services ask for."""
+        """The total number of tasks that all service specs request."""
         return self._dirty.tasks_of_specs
 
     def cluster(self) -> api.Cluster | None:
@@ -198,11 +198,11 @@ class Tables:
         return _rows_of(self._task_index.of_slot.get(slot_key_of(service_id, slot, node_id)))
 
     def task_count(self, service_id: str) -> TaskCount:
-        """Return how many tasks of the service are wanted, and run, on nodes that are not down."""
+        """Return the service's desired and running task counts, excluding nodes that are down."""
         return self._task_counts.task_count(service_id)
 
     def completed_slots(self, service_id: str, revision: int) -> int:
-        """Return in how many slots of a job its tasks of that revision are complete."""
+        """Return the number of a job's slots that have a completed task of this revision."""
         return self._task_counts.completed_slots(service_id, revision)
 
     def revisions_of_service(self, service_id: str) -> Sequence[int]:
@@ -247,10 +247,8 @@ class Tables:
         return self._to_prune.keys()
 
     def digest(self, table: api.Table.ValueType) -> int:
-        """Equal for tables with the same objects, whatever their order."""
+        """Return a checksum of the table's rows that doesn't depend on their order."""
         return self._digests.table_digest(table)
-
-    # Changes
 
     def _swap_row(
         self,
@@ -259,7 +257,7 @@ class Tables:
         old: StoreObject | None,
         new: StoreObject | None,
     ) -> None:
-        """Put `new` where `old` is. Uniqueness was checked: see `_clash`."""
+        """Replace row `old` with `new` and update all indexes. The caller checks uniqueness."""
         self._digests.swap_row(table, key, old, new)
         self._size += _size_of(new) - _size_of(old)
         if new is None:
@@ -298,7 +296,7 @@ class Tables:
             self._task_index.set_history_limit(limit)
 
     def _refresh_derived(self) -> None:
-        """Bring what depends on several rows up to date, once for many changes."""
+        """Update the indexes that depend on several rows, once per batch of changes."""
         for service_id in self._dirty.recheck_changed(self.service, self.spec):
             if needs_pruning(self, service_id):
                 self._to_prune[service_id] = None
@@ -374,7 +372,7 @@ class Tables:
                 self._not_ready[key] = new
 
     def _check_against(self, fresh: "Tables") -> None:
-        """`fresh` was filled from these rows: whatever differs was not kept up to date."""
+        """Assert that the indexes equal those of `fresh`, which was rebuilt from the same rows."""
         for table, rows in self._rows.items():
             for key, obj in rows.items():
                 self._digests.check_unchanged(table, key, obj)
@@ -385,7 +383,7 @@ class Tables:
             assert contents == theirs[name], f"the index {name} differs from its table"
 
     def index_contents(self) -> dict[str, object]:
-        """All that is derived from the rows, to compare two stores: for `check`."""
+        """Return all indexes by name, so that two stores can be compared."""
         return {
             **vars(self._task_index),
             **vars(self._task_counts),

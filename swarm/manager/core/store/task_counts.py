@@ -1,8 +1,7 @@
-"""How many tasks of each service are wanted, run, and are complete, kept up to date per change.
+"""Incremental counts of each service's desired, running and completed tasks.
 
-Tasks on a node that is down don't count: nobody knows whether they run. A change of a task costs
-the same however many there are. A node that goes down or comes back costs one step per service
-that has tasks on it.
+Tasks on a down node don't count, because their state is unknown. A task change takes constant time.
+A node that goes down or comes back costs one step per service with tasks on it.
 """
 
 from dataclasses import dataclass
@@ -14,7 +13,7 @@ from swarm.manager.core.store.objects import SlotKey, is_desired_running, is_dow
 @dataclass(slots=True)
 class TaskCount:
     wanted: int = 0
-    # Of those that are wanted.
+    # The number of desired tasks that are actually running.
     running: int = 0
 
     def add(self, other: "TaskCount", sign: int) -> None:
@@ -29,10 +28,10 @@ _WAITS, _RUNS = TaskCount(1, 0), TaskCount(1, 1)
 class TaskCounts:
     def __init__(self) -> None:
         self._by_service: dict[str, TaskCount] = {}
-        # By node, then by service. Tasks without a node are under "".
+        # Maps node id, then service id, to the counts. Unscheduled tasks have the node id "".
         self._by_node: dict[str, dict[str, TaskCount]] = {}
         self._nodes_up: set[str] = {""}
-        # By service and revision: each slot with the number of its tasks that are complete.
+        # Maps (service id, revision) to the number of completed tasks in each slot.
         self._complete: dict[tuple[str, int], dict[SlotKey, int]] = {}
 
     def task_count(self, service_id: str) -> TaskCount:

@@ -1,6 +1,7 @@
-"""Tasks by what is asked of them: service, slot, node, and what is unsettled about them.
+"""Indexes of tasks by service, slot, node and pending work.
 
-A change costs the same however many tasks there are (DESIGN, law 4).
+Tasks change far more often than other objects, so their indexes are written by hand for speed. Each
+update takes constant time.
 """
 
 from collections.abc import Callable, Hashable
@@ -21,7 +22,7 @@ def is_delayed(state: int, desired: int) -> bool:
 
 
 def is_to_reap(state: int, desired: int) -> bool:
-    """Nothing of it can be running: no agent ever had it, or its agent said that it ended."""
+    """Return True if the task is no longer needed and can't have a running container."""
     if state < api.TASK_STATE_ASSIGNED:
         return desired >= api.TASK_STATE_SHUTDOWN
     return desired == api.TASK_STATE_REMOVE and state > api.TASK_STATE_RUNNING
@@ -74,7 +75,10 @@ class TaskIndex:
         self._update_buckets(key, new)
 
     def set_history_limit(self, limit: int | None) -> None:
-        """None or negative: all are kept. Looks at every slot where the limit changes."""
+        """Set how many tasks are kept per slot.
+
+        None or a negative limit keeps all tasks. Changing the limit scans every slot.
+        """
         if limit is not None:
             limit = None if limit < 0 else max(limit, 1)
         if limit == self._history_limit:

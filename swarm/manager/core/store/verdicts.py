@@ -1,6 +1,6 @@
-"""What was answered to which request, so that a repeated one has no second effect.
+"""Results of recent requests, kept so that a retried request takes effect only once.
 
-A client that did not hear the answer asks again with the same id (DESIGN, law 3).
+A client that gets no response retries with the same request id.
 """
 
 from collections import deque
@@ -13,15 +13,13 @@ from swarm import api
 # many requests in that time.
 REMEMBERED_MAX = 50_000
 REMEMBERED_NS = 15 * 60 * 1_000_000_000
-# From one request to the next, time goes on by so much at most. Else a new leader whose clock is
-# a quarter of an hour ahead would forget what its predecessor answered a moment ago, and do it
-# again. Where requests are rarer, more of them are remembered.
+# The expiry clock advances by at most this much per request. Otherwise a new leader whose clock is
+# 15 minutes ahead would forget recent results and execute retried requests twice.
 STEP_NS_MAX = 1_000_000_000
 
 
 class Remembered(NamedTuple):
-    """A RememberedVerdict as it is written: as a message it would take several times the memory,
-    and few are ever asked for."""
+    """A request's result, kept serialized because that takes far less memory than a message."""
 
     at_ns: int
     request_id: str
@@ -33,10 +31,11 @@ class Remembered(NamedTuple):
 
 
 class RequestMemory:
-    """Bounded by number and by age. Deterministic: time is what the entries carry."""
+    """Request results, bounded by count and age. Time comes from log entries, not a clock."""
 
     def __init__(self, remembered: Iterable[Remembered] = ()) -> None:
-        # Beside the dict, which is slow to find its first key once many before it are gone.
+        # A deque tracks the order, because a dict is slow to find its first key after many
+        # deletions.
         self._oldest_first = deque(remembered)
         self._by_id = {each.request_id: each for each in self._oldest_first}
 
@@ -50,10 +49,10 @@ class RequestMemory:
         return api.RememberedVerdict.FromString(remembered.written).verdict
 
     def remember_result(self, request_id: str, verdict: api.Verdict, at_ns: int) -> None:
-        """Of a request that is not remembered yet. One without an id never is."""
+        """Record the result of a new request. Requests without an id are ignored."""
         if not request_id:
             return
-        # Never older than the one before it, though leaders' clocks differ.
+        # Keep the timestamps monotonic even if the leaders' clocks differ.
         at_ns = max(self._clamp_time(at_ns), self._newest_ns())
         remembered = Remembered.from_message(
             api.RememberedVerdict(request_id=request_id, verdict=verdict, at_ns=at_ns)
@@ -78,5 +77,5 @@ class RequestMemory:
         return min(now_ns, self._newest_ns() + STEP_NS_MAX) if self._oldest_first else now_ns
 
     def all_results(self) -> list[Remembered]:
-        """Oldest first."""
+        """Return all remembered results, oldest first."""
         return list(self._oldest_first)

@@ -1,4 +1,4 @@
-"""What may be asked of the cluster's state: of what is committed, or of a draft over it."""
+"""The read interface to the cluster's state, shared by the store and its drafts."""
 
 from collections.abc import Collection, Iterable, Sequence
 from typing import Protocol
@@ -8,15 +8,15 @@ from swarm.manager.core.store.objects import SlotKey
 
 
 class View(Protocol):
-    """Read-only. Messages in it are never mutated: copy, change, replace.
+    """Read-only access to the cluster's state.
 
-    Collections may be live: make a list of one before anything is applied to the store.
-    Their order is that in which rows came in, the same in every replay.
+    Never mutate a returned message. Returned collections may be live, so copy them before the store
+    changes. They are in insertion order, which is the same in every replay.
     """
 
     @property
     def store_version(self) -> int:
-        """Raised by one per transaction that changed something."""
+        """A counter that increases with each transaction that changes something."""
         ...
 
     def cluster(self) -> api.Cluster | None: ...
@@ -49,15 +49,15 @@ class View(Protocol):
     def tasks_of_node(self, node_id: str) -> Collection[api.Task]: ...
 
     def tasks_of_slot(self, service_id: str, slot: int, node_id: str = "") -> Collection[api.Task]:
-        """The slot's history and its live task. Global services: slot 0 and a node."""
+        """Return a slot's past and current tasks. For a global service, pass slot 0 and a node."""
         ...
 
     def revisions_of_service(self, service_id: str) -> Sequence[int]:
-        """Those with a row, oldest first."""
+        """Return the numbers of the service's stored revisions, oldest first."""
         ...
 
     def revision_uses(self, service_id: str, revision: int) -> int:
-        """How many tasks name it, ended ones included."""
+        """Return the number of tasks that refer to the revision, including ended tasks."""
         ...
 
     def port_holders(
@@ -74,37 +74,36 @@ class View(Protocol):
         ...
 
     def services_using(self, table: api.Table.ValueType, key: str) -> list[str]:
-        """The names of the services that use a secret, a config or an image (naming_index.py), in
-        order."""
+        """Return the sorted names of the services that use an object, such as a secret."""
         ...
 
     def ids_with_prefix(self, table: api.Table.ValueType, prefix: str, limit: int = 2) -> list[str]:
-        """In order; two are enough to know that a prefix is ambiguous."""
+        """Return up to `limit` matching ids in order. Two are enough to detect ambiguity."""
         ...
 
-    # What is unsettled: where a new leader starts.
+    # The methods below list pending work. A new leader starts from these lists.
     def tasks_unassigned(self) -> Collection[api.Task]:
-        """Wanted, and without a node's consent yet: state below ASSIGNED."""
+        """Return the tasks that are meant to run but have not reached the ASSIGNED state."""
         ...
 
     def tasks_delayed(self) -> Collection[api.Task]:
-        """Desired READY and not ended: they become RUNNING at start_after_ns."""
+        """Return the tasks that wait in desired state READY until their `start_after_ns`."""
         ...
 
     def tasks_to_reap(self) -> Collection[api.Task]:
-        """May be deleted now: removed and ended, or given up before a node had them."""
+        """Return the tasks that are no longer needed and have ended or were never assigned."""
         ...
 
     def tasks_to_restart(self) -> Collection[api.Task]:
-        """Ended, and nothing has answered to it yet."""
+        """Return the tasks that have ended although they are still meant to run."""
         ...
 
     def dirty_services(self) -> Collection[str]:
-        """Ids of services whose tasks may not be what their spec wants.
+        """Return the ids of services whose tasks may not match their spec.
 
-        Replicated ones with another number of wanted slots, a slot wanted twice, a task of another
-        revision, or an update that has not come to its end; all global ones, as they depend on
-        nodes; those that are gone while a task of theirs is not yet to be removed.
+        A replicated service is dirty if it has the wrong number of slots, two desired tasks in a
+        slot, an outdated task or an unfinished update. Other modes are always dirty. A removed
+        service is dirty until all its tasks are marked for removal.
         """
         ...
 
@@ -113,9 +112,9 @@ class View(Protocol):
         ...
 
     def slots_over_history(self) -> Collection[SlotKey]:
-        """Slots with more tasks than the cluster's task history limit."""
+        """Return the slots that have more tasks than the cluster's task history limit."""
         ...
 
     def services_to_prune(self) -> Collection[str]:
-        """Ids with more revisions than are kept, or with revisions but no service."""
+        """Return the ids of services, including removed ones, that have surplus revisions."""
         ...

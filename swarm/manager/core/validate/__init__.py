@@ -1,6 +1,6 @@
-"""A request to a Transaction, or to an error that says what to do. Pure.
+"""Pure functions that validate API requests and turn them into store transactions.
 
-`service`, `node`, `cluster` build transactions; `resolve` finds what a reference means.
+There is one module per object type. Invalid requests raise `InvalidRequest`.
 """
 
 from swarm.manager.core.validate.errors import ErrorCode, InvalidRequest, rejection_error, result_of

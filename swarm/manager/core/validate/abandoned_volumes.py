@@ -1,4 +1,4 @@
-"""Volumes that a user gave up, so that tasks start elsewhere without their data."""
+"""Abandoning a volume, which lets its tasks start on another node without the data."""
 
 from collections.abc import Collection, Sequence
 
@@ -7,14 +7,15 @@ from swarm.manager.core.store import View
 from swarm.manager.core.validate import resolve
 from swarm.manager.core.validate.errors import ErrorCode, InvalidRequest
 
-# Fewer digits of an anonymous volume's name are taken for a name.
+# A prefix of an anonymous volume's name must have at least this many characters.
 _PREFIX_MIN = 6
 
 
 def find(view: View, reference: str, nodes: Collection[str]) -> tuple[str, Sequence[api.Node]]:
-    """Return the volume's name, and the nodes among `nodes` (empty: all) that have it.
+    """Return the volume's full name and the nodes that have it.
 
-    Raises InvalidRequest if none has it, or if the prefix fits several volumes.
+    If `nodes` is not empty, search only those nodes. Raise InvalidRequest if the volume is not
+    found or the prefix is ambiguous.
     """
     candidates = [resolve.node(view, node) for node in nodes] or list(view.nodes())
     found: dict[str, list[api.Node]] = {}
@@ -36,9 +37,9 @@ def find(view: View, reference: str, nodes: Collection[str]) -> tuple[str, Seque
 def abandon(
     view: View, name: str, nodes: Sequence[api.Node], who: str, *, undo: bool
 ) -> api.Transaction:
-    """Return the nodes' rows without the volume, or with `undo` with it again.
+    """Build a transaction that marks the volume as abandoned, or unmarks it with `undo`.
 
-    Raises InvalidRequest if this changes nothing.
+    Raise InvalidRequest if nothing would change.
     """
     changes: list[api.Change] = []
     for old in nodes:

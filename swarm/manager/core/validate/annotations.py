@@ -1,4 +1,4 @@
-"""Names and labels, the same for every noun."""
+"""Validation of object names and labels."""
 
 import re
 from collections.abc import Mapping
@@ -10,7 +10,7 @@ _NAME = re.compile(r"[a-zA-Z0-9](?:[a-zA-Z0-9_.-]*[a-zA-Z0-9])?")
 
 
 def check_name(noun: str, name: str) -> None:
-    """Docker's rule for what may become part of a DNS name. Raises InvalidRequest."""
+    """Raise InvalidRequest unless the name follows Docker's rule for DNS name components."""
     if not name:
         raise InvalidRequest(f"the {noun} needs a name")
     if len(name) > NAME_LENGTH_MAX:

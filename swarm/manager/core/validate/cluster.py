@@ -1,4 +1,4 @@
-"""The cluster object: how a cluster begins, its settings, its join tokens."""
+"""Transactions that create the cluster object and change its settings and credentials."""
 
 import re
 
@@ -9,7 +9,7 @@ from swarm.manager.core.validate.errors import ErrorCode, InvalidRequest
 from swarm.manager.core.validate.node import new_node
 from swarm.model.limits import HEARTBEAT_PERIOD_NS_MAX, SNAPSHOTS_KEPT_MAX, time_after
 
-# Docker has one cluster object too, and calls it so.
+# Docker uses the same name for its single cluster object.
 NAME = "default"
 TASK_HISTORY_LIMIT = 5
 HEARTBEAT_PERIOD_NS = 1_000_000_000
@@ -17,7 +17,7 @@ CERTIFICATE_EXPIRY_NS = 90 * 24 * 3600 * 1_000_000_000
 SNAPSHOT_INTERVAL = 10_000
 
 ADMIN_LIFETIME_NS = 365 * 24 * 3600 * 1_000_000_000
-# Records that are kept; who needs more certificates than that has no use for a list of them.
+# The cluster object records at most this many admin certificates. The oldest are dropped.
 ADMIN_CERTIFICATES_MAX = 500
 
 _ADMIN_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.@-]{0,63}")
@@ -34,7 +34,7 @@ def spec_with_defaults(
     max_snapshots: int = 0,
     auto_lock: bool = False,
 ) -> api.ClusterSpec:
-    """A new cluster's settings; what is 0 gets its default. Raises InvalidRequest."""
+    """Return a validated spec for a new cluster. Arguments that are 0 get their defaults."""
     spec = api.ClusterSpec(
         task_history_limit=task_history_limit or TASK_HISTORY_LIMIT,
         heartbeat_period_ns=heartbeat_period_ns,
@@ -62,7 +62,7 @@ def bootstrap(
     member: api.Member,
     now_ns: int,
 ) -> api.Transaction:
-    """The first transaction of a cluster: the cluster, its first manager, the group of one."""
+    """Build the first transaction, which creates the cluster, its first node and Raft member."""
     cluster = api.Cluster(
         id=cluster_id,
         spec=spec,
@@ -85,12 +85,12 @@ def bootstrap(
 def update(
     view: View, version: int, spec: api.ClusterSpec, now_ns: int, who: str, unlock_key: str = ""
 ) -> api.Transaction:
-    """New settings, read by the caller at `version`; 0: whatever they are now. `unlock_key`: a new
-    one, for managers that are to be locked from now on.
+    """Build a transaction that replaces the cluster's spec.
 
-    Raises InvalidRequest.
+    `version` is the version that the caller read, or 0 to skip the conflict check. `unlock_key` is
+    used if this update turns autolock on. Raise InvalidRequest for a conflict or an invalid spec.
     """
-    del now_ns  # the log entry's time becomes the object's
+    del now_ns  # timestamps come from the log entry
     cluster = _require_cluster(view)
     if version and not cluster.meta.spec_version <= version <= cluster.meta.version:
         raise InvalidRequest(
@@ -109,7 +109,7 @@ def update(
 
 
 def rotate_tokens(view: View, worker: str, manager: str, who: str) -> api.Transaction:
-    """New join tokens; "" keeps the one there is. Raises InvalidRequest."""
+    """Build a transaction that sets new join tokens. An empty string keeps the current token."""
     cluster = _require_cluster(view)
     changed = api.Cluster()
     changed.CopyFrom(cluster)
@@ -121,7 +121,10 @@ def rotate_tokens(view: View, worker: str, manager: str, who: str) -> api.Transa
 
 
 def rotate_unlock_key(view: View, unlock_key: str, who: str) -> api.Transaction:
-    """Managers that are away stay locked with the one before. Raises InvalidRequest."""
+    """Build a transaction that sets a new unlock key.
+
+    Offline managers stay locked with the old key. Raise InvalidRequest if autolock is off.
+    """
     cluster = _require_cluster(view)
     if not cluster.spec.auto_lock:
         raise InvalidRequest(
@@ -137,7 +140,7 @@ def rotate_unlock_key(view: View, unlock_key: str, who: str) -> api.Transaction:
 def admin_certificate(
     key_id: str, name: str, lifetime_ns: int, now_ns: int, who: str
 ) -> api.AdminCertificate:
-    """The record of one that is to be issued; 0 is a year. Raises InvalidRequest."""
+    """Return a validated record for a new admin certificate. A lifetime of 0 means one year."""
     if not _ADMIN_NAME.fullmatch(name):
         raise InvalidRequest(
             f"Invalid administrator name {name!r}. Use 1 to 64 letters, digits or one of "
@@ -156,7 +159,7 @@ def admin_certificate(
 
 
 def record_certificate(view: View, made: api.AdminCertificate) -> api.Transaction:
-    """Raises InvalidRequest."""
+    """Build a transaction that records an admin certificate and drops the expired records."""
     cluster = _require_cluster(view)
     valid = [
         other
@@ -183,7 +186,7 @@ def _require_cluster(view: View) -> api.Cluster:
 
 
 def _fill_in(spec: api.ClusterSpec) -> None:
-    """Zero is a meaning only for the task history: keep the live task alone."""
+    """Replace zero settings with defaults, except the task history limit, for which 0 is valid."""
     spec.heartbeat_period_ns = spec.heartbeat_period_ns or HEARTBEAT_PERIOD_NS
     spec.certificate_expiry_ns = spec.certificate_expiry_ns or CERTIFICATE_EXPIRY_NS
     spec.snapshot_interval = spec.snapshot_interval or SNAPSHOT_INTERVAL

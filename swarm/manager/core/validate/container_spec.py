@@ -1,4 +1,4 @@
-"""What a container is asked to be: image, environment, mounts and the like."""
+"""Validation of a container spec: image, environment, mounts, health check and limits."""
 
 import re
 from collections.abc import Callable, Iterable
@@ -20,16 +20,16 @@ _CAPABILITY = re.compile(r"[A-Z0-9_]+", re.IGNORECASE)
 _PROPAGATIONS = ("", "rprivate", "private", "rshared", "shared", "rslave", "slave")
 _HEALTH_TESTS = ("NONE", "CMD", "CMD-SHELL")
 _OOM_SCORE_ADJ_MAX = 1000
-# Stands for the address at which a container reaches its node.
+# This placeholder stands for the address at which a container reaches its node.
 _HOST_GATEWAY = "host-gateway"
-# Docker's least interval; zero stands for the default.
+# This is Docker's minimum for health check durations. Zero selects the default.
 _HEALTH_DURATION_MIN_NS = 1_000_000
-# Written by users for what differs per task: filled in on the node.
+# Templates are expanded per task on the node, so values that contain them can't be checked here.
 _TEMPLATE = "{{"
 
 
 def check(container: api.ContainerSpec) -> None:
-    """Raises InvalidRequest."""
+    """Raise InvalidRequest if any field of the container spec is invalid."""
     _check_image(container.image)
     check_labels("container labels", container.labels)
     _check_env(container.env)

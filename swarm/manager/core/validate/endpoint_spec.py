@@ -1,4 +1,4 @@
-"""How a service is reached: its ports, checked against each other."""
+"""Validation of a service's published ports."""
 
 from swarm import api
 from swarm.manager.core.validate.errors import InvalidRequest
@@ -7,7 +7,10 @@ _PORT_MAX = 65_535
 
 
 def check(endpoint: api.EndpointSpec) -> None:
-    """Raises InvalidRequest. Clashes with other services: `allocator.ports`."""
+    """Raise InvalidRequest if a port is invalid or published twice.
+
+    Conflicts with other services are checked in `allocator.ports`.
+    """
     published: dict[tuple[int, int], None] = {}
     for port in endpoint.ports:
         _check_numbers(port)

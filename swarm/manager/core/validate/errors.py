@@ -1,4 +1,4 @@
-"""Why a request can't be done: one line for the user, and a code for the API."""
+"""Errors for rejected requests, with a message for the user and a code for the API."""
 
 from enum import Enum
 
@@ -8,18 +8,18 @@ from swarm import api
 class ErrorCode(Enum):
     INVALID = "invalid"
     NOT_FOUND = "not found"
-    # Somebody else changed it meanwhile: read again and repeat.
+    # The object was changed concurrently. The client should read it again and retry.
     CONFLICT = "conflict"
     ALREADY_EXISTS = "already exists"
-    # Right in itself, but not while things are as they are.
+    # The request is valid, but not allowed in the cluster's current state.
     FAILED_PRECONDITION = "failed precondition"
 
 
 class InvalidRequest(Exception):  # noqa: N818  # the contract's name
-    """The message is one line, says what is wrong and what to do."""
+    """A request was rejected. The one-line message says what is wrong and what to do."""
 
     def __init__(self, message: str, code: ErrorCode = ErrorCode.INVALID) -> None:
-        # What a user sent is quoted in it: a line stays a line.
+        # The message may quote user input, so escape control characters to keep it on one line.
         self.message = "".join(
             c if c.isprintable() else c.encode("unicode_escape").decode() for c in message
         )
@@ -28,7 +28,10 @@ class InvalidRequest(Exception):  # noqa: N818  # the contract's name
 
 
 def changed_since(noun: str, name: str, written: int, check_index: int) -> str:
-    """What --check-index says. It stays true, so that it is asked once: no ErrorCode.CONFLICT."""
+    """Return the error message for a failed `--check-index`.
+
+    Don't raise it with ErrorCode.CONFLICT. Clients would retry, and a retry can't succeed.
+    """
     return (
         f"{noun} {name} has changed since --check-index {check_index} (at index {written}). "
         "Look at the new plan with --plan."
@@ -54,10 +57,10 @@ _VERDICTS = {
 
 
 def rejection_error(verdict: api.Verdict) -> InvalidRequest:
-    """The error for a transaction that apply refused."""
+    """Convert the result of a rejected transaction to an exception."""
     return InvalidRequest(verdict.message, _CODES.get(verdict.code, ErrorCode.CONFLICT))
 
 
 def result_of(invalid: InvalidRequest) -> api.Verdict:
-    """The verdict that says the same as this error, which is not of ErrorCode.INVALID."""
+    """Convert an exception to a transaction result. Its code must not be ErrorCode.INVALID."""
     return api.Verdict(code=_VERDICTS[invalid.code], message=invalid.message, refused=True)

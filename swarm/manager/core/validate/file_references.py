@@ -1,6 +1,6 @@
-"""Secrets and configs that a service's spec names: found, given their ids, and checked.
+"""Resolution and validation of the secrets and configs that a service spec refers to.
 
-Sources: swarmkit manager/controlapi/service.go (validateSecretRefsSpec, checkSecretExistence).
+Source: swarmkit manager/controlapi/service.go (validateSecretRefsSpec, checkSecretExistence).
 """
 
 import posixpath
@@ -18,7 +18,7 @@ _MODE_MAX = 0o777
 
 
 def resolve(view: View, container: api.ContainerSpec) -> None:
-    """Fill in ids, names and targets. Raises InvalidRequest for what is not there."""
+    """Fill in each reference's id, name and target. Raise InvalidRequest if one is not found."""
     missing: dict[str, list[str]] = {}
     for reference in container.secrets:
         secret = _find_secret(view, reference)
@@ -44,8 +44,7 @@ def resolve(view: View, container: api.ContainerSpec) -> None:
 
 
 def check_exist(view: View, service: api.Service, revision: int, earlier: api.ServiceSpec) -> None:
-    """What the spec of an earlier revision names may have been removed since. Raises
-    InvalidRequest."""
+    """Raise InvalidRequest if a secret or config of the earlier revision has been removed."""
     container, stack = earlier.task.container, earlier.annotations.labels.get(STACK_LABEL, "")
     gone = [
         _removed_text(
@@ -75,7 +74,7 @@ def _removed_text(noun: str, name: str, version: api.Secret | api.Config | None)
 
 
 def check(container: api.ContainerSpec) -> None:
-    """What the spec alone can tell, once `resolve` has been over it. Raises InvalidRequest."""
+    """Raise InvalidRequest for invalid file modes or targets. Call `resolve` first."""
     taken: dict[str, str] = {}
     references: Iterable[api.SecretReference | api.ConfigReference] = (
         *container.secrets,

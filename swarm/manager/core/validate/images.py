@@ -1,4 +1,4 @@
-"""Images as users name them, and what they ask for them: requests to transactions."""
+"""Image lookup, and transactions that register, tag and remove images."""
 
 from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass, field
@@ -15,7 +15,7 @@ _SHA256 = "sha256:"
 
 @dataclass(slots=True)
 class Removal:
-    """What a removal comes to, in Docker's words."""
+    """The transaction that removes images, with the summary that is shown to the user."""
 
     transaction: api.Transaction = field(default_factory=api.Transaction)
     untagged: list[str] = field(default_factory=list[str])
@@ -24,12 +24,12 @@ class Removal:
 
 
 def size_of(image: api.Image) -> int:
-    """Bytes on a node's disk."""
+    """Return the total size of the image's blobs in bytes."""
     return sum(blob.size_bytes for blob in image.blobs)
 
 
 def normal_name(text: str) -> str:
-    """NAME:TAG as a person writes it. Raises InvalidRequest."""
+    """Return the name in its short NAME:TAG form. Raise InvalidRequest if it has a digest."""
     reference = _parse_reference(text)
     if reference.digest:
         raise InvalidRequest(f"'{text}' has a digest. Write NAME[:TAG].")
@@ -37,12 +37,12 @@ def normal_name(text: str) -> str:
 
 
 def check_reference(text: str) -> None:
-    """Of a registry's image. Raises InvalidRequest."""
+    """Raise InvalidRequest if the text is not a valid image reference."""
     _parse_reference(text)
 
 
 def find(view: View, text: str) -> api.Image | None:
-    """By name, by name and digest (the digest decides), or by the beginning of an id."""
+    """Find an image by id prefix, digest or name, in that order."""
     by_id = _by_id(view, text)
     if by_id is not None:
         return by_id
@@ -56,7 +56,7 @@ def find(view: View, text: str) -> api.Image | None:
 
 
 def resolve(view: View, text: str) -> api.Image:
-    """Raises InvalidRequest."""
+    """Return the image that the text refers to. Raise InvalidRequest if there is none."""
     found = find(view, text)
     if found is None:
         if not text.startswith(_SHA256):
@@ -66,8 +66,10 @@ def resolve(view: View, text: str) -> api.Image:
 
 
 def pin_digest(view: View, container: api.ContainerSpec) -> None:
-    """A name that is an image's of the cluster now means this very image, on all nodes and for
-    good: NAME:TAG@DIGEST. Other names are left for a registry, or the node's engine."""
+    """Rewrite the name of a cluster image to NAME:TAG@DIGEST, so all nodes run the same image.
+
+    Other names are left for a registry or the node's engine to resolve.
+    """
     try:
         reference = parse(container.image)
     except InvalidReference:
@@ -84,7 +86,7 @@ def preconditions(view: View, container: api.ContainerSpec) -> list[api.Guard]:
 
 
 def check_exists(view: View, service: api.Service, revision: int) -> None:
-    """What an earlier spec is pinned to may have been removed since. Raises InvalidRequest."""
+    """Raise InvalidRequest if the cluster image that the revision is pinned to was removed."""
     row = view.revision_row(service.id, revision)
     if row is None or not row.image_of_swarm:
         return
@@ -99,7 +101,7 @@ def check_exists(view: View, service: api.Service, revision: int) -> None:
 
 
 def find_by_name(view: View, text: str) -> api.Image | None:
-    """By its name alone; a text with a digest is no name."""
+    """Find an image by name. Return None if the reference is invalid or has a digest."""
     try:
         reference = parse(text)
     except InvalidReference:
@@ -110,8 +112,11 @@ def find_by_name(view: View, text: str) -> api.Image | None:
 
 
 def register(view: View, images: Iterable[api.Image], who: str) -> api.Transaction:
-    """Makes known what a node took in; a name leaves whichever image had it. Raises InvalidRequest:
-    the names in an archive are whatever its maker wrote."""
+    """Build a transaction that records images which a node has loaded, pulled or built.
+
+    A name that is in use moves to the new image. Names come from untrusted archives, so an invalid
+    one raises InvalidRequest.
+    """
     rows = _Rows(view)
     for image in images:
         names = [normal_name(name) for name in image.names]
@@ -132,7 +137,7 @@ def register(view: View, images: Iterable[api.Image], who: str) -> api.Transacti
 
 
 def tag(view: View, source: str, target: str, who: str) -> api.Transaction:
-    """Raises InvalidRequest."""
+    """Build a transaction that gives image `source` the additional name `target`."""
     name = normal_name(target)
     rows = _Rows(view)
     image_id = resolve(view, source).id
@@ -145,7 +150,10 @@ def tag(view: View, source: str, target: str, who: str) -> api.Transaction:
 
 
 def remove(view: View, text: str, force: bool, who: str) -> Removal:
-    """The name; with the last one, or by its id, the image. Raises InvalidRequest."""
+    """Untag an image, or delete it if `text` is its id or its last name.
+
+    Raise InvalidRequest if a service uses the image, or if deleting it needs `force`.
+    """
     image = resolve(view, text)
     name = "" if _by_id(view, text) is not None else _name_in(image, text)
     removal, rows = Removal(), _Rows(view)
@@ -171,7 +179,10 @@ def remove(view: View, text: str, force: bool, who: str) -> Removal:
 
 
 def prune(view: View, every: bool, who: str, among: Collection[str] = ()) -> Removal:
-    """Dangling images, or (`every`) all that no service uses; `among` these ids, if any."""
+    """Delete unused images that have no name, or all unused images if `every` is set.
+
+    If `among` is not empty, consider only these image ids.
+    """
     removal, rows = Removal(), _Rows(view)
     for image in view.images():
         if (image.names and not every) or (among and image.id not in among):
@@ -183,7 +194,7 @@ def prune(view: View, every: bool, who: str, among: Collection[str] = ()) -> Rem
 
 
 def saved_name(view: View, text: str) -> str:
-    """The name that an archive of this image gives it: the one it was asked by, or none."""
+    """Return the name to write into a saved archive, or "" if the image was requested by id."""
     return "" if _by_id(view, text) is not None else _name_in(resolve(view, text), text)
 
 
@@ -224,7 +235,7 @@ def _parse_reference(text: str) -> Reference:
 
 
 class _Rows:
-    """Rows as they will be: each is changed once in a transaction, however often here."""
+    """Collects edits to image rows, so that the transaction changes each row only once."""
 
     def __init__(self, view: View) -> None:
         self._view = view
@@ -232,7 +243,7 @@ class _Rows:
         self._deleted: dict[str, api.Image] = {}
 
     def get_copy(self, image_id: str) -> api.Image | None:
-        """A copy to change and put."""
+        """Return a mutable copy of the image row, including the edits staged so far."""
         if image_id in self._changed:
             return self._changed[image_id]
         row = self._view.image(image_id)
@@ -249,7 +260,7 @@ class _Rows:
         self._deleted[row.id] = row
 
     def release_name(self, name: str, for_id: str) -> None:
-        """From whichever has it, unless that is the image that gets it."""
+        """Remove the name from every image except `for_id`."""
         holders = [row.id for row in self._changed.values() if name in row.names]
         stored = self._view.image_by_name(name)
         if stored is not None and stored.id not in self._changed:
@@ -261,7 +272,7 @@ class _Rows:
                 self.stage_row(row)
 
     def to_transaction(self, who: str) -> api.Transaction:
-        """Rows that lose a name come first: a name is one row's at any moment."""
+        """Build the transaction. Rows that lose a name come first, so names are always unique."""
         creates: list[api.Change] = []
         replaces: list[tuple[bool, api.Change]] = []
         for row in self._changed.values():

@@ -1,4 +1,4 @@
-"""Join, update, remove a node: requests to transactions."""
+"""Transactions that add, update and remove nodes."""
 
 from collections.abc import Collection
 
@@ -20,8 +20,7 @@ def join(
     address: str,
     now_ns: int,
 ) -> api.Transaction:
-    """A new node with the role of its token. One that is there already is left as it is:
-    the same machine asks again."""
+    """Build a transaction that adds a node. A repeated join leaves the node unchanged."""
     present = view.node(node_id)
     if present is not None:
         return api.Transaction(who=_author_of(node_id), guards=[precondition(present)])
@@ -58,13 +57,12 @@ def update(
     who: str,
     check_index: int | None = None,
 ) -> api.Transaction:
-    """A new spec for the node, read by the caller at `version`: labels, availability, role.
-    Refused where the node was changed after `check_index`, a revision of the store.
+    """Build a transaction that sets a node's labels, availability and desired role.
 
-    A role is what is wanted; the reconciler changes the Raft group and then `Node.role`.
-    Raises InvalidRequest.
+    The reconciler later changes the Raft membership and then `Node.role`. Raise InvalidRequest if
+    `check_version` fails, the spec is invalid, or a demotion is unsafe.
     """
-    del now_ns  # the log entry's time becomes the object's
+    del now_ns  # timestamps come from the log entry
     node = check_version(view, node_id, version, check_index)
     check_labels("node labels", spec.annotations.labels)
     guards: list[api.Guard] = []
@@ -85,7 +83,7 @@ def update(
 
 
 def drain_warnings(view: View, node: api.Node) -> list[str]:
-    """Return a line for each service that waits for a drained node, because its data is there."""
+    """Return a warning for each service that can't leave the drained node because of a volume."""
     if node.spec.availability != api.NODE_AVAILABILITY_DRAIN:
         return []
     anonymous = {(v.service_id, v.slot): v.name for v in node.description.volumes if v.service_id}
@@ -131,7 +129,10 @@ def check_version(
 
 
 def remove(view: View, node_id: str, force: bool, who: str) -> api.Transaction:
-    """Raises InvalidRequest unless the node is down (or `force`) and no member of the group."""
+    """Build a transaction that removes a node.
+
+    Raise InvalidRequest if the node is a Raft member, or if it is ready and `force` is not set.
+    """
     node = _require_node(view, node_id)
     if any(member.node_id == node_id for member in _active_members(view)):
         raise InvalidRequest(
@@ -154,8 +155,10 @@ def remove(view: View, node_id: str, force: bool, who: str) -> api.Transaction:
 def _check_demotion(
     view: View, node: api.Node, reachable_raft_ids: Collection[int]
 ) -> list[api.Guard]:
-    """The group must have a member to go on with, and a quorum among those that remain. The guards
-    hold while none of these is demoted as well."""
+    """Raise InvalidRequest if the demotion would leave no manager or no reachable quorum.
+
+    Return preconditions that fail if a remaining manager is demoted concurrently.
+    """
     voters = [member for member in _active_members(view) if not member.learner]
     rest = [member for member in voters if member.node_id != node.id]
     staying = [stays for member in rest if (stays := _staying_manager(view, member)) is not None]
@@ -166,7 +169,7 @@ def _check_demotion(
         )
     guards = [precondition(stays) for stays in staying]
     if len(rest) == len(voters):
-        return guards  # not a voter yet: no vote is lost
+        return guards  # the node is not a voter yet, so the quorum is unaffected
     reachable = sum(member.raft_id in reachable_raft_ids for member in rest)
     if reachable < len(rest) // 2 + 1:
         raise InvalidRequest(

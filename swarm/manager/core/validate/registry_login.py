@@ -1,5 +1,7 @@
-"""The login that a service's image is pulled with: part of its row and of no spec, so that a new
-one replaces no task."""
+"""The registry credentials that are used to pull a service's image.
+
+They are stored on the service and not in its spec, so changing them doesn't replace tasks.
+"""
 
 from swarm import api
 from swarm.manager.core.validate.errors import InvalidRequest
@@ -8,9 +10,9 @@ _BYTES_MAX = 64 << 10
 
 
 def attach_login(transaction: api.Transaction, registry_auth: str) -> None:
-    """To the service that the transaction creates or replaces; an empty one leaves what it has.
+    """Set the registry credentials on the service that the transaction writes.
 
-    Raises InvalidRequest.
+    An empty string keeps the current credentials. Raise InvalidRequest if they are too large.
     """
     if not registry_auth:
         return

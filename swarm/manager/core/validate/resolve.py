@@ -1,4 +1,4 @@
-"""What a user's reference means: an id, a name, or a unique prefix of an id, as in Docker."""
+"""Lookup of objects by id, name or unique id prefix, as in Docker."""
 
 from collections.abc import Callable, Collection
 from typing import TypeVar
@@ -9,7 +9,7 @@ from swarm.manager.core.validate.errors import ErrorCode, InvalidRequest
 
 _Row = TypeVar("_Row", api.Node, api.Service, api.Task, api.Secret, api.Config)
 
-# Counted up to here for "ambiguous (N matches found ...)".
+# The error for an ambiguous id prefix counts at most this many matches.
 _MATCHES_COUNTED_MAX = 100
 
 
@@ -90,8 +90,10 @@ def _single_match(noun: str, reference: str, found: list[_Row], how: str) -> _Ro
 
 
 def tasks_named(view: View, name: str) -> Collection[api.Task]:
-    """`docker service ps` shows SERVICE.SLOT; the task's full name ends in its id. A service's
-    name may have dots, so the name is taken apart from its end."""
+    """Return the tasks with a name such as "web.1", "web.1.TASK_ID" or "web.NODE_ID".
+
+    Service names can contain dots, so the name is split from the right.
+    """
     service_name, _, last = name.rpartition(".")
     named = view.task(last)
     if named is not None:

@@ -1,4 +1,4 @@
-"""Create, update, roll back, remove a service: requests to transactions."""
+"""Transactions that create, update, roll back and remove services."""
 
 from swarm import api
 from swarm.manager.core.allocator.ports import PortUnavailable
@@ -13,11 +13,12 @@ from swarm.model.modes import is_job
 
 
 def create(view: View, spec: api.ServiceSpec, ids: Ids, now_ns: int, who: str) -> api.Transaction:
-    """A service with its first revision. Its id is the first that `ids` makes.
+    """Build a transaction that creates a service and its first revision.
 
-    Raises InvalidRequest.
+    The service gets the first id from `ids`. Raise InvalidRequest if the spec is invalid, or if its
+    name or a port is taken.
     """
-    del now_ns  # the log entry's time becomes the objects'
+    del now_ns  # timestamps come from the log entry
     spec = normalize_spec(view, spec)
     name = spec.annotations.name
     if view.service_by_name(name) is not None:
@@ -30,7 +31,7 @@ def create(view: View, spec: api.ServiceSpec, ids: Ids, now_ns: int, who: str) -
     except PortUnavailable as error:
         raise InvalidRequest(str(error), ErrorCode.FAILED_PRECONDITION) from None
     transaction = api.Transaction(who=who, guards=_preconditions_of(view, spec))
-    # In their places: messages are copied into one another, and this is the commonest write.
+    # Build the messages in place. Constructors would copy them, and this is a hot path.
     transaction.changes.add().create.service.CopyFrom(service)
     row = transaction.changes.add().create.service_revision
     row.CopyFrom(revision_row(view, service.id, 1, spec, who))
@@ -46,14 +47,13 @@ def update(
     who: str,
     check_index: int | None = None,
 ) -> api.Transaction:
-    """A new revision of the spec, read by the caller at `version`; refused where somebody changed
-    it after `check_index`, a revision of the store.
+    """Build a transaction that gives a service a new spec.
 
-    The same spec again makes no revision, but a new version: an update that was paused goes on. A
-    job gets a revision by every update, and runs anew.
-    Raises InvalidRequest.
+    An unchanged spec creates no revision, but resumes a paused update. A job gets a new revision
+    and runs again on every update. Raise InvalidRequest if `check_version` fails or the spec is
+    invalid.
     """
-    del now_ns  # the log entry's time becomes the objects'
+    del now_ns  # timestamps come from the log entry
     current = check_version(view, service_id, version, check_index)
     old_spec = view.spec(service_id, current.revision)
     assert old_spec is not None, "a service's current revision is never pruned"
@@ -107,9 +107,9 @@ def rollback(
 
 
 def remove(view: View, service_id: str, who: str) -> api.Transaction:
-    """The service goes at once; the reconciler removes its tasks, and then its revisions.
+    """Build a transaction that deletes a service.
 
-    Raises InvalidRequest.
+    The reconciler then removes its tasks and revisions. Raise InvalidRequest if it doesn't exist.
     """
     _require_service(view, service_id)
     deletion = api.Deletion(table=api.TABLE_SERVICE, id=service_id)
@@ -119,10 +119,10 @@ def remove(view: View, service_id: str, who: str) -> api.Transaction:
 def check_version(
     view: View, service_id: str, version: int, check_index: int | None = None
 ) -> api.Service:
-    """The service, whose spec must be the one that the caller read (`version` 0: any). What
-    managers write to the service meanwhile (why its tasks wait) is none of the caller's business.
+    """Return the service after checking for concurrent updates.
 
-    Raises InvalidRequest.
+    Raise InvalidRequest if its spec changed after `version` (0 skips this) or `check_index`. Status
+    written by managers doesn't count as a change.
     """
     service = _require_service(view, service_id)
     row = view.revision_row(service.id, service.revision)
@@ -141,9 +141,9 @@ def check_version(
 def normalize_spec(
     view: View, spec: api.ServiceSpec, old_spec: api.ServiceSpec | None = None
 ) -> api.ServiceSpec:
-    """Return a checked copy in which all defaults, ids and digests are filled in.
+    """Return a validated copy of the spec with all defaults, ids and digests filled in.
 
-    It equals `old_spec` if an update from that one would change nothing. Raises InvalidRequest.
+    The copy equals `old_spec` if the update changes nothing. Raise InvalidRequest if it is invalid.
     """
     spec = defaults.with_defaults(spec)
     file_references.resolve(view, spec.task.container)
@@ -167,7 +167,7 @@ def _replace_service(
     ]
     if row is not None:
         changes.append(api.Change(create=api.Object(service_revision=row)))
-        # Here and not later by the reconciler: an update is one entry of the log, not two.
+        # Prune old revisions here, so that the reconciler doesn't need a second log entry for it.
         changes += [
             api.Change(
                 delete=api.Deletion(
@@ -178,7 +178,7 @@ def _replace_service(
             if number != service.task_revision
         ]
     guards = _preconditions_of(view, spec)
-    # An old revision, whose last task may be gone before this takes effect, and then itself.
+    # The tasks may reuse an old revision, which could be pruned before this transaction commits.
     tasks_run = view.revision_row(service.id, service.task_revision)
     if tasks_run is not None:
         guards.append(precondition(tasks_run))
@@ -186,7 +186,7 @@ def _replace_service(
 
 
 def _preconditions_of(view: View, spec: api.ServiceSpec) -> list[api.Guard]:
-    """They hold while what the spec names is there."""
+    """Return preconditions that hold while the objects that the spec refers to are unchanged."""
     container = spec.task.container
     return [*file_references.preconditions(view, container), *images.preconditions(view, container)]
 

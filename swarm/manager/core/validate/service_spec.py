@@ -1,4 +1,4 @@
-"""A service's spec: Docker's defaults filled in, and everything in it checked.
+"""Defaults and validation for service specs.
 
 Sources: swarmkit api/defaults/service.go and manager/controlapi/service.go.
 """
@@ -13,7 +13,7 @@ from swarm.model.limits import TASKS_MAX
 from swarm.model.modes import is_job, is_per_node
 from swarm.model.units import format_duration
 
-# More is most likely a slip of the keyboard.
+# A higher replica count is most likely a typo.
 _REPLICAS_MAX = TASKS_MAX
 _COMPLETIONS_MAX = 100_000
 _MEMORY_MIN_BYTES = 4 << 20
@@ -21,7 +21,7 @@ _CPU_MIN_NANO = 1_000_000
 
 
 def check(spec: api.ServiceSpec) -> None:
-    """Everything that the spec alone can tell. Raises InvalidRequest."""
+    """Raise InvalidRequest if the spec is invalid, regardless of the cluster's state."""
     check_name("service", spec.annotations.name)
     check_labels("service labels", spec.annotations.labels)
     _check_mode(spec)
@@ -40,7 +40,7 @@ def check(spec: api.ServiceSpec) -> None:
 
 
 def warnings_about(spec: api.ServiceSpec) -> list[str]:
-    """Return what a user should know about a spec that passes `check`."""
+    """Return warnings about settings that are valid but probably unintended."""
     policy = spec.task.restart
     if policy.condition == api.RESTART_CONDITION_NONE or not restart.is_window_too_short(policy):
         return []

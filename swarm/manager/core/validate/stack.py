@@ -1,7 +1,6 @@
-"""A stack's deployment and removal: one request, one transaction, whatever it is made of.
+"""Deployment and removal of a stack in one atomic transaction.
 
-Each part is checked over a draft that has the parts before it, as if they had been asked for one
-after the other; the whole takes effect, or nothing.
+Each service, secret and config is validated against a draft that contains the earlier ones.
 """
 
 from __future__ import annotations
@@ -30,9 +29,9 @@ _NAME = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]*")
 def deploy(
     view: View, request: api.DeployStackRequest, ids: Ids, now_ns: int, who: str
 ) -> tuple[api.Transaction, list[api.StackChange]]:
-    """What the stack's parts become. Services come after what they depend on.
+    """Return the transaction that deploys a stack, and a summary of its changes.
 
-    Raises InvalidRequest.
+    Raise InvalidRequest if any service, secret or config is invalid.
     """
     check_name(request.name)
     work = _Deployment(view, request.name, ids, now_ns, who)
@@ -47,7 +46,7 @@ def deploy(
         for old in services_of(view, request.name):
             service.check_version(view, old.id, 0, request.check_index)
     if request.prune:
-        # First, as the others may publish its ports: a service with another name, for one.
+        # Remove old services first, because a renamed service may need their ports.
         wanted = {spec.annotations.name for spec in specs}
         for old in services_of(view, request.name):
             if old.name not in wanted:
@@ -68,7 +67,7 @@ def deploy(
 
 @contextmanager
 def _prefix_errors(part: str) -> Generator[None]:
-    """Of many parts, it is said which one is refused."""
+    """Prefix any InvalidRequest from the block with the name of the object that caused it."""
     try:
         yield
     except InvalidRequest as error:
@@ -78,10 +77,10 @@ def _prefix_errors(part: str) -> Generator[None]:
 
 
 def remove(view: View, name: str, who: str) -> tuple[api.Transaction, list[api.StackChange]]:
-    """Services, secrets and configs of the stack go; the reconciler removes the tasks.
+    """Return the transaction that removes a stack, and a summary of its changes.
 
-    Raises InvalidRequest where there is nothing of that name, or where a service of another stack
-    uses a secret or a config.
+    Raise InvalidRequest if the stack doesn't exist, or if a service outside it uses one of its
+    secrets or configs.
     """
     work = _Deployment(view, name, None, 0, who)
     for old in services_of(view, name):
@@ -99,7 +98,7 @@ def remove(view: View, name: str, who: str) -> tuple[api.Transaction, list[api.S
 
 
 def check_name(name: str) -> None:
-    """Raises InvalidRequest."""
+    """Raise InvalidRequest if the stack name is invalid."""
     if not _NAME.fullmatch(name):
         raise InvalidRequest(
             f"invalid stack name '{name}': use only letters, digits, '.', '_' and '-'"
@@ -107,7 +106,7 @@ def check_name(name: str) -> None:
 
 
 def services_of(view: View, stack: str) -> list[api.Service]:
-    """Those that a deployment of the stack made."""
+    """Return the services that carry the stack's label."""
     found: list[api.Service] = []
     for row in view.services():
         spec = view.spec(row.id, row.revision)
@@ -118,7 +117,7 @@ def services_of(view: View, stack: str) -> list[api.Service]:
 
 @dataclass(slots=True)
 class _Deployment:
-    """The transaction as far as it has come, and the draft that shows it."""
+    """Accumulates a stack's transaction and mirrors its changes in a draft."""
 
     view: View
     stack: str
@@ -129,10 +128,10 @@ class _Deployment:
     done: list[api.StackChange] = field(default_factory=list[api.StackChange])
     changes: list[api.Change] = field(default_factory=list[api.Change])
     guards: list[api.Guard] = field(default_factory=list[api.Guard])
-    # What secrets and configs of the file are called in the cluster.
+    # These map the secret and config names in the Compose file to their versioned names.
     secrets: dict[str, str] = field(default_factory=dict[str, str])
     configs: dict[str, str] = field(default_factory=dict[str, str])
-    # Versions that another one has come after.
+    # Versions of secrets and configs that this deployment supersedes.
     outdated: list[api.Secret | api.Config] = field(default_factory=list[api.Secret | api.Config])
 
     def __post_init__(self) -> None:
@@ -158,7 +157,7 @@ class _Deployment:
         create: Callable[[View, _FileSpec, Ids, str], api.Transaction],
         update: Callable[[View, str, int, _FileSpec, str], api.Transaction],
     ) -> str:
-        """The name of the version with the content of `spec`, which is made if there is none."""
+        """Return the name of the secret or config version with this content, creating it if new."""
         declared = spec.annotations.name
         versions = stack_files.versions_of(rows, self.stack, declared)
         holder = by_name(declared)
@@ -181,8 +180,10 @@ class _Deployment:
         return name
 
     def remove_unused(self) -> None:
-        """Once the services are as they are to be. What they have, or had until now, stays: their
-        tasks need it, and a rollback."""
+        """Delete superseded secrets and configs, after all services have been deployed.
+
+        Versions in a service's current or previous spec are kept for its tasks and for a rollback.
+        """
         if not self.outdated:
             return
         needed: set[tuple[api.Table.ValueType, str]] = set()
@@ -196,8 +197,10 @@ class _Deployment:
                 self._add_part(files.delete_row(old, self.who))
 
     def release_ports(self, spec: api.ServiceSpec, taken: Collection[PortKey]) -> None:
-        """In the draft, the service has none any more of those that are `taken` and `spec` does not
-        name: services may swap ports, as the end counts."""
+        """Free the ports in `taken` that the service no longer publishes, in the draft only.
+
+        This lets two services swap ports in one deployment.
+        """
         old = self.draft.service_by_name(spec.annotations.name)
         before = self.draft.spec(old.id, old.revision) if old is not None else None
         if old is None or before is None:
@@ -226,7 +229,7 @@ class _Deployment:
         before = self.draft.spec(old.id, old.revision)
         assert before is not None, "a service's current revision is never pruned"
         self._check_ours("service", name, before.annotations.labels.get(STACK_LABEL))
-        # `service update --force` of the past is no difference.
+        # An earlier `service update --force` must not make the spec look changed.
         spec.task.force_update = spec.task.force_update or before.task.force_update
         same_login = registry_auth in ("", old.registry_auth)
         if same_login and service.normalize_spec(self.draft, spec, before) == before:
@@ -241,7 +244,7 @@ class _Deployment:
         self._add_part(service.remove(self.draft, old.id, self.who))
 
     def remove_file(self, row: api.Secret | api.Config, gone: set[str]) -> None:
-        """Services that go in the same transaction do not use it any more."""
+        """Delete a secret or config. Uses by the removed services in `gone` are ignored."""
         table = table_of(row)
         users = [name for name in self.view.services_using(table, row.id) if name not in gone]
         if users:
@@ -266,7 +269,7 @@ class _Deployment:
         )
 
     def _add_part(self, part: api.Transaction) -> None:
-        """Into the draft, and into the whole."""
+        """Apply `part` to the draft and append it to the stack's transaction."""
         for change in part.changes:
             operation = change.WhichOneof("operation")
             if operation == "create":
@@ -284,12 +287,12 @@ class _Deployment:
             if isinstance(row := self._revision_of(change), api.ServiceRevision):
                 self.done[-1].after.CopyFrom(row.spec)
         self.changes += part.changes
-        # What this transaction makes is not there yet when its guards are looked at.
+        # Skip preconditions on rows that this transaction creates, because they don't exist yet.
         self.guards += [g for g in part.guards if g.version and g not in self.guards]
 
     @staticmethod
     def _revision_of(change: api.Change) -> api.ServiceRevision | None:
-        """Its row comes after its service's."""
+        """Return the service revision that the change creates, if any."""
         has = change.WhichOneof("operation") == "create"
         return (
             change.create.service_revision
@@ -338,7 +341,7 @@ def _check_dependencies(draft: Draft, stack: str, specs: Sequence[api.ServiceSpe
                     "which doesn't exist",
                     ErrorCode.NOT_FOUND,
                 )
-    # Services that this deployment does not name may wait as well.
+    # A dependency cycle may include services of the stack that are not in this request.
     of_stack = [draft.spec(row.id, row.revision) for row in services_of(draft, stack)]
     cycle = find_cycle([spec for spec in of_stack if spec is not None])
     if cycle:

@@ -1,8 +1,7 @@
-"""A stack's secrets and configs, in versions.
+"""Versioning of a stack's secrets and configs.
 
-What a task was given stays what it is, so the content of neither can change. Other content in a
-compose file is therefore another object: `shop_site`, then `shop_site_v2`, `shop_site_v3`. Docker
-refuses the deployment there, and leaves it to its users to count names up.
+Their content is immutable, so deploying new content creates a new object: `shop_site`, then
+`shop_site_v2`, `shop_site_v3`. Docker rejects such a deployment and makes users rename by hand.
 """
 
 from __future__ import annotations
@@ -20,7 +19,7 @@ _NUMBER = re.compile(r"_v([0-9]{1,9})\Z")
 
 
 def versions_of(rows: Iterable[_File], stack: str, name: str) -> list[_File]:
-    """Those of the stack that its file calls `name`."""
+    """Return all versions of the secret or config that the stack declares as `name`."""
     return [
         row
         for row in rows
@@ -29,13 +28,13 @@ def versions_of(rows: Iterable[_File], stack: str, name: str) -> list[_File]:
 
 
 def with_content(rows: Sequence[_File], spec: api.SecretSpec | api.ConfigSpec) -> _File | None:
-    """The version that is what `spec` wants, if there is one."""
+    """Return the version that has the same content as `spec`, or None."""
     wanted = spec.data, spec.template_driver
     return next((r for r in rows if (r.spec.data, r.spec.template_driver) == wanted), None)
 
 
 def newest(rows: Iterable[_File], stack: str, name: str) -> _File | None:
-    """The last version of what `name` was a version of, if the stack has one."""
+    """Return the stack's latest version of a secret or config, given any version's name."""
     of_stack = list(rows) if stack else []
     found = versions_of(of_stack, stack, name) or versions_of(
         of_stack, stack, _NUMBER.sub("", name)
@@ -48,7 +47,7 @@ def next_name(
     name: str,
     holder: Callable[[str], api.Secret | api.Config | None],
 ) -> str:
-    """What a version is called that comes after these."""
+    """Return an unused name for the next version, such as `shop_site_v3`."""
     number = max(map(_version_number, rows), default=0) + 1
     while holder(numbered := _versioned_name(name, number)) is not None:
         number += 1
@@ -56,7 +55,7 @@ def next_name(
 
 
 def set_name(spec: api.SecretSpec | api.ConfigSpec, name: str) -> None:
-    """Give a version its name, and let it remember what the file calls it."""
+    """Rename the spec to its versioned name, and keep the declared name in a label."""
     declared = spec.annotations.name
     if name != declared:
         spec.annotations.labels[VERSION_OF_LABEL] = declared
@@ -66,8 +65,7 @@ def set_name(spec: api.SecretSpec | api.ConfigSpec, name: str) -> None:
 def rewrite_references(
     container: api.ContainerSpec, secrets: dict[str, str], configs: dict[str, str]
 ) -> None:
-    """Names as the file has them become those of the versions that are meant. A container finds
-    them under the same path as before."""
+    """Point secret and config references at the versioned names, keeping their target paths."""
     for secret in container.secrets:
         if secret.secret_name in secrets:
             secret.file.name = secret.file.name or secret.secret_name

@@ -1,6 +1,6 @@
-"""Which volumes may go: what services name, and what tasks have, decides.
+"""Checks for whether a volume is still used by a service or a task.
 
-An anonymous volume has no name in any spec. It belongs to a slot of a service, as its node says.
+Anonymous volumes appear in no spec. Their node reports which service and slot they belong to.
 """
 
 import re
@@ -16,7 +16,7 @@ _PLACEHOLDER = re.compile(r"\{\{.*?\}\}")
 
 
 class VolumeNames:
-    """What specs call their volumes. A placeholder in a name may stand for anything."""
+    """The set of volume names that some specs mount. Template placeholders match any text."""
 
     def __init__(self, specs: Iterable[api.ServiceSpec | None]) -> None:
         sources = {
@@ -38,8 +38,10 @@ class VolumeNames:
 
 
 def referenced_names(view: View) -> VolumeNames:
-    """By services as they are to be, scaled to none or not, and as they were before: an update that
-    fails goes back there. And by all tasks that are known yet, also of services that are gone."""
+    """Return the volume names that any service or stored task refers to.
+
+    This includes services scaled to 0, and previous specs, which a failed update rolls back to.
+    """
     revisions = {row.id: (row.revision, row.previous_revision) for row in view.services()}
     revisions |= {key: (0, 0) for key in view.services_to_prune() if key not in revisions}
     return VolumeNames(
@@ -75,7 +77,7 @@ def _anonymous_volumes(view: View, node_id: str) -> dict[str, api.NodeVolume]:
 
 
 def check_free(view: View, places: Iterable[api.VolumePlace]) -> None:
-    """Before a user has these removed. Raises InvalidRequest, in Docker's words."""
+    """Raise InvalidRequest if any of the volumes is in use."""
     nodes: defaultdict[str, list[str]] = defaultdict(list)
     for place in places:
         nodes[place.name].append(place.node_id)
@@ -94,7 +96,7 @@ def check_free(view: View, places: Iterable[api.VolumePlace]) -> None:
 
 
 def _users_of_slot(view: View, volume: api.NodeVolume, node_ids: Collection[str]) -> Iterator[str]:
-    """The slot's tasks on these nodes or on none yet, or the service if it is stopped."""
+    """Yield the users of an anonymous volume: its slot's tasks, or its stopped service."""
     tasks = [task for task in view.tasks_of_service(volume.service_id) if _is_active(task)]
     for task in tasks:
         if task.slot == volume.slot and task.node_id in ("", *node_ids):
@@ -105,7 +107,7 @@ def _users_of_slot(view: View, volume: api.NodeVolume, node_ids: Collection[str]
 
 
 def _tasks_with(view: View, name: str, node_ids: Iterable[str]) -> Iterator[str]:
-    """Those too that have no node yet: it may be one of these."""
+    """Yield the ids of active tasks that mount the volume, on these nodes or unscheduled."""
     there = (task for node_id in node_ids for task in view.tasks_of_node(node_id))
     waiting = (task for task in view.tasks_unassigned() if not task.node_id)
     for task in chain(there, waiting):
@@ -114,7 +116,7 @@ def _tasks_with(view: View, name: str, node_ids: Iterable[str]) -> Iterator[str]
 
 
 def _stopped_services_with(view: View, name: str) -> Iterator[str]:
-    """Nobody can say on which node they go on. Where tasks run, they say it."""
+    """Yield the stopped services that mount the volume. They could restart on any node."""
     for service in view.services():
         if name in VolumeNames([view.spec(service.id, service.revision)]) and not any(
             map(_is_active, view.tasks_of_service(service.id))
@@ -123,5 +125,5 @@ def _stopped_services_with(view: View, name: str) -> Iterator[str]:
 
 
 def _is_active(task: api.Task) -> bool:
-    """One that has ended is wanted until another takes its place."""
+    """Return True if the task has not ended, or has ended and still awaits its replacement."""
     return is_desired_running(task) or not is_terminal(task)

@@ -1,4 +1,4 @@
-"""Apply, rule by rule: terms, repeated requests, versions, unique keys, statuses, members."""
+"""Tests for applying log entries: terms, retries, versions, unique keys, statuses, members."""
 
 import pytest
 
@@ -17,7 +17,7 @@ from swarm.manager.core.store.changes import VERSIONS_KEPT_MAX
 from swarm.manager.core.store.verdicts import REMEMBERED_MAX, REMEMBERED_NS, STEP_NS_MAX
 from swarm.model.limits import TRANSACTION_BYTES_MAX
 
-# A field that no version has yet.
+# An encoded protobuf field with an unknown number, as a newer version might write it.
 NEWER_FIELD = b"\xf2\x7f\x00"
 
 NOW = 10**18
@@ -102,13 +102,13 @@ def test_a_leader_whose_clock_is_ahead_forgets_nothing() -> None:
 
 
 def _requests_over(store: Store, duration_ns: int) -> None:
-    """One a second: faster than that, no time passes for the memory."""
+    """Apply one request per second, because the expiry clock advances at most 1 s per request."""
     for after_ns in range(STEP_NS_MAX, duration_ns + 1, STEP_NS_MAX):
         apply(store, api.Transaction(request_id=f"+{after_ns}"), at_ns=NOW + after_ns)
 
 
 def test_requests_are_remembered_while_clients_retry() -> None:
-    """Else one that took effect is answered with "already exists", or "not found"."""
+    """Otherwise the retry of a successful request fails with "already exists" or "not found"."""
     writes_a_second = 1_600
     assert writes_a_second * DEADLINE_S < REMEMBERED_MAX
 

@@ -1,4 +1,4 @@
-"""Apply gives a verdict for whatever a transaction holds: an exception would end every manager."""
+"""Applying any transaction must return a result. An exception would crash every manager."""
 
 from __future__ import annotations
 

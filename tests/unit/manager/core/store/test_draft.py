@@ -1,4 +1,4 @@
-"""Drafts: what they show is what the store holds once they are applied; groups and batches."""
+"""Tests that a draft reads like the store after its commit, and for grouping and batching."""
 
 from random import Random
 from typing import Any
@@ -74,7 +74,7 @@ def some_change(draft: Draft, rng: Random) -> None:
 
 
 def shown(view: Any) -> dict[str, Any]:
-    """All that a view answers, without Meta and without order."""
+    """Return the results of all the view's queries, ignoring metadata and order."""
 
     def bare(rows: Any) -> list[Any]:
         found: list[Any] = []
@@ -131,7 +131,7 @@ def test_a_draft_shows_what_the_store_holds_once_it_is_applied(seed: int) -> Non
         assert shown(over_draft) == before
         assert set(commit(store, *draft.transactions())) <= {api.VERDICT_OK}
         assert shown(store) == before
-        # Nothing in the draft was missed or doubled: it has nothing left to say.
+        # A new draft over the updated store has no changes.
         assert Draft(store).is_empty
 
 
@@ -191,7 +191,7 @@ def test_a_group_is_one_transaction_with_its_guards() -> None:
     assert [len(tx.changes) for tx in (one, two)] == [2, 2]
     assert all(precondition(stored) in tx.guards for tx in (one, two))
 
-    # The service is updated meanwhile: both slots stay as they were, whole.
+    # A concurrent service update must reject the changes to both slots.
     update = Draft(store)
     update.replace(api.Service(id="s", name="web", revision=2, task_revision=2))
     assert commit(store, *update.transactions()) == [api.VERDICT_OK]
@@ -200,7 +200,7 @@ def test_a_group_is_one_transaction_with_its_guards() -> None:
 
 
 def test_rejected_transaction_keeps_task_order_of_slot() -> None:
-    """Oldest first: the last one says whether the slot gave up."""
+    """The order matters because the newest task decides whether the slot is restarted."""
     for changed in ("t2", "t3"):
         store = store_with(*(task(f"t{number}", slot=1) for number in (1, 2, 3)))
         draft = Draft(store)

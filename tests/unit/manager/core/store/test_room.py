@@ -1,4 +1,4 @@
-"""What a user asks for must fit: into the log, the store, and among the tasks."""
+"""Tests for the limits on transaction size, store size and task count."""
 
 import random
 

@@ -1,4 +1,4 @@
-"""The store against an obvious model: plain dicts, whole copies to undo, scans for indexes."""
+"""Compare the store with a naive model that uses plain dicts, full copies and table scans."""
 
 import copy
 from random import Random
@@ -177,7 +177,7 @@ class Model:
         return api.VERDICT_OK, True
 
     def users(self, secret_id: str) -> list[str]:
-        """The services that a secret can't be taken from."""
+        """Return the names of the services that use the secret."""
         found: set[str] = set()
         for service in self.rows[api.TABLE_SERVICE].values():
             used = {service.revision}
@@ -207,7 +207,7 @@ def published(service: api.Service, mode: int = api.PUBLISH_MODE_INGRESS) -> set
 
 
 def port_clash(one: api.Service, other: api.Service) -> bool:
-    """One service's ingress port is published by nobody else, in whatever mode."""
+    """Return True if one service's ingress port is also published by the other, in any mode."""
     mine, theirs = published(one), published(other)
     host, their_host = (published(s, api.PUBLISH_MODE_HOST) for s in (one, other))
     return bool(mine & (theirs | their_host) or theirs & host)
@@ -222,7 +222,7 @@ class StoreMachine(RuleBasedStateMachine):
         self.now_ns = 10**18
 
     def transaction(self, rng: Random) -> api.Transaction:
-        """Mostly one that takes effect, or that fails at its last change."""
+        """Generate a random transaction that usually succeeds or fails at its last change."""
         tx = api.Transaction(request_id=f"r{rng.randrange(40)}" if rng.random() < 0.2 else "")
         for _ in range(rng.randint(1, 4)):
             obj = some_object(rng)
@@ -307,7 +307,7 @@ def ids(rows: Any) -> set[str]:
 
 
 def check_indexes(view: Any) -> None:
-    """Every index of a view against a scan of its tables."""
+    """Assert that every index of the view matches a scan of its tables."""
     tasks, services, nodes = list(view.tasks()), by_id(view.services()), list(view.nodes())
     for n in range(4):
         service = f"s{n}"

@@ -1,4 +1,4 @@
-"""Snapshots of the store: small pieces, one moment, nothing lost, nothing unknown skipped."""
+"""Tests that store snapshots are consistent, complete and split into small pieces."""
 
 import pytest
 
@@ -56,7 +56,7 @@ def test_the_header_comes_first() -> None:
         Restoration().finish()
 
 
-# With a field that no version has yet.
+# An object of an unknown type, as a newer version might write it.
 NEWER = api.Object.FromString(b"\xf2\x7f\x00")
 
 

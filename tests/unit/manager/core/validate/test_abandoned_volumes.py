@@ -1,4 +1,4 @@
-"""Giving up a volume that is on a node."""
+"""Tests for abandoning a volume on a node."""
 
 import pytest
 
@@ -27,7 +27,7 @@ def store() -> Store:
 
 
 def abandon(store: Store, reference: str, *nodes: str, undo: bool = False) -> dict[str, list[str]]:
-    """Return what each node's row says after the request."""
+    """Apply an abandon request and return each node's abandoned volumes."""
     name, found = abandoned_volumes.find(store, reference, nodes)
     transaction = abandoned_volumes.abandon(store, name, found, "user", undo=undo)
     store.apply(store.applied_index + 1, 1, api.LogPayload(transactions=[transaction]))

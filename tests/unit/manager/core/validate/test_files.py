@@ -1,4 +1,4 @@
-"""Secrets and configs: what is taken, what is refused, and who holds them."""
+"""Tests for creating, updating, referencing and removing secrets and configs."""
 
 from random import Random
 
@@ -12,7 +12,7 @@ WHO = "uid 7"
 
 
 class Swarm:
-    """A store to which requests are applied at once."""
+    """A test store that applies requests immediately, without Raft."""
 
     def __init__(self) -> None:
         self.store = Store(check_mutation=True)

@@ -1,4 +1,4 @@
-"""Images by name, and what becomes of names: tag, register, remove, prune."""
+"""Tests for looking up, tagging, registering, removing and pruning images."""
 
 from __future__ import annotations
 
@@ -107,7 +107,7 @@ def test_removal_untags_first_and_rejects_image_in_use(store: Store) -> None:
 
 
 def test_first_of_service_create_and_image_removal_wins(store: Store) -> None:
-    """Both were computed from a store in which the other had not happened yet."""
+    """Both transactions are built from the same store state, so they race."""
     commit(store, images.register(store, [image(A, "web:1")], "me"))
     create = service.create(store, a_spec("front", "web:1"), IDS, 0, "me")
     removal = images.remove(store, "web:1", False, "me").transaction
@@ -196,7 +196,7 @@ def test_names_that_are_no_image_of_the_cluster_stay_as_they_are(store: Store) -
 
 
 def test_an_archive_that_gives_a_name_twice(store: Store) -> None:
-    """Nothing that a manager could stumble over is left in the log."""
+    """Duplicate image names are removed before they reach the log."""
     commit(store, images.register(store, [image(A, "web:1", "web:1")], "me"))
     assert names(store) == {A: ["web:1"]}
     commit(store, images.remove(store, "web:1", False, "me").transaction)

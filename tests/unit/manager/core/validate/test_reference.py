@@ -1,4 +1,4 @@
-"""Image references, as Docker reads them."""
+"""Tests that image references are parsed as Docker parses them."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""References: an id before a name before a prefix of an id."""
+"""Tests that references resolve by id first, then by name, then by id prefix."""
 
 from collections.abc import Callable
 

@@ -1,4 +1,4 @@
-"""Every rule about a service's spec: what breaks it, and what the user is told."""
+"""Tests for each validation rule of a service spec and its error message."""
 
 from collections.abc import Callable
 

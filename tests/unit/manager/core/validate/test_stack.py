@@ -1,4 +1,4 @@
-"""A stack is one change: all of it, or nothing."""
+"""Tests that a stack is deployed and removed atomically."""
 
 import itertools
 import random

@@ -1,4 +1,4 @@
-"""The cluster object: how it begins, what may be set, tokens that are replaced."""
+"""Tests for creating the cluster, updating its settings and rotating its tokens."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""Nodes: join, update, demotion that would cost the quorum, removal."""
+"""Tests for joining, updating, demoting and removing nodes."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""Services: requests to transactions that apply, and what is refused."""
+"""Tests for validating service requests and applying their transactions."""
 
 from random import Random
 
@@ -19,7 +19,7 @@ def web(name: str = "web", image: str = "nginx") -> api.ServiceSpec:
 
 
 class Swarm:
-    """A store to which requests are applied at once."""
+    """A test store that applies requests immediately, without Raft."""
 
     def __init__(self) -> None:
         self.store = Store(check_mutation=True)
@@ -50,7 +50,7 @@ class Swarm:
         return found
 
     def spec(self, name: str = "web") -> api.ServiceSpec:
-        """A copy to change, as a client has it."""
+        """Return a mutable copy of the service's current spec."""
         found = self.named(name)
         spec = api.ServiceSpec()
         stored = self.store.spec(found.id, found.revision)
@@ -189,7 +189,7 @@ def test_the_same_again_is_a_version_but_no_revision(swarm: Swarm) -> None:
 
 
 def with_parts(*parts: str) -> api.ServiceSpec:
-    """`web` with these parts merged into it: entries of lists come in the order of the parts."""
+    """Return the spec of `web` with these fragments merged into it, in order."""
     spec = web()
     for part in parts:
         spec.MergeFrom(Parse(part, api.ServiceSpec()))
@@ -243,7 +243,7 @@ def test_list_in_other_order_makes_no_revision(swarm: Swarm, one: str, other: st
     swarm.create(with_parts(one, other))
     before = swarm.spec()
     assert swarm.update(with_parts(other, one)).revision == 1
-    # Another change makes a revision that differs by that change only.
+    # Scaling creates a revision that differs only in the replica count.
     scaled = swarm.update(with_parts(other, one, "replicated { replicas: 3 }"))
     assert (scaled.revision, scaled.task_revision) == (2, 1)
     before.replicated.replicas = 3
@@ -321,7 +321,7 @@ def test_an_ingress_port_is_nobody_elses_in_host_mode_either(swarm: Swarm) -> No
     other = swarm.create(web("other"))
     clash = refused(service.update, swarm.store, other.id, other.meta.version, ingress, 0, "x")
     assert held in clash.message
-    # Its own port may change its mode.
+    # A service may change the publish mode of its own port.
     spec.endpoint.ports[0].publish_mode = api.PUBLISH_MODE_INGRESS
     assert swarm.update(spec).ports[0].published_port == 8080
 

@@ -1,4 +1,4 @@
-"""Which volumes managers hold back: nobody's data goes by mistake."""
+"""Tests that managers refuse to remove volumes that are still needed."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from swarm.manager.core.validate import InvalidRequest, volumes
 
 
 class Cluster:
-    """One service, whose specs each have a volume of their own."""
+    """A cluster with one service, in which each revision mounts a different volume."""
 
     def __init__(self, *sources: str) -> None:
         self.view = Draft(Store())
@@ -37,7 +37,7 @@ class Cluster:
         self.view.create(task)
 
     def users(self, name: str, node_id: str) -> str:
-        """Between the brackets of Docker's message; empty: it may go."""
+        """Return the users listed in the "volume is in use" error, or "" if the volume is free."""
         try:
             volumes.check_free(self.view, [api.VolumePlace(name=name, node_id=node_id)])
         except InvalidRequest as error:
@@ -105,14 +105,14 @@ def test_a_stopped_services_volume_is_in_use_wherever_it_is() -> None:
     ("node_id", "state"), [("", api.TASK_STATE_PENDING), ("n1", api.TASK_STATE_FAILED)]
 )
 def test_a_task_that_is_about_to_come_has_its_volume(node_id: str, state: api.TaskState) -> None:
-    """It waits for a node; or one has failed, and nothing has taken its place yet."""
+    """A volume is in use by an unscheduled task, and by a failed task that awaits its restart."""
     cluster = Cluster("data")
     cluster.run("t1", node_id, state=state)
     assert cluster.users("data", "n1") == "t1"
 
 
 def test_anonymous_volume_is_needed_while_service_exists() -> None:
-    """Also while that is scaled to none: `volume prune` may not take its data."""
+    """`volume prune` must keep the data even while the service is scaled to 0."""
     cluster = Cluster("data")
     volume = api.NodeVolume(name="cafe", service_id="s", slot=1)
     cluster.view.create(api.Node(id="n1", description=api.NodeDescription(volumes=[volume])))
