@@ -1,1 +1,1 @@
-"""Building images: Dockerfiles, build contexts, archives."""
+"""Dockerfile parsing, .dockerignore matching and archive extraction for image builds."""

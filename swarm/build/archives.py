@@ -1,4 +1,4 @@
-"""Tar archives from elsewhere, unpacked into a folder that nothing of them leaves."""
+"""Safe extraction of untrusted tar archives."""
 
 from __future__ import annotations
 
@@ -20,26 +20,26 @@ _DAMAGED = (
 )
 
 
-class UnusableArchive(Exception):  # noqa: N818 - a verdict on what was sent
-    """It is damaged, or would write elsewhere."""
+class UnusableArchive(Exception):  # noqa: N818
+    """An archive is corrupt or would write outside of its target folder."""
 
 
 def unpack(archive: IO[bytes], folder: Path) -> None:
-    """Files as they are in it. Raises UnusableArchive, or OSError."""
+    """Extract an archive into `folder` with its file modes. Raise UnusableArchive or OSError."""
 
     def checked_members(tar: tarfile.TarFile) -> Iterator[tarfile.TarInfo]:
-        # Each one just before it is written: an earlier one may be a link.
+        # Check each member just before it is written, since an earlier one may be a symlink.
         for member in tar:
             _check_member(member, folder)
             yield member
 
-    # Debian 12 has Python 3.11.2, where nothing is filtered and there is no word for it.
+    # Debian 12 ships Python 3.11.2, whose tarfile module has no `filter` argument.
     trusting: dict[str, Any] = {"filter": "fully_trusted"}
     if not hasattr(tarfile, "fully_trusted_filter"):
         trusting = {}
     try:
         with tarfile.open(fileobj=archive) as tar:
-            tar.extractall(folder, members=checked_members(tar), **trusting)  # noqa: S202 - looked at
+            tar.extractall(folder, members=checked_members(tar), **trusting)  # noqa: S202 - members are checked
     except _DAMAGED as error:
         raise UnusableArchive(str(error)) from None
 
@@ -50,13 +50,16 @@ def _check_member(member: tarfile.TarInfo, folder: Path) -> None:
         raise UnusableArchive(f"{member.name} points outside the archive")
     if member.ischr() or member.isblk():
         raise UnusableArchive(f"{member.name} is a device")
-    # What is written to, or has its mode set, is never what an earlier link points to.
+    # Never write or change modes through a symlink that an earlier member created.
     if not member.issym() and any((folder / name).is_symlink() for name in names):
         raise UnusableArchive(f"{member.name} appears twice")
 
 
 def _escapes_folder(folder: Path, name: str) -> bool:
-    """Also by way of a link: `tarfile`'s own look at it gives up on names that are long enough."""
+    """Return True if the path could leave `folder`, directly or through a symlink.
+
+    The tarfile module's own check can be bypassed with very long names.
+    """
     parts = name.split("/")
     above = ("/".join(parts[:count]) for count in range(1, len(parts)))
     return (

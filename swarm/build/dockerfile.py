@@ -1,6 +1,6 @@
-"""What has to be known of a Dockerfile beforehand: what it builds on, which line is which. Pure.
+"""A minimal Dockerfile parser that finds base images and the line of each instruction.
 
-Builders check the rest. References: docs.docker.com/reference/dockerfile.
+The builder validates everything else. Source: docs.docker.com/reference/dockerfile.
 """
 
 from __future__ import annotations
@@ -33,14 +33,14 @@ INSTRUCTIONS = frozenset(
     ]
 )
 _DIRECTIVE = re.compile(r"#\s*(\w+)\s*=\s*(\S+)\s*")
-# A word of its own: `$((1<<20))` begins no document.
+# A heredoc marker must be a separate word, so that `$((1<<20))` doesn't match.
 _HEREDOC = re.compile(r"(?:^|\s)[0-9]*<<-?(['\"]?)(\w+)\1(?=\s|$)")
 _VARIABLE = re.compile(r"\$(?:\{(\w+)(?::([-+])([^}]*))?\}|(\w+))")
 _FROM_FLAG = re.compile(r"--from=(\S+)")
 
 
 class DockerfileError(ValueError):
-    """The message begins with the line's number: `3: unknown instruction: FOO`."""
+    """A Dockerfile is invalid. The message starts with the line number."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,7 +51,7 @@ class Instruction:
 
 
 def parse(text: str) -> list[Instruction]:
-    """The instructions, each with the line that it begins on. Raises DockerfileError."""
+    """Return the instructions with their starting lines, or raise DockerfileError."""
     lines = text.removeprefix("\ufeff").splitlines()
     escape = _escape_char(lines)
     found: list[Instruction] = []
@@ -64,7 +64,7 @@ def parse(text: str) -> list[Instruction]:
             if not line or line.startswith("#"):
                 continue
             start = at if not logical else start
-            # What a line that is gone on with begins with parts it from the one before.
+            # Keep a continuation line's indentation, which separates it from the previous line.
             logical += (lines[at - 1].rstrip() if logical else line).removesuffix(escape)
             if not line.endswith(escape):
                 break
@@ -85,7 +85,7 @@ def parse(text: str) -> list[Instruction]:
 
 
 def base_images(instructions: list[Instruction], build_args: Mapping[str, str]) -> list[str]:
-    """The images that it begins with or copies from, none of its own stages, each once."""
+    """Return the distinct images used by FROM and COPY --from, excluding build stages."""
     values: dict[str, str] = {}
     stages: set[str] = {"scratch"}
     found: dict[str, None] = {}
@@ -112,7 +112,7 @@ def base_images(instructions: list[Instruction], build_args: Mapping[str, str]) 
 
 
 def line_of(instructions: list[Instruction], step: str) -> int:
-    """The line of what a builder calls a step: `RUN make all`. 0: none is it."""
+    """Return the line number of a build step such as `RUN make all`, or 0 if not found."""
     wanted = " ".join(step.split())
     for one in instructions:
         shown = " ".join(f"{one.keyword} {one.rest}".split())

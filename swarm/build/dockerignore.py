@@ -1,7 +1,7 @@
-"""`.dockerignore`: which files of a context are not sent. Pure.
+"""Matching of `.dockerignore` patterns, which exclude files from a build context.
 
-Patterns are Go's filepath.Match with `**`; the last one that matches a file or a folder above it
-decides, and `!` takes back (moby patternmatcher).
+Patterns use Go's filepath.Match syntax plus `**`. The last pattern that matches a file or one of
+its parent folders wins, and `!` includes the file again. Source: moby patternmatcher.
 """
 
 from __future__ import annotations
@@ -12,25 +12,25 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 
-class BadPattern(ValueError):  # noqa: N818 - says what is the case
-    """The message begins with the line's number."""
+class BadPattern(ValueError):  # noqa: N818
+    """A .dockerignore pattern is invalid. The message starts with the line number."""
 
 
 @dataclass(frozen=True, slots=True)
 class _Pattern:
     regex: re.Pattern[str]
-    takes_back: bool
+    is_negated: bool
 
 
 class Ignore:
     def __init__(self, text: str) -> None:
-        """Raises BadPattern."""
+        """Parse the content of a .dockerignore file, or raise BadPattern."""
         self._patterns: list[_Pattern] = []
         for number, line in enumerate(text.removeprefix("\ufeff").splitlines(), start=1):
             pattern = line.strip()
             if not pattern or line.startswith("#"):
                 continue
-            takes_back = pattern.startswith("!")
+            is_negated = pattern.startswith("!")
             pattern = posixpath.normpath(pattern.removeprefix("!").strip()).lstrip("/")
             if pattern in ("", "."):
                 continue
@@ -38,21 +38,21 @@ class Ignore:
                 regex = re.compile(_to_regex(pattern))
             except (re.error, IndexError):
                 raise BadPattern(f"{number}: syntax error in pattern: {line.strip()}") from None
-            self._patterns.append(_Pattern(regex, takes_back))
+            self._patterns.append(_Pattern(regex, is_negated))
 
     @property
     def has_exceptions(self) -> bool:
-        """Whether a file below an ignored folder may have to be sent all the same."""
-        return any(pattern.takes_back for pattern in self._patterns)
+        """True if a `!` pattern exists, so ignored folders may still contain included files."""
+        return any(pattern.is_negated for pattern in self._patterns)
 
     def matches(self, path: str) -> bool:
-        """`path` is relative to the context, with slashes."""
+        """Return True if `path`, relative to the build context, is ignored."""
         parts = path.split("/")
         names: Sequence[str] = ["/".join(parts[:count]) for count in range(1, len(parts) + 1)]
         ignored = False
         for pattern in self._patterns:
-            if pattern.takes_back == ignored and any(map(pattern.regex.fullmatch, names)):
-                ignored = not pattern.takes_back
+            if pattern.is_negated == ignored and any(map(pattern.regex.fullmatch, names)):
+                ignored = not pattern.is_negated
         return ignored
 
 

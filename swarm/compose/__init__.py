@@ -1,5 +1,5 @@
-"""Compose files: read, checked against the specification's schema, merged, and turned into specs.
+"""Loading, validation and merging of Compose files, and their conversion to service specs.
 
-Nothing here talks to a cluster. Files are read through a function that the caller gives, so that
-all else is pure.
+This package never contacts a cluster. It reads files only through a function that the caller
+supplies.
 """

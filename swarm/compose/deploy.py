@@ -1,4 +1,4 @@
-"""`deploy`, and the older keys that say the same: restart, scale, cpus, mem_limit and the like."""
+"""Conversion of a Compose service's `deploy` section and legacy keys such as `mem_limit`."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ _CONDITIONS = {
     "any": api.RESTART_CONDITION_ANY,
     "on-failure": api.RESTART_CONDITION_ON_FAILURE,
     "none": api.RESTART_CONDITION_NONE,
-    # As docker stack takes it too.
+    # `docker stack deploy` also accepts an empty condition.
     "": api.RESTART_CONDITION_ANY,
 }
 _FAILURE_ACTIONS = {
@@ -34,7 +34,7 @@ _DEPLOY_PATH_BY_LEGACY_KEY: dict[str, tuple[str, ...]] = {
     "mem_reservation": ("deploy", "resources", "reservations", "memory"),
     "pids_limit": ("deploy", "resources", "limits", "pids"),
 }
-# "512m" and "512M" are the same.
+# These keys are compared after parsing, so that "512m" equals "512M".
 _AMOUNTS: dict[str, Callable[[str], int]] = {
     "cpus": parse_cpus,
     "mem_limit": parse_bytes,
@@ -44,8 +44,10 @@ _MODES = {m: m for m in ("replicated", "global", "replicated-job", "global-job")
 
 
 def apply_restart(task: api.TaskSpec, fields: Fields, *, completes: bool) -> None:
-    """`restart`, which deploy.restart_policy overrules; without it, what `completes` is begun
-    anew after a failure alone. Raises ComposeError."""
+    """Apply the `restart` key, which `deploy.restart_policy` can later override.
+
+    If `completes` is True, the default is "on-failure". Raise ComposeError for an invalid policy.
+    """
     written = fields.text("restart") or ("on-failure" if completes else "")
     if not written:
         return
@@ -56,7 +58,7 @@ def apply_restart(task: api.TaskSpec, fields: Fields, *, completes: bool) -> Non
 
 
 def apply_deploy(spec: api.ServiceSpec, fields: Fields) -> None:
-    """Raises ComposeError."""
+    """Apply the `deploy` section and its legacy equivalents, or raise ComposeError."""
     scale = fields.count("scale")
     _apply_old_resources(spec.task, fields)
     deploy = fields.section("deploy")
@@ -75,7 +77,7 @@ def apply_deploy(spec: api.ServiceSpec, fields: Fields) -> None:
 
 
 def _check_legacy_keys(fields: Fields) -> None:
-    """An older key beside the one of `deploy` may only say the same."""
+    """Raise ComposeError if a legacy key contradicts its equivalent under `deploy`."""
     for key, path in _DEPLOY_PATH_BY_LEGACY_KEY.items():
         older, newer = fields.node.get(key), at_path(fields.node, path)
         if not isinstance(older, Scalar) or not isinstance(newer, Scalar):
@@ -90,7 +92,7 @@ def _parse_amount(key: str, text: str) -> int | str:
     try:
         return _AMOUNTS[key](text) if key in _AMOUNTS else text
     except ValueError:
-        return text  # whoever reads it says so
+        return text  # The invalid value is reported when the key is converted.
 
 
 def _apply_mode(spec: api.ServiceSpec, deploy: Fields, scale: int | None) -> None:
@@ -186,7 +188,7 @@ def _apply_amounts(amounts: api.Resources, fields: Fields) -> None:
 
 
 def _apply_old_resources(task: api.TaskSpec, fields: Fields) -> None:
-    """What version 2 files have; deploy.resources overrules it."""
+    """Apply the resource keys of Compose version 2, which `deploy.resources` overrides."""
     task.resources.limits.nano_cpus = fields.nano_cpus("cpus") or 0
     task.resources.limits.memory_bytes = fields.size_bytes("mem_limit") or 0
     task.resources.reservations.memory_bytes = fields.size_bytes("mem_reservation") or 0

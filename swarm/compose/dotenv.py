@@ -1,4 +1,4 @@
-"""Files of variables: `.env`, `--env-file`, and `env_file` of a service."""
+"""The parser for Compose's dotenv format, used by `.env`, `--env-file` and `env_file`."""
 
 from __future__ import annotations
 
@@ -27,9 +27,11 @@ def parse(
     unset: dict[str, Place],
     earlier: Mapping[str, str | None] | None = None,
 ) -> dict[str, str | None]:
-    """NAME=value a line. Values see `variables`, those above them, and those of the files before
-    (`earlier`); what they name and is not set goes to `unset`. Of a NAME alone nothing is known
-    here (None). Raises ComposeError.
+    """Parse NAME=VALUE lines, mapping a bare NAME to None.
+
+    Values can refer to `variables`, to previous lines and to the variables of `earlier` files.
+    References to undefined variables are recorded in `unset`. Raise ComposeError for invalid
+    syntax.
     """
     found: dict[str, str | None] = {}
     known: dict[str, str] = {}
@@ -66,7 +68,7 @@ def parse(
 
 
 def _lines_of_quotes(value: str, lines: Sequence[str], following: int) -> int:
-    """How many lines more the quotes need; -1: they are not closed."""
+    """Return how many more lines a quoted value spans, or -1 if the quote is never closed."""
     if _end_of_quotes(value, value[0], 1) >= 0:
         return 0
     for number in range(following, len(lines)):
@@ -90,20 +92,20 @@ def _parse_value(
     value: str, variables: Mapping[str, str], place: Place, unset: dict[str, Place]
 ) -> str:
     if value.startswith("'"):
-        # As it stands, but for the quote itself.
+        # Single-quoted values are literal, except for escaped quotes.
         return value[1 : _end_of_quotes(value, value[0], 1)].replace("\\'", "'")
     if value.startswith('"'):
         inner = value[1 : _end_of_quotes(value, value[0], 1)]
-        # $$ is a dollar that names no variable.
-        value, as_it_stands = _decode_escapes(inner, "$$"), _decode_escapes(inner, "$")
+        # An escaped dollar sign becomes $$ so that interpolation leaves it alone.
+        value, literal = _decode_escapes(inner, "$$"), _decode_escapes(inner, "$")
     else:
-        value = as_it_stands = re.split(r"\s#", value, maxsplit=1)[0].rstrip()
+        value = literal = re.split(r"\s#", value, maxsplit=1)[0].rstrip()
     try:
         return substitute(value, variables, lambda name: unset.setdefault(name, place))
     except (MissingVariableError, TooLongError) as error:
         raise ComposeError(place, str(error)) from None
     except InvalidTemplateError:
-        return as_it_stands
+        return literal
 
 
 def _decode_escapes(text: str, dollar: str) -> str:

@@ -1,7 +1,7 @@
-"""Files of variables, a NAME=value a line, as `--env-file` and `format: raw` have them. Pure.
+"""The parser for unquoted NAME=VALUE files, used by `run --env-file` and `format: raw`.
 
-Source: docker/cli pkg/kvfile, whose words the errors have. Files with quotes are compose's own, see
-compose/dotenv.py.
+The syntax and error messages follow docker/cli pkg/kvfile. See dotenv.py for Compose's own format,
+which has quotes.
 """
 
 from __future__ import annotations
@@ -11,13 +11,16 @@ from collections.abc import Mapping
 
 
 def lines_of(text: str) -> list[str]:
-    """Not by splitlines: a value may have one of the other ends of lines that Unicode knows."""
+    """Split text at LF and CRLF only, since values may contain other Unicode line breaks."""
     return re.split("\r?\n", text.lstrip("\ufeff"))
 
 
 def parse(text: str, environment: Mapping[str, str]) -> list[str]:
-    """Values as they stand; `#` starts a comment line. A NAME alone has the value that it has in
-    `environment`, if any. Raises ValueError."""
+    """Return the file's NAME=VALUE entries, or raise ValueError.
+
+    Values are literal, and lines that start with `#` are comments. A bare NAME takes its value from
+    `environment` or is dropped.
+    """
     variables: list[str] = []
     for line in lines_of(text):
         entry = line.lstrip()

@@ -1,5 +1,4 @@
-"""What services and secrets take from outside of the compose files: variables, `env_file`,
-`label_file`, contents."""
+"""Resolution of external inputs to Compose files, such as `env_file` and secret contents."""
 
 from __future__ import annotations
 
@@ -14,15 +13,18 @@ from swarm.compose.reading import Files
 from swarm.compose.references import source_names
 from swarm.compose.tree import Mapping, Node, Scalar, as_listing, as_mapping, as_text
 
-# What the variable in this place, of this name, held where its file was included.
+# The values of variables that included files refer to, keyed by location and name.
 Values: TypeAlias = dict[tuple[Place, str], str]
 _FILES = ("secrets", "configs")
 _GIVEN = {"content", "environment", "external", "file"}
 
 
 class Environment:
-    """`variables` are those that the files are read with; `values` those that are kept for what
-    was included with variables of its own; `unset` gets what is named and not set."""
+    """Resolves a Compose project's references to variables and other files.
+
+    `values` stores variables of included files, which have their own environment. References to
+    undefined variables are recorded in `unset`.
+    """
 
     def __init__(
         self,
@@ -37,7 +39,7 @@ class Environment:
         self._unset = unset
 
     def resolve_included(self, tree: Mapping) -> Mapping:
-        """An included file, with what only its own variables hold."""
+        """Resolve an included file's variables while its own environment is still available."""
         for section in _FILES:
             for node in as_mapping(tree.get(section), section).entries.values():
                 named = node.get("environment") if isinstance(node, Mapping) else None
@@ -53,9 +55,10 @@ class Environment:
         return tree.with_key("services", replace(services, entries=entries))
 
     def resolve_service(self, service: Mapping) -> Mapping:
-        """`env_file` and `label_file` read, names without a value looked up.
+        """Inline a service's `env_file` and `label_file`, and look up its valueless variables.
 
-        Raises ComposeError."""
+        Raise ComposeError if a file is unreadable or invalid.
+        """
         own = as_mapping(service.get("environment"), "environment")
         entries: dict[str, Node] = {}
         for item in as_listing(service.get("env_file"), "env_file"):
@@ -63,7 +66,8 @@ class Environment:
             entries |= self._env_file(as_mapping(item, "env_file"), known, _scalar_texts(entries))
         for name, value in own.entries.items():
             if isinstance(value, Scalar) and value.value is None:
-                # Without a value here, it is the caller's own; without one there, none at all.
+                # A variable without a value is taken from the caller's environment, if it is set
+                # there.
                 if name in self._variables:
                     entries[name] = Scalar(self._variables[name], value.place)
                 elif name in entries:
@@ -78,8 +82,11 @@ class Environment:
     def read_contents(
         self, sections: Variables[str, dict[str, Mapping]], services: Variables[str, Mapping]
     ) -> tuple[Contents, list[Note]]:
-        """Of the secrets and configs. One whose file is not there is an error where a service
-        needs it; else it is taken out of `sections`, and that is said. Raises ComposeError."""
+        """Read the contents of the project's secrets and configs.
+
+        Raise ComposeError if a service needs one that is unreadable. Unused unreadable ones are
+        removed from `sections` with a note.
+        """
         found: Contents = {}
         left_out: list[Note] = []
         for section in _FILES:
@@ -134,7 +141,7 @@ class Environment:
     def _env_file(
         self, item: Mapping, known: Variables[str, str], earlier: Variables[str, str]
     ) -> dict[str, Node]:
-        """Values may name what is `known`, and variables of `earlier` files."""
+        """Read one `env_file`, whose values may refer to `known` and `earlier` variables."""
         path_node = item.get("path")
         if path_node is None:
             raise ComposeError(item.place, "env_file needs a path")

@@ -1,4 +1,4 @@
-"""What is wrong with a compose file, and where."""
+"""Errors in Compose files and their source locations."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True, slots=True)
 class Place:
-    """A line of a file, from 1; 0: the file as a whole."""
+    """A location in a file. Lines start at 1, and line 0 means the whole file."""
 
     file: str
     line: int = 0
@@ -17,10 +17,10 @@ class Place:
 
 
 class ComposeError(Exception):
-    """One line: where, what is wrong, and what to do."""
+    """An error in a Compose file, with a one-line message that starts with its location."""
 
     def __init__(self, place: Place, reason: str) -> None:
-        # What a user wrote is quoted in it: a line stays a line.
+        # Escape control characters in quoted user input to keep the message on one line.
         self.reason = "".join(
             c if c.isprintable() else c.encode("unicode_escape").decode() for c in reason
         )
@@ -29,7 +29,7 @@ class ComposeError(Exception):
 
 
 class NoSuchServiceError(Exception):
-    """A name that was typed, which no service of the files has."""
+    """The user named a service that the Compose files don't define."""
 
     def __init__(self, name: str) -> None:
         super().__init__(f"no such service: {name}")

@@ -1,6 +1,6 @@
-"""A mapping that is read key by key, and knows which keys nobody asked for.
+"""Typed access to a Compose mapping that tracks which keys were read.
 
-So no key is dropped in silence: what is left in the end has no effect, and is named.
+Unread keys produce warnings, so no key is ignored silently.
 """
 
 from __future__ import annotations
@@ -31,13 +31,12 @@ class Fields:
         self._inner: list[Fields] = []
 
     def pop_node(self, key: str) -> Node | None:
-        """The value, or None where there is none or nothing is written, as of a variable that is
-        not set."""
+        """Mark the key as read and return its node, or None if it is missing, null or ""."""
         node = self._left.pop(key, None)
         return None if isinstance(node, Scalar) and node.value in (None, "") else node
 
     def text(self, key: str) -> str:
-        """Empty where it is not set."""
+        """Return the string at `key`, or "" if it is not set."""
         node = self.pop_node(key)
         return "" if node is None else as_text(node, self.path_of(key))
 
@@ -46,7 +45,7 @@ class Fields:
         return [as_text(item, self.path_of(key)) for item in listing]
 
     def text_map(self, key: str) -> dict[str, str]:
-        """A mapping of texts; nothing is the empty text."""
+        """Return the mapping of strings at `key`, with null values converted to ""."""
         mapping = as_mapping(self.pop_node(key), self.path_of(key))
         return {k: as_text(v, f"{self.path_of(key)}.{k}") for k, v in mapping.entries.items()}
 
@@ -65,7 +64,7 @@ class Fields:
         return self._read_scalar(key, wanted, parse_in_range)
 
     def count(self, key: str, high: int = _INT64_MAX) -> int | None:
-        """Of things."""
+        """Return the value at `key` as an integer between 0 and `high`."""
         return self.integer(key, 0, high)
 
     def number(self, key: str) -> float | None:
@@ -84,7 +83,7 @@ class Fields:
         return self._read_scalar(key, "a number of CPUs", lambda v: parse_cpus(str(v)))
 
     def one_of(self, key: str, words: dict[str, _T]) -> _T | None:
-        """One of these words."""
+        """Look up the key's value in `words`. Raise ComposeError if it is not listed."""
         node = self.pop_node(key)
         if node is None:
             return None
@@ -96,19 +95,18 @@ class Fields:
         return words[written]
 
     def file_mode(self, key: str) -> int | None:
-        """Of a file: written in octal, whether as a number (which YAML has read already) or as
-        a text."""
+        """Return a file mode that is given as a YAML number or as an octal string."""
         return self._read_scalar(key, "a file's mode", _parse_mode)
 
     def section(self, key: str) -> Fields | None:
-        """The mapping at `key`; what is not read of it is named as of this one."""
+        """Return the nested mapping at `key`, whose unread keys are also tracked."""
         node = self.pop_node(key)
         if node is None:
             return None
         return self._add_child(as_mapping(node, self.path_of(key)), self.path_of(key))
 
     def section_list(self, key: str) -> list[Fields]:
-        """The mappings in the list at `key`."""
+        """Return the list of nested mappings at `key`."""
         listing = as_listing(self.pop_node(key), self.path_of(key))
         return [
             self._add_child(as_mapping(item, self.path_of(key)), f"{self.path_of(key)}[{number}]")
@@ -125,14 +123,14 @@ class Fields:
         return Note(self.node.place_of(key), f"{self.path_of(key)} {text}")
 
     def unread_notes(self, why: dict[str, str]) -> list[Note]:
-        """A note for every key that was not taken, here and within, in the file's order."""
+        """Return a warning for every unread key, including nested ones, in line order."""
         notes = [self.note(key, _ignored_text(why.get(key))) for key in self._left]
         for inner in self._inner:
             notes += inner.unread_notes({})
         return sorted(notes, key=lambda note: note.place.line)
 
     def ignore_rest(self) -> None:
-        """What is not read of it needs no note: the whole has one."""
+        """Suppress the warnings about this mapping's unread keys."""
         self._left.clear()
 
     def _add_child(self, node: Mapping, path: str) -> Fields:
@@ -166,7 +164,7 @@ def _parse_finite(value: Plain) -> float:
 
 
 def _parse_duration(value: Plain) -> int:
-    """Go's, with days and weeks as compose files may have them."""
+    """Parse a Go duration, extended with Compose's units for days and weeks."""
 
     def to_nanoseconds(match: re.Match[str]) -> str:
         return f"{int(Fraction(match[1]) * _HOURS[match[2]] * NS_PER_HOUR)}ns"

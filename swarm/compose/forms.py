@@ -1,7 +1,7 @@
-"""One form for what can be written in several: lists become mappings, words become lists.
+"""Normalisation of Compose's alternative syntaxes into one canonical long form.
 
-Files are merged, and read, in this form alone. Paths are made absolute here, since each file's
-are relative to a folder of its own.
+Merging and conversion work only on this form. Paths are made absolute here, because each file's
+paths may be relative to a different folder.
 """
 
 from __future__ import annotations
@@ -18,9 +18,9 @@ _Form = Callable[[Node], Node]
 
 
 def to_canonical(tree: Mapping, folder: str, home: str) -> Mapping:
-    """The file in its one form; `folder` is what its relative paths start from.
+    """Return the file in canonical form, with paths resolved against `folder`.
 
-    Raises ComposeError.
+    Raise ComposeError for an invalid short form.
     """
     paths = _Paths(folder, home)
     sections: dict[str, _Form] = {
@@ -44,7 +44,7 @@ class _Paths:
         self._home = home
 
     def make_absolute(self, node: Node) -> Node:
-        """Nodes that are no text are the schema's business."""
+        """Make a path absolute. Nodes that are not strings are returned unchanged."""
         if not isinstance(node, Scalar) or not isinstance(node.value, str) or not node.value:
             return node
         return replace(node, value=self.resolve_path(node.value))
@@ -55,7 +55,7 @@ class _Paths:
         return posixpath.normpath(posixpath.join(self._folder, path))
 
     def local_file(self, node: Node) -> Node:
-        """Of a compose file: docker compose fetches some from elsewhere."""
+        """Resolve the path of a Compose file. Raise ComposeError if it is a URL."""
         written = node.value if isinstance(node, Scalar) else None
         if isinstance(written, str) and ("://" in written or written.startswith("git@")):
             raise ComposeError(
@@ -64,7 +64,7 @@ class _Paths:
         return self.make_absolute(node)
 
     def build_context(self, node: Node) -> Node:
-        """Of a build: a folder, unless it is a URL."""
+        """Resolve the path of a build context, unless it is a URL."""
         written = node.value if isinstance(node, Scalar) else None
         if isinstance(written, str) and ("://" in written or written.startswith("git@")):
             return node
@@ -90,7 +90,7 @@ def _apply_forms(node: Mapping, forms: dict[str, _Form]) -> Mapping:
 
 
 def _as_pairs(node: Node) -> Node:
-    """NAME=VALUE lines as a mapping; a NAME alone has no value."""
+    """Convert a list of NAME=VALUE entries to a mapping, in which a bare NAME is null."""
     if not isinstance(node, Listing):
         return node
     entries: dict[str, Node] = {}
@@ -103,14 +103,14 @@ def _as_pairs(node: Node) -> Node:
 
 
 def _as_list(node: Node) -> Node:
-    """A word as a list of one."""
+    """Wrap a single scalar in a list."""
     if isinstance(node, Scalar) and node.value is not None:
         return Listing((replace(node, tag=""),), node.place, node.tag)
     return node
 
 
 def _names_form(empty: Callable[[Place], Node]) -> _Form:
-    """A list of names as a mapping."""
+    """Return a function that converts a list of names to a mapping with default values."""
 
     def form(node: Node) -> Node:
         if not isinstance(node, Listing):
@@ -126,7 +126,7 @@ def _started_condition(place: Place) -> Node:
 
 
 def _expand_hosts(node: Node) -> Node:
-    """NAME=IP, or NAME:IP as it used to be: a mapping of names to lists of addresses."""
+    """Convert NAME=IP or NAME:IP entries to a mapping from names to lists of addresses."""
     if isinstance(node, Mapping):
         return replace(node, entries={k: _as_list(v) for k, v in node.entries.items()})
     if not isinstance(node, Listing):
@@ -172,7 +172,7 @@ def _volumes_form(paths: _Paths) -> _Form:
 
 
 def _expand_sources(node: Node) -> Node:
-    """Secrets or configs of a service: a name stands for its source."""
+    """Expand each bare secret or config name to a mapping with a `source` key."""
     return _map_items(
         lambda item: Mapping({"source": item}, item.place) if isinstance(item, Scalar) else item
     )(node)

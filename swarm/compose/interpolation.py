@@ -1,6 +1,7 @@
-"""Variables in a compose file: $X, ${X}, ${X:-d}, ${X-d}, ${X:?err}, ${X?err}, ${X:+y}, ${X+y}, $$.
+"""Variable interpolation in the values of a Compose file.
 
-Defaults are texts with variables of their own. Keys are taken as they are.
+The supported forms are $X, ${X}, ${X:-default}, ${X-default}, ${X:?error}, ${X?error}, ${X:+other},
+${X+other} and $$. Defaults may contain variables themselves. Keys are not interpolated.
 """
 
 from __future__ import annotations
@@ -16,20 +17,20 @@ from swarm.compose.tree import Listing, Mapping, Node, Scalar
 _NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
 _OPERATORS = (":-", ":?", ":+", "-", "?", "+")
 _DEPTH_MAX = 30
-# A few lines of variables that stand for each other would fill any memory.
+# Without a limit, a few variables that refer to each other could exhaust memory.
 CHARACTERS_MAX = 4 << 20
 
 
 class MissingVariableError(ValueError):
-    """Of ${X:?…}: the message is the user's own."""
+    """A variable required by ${X:?message} is not set."""
 
 
 class InvalidTemplateError(ValueError):
-    """A ${ that begins nothing."""
+    """A ${...} expression is malformed."""
 
 
 class TooLongError(ValueError):
-    """Of variables that are made of variables."""
+    """Interpolation has produced more than CHARACTERS_MAX characters."""
 
     def __init__(self) -> None:
         super().__init__(
@@ -40,9 +41,9 @@ class TooLongError(ValueError):
 def substitute(
     text: str, variables: Variables[str, str], unset: Callable[[str], object], depth: int = 0
 ) -> str:
-    """`unset` is told of names that have neither value nor default.
+    """Interpolate `text`, calling `unset` for each variable without a value or default.
 
-    Raises MissingVariableError, InvalidTemplateError or TooLongError.
+    Raise MissingVariableError, InvalidTemplateError or TooLongError.
     """
     if "$" not in text:
         return text
@@ -64,7 +65,7 @@ def substitute(
             parts.append(_look_up(match[0], variables, unset))
             start = match.end()
         else:
-            # As the specification has it: $(date), and the end of a pattern, stay what they are.
+            # The specification keeps any other dollar sign, as in $(date) or at the end of a regex.
             parts.append("$")
             start = after
         size += len(parts[-1])
@@ -74,7 +75,7 @@ def substitute(
 
 
 def _closing_brace(text: str, opening: int) -> int:
-    """Where the brace at `opening` is closed; ${ within it opens another."""
+    """Return the index of the brace that closes the one at `opening`, allowing for nesting."""
     depth = 0
     position = opening
     while position < len(text):
@@ -132,14 +133,14 @@ def _look_up(name: str, variables: Variables[str, str], unset: Callable[[str], o
 
 @dataclass(slots=True)
 class Interpolator:
-    """Over whole trees; remembers what was not set, and where first."""
+    """Interpolates whole trees and records the first use of each undefined variable."""
 
     variables: Variables[str, str]
     unset: dict[str, Place] = field(default_factory=dict[str, Place])
     _characters: int = 0
 
     def expand_tree(self, node: Node, path: str = "") -> Node:
-        """Raises ComposeError."""
+        """Return the tree with all its strings interpolated, or raise ComposeError."""
         if isinstance(node, Mapping):
             entries = {
                 key: self.expand_tree(value, f"{path}.{key}" if path else key)

@@ -1,4 +1,4 @@
-"""Compose files from a disk to a project: interpolated, checked, extended, included, merged."""
+"""The loader that interpolates, validates and merges Compose files into a project."""
 
 from __future__ import annotations
 
@@ -31,13 +31,16 @@ _DEPTH_MAX = 30
 _EXTENDS_MAX = 100
 _SECTIONS = ("services", "volumes", "networks", "secrets", "configs")
 _NAME_VARIABLE = "COMPOSE_PROJECT_NAME"
-# What the specification has at the top and nothing here reads.
+# These top-level keys are valid Compose, but they are ignored with the given warning.
 _UNUSED = {"models": "models are not supported", "jobs": "use deploy.mode for jobs"}
 
 
 class Loader:
-    """`read` gives a file's bytes, or raises OSError; `folder` is where relative paths start that
-    are given on a command line, `home` what ~ is, `environment` the caller's own variables."""
+    """Loads Compose files through `read`, which returns a file's bytes or raises OSError.
+
+    `folder` is the user's working directory, `home` replaces ~ in paths, and `environment` holds
+    the user's variables.
+    """
 
     def __init__(
         self,
@@ -50,7 +53,7 @@ class Loader:
         self._environment = environment
         self._folder = folder
         self._home = home
-        # Variables that are named and not set, and where first.
+        # Maps each undefined variable to the place of its first use.
         self._unset: dict[str, Place] = {}
         self._values: Values = {}
 
@@ -64,11 +67,11 @@ class Loader:
         profiles: Iterable[str] = (),
         services: Sequence[str] = (),
     ) -> Project:
-        """The files merged in this order; "-" is standard input. Raises ComposeError.
+        """Merge the files in order into a project, or raise ComposeError.
 
-        Without `env_files` it is `.env` beside the first file, if there is one. Without `name` it
-        is COMPOSE_PROJECT_NAME, the files' own, or the folder's. `services`, if any, are all that
-        is looked at, with what they depend on and what they use.
+        The file "-" is standard input. `env_files` defaults to the `.env` next to the first file.
+        `name` defaults to COMPOSE_PROJECT_NAME, then the `name` key, then the folder's name. If
+        `services` is given, only those and their dependencies are loaded.
         """
         paths, folder, variables = self._resolve_inputs(files, env_files, project_folder)
         name = name or self._find_name(paths, folder, variables)
@@ -84,9 +87,10 @@ class Loader:
     def project_name(
         self, files: Sequence[str], *, env_files: Sequence[str] = (), project_folder: str = ""
     ) -> str:
-        """What the project is called, when nobody says: all else in the files may be wrong.
+        """Return the project's default name without validating the rest of the files.
 
-        Raises ComposeError."""
+        Raise ComposeError if a file can't be read.
+        """
         return self._find_name(*self._resolve_inputs(files, env_files, project_folder))
 
     def _resolve_inputs(
@@ -108,10 +112,11 @@ class Loader:
                 named = known.text if isinstance(known, Scalar) and known.value else named
         return named or project_name_of(folder)
 
-    # Files
-
     def read_variables(self, folder: str, env_files: Sequence[str]) -> dict[str, str]:
-        """The caller's own win over those of files. Raises ComposeError."""
+        """Return the env files' variables, overridden by the user's environment.
+
+        Raise ComposeError if a file is unreadable or invalid.
+        """
         found: dict[str, str] = {}
         names = [posixpath.join(self._folder, name) for name in env_files]
         for path in names or [posixpath.join(folder, ".env")]:
@@ -155,7 +160,7 @@ class Loader:
     def _load_file(
         self, path: str, folder: str, variables: Variables[str, str], asked: Place | None
     ) -> Mapping:
-        """One file: its documents interpolated, checked, in canonical form; tags are kept."""
+        """Interpolate, validate and normalise one file, keeping its !reset and !override tags."""
         merged: Mapping | None = None
         for document in self._files.read_documents(path, asked):
             _reject_version_1(document)
@@ -191,8 +196,6 @@ class Loader:
 
     def _environment_of(self, variables: Variables[str, str]) -> Environment:
         return Environment(self._files, variables, self._values, self._unset)
-
-    # extends
 
     def _apply_extends(
         self, tree: Mapping, path: str, folder: str, variables: Variables[str, str]
@@ -248,8 +251,6 @@ class Loader:
         )
         return merge_services(resolved, service.without("extends"))
 
-    # The project
-
     def _build_project(
         self,
         tree: Mapping,
@@ -292,7 +293,7 @@ class Loader:
 
 
 def _with_version_as_text(tree: Mapping) -> Mapping:
-    """`version: 3` is meant as "3"."""
+    """Convert a numeric `version` to the string that the schema requires."""
     version = tree.get("version")
     if isinstance(version, Scalar) and isinstance(version.value, int | float):
         return tree.with_key("version", replace(version, value=str(version.value)))
@@ -329,7 +330,7 @@ def _with_sections(tree: Mapping, sections: dict[str, dict[str, Mapping]]) -> Ma
 
 
 def _add_included(tree: Mapping, included: Mapping) -> Mapping:
-    """Both. What is in both must be the same in both, as where two files include a third."""
+    """Add an included file's definitions. Raise ComposeError if any of them conflict."""
     result = tree
     for section in _SECTIONS:
         theirs = as_mapping(included.get(section), section)

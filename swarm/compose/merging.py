@@ -1,8 +1,8 @@
-"""One file laid over another, by the rules of the specification ("Merge").
+"""Merging of Compose files, following the "Merge" section of the specification.
 
-Mappings merge key by key, lists are joined; but commands replace each other, and what must be
-unique (a port, a mount point, a secret's target) is replaced by its newer one. `!reset` takes a
-value away, `!override` puts one in place of what was.
+Mappings merge key by key, and lists are concatenated. Commands are replaced, and so are items that
+must be unique, such as ports and mount targets. `!reset` removes a value, and `!override` replaces
+it without merging.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from dataclasses import replace
 from swarm.compose.tree import OVERRIDE, RESET, Listing, Mapping, Node, Scalar
 
 _Path = tuple[str, ...]
-# The parts of a path that are names of a user's are "*".
+# Values at these paths are replaced instead of merged. "*" matches any user-defined name.
 _REPLACED: frozenset[_Path] = frozenset(
     {
         ("services", "*", "command"),
@@ -29,7 +29,7 @@ _UNIQUE: dict[_Path, tuple[str, ...]] = {
     ("services", "*", "configs"): ("target", "source"),
     ("services", "*", "env_file"): ("path",),
 }
-# Lists of words in which one word twice says no more than once.
+# These lists are treated as sets, so duplicates are dropped.
 _SETS = frozenset(
     {"cap_add", "cap_drop", "devices", "dns", "dns_opt", "dns_search", "expose", "links"}
     | {"profiles", "tmpfs"}
@@ -40,21 +40,21 @@ _NAMED: frozenset[_Path] = frozenset(
 
 
 def merge(base: Mapping, over: Mapping) -> Mapping:
-    """The content of both files, `over`'s where they disagree."""
+    """Merge two Compose files, with `over` taking precedence."""
     merged = _merge_nodes(base, over, ())
     assert isinstance(merged, Mapping), "two mappings merge into one"
     return merged
 
 
 def merge_services(base: Mapping, over: Mapping) -> Mapping:
-    """A service over the one that it extends."""
+    """Merge the service `over` onto the service `base` that it extends."""
     merged = _merge_nodes(base, over, ("services", "*"))
     assert isinstance(merged, Mapping), "two mappings merge into one"
     return merged
 
 
 def without_repeats(tree: Mapping) -> Mapping:
-    """What a service says twice, once: of a port or a mount point, the later one."""
+    """Remove duplicate list items from each service, keeping the last port or mount."""
     services = tree.get("services")
     if not isinstance(services, Mapping):
         return tree
@@ -80,7 +80,7 @@ def _deduplicate_lists(service: Mapping) -> Mapping:
 
 
 def strip_tags(node: Node) -> Node:
-    """Without tags: what they asked for is done, or there was nothing below to do it to."""
+    """Remove the remaining merge tags, and drop the values tagged with !reset."""
     if isinstance(node, Mapping):
         entries = {k: strip_tags(v) for k, v in node.entries.items() if v.tag != RESET}
         return replace(node, entries=entries, tag="")
@@ -102,7 +102,7 @@ def _merge_nodes(base: Node, over: Node, path: _Path) -> Node:
     if isinstance(base, Listing) and isinstance(over, Listing):
         return _merge_lists(base, over, path)
     if isinstance(over, Scalar) and over.value is None and path[-1:] != ("*",):
-        # A key without a value says nothing about a mapping or a list below it.
+        # A null value doesn't override an earlier mapping or list.
         return over if isinstance(base, Scalar) else base
     return over
 
@@ -122,7 +122,7 @@ def _merge_mappings(base: Mapping, over: Mapping, path: _Path) -> Mapping:
             entries.pop(key, None)
             continue
         known = entries.get(key)
-        # What a !reset took away says nothing of what comes after it.
+        # A value that was reset is not merged with later ones.
         if known is None or known.tag == RESET:
             entries[key] = value
         else:
@@ -149,7 +149,7 @@ def _item_key(item: Node, keys: tuple[str, ...]) -> object:
     if not isinstance(item, Mapping):
         return item.value if isinstance(item, Scalar) else id(item)
     if keys == ("target", "source"):
-        # A file is where its target says, or where its name puts it.
+        # A secret or config is identified by its target, which defaults to its source.
         value = item.get("target") or item.get("source")
         return value.text if isinstance(value, Scalar) else id(item)
     values = (item.get(key) for key in keys)

@@ -1,4 +1,4 @@
-"""Volumes and tmpfs of a compose service."""
+"""Conversion of a Compose service's volumes and tmpfs entries to mounts."""
 
 from __future__ import annotations
 
@@ -16,17 +16,17 @@ _TYPES = {
     "volume": api.MOUNT_TYPE_VOLUME,
     "tmpfs": api.MOUNT_TYPE_TMPFS,
 }
-_SHM = "/dev/shm"  # noqa: S108 - the container's
-# Docker has these, and no runtime here.
+_SHM = "/dev/shm"  # noqa: S108 - a path in the container
+# Docker has these mount types, but none of our runtimes supports them.
 _UNSUPPORTED_TYPES = ("cluster", "image", "npipe")
-# Whether they are named or not.
+# Every tmpfs gets these options by default, so listing them needs no warning.
 _TMPFS_DEFAULTS = ("rw", "noexec", "nosuid", "nodev")
 
 
 def apply_mounts(
     container: api.ContainerSpec, fields: Fields, project: Project, names: Names, notes: list[Note]
 ) -> None:
-    """Raises ComposeError."""
+    """Add the mounts for `volumes`, `tmpfs` and `shm_size`, or raise ComposeError."""
     for volume in fields.section_list("volumes"):
         kind = volume.node.get("type")
         if isinstance(kind, Scalar) and kind.text in _UNSUPPORTED_TYPES:
@@ -59,7 +59,8 @@ def _parse_mount(volume: Fields, project: Project, names: Names, notes: list[Not
         raise volume.error("type", "needs a target")
     if (bind := volume.section("bind")) is not None:
         mount.bind_propagation = bind.text("propagation")
-        bind.pop_node("create_host_path")  # a folder that is not there is an error on the node
+        # The host path is never created. If it is missing, the task fails on its node.
+        bind.pop_node("create_host_path")
     if (options := volume.section("volume")) is not None:
         mount.volume_no_copy = bool(options.boolean("nocopy"))
     if (tmpfs := volume.section("tmpfs")) is not None:
@@ -73,18 +74,18 @@ def _parse_mount(volume: Fields, project: Project, names: Names, notes: list[Not
 def _apply_volume(mount: api.Mount, project: Project, names: Names, notes: list[Note]) -> None:
     name = mount.source
     fields = Fields(project.volumes[name], f"volumes.{name}")
-    mount.source, is_others = names.of_resource(name, fields)
+    mount.source, is_external = names.of_resource(name, fields)
     mount.volume_driver = fields.text("driver")
     mount.volume_options.update(fields.text_map("driver_opts"))
     mount.volume_labels.update(fields.text_map("labels"))
-    if not is_others:
-        # By it `compose down --volumes` knows it.
+    if not is_external:
+        # `compose down --volumes` finds the stack's volumes by this label.
         mount.volume_labels[STACK_LABEL] = names.stack
     notes += [note for note in fields.unread_notes({}) if note not in notes]
 
 
 def _parse_tmpfs(line: str, fields: Fields, notes: list[Note]) -> api.Mount:
-    """TARGET[:OPTION,…]: size and mode are taken, but no size that is a share of the memory."""
+    """Parse a tmpfs entry of the form TARGET[:OPTION,…]. Sizes in percent are ignored."""
     target, _, options = line.partition(":")
     mount = api.Mount(type=api.MOUNT_TYPE_TMPFS, target=target)
     for option in filter(None, options.split(",")):

@@ -1,4 +1,4 @@
-"""What a stack's parts are called in the cluster."""
+"""The cluster-wide names of a stack's services, volumes, secrets and configs."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from swarm.compose.fields import Fields
 from swarm.compose.tree import Mapping
 
-# What only their maker says of them.
+# These keys describe how to create a resource, so they conflict with `external`.
 _CREATION_KEYS = (
     "content",
     "driver",
@@ -23,7 +23,7 @@ _NOT_IN_A_NAME = re.compile(r"[^a-z0-9_-]")
 
 
 def project_name_of(folder: str) -> str:
-    """A project's name of a folder's, as docker compose makes it; it may be empty."""
+    """Derive a possibly empty project name from a folder, as docker compose does."""
     return _NOT_IN_A_NAME.sub("", posixpath.basename(folder).lower()).lstrip("_-")
 
 
@@ -32,12 +32,14 @@ class Names:
     stack: str
 
     def scoped(self, name: str) -> str:
-        """NAME of STACK: STACK_NAME, as Docker has it."""
+        """Prefix a name with the stack's name, as Docker does."""
         return f"{self.stack}_{name}"
 
     def of_resource(self, name: str, fields: Fields) -> tuple[str, bool]:
-        """The name of a volume, secret or config, and whether somebody else made it: `external`,
-        or what used to be written as external.name. Takes both keys."""
+        """Return the cluster name of a volume, secret or config, and whether it is external.
+
+        This reads the keys `name` and `external`, including the legacy `external.name`.
+        """
         external = fields.node.get("external")
         own = fields.text("name")
         if isinstance(external, Mapping):

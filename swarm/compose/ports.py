@@ -1,4 +1,4 @@
-"""Published ports of a compose service."""
+"""Conversion of a Compose service's published ports."""
 
 from __future__ import annotations
 
@@ -16,20 +16,21 @@ _PUBLISHED = re.compile(r"([0-9]{1,5})(?:-([0-9]{1,5}))?")
 
 
 def apply_ports(spec: api.ServiceSpec, fields: Fields, notes: list[Note]) -> None:
-    """Raises ComposeError."""
-    fields.pop_node("expose")  # every port of a service is open to the others
+    """Add the service's published ports to the spec, or raise ComposeError."""
+    # `expose` is unnecessary, because services can reach all of each other's ports.
+    fields.pop_node("expose")
     path = fields.path_of("ports")
     for port in fields.section_list("ports"):
         config = _parse_port(port)
         if (address := port.text("host_ip")) not in _ANY_ADDRESS:
-            # One line of a file may be many ports, and is named once.
+            # The warning omits the port number so that a port range is reported only once.
             text = (
                 f"{path}: the address {address} is ignored. The port is open at every address of "
                 "every node. Close it in your firewall if others must not reach it."
             )
             notes.append(Note(port.node.place_of("host_ip"), text))
         if config.protocol == api.PROTOCOL_SCTP:
-            # One such port is no reason to refuse all that a file has; `endpoint_spec` would.
+            # Skip an SCTP port with a warning, or the manager would reject the whole stack.
             text = (
                 f"{path}: {config.target_port}/sctp is not published. Only tcp and udp are "
                 "supported."
@@ -39,7 +40,7 @@ def apply_ports(spec: api.ServiceSpec, fields: Fields, notes: list[Note]) -> Non
             continue
         for published in _published_ports(port):
             config.published_port = published
-            # Two addresses of a node, which are one here.
+            # Entries that differ only in their ignored host address become one port.
             if config not in spec.endpoint.ports or not published:
                 spec.endpoint.ports.append(config)
 
@@ -55,7 +56,7 @@ def _parse_port(port: Fields) -> api.PortConfig:
 
 
 def _published_ports(port: Fields) -> list[int]:
-    """0: one is picked."""
+    """Return the published port numbers, or [0] to let the cluster choose one."""
     written = port.text("published")
     if not written:
         return [0]

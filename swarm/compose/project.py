@@ -1,4 +1,4 @@
-"""What a set of compose files says, once they are one."""
+"""The result of loading and merging a set of Compose files."""
 
 from __future__ import annotations
 
@@ -9,13 +9,13 @@ from typing import TypeAlias
 from swarm.compose.errors import Place
 from swarm.compose.tree import Mapping
 
-# Of secrets and configs, by section and name.
+# The contents of secrets and configs, keyed by section and name.
 Contents: TypeAlias = dict[tuple[str, str], bytes]
 
 
 @dataclass(frozen=True, slots=True)
 class Note:
-    """For stderr: what of a file has no effect, or was guessed."""
+    """A warning about a part of a Compose file that was ignored or defaulted."""
 
     place: Place
     text: str
@@ -26,12 +26,12 @@ class Note:
 
 @dataclass(frozen=True, slots=True)
 class Project:
-    """Services by name, in canonical form; those that are not wanted are left out."""
+    """The selected services of a Compose project and their resources, in canonical form."""
 
-    # Empty: neither the caller, the files nor their folder give one.
+    # The name is empty if neither the caller, the files nor their folder provide one.
     name: str
     folder: str
-    # The whole, as `config` shows it.
+    # The whole merged file, as `compose config` prints it.
     tree: Mapping
     services: dict[str, Mapping]
     volumes: dict[str, Mapping]

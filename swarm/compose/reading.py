@@ -1,4 +1,4 @@
-"""Files as they are read: how many, which text, which tree, and what is said where one can't be."""
+"""Reading and caching of a Compose project's files, with errors that name their location."""
 
 from __future__ import annotations
 
@@ -9,14 +9,15 @@ from swarm.compose import yaml_text
 from swarm.compose.errors import ComposeError, Place
 from swarm.compose.tree import Mapping
 
-# Files that include two each are without number a few levels down.
+# Nested includes can make the number of file reads grow exponentially.
 _READS_MAX = 500
 
 
 class Files:
-    """`read` gives a file's bytes, or raises OSError; `folder` is where the user is.
+    """Reads a project's files through `read`, which returns bytes or raises OSError.
 
-    `asked` is the place that names the file: an error is of that line, where there is one.
+    `folder` is the user's working directory. A method's `asked` argument is the line that refers to
+    the file, and errors point to it.
     """
 
     def __init__(self, read: Callable[[str], bytes], folder: str) -> None:
@@ -26,7 +27,7 @@ class Files:
         self._documents: dict[str, list[Mapping]] = {}
 
     def read_bytes(self, path: str) -> bytes:
-        """Raises OSError."""
+        """Read a file or raise OSError. Raise ComposeError after too many reads."""
         self._reads += 1
         if self._reads > _READS_MAX:
             raise ComposeError(
@@ -36,25 +37,25 @@ class Files:
         try:
             return self._read(path)
         except ValueError:
-            # A name that no file can have.
+            # Python raises ValueError for impossible paths, such as one with a NUL byte.
             raise OSError(errno.EINVAL, "invalid file name") from None
 
     def read_text(self, path: str, asked: Place | None = None) -> str:
-        """Raises ComposeError."""
+        """Read a UTF-8 file, or raise ComposeError."""
         try:
             return self.decode_text(path, self.read_bytes(path))
         except OSError as error:
             raise self.read_error(path, error, asked) from None
 
     def read_documents(self, path: str, asked: Place | None = None) -> list[Mapping]:
-        """A compose file's documents; read once. Raises ComposeError."""
+        """Parse and cache the YAML documents of a file, or raise ComposeError."""
         if path not in self._documents:
             text = self.read_text(path, asked)
             self._documents[path] = yaml_text.parse(text, self.short_path(path))
         return self._documents[path]
 
-    def decode_text(self, path: str, content: read_bytes) -> str:
-        """Raises ComposeError."""
+    def decode_text(self, path: str, content: bytes) -> str:
+        """Decode UTF-8, or raise ComposeError with the line of the first invalid byte."""
         try:
             return content.decode()
         except UnicodeDecodeError as error:
@@ -68,7 +69,7 @@ class Files:
         return ComposeError(asked, f"{self.short_path(path)}: {reason}")
 
     def short_path(self, path: str) -> str:
-        """As short as it can be said from where the user is."""
+        """Return the path for error messages, relative to the working directory if inside it."""
         if path == "-":
             return "stdin"
         inside = self._folder.rstrip("/") + "/"

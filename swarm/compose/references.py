@@ -1,4 +1,4 @@
-"""Whether what services name is there, and whether what depends on what can ever start."""
+"""Checks for undefined references and dependency cycles in a Compose project."""
 
 from __future__ import annotations
 
@@ -10,9 +10,10 @@ from swarm.compose.tree import Mapping, Scalar, as_listing, as_mapping
 
 
 def check_references(project: Project, every: dict[str, Mapping]) -> Project:
-    """The project, without dependencies on what is not required and not there.
+    """Check all references, and return the project without missing optional dependencies.
 
-    `every`: the services of all profiles. Raises ComposeError.
+    `every` holds the services of all profiles. Raise ComposeError for an undefined reference or a
+    cycle.
     """
     services = {
         name: _with_dependencies(name, service, project.services, every)
@@ -25,13 +26,13 @@ def check_references(project: Project, every: dict[str, Mapping]) -> Project:
 
 
 def dependencies_of(service: Mapping) -> dict[str, Place]:
-    """Names of the services that must come first."""
+    """Map each name in the service's `depends_on` to its place in the file."""
     node = as_mapping(service.get("depends_on"), "depends_on")
     return {name: node.place_of(name) for name in node.entries}
 
 
 def source_names(service: Mapping, section: str) -> set[str]:
-    """Names of the volumes, secrets or configs that a service uses."""
+    """Return the names of the volumes, secrets or configs that a service uses."""
     items = [as_mapping(item, section) for item in as_listing(service.get(section), section)]
     found = {
         source.text
@@ -43,7 +44,7 @@ def source_names(service: Mapping, section: str) -> set[str]:
 
 
 def _is_non_volume(section: str, item: Mapping) -> bool:
-    """A mount that is of no volume."""
+    """Return True for a `volumes` entry of another type, such as a bind mount."""
     kind = item.get("type")
     return section == "volumes" and not (isinstance(kind, Scalar) and kind.value == "volume")
 

@@ -1,7 +1,7 @@
-"""The check against the Compose Specification's own JSON schema, with errors that name a line.
+"""Validation against the Compose Specification's JSON schema, with line numbers in errors.
 
-The schema is the one that the package check-jsonschema carries, whose maintainers follow the
-specification's; of the package nothing else is used.
+The schema file comes from the check-jsonschema package, which keeps it up to date. Nothing else in
+that package is used.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from swarm.compose.tree import Mapping, locate_path, to_plain
 
 _UNKNOWN = ("additionalProperties", "unevaluatedProperties")
 _CHOICES = ("oneOf", "anyOf")
-# Where Docker refuses what is there twice; in other lists it takes it once, and so it is here.
+# Like Docker, we reject duplicates in these lists and tolerate them in all others.
 _SETS = ("external_links", "group_add", "security_opt", "volumes_from")
 _KINDS = {
     "object": "a mapping",
@@ -36,7 +36,7 @@ _KINDS = {
 
 
 def check(tree: Mapping) -> None:
-    """Raises ComposeError for the first thing in the file that the schema refuses."""
+    """Raise ComposeError for the first schema violation in the file."""
     data = to_plain(tree)
     found: list[tuple[int, ComposeError]] = []
     for error in _root_causes(_load_validator().iter_errors(data)):
@@ -55,8 +55,7 @@ def _load_validator() -> Draft202012Validator:
 
 
 def _root_causes(errors: Iterable[ValidationError]) -> Iterator[ValidationError]:
-    """What is really wrong: of alternatives, the one that fits best; and no key is unknown for
-    the only reason that something in it is wrong."""
+    """Yield the most specific schema errors, skipping those about tolerated duplicates."""
     for error in errors:
         if error.validator in _CHOICES and error.context:
             yield from _root_causes([_best_match(error)] if _best_match(error) is not error else [])
@@ -67,7 +66,7 @@ def _root_causes(errors: Iterable[ValidationError]) -> Iterator[ValidationError]
 
 
 def _best_match(error: ValidationError) -> ValidationError:
-    """Of the alternatives, the complaint about the kind of thing that was written."""
+    """Return the deepest error among the schema alternatives that match the value's type."""
     branches: dict[Any, list[ValidationError]] = {}
     for inner in error.context or []:
         branches.setdefault(inner.schema_path[0], []).append(inner)

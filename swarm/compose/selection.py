@@ -1,5 +1,4 @@
-"""Which services of the files are meant: those of wanted profiles, or named ones with what they
-need."""
+"""Selection of a project's services by profile or by name, including their dependencies."""
 
 from __future__ import annotations
 
@@ -18,7 +17,7 @@ _CONTAINER, _SERVICE = "container:", "service:"
 @dataclass(frozen=True, slots=True)
 class Selection:
     profiles: set[str]
-    # Empty: all.
+    # An empty tuple selects all services of the active profiles.
     services: tuple[str, ...]
 
 
@@ -26,11 +25,11 @@ class Selection:
 class Chosen:
     services: dict[str, Mapping]
     notes: tuple[Note, ...]
-    # Not all were asked for: what only the others use is not meant either.
+    # True if services were selected by name, in which case unused resources are dropped.
     partly: bool
 
     def filter_used(self, section: str, named: dict[str, Mapping]) -> dict[str, Mapping]:
-        """Of the volumes, networks, secrets or configs those that are meant."""
+        """Drop the resources that no selected service uses, if services were selected by name."""
         if not self.partly:
             return named
         services = self.services.values()
@@ -43,14 +42,14 @@ class Chosen:
 
 
 def select_services(every: dict[str, Mapping], selection: Selection) -> Chosen:
-    """Raises NoSuchServiceError."""
+    """Return the selected services. Raise NoSuchServiceError for an unknown name."""
     for name in selection.services:
         if name not in every:
             raise NoSuchServiceError(name)
     wanted = set(selection.profiles)
     for name in selection.services:
         if not _is_enabled(every[name], wanted):
-            # Whoever is called by name comes, and all that is of the same profile may.
+            # Naming a service activates its profiles.
             wanted |= _profiles_of(every[name])
     enabled = {
         name: _add_implied_depends(service)
@@ -85,8 +84,7 @@ def _with_dependencies(names: Iterable[str], services: dict[str, Mapping]) -> se
 
 
 def _add_implied_depends(service: Mapping) -> Mapping:
-    """As docker compose has it, a service comes after those that it is linked to or shares
-    something with."""
+    """Add the dependencies implied by links, shared volumes and shared namespaces."""
     depends = as_mapping(service.get("depends_on"), "depends_on")
     entries, keys = dict(depends.entries), dict(depends.keys)
     for name, place in _implied_depends(service):
@@ -110,7 +108,7 @@ def _implied_depends(service: Mapping) -> Iterator[tuple[str, Place]]:
 
 
 def _without_providers(services: dict[str, Mapping], *, partly: bool) -> Chosen:
-    """A service that a provider makes has nothing to run here."""
+    """Drop, with a warning, the services that have a `provider` instead of an image."""
     provided = {name for name, service in services.items() if _is_provided(service)}
     notes = tuple(
         Note(

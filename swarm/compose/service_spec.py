@@ -1,7 +1,7 @@
-"""A service of a compose file as the ServiceSpec that it means.
+"""Conversion of a Compose service to a ServiceSpec.
 
-What this reads is used; the rest is named with its line. Docker's own reading of the same keys
-for `docker stack deploy` (docker/cli, cli/compose/convert) is followed where it has one.
+Every key that is not read produces a warning with its line number. The conversion follows `docker
+stack deploy` (docker/cli, cli/compose/convert) for the keys that it supports.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from swarm.compose.stack_files import apply_files
 from swarm.compose.tree import Listing, Mapping, Node, Scalar, as_mapping, as_text
 from swarm.model.stacks import IMAGE_LABEL, STACK_LABEL
 
-# Why keys have no effect. A key that is read but not here is named without a reason.
+# The warning about an ignored key includes its reason from this table, if there is one.
 _IGNORED_REASONS = {
     "container_name": "tasks get their names from the service",
     "network_mode": "every task has its own network",
@@ -47,11 +47,14 @@ _CONDITIONS: dict[str, api.DependencyCondition.ValueType] = {
 def service_spec(
     name: str, node: Mapping, project: Project, names: Names, *, completes: bool = False
 ) -> tuple[api.ServiceSpec, list[Note]]:
-    """`completes`: others wait for it to have done its work, so that it is not to begin anew
-    unless the file says so. Raises ComposeError."""
+    """Convert a Compose service to a spec and a list of warnings, or raise ComposeError.
+
+    `completes` means that other services wait for this one to finish, so by default it restarts
+    only on failure.
+    """
     fields = Fields(node, f"services.{name}")
     notes: list[Note] = []
-    fields.pop_node("build")  # who deploys builds it first
+    fields.pop_node("build")  # The client builds the image before it deploys the stack.
     container = _parse_container(name, fields, names)
     task = api.TaskSpec(container=container)
     spec = api.ServiceSpec(
@@ -73,9 +76,9 @@ def service_spec(
 
 
 def image_of(name: str, node: Mapping, stack: str) -> str:
-    """The image's name; one that is built and given none is named as docker compose does.
+    """Return the service's image name, which defaults to STACK-SERVICE for a built image.
 
-    Raises ComposeError.
+    Raise ComposeError if the service has neither `image` nor `build`.
     """
     image = node.get("image")
     written = as_text(image, f"services.{name}.image") if image is not None else ""
@@ -133,7 +136,7 @@ def _parse_env(fields: Fields) -> list[str]:
 
 
 def _parse_command(fields: Fields, key: str) -> list[str]:
-    """A list as it is; a line split as a shell does."""
+    """Return a command's arguments, splitting a plain string as a shell would."""
     node = fields.pop_node(key)
     if node is None:
         return []
@@ -215,7 +218,7 @@ def _apply_dependencies(
     for name, how in node.entries.items():
         one = Fields(as_mapping(how, "depends_on"), f"{fields.path_of('depends_on')}.{name}")
         condition = one.one_of("condition", _CONDITIONS)
-        one.pop_node("required")  # whether it may be missing is asked before
+        one.pop_node("required")  # check_references has already handled optional dependencies.
         if one.boolean("restart"):
             notes.append(one.note("restart", "is ignored: services don't restart together"))
         spec.depends_on.append(
@@ -240,7 +243,7 @@ def _apply_networks(spec: api.ServiceSpec, fields: Fields, notes: list[Note]) ->
 
 
 def _empty_command_notes(fields: Fields) -> list[Note]:
-    """Docker compose takes an image's own away by an empty one."""
+    """Warn about an empty command or entrypoint, which would clear the image's in Docker."""
     return [
         fields.note(key, "is empty, which is ignored: the image's own is used")
         for key in ("command", "entrypoint")
@@ -250,7 +253,7 @@ def _empty_command_notes(fields: Fields) -> list[Note]:
 
 
 def _renamed_links(fields: Fields) -> list[Note]:
-    """A link to a service by its own name needs nothing."""
+    """Warn about links with an alias, which are not supported."""
     renamed = [link for link in fields.text_list("links") if link.partition(":")[2]]
     return [
         fields.note("links", f"{link} is ignored: the service can only be reached by its own name")
@@ -260,7 +263,7 @@ def _renamed_links(fields: Fields) -> list[Note]:
 
 
 def _apply_platform(task: api.TaskSpec, fields: Fields) -> None:
-    """OS[/ARCHITECTURE[/VARIANT]]."""
+    """Restrict placement to the service's `platform`, written OS[/ARCHITECTURE[/VARIANT]]."""
     written: Sequence[str] = fields.text("platform").split("/")
     if written[0]:
         architecture = written[1] if len(written) > 1 else ""

@@ -1,4 +1,4 @@
-"""Docker's one-line forms of ports and volumes, as the mappings that they stand for."""
+"""Expansion of Compose's short syntax for ports and volumes into the long syntax."""
 
 from __future__ import annotations
 
@@ -10,13 +10,16 @@ from swarm.compose.tree import Mapping, Node, Scalar
 _PORT_MAX = 65_535
 _NUMBER = re.compile("[0-9]{1,5}")
 _PROTOCOLS = ("tcp", "udp", "sctp")
-# With a slash only before a target: v:/data is a volume.
+# "c:/dir" counts as a Windows path only if a target follows, because "v:/data" mounts volume v.
 _WINDOWS_PATH = re.compile(r"[A-Za-z]:(\\|/[^:]*:/)")
 _PROPAGATIONS = ("private", "rprivate", "shared", "rshared", "slave", "rslave")
 
 
 def port_mappings(written: str, place: Place) -> list[Mapping]:
-    """[[IP:]PUBLISHED:]TARGET[/PROTOCOL], each a number or FIRST-LAST. Raises ComposeError."""
+    """Expand [[IP:]PUBLISHED:]TARGET[/PROTOCOL], in which ports may be ranges.
+
+    Raise ComposeError if the entry is invalid.
+    """
     ports, slash, protocol = written.partition("/")
     protocol = protocol.lower() if slash else "tcp"
     if protocol not in _PROTOCOLS:
@@ -24,15 +27,15 @@ def port_mappings(written: str, place: Place) -> list[Mapping]:
     address, _, target_text = ports.rpartition(":")
     host_ip, _, published_text = address.rpartition(":")
     targets = _parse_range(target_text, written, place)
-    # 0: one is picked, as without any.
-    wished = published_text.strip("0")
-    published = _parse_range(published_text, written, place) if wished else None
+    # A published port of 0 lets the cluster choose one, as does omitting it.
+    requested = published_text.strip("0")
+    published = _parse_range(published_text, written, place) if requested else None
     if published is None:
         pairs = [(str(target), "") for target in targets]
     elif len(published) == len(targets):
         pairs = [(str(t), str(p)) for t, p in zip(targets, published, strict=True)]
     elif len(targets) == 1:
-        # One of them is picked in Docker; the whole range is named here.
+        # Docker would pick one port from the range, but we publish all of them.
         pairs = [(str(targets[0]), f"{published[0]}-{published[-1]}")]
     else:
         raise ComposeError(place, f"port {written}: the two ranges have different lengths")
@@ -64,7 +67,7 @@ def _parse_range(text: str, written: str, place: Place) -> range:
 
 
 def volume_mapping(written: str, place: Place) -> Mapping:
-    """[SOURCE:]TARGET[:OPTIONS]. Raises ComposeError."""
+    """Expand a volume of the form [SOURCE:]TARGET[:OPTIONS], or raise ComposeError."""
     drive, rest = (written[:2], written[2:]) if _WINDOWS_PATH.match(written) else ("", written)
     parts = rest.split(":")
     parts[0] = drive + parts[0]
@@ -90,14 +93,14 @@ def _apply_option(option: str, entries: dict[str, Node], is_bind: bool, place: P
     elif option in ("rw", ""):
         pass
     elif option in ("z", "Z"):
-        # Of a volume too, as docker compose has it.
+        # Like docker compose, store the SELinux option under `bind` even for a volume.
         _set_nested(entries, "bind", "selinux", option, place)
     elif option in _PROPAGATIONS and is_bind:
         _set_nested(entries, "bind", "propagation", option, place)
     elif option == "nocopy":
         _set_nested(entries, "volume", "nocopy", True, place)
     else:
-        # Docker takes what it does not know; it is named as not used.
+        # Docker accepts unknown options. Storing one as `consistency` produces a warning later.
         entries["consistency"] = Scalar(option, place)
 
 

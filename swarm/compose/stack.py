@@ -1,4 +1,4 @@
-"""A project as what a stack's deployment asks of a manager."""
+"""Conversion of a Compose project to the specs and builds needed to deploy a stack."""
 
 from __future__ import annotations
 
@@ -26,14 +26,14 @@ class Build:
     service: str
     image: str
     context: str
-    # Relative to the context; empty: Dockerfile.
+    # The path is relative to the context. If it is empty, "Dockerfile" is used.
     dockerfile: str
-    # A Dockerfile's text, in place of a file.
+    # The text of `dockerfile_inline`, which replaces a Dockerfile on disk.
     inline: str
     target: str
     arguments: dict[str, str]
     labels: dict[str, str]
-    # More names for the image.
+    # Additional tags for the built image.
     tags: list[str]
     no_cache: bool
     place: Place
@@ -41,7 +41,7 @@ class Build:
 
 @dataclass(frozen=True, slots=True)
 class Stack:
-    """In the order in which services depend on each other."""
+    """Everything needed to deploy a stack, with its services in dependency order."""
 
     name: str
     services: list[api.ServiceSpec]
@@ -49,12 +49,12 @@ class Stack:
     configs: list[api.ConfigSpec]
     builds: list[Build]
     notes: list[Note]
-    # Where a part is written, by its noun and its name in the cluster: "service shop_web".
+    # The source location of each object, keyed by kind and name, as in "service shop_web".
     places: dict[str, Place]
 
 
 def check_stack_name(name: str) -> None:
-    """Raises ValueError."""
+    """Raise ValueError if the stack name contains invalid characters."""
     if not _NAME.fullmatch(name):
         raise ValueError(
             f'invalid stack name "{name}". Use only letters, digits, ".", "_" and "-".'
@@ -62,7 +62,7 @@ def check_stack_name(name: str) -> None:
 
 
 def stack_of(project: Project, name: str) -> Stack:
-    """Raises ComposeError for what can't be run as it is written."""
+    """Convert a project to a stack, or raise ComposeError if it can't be deployed."""
     names = Names(name)
     notes = list(project.notes)
     services: list[api.ServiceSpec] = []
@@ -102,7 +102,7 @@ def _in_order(services: dict[str, Mapping]) -> list[str]:
 
 
 def _awaited_services(services: dict[str, Mapping]) -> set[str]:
-    """Services that others wait for to complete."""
+    """Return the names of the services whose completion other services depend on."""
     found: set[str] = set()
     for service in services.values():
         for name, how in as_mapping(service.get("depends_on"), "depends_on").entries.items():
@@ -151,7 +151,7 @@ def _parse_build(
 
 
 def _network_notes(project: Project) -> list[Note]:
-    """One for all of them, where they are first used, and what of each has no effect."""
+    """Warn once that networks don't isolate services, and about each ignored network key."""
     notes = [
         Note(
             service.place_of("networks"),
@@ -177,7 +177,7 @@ def _network_notes(project: Project) -> list[Note]:
 
 
 def _is_host_network(name: str, node: Mapping) -> bool:
-    """Stacks ask for it by an external network that is called host."""
+    """Return True for an external network named "host", which requests host networking."""
     external = node.get("external")
     if isinstance(external, Scalar) and external.value is not True:
         return False

@@ -1,4 +1,4 @@
-"""Secrets and configs: those that a stack brings along, and which of its services get them."""
+"""Conversion of a Compose project's secrets and configs, and of references to them."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ _ID_MAX = 2**32 - 1
 def apply_files(
     container: api.ContainerSpec, fields: Fields, project: Project, names: Names
 ) -> None:
-    """Raises ComposeError."""
+    """Add the service's secret and config references, or raise ComposeError."""
     for entry in fields.section_list("secrets"):
         name, file = _parse_reference(entry, "secrets", project.secrets, names)
         container.secrets.append(api.SecretReference(secret_name=name, file=file))
@@ -80,7 +80,7 @@ def _own(
 
 
 def _read_data(fields: Fields, known: bytes | None) -> bytes:
-    """`known`: of the file, or of the variable that is named."""
+    """Return a secret's or config's data. `known` was read from its file or variable."""
     given = [key for key in _SOURCES if key in fields.node.entries]
     if len(given) > 1:
         raise fields.error(given[1], f"can't be used together with {given[0]}")

@@ -1,7 +1,4 @@
-"""A file's content as a tree in which every value knows its line.
-
-Trees are values: what changes one makes another.
-"""
+"""An immutable YAML tree in which every value records its file and line."""
 
 from __future__ import annotations
 
@@ -25,13 +22,13 @@ class Scalar:
 
     @property
     def text(self) -> str:
-        """As an environment variable or a flag has it."""
+        """The value as a string, in the form used for environment variables."""
         if self.value is None:
             return ""
         if isinstance(self.value, bool):
             return "true" if self.value else "false"
         if isinstance(self.value, float) and self.value.is_integer() and abs(self.value) < 1e21:
-            # As Go writes a number: 1.0 is 1.
+            # Go prints a whole float without a fraction, so 1.0 becomes "1".
             return str(int(self.value))
         return str(self.value)
 
@@ -51,19 +48,19 @@ class Mapping:
     entries: dict[str, Node]
     place: Place
     tag: str = ""
-    # Where the keys are written.
+    # The source location of each key.
     keys: dict[str, Place] = field(default_factory=dict[str, Place])
 
     def get(self, key: str) -> Node | None:
         return self.entries.get(key)
 
     def place_of(self, key: str) -> Place:
-        """Its own, where there is no such key."""
+        """Return the key's location, or that of the mapping if the key is missing."""
         known = self.entries.get(key)
         return self.keys.get(key) or (self.place if known is None else known.place)
 
     def with_key(self, key: str, value: Node, place: Place | None = None) -> Mapping:
-        """The same with `key` set."""
+        """Return a copy of the mapping with `key` set to `value`."""
         keys = (
             self.keys
             if place is None and key in self.keys
@@ -79,8 +76,11 @@ Node: TypeAlias = Scalar | Listing | Mapping
 
 
 def to_plain(node: Node, dollar: str = "$") -> Any:
-    """As a JSON parser would give it. `dollar`: what stands for one in values; in a file that is
-    to be read again it is $$."""
+    """Convert the tree to plain dicts, lists and scalars.
+
+    Each "$" in a value is replaced with `dollar`. Pass "$$" if the result will be interpolated
+    again.
+    """
     if isinstance(node, Mapping):
         return {key: to_plain(value, dollar) for key, value in node.entries.items()}
     if isinstance(node, Listing):
@@ -89,7 +89,7 @@ def to_plain(node: Node, dollar: str = "$") -> Any:
 
 
 def locate_path(node: Node, path: list[str | int]) -> Place:
-    """Where the value at `path` is written, or the last on the way that there is."""
+    """Return the location of the value at `path`, or of its closest existing ancestor."""
     place = node.place
     for step in path:
         if isinstance(node, Mapping) and isinstance(step, str) and step in node.entries:
@@ -104,7 +104,7 @@ def locate_path(node: Node, path: list[str | int]) -> Place:
 
 
 def at_path(node: Node, path: tuple[str, ...]) -> Node | None:
-    """The value at these keys, if there is one."""
+    """Return the node at a path of keys, or None if it doesn't exist."""
     found: Node | None = node
     for step in path:
         found = found.get(step) if isinstance(found, Mapping) else None
@@ -112,7 +112,7 @@ def at_path(node: Node, path: tuple[str, ...]) -> Node | None:
 
 
 def as_mapping(node: Node | None, what: str) -> Mapping:
-    """Raises ComposeError where it is another thing; nothing is an empty mapping."""
+    """Return the node as a mapping, treating null as empty, or raise ComposeError."""
     if isinstance(node, Mapping):
         return node
     if node is None or (isinstance(node, Scalar) and node.value is None):
@@ -121,7 +121,7 @@ def as_mapping(node: Node | None, what: str) -> Mapping:
 
 
 def as_listing(node: Node | None, what: str) -> Listing:
-    """Raises ComposeError where it is another thing; nothing is an empty list."""
+    """Return the node as a list, treating null as empty, or raise ComposeError."""
     if isinstance(node, Listing):
         return node
     if node is None or (isinstance(node, Scalar) and node.value is None):
@@ -130,7 +130,7 @@ def as_listing(node: Node | None, what: str) -> Listing:
 
 
 def as_text(node: Node, what: str) -> str:
-    """Raises ComposeError where it is no scalar."""
+    """Return a scalar's text. Raise ComposeError for a list or mapping."""
     if isinstance(node, Scalar):
         return node.text
     raise ComposeError(node.place, f"{what} must be a string")

@@ -1,7 +1,6 @@
-"""YAML to a tree: plain values as Docker's parser (go-yaml 3) takes them, with every line kept.
+"""YAML parsing that keeps line numbers and resolves scalars like Docker's go-yaml 3.
 
-Aliases are laid out in full, but only up to a size: a few lines of anchors can stand for more
-values than a machine has memory for.
+Aliases are expanded only up to a size limit, because a few nested anchors could exhaust memory.
 """
 
 from __future__ import annotations
@@ -31,7 +30,7 @@ _CORE = "tag:yaml.org,2002:"
 
 
 def parse(text: str, file: str) -> list[Mapping]:
-    """Its documents, at least one. Raises ComposeError, with the line."""
+    """Parse a file's YAML documents. Raise ComposeError if it is invalid or empty."""
     if len(text) > BYTES_MAX:
         raise ComposeError(Place(file), f"the file is larger than {BYTES_MAX >> 20} MiB")
     documents = [_read_document(root, file) for root in _compose_nodes(text, file)]
@@ -41,7 +40,7 @@ def parse(text: str, file: str) -> list[Mapping]:
 
 
 def _compose_nodes(text: str, file: str) -> list[Any]:
-    """The nodes of documents in which there is something."""
+    """Return the root node of each non-empty YAML document."""
     try:
         roots: Any = YAML(typ="safe", pure=True).compose_all(text)  # pyright: ignore
         return [root for root in roots if not _is_empty(root)]
@@ -77,7 +76,7 @@ def _read_document(root: Any, file: str) -> Mapping:
 
 
 class _Sizes:
-    """How many values a node stands for once its aliases are laid out."""
+    """Counts the values that a YAML node will have once its aliases are expanded."""
 
     def __init__(self, file: str) -> None:
         self._file = file
@@ -167,7 +166,7 @@ class _Reader:
 
 
 def _scalar_text(node: Any, place: Place) -> str:
-    """JSON writes what is beyond 16 bits as two escapes, which ruamel leaves apart."""
+    """Return a scalar's text, joining the surrogate pairs that ruamel leaves separate."""
     written = str(node.value)
     try:
         return written.encode("utf-16", "surrogatepass").decode("utf-16")
@@ -207,17 +206,17 @@ def _parse_integer(written: str) -> Plain:
     if digits.startswith(("0o", "0x")):
         return sign * int(digits, 0)
     if len(digits) > 1 and digits.startswith("0"):
-        # YAML 1.1's octal, as file modes are written.
+        # A leading zero means octal in YAML 1.1, which file modes rely on.
         return sign * int(digits, 8) if set(digits) <= set("01234567") else written
     return sign * int(digits)
 
 
 def dump(tree: Node) -> str:
-    """As a file that says the same."""
+    """Serialise the tree as YAML, escaping dollar signs so that it can be loaded again."""
     out = StringIO()
     writer: Any = YAML(typ="safe", pure=True)
     writer.default_flow_style = False
-    writer.width = BYTES_MAX  # no line is folded
+    writer.width = BYTES_MAX  # A huge width prevents line folding.
     writer.sort_base_mapping_type_on_output = False
     writer.dump(to_plain(tree, "$$"), out)
     return out.getvalue()

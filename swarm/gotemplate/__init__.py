@@ -1,12 +1,12 @@
-"""Go's text/template over JSON-like values, with the functions of Docker's client. Pure.
+"""An implementation of Go's text/template, with the extra functions of Docker's client.
 
-It serves `--format` of the command line and the templates in service specs. Source: the
-documentation of Go's package text/template; differences are in `Template.render`.
+It renders `--format` options and the templates in service specs. `Template.render` lists the
+differences from Go.
 
     >>> Template.parse("{{.Name | upper}}").render({"Name": "web"})
     'WEB'
 
-Parser and evaluator are loaded with the first template: most runs of a program have none.
+The parser and evaluator are imported on first use, because most commands need no template.
 """
 
 from __future__ import annotations
@@ -22,21 +22,21 @@ if TYPE_CHECKING:
     from swarm.gotemplate import nodes
 
 OWN_LIMITS = Limits(steps=2_000_000, characters=64 << 20)
-"""For templates of the user who runs the program: guards against mistakes only."""
+"""Generous limits for the local user's templates, which only guard against mistakes."""
 
 UNTRUSTED_LIMITS = Limits(steps=20_000, characters=256 << 10)
-"""For templates that came with a request: some 20 ms of work and 256 Ki characters."""
+"""Strict limits for templates from requests, which allow about 20 ms of work."""
 
 
 class Template:
-    """A parsed template; may be rendered any number of times."""
+    """A parsed template that can be rendered any number of times."""
 
     def __init__(self, tree: nodes.Tree) -> None:
         self._tree = tree
 
     @classmethod
     def parse(cls, text: str) -> Template:
-        """Parse `text`. Raises TemplateError, e.g. `template: :1: unclosed action`."""
+        """Parse a template, or raise TemplateError."""
         from swarm.gotemplate.parser import parse
 
         return cls(parse(text))
@@ -49,12 +49,11 @@ class Template:
         limits: Limits = OWN_LIMITS,
         absent: Mapping[str, object] | None = None,
     ) -> str:
-        """The text for `data` (dict, list, str, int, float, bool, None).
+        """Render the template with JSON-like `data`, or raise TemplateError.
 
-        A key that is not there prints as `<no value>`; with `strict` it is an error. One that
-        `absent` has is there in every map that lacks it, with that value. `functions` come on top
-        of the standard ones. A callable in a map is a method: `{{.Label "x"}}`. Unlike Go's, `join`
-        takes a list of anything. Raises TemplateError only.
+        A missing key takes its value from `absent`. Otherwise it prints as `<no value>`, or is an
+        error if `strict` is set. `functions` extend the standard ones. A callable in a map acts as
+        a method, as in `{{.Label "x"}}`. Unlike in Go, `join` accepts a list of any type.
         """
         from swarm.gotemplate.evaluator import Execution
 

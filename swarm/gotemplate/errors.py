@@ -1,7 +1,7 @@
-"""The one exception of this package."""
+"""The exception that template parsing and rendering raise."""
 
 from __future__ import annotations
 
 
 class TemplateError(Exception):
-    """A template that does not parse or can't be rendered; one line in the words of Go."""
+    """A template can't be parsed or rendered. The message matches Go's."""

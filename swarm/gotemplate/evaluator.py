@@ -1,4 +1,4 @@
-"""Runs a syntax tree over a value, with the semantics and the errors of Go's text/template."""
+"""Evaluation of a template's syntax tree, with Go's semantics and error messages."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ from swarm.gotemplate.values import (
 from swarm.model.units import quote
 
 MAX_DEPTH = 150
-"""Nested blocks, parentheses and template calls while rendering."""
+"""The maximum nesting of blocks, parentheses and template calls during rendering."""
 
 _LONGEST_QUOTE = 100
 _KINDS = {"s": "string", "i": "int", "l": "[]string"}
@@ -37,16 +37,15 @@ _NOTHING: Any = object()
 
 
 class _Break(Exception):  # noqa: N818 - control flow, no error
-    """`{{break}}`."""
+    """Raised by `{{break}}` to leave the enclosing range."""
 
 
 class _Continue(Exception):  # noqa: N818 - control flow, no error
-    """`{{continue}}`."""
+    """Raised by `{{continue}}` to start the next iteration of the enclosing range."""
 
 
 class Execution:
-    """One rendering. `strict`: a missing key is an error (Docker's `inspect`), unless `absent`
-    says what it is where it is not there."""
+    """The state of one rendering of a template. `Template.render` describes the options."""
 
     def __init__(
         self,
@@ -74,7 +73,7 @@ class Execution:
         self._data = data
 
     def run(self) -> str:
-        """The rendered text. Raises TemplateError."""
+        """Return the rendered text, or raise TemplateError."""
         for name, position in self._tree.functions.items():
             if name not in self._functions and name not in ("and", "or"):
                 line = self._tree.source.count("\n", 0, position) + 1
@@ -82,10 +81,8 @@ class Execution:
         self._run_block(self._tree.body, self._data)
         return "".join(self._output)
 
-    # Errors and limits
-
     def _error(self, node: nodes.Node | None, reason: str) -> TemplateError:
-        """An error that points at `node`, or at what was looked at last."""
+        """Return an error located at `node`, or else at the most recently evaluated node."""
         node = node or self._current
         before = self._tree.source[: node.position]
         line = before.count("\n") + 1
@@ -108,13 +105,13 @@ class Execution:
             raise self._error(node, f"nested deeper than {MAX_DEPTH}")
 
     def _with_position(self, node: nodes.Node, make: Callable[[], Any]) -> Any:
-        """What `make` returns; an error of the formatter's budget gets its place."""
+        """Call `make`, and add the node's position to any TemplateError that it raises."""
         try:
             return make()
         except TemplateError as error:
             raise self._error(node, str(error)) from error
 
-    # Statements
+    # Executing statements
 
     def _run_block(self, block: nodes.Block, dot: Any) -> None:
         self._enter_level(block)
@@ -214,7 +211,7 @@ class Execution:
         self._depth -= 1
         self._variables, self._name = variables, name
 
-    # Pipelines
+    # Evaluating pipelines
 
     def _eval_pipeline(self, pipeline: nodes.Pipeline, dot: Any) -> Any:
         self._enter_level(pipeline)
@@ -256,7 +253,6 @@ class Execution:
         return value
 
     def _eval_operand(self, operand: nodes.Operand, dot: Any) -> Any:
-        """The value of an argument."""
         self._count_step(operand)
         if isinstance(operand, nodes.Dot):
             return dot
@@ -281,7 +277,7 @@ class Execution:
                 self._variables[index] = (name, value)
                 return
 
-    # Fields
+    # Evaluating fields and methods
 
     def _eval_chain(
         self,
@@ -291,7 +287,7 @@ class Execution:
         command: nodes.Command,
         final: Any,
     ) -> Any:
-        """`value` followed along `names`; arguments go to the last, which then is a method."""
+        """Evaluate a chain of fields such as `.A.B`, passing any arguments to the last one."""
         of_map = False
         for name in names[:-1]:
             value = self._eval_field(value, name, (), of_map=of_map)
@@ -329,7 +325,7 @@ class Execution:
     def _call_method(
         self, name: str, method: Callable[..., Any], own: list[Any], arguments: list[Any]
     ) -> Any:
-        """Methods take texts alone; `own` is what they are called on, where they are given it."""
+        """Call a method with string arguments. `own` holds its receiver, if it takes one."""
         want = len(signature(method).parameters) - len(own)
         if len(arguments) != want:
             reason = f"wrong number of args for {name}: want {want} got {len(arguments)}"
@@ -340,7 +336,7 @@ class Execution:
                 raise self._error(None, reason)
         return self._safe_call(None, name, method, (*own, *arguments))
 
-    # Functions
+    # Calling template functions
 
     def _eval_call(self, command: nodes.Command, node: nodes.Function, dot: Any, final: Any) -> Any:
         if node.name in ("and", "or"):
@@ -374,7 +370,7 @@ class Execution:
     def _short_circuit(
         self, command: nodes.Command, node: nodes.Function, dot: Any, final: Any
     ) -> Any:
-        """`and` and `or`: arguments are evaluated until the outcome is known."""
+        """Evaluate `and` or `or`, stopping at the first argument that decides the result."""
         operands = command.operands[1:]
         if not operands and final is _NOTHING:
             raise self._error(node, f"wrong number of args for {node.name}: want at least 1 got 0")
@@ -393,7 +389,7 @@ class Execution:
         raise self._error(node, f"wrong number of args for {node}: want {least}{want} got {got}")
 
     def _check_arg(self, node: nodes.Operand, function: GoFunction, index: int, value: Any) -> Any:
-        """`value` as an argument: nothing is nil, and it must be of the kind that is wanted."""
+        """Check an argument against the function's signature, converting MISSING to None."""
         value = None if value is MISSING else value
         if function.signature is None:
             return value

@@ -1,7 +1,7 @@
-"""Go's fmt for JSON-like values: Sprint, Sprintln and Sprintf, within a budget of characters.
+"""Go's Sprint, Sprintln and Sprintf for JSON-like values, with a limit on output size.
 
-Source: the documentation of Go's package fmt. What a verb can't do to a value is part of the text,
-as in Go (`%!d(string=hi)`), never an error.
+As in Go's fmt package, a verb that doesn't suit its value prints a marker such as `%!d(string=hi)`
+instead of raising an error.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ _PREFIXES = {"b": "0b", "o": "0", "x": "0x", "X": "0X"}
 
 @dataclass(frozen=True, slots=True)
 class Directive:
-    """One `%…` of a format: its flags, width, precision and verb."""
+    """One printf directive, such as `%-8.2f`, split into its parts."""
 
     verb: str
     flags: str = ""
@@ -45,14 +45,14 @@ PLAIN = Directive("v")
 
 
 class Formatter:
-    """Makes text and counts it; over `limit` characters it raises TemplateError."""
+    """Formats values, and raises TemplateError once the output exceeds `limit` characters."""
 
     def __init__(self, limit: int) -> None:
         self._limit = limit
         self._used = 0
 
     def sprint(self, operands: Sequence[Any]) -> str:
-        """Operands in a row, with a space between two that are not strings (fmt.Sprint)."""
+        """Concatenate the operands, adding a space between two non-strings (fmt.Sprint)."""
         pieces: list[str] = []
         previous_is_text = True
         for operand in operands:
@@ -64,15 +64,15 @@ class Formatter:
         return "".join(pieces)
 
     def sprintln(self, operands: Sequence[Any]) -> str:
-        """Operands with spaces between all, and a line's end (fmt.Sprintln)."""
+        """Join the operands with spaces and append a newline (fmt.Sprintln)."""
         return " ".join([self.format(operand) for operand in operands]) + "\n"
 
     def sprintf(self, template: str, operands: Sequence[Any]) -> str:
-        """Operands by the directives of `template` (fmt.Sprintf)."""
+        """Format the operands according to a printf format string (fmt.Sprintf)."""
         return _Printf(self, template, operands).render()
 
     def format(self, value: Any, directive: Directive = PLAIN, depth: int = 0) -> str:
-        """One value by one directive; lists and maps apply it to what they hold."""
+        """Format one value. For a list or map, the directive applies to each element."""
         if depth > _MAX_DEPTH:
             raise TemplateError(f"value nested deeper than {_MAX_DEPTH}")
         if isinstance(value, bytes) and directive.verb in "sqxX":
@@ -86,12 +86,12 @@ class Formatter:
         return self.count_text(_pad_text(_format_scalar(value, directive), directive))
 
     def count_text(self, text: str) -> str:
-        """Count `text` against the budget and return it."""
+        """Count `text` against the output limit and return it."""
         self.reserve_chars(len(text))
         return text
 
     def reserve_chars(self, characters: int) -> None:
-        """Count characters that are about to be made."""
+        """Count characters against the output limit before they are allocated."""
         self._used += characters
         if self._used > self._limit:
             raise TemplateError(f"output is longer than {self._limit} characters")
@@ -115,7 +115,7 @@ class Formatter:
 
 
 class _Printf:
-    """One run over a format string."""
+    """The state of one pass over a printf format string."""
 
     def __init__(self, formatter: Formatter, template: str, operands: Sequence[Any]) -> None:
         self._formatter = formatter
@@ -188,7 +188,7 @@ class _Printf:
         return min(int(digits[:8]), MAX_WIDTH) if digits else None
 
     def _read_index(self) -> bool:
-        """Read `[n]`, which names the operand to go on with; False where it names none."""
+        """Read an optional argument index such as `[2]`. Return False if it is invalid."""
         if self._peek() != "[":
             return True
         self._reordered = True
@@ -215,7 +215,7 @@ def _is_go_syntax(directive: Directive) -> bool:
 
 
 def _format_scalar(value: Any, directive: Directive) -> str:
-    """The text of a value that holds no others, before padding."""
+    """Format a scalar value without padding."""
     if directive.verb == "T":
         return type_name(value)
     if is_nil(value):
@@ -298,7 +298,7 @@ def _format_string(value: str, directive: Directive) -> str | None:
 
 
 def _format_bytes(value: bytes, directive: Directive) -> str:
-    """As the text that they are."""
+    """Format bytes as hex digits or as UTF-8 text, depending on the verb."""
     if directive.verb in "xX":
         return value.hex().upper() if directive.verb == "X" else value.hex()
     text = value.decode("utf-8", "replace")

@@ -1,7 +1,7 @@
-"""The functions of text/template and those that Docker's client adds to them.
+"""The built-in functions of Go templates, and those that Docker's client adds.
 
-Each gets the values of its arguments (a missing one is None) and returns a value; what it can't do
-is a ValueError in Go's words, which the evaluator places.
+A missing value is passed as None. Functions raise ValueError with Go's message, and the evaluator
+adds the position.
 """
 
 from __future__ import annotations
@@ -36,9 +36,9 @@ _BAD_TYPE = "invalid type for comparison"
 
 @dataclass(frozen=True, slots=True)
 class Signature:
-    """What a function takes: one letter an argument (s string, i int, l list, a any).
+    """A template function's argument types, one letter each (s string, i int, l list, a any).
 
-    `variadic`: the last may be repeated, or left out.
+    If `variadic` is True, the last argument may be repeated or omitted.
     """
 
     arguments: str
@@ -54,14 +54,14 @@ class Signature:
 
 @dataclass(frozen=True, slots=True)
 class GoFunction:
-    """A function, and what its arguments must be; without a signature anything goes."""
+    """A template function. Its arguments are type-checked only if it has a signature."""
 
     call: Callable[..., Any]
     signature: Signature | None = None
 
 
 def standard_functions(formatter: Formatter) -> dict[str, GoFunction]:
-    """All functions by name; `formatter` counts the text that they make."""
+    """Return the built-in functions by name. `formatter` limits the size of their output."""
     printers = _Printers(formatter)
     texts = _Texts(formatter)
     one_string, any_values = Signature("s"), Signature("a", variadic=True)
@@ -93,7 +93,7 @@ def standard_functions(formatter: Formatter) -> dict[str, GoFunction]:
     }
 
 
-# Comparison
+# Comparison functions
 
 
 def _basic_kind(value: Any) -> str:
@@ -154,7 +154,7 @@ def _not(value: Any) -> bool:
     return not is_true(value)
 
 
-# Parts of values
+# Functions for length, indexing and slicing
 
 
 def _len(value: Any) -> int:
@@ -220,11 +220,11 @@ def _slice(value: Any, *bounds: Any) -> Any:
     return part.decode("utf-8", "replace") if isinstance(value, str) else part
 
 
-# Text
+# Functions that produce text
 
 
 class _Printers:
-    """The functions that print values."""
+    """The template functions print, println and printf, and their escaping variants."""
 
     def __init__(self, formatter: Formatter) -> None:
         self._formatter = formatter
@@ -239,7 +239,7 @@ class _Printers:
         return self._formatter.sprintf(template, operands)
 
     def print_escaped(self, escape: Callable[[str], str], *operands: Any) -> str:
-        """The operands as `print` shows them (nothing is "<no value>"), escaped."""
+        """Format the operands like `print`, with nil as "<no value>", and escape the result."""
         shown = ["<no value>" if is_nil(operand) else operand for operand in operands]
         return self._formatter.count_text(escape(self._formatter.sprint(shown)))
 
@@ -261,7 +261,7 @@ def _escape_query(text: str) -> str:
 
 
 class _Texts:
-    """What Docker adds (docker/cli templates/templates.go)."""
+    """The string functions that Docker adds to templates (docker/cli templates/templates.go)."""
 
     def __init__(self, formatter: Formatter) -> None:
         self._formatter = formatter
@@ -308,8 +308,7 @@ class _Texts:
 
 
 def to_json(value: Any, indent: int | None = None) -> str:
-    """JSON as Go's encoder writes it, keys in the order of the mapping, on one line or indented.
-    An object's methods are no part of it."""
+    """Encode a value as JSON with Go's spacing, keeping key order and omitting methods."""
     if is_mapping(value):
         value = {key: item for key, item in as_mapping(value).items() if not callable(item)}
     separators = (",", ":") if indent is None else (",", ": ")
@@ -319,7 +318,7 @@ def to_json(value: Any, indent: int | None = None) -> str:
 
 
 def _json_default(value: Any) -> Any:
-    """What the JSON encoder does not know: other mappings, bytes, and methods further in."""
+    """Convert the values that the json module can't encode, such as bytes and methods."""
     if isinstance(value, bytes):
         return base64.b64encode(value).decode()
     if is_mapping(value):

@@ -1,6 +1,6 @@
-"""Splits a template's source into tokens, by the rules of Go's text/template.
+"""The lexer for Go templates.
 
-Errors are tokens too: the parser raises them when it gets there, as Go does.
+As in Go, a lexical error becomes a token, and the parser raises it when it reaches that token.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ _UNTERMINATED = {
 
 
 class Kind(Enum):
-    """What a token is; the values serve messages only."""
+    """The type of a template token."""
 
     TEXT = "text"
     LEFT = "left delimiter"
@@ -74,14 +74,14 @@ class Kind(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Token:
-    """A piece of the source; `position` counts characters from its start."""
+    """A template token, whose `position` is its character offset in the source."""
 
     kind: Kind
     text: str
     position: int
 
     def __str__(self) -> str:
-        """As Go's messages name it."""
+        """Describe the token as Go's error messages do."""
         if self.kind is Kind.EOF:
             return "EOF"
         if self.kind is Kind.ERROR:
@@ -94,7 +94,7 @@ class Token:
 
 
 def tokenize(source: str) -> Iterator[Token]:
-    """The tokens of `source`, ending with EOF or with the first ERROR."""
+    """Yield the tokens of `source`, ending with EOF or with the first ERROR."""
     position = 0
     while True:
         start = source.find(LEFT, position)
@@ -127,14 +127,14 @@ def tokenize(source: str) -> Iterator[Token]:
 
 
 def _trims_left(source: str, start: int) -> bool:
-    """Whether the delimiter at `start` is `{{- `, which eats the space before it."""
+    """Return True if the delimiter at `start` is `{{- `, which trims preceding whitespace."""
     if start < 0 or source[start + 2 : start + 3] != "-":
         return False
     return source[start + 3 : start + 4] in tuple(_SPACE)
 
 
 def _right_delimiter(source: str, position: int) -> int | None:
-    """Where the text after `}}` or ` -}}` at `position` starts; None without a delimiter there."""
+    """Return the offset after a closing `}}` or ` -}}` at `position`, or None if absent."""
     if source.startswith(RIGHT, position):
         return position + len(RIGHT)
     if source[position : position + 1] in tuple(_SPACE) and source.startswith(
@@ -158,7 +158,7 @@ def _comment_end(source: str, start: int) -> int | Token:
 
 
 def _lex_action(source: str, position: int, depth: int) -> tuple[Token, int, int]:
-    """The next token within an action, where it ends, and how many parentheses are open then."""
+    """Return the next token in an action, its end offset and the new parenthesis depth."""
     end = _right_delimiter(source, position)
     if end is not None:
         if depth:
@@ -221,7 +221,8 @@ def _lex_quoted(source: str, position: int) -> tuple[Token, int]:
 
 def _lex_number(source: str, position: int) -> tuple[Token, int]:
     match = _NUMBER.match(source, position)
-    end = match.end() if match else position + 1  # a sign alone: the parser says what is wrong
+    # A lone sign becomes a number token, which the parser then rejects.
+    end = match.end() if match else position + 1
     after = source[end : end + 1]
     if after == "_" or after.isalnum() or (match is not None and after in ("+", "-")):
         bad = source[position : end + 1]
@@ -230,7 +231,7 @@ def _lex_number(source: str, position: int) -> tuple[Token, int]:
 
 
 def _lex_field(source: str, position: int, named: Kind, bare: Kind) -> tuple[Token, int]:
-    """`.Name` or `$name`, or the dot or dollar alone."""
+    """Read `.Name`, `$name`, a bare dot or a bare dollar sign."""
     word = _WORD.match(source, position + 1)
     if word is None:
         return Token(bare, source[position], position), position + 1
@@ -251,7 +252,7 @@ def _lex_word(source: str, position: int) -> tuple[Token, int]:
 
 
 def _check_end(source: str, token: Token, end: int) -> tuple[Token, int]:
-    """`token`, unless what follows it can't follow a name."""
+    """Return `token`, or an error token if an invalid character follows the name."""
     after = source[end : end + 1]
     if not after or after in _SPACE or after in ".,|:=()" or source.startswith(RIGHT, end):
         return token, end
@@ -259,6 +260,6 @@ def _check_end(source: str, token: Token, end: int) -> tuple[Token, int]:
 
 
 def code_point(char: str) -> str:
-    """A character as Go's %#U shows it: U+0040 '@'."""
+    """Format a character like Go's %#U, for example U+0040 '@'."""
     shown = f" '{char}'" if char.isprintable() else ""
     return f"U+{ord(char):04X}{shown}"

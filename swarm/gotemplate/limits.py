@@ -5,7 +5,7 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True, slots=True)
 class Limits:
-    """What one rendering may use: steps of evaluation, and characters made on the way."""
+    """The maximum evaluation steps and generated characters for rendering one template."""
 
     steps: int
     characters: int

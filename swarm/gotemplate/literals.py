@@ -1,4 +1,4 @@
-"""Go's literals in a template's source: strings, characters and numbers."""
+"""Parsing of Go's string, character and number literals."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ _INT64 = 2**63
 
 
 def unquote(text: str) -> str:
-    """The value of a quoted Go string or character; raises ValueError "invalid syntax"."""
+    """Decode a quoted Go string or character. Raise ValueError for an invalid escape."""
     quote, body = text[0], text[1:-1]
     if quote == "`":
         return body.replace("\r", "")
@@ -38,7 +38,7 @@ def unquote(text: str) -> str:
 
 
 def _read_escape(body: str, position: int, quote: str) -> tuple[str, int]:
-    """The character of the escape whose letter is at `position`, and where it ends."""
+    """Decode the escape sequence at `position`, and return its character and end offset."""
     letter = body[position : position + 1]
     if letter in _SIMPLE_ESCAPES:
         return _SIMPLE_ESCAPES[letter], position + 1
@@ -58,10 +58,7 @@ def _read_escape(body: str, position: int, quote: str) -> tuple[str, int]:
 
 
 def parse_number(text: str) -> int | float:
-    """An integer, or a float where it has a point or an exponent.
-
-    Raises ValueError: "illegal number syntax" or "integer overflow".
-    """
+    """Parse a Go integer or float. Raise ValueError for bad syntax or overflow."""
     if len(text) > _MAX_DIGITS:
         raise ValueError("integer overflow")
     if _INTEGER.fullmatch(text):

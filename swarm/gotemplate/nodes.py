@@ -1,4 +1,4 @@
-"""The syntax tree of a template. Each node prints as source again, as Go's errors quote it."""
+"""The syntax tree of a template. Nodes print as source code for use in error messages."""
 
 from __future__ import annotations
 
@@ -11,14 +11,14 @@ Literal = str | int | float | bool
 
 @dataclass(frozen=True, slots=True)
 class Node:
-    """`position`: characters from the start of the source; what an error points at."""
+    """A syntax tree node, whose `position` is its character offset in the source."""
 
     position: int
 
 
 @dataclass(frozen=True, slots=True)
 class Text(Node):
-    """Text outside of actions."""
+    """Literal text outside of `{{ }}` actions."""
 
     text: str
 
@@ -28,7 +28,7 @@ class Text(Node):
 
 @dataclass(frozen=True, slots=True)
 class Dot(Node):
-    """The current value, `.`."""
+    """The dot (`.`), which stands for a template's current value."""
 
     def __str__(self) -> str:
         return "."
@@ -36,15 +36,13 @@ class Dot(Node):
 
 @dataclass(frozen=True, slots=True)
 class Nil(Node):
-    """The literal `nil`."""
-
     def __str__(self) -> str:
         return "nil"
 
 
 @dataclass(frozen=True, slots=True)
 class Constant(Node):
-    """A literal; `source` is how it was written."""
+    """A literal value together with its original spelling in `source`."""
 
     value: Literal
     source: str
@@ -55,7 +53,7 @@ class Constant(Node):
 
 @dataclass(frozen=True, slots=True)
 class Field(Node):
-    """`.A.B`, looked up in the current value."""
+    """A field access on the current value, such as `.A.B`."""
 
     names: tuple[str, ...]
 
@@ -65,7 +63,7 @@ class Field(Node):
 
 @dataclass(frozen=True, slots=True)
 class Variable(Node):
-    """`$x.A.B`; `name` has its dollar."""
+    """A variable with optional fields, such as `$x.A.B`. `name` includes the dollar sign."""
 
     name: str
     names: tuple[str, ...] = ()
@@ -76,7 +74,7 @@ class Variable(Node):
 
 @dataclass(frozen=True, slots=True)
 class Function(Node):
-    """A function by name."""
+    """A reference to a template function by name."""
 
     name: str
 
@@ -86,7 +84,7 @@ class Function(Node):
 
 @dataclass(frozen=True, slots=True)
 class Chain(Node):
-    """`(pipeline).A.B`."""
+    """A field access on the result of an expression, such as `(pipeline).A.B`."""
 
     operand: Operand
     names: tuple[str, ...]
@@ -97,7 +95,7 @@ class Chain(Node):
 
 @dataclass(frozen=True, slots=True)
 class Command(Node):
-    """Operands in a row: a function or field with its arguments, or one value."""
+    """One stage of a pipeline, which is either a call with arguments or a single value."""
 
     operands: tuple[Operand, ...]
 
@@ -110,7 +108,7 @@ class Command(Node):
 
 @dataclass(frozen=True, slots=True)
 class Pipeline(Node):
-    """Commands joined by `|`; their value goes to `variables`, where there are any."""
+    """Commands joined by `|`, whose result is optionally assigned to `variables`."""
 
     commands: tuple[Command, ...]
     variables: tuple[str, ...] = ()
@@ -125,7 +123,7 @@ class Pipeline(Node):
 
 @dataclass(frozen=True, slots=True)
 class Block(Node):
-    """A run of nodes."""
+    """A sequence of template statements."""
 
     nodes: tuple[Statement, ...] = ()
 
@@ -135,7 +133,7 @@ class Block(Node):
 
 @dataclass(frozen=True, slots=True)
 class Action(Node):
-    """`{{pipeline}}`."""
+    """A statement of the form `{{pipeline}}`, which prints or assigns a value."""
 
     pipeline: Pipeline
 
@@ -145,7 +143,7 @@ class Action(Node):
 
 @dataclass(frozen=True, slots=True)
 class Control(Node):
-    """`if`, `with` or `range`, by `keyword`, with its two branches."""
+    """An `if`, `with` or `range` statement with an optional `else` branch."""
 
     keyword: str
     pipeline: Pipeline
@@ -159,7 +157,7 @@ class Control(Node):
 
 @dataclass(frozen=True, slots=True)
 class Jump(Node):
-    """`break` or `continue`."""
+    """A `break` or `continue` statement."""
 
     keyword: str
 
@@ -169,7 +167,7 @@ class Jump(Node):
 
 @dataclass(frozen=True, slots=True)
 class Call(Node):
-    """`{{template "name" pipeline}}`."""
+    """A call of a named template, written `{{template "name" pipeline}}`."""
 
     name: str
     pipeline: Pipeline | None
@@ -185,7 +183,10 @@ Statement = Text | Action | Control | Jump | Call
 
 @dataclass(frozen=True, slots=True)
 class Tree:
-    """A parsed source: its main body, what it defines, and where it names which function first."""
+    """A parsed template with its named definitions.
+
+    `functions` maps each function name to the offset of its first use.
+    """
 
     source: str
     body: Block

@@ -1,4 +1,4 @@
-"""Source to syntax tree: a recursive descent with the grammar and the errors of text/template."""
+"""A recursive descent parser with the grammar and error messages of Go's text/template."""
 
 from __future__ import annotations
 
@@ -11,10 +11,10 @@ from swarm.gotemplate.literals import parse_number, unquote
 from swarm.model.units import quote
 
 MAX_NESTING = 60
-"""Control structures and parentheses within one another; Python's recursion limit is far."""
+"""The maximum nesting of blocks and parentheses, well below Python's recursion limit."""
 
 MAX_SOURCE = 1 << 20
-"""Characters of a template."""
+"""The maximum length of a template in characters."""
 
 _OPERAND_STARTS = frozenset(
     (
@@ -32,7 +32,7 @@ _OPERAND_STARTS = frozenset(
 
 
 def parse(source: str) -> nodes.Tree:
-    """The tree of `source`. Raises TemplateError: `template: :LINE: what is wrong`."""
+    """Parse a template into a syntax tree, or raise TemplateError with the line number."""
     if len(source) > MAX_SOURCE:
         raise TemplateError(f"template: :1: longer than {MAX_SOURCE} characters")
     return _Parser(source).parse_tree()
@@ -56,7 +56,7 @@ class _Parser:
             self._fail(f"unexpected {{{{{end.text}}}}}")
         return nodes.Tree(self._source, body, self._definitions, self._functions)
 
-    # Tokens
+    # Reading tokens
 
     def _next_token(self) -> Token:
         token = self._pushed.pop() if self._pushed else next(self._tokens)
@@ -64,7 +64,7 @@ class _Parser:
         return token
 
     def _push_back(self, *tokens: Token) -> None:
-        """Give tokens back; the first of them is read next."""
+        """Unread tokens so that the first of them is returned next."""
         self._pushed.extend(reversed(tokens))
 
     def _peek(self) -> Token:
@@ -87,7 +87,7 @@ class _Parser:
             self._reject_token(token, context)
         return token
 
-    # Errors
+    # Reporting syntax errors
 
     def _fail(self, reason: str) -> NoReturn:
         line = self._source.count("\n", 0, self._last_position) + 1
@@ -103,10 +103,10 @@ class _Parser:
         if self._nesting > MAX_NESTING:
             self._fail(f"nested deeper than {MAX_NESTING}")
 
-    # Statements
+    # Parsing statements
 
     def _parse_list(self, *, top: bool = False) -> tuple[nodes.Block, Token | None]:
-        """Statements up to `{{end}}` or `{{else`, the keyword that ended them, or None at EOF."""
+        """Parse statements up to `end` or `else`, and return them with that token (None at EOF)."""
         found: list[nodes.Statement] = []
         start = self._peek_non_space().position
         while True:
@@ -163,7 +163,7 @@ class _Parser:
         return nodes.Control(pipeline.position, keyword, pipeline, body, otherwise)
 
     def _parse_else(self, keyword: str) -> tuple[nodes.Block, Token | None]:
-        """The other branch. `{{else if x}}` is an `{{if x}}` within it that shares its end."""
+        """Parse an else branch, treating `{{else if x}}` as a nested `if` with the same `end`."""
         following = self._peek_non_space()
         if following.kind is Kind.KEYWORD and following.text == keyword and keyword != "range":
             self._next_non_space()
@@ -176,7 +176,7 @@ class _Parser:
         return otherwise, end
 
     def _parse_end(self, end: Token | None) -> None:
-        """Read the rest of `{{end}}`; a nested `else if` has read it already."""
+        """Read the rest of `{{end}}`, unless a nested `else if` has already consumed it."""
         if end is not None:
             self._expect(Kind.RIGHT, "end")
 
@@ -230,7 +230,7 @@ class _Parser:
     def _parse_name(self, context: str) -> str:
         return self._unquote_token(self._expect(Kind.STRING, context))
 
-    # Pipelines
+    # Parsing pipelines
 
     def _parse_pipeline(self, context: str, end: Kind) -> nodes.Pipeline:
         position = self._peek_non_space().position
@@ -248,7 +248,7 @@ class _Parser:
                 self._reject_token(token, context)
 
     def _parse_targets(self, context: str) -> tuple[tuple[str, ...], bool]:
-        """The variables that a pipeline starts with: `$x :=`, `$x =`, `$k, $v :=`."""
+        """Parse the variables at the start of a pipeline, as in `$x :=`, `$x =` or `$k, $v :=`."""
         names: list[str] = []
         while self._peek_non_space().kind is Kind.VARIABLE:
             variable = self._next_non_space()

@@ -1,4 +1,4 @@
-"""What JSON-like Python values are to a Go template: their types, truth, order and text."""
+"""Go's rules for types, truth and ordering, applied to JSON-like Python values."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ _LARGE_EXPONENT = 6
 
 
 class Missing:
-    """The type of `MISSING`, what a key that isn't there evaluates to."""
+    """The type of `MISSING`, the result of looking up a key that doesn't exist."""
 
     def __repr__(self) -> str:
         return "<no value>"
@@ -19,20 +19,24 @@ MISSING = Missing()
 
 
 class Stringer:
-    """A number or a text that is printed as its `str` says, as Go's Stringers are. A template may
-    call its `methods`, which are given it first."""
+    """A mixin for numbers and strings that print through `__str__`, like Go's Stringer.
+
+    Templates can call the functions in `methods`, which receive the value as their first argument.
+    """
 
     __slots__ = ()
     methods: ClassVar[Mapping[str, Callable[..., object]]] = {}
 
 
 class TextMap(dict[str, str]):
-    """Go's map[string]string: for a key that it lacks `.Key` is no value, which is no error, and
-    `index` gives the empty text."""
+    """A Go map[string]string, in which a missing key is never an error.
+
+    `.Key` then gives no value, and `index` gives an empty string.
+    """
 
 
 class StrictTextMap(TextMap):
-    """The same where `.Key` has to be there, as in templates of Docker's services."""
+    """A TextMap in which `.Key` must exist, as in Docker's service templates."""
 
 
 def is_mapping(value: object) -> bool:
@@ -40,7 +44,7 @@ def is_mapping(value: object) -> bool:
 
 
 def is_sequence(value: object) -> bool:
-    """Bytes are numbers in a row, as Go's []byte is."""
+    """Return True for lists, tuples and bytes, which all behave like Go slices."""
     return isinstance(value, list | tuple | bytes)
 
 
@@ -49,7 +53,7 @@ def is_nil(value: object) -> bool:
 
 
 def type_name(value: object) -> str:
-    """The Go type that a value of JSON has."""
+    """Return the name of the Go type that corresponds to a JSON value."""
     if isinstance(value, bool):
         return "bool"
     if isinstance(value, int):
@@ -68,12 +72,12 @@ def type_name(value: object) -> str:
 
 
 def is_true(value: object) -> bool:
-    """Whether Go's `if` takes the value for true: it is not empty and not zero."""
+    """Return True if Go's `if` would accept the value, meaning it is not empty or zero."""
     return value is not MISSING and bool(value)
 
 
 def sorted_items(value: Mapping[Any, Any]) -> list[tuple[Any, Any]]:
-    """Pairs of a map by key, as Go prints and ranges over it."""
+    """Return a map's items sorted by key, the order in which Go templates visit them."""
     try:
         return sorted(value.items(), key=_first)
     except TypeError:
@@ -97,7 +101,7 @@ def as_sequence(value: object) -> Sequence[Any]:
 
 
 def float_text(number: float, precision: int | None = None) -> str:
-    """A float as Go's %g: the shortest text that reads back, an exponent from 1e+06 on."""
+    """Format a float like Go's %g, using an exponent for values of 1e+06 and above."""
     if number != number:
         return "NaN"
     if number in (float("inf"), float("-inf")):

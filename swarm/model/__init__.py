@@ -1,1 +1,4 @@
-"""What managers, workers and clients share: units, defaults, references, states. No I/O."""
+"""Units, defaults, image references and states shared by managers, workers and clients.
+
+Nothing in this package does I/O.
+"""

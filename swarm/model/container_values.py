@@ -1,13 +1,13 @@
-"""Rules for values of a container that may come out of a template, such as its hostname.
+"""Validation of container settings that may contain templates, such as the hostname.
 
-Managers check what a user typed, and nodes what a template made of it. Each function raises
-ValueError.
+Managers check the value that the user typed, and nodes check it again after expanding the template.
+Every function raises ValueError for an invalid value.
 """
 
 import re
 
 _HOSTNAME = re.compile(r"[a-zA-Z0-9](?:[a-zA-Z0-9_.-]*[a-zA-Z0-9])?")
-# Of the kernel: sethostname(2), and execve(2) for each argument and each variable with its name.
+# Linux imposes these limits in sethostname(2) and execve(2).
 _HOSTNAME_LENGTH_MAX = 64
 _VARIABLE_BYTES_MAX = 128 * 1024 - 1
 

@@ -1,4 +1,4 @@
-"""Where in a container a secret or a config is laid. Docker's folders (moby container_unix.go)."""
+"""The paths of secrets and configs inside a container (source: moby container_unix.go)."""
 
 import posixpath
 
@@ -9,7 +9,7 @@ CONFIGS_FOLDER = "/"
 
 
 def target_path(reference: api.SecretReference | api.ConfigReference) -> str:
-    """The file's absolute path."""
+    """Return the absolute path at which a container sees the secret or config."""
     folder = SECRETS_FOLDER if isinstance(reference, api.SecretReference) else CONFIGS_FOLDER
     path = posixpath.normpath(posixpath.join(folder, reference.file.name))
     return "/" + path.lstrip("/")

@@ -1,4 +1,4 @@
-"""Generic resources as a user writes them: KIND=COUNT, or KIND=NAME once for each distinct one."""
+"""Parsing of generic resources such as GPUs, written as KIND=COUNT or KIND=NAME."""
 
 from collections.abc import Iterable
 
@@ -6,7 +6,7 @@ from swarm import api
 
 
 def parse_generic_resources(texts: Iterable[str]) -> list[api.GenericResource]:
-    """What a node has: several in a text are parted by commas. Raises ValueError, in one line."""
+    """Parse a node's comma-separated generic resources, or raise ValueError."""
     names: dict[str, list[str]] = {}
     for text in texts:
         for term in text.split(","):
@@ -20,7 +20,7 @@ def parse_generic_resources(texts: Iterable[str]) -> list[api.GenericResource]:
 
 
 def parse_reservation(text: str) -> api.GenericResource:
-    """What a task needs: a count, also of those that have names. Raises ValueError, in one line."""
+    """Parse a task's reservation of the form KIND=COUNT, or raise ValueError."""
     kind, _, value = (part.strip() for part in text.partition("="))
     if not kind or not value.isdecimal() or int(value) == 0:
         raise ValueError(f"invalid generic resource '{text}'. Write KIND=COUNT, such as gpu=2.")

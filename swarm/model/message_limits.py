@@ -12,22 +12,22 @@ from swarm.model.limits import DURATION_NS_MAX, NUMBER_MAX, PORT_MAX, TIME_NS_MA
 from swarm.model.units import format_duration
 
 _TIMES = ("_at_ns", "timestamp_ns", "since_ns", "until_ns")
-# Random numbers, and limits that only the kernel looks at.
+# Raft IDs are random and ulimits are only passed to the kernel, so both may have any value.
 _ANY_NUMBER = frozenset({"raft_id", "last_raft_id", "soft", "hard"})
 _INTEGERS_32 = (FieldDescriptor.CPPTYPE_INT32, FieldDescriptor.CPPTYPE_UINT32)
 _FLOATS = (FieldDescriptor.CPPTYPE_FLOAT, FieldDescriptor.CPPTYPE_DOUBLE)
 
-# Return a value within its limit, and why the one that was given is not ("" if it is).
+# A function that returns a clamped value and a description of the violation, or "" if none.
 _Fit = Callable[[Any], tuple[Any, str]]
-# Bring one field of a message within its limits, given its path and a list of what exceeded them.
+# A function that clamps one field of a message and appends any violation to a list.
 _Visit = Callable[[Any, Any, str, list[str]], None]
 
 
 def clamp_message(message: Message, limits: FieldLimits) -> str:
-    """Bring every field of the message within the limits.
+    """Clamp every field of the message to the limits, in place.
 
-    Return the first field that exceeded them and how, or "" if none did. To refuse a message
-    instead, drop it when the answer is not empty.
+    Return a description of the first violation, or "" if there was none. Callers can use it to
+    reject the message instead.
     """
     excesses: list[str] = []
     _visit_message(message, limits, "", excesses)
@@ -48,7 +48,7 @@ def _visit_message(message: Message, limits: FieldLimits, path: str, excesses: l
 
 
 def _shrink_message(message: Message, bytes_max: int) -> None:
-    """Drop what this version does not know, then the largest fields, until the rest fits."""
+    """Drop unknown fields, then the largest ones, until the message fits in `bytes_max`."""
     message.DiscardUnknownFields()
     while message.ByteSize() > bytes_max:
         sizes: dict[str, int] = {}
@@ -62,7 +62,7 @@ def _shrink_message(message: Message, bytes_max: int) -> None:
 
 @functools.cache
 def _field_visitors(descriptor: Descriptor, limits: FieldLimits) -> dict[str, _Visit]:
-    """Return how to visit each field of this kind of message that has any limit."""
+    """Return a clamping function for each limited field of this message type."""
     visits = {field.name: _visit_of(field, limits) for field in descriptor.fields}
     return {name: visit for name, visit in visits.items() if visit is not None}
 
@@ -109,7 +109,7 @@ def _list_visit(field: FieldDescriptor, limits: FieldLimits) -> _Visit:
 
 
 def _map_visit(field: FieldDescriptor, limits: FieldLimits) -> _Visit:
-    """Entries whose keys are too long go as a whole."""
+    """Return a function that clamps a map field and drops entries with overlong keys."""
     assert field.message_type is not None, "a map is a list of entries"
     fields = field.message_type.fields_by_name
     fit_key = _fit_of(fields["key"], limits) or _no_limit
@@ -135,7 +135,7 @@ def _map_visit(field: FieldDescriptor, limits: FieldLimits) -> _Visit:
 
 
 def _fit_of(field: FieldDescriptor, limits: FieldLimits) -> _Fit | None:
-    """Return how one value of the field is brought within its limit; None if it has no limit."""
+    """Return a function that clamps one value of the field, or None if it has no limit."""
     if field.enum_type is not None:
         known = field.enum_type.values_by_number
         return lambda v: (v, "") if v in known else (0, f"{v} is not a known value")
@@ -181,7 +181,7 @@ def _fit_text(length_max: int, text: str) -> tuple[str, str]:
 
 
 def _fit_data(bytes_max: int, data: bytes) -> tuple[bytes, str]:
-    """A part of a certificate or a picture is of no use: it goes as a whole."""
+    """Drop oversized binary data entirely, because a truncated copy would be useless."""
     if len(data) <= bytes_max:
         return data, ""
     return b"", f"{len(data)} bytes are too many (at most {bytes_max})"

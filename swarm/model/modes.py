@@ -1,17 +1,18 @@
-"""What a service's mode means for its tasks."""
+"""Queries about a service's mode, which is replicated, global or a job."""
 
 from swarm import api
 
 
 def is_job(spec: api.ServiceSpec) -> bool:
-    """Do its tasks run to completion, once per update of the service?"""
+    """Return True if the service is a job, whose tasks run to completion."""
     return spec.WhichOneof("mode") in ("replicated_job", "global_job")
 
 
 def desired_tasks(spec: api.ServiceSpec, wanted: int) -> int:
-    """Return how many tasks of a service are to run now, as `service ls` and Docker's API say it.
+    """Return the desired number of tasks, as shown by `service ls` and Docker's API.
 
-    `wanted`: how many tasks nodes that are not down have, or are to have, of a global service.
+    For a global service this is `wanted`, the number of its tasks that should run on nodes that are
+    not down.
     """
     match spec.WhichOneof("mode"):
         case "replicated":
@@ -23,5 +24,5 @@ def desired_tasks(spec: api.ServiceSpec, wanted: int) -> int:
 
 
 def is_per_node(spec: api.ServiceSpec) -> bool:
-    """Has it a task on every node that takes it?"""
+    """Return True if the service runs one task on every eligible node."""
     return spec.WhichOneof("mode") in ("global_service", "global_job")

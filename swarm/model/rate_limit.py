@@ -1,4 +1,4 @@
-"""How often something may happen: token buckets. Pure: the caller gives the time in seconds."""
+"""Token bucket rate limits. The caller passes in the current time in seconds."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from swarm.model.limits import Rate
 
 @dataclass(slots=True)
 class TokenBucket:
-    """It begins full, with `rate.burst` tokens."""
+    """A token bucket that starts full, with `rate.burst` tokens."""
 
     rate: Rate
     _tokens: float = field(init=False)
@@ -19,15 +19,14 @@ class TokenBucket:
         self._tokens = self.rate.burst
 
     def try_acquire(self, now: float, tokens: float = 1) -> bool:
-        """Take the tokens if there are as many, and say so."""
+        """Consume `tokens` and return True, or return False if too few are available."""
         if self.wait_s(now, tokens) > 0:
             return False
         self._tokens -= min(tokens, self.rate.burst)
         return True
 
     def wait_s(self, now: float, tokens: float = 1) -> float:
-        """Return how long it takes until there are as many tokens. More than the burst: a full
-        bucket is enough."""
+        """Return the seconds until `tokens` are available, or until the bucket is full."""
         if self._at is not None:
             gained = max(0.0, now - self._at) * self.rate.per_s
             self._tokens = min(self.rate.burst, self._tokens + gained)
@@ -36,14 +35,14 @@ class TokenBucket:
 
 
 class RateLimit:
-    """A bucket for each node."""
+    """A rate limit with a separate token bucket for each node."""
 
     def __init__(self, rate: Rate) -> None:
         self._rate = rate
         self._bucket_by_node_id: dict[str, TokenBucket] = {}
 
     def allows(self, node_id: str, now: float) -> bool:
-        """Count it, unless it comes too often."""
+        """Count one event from the node, or return False if it exceeds the rate."""
         bucket = self._bucket_by_node_id.get(node_id)
         if bucket is None:
             bucket = self._bucket_by_node_id[node_id] = TokenBucket(self._rate)

@@ -1,7 +1,6 @@
-"""Image references: "nginx", "ghcr.io/org/app:1.2", "app@sha256:…".
+"""Parsing of image references such as "nginx", "ghcr.io/org/app:1.2" or "app@sha256:…".
 
-The grammar and the rules for what is left out are those of distribution/reference, which
-Docker uses.
+The grammar and the defaults follow Docker's distribution/reference library.
 """
 
 import functools
@@ -20,31 +19,31 @@ _DOMAIN = re.compile(rf"(?:{_DOMAIN_PART}(?:\.{_DOMAIN_PART})*|\[[a-fA-F0-9:]+\]
 _PATH = re.compile(rf"{_COMPONENT}(?:/{_COMPONENT})*")
 _TAG = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.-]{0,127}")
 _HEX = re.compile(r"[0-9a-f]{32,}")
-# Of the digests that Docker takes.
+# Maps each digest algorithm that Docker accepts to its number of hex digits.
 _HEX_LENGTHS = {"sha256": 64, "sha384": 96, "sha512": 128}
 _BARE_ID = re.compile(r"[0-9a-f]{64}")
 
 
-class InvalidReference(ValueError):  # noqa: N818  # what it is, as InvalidRequest
-    """The message says what is wrong with it."""
+class InvalidReference(ValueError):  # noqa: N818
+    """A string is not a valid image reference."""
 
 
 @dataclass(frozen=True, slots=True)
 class Reference:
     domain: str
     path: str
-    # Both may be empty, and both may be there.
+    # A reference may have a tag, a digest, both or neither.
     tag: str
     digest: str
 
     @property
     def name(self) -> str:
-        """With the registry: "docker.io/library/nginx"."""
+        """The repository with its registry, such as "docker.io/library/nginx"."""
         return f"{self.domain}/{self.path}"
 
     @property
     def familiar_name(self) -> str:
-        """As users write it: "nginx"."""
+        """The repository without Docker Hub's default prefixes, such as "nginx"."""
         if self.domain != DEFAULT_DOMAIN:
             return self.name
         rest = self.path.removeprefix(_OFFICIAL)
@@ -52,11 +51,11 @@ class Reference:
 
     @property
     def familiar(self) -> str:
-        """As users write it, with tag and digest: "nginx:latest"."""
+        """The short form of the reference with its tag and digest, such as "nginx:latest"."""
         return self.familiar_name + self._tag_and_digest()
 
     def with_default_tag(self) -> "Reference":
-        """Neither tag nor digest means the tag "latest"."""
+        """Return the reference with the tag "latest" if it has neither tag nor digest."""
         if self.tag or self.digest:
             return self
         return Reference(self.domain, self.path, _DEFAULT_TAG, "")
@@ -69,10 +68,10 @@ class Reference:
         return f"{tag}@{self.digest}" if self.digest else tag
 
 
-# A request's is asked for by several checks; what is remembered is a few hundred bytes each.
+# Validating one request parses the same image reference several times.
 @functools.lru_cache(maxsize=256)
 def parse(text: str) -> Reference:
-    """Raises InvalidReference."""
+    """Parse an image reference, or raise InvalidReference."""
     if _BARE_ID.fullmatch(text):
         raise InvalidReference(
             f"'{text}' is the id of an image. Give the image a tag, and use that."
@@ -98,7 +97,7 @@ def parse(text: str) -> Reference:
 
 
 def _split_tag(text: str) -> tuple[str, str | None]:
-    """A colon after the last slash begins a tag; one before it, a port."""
+    """Split off the tag. A colon before the last slash belongs to the registry's port."""
     name, colon, tag = text.rpartition(":")
     if not colon or "/" in tag:
         return text, None

@@ -56,14 +56,14 @@ def familiar(reference: Reference) -> str:
 
 
 def server_of(registry: str) -> str:
-    """What docker calls a registry in its file: HOST[:PORT], or Docker Hub's address of old."""
+    """Return the key under which Docker's config.json stores a registry's login."""
     host = registry.partition("://")[2] or registry
     host = host.partition("/")[0]
     return DOCKER_HUB if host in _HUB_HOSTS else host
 
 
 def is_loopback(registry: str) -> bool:
-    """Whether it is on this machine: Docker, too, speaks to such without TLS."""
+    """Return True if the registry is on this machine, where Docker allows plain HTTP."""
     try:
         host = urlsplit(f"//{registry}").hostname or ""
         return host == "localhost" or ip_address(host).is_loopback

@@ -1,4 +1,4 @@
-"""Signals as `--stop-signal` spells them."""
+"""Parsing of the signal names that `--stop-signal` accepts."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ _REAL_TIME = re.compile(r"(RTMIN|RTMAX)([+-][0-9]{1,2})")
 
 
 def signal_number(text: str) -> int:
-    """ "SIGINT", "INT", "rtmin+3" or a number. Raises ValueError where there is no such signal."""
+    """Parse a signal such as "SIGINT", "INT", "rtmin+3" or "2", or raise ValueError."""
     name = text.upper().removeprefix("SIG")
     offset = 0
     if shifted := _REAL_TIME.fullmatch(name):

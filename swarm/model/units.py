@@ -1,8 +1,7 @@
-"""Durations, sizes and CPU shares as Docker's users write and read them. Pure.
+"""Parsing and formatting of durations, sizes and CPU shares in Docker's notation.
 
-Parsers raise `ValueError` with the words that Docker's client prints for the same mistake (Go's
-`time.ParseDuration`, docker/go-units, docker/cli `opts.NanoCPUs`), so that a command line or a
-compose file answers as a Docker user expects.
+The parsers raise ValueError with the same messages as Docker's client.
+Sources: Go's `time.ParseDuration`, docker/go-units, docker/cli `opts.NanoCPUs`.
 """
 
 from __future__ import annotations
@@ -18,7 +17,7 @@ NS_PER_MINUTE = 60 * NS_PER_SECOND
 NS_PER_HOUR = 60 * NS_PER_MINUTE
 
 NANO_CPUS = 1_000_000_000
-"""Nano-CPUs in one whole CPU."""
+"""The number of nano-CPUs in one CPU."""
 
 SHORT_ID_LENGTH = 12
 
@@ -26,7 +25,7 @@ _INT64_MAX = 2**63 - 1
 _DURATION_UNITS = {
     "ns": 1,
     "us": NS_PER_US,
-    "µs": NS_PER_US,  # micro sign
+    "µs": NS_PER_US,  # Go accepts both the micro sign and the Greek letter mu.
     "μs": NS_PER_US,
     "ms": NS_PER_MS,
     "s": NS_PER_SECOND,
@@ -43,17 +42,16 @@ _LONGEST_NUMBER = 64
 
 
 def quote(text: str) -> str:
-    """`text` in double quotes with Go's escapes, as `strconv.Quote` gives."""
+    """Quote and escape a string like Go's `strconv.Quote`."""
     escapes = {"\\": "\\\\", '"': '\\"', "\n": "\\n", "\t": "\\t", "\r": "\\r"}
     escapes |= {"\a": "\\a", "\b": "\\b", "\f": "\\f", "\v": "\\v"}
     return '"' + "".join(escapes.get(c) or _escape_char(c) for c in text) + '"'
 
 
 def parse_duration(text: str) -> int:
-    """Nanoseconds of a Go duration such as "10s", "1m30s", "-1.5h" or "0".
+    """Parse a Go duration such as "10s", "1m30s" or "-1.5h" into nanoseconds.
 
-    Raises ValueError with Go's words: `time: invalid duration "x"`, `time: missing unit in
-    duration "10"`, `time: unknown unit "d" in duration "1d"`.
+    Raise ValueError with Go's message, such as `time: missing unit in duration "10"`.
     """
     invalid = f"time: invalid duration {quote(text)}"
     sign = -1 if text.startswith("-") else 1
@@ -84,7 +82,7 @@ def parse_duration(text: str) -> int:
 
 
 def format_duration(duration_ns: int) -> str:
-    """A duration as Go prints it: "0s", "1.5ms", "10s", "1m30s", "1h2m3.5s"."""
+    """Format a duration as Go does, for example "1.5ms", "1m30s" or "1h2m3.5s"."""
     if duration_ns == 0:
         return "0s"
     sign, ns = ("-", -duration_ns) if duration_ns < 0 else ("", duration_ns)
@@ -103,7 +101,7 @@ def format_duration(duration_ns: int) -> str:
 
 
 def human_duration(duration_ns: int) -> str:
-    """A rough duration in words: "Less than a second", "About a minute", "3 weeks" (go-units)."""
+    """Describe a duration roughly, such as "About a minute" or "3 weeks" (go-units)."""
     seconds = duration_ns // NS_PER_SECOND
     if seconds < 1:
         return "Less than a second"
@@ -131,7 +129,7 @@ def human_duration(duration_ns: int) -> str:
 
 
 def parse_bytes(text: str) -> int:
-    """Bytes of a size with binary units: "512m", "1.5g", "64KiB", "100" (go-units RAMInBytes)."""
+    """Parse a size in binary units, such as "512m" or "64KiB" (go-units RAMInBytes)."""
     return _parse_size(text, 1024)
 
 
@@ -141,17 +139,17 @@ def parse_decimal_bytes(text: str) -> int:
 
 
 def bytes_size(size: float) -> str:
-    """A size with binary units and four digits: "1.5GiB" (go-units BytesSize)."""
+    """Format a size in binary units, such as "1.5GiB" (go-units BytesSize)."""
     return _format_size(size, 1024, _BINARY_UNITS)
 
 
 def human_size(size: float, digits: int = 4) -> str:
-    """A size with decimal units: "1.5GB" (go-units HumanSizeWithPrecision)."""
+    """Format a size in decimal units, such as "1.5GB" (go-units HumanSizeWithPrecision)."""
     return _format_size(size, 1000, _DECIMAL_UNITS, digits)
 
 
 def parse_cpus(text: str) -> int:
-    """Nano-CPUs of a number of CPUs: "0.5", "2", "1/4" (docker/cli opts.ParseCPUs)."""
+    """Parse a CPU count such as "0.5" or "1/4" into nano-CPUs (docker/cli opts.ParseCPUs)."""
     if len(text) > _LONGEST_NUMBER or not _RATIONAL.fullmatch(text):
         raise ValueError(f"failed to parse {text} as a rational number")
     try:
@@ -166,25 +164,25 @@ def parse_cpus(text: str) -> int:
 
 
 def format_cpus(nano_cpus: int) -> str:
-    """A number of CPUs without needless zeros: "0.5", "2"."""
+    """Format nano-CPUs as a CPU count without trailing zeros, such as "0.5"."""
     sign, nano = ("-", -nano_cpus) if nano_cpus < 0 else ("", nano_cpus)
     return f"{sign}{_with_fraction(nano, NANO_CPUS)}"
 
 
 def truncate_id(identifier: str) -> str:
-    """The first 12 characters of an id, without the "sha256:" that image ids start with."""
+    """Return the first 12 characters of an ID, without any "sha256:" prefix."""
     return identifier.rpartition(":")[2][:SHORT_ID_LENGTH]
 
 
 def display_width(text: str) -> int:
-    """Columns that `text` takes on a terminal; East Asian wide characters take two."""
+    """Return the text's width in terminal columns, counting wide characters as two."""
     if text.isascii():
         return len(text)
     return sum(2 if east_asian_width(c) in "WF" else 1 for c in text)
 
 
 def ellipsis(text: str, width: int) -> str:
-    """`text` cut to `width` columns, with "…" as the last where something was cut."""
+    """Truncate the text to `width` columns, ending it with "…" if it was too long."""
     if width <= 0:
         return ""
     if display_width(text) <= width:
@@ -215,7 +213,7 @@ def _escape_char(char: str) -> str:
 
 
 def _with_fraction(value: int, scale: int) -> str:
-    """`value / scale` exactly, without trailing zeros; scale is a power of ten."""
+    """Format `value / scale` exactly and without trailing zeros. `scale` is a power of ten."""
     whole, fraction = divmod(value, scale)
     if not fraction:
         return str(whole)

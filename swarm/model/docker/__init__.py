@@ -1,6 +1,5 @@
-"""Our messages as the Docker Engine API writes them in JSON, and back. Pure.
+"""Conversion between protobuf messages and the JSON of the Docker Engine API.
 
-One module per noun: what `inspect` prints, and what Docker's own clients are served. Keys, casing,
-what is left out when empty, and units (nanoseconds, bytes) are those of the Engine API's types
-(github.com/moby/moby, api/types/swarm), checked against what a Docker daemon answers.
+`inspect` prints this JSON, and the Engine API server sends it to Docker's clients. Keys, omitted
+fields and units follow moby's api/types/swarm and were checked against a Docker daemon.
 """

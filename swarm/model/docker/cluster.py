@@ -20,7 +20,7 @@ from swarm.model.docker.words import LOCAL_NODE_STATE
 
 
 def cluster_to_json(cluster: api.Cluster, tls_info: Json | None = None) -> Json:
-    """ClusterInfo: Swarm without its join tokens. `tls_info`: see `tls.tls_info_to_json`."""
+    """Return Docker's ClusterInfo, which is the Swarm object without its join tokens."""
     shown: Json = {"ID": cluster.id} | meta_to_json(cluster.meta)
     return shown | {
         "Spec": cluster_spec_to_json(cluster.spec),
@@ -73,7 +73,10 @@ def info_to_json(
     managers: Mapping[str, str] | None = None,
     tls_info: Json | None = None,
 ) -> Json:
-    """`Swarm` of `docker info`. `managers`: node id to address; `view` where this node can ask."""
+    """Return the `Swarm` section of `docker info`.
+
+    `managers` maps node IDs to addresses. `view` is None if this node can't query the cluster.
+    """
     peers = [{"NodeID": node, "Addr": address} for node, address in (managers or {}).items()]
     if not peers:
         peers = [{"NodeID": "", "Addr": address} for address in info.manager_addresses]

@@ -1,7 +1,6 @@
-"""A container where templates for Docker's engine look for it: .Config, .HostConfig and the like.
+"""A container in the format of `docker container inspect`, with .Config and .HostConfig.
 
-Only what the swarm knows of it: what the image itself says of a command or its variables is not
-here. Pure.
+The values come from the service spec. The image's own command and variables are not included.
 """
 
 from __future__ import annotations
@@ -13,7 +12,7 @@ from swarm.model.docker.words import PROTOCOL
 
 
 def engine_json(view: api.ServiceView) -> Json:
-    """Of the service that `swarmctl run` made for it."""
+    """Describe the container of a service that `swarmctl run` created."""
     spec, container = view.spec.task, view.spec.task.container
     limits = spec.resources.limits
     return {
@@ -44,7 +43,7 @@ def engine_json(view: api.ServiceView) -> Json:
 
 
 def published_ports(view: api.ServiceView) -> dict[str, list[dict[str, str]]]:
-    """From "80/tcp" to the addresses on every node that lead there."""
+    """Map each container port, such as "80/tcp", to the addresses that publish it."""
     found: dict[str, list[dict[str, str]]] = {}
     for port in view.service.ports:
         target = f"{port.target_port}/{PROTOCOL.name_of(port.protocol)}"

@@ -9,12 +9,15 @@ from swarm import api
 
 
 def size_of(image: api.Image) -> int:
-    """Bytes on a node's disk."""
+    """Return the number of bytes that the image occupies on a node's disk."""
     return sum(blob.size_bytes for blob in image.blobs)
 
 
 def image_to_json(image: api.Image, config: bytes) -> dict[str, Any]:
-    """`config` is the image's configuration, or "" if no node could be asked for it."""
+    """Describe an image as Docker's `GET /images/{name}/json` does.
+
+    `config` is the image's configuration, or empty if no node could provide it.
+    """
     own: dict[str, Any] = json.loads(config) if config else {}
     root: dict[str, Any] = own.get("rootfs") or {}
     settings: dict[str, Any] = own.get("config") or {}
@@ -28,7 +31,7 @@ def image_to_json(image: api.Image, config: bytes) -> dict[str, Any]:
         "Architecture": image.architecture,
         "Os": image.os,
         "Size": size_of(image),
-        # Builders write null for what is not set; to a template that is an empty list or text.
+        # Drop the nulls that builders write, so that templates see zero values instead.
         "Config": {key: value for key, value in settings.items() if value is not None},
         "RootFS": {"Type": "layers", "Layers": layers},
         "Descriptor": {"digest": image.id},

@@ -1,4 +1,8 @@
-"""The plain values of the Engine API's JSON: times, floats, and objects without empty fields."""
+"""Formatting and type-checked reading of single values in the Engine API's JSON.
+
+The `get_*` functions raise ApiError if a value has the wrong type. A missing key or null gives an
+empty value.
+"""
 
 from __future__ import annotations
 
@@ -15,11 +19,11 @@ _NS_PER_SECOND = 1_000_000_000
 
 
 class ApiError(ValueError):
-    """JSON that does not fit the Engine API, or asks for what is not supported yet; one line."""
+    """A request's JSON is invalid or uses an unsupported feature of the Engine API."""
 
 
 def rfc3339_nano(unix_ns: int) -> str:
-    """A time as Go's RFC3339Nano in UTC: no trailing zeros in the fraction."""
+    """Format a time like Go's RFC3339Nano, in UTC and without trailing zeros."""
     seconds, ns = divmod(unix_ns, _NS_PER_SECOND)
     text = datetime.fromtimestamp(seconds, UTC).strftime("%Y-%m-%dT%H:%M:%S")
     fraction = f".{ns:09d}".rstrip("0") if ns else ""
@@ -27,8 +31,7 @@ def rfc3339_nano(unix_ns: int) -> str:
 
 
 def without_empty(fields: Mapping[str, Any]) -> Json:
-    """The fields that Go's `omitempty` keeps. None stands for a pointer that is nil; an empty
-    object is kept, as Go keeps one behind a pointer."""
+    """Drop None and zero values like Go's `omitempty`, but keep empty objects."""
     return {key: value for key, value in fields.items() if _is_kept(value)}
 
 
@@ -39,7 +42,7 @@ def _is_kept(value: object) -> bool:
 
 
 def map_to_json(texts: Mapping[str, str]) -> dict[str, str]:
-    """By key, as Go writes a map: those of our messages have another order in every process."""
+    """Sort a map by key as Go does, because the order of protobuf maps is random."""
     return dict(sorted(texts.items()))
 
 
@@ -52,7 +55,7 @@ def meta_to_json(meta: api.Meta) -> Json:
 
 
 def float32(value: float) -> float | int:
-    """The shortest number that is the same float of 32 bits, as Go prints it; 0, not 0.0."""
+    """Return the shortest number that rounds to the same 32-bit float, as Go prints it."""
     for digits in range(1, 10):
         shorter = float(f"{value:.{digits}g}")
         if struct.pack("f", shorter) == struct.pack("f", value):
@@ -61,7 +64,7 @@ def float32(value: float) -> float | int:
 
 
 def get_object(source: Mapping[str, Any], key: str) -> Json | None:
-    """The object at `key`; None if it is absent or null. Raises ApiError for another kind."""
+    """Return the object at `key`, or None if it is missing or null."""
     value = source.get(key)
     if value is None:
         return None
@@ -71,7 +74,6 @@ def get_object(source: Mapping[str, Any], key: str) -> Json | None:
 
 
 def get_text(source: Mapping[str, Any], key: str) -> str:
-    """The string at `key`, "" if absent. Raises ApiError."""
     value = source.get(key)
     if value is None:
         return ""
@@ -81,7 +83,7 @@ def get_text(source: Mapping[str, Any], key: str) -> str:
 
 
 def get_int(source: Mapping[str, Any], key: str, low: int = 0) -> int:
-    """The whole number at `key`, 0 if absent. Raises ApiError for one below `low`."""
+    """Return the integer at `key`. Raise ApiError if it is below `low` or too large."""
     value = source.get(key)
     if value is None:
         return 0
@@ -93,7 +95,6 @@ def get_int(source: Mapping[str, Any], key: str, low: int = 0) -> int:
 
 
 def get_bool(source: Mapping[str, Any], key: str) -> bool:
-    """The bool at `key`, False if absent. Raises ApiError."""
     value = source.get(key)
     if value is None:
         return False
@@ -103,7 +104,6 @@ def get_bool(source: Mapping[str, Any], key: str) -> bool:
 
 
 def get_texts(source: Mapping[str, Any], key: str) -> list[str]:
-    """The list of strings at `key`, empty if absent. Raises ApiError."""
     values = get_list(source, key)
     if not all(isinstance(value, str) for value in values):
         raise ApiError(f"{key} must be a list of strings")
@@ -111,7 +111,6 @@ def get_texts(source: Mapping[str, Any], key: str) -> list[str]:
 
 
 def get_list(source: Mapping[str, Any], key: str) -> list[Any]:
-    """The list at `key`, empty if absent. Raises ApiError."""
     value = source.get(key)
     if value is None:
         return []
@@ -121,7 +120,6 @@ def get_list(source: Mapping[str, Any], key: str) -> list[Any]:
 
 
 def get_objects(source: Mapping[str, Any], key: str) -> list[Json]:
-    """The list of objects at `key`, empty if absent. Raises ApiError."""
     values = get_list(source, key)
     if not all(isinstance(value, dict) for value in values):
         raise ApiError(f"{key} must be a list of objects")
@@ -129,7 +127,6 @@ def get_objects(source: Mapping[str, Any], key: str) -> list[Json]:
 
 
 def get_map(source: Mapping[str, Any], key: str) -> dict[str, str]:
-    """The map of strings at `key`, empty if absent. Raises ApiError."""
     value = get_object(source, key) or {}
     if not all(isinstance(text, str) for text in value.values()):
         raise ApiError(f"{key} must map strings to strings")
@@ -137,7 +134,7 @@ def get_map(source: Mapping[str, Any], key: str) -> dict[str, str]:
 
 
 def reject_keys(source: Mapping[str, Any], keys: tuple[str, ...]) -> None:
-    """Fields that would change what runs, and that nobody here honours yet. Raises ApiError."""
+    """Raise ApiError if any of these unsupported fields is set."""
     for key in keys:
         if source.get(key):
             raise ApiError(f"{key} is not supported yet")

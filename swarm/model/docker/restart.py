@@ -1,4 +1,4 @@
-"""Restart policies as `docker run` and compose files write them. Pure."""
+"""Parsing of restart policies in the syntax of `docker run` and Compose files."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ _ATTEMPTS = re.compile("[0-9]{1,9}")
 
 
 def parse_restart(text: str) -> api.RestartPolicy:
-    """no, always, unless-stopped or on-failure[:COUNT]. Raises ValueError."""
+    """Parse no, always, unless-stopped or on-failure[:COUNT], or raise ValueError."""
     word, colon, count = text.partition(":")
     policy = api.RestartPolicy(delay_ns=defaults.RESTART_DELAY_NS)
     match word:

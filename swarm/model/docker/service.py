@@ -35,7 +35,7 @@ from swarm.model.modes import is_job
 
 
 def service_to_json(view: api.ServiceView, *, with_status: bool = False) -> Json:
-    """`with_status` adds ServiceStatus, as Docker's list does when asked with `status=true`."""
+    """Return Docker's Service object. `with_status` adds the task counts."""
     service = view.service
     shown: Json = {"ID": service.id} | meta_to_json(service.meta)
     shown["Spec"] = service_spec_to_json(view.spec)
@@ -43,7 +43,7 @@ def service_to_json(view: api.ServiceView, *, with_status: bool = False) -> Json
         shown["PreviousSpec"] = service_spec_to_json(view.previous_spec)
     shown["Endpoint"] = _endpoint_to_json(view)
     if service.HasField("quarantine"):
-        # Docker's clients show this message, and wait no longer for an update.
+        # A paused update makes Docker's clients show the reason and stop waiting.
         shown["UpdateStatus"] = {
             "State": UPDATE_STATE.name_of(api.UPDATE_STATE_PAUSED),
             "StartedAt": rfc3339_nano(service.quarantine.since_ns),
@@ -66,7 +66,7 @@ def service_to_json(view: api.ServiceView, *, with_status: bool = False) -> Json
 
 
 def job_iteration(task_revision: int) -> Json:
-    """Every update of a job makes a revision of its own, which runs it anew."""
+    """Return a job's iteration number, which every update of the job increases."""
     return {"Index": task_revision - 1}
 
 

@@ -31,7 +31,7 @@ def task_to_json(view: api.TaskView) -> Json:
 
 
 def desired_state(view: api.TaskView) -> str:
-    """What the task is to reach; Docker's word for a job's tasks is complete, not running."""
+    """Return Docker's name for the desired state, which is "complete" for a job's tasks."""
     task = view.task
     done = (
         task.status.state == api.TASK_STATE_COMPLETE and task.desired_state < api.TASK_STATE_REMOVE
@@ -42,15 +42,14 @@ def desired_state(view: api.TaskView) -> str:
 
 
 def host_ports(view: api.TaskView) -> list[api.PortConfig]:
-    """Ports of the task's own node that lead to it: those published in host mode, while it
-    runs."""
+    """Return the ports that a running task publishes in host mode."""
     if view.task.status.state != api.TASK_STATE_RUNNING:
         return []
     return [p for p in view.spec.endpoint.ports if p.publish_mode == api.PUBLISH_MODE_HOST]
 
 
 def error_of(task: api.Task) -> str:
-    """What went wrong with it, or with its node."""
+    """Return the task's error, or else the reason why it was evicted from its node."""
     return task.status.err or task.evicted
 
 

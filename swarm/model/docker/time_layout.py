@@ -1,4 +1,4 @@
-"""Times by a layout of Go's package time: "2006-01-02 15:04" is how its own birthday would look."""
+"""Time formatting with Go's reference layouts, such as "2006-01-02 15:04"."""
 
 from __future__ import annotations
 
@@ -17,12 +17,12 @@ _PART = re.compile(
 
 
 def unix_seconds(moment: str) -> int:
-    """Seconds since 1970."""
+    """Convert an RFC 3339 time to Unix seconds."""
     return int(datetime.fromisoformat(moment).timestamp())
 
 
 def format_time(moment: str, layout: str) -> str:
-    """`moment` as JSON has it, in UTC: 2026-11-23T22:21:11.5Z."""
+    """Format an RFC 3339 time in UTC like Go's `Time.Format`."""
     whole, _, fraction = moment.removesuffix("Z").partition(".")
     at, nanoseconds = datetime.fromisoformat(whole), fraction.ljust(9, "0")
 

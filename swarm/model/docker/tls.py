@@ -8,10 +8,13 @@ from swarm.model.docker.json_values import Json
 
 
 def tls_info_to_json(root_pem: bytes) -> Json:
-    """Empty without a root. Raises ValueError for bytes that are no certificate."""
+    """Return Docker's TLSInfo for a root certificate, or {} if there is none.
+
+    Raise ValueError if `root_pem` is not a certificate.
+    """
     if not root_pem:
         return {}
-    # Heavy, and only `inspect` shows it.
+    # The cryptography package is slow to import, and most commands don't need it.
     from cryptography import x509
     from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 

@@ -1,4 +1,9 @@
-"""Durations, times and bytes as Go prints them: Docker evaluates templates over its own types."""
+"""The Go types and zero values that `--format` templates expect in Docker's JSON.
+
+Docker's client runs templates on Go structs. Durations and times therefore print in Go's format,
+and a field that the JSON omits still has a value. For example, `{{if .ManagerStatus}}` is false on
+a worker.
+"""
 
 from __future__ import annotations
 
@@ -16,9 +21,9 @@ _DURATIONS = (
     "StartPeriod", "StopGracePeriod", "Timeout", "Window",
 )  # fmt: skip
 _TIMES = ("CompletedAt", "CreatedAt", "LastExecution", "StartedAt", "Timestamp", "UpdatedAt")
-# In JSON they are base64.
+# These fields hold bytes, which JSON encodes in base64.
 _BYTES = ("Data",)
-# What a user named is nothing of ours.
+# Users choose the keys of these maps, so the keys say nothing about types.
 _USER_MAPS = ("Labels", "Options", "Sysctls")
 
 
@@ -27,7 +32,7 @@ def _to_seconds(duration_ns: int) -> float:
 
 
 class Duration(int, Stringer):
-    """Nanoseconds."""
+    """A number of nanoseconds that prints like Go's time.Duration."""
 
     methods = MappingProxyType({"Seconds": _to_seconds})
 
@@ -36,7 +41,7 @@ class Duration(int, Stringer):
 
 
 class Time(str, Stringer):
-    """As JSON has it: 2026-11-23T22:21:11.5Z."""
+    """An RFC 3339 time that prints like Go's time.Time."""
 
     __slots__ = ()
     methods = MappingProxyType({"Format": format_time, "Unix": unix_seconds})
@@ -47,7 +52,7 @@ class Time(str, Stringer):
 
 
 def with_go_types(value: object, name: str = "") -> object:
-    """The JSON `value`, which `name` holds, for a template."""
+    """Convert the durations, times and bytes in a JSON value whose key is `name`."""
     if isinstance(value, dict):
         fields = cast("Mapping[str, Any]", value)
         if name in _USER_MAPS:

@@ -1,7 +1,7 @@
-"""What the Engine API's JSON has no words for, in an update by one of Docker's clients.
+"""Preservation of fields that Docker's clients don't know when they update a spec.
 
-Such a client reads a spec, changes it and sends it back whole: what it could not read would be gone
-with the first `docker service scale`. Pure.
+A client reads a spec, changes it and sends all of it back. Without this module, the first `docker
+service scale` would erase every field that its JSON lacks.
 """
 
 from __future__ import annotations
@@ -12,36 +12,37 @@ from swarm import api
 from swarm.model.docker.cluster import cluster_spec_to_json
 from swarm.model.docker.json_values import Json
 
-# Words of later versions than the one that is served: a client that knows them may say them.
+# These fields belong to newer Engine API versions, so only some clients send them.
 _NEWER_RESOURCE_FIELDS = ("swap_bytes", "memory_swappiness")
 _NEWER_CONTAINER_FIELDS = ("oom_score_adj",)
 
 
 def preserve_service_fields(spec: api.ServiceSpec, current: api.ServiceSpec) -> None:
-    """Leave in `spec`, which is to follow `current`, all but aliases as it is: networks have
-    those."""
+    """Copy the fields that Docker's clients drop from `current` into the updated `spec`.
+
+    Aliases are not copied, because clients send them as part of the networks.
+    """
     spec.depends_on.extend(current.depends_on)
     _copy_unset(spec, current, ("remove_after_ns",))
     _copy_unset(spec.task.resources, current.task.resources, _NEWER_RESOURCE_FIELDS)
     container, before = spec.task.container, current.task.container
     _copy_unset(container, before, _NEWER_CONTAINER_FIELDS)
     container.attach_first = before.attach_first
-    # Clients write out which tag is meant: no other image, and no reason for other tasks.
+    # Docker's clients append ":latest" to an untagged image, which must not restart tasks.
     if container.image == f"{before.image}:latest":
         container.image = before.image
 
 
 def preserve_node_fields(spec: api.NodeSpec, current: api.NodeSpec) -> None:
-    """A drain in turn stays one."""
+    """Keep a rolling drain's settings if the updated node is still being drained."""
     if spec.availability == api.NODE_AVAILABILITY_DRAIN and current.HasField("drain"):
         spec.drain.CopyFrom(current.drain)
 
 
-def preserve_cluster_fields(said: Json, current: api.ClusterSpec) -> Json:
-    """All of a cluster's spec, of which a client says what is to change: sections and their fields
-    may be missing."""
+def preserve_cluster_fields(changes: Json, current: api.ClusterSpec) -> Json:
+    """Merge a client's partial cluster spec into the JSON of the current spec."""
     whole = cluster_spec_to_json(current)
-    for name, value in said.items():
+    for name, value in changes.items():
         if name != "Labels" and isinstance(value, dict) and isinstance(whole.get(name), dict):
             whole[name] |= value
         elif value is not None:

@@ -1,4 +1,4 @@
-"""Compose files out of a dictionary: nothing is read from a disk."""
+"""Fixtures that load Compose files from memory instead of a disk."""
 
 import textwrap
 from collections.abc import Mapping
@@ -12,7 +12,7 @@ from swarm.compose.stack import Stack, stack_of
 
 
 class Files:
-    """Files by path; relative ones are in /app, where the user is."""
+    """An in-memory file system whose working directory is /app."""
 
     def __init__(self) -> None:
         self.content: dict[str, bytes] = {}

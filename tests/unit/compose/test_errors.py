@@ -1,5 +1,5 @@
 # ruff: noqa: E501 - a case is a line
-"""What is wrong with a file is said in a line, with the file and the line of it."""
+"""Tests that each Compose error is one line that names the file and line number."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""Files that include others."""
+"""Tests for the `include` section of Compose files."""
 
 from swarm.compose.tree import to_plain
 

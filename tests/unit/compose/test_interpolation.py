@@ -1,4 +1,4 @@
-"""Variables: every operator, nested, escaped, from .env and from the caller."""
+"""Tests for variable interpolation and env files in Compose projects."""
 
 import pytest
 from hypothesis import given
@@ -114,7 +114,7 @@ def test_a_file_of_variables_sees_those_before_it(files):
 
 
 def test_a_raw_file_is_read_as_env_file_of_the_command_line(files):
-    """Docker reads both with one function."""
+    """Docker uses the same parser for `format: raw` and for `run --env-file`."""
     files.environment = {"B": "mine"}
     files.write("web.env", "\ufeffA='$x' # y\n  # comment\n C=1\nB\nNONE\n")
     form = "services: {web: {image: x, env_file: [{path: web.env, format: raw}]}}\n"

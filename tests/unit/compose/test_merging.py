@@ -1,5 +1,5 @@
 # ruff: noqa: E501 - a case is a line
-"""Files over files: the specification's rules for what is joined, replaced, reset."""
+"""Tests for the Compose Specification's rules on merging several files."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""Which services are meant, what they are called, and what of the files is looked at for them."""
+"""Tests for project names and for selecting Compose services by profile or name."""
 
 import pytest
 

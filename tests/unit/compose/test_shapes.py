@@ -1,11 +1,11 @@
 # ruff: noqa: E501 - a case is a line
-"""Files in the shapes that well-known projects write them in: read whole, what is unused named."""
+"""Tests with Compose files modelled on those of well-known projects."""
 
 import pytest
 
 from swarm import api
 
-# A pipeline: common parts by anchors, a setup that must complete, dollars for the shell.
+# This data pipeline uses YAML anchors, a one-off setup service and escaped dollar signs.
 PIPELINE = """\
     ---
     x-common:
@@ -57,7 +57,7 @@ PIPELINE = """\
       data:
 """
 
-# An error tracker: defaults of defaults, single anchored values, variables that are not set.
+# This error tracker uses nested defaults, anchored scalars and unset variables.
 TRACKER = """\
     x-restart: &restart
       restart: unless-stopped
@@ -102,7 +102,7 @@ TRACKER = """\
       data: {external: true}
 """
 
-# A conference: variables passed through, tmpfs options, names with dots.
+# This conferencing app uses inherited variables, tmpfs options and names with dots.
 CONFERENCE = """\
     services:
       web:

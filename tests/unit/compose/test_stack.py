@@ -1,5 +1,5 @@
 # ruff: noqa: E501 - a case is a line
-"""From a file to what a manager is asked: every key is used, or named with its line."""
+"""Tests that every Compose key either reaches the service spec or produces a warning."""
 
 import pytest
 
@@ -246,7 +246,7 @@ def test_volumes_in_their_forms(files):
     assert (mounts[1].volume_driver, mounts[1].volume_options["o"]) == ("nfs", "addr")
     assert (mounts[4].tmpfs_size_bytes, mounts[4].tmpfs_mode) == (1 << 20, 0o700)
     assert mounts[5].volume_no_copy
-    # What others made is not the stack's to remove.
+    # External volumes get no stack label, so removing the stack keeps them.
     stack = {"com.docker.stack.namespace": "s"}
     assert [dict(mounts[n].volume_labels) for n in (1, 2, 5)] == [stack | {"a": "b"}, stack, {}]
     assert (mounts[6].tmpfs_size_bytes, mounts[6].tmpfs_mode) == (2 << 20, 0o755)

@@ -1,4 +1,4 @@
-"""Nodes, tasks, the cluster and info, beside what a Docker daemon answers."""
+"""Tests that the JSON of nodes, tasks and the cluster matches a Docker daemon's."""
 
 from datetime import UTC, datetime
 

@@ -1,4 +1,4 @@
-"""Against what a Docker daemon answered (engine/, captured from `GET /services/ID`)."""
+"""Tests of service JSON against a Docker daemon's response, captured in engine/."""
 
 import json
 from pathlib import Path
@@ -300,7 +300,7 @@ def test_every_spec_survives_json(spec: api.ServiceSpec) -> None:
 
 
 def test_a_mode_may_be_written_in_small_letters() -> None:
-    """The client for Python does."""
+    """Docker's Python SDK writes the service mode in lower case."""
     spec = service_spec_from_json({"Mode": {"replicated": {"Replicas": 3}}})
     assert spec.replicated.replicas == 3
     assert service_spec_from_json({"Mode": {"global": {}}}).WhichOneof("mode") == "global_service"

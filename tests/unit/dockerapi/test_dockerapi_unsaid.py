@@ -1,4 +1,4 @@
-"""Read, change and write by a client of Docker's loses nothing."""
+"""Tests that no field is lost when a Docker client reads, modifies and writes a spec."""
 
 import pytest
 from google.protobuf.descriptor import FieldDescriptor
@@ -23,7 +23,7 @@ _VALUES = {
 
 
 def _fill(message: Message) -> None:
-    """Every field there is, and the first of those that exclude each other."""
+    """Set every field of the message, choosing the first alternative of each oneof."""
     for field in message.DESCRIPTOR.fields:
         value = getattr(message, field.name)
         one_of = field.containing_oneof
@@ -45,7 +45,7 @@ def _full() -> api.ServiceSpec:
     spec = api.ServiceSpec()
     _fill(spec)
     for resources in (spec.task.resources.limits, spec.task.resources.reservations):
-        resources.generic[0].count = 0  # they have names
+        resources.generic[0].count = 0  # Named resources have no count.
     return spec
 
 

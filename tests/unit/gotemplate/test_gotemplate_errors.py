@@ -1,4 +1,4 @@
-"""What templates complain about. The words are those of Docker's client 28.2 (Go 1.24)."""
+"""Tests of template errors against the messages of Docker's client 28.2 (Go 1.24)."""
 
 from __future__ import annotations
 

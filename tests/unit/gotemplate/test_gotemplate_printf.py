@@ -1,4 +1,4 @@
-"""Go's fmt. The expected texts are those of Docker's client 28.2 (Go 1.24)."""
+"""Tests of printf against the output of Docker's client 28.2 (Go 1.24)."""
 
 from __future__ import annotations
 

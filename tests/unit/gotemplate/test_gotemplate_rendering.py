@@ -1,4 +1,4 @@
-"""What templates render to. The expected texts are those of Docker's client 28.2 (Go 1.24)."""
+"""Tests of template rendering against the output of Docker's client 28.2 (Go 1.24)."""
 
 from __future__ import annotations
 

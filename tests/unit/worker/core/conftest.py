@@ -1,4 +1,4 @@
-"""A node in memory for the agent's core: database, runtime, one manager, and time."""
+"""A fake database, runtime, manager and clock for testing the agent's core."""
 
 from __future__ import annotations
 
@@ -9,8 +9,7 @@ from dataclasses import dataclass, field, replace
 import pytest
 
 from swarm import api
-from swarm.worker.core import effects as do
-from swarm.worker.core import events as ev
+from swarm.worker.core import effects, events
 from swarm.worker.core.state_machine import AgentConfig, AgentCore
 from swarm.worker.runtime.port import (
     ContainerState,
@@ -35,7 +34,7 @@ class Container:
 
 @dataclass
 class ManagerSide:
-    """What the manager knows, and what its session has been sent."""
+    """The fake manager's state, including what it has sent in the current session."""
 
     tasks: dict[str, api.Task] = field(default_factory=dict)
     revisions: dict[str, api.ServiceRevision] = field(default_factory=dict)
@@ -49,7 +48,7 @@ class ManagerSide:
 
 
 class World:
-    """Performs effects at once or, with `held` kinds, when told; crashes and restarts the agent."""
+    """A fake node that carries out the agent's effects, postponing the types in `held`."""
 
     def __init__(self, seed: int = 1) -> None:
         self.now = 100.0
@@ -57,7 +56,7 @@ class World:
         self.config = AgentConfig()
         self.rows: dict[tuple[str, str], bytes] = {}
         self.containers: dict[str, Container] = {}
-        # By name. Each task's container gets the one that is named as the task.
+        # The node's volumes by name. A task's volume has the same name as the task.
         self.volumes: dict[str, api.NodeVolume] = {}
         self.declares_volume = False
         self.manager = ManagerSide()
@@ -66,11 +65,11 @@ class World:
         self.prepare_fails: dict[str, tuple[str, bool]] = {}
         self.start_fails: dict[str, tuple[object, ...]] = {}
         self.held: set[type] = set()
-        self.pending: list[tuple[do.Effect, Callable[[], ev.Event | None]]] = []
+        self.pending: list[tuple[effects.Effect, Callable[[], events.Event | None]]] = []
         self.waits: set[str] = set()
         self.watched: set[str] = set()
-        self.open_ports: dict[str, tuple[do.TaskPort, ...]] = {}
-        self.done: list[do.Effect] = []
+        self.open_ports: dict[str, tuple[effects.TaskPort, ...]] = {}
+        self.done: list[effects.Effect] = []
         self.core = AgentCore("node1", self.rng, self.config)
         self.managers = ("m1:2378",)
         self.secrets_at_hello: list[api.Secret] = []
@@ -79,12 +78,12 @@ class World:
     def now_ns(self) -> int:
         return int(self.now * SECOND_NS)
 
-    # --- the agent
+    # Driving the agent
 
     def start(self) -> None:
-        rows = [ev.Row(kind, key, value) for (kind, key), value in self.rows.items()]
+        rows = [events.Row(kind, key, value) for (kind, key), value in self.rows.items()]
         self.give(
-            ev.Loaded(
+            events.Loaded(
                 rows=rows,
                 managers=self.managers,
                 certificate_role=api.NODE_ROLE_WORKER,
@@ -95,7 +94,7 @@ class World:
         )
 
     def crash(self) -> None:
-        """The agent dies: all it knew but had not saved is gone, and its listeners."""
+        """Kill the agent, which loses its listeners and all unsaved state."""
         self.core = AgentCore("node1", self.rng, self.config)
         self.pending.clear()
         self.waits.clear()
@@ -103,17 +102,17 @@ class World:
         self.open_ports.clear()
         self.manager.session = None
 
-    def give(self, *events: ev.Event) -> None:
+    def give(self, *events: events.Event) -> None:
         for event in events:
             for effect in self.core.handle(event, self.now, self.now_ns):
                 self._take(effect)
 
-    def _take(self, effect: do.Effect) -> None:
+    def _take(self, effect: effects.Effect) -> None:
         self.done.append(effect)
         self.pending.append((effect, lambda: self._perform(effect)))
 
     def step(self, index: int = 0) -> None:
-        """Performs one effect that is not held, and hands in what it gives."""
+        """Carry out one pending effect and pass its result to the agent."""
         free = [entry for entry in self.pending if type(entry[0]) not in self.held]
         entry = free[index]
         self.pending.remove(entry)
@@ -141,7 +140,7 @@ class World:
                 self.now = end
                 return
             self.now = max(self.now, at)
-            self.give(ev.Wake())
+            self.give(events.Wake())
             self.settle()
         raise AssertionError("the agent wants to be woken all the time")
 
@@ -152,21 +151,21 @@ class World:
     def of(self, kind: type) -> list:
         return [effect for effect in self.done if isinstance(effect, kind)]
 
-    # --- the world's side of each effect
+    # Carrying out the agent's effects
 
-    def _perform(self, effect: do.Effect) -> ev.Event | None:
+    def _perform(self, effect: effects.Effect) -> events.Event | None:
         method = getattr(self, f"_do_{type(effect).__name__}", None)
         return method(effect) if method else None
 
-    def _do_Save(self, save: do.Save) -> ev.Event:
+    def _do_Save(self, save: effects.Save) -> events.Event:
         for kind, key, value in save.puts:
             self.rows[kind, key] = value
         for place in save.deletes:
             self.rows.pop(place, None)
-        return ev.Saved(save.ticket)
+        return events.Saved(save.ticket)
 
-    def _do_ListRuntime(self, _: do.ListRuntime) -> ev.Event:
-        return ev.RuntimeListed(
+    def _do_ListRuntime(self, _: effects.ListRuntime) -> events.Event:
+        return events.RuntimeListed(
             [Found(key, key, c.state, {}, c.exit) for key, c in self.containers.items()]
         )
 
@@ -174,60 +173,62 @@ class World:
         row = self.rows.get(("task", task_id))
         return api.Task.FromString(row).status.state if row is not None else -1
 
-    def _do_Prepare(self, effect: do.Prepare) -> ev.Event:
+    def _do_Prepare(self, effect: effects.Prepare) -> events.Event:
         task_id = effect.run.task_id
         assert self.saved_state(task_id) >= api.TASK_STATE_PREPARING, "not durable before the act"
         if task_id in self.prepare_fails:
-            return ev.PrepareFailed(task_id, *self.prepare_fails[task_id])
+            return events.PrepareFailed(task_id, *self.prepare_fails[task_id])
         self.containers.setdefault(task_id, Container())
         if not self.declares_volume:
-            return ev.Prepared(task_id)
+            return events.Prepared(task_id)
         volume = api.NodeVolume(name=task_id, service_id=f"svc-{task_id}", slot=effect.run.slot)
         self.volumes[task_id] = volume
-        return ev.Prepared(task_id, [volume])
+        return events.Prepared(task_id, [volume])
 
-    def _do_ListVolumes(self, effect: do.ListVolumes) -> ev.Event:
+    def _do_ListVolumes(self, effect: effects.ListVolumes) -> events.Event:
         for name in effect.remove:
             if name not in self.containers:
                 self.volumes.pop(name, None)
-        return ev.VolumesListed(list(self.volumes.values()))
+        return events.VolumesListed(list(self.volumes.values()))
 
-    def _do_Start(self, effect: do.Start) -> ev.Event:
+    def _do_Start(self, effect: effects.Start) -> events.Event:
         task_id = effect.task_id
         assert self.saved_state(task_id) >= api.TASK_STATE_STARTING, "not durable before the act"
         if task_id in self.start_fails:
-            return ev.StartFailed(task_id, *self.start_fails[task_id])
+            return events.StartFailed(task_id, *self.start_fails[task_id])
         container = self.containers[task_id]
         if container.state is ContainerState.CREATED:
             container.state = ContainerState.RUNNING
             container.starts += 1
             assert container.starts == 1, "started twice"
         endpoints = {Port(80): Endpoint("127.0.0.1", 40000)}
-        return ev.TaskStarted(task_id, Started(f"c-{task_id}", 4711, self.now_ns, "", endpoints))
+        return events.TaskStarted(
+            task_id, Started(f"c-{task_id}", 4711, self.now_ns, "", endpoints)
+        )
 
-    def _do_Wait(self, effect: do.Wait) -> ev.Event | None:
+    def _do_Wait(self, effect: effects.Wait) -> events.Event | None:
         container = self.containers.get(effect.task_id)
         if container is None:
-            return ev.WaitFailed(effect.task_id, "no such container")
+            return events.WaitFailed(effect.task_id, "no such container")
         if container.exit is not None:
-            return ev.Exited(effect.task_id, container.exit)
+            return events.Exited(effect.task_id, container.exit)
         self.waits.add(effect.task_id)
         return None
 
-    def _do_WatchHealth(self, effect: do.WatchHealth) -> ev.Event:
+    def _do_WatchHealth(self, effect: effects.WatchHealth) -> events.Event:
         self.watched.add(effect.task_id)
         status = self.health.get(effect.task_id, HealthStatus.NONE)
-        return ev.HealthReported(effect.task_id, Health(status))
+        return events.HealthReported(effect.task_id, Health(status))
 
-    def _do_Stop(self, effect: do.Stop) -> ev.Event:
+    def _do_Stop(self, effect: effects.Stop) -> events.Event:
         self.exit(effect.task_id, 143)
-        return ev.Stopped(effect.task_id)
+        return events.Stopped(effect.task_id)
 
-    def _do_Remove(self, effect: do.Remove) -> ev.Event:
+    def _do_Remove(self, effect: effects.Remove) -> events.Event:
         self.containers.pop(effect.task_id, None)
-        return ev.Removed(effect.task_id)
+        return events.Removed(effect.task_id)
 
-    def _do_OpenPorts(self, effect: do.OpenPorts) -> ev.Event:
+    def _do_OpenPorts(self, effect: effects.OpenPorts) -> events.Event:
         self.open_ports[effect.task_id] = tuple(effect.ports)
         ports = [
             api.PortEndpoint(
@@ -235,23 +236,23 @@ class World:
             )
             for n, p in enumerate(effect.ports)
         ]
-        return ev.PortsOpened(effect.task_id, ports)
+        return events.PortsOpened(effect.task_id, ports)
 
-    def _do_ClosePorts(self, effect: do.ClosePorts) -> ev.Event:
+    def _do_ClosePorts(self, effect: effects.ClosePorts) -> events.Event:
         self.open_ports.pop(effect.task_id, None)
-        return ev.PortsDrained(effect.task_id)
+        return events.PortsDrained(effect.task_id)
 
-    def _do_Connect(self, effect: do.Connect) -> ev.Event | None:
+    def _do_Connect(self, effect: effects.Connect) -> events.Event | None:
         if not self.manager_up:
-            return ev.SessionClosed(effect.session, "connection refused")
+            return events.SessionClosed(effect.session, "connection refused")
         self.manager.session = effect.session
         return None
 
-    def _do_Disconnect(self, effect: do.Disconnect) -> None:
+    def _do_Disconnect(self, effect: effects.Disconnect) -> None:
         if self.manager.session == effect.session:
             self.manager.session = None
 
-    def _do_Send(self, effect: do.Send) -> ev.Event | None:
+    def _do_Send(self, effect: effects.Send) -> events.Event | None:
         if effect.session != self.manager.session:
             return None
         self.manager.heard.append(effect.message)
@@ -267,7 +268,7 @@ class World:
             return self._take_statuses(effect.message)
         return None
 
-    def _take_statuses(self, message: api.AgentMessage) -> ev.Event | None:
+    def _take_statuses(self, message: api.AgentMessage) -> events.Event | None:
         for update in message.statuses.updates:
             history = self.manager.reported.setdefault(update.task_id, [])
             latest = api.TaskStatus()
@@ -283,11 +284,11 @@ class World:
             api.ManagerMessage(acknowledged=api.StatusAck(updates=message.statuses.updates))
         )
 
-    def _message(self, message: api.ManagerMessage) -> ev.Received:
+    def _message(self, message: api.ManagerMessage) -> events.Received:
         assert self.manager.session is not None
-        return ev.Received(self.manager.session, message)
+        return events.Received(self.manager.session, message)
 
-    # --- the manager
+    # Acting as the manager
 
     def receive(self, **kind: object) -> None:
         if self.manager.session is not None:
@@ -364,7 +365,7 @@ class World:
         self.manager.tasks.pop(task_id, None)
         self.send_change(removed=[task_id])
 
-    # --- what happens to tasks
+    # Simulating container events
 
     def exit(self, task_id: str, code: int | None, **fields: object) -> None:
         container = self.containers.get(task_id)
@@ -374,16 +375,16 @@ class World:
         container.exit = replace(Exit(code, self.now_ns), **fields)
         if task_id in self.waits:
             self.waits.discard(task_id)
-            self.give(ev.Exited(task_id, container.exit))
+            self.give(events.Exited(task_id, container.exit))
 
     def report_health(self, task_id: str, status: HealthStatus) -> None:
         self.health[task_id] = status
-        self.give(ev.HealthReported(task_id, Health(status)))
+        self.give(events.HealthReported(task_id, Health(status)))
 
-    # --- what is to be seen
+    # Inspecting the results
 
     def status(self, task_id: str) -> api.TaskStatus:
-        """As the manager knows it."""
+        """Return the task's last status that the manager received."""
         return self.manager.reported[task_id][-1]
 
     def states(self, task_id: str) -> list[int]:
@@ -395,7 +396,7 @@ class World:
 
 @pytest.fixture
 def world() -> World:
-    """An agent with a session, and nothing to do."""
+    """Return a world with a connected agent that has no tasks."""
     world = World()
     world.start()
     world.settle()
@@ -404,5 +405,5 @@ def world() -> World:
 
 @pytest.fixture(scope="session")
 def new_world() -> Callable[[int], World]:
-    """Makes worlds whose agent has not been started."""
+    """Return a factory for worlds whose agent has not started yet."""
     return World

@@ -1,12 +1,11 @@
-"""Stories of an agent with its tasks: restarts, adoption, strays, limits, and its end."""
+"""Tests of agent restarts, adoption, orphaned containers, concurrency limits and shutdown."""
 
 from __future__ import annotations
 
 import pytest
 
 from swarm import api
-from swarm.worker.core import effects as do
-from swarm.worker.core import events as ev
+from swarm.worker.core import effects, events
 from swarm.worker.runtime.port import ContainerState
 
 
@@ -22,15 +21,15 @@ def test_adopted_task_keeps_its_name_servers(world):
     world.assign("t1", spec)
     world.pass_time(1)
     restart(world)
-    assert [list(start.nameservers) for start in world.of(do.Start)] == [["10.9.9.9"]] * 2
+    assert [list(start.nameservers) for start in world.of(effects.Start)] == [["10.9.9.9"]] * 2
 
 
 def test_nothing_is_prepared_or_started_before_it_is_durable(world):
-    world.held = {do.Save}
+    world.held = {effects.Save}
     world.assign("t1")
     world.pass_time(5)
-    assert not world.of(do.Prepare)
-    world.release(do.Save)
+    assert not world.of(effects.Prepare)
+    world.release(effects.Save)
     world.pass_time(1)
     assert world.status("t1").state == api.TASK_STATE_RUNNING
 
@@ -38,16 +37,16 @@ def test_nothing_is_prepared_or_started_before_it_is_durable(world):
 def test_a_database_that_cannot_be_written_holds_up_starts_only(world):
     world.assign("t1")
     world.pass_time(1)
-    world.held = {do.Save}
+    world.held = {effects.Save}
     world.assign("t2")
     world.pass_time(0)
-    save = world.of(do.Save)[-1]
+    save = world.of(effects.Save)[-1]
     world.pending.clear()
-    world.give(ev.SaveFailed(save.ticket, "disk full"))
-    assert any("disk full" in warning.message for warning in world.of(do.Warn))
+    world.give(events.SaveFailed(save.ticket, "disk full"))
+    assert any("disk full" in warning.message for warning in world.of(effects.Warn))
     world.pass_time(2)
     assert world.status("t1").state == api.TASK_STATE_RUNNING
-    world.release(do.Save)
+    world.release(effects.Save)
     world.pass_time(1)
     assert world.status("t2").state == api.TASK_STATE_RUNNING
 
@@ -99,9 +98,9 @@ def test_a_container_that_vanished_is_not_started_again(world):
 
 
 def test_a_start_that_may_have_happened_is_not_repeated(world):
-    """Crash after the intent was saved: before the act, and after it."""
+    """Crash after STARTING is saved, once before and once after the container starts."""
     for task_id, happened in (("t1", False), ("t2", True)):
-        world.held = {do.Start}
+        world.held = {effects.Start}
         world.assign(task_id)
         world.pass_time(1)
         if happened:
@@ -143,30 +142,30 @@ def test_a_lost_database_is_made_up_for_by_the_manager(world):
 
 def test_a_runtime_that_does_not_answer_at_start_is_asked_again(new_world):
     world = new_world(1)
-    world.held = {do.ListRuntime}
+    world.held = {effects.ListRuntime}
     world.start()
     world.assign("t1")
     world.pass_time(1)
-    assert not world.of(do.Prepare)
+    assert not world.of(effects.Prepare)
     world.pending.clear()
-    world.give(ev.RuntimeListFailed("no engine"))
+    world.give(events.RuntimeListFailed("no engine"))
     world.pass_time(2)
-    assert len(world.of(do.ListRuntime)) == 2
-    world.release(do.ListRuntime)
+    assert len(world.of(effects.ListRuntime)) == 2
+    world.release(effects.ListRuntime)
     world.pass_time(1)
     assert world.status("t1").state == api.TASK_STATE_RUNNING
 
 
 def test_few_are_prepared_and_started_at_a_time(world):
-    world.held = {do.Prepare, do.Start}
+    world.held = {effects.Prepare, effects.Start}
     for n in range(10):
         world.assign(f"t{n}")
     world.pass_time(1)
-    assert len(world.of(do.Prepare)) == 4
-    world.release(do.Prepare)
-    assert len(world.of(do.Prepare)) == 10
-    assert len(world.of(do.Start)) == 4
-    world.release(do.Start)
+    assert len(world.of(effects.Prepare)) == 4
+    world.release(effects.Prepare)
+    assert len(world.of(effects.Prepare)) == 10
+    assert len(world.of(effects.Start)) == 4
+    world.release(effects.Start)
     world.pass_time(1)
     assert all(world.status(f"t{n}").state == api.TASK_STATE_RUNNING for n in range(10))
 
@@ -191,14 +190,14 @@ def test_older_assignments_are_refused(world):
     world.send_complete()
     world.pass_time(3)
     assert world.containers["t1"].state is ContainerState.RUNNING
-    assert len(world.of(do.Disconnect)) >= 1
+    assert len(world.of(effects.Disconnect)) >= 1
     world.manager.incarnation = 2
     world.pass_time(5)
     assert not world.containers, "a restored cluster counts anew"
 
 
 def test_restored_cluster_replaces_spec_with_same_revision(world):
-    """A backup is restored, and the service is updated another way: to the same number."""
+    """After a restore from backup, a different update can reuse a revision number."""
     world.assign("t1")
     world.pass_time(1)
     world.manager.incarnation, world.manager.revision = 2, 1
@@ -221,14 +220,14 @@ def test_a_restarted_agent_still_refuses_older_assignments(world):
 
 
 def test_a_task_without_its_spec_ends_the_session(world):
-    sessions = len(world.of(do.Connect))
+    sessions = len(world.of(effects.Connect))
     world.receive(
         assignments=api.Assignments(
             incarnation=1, revision=9, tasks=[api.Task(id="t1", service_id="x")]
         )
     )
     world.pass_time(2)
-    assert len(world.of(do.Connect)) > sessions
+    assert len(world.of(effects.Connect)) > sessions
 
 
 @pytest.mark.parametrize(
@@ -245,7 +244,7 @@ def test_the_ingress_table_survives_a_restart_without_managers(world, reached_by
     world.done.clear()
     world.start()
     world.settle()
-    assert world.of(do.UpdateIngress) == [do.UpdateIngress(True, [service])]
+    assert world.of(effects.UpdateIngress) == [effects.UpdateIngress(True, [service])]
 
 
 def test_a_service_that_publishes_nothing_any_more_is_forgotten(world):
@@ -257,7 +256,7 @@ def test_a_service_that_publishes_nothing_any_more_is_forgotten(world):
     gone = api.IngressService(service_id="s1")
     world.receive(assignments=api.Assignments(incarnation=1, revision=9, ingress=[gone]))
     world.settle()
-    assert world.of(do.UpdateIngress)[-1] == do.UpdateIngress(False, [gone])
+    assert world.of(effects.UpdateIngress)[-1] == effects.UpdateIngress(False, [gone])
     assert ("ingress", "s1") not in world.rows
 
 
@@ -265,10 +264,10 @@ def test_stop_all_leaves_nothing_and_says_goodbye(world):
     world.assign("t1")
     world.assign("t2")
     world.pass_time(1)
-    world.give(ev.StopAll())
+    world.give(events.StopAll())
     world.pass_time(3)
     assert not world.containers
-    assert world.of(do.AllStopped)
+    assert world.of(effects.AllStopped)
     assert world.status("t1").state == api.TASK_STATE_SHUTDOWN
     assert world.manager.heard[-1].WhichOneof("kind") == "goodbye"
     world.pass_time(5)
@@ -292,33 +291,33 @@ def test_logs_are_read_and_the_end_is_told(world):
     world.assign("t1")
     world.pass_time(1)
     subscribe(world, "t1")
-    assert world.of(do.ReadLogs)[0].task_id == "t1"
+    assert world.of(effects.ReadLogs)[0].task_id == "t1"
     assert not log_ends(world)
-    world.give(ev.LogsEnded("sub", "t1"))
+    world.give(events.LogsEnded("sub", "t1"))
     world.settle()
     assert [(end.done, end.error) for end in log_ends(world)] == [(True, "")]
 
 
 def test_logs_of_a_task_to_come_are_followed_from_its_start(world):
-    world.held = {do.Prepare}
+    world.held = {effects.Prepare}
     world.assign("t1")
     world.pass_time(1)
     subscribe(world, "t1", follow=True)
-    assert not world.of(do.ReadLogs)
-    world.release(do.Prepare)
+    assert not world.of(effects.ReadLogs)
+    world.release(effects.Prepare)
     world.pass_time(1)
-    assert len(world.of(do.ReadLogs)) == 1
+    assert len(world.of(effects.ReadLogs)) == 1
 
 
 def test_who_asks_for_logs_just_after_a_restart_has_them(world):
     world.assign("t1")
     world.pass_time(1)
-    world.held = {do.ListRuntime}
+    world.held = {effects.ListRuntime}
     restart(world)
     subscribe(world, "t1")
     assert not log_ends(world)
-    world.release(do.ListRuntime)
-    assert len(world.of(do.ReadLogs)) == 1
+    world.release(effects.ListRuntime)
+    assert len(world.of(effects.ReadLogs)) == 1
 
 
 def test_unstarted_task_has_no_logs_and_no_error(world):
@@ -327,7 +326,7 @@ def test_unstarted_task_has_no_logs_and_no_error(world):
     world.pass_time(1)
     for _ in range(2):
         subscribe(world, "t1")
-        assert not world.of(do.ReadLogs)
+        assert not world.of(effects.ReadLogs)
         assert [(end.done, end.error) for end in log_ends(world)] == [(True, "")]
         world.manager.heard.clear()
         restart(world)
@@ -343,8 +342,8 @@ def test_log_subscriptions_end_with_their_session(world):
     world.assign("t1")
     world.pass_time(1)
     subscribe(world, "t1", follow=True)
-    world.give(ev.SessionClosed(world.manager.session, "reset"))
-    assert world.of(do.StopLogs) == [do.StopLogs("sub")]
+    world.give(events.SessionClosed(world.manager.session, "reset"))
+    assert world.of(effects.StopLogs) == [effects.StopLogs("sub")]
 
 
 def test_taking_over_a_container_is_worth_more_than_one_attempt(world):
@@ -353,7 +352,7 @@ def test_taking_over_a_container_is_worth_more_than_one_attempt(world):
     world.start_fails["t1"] = ("the engine does not answer", False)
     restart(world)
     assert world.containers["t1"].state is ContainerState.RUNNING
-    assert len(world.of(do.Start)) > 2
+    assert len(world.of(effects.Start)) > 2
     del world.start_fails["t1"]
     world.pass_time(10)
     assert world.waits == {"t1"}
@@ -379,18 +378,18 @@ def test_who_asks_for_a_running_task_is_attached_at_once(world):
     world.assign("t1")
     world.pass_time(1)
     ask_for(world, "t1")
-    assert [(a.request.id, a.request.task_id) for a in world.of(do.Attach)] == [("a1", "t1")]
+    assert [(a.request.id, a.request.task_id) for a in world.of(effects.Attach)] == [("a1", "t1")]
 
 
 def test_who_asks_early_is_attached_at_the_start_and_once(world):
     ask_for(world, "t1")
-    world.held = {do.Start}
+    world.held = {effects.Start}
     world.assign("t1")
     world.pass_time(1)
-    assert not world.of(do.Attach)
-    world.release(do.Start)
+    assert not world.of(effects.Attach)
+    world.release(effects.Start)
     world.pass_time(5)
-    assert len(world.of(do.Attach)) == 1
+    assert len(world.of(effects.Attach)) == 1
 
 
 def test_who_waits_no_more_is_not_attached(world):
@@ -399,7 +398,7 @@ def test_who_waits_no_more_is_not_attached(world):
     world.receive(detach="a1")
     world.assign("t1")
     world.pass_time(1)
-    assert [a.request.id for a in world.of(do.Attach)] == ["a2"]
+    assert [a.request.id for a in world.of(effects.Attach)] == ["a2"]
 
 
 def test_who_is_attached_and_leaves_is_let_go(world):
@@ -407,7 +406,7 @@ def test_who_is_attached_and_leaves_is_let_go(world):
     world.pass_time(1)
     ask_for(world, "t1")
     world.receive(detach="a1")
-    assert world.of(do.Detach) == [do.Detach("a1")]
+    assert world.of(effects.Detach) == [effects.Detach("a1")]
 
 
 def test_a_task_that_has_ended_shows_what_it_wrote(world):
@@ -416,4 +415,4 @@ def test_a_task_that_has_ended_shows_what_it_wrote(world):
     world.exit("t1", 3)
     world.pass_time(1)
     ask_for(world, "t1")
-    assert len(world.of(do.Attach)) == 1
+    assert len(world.of(effects.Attach)) == 1

@@ -1,8 +1,7 @@
-"""The agent's core against chance: any order of completions, failures, crashes and wishes.
+"""Randomised tests of the agent with any order of results, failures, crashes and assignments.
 
-What must always hold is checked where it happens (conftest.World): a container is started once,
-the intent is durable before the act, a reported state never goes back. At the end everything
-is let through, and what the manager wants must be what is there.
+conftest.World checks that a container starts only once, that intent is saved before acting, and
+that reported states never go back. At the end, the containers must match the assignments.
 """
 
 from __future__ import annotations
@@ -11,28 +10,27 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from swarm import api
-from swarm.worker.core import effects as do
-from swarm.worker.core import events as ev
+from swarm.worker.core import effects, events
 from swarm.worker.runtime.port import ContainerState, HealthStatus
 
 FAILURES = {
-    do.Prepare: lambda e: ev.PrepareFailed(e.run.task_id, "failed"),
-    do.Start: lambda e: ev.StartFailed(e.task_id, "failed"),
-    do.Wait: lambda e: ev.WaitFailed(e.task_id, "failed"),
-    do.Stop: lambda e: ev.StopFailed(e.task_id, "failed"),
-    do.Remove: lambda e: ev.RemoveFailed(e.task_id, "failed"),
-    do.Save: lambda e: ev.SaveFailed(e.ticket, "failed"),
-    do.ListRuntime: lambda e: ev.RuntimeListFailed("failed"),
-    do.OpenPorts: lambda e: ev.PortsFailed(e.task_id, "failed"),
-    do.WatchHealth: lambda e: ev.HealthFailed(e.task_id, "failed"),
-    do.Connect: lambda e: ev.SessionClosed(e.session, "failed"),
+    effects.Prepare: lambda e: events.PrepareFailed(e.run.task_id, "failed"),
+    effects.Start: lambda e: events.StartFailed(e.task_id, "failed"),
+    effects.Wait: lambda e: events.WaitFailed(e.task_id, "failed"),
+    effects.Stop: lambda e: events.StopFailed(e.task_id, "failed"),
+    effects.Remove: lambda e: events.RemoveFailed(e.task_id, "failed"),
+    effects.Save: lambda e: events.SaveFailed(e.ticket, "failed"),
+    effects.ListRuntime: lambda e: events.RuntimeListFailed("failed"),
+    effects.OpenPorts: lambda e: events.PortsFailed(e.task_id, "failed"),
+    effects.WatchHealth: lambda e: events.HealthFailed(e.task_id, "failed"),
+    effects.Connect: lambda e: events.SessionClosed(e.session, "failed"),
 }
-# Failures after which a task has the right to end.
-FATAL = {do.Prepare, do.Start, do.OpenPorts}
+# A failure of one of these effects may legitimately end a task.
+FATAL = {effects.Prepare, effects.Start, effects.OpenPorts}
 
 
 class Chance:
-    """One run: draws what happens next."""
+    """One randomised run, which picks each next action at random."""
 
     def __init__(self, world, random, *, failures):
         self.world = world
@@ -59,7 +57,7 @@ class Chance:
 
     def perform(self):
         if self.world.free:
-            # Effects of one agent complete in any order.
+            # The agent's effects may complete in any order.
             self.world.step(self.random.randrange(self.world.free))
 
     def fail(self):
@@ -70,7 +68,9 @@ class Chance:
         self.world.pending.remove(entry)
         effect = entry[0]
         if type(effect) in FATAL:
-            self.may_end.add(effect.run.task_id if type(effect) is do.Prepare else effect.task_id)
+            self.may_end.add(
+                effect.run.task_id if type(effect) is effects.Prepare else effect.task_id
+            )
         self.world.give(FAILURES[type(effect)](effect))
 
     def assign(self):
@@ -118,13 +118,13 @@ class Chance:
         session = self.world.manager.session
         if session is not None:
             self.world.manager.session = None
-            self.world.give(ev.SessionClosed(session, "reset"))
+            self.world.give(events.SessionClosed(session, "reset"))
 
     def wait(self):
         at = self.world.core.next_wakeup()
         if at is not None:
             self.world.now = max(self.world.now, at)
-            self.world.give(ev.Wake())
+            self.world.give(events.Wake())
 
 
 def run(new_world, random, steps, *, failures):

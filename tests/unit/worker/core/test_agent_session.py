@@ -1,12 +1,11 @@
-"""Stories of an agent and its managers: finding one, keeping it, losing it."""
+"""Tests of how an agent connects to a manager, stays connected and fails over."""
 
 from __future__ import annotations
 
 from itertools import pairwise
 
 from swarm import api
-from swarm.worker.core import effects as do
-from swarm.worker.core import events as ev
+from swarm.worker.core import effects, events
 
 
 def kinds(world):
@@ -17,7 +16,7 @@ def test_the_hello_says_what_was_taken_last(world):
     assert kinds(world) == ["hello"]
     world.assign("t1")
     world.pass_time(1)
-    world.give(ev.SessionClosed(world.manager.session, "reset"))
+    world.give(events.SessionClosed(world.manager.session, "reset"))
     world.pass_time(1)
     hellos = [m.hello for m in world.manager.heard if m.HasField("hello")]
     assert [(h.incarnation, h.revision) for h in hellos] == [(0, 0), (1, 2)]
@@ -43,37 +42,37 @@ def test_attempts_wait_longer_and_longer_up_to_a_second(new_world):
     seen = 0
     while len(times) < 12:
         world.settle()
-        connects = world.of(do.Connect)
+        connects = world.of(effects.Connect)
         times += [world.now] * (len(connects) - seen)
         seen = len(connects)
         world.now = world.core.next_wakeup()
-        world.give(ev.Wake())
+        world.give(events.Wake())
     gaps = [later - earlier for earlier, later in pairwise(times)]
     assert 0.05 <= gaps[0] <= 0.15
     assert all(0.5 <= gap <= 1.5 for gap in gaps[4:])
-    addresses = [c.address for c in world.of(do.Connect)]
+    addresses = [c.address for c in world.of(effects.Connect)]
     assert {*addresses[:3]} == {*addresses[3:6]} == {"m1:1", "m2:1", "m3:1"}
 
 
 def test_a_manager_that_does_not_answer_is_left(world):
-    world.held = {do.Send}
-    world.give(ev.SessionClosed(world.manager.session, "reset"))
+    world.held = {effects.Send}
+    world.give(events.SessionClosed(world.manager.session, "reset"))
     world.pass_time(1)
-    session = world.of(do.Connect)[-1].session
+    session = world.of(effects.Connect)[-1].session
     world.pass_time(6)
-    assert do.Disconnect(session) in world.done
+    assert effects.Disconnect(session) in world.done
 
 
 def test_a_manager_that_falls_silent_is_left(world):
     world.pass_time(3)
-    world.held = {do.Send}
+    world.held = {effects.Send}
     session = world.manager.session
     world.pass_time(1.5)
-    assert do.Disconnect(session) not in world.done
+    assert effects.Disconnect(session) not in world.done
     world.pass_time(2)
-    # Well before the five periods after which this node would be taken for dead.
-    assert do.Disconnect(session) in world.done
-    assert any("stopped answering" in down.reason for down in world.of(do.SessionDown))
+    # The agent must give up on the manager before the leader marks this node as down.
+    assert effects.Disconnect(session) in world.done
+    assert any("stopped answering" in down.reason for down in world.of(effects.SessionDown))
 
 
 def test_the_manager_that_was_lost_is_tried_last(new_world):
@@ -82,22 +81,22 @@ def test_the_manager_that_was_lost_is_tried_last(new_world):
         world.managers = ("m1:1", "m2:1", "m3:1")
         world.start()
         world.assign("t1")
-        lost = world.of(do.Connect)[-1].address
+        lost = world.of(effects.Connect)[-1].address
         world.manager_up = False
-        before = len(world.of(do.Connect))
-        world.give(ev.SessionClosed(world.manager.session, "reset"))
+        before = len(world.of(effects.Connect))
+        world.give(events.SessionClosed(world.manager.session, "reset"))
         world.pass_time(4)
-        after = [connect.address for connect in world.of(do.Connect)][before:]
+        after = [connect.address for connect in world.of(effects.Connect)][before:]
         assert {*after[:2]} == {"m1:1", "m2:1", "m3:1"} - {lost}
 
 
 def test_an_agent_that_was_late_itself_blames_nobody(world):
     world.pass_time(3)
-    world.held = {do.Send}
+    world.held = {effects.Send}
     session = world.manager.session
     world.now += 60
-    world.give(ev.Wake())
-    assert do.Disconnect(session) not in world.done
+    world.give(events.Wake())
+    assert effects.Disconnect(session) not in world.done
 
 
 def test_latest_status_is_kept_until_acknowledged(world):
@@ -105,14 +104,14 @@ def test_latest_status_is_kept_until_acknowledged(world):
     world.assign("t1")
     world.pass_time(1)
     world.manager.heard.clear()
-    world.give(ev.SessionClosed(world.manager.session, "reset"))
+    world.give(events.SessionClosed(world.manager.session, "reset"))
     world.pass_time(2)
     reports = [u for m in world.manager.heard for u in m.statuses.updates]
     assert [(u.task_id, u.status.state) for u in reports] == [("t1", api.TASK_STATE_RUNNING)]
     world.receive(acknowledged=api.StatusAck(updates=reports))
     world.manager.heard.clear()
     world.manager.tasks["t1"].status.CopyFrom(reports[0].status)
-    world.give(ev.SessionClosed(world.manager.session, "reset"))
+    world.give(events.SessionClosed(world.manager.session, "reset"))
     world.pass_time(2)
     assert not [u for m in world.manager.heard for u in m.statuses.updates]
 
@@ -138,19 +137,19 @@ def test_statuses_travel_in_batches(world):
 def test_a_role_that_is_not_the_certificates_is_told_once(world):
     for _ in range(3):
         world.send_info(node=api.Node(role=api.NODE_ROLE_MANAGER))
-    assert world.of(do.RoleChanged) == [do.RoleChanged(api.NODE_ROLE_MANAGER)]
-    world.give(ev.CertificateRenewed(api.NODE_ROLE_MANAGER, b"root"))
+    assert world.of(effects.RoleChanged) == [effects.RoleChanged(api.NODE_ROLE_MANAGER)]
+    world.give(events.CertificateRenewed(api.NODE_ROLE_MANAGER, b"root"))
     world.send_info(node=api.Node(role=api.NODE_ROLE_MANAGER))
-    assert len(world.of(do.RoleChanged)) == 1
+    assert len(world.of(effects.RoleChanged)) == 1
     world.settle()
     world.send_info(node=api.Node(role=api.NODE_ROLE_WORKER))
-    assert world.of(do.RoleChanged)[-1] == do.RoleChanged(api.NODE_ROLE_WORKER)
+    assert world.of(effects.RoleChanged)[-1] == effects.RoleChanged(api.NODE_ROLE_WORKER)
 
 
 def test_a_renewed_certificate_means_a_new_session_at_once(world):
     session = world.manager.session
-    world.give(ev.CertificateRenewed(api.NODE_ROLE_WORKER, b"root"))
-    assert do.Disconnect(session) in world.done
+    world.give(events.CertificateRenewed(api.NODE_ROLE_WORKER, b"root"))
+    assert effects.Disconnect(session) in world.done
     world.settle()
     assert world.manager.session == session + 1
 
@@ -158,7 +157,7 @@ def test_a_renewed_certificate_means_a_new_session_at_once(world):
 def test_another_root_certificate_is_told(world):
     world.send_info(root_certificate_pem=b"new root")
     world.send_info(root_certificate_pem=b"new root")
-    assert world.of(do.RootChanged) == [do.RootChanged(b"new root")]
+    assert world.of(effects.RootChanged) == [effects.RootChanged(b"new root")]
 
 
 def test_managers_are_remembered(world):
@@ -168,7 +167,7 @@ def test_managers_are_remembered(world):
     world.crash()
     world.managers = ()
     world.start()
-    assert world.of(do.Connect)[-1].address in ("m5:1", "m6:1")
+    assert world.of(effects.Connect)[-1].address in ("m5:1", "m6:1")
 
 
 def test_managers_that_are_given_are_tried_at_once(new_world):
@@ -176,14 +175,14 @@ def test_managers_that_are_given_are_tried_at_once(new_world):
     world.managers = ()
     world.start()
     world.pass_time(60)
-    assert not world.of(do.Connect)
-    world.give(ev.ManagersGiven(("m9:1",)))
-    assert [c.address for c in world.of(do.Connect)] == ["m9:1"]
+    assert not world.of(effects.Connect)
+    world.give(events.ManagersGiven(("m9:1",)))
+    assert [c.address for c in world.of(effects.Connect)] == ["m9:1"]
 
 
 def test_a_new_description_is_told(world):
-    world.give(ev.Described(api.NodeDescription(hostname="other")))
-    world.give(ev.Described(api.NodeDescription(hostname="other")))
+    world.give(events.Described(api.NodeDescription(hostname="other")))
+    world.give(events.Described(api.NodeDescription(hostname="other")))
     world.settle()
     assert [m.description.hostname for m in world.manager.heard if m.HasField("description")] == [
         "other"
@@ -193,17 +192,17 @@ def test_a_new_description_is_told(world):
 def test_description_changed_while_connecting_is_sent(new_world):
     world = new_world(1)
     world.start()
-    while not world.of(do.Connect):
+    while not world.of(effects.Connect):
         world.step()
-    assert not world.of(do.SessionUp)
-    world.give(ev.Described(api.NodeDescription(hostname="other")))
+    assert not world.of(effects.SessionUp)
+    world.give(events.Described(api.NodeDescription(hostname="other")))
     world.settle()
     descriptions = [m.description for m in world.manager.heard if m.HasField("description")]
     assert [description.hostname for description in descriptions] == ["other"]
 
 
 def test_goodbye_is_the_last_word(world):
-    world.give(ev.Deregister(), ev.ManagersGiven(("m1:2378",)))
+    world.give(events.Deregister(), events.ManagersGiven(("m1:2378",)))
     world.pass_time(10)
     assert kinds(world)[-1] == "goodbye"
-    assert len(world.of(do.Connect)) == 1
+    assert len(world.of(effects.Connect)) == 1

@@ -1,4 +1,4 @@
-"""Images from peers, in virtual time: who is asked for how much, and what goes wrong."""
+"""Tests of load distribution and failures in peer-to-peer image downloads."""
 
 from __future__ import annotations
 
@@ -18,8 +18,10 @@ ALL = [Piece(BLOB.digest, n) for n in range(PIECES)] + [Piece(SMALL.digest, 0)]
 
 @dataclass
 class Swarm:
-    """Nodes that take the image from each other. A node sends a piece in `PIECE_S`, two at once;
-    news of a piece take `NEWS_S`."""
+    """Simulated nodes that download an image from each other.
+
+    A node sends two pieces at a time, each in `PIECE_S`. Announcing a piece takes `NEWS_S`.
+    """
 
     seed: int
     takers: int
@@ -135,7 +137,7 @@ def test_fetch_survives_a_dead_peer_and_a_corrupt_peer() -> None:
         swarm.run()
         assert set(swarm.ended) >= {"n2", "n3", "n4"}
         assert all(isinstance(end, core.Done) for end in swarm.ended.values())
-        # Who was caught once is not believed again: each took at most what was under way.
+        # A peer that sends corrupt data is banned, so it serves only requests already in flight.
         assert swarm.sent["n1"] <= 4 * 2
         assert swarm.sent["first"] < 2 * len(ALL)
 

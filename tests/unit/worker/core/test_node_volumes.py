@@ -1,12 +1,11 @@
-"""What managers are told of a node's volumes, and when anonymous ones are deleted."""
+"""Tests of how an agent reports its volumes and deletes anonymous ones."""
 
 from __future__ import annotations
 
 import pytest
 
 from swarm import api
-from swarm.worker.core import effects as do
-from swarm.worker.core import events as ev
+from swarm.worker.core import effects, events
 from swarm.worker.core.volumes import REMOVED_SERVICE, SCAN_MAX_S, SCAN_S
 
 BY_HAND = api.NodeVolume(name="by-hand")
@@ -19,7 +18,7 @@ def world(world):
 
 
 def reported(world) -> list[str]:
-    """Names of the volumes that the manager knows."""
+    """Return the names of the volumes that were last reported to the manager."""
     names: list[str] = []
     for message in world.manager.heard:
         kind = message.WhichOneof("kind")
@@ -65,68 +64,68 @@ def test_a_volume_that_a_user_removed_is_gone_at_once(world):
     world.volumes["by-hand"] = BY_HAND
     world.pass_time(SCAN_S + 1)
     del world.volumes["by-hand"]
-    world.give(ev.VolumesRemoved())
+    world.give(events.VolumesRemoved())
     world.settle()
     assert reported(world) == []
 
 
 def test_volume_created_during_a_scan_is_kept(world):
-    world.held = {do.ListVolumes}
+    world.held = {effects.ListVolumes}
     world.pass_time(SCAN_S + 1)
     world.assign("t1")
     world.pass_time(1)
     world.pending.clear()
-    world.give(ev.VolumesListed([]))  # it was read before the volume was there
+    world.give(events.VolumesListed([]))  # This scan began before the volume was created.
     assert reported(world) == ["t1"]
 
 
 def test_a_disk_that_could_not_be_read_is_looked_at_again(world):
-    world.held = {do.ListVolumes}
+    world.held = {effects.ListVolumes}
     world.pass_time(SCAN_S + 1)
     world.pending.clear()
-    world.give(ev.VolumesListFailed("the engine is away"))
-    assert "the engine is away" in world.of(do.Warn)[-1].message
+    world.give(events.VolumesListFailed("the engine is away"))
+    assert "the engine is away" in world.of(effects.Warn)[-1].message
     world.volumes["by-hand"] = BY_HAND
-    world.release(do.ListVolumes)
+    world.release(effects.ListVolumes)
     world.pass_time(SCAN_S + 1)
     assert reported(world) == ["by-hand"]
 
 
 def test_slow_looks_are_rare(world):
-    world.held = {do.ListVolumes}
+    world.held = {effects.ListVolumes}
     world.pass_time(SCAN_S + 1)
     world.now += 1
-    world.release(do.ListVolumes)
-    looks = len(world.of(do.ListVolumes))
+    world.release(effects.ListVolumes)
+    looks = len(world.of(effects.ListVolumes))
     world.pass_time(SCAN_MAX_S - 1)
-    assert len(world.of(do.ListVolumes)) == looks
+    assert len(world.of(effects.ListVolumes)) == looks
     world.pass_time(2)
-    assert len(world.of(do.ListVolumes)) == looks + 1
+    assert len(world.of(effects.ListVolumes)) == looks + 1
 
 
 def test_removed_service_loses_its_unused_anonymous_volumes(world):
     world.assign("t1")
     world.assign("t2")
     world.pass_time(1)
-    world.held = {do.Stop}
+    world.held = {effects.Stop}
     world.want("t1", api.TASK_STATE_SHUTDOWN)
     world.send_change(removed=["t1"], removed_services=["svc-t1"])
     world.pass_time(2 * SCAN_S)
     assert reported(world) == ["t1", "t2"]
-    world.release(do.Stop)
+    world.release(effects.Stop)
     world.pass_time(0.5)
     assert reported(world) == ["t2"]
-    looks = len(world.of(do.ListVolumes))
+    looks = len(world.of(effects.ListVolumes))
     world.withdraw("t2")
     world.pass_time(1)
     assert reported(world) == ["t2"], "its service is there, scaled to none"
-    assert len(world.of(do.ListVolumes)) <= looks + 1
+    assert len(world.of(effects.ListVolumes)) <= looks + 1
 
 
 def test_volume_deletion_resumes_after_agent_restart(world):
     world.assign("t1")
     world.pass_time(1)
-    world.held = {do.Stop, do.ListVolumes}
+    world.held = {effects.Stop, effects.ListVolumes}
     world.send_change(removed=["t1"], removed_services=["svc-t1"])
     world.pass_time(1)
     world.crash()

@@ -1,11 +1,11 @@
-"""What tasks are given of secrets and configs, and that an agent has them in memory alone."""
+"""Tests that tasks receive their secrets and configs, and that agents never store them."""
 
 from __future__ import annotations
 
 import pytest
 
 from swarm import api
-from swarm.worker.core import effects as do
+from swarm.worker.core import effects
 from swarm.worker.core.dependencies import Dependencies
 from swarm.worker.core.files import GOLANG, task_files
 from swarm.worker.runtime.port import RuntimeRefused
@@ -29,7 +29,7 @@ def needs(*keys: str) -> api.ServiceSpec:
 
 
 def filled(text: str, noun: str = "config") -> bytes:
-    """A template in a task with secret `key` and config `other`."""
+    """Render a template for a task that has the secret `key` and the config `other`."""
     container = needs("k").task.container
     container.secrets[0].file.name = "key"
     container.configs.add(config_id="o", config_name="o").file.name = "other"
@@ -91,7 +91,7 @@ def test_template_error_does_not_reveal_the_secret(template: str, noun: str) -> 
 
 
 def test_template_reads_config_of_stack_by_its_name() -> None:
-    """A Compose file's `configs: [motd]` is laid at /motd."""
+    """A Compose file's `configs: [motd]` is mounted at /motd."""
     container = api.ContainerSpec()
     container.configs.add(config_id="m", config_name="shop_motd").file.name = "/motd"
     container.configs.add(config_id="t", config_name="shop_t").file.name = "/t"
@@ -148,7 +148,7 @@ def test_a_task_is_given_its_secret_and_the_database_is_not(world) -> None:
     world.assign("t1", needs("k"))
     world.pass_time(1)
     assert world.status("t1").state == api.TASK_STATE_RUNNING
-    (prepare,) = world.of(do.Prepare)
+    (prepare,) = world.of(effects.Prepare)
     assert [file.data for file in prepare.run.files] == [DATA]
     assert not [row for row in world.rows.values() if DATA in row]
 
@@ -159,7 +159,7 @@ def test_registry_login_is_used_but_never_saved(world) -> None:
     world.receive(dependencies=held)
     world.assign("t2", needs())
     world.pass_time(1)
-    (prepare,) = world.of(do.Prepare)
+    (prepare,) = world.of(effects.Prepare)
     assert prepare.run.registry_auth == DATA.decode()
     assert DATA.decode() not in repr(prepare)
     assert not [row for row in world.rows.values() if DATA in row]
@@ -173,8 +173,8 @@ def test_a_secret_that_no_manager_has_is_named(world) -> None:
 
 
 def test_restarted_agent_awaits_secrets_before_preparing(world) -> None:
-    """What is lost with the agent is asked of a manager again, and never guessed to be gone."""
-    world.held = {do.Prepare}
+    """A restarted agent must wait for secrets instead of assuming that they were removed."""
+    world.held = {effects.Prepare}
     world.receive(dependencies=api.Dependencies(secrets=[a_secret()]))
     world.assign("t1", needs("k"))
     world.settle()
@@ -184,12 +184,12 @@ def test_restarted_agent_awaits_secrets_before_preparing(world) -> None:
     world.done.clear()
     world.start()
     world.pass_time(5)
-    assert not world.of(do.Prepare)
+    assert not world.of(effects.Prepare)
     assert world.core.tasks["t1"].status.state == api.TASK_STATE_PREPARING
     world.manager_up = True
     world.secrets_at_hello = [a_secret()]
     world.pass_time(30)
-    (prepare,) = world.of(do.Prepare)
+    (prepare,) = world.of(effects.Prepare)
     assert [file.data for file in prepare.run.files] == [DATA]
 
 
@@ -204,7 +204,7 @@ def test_a_task_that_runs_is_adopted_without_its_secret(world) -> None:
     world.pass_time(5)
     assert world.core.tasks["t1"].status.state == api.TASK_STATE_RUNNING
     assert world.containers["t1"].starts == 1
-    assert not world.of(do.Prepare)
+    assert not world.of(effects.Prepare)
 
 
 def test_what_is_withdrawn_is_forgotten(world) -> None:

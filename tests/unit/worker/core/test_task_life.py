@@ -1,12 +1,11 @@
-"""Stories of one task, as its manager and its runtime see it."""
+"""Tests of one task's lifecycle, as observed by its manager and its runtime."""
 
 from __future__ import annotations
 
 import pytest
 
 from swarm import api
-from swarm.worker.core import effects as do
-from swarm.worker.core import events as ev
+from swarm.worker.core import effects, events
 from swarm.worker.runtime.port import HealthStatus
 
 
@@ -88,7 +87,7 @@ def test_a_placeholder_that_means_nothing_is_rejected(world):
     world.pass_time(1)
     assert world.status("t1").state == api.TASK_STATE_REJECTED
     assert "{{.Node.Colour}}" in world.status("t1").err
-    assert not world.of(do.Prepare)
+    assert not world.of(effects.Prepare)
 
 
 def test_a_start_that_fails_fails_the_task(world):
@@ -115,7 +114,7 @@ def test_an_unhealthy_task_is_stopped_and_fails(world):
     world.pass_time(1)
     world.report_health("t1", HealthStatus.UNHEALTHY)
     world.settle()
-    assert world.of(do.Stop)[0].grace_s == 10
+    assert world.of(effects.Stop)[0].grace_s == 10
     world.pass_time(1)
     status = world.status("t1")
     assert (status.state, status.err) == (api.TASK_STATE_FAILED, "task: unhealthy container")
@@ -134,37 +133,37 @@ def test_a_stopped_task_is_shut_down_whatever_its_exit_code(world):
 
 
 def test_a_task_that_was_never_started_shuts_down_at_once(world):
-    world.held = {do.Prepare}
+    world.held = {effects.Prepare}
     world.assign("t1")
     world.pass_time(1)
     world.want("t1", api.TASK_STATE_REMOVE)
     world.pass_time(1)
     assert world.status("t1").state == api.TASK_STATE_SHUTDOWN
-    assert world.of(do.CancelPrepare)
+    assert world.of(effects.CancelPrepare)
     world.withdraw("t1")
     world.pass_time(1)
-    assert not world.of(do.Remove), "the preparing is still under way"
-    world.release(do.Prepare)
+    assert not world.of(effects.Remove), "the preparing is still under way"
+    world.release(effects.Prepare)
     world.pass_time(1)
-    assert not world.of(do.Start)
+    assert not world.of(effects.Start)
     assert "t1" not in world.containers
 
 
 def test_a_task_stopped_while_it_starts_is_stopped_after_it(world):
-    world.held = {do.Start}
+    world.held = {effects.Start}
     world.assign("t1")
     world.pass_time(1)
     world.want("t1", api.TASK_STATE_SHUTDOWN)
     world.pass_time(1)
-    assert not world.of(do.Stop)
-    world.release(do.Start)
+    assert not world.of(effects.Stop)
+    world.release(effects.Start)
     world.pass_time(1)
     assert world.states("t1")[-1] == api.TASK_STATE_SHUTDOWN
     assert world.containers["t1"].exit is not None
 
 
 def test_new_ports_after_a_restart_are_newer_than_the_old(world, monkeypatch):
-    """A manager may still relay the old ports, and must not be believed."""
+    """A delayed status with the old ports must not overwrite the new ones."""
     world.assign("t1", published())
     world.pass_time(1)
     before = world.status("t1")
@@ -172,7 +171,7 @@ def test_new_ports_after_a_restart_are_newer_than_the_old(world, monkeypatch):
     def elsewhere(effect):
         target = effect.ports[0].port.target
         endpoint = api.PortEndpoint(target_port=target, host="10.0.0.1", port=60000)
-        return ev.PortsOpened(effect.task_id, [endpoint])
+        return events.PortsOpened(effect.task_id, [endpoint])
 
     monkeypatch.setattr(world, "_do_OpenPorts", elsewhere)
     world.crash()
@@ -187,29 +186,29 @@ def test_it_leaves_the_rotation_before_it_is_stopped(world):
     world.assign("t1", published())
     world.pass_time(1)
     assert world.status("t1").endpoints[0].port == 50000
-    world.held = {do.ClosePorts}
+    world.held = {effects.ClosePorts}
     world.want("t1", api.TASK_STATE_SHUTDOWN)
     world.pass_time(0.1)
-    assert not world.of(do.ClosePorts), "other nodes still send connections"
+    assert not world.of(effects.ClosePorts), "other nodes still send connections"
     world.pass_time(0.2)
-    close = world.of(do.ClosePorts)[0]
+    close = world.of(effects.ClosePorts)[0]
     assert (close.drain_s, close.cut) == (5.0, False)
-    assert not world.of(do.Stop)
+    assert not world.of(effects.Stop)
     world.pass_time(3)
-    world.release(do.ClosePorts)
-    assert world.of(do.Stop)[0].grace_s == pytest.approx(7, abs=0.2)
+    world.release(effects.ClosePorts)
+    assert world.of(effects.Stop)[0].grace_s == pytest.approx(7, abs=0.2)
     world.pass_time(1)
-    assert [c.cut for c in world.of(do.ClosePorts)] == [False, True]
+    assert [c.cut for c in world.of(effects.ClosePorts)] == [False, True]
     assert world.status("t1").state == api.TASK_STATE_SHUTDOWN
     assert not world.status("t1").endpoints
 
 
 def test_running_is_told_with_the_ports_open(world):
-    world.held = {do.OpenPorts}
+    world.held = {effects.OpenPorts}
     world.assign("t1", published())
     world.pass_time(1)
     assert world.status("t1").state == api.TASK_STATE_STARTING
-    world.release(do.OpenPorts)
+    world.release(effects.OpenPorts)
     world.pass_time(1)
     assert world.status("t1").state == api.TASK_STATE_RUNNING
     assert [(e.target_port, e.host, e.port) for e in world.status("t1").endpoints] == [
@@ -218,12 +217,12 @@ def test_running_is_told_with_the_ports_open(world):
 
 
 def test_a_host_port_that_is_taken_fails_the_task(world):
-    world.held = {do.OpenPorts}
+    world.held = {effects.OpenPorts}
     world.assign("t1", published(publish_mode=api.PUBLISH_MODE_HOST))
     world.pass_time(1)
-    assert world.of(do.OpenPorts)[0].ports[0].host_port == 8080
+    assert world.of(effects.OpenPorts)[0].ports[0].host_port == 8080
     world.pending.clear()
-    world.give(ev.PortsFailed("t1", "port 8080/tcp is in use on this node"))
+    world.give(events.PortsFailed("t1", "port 8080/tcp is in use on this node"))
     world.pass_time(1)
     assert world.status("t1").state == api.TASK_STATE_FAILED
     assert world.status("t1").err == "port 8080/tcp is in use on this node"
@@ -233,18 +232,18 @@ def test_a_host_port_that_is_taken_fails_the_task(world):
 def test_what_fails_in_stopping_and_removing_is_tried_again(world):
     world.assign("t1")
     world.pass_time(1)
-    world.held = {do.Stop, do.Remove}
+    world.held = {effects.Stop, effects.Remove}
     world.withdraw("t1")
     world.pass_time(0)
     world.pending.clear()
-    world.give(ev.StopFailed("t1", "the engine does not answer"))
+    world.give(events.StopFailed("t1", "the engine does not answer"))
     world.pass_time(2)
-    assert len(world.of(do.Stop)) == 2
-    world.release(do.Stop)
+    assert len(world.of(effects.Stop)) == 2
+    world.release(effects.Stop)
     world.pending.clear()
-    world.give(ev.RemoveFailed("t1", "the engine does not answer"))
+    world.give(events.RemoveFailed("t1", "the engine does not answer"))
     world.pass_time(2)
-    world.release(do.Remove)
+    world.release(effects.Remove)
     assert "t1" not in world.containers
     assert "t1" not in world.core.tasks
 
@@ -253,7 +252,7 @@ def test_a_failing_wait_is_taken_up_again(world):
     world.assign("t1")
     world.pass_time(1)
     world.waits.clear()
-    world.give(ev.WaitFailed("t1", "connection reset"))
+    world.give(events.WaitFailed("t1", "connection reset"))
     world.pass_time(2)
     world.exit("t1", 0)
     world.pass_time(1)

@@ -1,4 +1,4 @@
-"""From task, spec and node to what a runtime is told."""
+"""Tests of how a task, its spec and its node become a runtime driver's input."""
 
 from __future__ import annotations
 
