@@ -1,4 +1,4 @@
-"""`python -m swarm.simulation`: see `make sim`, `make sim-replay`."""
+"""Command line of the simulator, used by `make sim` and `make sim-replay`."""
 
 from __future__ import annotations
 
@@ -14,13 +14,13 @@ from swarm.simulation.scenario import EVERY_FAULT
 
 class _Parser(argparse.ArgumentParser):
     def error(self, message: str) -> NoReturn:
-        """One line, without the usage."""
+        """Print a one-line error without the usage text, and exit."""
         print(f"simulation: {message}; --help says more", file=sys.stderr)
         sys.exit(2)
 
 
 def main() -> int:
-    # What the log says of damage is the subject here, not news.
+    # The simulator causes failures on purpose, so log messages about them are only noise.
     logging.disable()
     options = _parse_options()
     if options.replay is not None:

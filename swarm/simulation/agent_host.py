@@ -1,4 +1,4 @@
-"""An agent's shell in virtual time: database, runtime and session around the real AgentCore."""
+"""Runs the real AgentCore against a simulated database, container runtime and network."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 
 class AgentStream:
-    """A session's stream between one agent process and one manager process."""
+    """A simulated session stream between one agent process and one manager process."""
 
     def __init__(
         self, agent: AgentHost, session: int, manager: ManagerHost, session_id: str
@@ -53,19 +53,22 @@ class AgentStream:
         self._from_manager(lambda: self._tell_agent(happened.Received(self._session, message)))
 
     def close_from_manager(self, reason: str) -> None:
-        """After what was sent before."""
+        """Close the stream after the messages already sent have been delivered."""
         self._from_manager(lambda: self._tell_agent(happened.SessionClosed(self._session, reason)))
         self.broken = True
 
     def agent_gone(self) -> None:
-        """The agent disconnected, or its process ended."""
+        """Close the stream because the agent disconnected or exited."""
         if self.broken:
             return
         self.broken = True
         self._loop.after(0.002, self._close_at_manager)
 
     def manager_gone(self) -> None:
-        """The manager's process ended. The news may take a while: a machine can be dead, too."""
+        """Close the stream because the manager exited.
+
+        The agent may take seconds to notice, as it would if the whole machine had died.
+        """
         if self.broken:
             return
         self.broken = True
@@ -92,7 +95,7 @@ class AgentStream:
             self._break_stream()
 
     def _break_stream(self) -> None:
-        """What is lost breaks the stream; each side learns it after a time of its own."""
+        """Break the stream after packet loss. Each side notices after its own random delay."""
         self.broken = True
         rng = self._agent.cluster.network_rng
         self._loop.after(rng.uniform(0.1, 6.0), self._close_at_manager)
@@ -115,7 +118,7 @@ class AgentStream:
 
 
 class AgentHost:
-    """One agent process after another, with one database, on one machine."""
+    """The agent of one machine. Its database survives restarts of the agent process."""
 
     def __init__(self, cluster: Cluster, machine: Machine, containers: Containers) -> None:
         self.cluster = cluster
@@ -125,22 +128,20 @@ class AgentHost:
         self.rows: dict[tuple[str, str], bytes] = {}
         self.core: AgentCore | None = None
         self.epoch = 0
-        # What this process's proxies know, by service, and where they listen for each task here.
+        # The proxy's routing table by service ID, and its listening ports by task ID.
         self.ingress: dict[str, api.IngressService] = {}
         self.listening: dict[str, list[api.PortEndpoint]] = {}
         self._streams: dict[int, AgentStream] = {}
         self._wake_at: float | None = None
-        # Of the assignments that this process took last.
+        # The (incarnation, store version) of the last assignments that this process applied.
         self._position = (0, 0)
         self._paused = False
         self._backlog: list[happened.Event] = []
-        # Monotonic: when new connections to a task that is to stop ended.
+        # The monotonic time at which each stopping task's ports were closed, by task ID.
         self._closed_at: dict[str, float] = {}
         self._resumed_at = float("-inf")
         self._ports_rng = cluster.streams.of(f"ports/{machine.name}")
         self._rng = cluster.streams.of(f"agent/{machine.name}")
-
-    # Life
 
     def start(self, description: api.NodeDescription) -> None:
         self.epoch += 1
@@ -160,7 +161,7 @@ class AgentHost:
         )
 
     def crash(self) -> None:
-        """The process is gone; containers stay."""
+        """Kill the agent process, leaving its containers running."""
         if self.core is None:
             return
         self.cluster.note(self.name, "agent crashes")
@@ -179,23 +180,23 @@ class AgentHost:
 
     @property
     def connected(self) -> bool:
-        """A manager serves it, on a stream that is whole."""
+        """Whether the agent has a working session with a manager."""
         whole = any(not stream.broken for stream in self._streams.values())
         return whole and self.core is not None and self.core.connected
 
     @property
     def task_ids(self) -> list[str]:
-        """Of the tasks that the agent has been given."""
+        """The IDs of the tasks assigned to this agent."""
         return list(self.core.tasks) if self.core is not None else []
 
     def forge_message(self, message: api.AgentMessage) -> None:
-        """In the agent's name, as whoever has taken over its machine can."""
+        """Send a message in the agent's name, as an attacker on its machine could."""
         for stream in list(self._streams.values()):
             stream.to_manager(message)
 
     @property
     def served_by(self) -> ManagerHost | None:
-        """The manager at the other end of a whole stream; None if one of the two stands still."""
+        """The connected manager, or None if there is no session or either side is paused."""
         if self._paused or not self.connected:
             return None
         managers = [s.manager for s in self._streams.values() if not s.broken]
@@ -216,8 +217,6 @@ class AgentHost:
         for event in backlog:
             self.submit(event)
         self.submit(happened.Wake())
-
-    # Events in, effects out
 
     def submit(self, event: happened.Event) -> None:
         if self._paused:
@@ -254,7 +253,7 @@ class AgentHost:
         if at is None:
             return
         loop = self.cluster.loop
-        # A hair later: the node's clock is computed back and forth.
+        # Wake up a microsecond late, because converting between clocks introduces rounding errors.
         true = max(loop.now, self.machine.clock.true_time(at)) + 1e-6
         if self._wake_at is None or true < self._wake_at or self._wake_at <= loop.now:
             self._wake_at = true
@@ -346,7 +345,7 @@ class AgentHost:
                 pass
 
     def _pick_port(self, wish: do.TaskPort) -> int:
-        """The one that the task had before, unless another process took it meanwhile."""
+        """Choose a listening port, reusing the task's previous port if it is still free."""
         is_free = self._ports_rng.random() >= PORT_TAKEN
         return (
             wish.host_port
@@ -362,7 +361,7 @@ class AgentHost:
         now = self.machine.clock.monotonic(self.cluster.loop.now)
         period_s = spec.task.container.stop_grace_period_ns / 1e9
         if now - self._resumed_at < period_s:
-            return  # the time in which the agent stood still counts as well
+            return  # A recent pause of the agent may have used up the grace period.
         whole_s = now - self._closed_at.get(task_id, now) + grace_s
         if whole_s < period_s - 0.01:
             raise Violation(
@@ -390,7 +389,7 @@ class AgentHost:
             self.submit(happened.RuntimeListed(self.containers.list_containers()))
 
     def _finish_stop(self, epoch: int, task_id: str) -> None:
-        """The signal was sent, whatever became of the agent meanwhile."""
+        """Stop a container that was signalled, even if the agent has crashed since."""
         self.containers.end_container(task_id, 143)
         self._submit_in_epoch(epoch, happened.Stopped(task_id))
 
@@ -398,7 +397,7 @@ class AgentHost:
         cluster = self.cluster
         machine = cluster.machines.get(address.partition(":")[0])
         if machine is not None and cluster.network.is_cut(self.name, machine.name):
-            return  # no answer
+            return  # The connection attempt hangs during a partition.
         manager = machine.manager if machine is not None else None
         if manager is None or not manager.running:
             self._submit_after(0.003, happened.SessionClosed(session, "connection refused"))

@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
-# The unix time at which every simulation begins.
+# The Unix time at which every simulation starts.
 EPOCH_NS = 1_800_000_000_000_000_000
 
 
 class Clock:
-    """`rate` stretches both clocks; `offset_s` is where the monotonic one began, `skew_s` how far
-    the wall clock is off."""
+    """A node's monotonic and wall clocks, derived from the true simulation time.
+
+    Both run at `rate` times the true speed. The monotonic clock starts at `offset_s`, and the wall
+    clock is off by `skew_s`.
+    """
 
     def __init__(self, rate: float = 1.0, offset_s: float = 0.0, skew_s: float = 0.0) -> None:
         self.rate = rate
@@ -22,5 +25,5 @@ class Clock:
         return EPOCH_NS + int((self.skew_s + true * self.rate) * 1e9)
 
     def true_time(self, monotonic: float) -> float:
-        """When the monotonic clock shows that."""
+        """Convert a reading of this node's monotonic clock to simulation time."""
         return (monotonic - self.offset_s) / self.rate

@@ -1,4 +1,4 @@
-"""The whole cluster in one process: machines, wire, clock, and what is watched over them."""
+"""A simulated cluster with its machines, network, event loop and invariant checks."""
 
 from __future__ import annotations
 
@@ -24,12 +24,12 @@ from swarm.simulation.scenario import POISON, Scenario
 from swarm.simulation.streams import Streams
 from swarm.simulation.trace import Trace
 
-# Of the revisions of services, for each place where decisions can fail.
+# The fraction of service revisions on which each injected exception is raised.
 _POISONED_SHARE = 0.1
 
 
 class Cluster:
-    """Begins with the scenario's managers in one group, and its workers, all known already."""
+    """A cluster that starts with all of the scenario's managers and workers already joined."""
 
     def __init__(self, scenario: Scenario, trace: Trace) -> None:
         self.scenario = scenario
@@ -64,7 +64,10 @@ class Cluster:
         return self._number
 
     def new_raft_id(self) -> int:
-        """Never used before: in reality random."""
+        """Return an unused Raft ID.
+
+        Real IDs are random, but a counter is easier to read in a trace.
+        """
         self._raft_id += 1
         return self._raft_id
 
@@ -84,8 +87,6 @@ class Cluster:
         )
         self.machines[name] = machine
         return machine
-
-    # The beginning
 
     def start_machines(self) -> None:
         managers = [self.new_machine(api.NODE_ROLE_MANAGER) for _ in range(self.scenario.managers)]
@@ -155,10 +156,8 @@ class Cluster:
         assert verdict.code == api.VERDICT_OK, verdict.message
         return NewCluster(1, 1, conf_state, store.snapshot(1, 1, conf_state))
 
-    # Looking around
-
     def managers(self) -> list[ManagerHost]:
-        """Those whose process runs."""
+        """Return the managers whose process is running."""
         return [
             machine.manager
             for machine in self.machines.values()
@@ -166,12 +165,12 @@ class Cluster:
         ]
 
     def manager_names(self) -> list[str]:
-        """Whom a client may ask: all that are managers, running or not."""
+        """Return the names of all manager machines, including those that are down."""
         names = [name for name, m in self.machines.items() if m.manager is not None]
         return names or list(self.machines)
 
     def leader(self) -> ManagerHost | None:
-        """Of the highest term, where several believe they lead."""
+        """Return the leader with the highest term, or None if there is no leader."""
         leaders = [host for host in self.managers() if host.leads]
         return max(leaders, key=_term_of, default=None)
 

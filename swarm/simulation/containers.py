@@ -1,5 +1,7 @@
-"""A machine's containers, as a runtime driver shows them: made once, started once, ending by
-themselves or when told to, outliving the agent, and dying with the power."""
+"""A simulated container runtime.
+
+Like real containers, these survive a crash of the agent but not a power cut.
+"""
 
 from __future__ import annotations
 
@@ -25,9 +27,9 @@ from swarm.worker.runtime.port import (
 )
 from swarm.worker.runtime.volumes import node_volume
 
-# No container of it ever starts.
+# Containers with this image always fail to start.
 BROKEN_IMAGE = "image:broken"
-# Its containers end by themselves, most of them well.
+# Containers with this image exit on their own, usually with status 0.
 JOB_IMAGE = "image:job"
 
 Notify = Callable[[happened.Event], None]
@@ -35,16 +37,16 @@ Notify = Callable[[happened.Event], None]
 
 @dataclass(slots=True)
 class Behaviour:
-    """How containers fare; the faults change it. Probabilities, and seconds."""
+    """Failure probabilities and timings of containers, adjusted by fault injection."""
 
     prepare_fails: float = 0.0
     start_fails: float = 0.0
-    # Of those that start: how many end by themselves, and within what time.
+    # The probability that a container exits on its own within `exits_within_s` seconds.
     exits: float = 0.0
     exits_within_s: float = 10.0
     never_healthy: float = 0.0
     slow: float = 1.0
-    # Containers ignore the stop signal, and run until their grace period is over.
+    # If set, containers ignore the stop signal and run until their grace period ends.
     ignore_signals: bool = False
 
 
@@ -60,7 +62,11 @@ class Container:
 
 @dataclass(slots=True)
 class Containers:
-    """`starts` is shared by all machines: no task's container is started twice anywhere."""
+    """The containers and volumes of one machine.
+
+    All machines share `starts`, which maps task IDs to machine names, to detect a task that is
+    started twice.
+    """
 
     loop: Loop
     rng: random.Random
@@ -68,11 +74,11 @@ class Containers:
     starts: dict[str, str]
     name: str
     by_task: dict[str, Container] = field(default_factory=dict[str, Container])
-    # On the machine's disk, by name. They outlive their containers.
+    # Volumes by name. They remain after their containers are removed.
     volumes: dict[str, api.NodeVolume] = field(default_factory=dict[str, api.NodeVolume])
-    # Who waits for ends: the agent of now.
+    # Callbacks that tell the agent when a container exits, by task ID.
     _waiting: dict[str, Notify] = field(default_factory=dict[str, Notify])
-    # Tasks whose end that agent knows of.
+    # IDs of the tasks that the current agent process knows have exited.
     _known_ended: set[str] = field(default_factory=set[str])
     _number: int = 0
     _start: Signal | None = None
@@ -82,7 +88,7 @@ class Containers:
         self._known_ended.clear()
 
     def power_cut(self) -> None:
-        """Everything that ran has ended, and nobody saw how."""
+        """Mark all running containers as exited with an unknown exit code."""
         self._waiting.clear()
         for container in self.by_task.values():
             if container.state is ContainerState.RUNNING:
@@ -103,7 +109,7 @@ class Containers:
             for task_id, container in self.by_task.items()
         ]
 
-    # What the agent asks; each returns how long it takes, and what to tell it then
+    # Runtime calls return their duration in seconds and the event to send to the agent afterwards.
 
     def prepare(self, run: TaskRun) -> tuple[float, happened.Event]:
         check_task_files(run.task_id, run.files)
@@ -173,7 +179,7 @@ class Containers:
         return delay, happened.HealthReported(task_id, Health(status))
 
     def stop_takes_s(self, grace_s: float) -> float:
-        """Seconds until a signalled container has stopped; call `end` then."""
+        """Return how many seconds a container takes to exit after the stop signal."""
         usual_s = self.rng.uniform(0.01, 0.6)
         return grace_s if self.behaviour.ignore_signals else min(grace_s, usual_s)
 
@@ -182,11 +188,11 @@ class Containers:
         self.by_task.pop(task_id, None)
 
     def volumes_on_disk(self) -> list[api.NodeVolume]:
-        """Return the machine's volumes by name."""
+        """Return the machine's volumes, sorted by name."""
         return [self.volumes[name] for name in sorted(self.volumes)]
 
     def remove_volumes(self, names: Sequence[str]) -> list[api.NodeVolume]:
-        """Remove those that no container has. Return what is left."""
+        """Remove the named volumes unless they are in use, and return the remaining ones."""
         in_use = {
             name
             for container in self.by_task.values()
@@ -198,21 +204,19 @@ class Containers:
         return self.volumes_on_disk()
 
     def remove_by_hand(self, rng: random.Random) -> None:
-        """Somebody removes the newest container by hand, or any other."""
+        """Remove a container without telling the agent, usually the newest one."""
         if self.by_task:
             names = list(self.by_task)
             self.remove(names[-1] if rng.random() < 0.7 else rng.choice(names))
 
     def next_start(self) -> Signal:
-        """Set when a container is started next."""
+        """Return a signal that is set the next time a container starts."""
         if self._start is None:
             self._start = Signal(self.loop)
         return self._start
 
-    # What happens to containers
-
     def end_container(self, task_id: str, code: int) -> None:
-        """It ends, by itself or by a signal; nothing if it does not run."""
+        """Make a container exit with `code`. Do nothing if it isn't running."""
         container = self.by_task.get(task_id)
         if container is None or container.state is not ContainerState.RUNNING:
             return
@@ -223,7 +227,7 @@ class Containers:
             tell(happened.Exited(task_id, container.exit))
 
     def _end_by_itself(self, task_id: str, code: int) -> None:
-        """Unless such things are over."""
+        """Make a container exit, unless fault injection has stopped in the meantime."""
         if self.behaviour.exits:
             self.end_container(task_id, code)
 

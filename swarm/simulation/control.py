@@ -1,5 +1,7 @@
-"""Users' requests in virtual time, as `swarm.manager.api` has them over gRPC: what is decided is
-`swarm.manager.core.requests`."""
+"""The simulated counterpart of the gRPC control API in `swarm.manager.api`.
+
+Both use the routing and retry logic in `swarm.manager.core.requests`.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +19,7 @@ from swarm.manager.core.validate import ErrorCode, InvalidRequest
 from swarm.simulation.loop import Loop, Signal, Wait, first_of
 from swarm.simulation.manager_host import ManagerHost
 
-# As of callers without a deadline of their own.
+# The same deadline that the real API applies when the caller sets none.
 DEADLINE_S = 15.0
 _READ_S = 5.0
 
@@ -28,12 +30,15 @@ Build = Callable[[View, Ids, int], api.Transaction]
 
 
 class Unavailable(Exception):  # noqa: N818
-    """Not done, or not known to be done."""
+    """The request was not executed, or its outcome is unknown."""
 
 
 @dataclass(frozen=True, slots=True)
 class Done:
-    """`verdict` is of the attempt that took effect; `answer` is what a read found."""
+    """A successful request, with the store version that it wrote or read.
+
+    For a read, `answer` holds the result.
+    """
 
     revision: int
     answer: Any = None
@@ -41,10 +46,14 @@ class Done:
 
 @dataclass(frozen=True, slots=True)
 class Refused:
-    """`whenever_asked`: what is wrong is the request itself, so that the log has no say."""
+    """A rejected request.
+
+    `is_invalid` means that the request is malformed regardless of the cluster's state, so the
+    rejection is not recorded in the log.
+    """
 
     message: str
-    whenever_asked: bool = False
+    is_invalid: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,7 +66,11 @@ Outcome = Done | Refused | NotKnown
 
 @dataclass(frozen=True, slots=True)
 class Change:
-    """`removes`: asked again, it is known to be done before it can be built."""
+    """A write request.
+
+    `removes` marks a deletion. A retried deletion must be answered from the stored result, because
+    the object no longer exists.
+    """
 
     request_id: str
     build: Build
@@ -65,7 +78,7 @@ class Change:
 
 
 def serve_write(host: ManagerHost, request: Change, *, forwarded: bool) -> Steps:
-    """Forwarding.on_leader, for changes."""
+    """Commit a write if this manager is the leader, or forward it to the leader."""
     loop = host.cluster.loop
     route = Route(forwarded, loop.now + DEADLINE_S)
     while True:
@@ -91,7 +104,7 @@ def serve_write(host: ManagerHost, request: Change, *, forwarded: bool) -> Steps
 
 
 def serve_read(host: ManagerHost, look: Query) -> Steps:
-    """ControlRequests.read, then what the caller wants of the store."""
+    """Run a query against the store as a linearizable read."""
     answer = yield Wait(host.submit_request(ev.Read), _READ_S)
     if answer is None:
         return NotKnown("no leader")
@@ -99,7 +112,7 @@ def serve_read(host: ManagerHost, look: Query) -> Steps:
 
 
 def _commit_locally(host: ManagerHost, request: Change) -> Steps:
-    """ControlRequests.commit."""
+    """Build and propose the request's transaction, retrying on conflicts."""
     done = requests.earlier_success(host.store, request.request_id) if request.removes else None
     if done is not None:
         return Done(done.revision)
@@ -149,7 +162,10 @@ def call(host: ManagerHost, target: str, method: Callable[[ManagerHost], Steps])
 def call_from(
     cluster: Any, source: str, target: str, method: Callable[[ManagerHost], Steps]
 ) -> Signal:
-    """A call to the manager on another machine. The signal may stay silent for ever."""
+    """Call the manager on another machine and return a signal for the reply.
+
+    The signal is never set if the request or the reply is lost.
+    """
     loop: Loop = cluster.loop
     network = cluster.network
     answered = Signal(loop)
@@ -174,11 +190,11 @@ def call_any_manager(
     source: str,
     rng: random.Random,
     method: Callable[[ManagerHost], Steps],
-    patience_s: float,
+    timeout_s: float,
 ) -> Steps:
-    """A client: tries one manager after another until somebody knows, or patience ends."""
+    """Try random managers until one gives a definite answer or the timeout expires."""
     loop: Loop = cluster.loop
-    deadline = loop.now + patience_s
+    deadline = loop.now + timeout_s
     while loop.now < deadline:
         names = cluster.manager_names()
         target = names[rng.randrange(len(names))]
@@ -188,4 +204,4 @@ def call_any_manager(
         if outcome is not None and not isinstance(outcome, NotKnown):
             return outcome
         yield rng.uniform(0.05, 0.3)
-    return NotKnown("out of patience")
+    return NotKnown("timed out")

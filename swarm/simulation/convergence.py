@@ -1,5 +1,4 @@
-"""When the cluster is at rest: what is wanted runs, what is not wanted is gone, nobody lags, and
-nothing more is proposed."""
+"""Checks that the cluster reaches its desired state after the faults have stopped."""
 
 from __future__ import annotations
 
@@ -25,12 +24,13 @@ if TYPE_CHECKING:
     from swarm.simulation.manager_host import ManagerHost
 
 
-# What slow followers may need (`Consensus`), and what came since the last snapshot.
+# The log may grow to this multiple of the snapshot threshold. It holds the entries since the last
+# snapshot, plus older ones for slow followers.
 _LOG_SNAPSHOTS_MAX = 4
 
 
 def why_not_converged(cluster: Cluster) -> str | None:
-    """What is not as it shall be; None when all is."""
+    """Describe one way in which the cluster differs from its desired state, or return None."""
     leader = cluster.leader()
     if leader is None:
         return "there is no leader"
@@ -92,7 +92,7 @@ def _tasks_problem(cluster: Cluster, store: Store) -> str | None:
 
 
 def _about_to_end(service: api.Service, store: Store) -> str | None:
-    """Return a task in quarantine that will end by itself, and so change the store."""
+    """Report a task of a quarantined service that is about to exit and change the store."""
     for task in store.tasks_of_service(service.id):
         spec = store.spec(service.id, task.revision)
         is_short = spec is not None and spec.task.container.image == JOB_IMAGE
@@ -139,7 +139,10 @@ def _service_problem(service: api.Service, spec: api.ServiceSpec, store: Store) 
 
 
 def _nodes_problem(store: Store) -> str | None:
-    """Nobody keeps more than its node has, but for services in quarantine: their tasks stay."""
+    """Report a node whose tasks reserve more resources than it has.
+
+    Quarantined services are ignored, because their tasks are never evicted.
+    """
     left_alone = {row.id for row in store.services() if row.HasField("quarantine")}
     for node in store.nodes():
         has = node.description.resources
@@ -161,7 +164,7 @@ def _nodes_problem(store: Store) -> str | None:
 
 
 def _machines_problem(cluster: Cluster, store: Store) -> str | None:
-    """Containers that run are those of tasks that run; agents hold what is assigned."""
+    """Report a machine whose containers or agent state don't match the store."""
     is_hostile = "hostile_worker" in cluster.scenario.faults
     for name, machine in cluster.machines.items():
         shall = sorted(
@@ -180,7 +183,7 @@ def _machines_problem(cluster: Cluster, store: Store) -> str | None:
             return f"{name} holds {short_id(surplus[0])}, which is not assigned"
         problem = (
             files.holdings_problem(name, machine.agent.core, store)
-            # What a hostile worker says of a task in its agent's name, the agent does not know.
+            # A hostile worker forges statuses, so the store may differ from the real agent.
             or (not is_hostile and statuses.status_problem(name, machine.agent.core, store))
             or ingress.table_problem(cluster, name, store)
         )

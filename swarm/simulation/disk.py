@@ -1,8 +1,7 @@
-"""A manager's disk in virtual time: the real log and snapshots over a simulated file system.
+"""A manager's disk, which runs the real log and snapshot code on a simulated file system.
 
-One thread writes and syncs the log, another one the snapshots, each with a time of its own
-(raft_disk). What they do is done at the end of that time; where the power is cut before, it is
-done up to some call.
+As in production, log writes and snapshot writes proceed independently. Each takes effect after a
+random delay. A power cut during that delay interrupts the write at a random system call.
 """
 
 from __future__ import annotations
@@ -25,14 +24,17 @@ from swarm.simulation.loop import Loop, Signal
 
 _SEGMENT_BYTES = 16 << 10
 _FOLDER = Path("/raft")
-# A write of the log takes about so many calls, where no new segment is begun.
+# The approximate number of system calls in a log write that doesn't start a new segment.
 _CALLS_OF_A_WRITE = 4
 _CALLS_OF_A_SNAPSHOT = 8
 
 
 class Disk:
-    """While `hung`, no sync ends; `slow` stretches their time. `on_persisted(number)` and
-    `on_fatal(reason)` are the process's."""
+    """The simulated disk of one manager.
+
+    No sync completes while `hung` is set, and `slow` multiplies the duration of a sync. The manager
+    sets the `on_...` callbacks to receive results.
+    """
 
     def __init__(self, loop: Loop, rng: random.Random) -> None:
         self.hung = False
@@ -45,7 +47,7 @@ class Disk:
         self._rng = rng
         self._files: RaftFiles | None = None
         self._held = WriteBatcher()
-        # What waits to be written, and how much of it the sync under way takes.
+        # Queued writes. The sync in progress covers the first `_syncing` of them.
         self._waiting: list[Persist | int] = []
         self._syncing = 0
         self._saving: Callable[[], None] | None = None
@@ -55,8 +57,6 @@ class Disk:
         self.on_persisted: Callable[[int], None] = lambda _: None
         self.on_room: Callable[[bool], None] = lambda _: None
         self.on_fatal: Callable[[str], None] = lambda _: None
-
-    # The process
 
     def format(self, beginning: NewCluster) -> None:
         RaftFiles.create(
@@ -69,7 +69,10 @@ class Disk:
         self.system.process_ended()
 
     def open(self, check_mutation: bool) -> tuple[MemoryStorage, Store, api.HardState]:
-        """What a start finds. CorruptFileError, NoSpaceError, FatalDiskError."""
+        """Load the log and the latest snapshot, as a manager does at startup.
+
+        Raises CorruptFileError, NoSpaceError or FatalDiskError.
+        """
         opened = RaftFiles.open(
             _FOLDER,
             self._encrypter,
@@ -84,28 +87,28 @@ class Disk:
 
     @property
     def is_syncing(self) -> bool:
-        """Something is to be synced, and is not yet."""
+        """Whether a sync has started and not yet completed."""
         return bool(self._syncing)
 
     def create_log(self) -> None:
-        """An empty log, before a manager asks to be let in (RaftDisk.begin)."""
+        """Create an empty log for a manager that is joining the Raft group."""
         self.open(check_mutation=False)
         self.close_files()
 
     @property
     def durable_index(self) -> int:
-        """Of the last entry that is synced."""
+        """The index of the last log entry that has been synced."""
         assert self._files is not None, "it is open"
         return self._files.log.synced_index
 
     @property
     def has_log(self) -> bool:
-        """StateFolder.has_log."""
+        """Whether the disk contains at least one log segment."""
         names = self.system.durable_files(_FOLDER / "wal")
         return any(name.endswith(".wal") for name in names)
 
     def crash(self) -> None:
-        """The process ends in the middle of what it does, and mostly the power with it."""
+        """Interrupt the writes in progress, usually with a power cut that loses unsynced data."""
         self._epoch += 1
         rng, files = self._rng, self._files
         if files is not None:
@@ -130,8 +133,7 @@ class Disk:
             pass
 
     def last_entry(self) -> tuple[int, int]:
-        """Term and index of the last entry that a start would find; zeros where nothing was ever
-        written, or the log is damaged."""
+        """Return the term and index of the last entry, or zeros if the log is empty or corrupt."""
         try:
             storage, _, _ = self.open(check_mutation=False)
         except CorruptFileError:
@@ -142,18 +144,17 @@ class Disk:
         return storage.term(last), last
 
     def restart_log(self, beginning: NewCluster) -> None:
-        """The log of another group, above all that the open one holds (RaftDisk.begin_anew)."""
+        """Replace the log with the initial state of a forced new cluster."""
         assert self._files is not None, "it is open"
         self._files.recreate_log(beginning)
         self.close_files()
 
     def close_files(self) -> None:
-        """Whoever had it open is done."""
         self.system.process_ended()
         self._reset_state()
 
     def wipe(self) -> None:
-        """All that was on it is gone."""
+        """Erase everything on the disk."""
         self._epoch += 1
         self.system.erase()
         self._reset_state()
@@ -164,8 +165,6 @@ class Disk:
         self._waiting.clear()
         self._syncing = 0
         self._saving = None
-
-    # The log
 
     def persist(self, record: Persist) -> None:
         work = self._held.add(record)
@@ -182,27 +181,27 @@ class Disk:
         self._begin_sync()
 
     def next_append(self) -> Signal:
-        """Set when something comes that must be synced."""
+        """Return a signal that is set when the next log write is queued."""
         if self._appended is None:
             self._appended = Signal(self._loop)
         return self._appended
 
     def report_early(self, number: int) -> None:
-        """Only for mutants: say that it is durable, which it is not yet."""
+        """Report a write as durable before it is synced. Only planted bugs call this."""
         self._loop.after(0.0001, self._report_persisted, self._epoch, number)
 
     def clear_faults(self) -> None:
-        """It has room, and no call fails."""
+        """Stop injecting I/O errors and full-disk errors."""
         self.system.full = self.system.sync_fails = self.system.write_fails = False
 
     def resume_syncs(self) -> None:
-        """A disk that hung works again."""
+        """Let a hung disk complete its syncs again."""
         self.hung = False
         if self._syncing:
             self._loop.after(self._sync_s(), self._end_sync, self._epoch)
 
     def _begin_sync(self) -> None:
-        """All that waits is written and shares one sync."""
+        """Start one sync for all queued writes, unless a sync is already in progress."""
         if self._syncing:
             return
         self._syncing = len(self._waiting)
@@ -255,10 +254,8 @@ class Disk:
     def _sync_s(self) -> float:
         return self.slow * self._rng.uniform(0.0005, 0.004)
 
-    # Snapshots
-
     def read_snapshot(self, index: int) -> list[bytes] | None:
-        """Its chunks; None where there is none at that index any more."""
+        """Return the chunks of the snapshot at `index`, or None if it has been deleted."""
         assert self._files is not None, "it is open"
         try:
             return list(self._files.read_snapshot(index))
@@ -273,8 +270,11 @@ class Disk:
         pieces: Sequence[bytes],
         done: Callable[[bool], None],
     ) -> None:
-        """`done(saved)` is called once it is durable or there was no space, never if the process
-        ends before."""
+        """Save a snapshot in the background.
+
+        Calls `done(True)` once it is durable, or `done(False)` if the disk is full. If the manager
+        crashes first, `done` is never called.
+        """
         files = self._files
         assert files is not None, "it is open"
         self._on_snapshot_thread(lambda: files.save_snapshot(index, term, conf_state, pieces), done)
@@ -286,7 +286,7 @@ class Disk:
         checksum: int | None,
         done: Callable[[Store], None],
     ) -> None:
-        """RaftApi._receive: written down and read into fresh tables, piece by piece."""
+        """Save a snapshot from the leader and pass the restored store to `done`."""
         files = self._files
         assert files is not None, "it is open"
         received: list[Store] = []
@@ -325,11 +325,11 @@ class Disk:
 
         self._loop.after(self.slow * self._rng.uniform(0.002, 0.05), end)
 
-    # Damage
-
     def damage_log(self) -> bool:
-        """One bit of a record that is not the last one of the newest segment, which is read at
-        every start. False: there is no such record."""
+        """Flip one bit in the newest log segment, before its last record.
+
+        Return False if the segment has fewer than two records.
+        """
         names = [n for n in self.system.durable_files(_FOLDER / "wal") if n.endswith(".wal")]
         if not names:
             return False

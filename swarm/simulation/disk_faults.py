@@ -1,7 +1,7 @@
-"""What happens to managers' disks: slow, stuck, full, failing, damaged, gone.
+"""Faults that make a manager's disk slow, hang, fill up, fail or lose data.
 
-Of a group that can bear it, one manager at a time may lose its log for good. Such a manager must
-not start again under its old id, and is replaced as its message says: demoted, promoted again.
+Only one manager at a time loses its log, and only if the others still have a quorum. That manager
+must refuse to start under its old Raft ID. The operator then demotes it and may promote it again.
 """
 
 from __future__ import annotations
@@ -20,18 +20,22 @@ if TYPE_CHECKING:
     from swarm.simulation.cluster import Cluster
 
 _POLL_S = 0.3
-# A disk that stalls for so many election time-outs has cost its manager the leadership.
+# A leader must have stepped down after its disk stalls for this many election timeouts.
 _STALL_TIMEOUTS = 5
 
 
 class DiskFaults:
-    """`faults`: by name, mean seconds between two, and what happens."""
+    """Injects disk faults.
+
+    `faults` maps each fault's name to its mean interval in seconds and the function that injects
+    it.
+    """
 
     def __init__(self, cluster: Cluster, rng: random.Random, operator: Client) -> None:
         self._cluster = cluster
         self._rng = rng
         self._operator = operator
-        # No two changes of the members at once, where one of them is a loss.
+        # Set during a membership change, so that a log is never lost in the middle of one.
         self.members_change = False
         self.faults: dict[str, tuple[float, Callable[[], control.Steps]]] = {
             "slow_disk": (4.0, self._slow_disk),
@@ -45,7 +49,7 @@ class DiskFaults:
         }
 
     def repair_disks(self) -> None:
-        """All disks that are there work again."""
+        """Restore every manager's disk to normal operation."""
         for machine in self._cluster.machines.values():
             if machine.manager is not None:
                 disk = machine.manager.disk
@@ -77,7 +81,10 @@ class DiskFaults:
         return True
 
     def _leader_disk_stall(self) -> control.Steps:
-        """Its heartbeats go on, and would keep the others from electing one that can work."""
+        """Hang the leader's disk and check that the leader steps down.
+
+        Otherwise its heartbeats would keep the followers from electing a working leader.
+        """
         cluster = self._cluster
         host = cluster.leader()
         if host is None or host.core is None:
@@ -107,7 +114,7 @@ class DiskFaults:
         return True
 
     def _failed_write(self) -> control.Steps:
-        """The disk is full in the middle of a write; then there is room again."""
+        """Make one write fail halfway with ENOSPC."""
         host = self._pick_manager()
         if host is None:
             return False
@@ -116,15 +123,13 @@ class DiskFaults:
         return True
 
     def _failed_sync(self) -> control.Steps:
-        """EIO once, then success: what was to be written is gone."""
+        """Make one sync fail with EIO and lose the unsynced data."""
         host = self._pick_manager()
         if host is None:
             return False
         host.disk.system.sync_fails = True
         yield self._rng.uniform(0.5, 2.0)
         return True
-
-    # A log that is lost for good
 
     def _damaged_log(self) -> control.Steps:
         return (yield from self._lose_log(lambda host: host.disk.damage_log()))
@@ -156,7 +161,10 @@ class DiskFaults:
         return True
 
     def _pick_expendable(self) -> ManagerHost | None:
-        """A voter of a group of three or more that are all well, and no change is under way."""
+        """Pick a voter that the cluster can afford to lose, or return None.
+
+        This requires at least three voters, all healthy, and no membership change in progress.
+        """
         leader = self._cluster.leader()
         if leader is None or leader.core is None or self.members_change:
             return None
@@ -179,7 +187,7 @@ class DiskFaults:
             yield from self._change_role(machine.name, manager=True)
 
     def _change_role(self, name: str, *, manager: bool) -> control.Steps:
-        """Asked until it is done, by somebody who has nobody else to ask."""
+        """Promote or demote a node, retrying until the request succeeds."""
         while True:
             outcome = yield from self._operator.change_role(name, manager=manager)
             if isinstance(outcome, control.Done):

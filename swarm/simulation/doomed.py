@@ -1,7 +1,6 @@
-"""Transactions that are refused at their last change, when all others have been made.
+"""Transactions whose last change is invalid, so that all earlier changes must be undone.
 
-No request of the API is built like this. The store promises it of every transaction: it has its
-whole effect or none.
+The API never builds such transactions. They test that the store applies any transaction atomically.
 """
 
 from __future__ import annotations
@@ -18,7 +17,7 @@ _Row = TypeVar("_Row", bound=Message)
 
 
 def draw_doomed(rng: random.Random, view: View, ids: Ids) -> api.Transaction:
-    """Return changes that build on each other: rows change twice, and names go to new rows."""
+    """Return a transaction that changes rows twice, reuses names, and fails at the end."""
     changes: list[api.Change] = []
     services, secrets, tasks = list(view.services()), list(view.secrets()), list(view.tasks())
     if services and rng.random() < 0.8:
@@ -44,7 +43,7 @@ def _recreate_service(old: api.Service, ids: Ids) -> list[api.Change]:
 
 
 def _recreate_secret(old: api.Secret, ids: Ids) -> list[api.Change]:
-    """Refused earlier if a service uses the secret."""
+    """Return changes that delete and recreate a secret. They are rejected if a service uses it."""
     namesake = _copy(old)
     namesake.id = ids.new()
     return [_delete_row(api.TABLE_SECRET, old.id), api.Change(create=api.Object(secret=namesake))]

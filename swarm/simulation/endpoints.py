@@ -7,12 +7,12 @@ import random
 from swarm import api
 from swarm.model.stacks import STACK_LABEL
 
-# That another process has taken the port on which a task listened before its agent restarted.
+# The probability that another process takes a task's port while the agent restarts.
 PORT_TAKEN = 0.3
 
 
 def draw_endpoint(rng: random.Random, spec: api.ServiceSpec) -> None:
-    """Publish another port, or none, and put the service into a stack or take it out."""
+    """Randomly change the service's published port and whether it belongs to a stack."""
     if rng.random() < 0.3:
         del spec.endpoint.ports[:]
         if rng.random() < 0.6:

@@ -1,7 +1,7 @@
-"""Valid protobuf messages with extreme values, the same from the same seed.
+"""A seeded fuzzer that produces well-formed protobuf messages with extreme values.
 
-A message of random values is refused for the first of them. So `plausible` fills a message with
-values that may be right, and `distort` then makes a few of its fields extreme.
+A fully random message would fail the first validation check. So `fill_plausibly` fills a message
+with reasonable values, and `distort` then makes only a few fields extreme.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from typing import Any
 from google.protobuf.descriptor import FieldDescriptor
 from google.protobuf.message import Message
 
-# By a field's name, values that the cluster knows: ids, names, versions.
+# Maps a field name to values that exist in the cluster, such as IDs, names and versions.
 Known = Mapping[str, Sequence[Any]]
 
 _DEPTH_MAX = 6
@@ -48,7 +48,7 @@ _COUNTS = (0, 2, 100, 3_000)
 
 
 def fill_plausibly(message: Any, rng: random.Random, known: Known, depth: int = 0) -> None:
-    """Fill about half of the message's fields with small values, and those that `known` has."""
+    """Fill the fields listed in `known`, and about half of the others with small values."""
     for field in message.DESCRIPTOR.fields:
         if field.name in known and not field.is_repeated and field.message_type is None:
             if known[field.name]:
@@ -66,13 +66,16 @@ def fill_plausibly(message: Any, rng: random.Random, known: Known, depth: int = 
 
 
 def distort(message: Any, rng: random.Random, large: float = 0.02) -> None:
-    """Make one to four fields extreme. `large`: how often a text has a MiB or more."""
+    """Set one to four fields to extreme values.
+
+    `large` is the probability that a string is 1 MiB or longer.
+    """
     for _ in range(rng.choice((1, 1, 2, 4))):
         _distort_one(message, rng, large)
 
 
 def _distort_one(message: Any, rng: random.Random, large: float) -> None:
-    """Go down to a field by chance."""
+    """Set one randomly chosen field, possibly in a nested message, to an extreme value."""
     for _ in range(_DEPTH_MAX):
         if not message.DESCRIPTOR.fields:
             return
@@ -104,7 +107,7 @@ def _distort_one(message: Any, rng: random.Random, large: float) -> None:
 
 
 def extreme_value(field: FieldDescriptor, rng: random.Random, large: float = 0.0) -> Any:
-    """Return a value at the edge of what the field's type can hold, or of what anybody expects."""
+    """Return a boundary value or an unusual value for the field's type."""
     kind = field.cpp_type
     if kind in _SIGNED:
         top = 2 ** _SIGNED[kind]
@@ -156,7 +159,7 @@ def _is_map(field: FieldDescriptor) -> bool:
 
 
 def copy_of(message: Message) -> Any:
-    """Return another message with the same content."""
+    """Return a deep copy of a protobuf message."""
     other = type(message)()
     other.CopyFrom(message)
     return other

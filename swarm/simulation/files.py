@@ -1,5 +1,8 @@
-"""Secrets and configs in the simulated workload, and what they hold: a mark and their name, so that
-a look at any bytes says whose they are."""
+"""Secrets and configs for the simulated workload.
+
+Each one contains a marker followed by its own name, which makes leaked or swapped data easy to
+detect.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +22,7 @@ _NAMES_MAX = 3
 
 
 class ClientFiles:
-    """Those that one client has made, as far as it knows."""
+    """The secrets and configs that one client believes it has created."""
 
     def __init__(self, rng: random.Random, who: str) -> None:
         self._rng = rng
@@ -29,7 +32,7 @@ class ClientFiles:
         self._configs: list[str] = []
 
     def draw_references(self, spec: api.ServiceSpec) -> None:
-        """Others than before for the service; some may be gone, and it is refused."""
+        """Attach random secrets and configs to the spec, some of which may not exist."""
         container, rng = spec.task.container, self._rng
         del container.secrets[:]
         del container.configs[:]
@@ -41,7 +44,10 @@ class ClientFiles:
                 container.configs.add(config_name=name)
 
     def draw_request(self) -> tuple[str, control.Build, bool]:
-        """What to ask for: the words, the request, and whether it removes."""
+        """Pick a random request that creates or removes a secret or config.
+
+        Return its description, its transaction builder, and whether it is a removal.
+        """
         rng = self._rng
         is_secret = rng.random() < 0.7
         names = self._secrets if is_secret else self._configs
@@ -79,7 +85,7 @@ def _config_id(view: View, name: str) -> str:
 
 
 def check_task_files(task_id: str, laid: Iterable[TaskFile]) -> None:
-    """A task is given what its files' names say."""
+    """Check that each secret and config given to a task has the right content."""
     for file in laid:
         mark = SECRET_MARK if file.target.startswith("/run/secrets/") else CONFIG_MARK
         if file.data != mark + file.target.rpartition("/")[2].encode():
@@ -87,6 +93,6 @@ def check_task_files(task_id: str, laid: Iterable[TaskFile]) -> None:
 
 
 def check_row(node: str, kind: str, value: bytes) -> None:
-    """No secret is ever on a worker's disk."""
+    """Check that a row written to the agent's database contains no secret data."""
     if SECRET_MARK in value:
         raise Violation("no secret on a worker's disk", f"{node}: a row of kind {kind}")

@@ -1,8 +1,8 @@
-"""The files of one manager, byte by byte: what was synced is durable, of what was only written a
-power cut keeps some sectors, and of what was only named the first few names.
+"""An in-memory file system that simulates power cuts.
 
-It stands behind the real log and snapshots (`swarm.daemon.disk.Disk`). The kernel's cache is what a
-process reads; `_File.durable` is what is there after the power was cut.
+Synced data always survives. A power cut keeps a random subset of the unsynced sectors and a random
+prefix of the unsynced directory changes. The real log and snapshot code uses this file system
+through `swarm.daemon.disk.Disk`.
 """
 
 from __future__ import annotations
@@ -21,14 +21,17 @@ SECTOR = 512
 
 
 class PowerCut(BaseException):
-    """In the middle of whatever was being done: nothing that runs may catch it."""
+    """Aborts a disk operation when the power fails.
+
+    It derives from BaseException so that the code under test doesn't catch it.
+    """
 
 
 @dataclass(slots=True)
 class _File:
     cached: bytearray = field(default_factory=bytearray)
     durable: bytearray = field(default_factory=bytearray)
-    # (start, end) of what was written and not synced.
+    # The (start, end) byte ranges that have been written but not synced.
     dirty: list[tuple[int, int]] = field(default_factory=list[tuple[int, int]])
 
     def sync(self) -> None:
@@ -37,7 +40,7 @@ class _File:
         self.dirty.clear()
 
     def lose_unsynced(self, rng: random.Random, kept: float) -> None:
-        """Of what was not synced, each sector is written or not."""
+        """Simulate a power cut in which each unsynced sector survives with probability `kept`."""
         for start, end in self.dirty:
             while start < end:
                 stop = min(end, (start // SECTOR + 1) * SECTOR)
@@ -54,7 +57,7 @@ class _File:
         self.durable[start:end] = self.cached[start:end]
 
 
-# A change of a folder: a name that goes (or none), a name that comes (or none), and its file.
+# A directory change as (removed name, added name, file). Either name may be empty.
 _Naming = tuple[str, str, _File]
 
 
@@ -75,7 +78,7 @@ class _Folder:
         self.pending.clear()
 
     def lose_unsynced(self, rng: random.Random) -> None:
-        """A journal keeps the order of what it keeps."""
+        """Keep a random prefix of the unsynced directory changes, as a journal would."""
         del self.pending[rng.randint(0, len(self.pending)) :]
         self.sync()
         self.names = dict(self.durable)
@@ -89,10 +92,11 @@ def _rename(names: dict[str, _File], naming: _Naming) -> None:
 
 
 class FileSystem:
-    """`full`: there is no space for more. Each of the faults strikes once:
+    """A file system with flags for injecting faults.
 
-    `sync_fails`: the next sync fails with EIO, and what it was to write is gone, as on Linux; those
-    after it succeed. `write_fails`: the next write stops half-way because the disk is full.
+    - `full`: files can't grow until the flag is cleared.
+    - `sync_fails`: the next sync fails with EIO and drops the unsynced data, as on Linux.
+    - `write_fails`: the next write stops halfway with ENOSPC.
     """
 
     def __init__(self, rng: random.Random) -> None:
@@ -103,7 +107,7 @@ class FileSystem:
         self._folders: dict[str, _Folder] = {}
         self._open: dict[int, _File | _Folder] = {}
         self._next_fd = 3
-        # Calls until the power is cut.
+        # The number of system calls left before the power is cut, or None if no cut is planned.
         self._calls_left: int | None = None
 
     def as_disk(self) -> Disk:
@@ -124,14 +128,12 @@ class FileSystem:
             make_folder=lambda folder, _: self._make_folder(folder),
         )
 
-    # What strikes it
-
     def cut_power_after(self, calls: int) -> None:
-        """The calls that change something; the next one raises PowerCut."""
+        """Allow `calls` more modifying system calls, then raise PowerCut."""
         self._calls_left = calls
 
     def power_is_back(self) -> None:
-        """What was not synced is lost, or some of it. All open files are closed."""
+        """Simulate a reboot by closing all files and losing some of the unsynced data."""
         self._calls_left = None
         self._open.clear()
         kept = self._rng.choice((0.0, 0.5, 0.9, 1.0))
@@ -141,17 +143,17 @@ class FileSystem:
             folder.lose_unsynced(self._rng)
 
     def process_ended(self) -> None:
-        """The machine goes on: all that was written is in the kernel's hands."""
+        """Close all files but keep unsynced data, which stays in the kernel's page cache."""
         self._calls_left = None
         self._open.clear()
 
     def erase(self) -> None:
-        """Nothing is left."""
+        """Delete all files and directories."""
         self.process_ended()
         self._folders.clear()
 
     def durable_files(self, folder: Path) -> dict[str, bytearray]:
-        """For faults that damage what is there: names, and bytes that are cached and durable."""
+        """Return the synced content of each file in `folder`, by file name."""
         found = self._folders.get(str(folder))
         if found is None:
             return {}
@@ -161,8 +163,6 @@ class FileSystem:
         file = self._folders[str(path.parent)].names[path.name]
         for content in (file.cached, file.durable):
             content[offset] ^= 1 << self._rng.randrange(8)
-
-    # The calls
 
     def _fsync(self, fd: int) -> None:
         self._count_call()
@@ -201,7 +201,7 @@ class FileSystem:
         file.dirty.append((offset, end))
 
     def _truncate_file(self, fd: int, size: int) -> None:
-        """Of the cached content; whether a power cut leaves it so long, nobody may rely on."""
+        """Truncate only the cached content, because truncation may not survive a power cut."""
         self._count_call()
         file = self._get_file(fd)
         del file.cached[size:]
@@ -255,7 +255,7 @@ class FileSystem:
         self._folders[str(path)] = _Folder()
 
     def _get_folder(self, path: Path) -> _Folder:
-        """Every folder's parent is only there to be synced."""
+        """Return a directory, creating it if needed so that any parent can be synced."""
         return self._folders.setdefault(str(path), _Folder())
 
     def _get_file(self, fd: int) -> _File:

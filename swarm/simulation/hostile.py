@@ -1,4 +1,4 @@
-"""A worker and a user with valid certificates, who send messages with extreme values."""
+"""Simulated attackers who hold valid certificates and send messages with extreme values."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from swarm.simulation.workload import Client
 if TYPE_CHECKING:
     from swarm.simulation.cluster import Cluster
 
-# Nearly as much as a node may say about itself, and more than that.
+# These labels put a node description either just under or well over its size limit.
 _LABEL_LENGTH = 4_000
 _LABELS = (50, 150)
 _CLIENT_NUMBER = 99
@@ -29,7 +29,7 @@ class Hostile:
         self._made = 0
 
     def act_as_worker(self) -> control.Steps:
-        """Somebody has taken over a machine, speaks for its agent, and is thrown out again."""
+        """Send forged messages from a compromised worker, then restart its agent."""
         machine = self._rng.choice(list(self._cluster.machines.values()))
         for number in range(self._rng.randint(5, 60)):
             machine.agent.forge_message(self._draw_message(machine.agent.task_ids, number))
@@ -44,7 +44,7 @@ class Hostile:
         task_id = self._rng.choice(task_ids) if task_ids else ""
         task = leader.store.task(task_id) if leader is not None else None
         if task is not None and self._rng.random() < 0.5:
-            # What becomes of tasks is checked closely, so their states stay true.
+            # Keep the task's real state, because a forged one would trip unrelated invariants.
             update = message.statuses.updates.add(task_id=task.id, status=task.status)
             update.status.err = "x" * self._rng.choice((5, 5_000, 500_000))
             return message
@@ -55,7 +55,7 @@ class Hostile:
         return message
 
     def act_as_client(self) -> control.Steps:
-        """A service like others, with some extreme values, and its end."""
+        """Create a service with a few extreme values, then remove it."""
         self._made += 1
         name = f"evil-{self._made}"
         spec = api.ServiceSpec()
@@ -76,7 +76,7 @@ class Hostile:
 
 
 def accepted(spec: api.ServiceSpec) -> api.ServiceSpec:
-    """Do as `swarm.manager.api.incoming` does with a request; a refused one becomes a plain one."""
+    """Apply the API's size limits to a spec, and substitute a minimal spec if it exceeds them."""
     excess = clamp_message(spec, FROM_USER)
     plain = api.ServiceSpec()
     plain.annotations.name = spec.annotations.name

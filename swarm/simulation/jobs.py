@@ -13,7 +13,7 @@ _COMPLETIONS_MAX = 6
 
 
 def draw_job(rng: random.Random, spec: api.ServiceSpec) -> None:
-    """Make a job of the spec."""
+    """Turn the spec into a random replicated or global job."""
     spec.task.container.image = JOB_IMAGE
     spec.task.restart.condition = api.RESTART_CONDITION_ON_FAILURE
     spec.task.container.ClearField("health_check")
@@ -26,19 +26,19 @@ def draw_job(rng: random.Random, spec: api.ServiceSpec) -> None:
 
 
 def change_job(rng: random.Random, spec: api.ServiceSpec) -> None:
-    """More, fewer, or the same again: it runs anew."""
+    """Randomly resize a job, or leave it unchanged so that it simply runs again."""
     if spec.HasField("replicated_job") and rng.random() < 0.7:
         spec.replicated_job.total_completions = rng.randint(0, _COMPLETIONS_MAX)
         spec.replicated_job.max_concurrent = rng.randint(1, 3)
 
 
 def open_nodes(view: View) -> list[str]:
-    """Those that take tasks when the storm is over."""
+    """Return the IDs of the nodes whose availability is active."""
     return [n.id for n in view.nodes() if n.spec.availability == api.NODE_AVAILABILITY_ACTIVE]
 
 
 def job_problem(service: api.Service, spec: api.ServiceSpec, view: View) -> str | None:
-    """Why the job is not at its end; None where it is."""
+    """Return the reason why the job is not finished, or None if it is."""
     tasks = list(view.tasks_of_service(service.id))
     if any(is_desired_running(task) for task in tasks):
         return "still has something to run"

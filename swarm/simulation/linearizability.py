@@ -1,27 +1,23 @@
-"""Is a history linearizable? (Herlihy and Wing, 1990.) For histories of the simulator, and for
-those that clients of real processes wrote down.
+"""A linearizability checker for simulated and real histories (Herlihy and Wing, 1990).
 
-Each key is a register that holds a value, or None while nothing is there. A history is the file
-format too, one JSON object a line:
+Each key is a register that holds a value or None. A history file has one JSON object per line:
 
     {"client": "c1", "op": "cas", "key": "web", "expected": "a", "value": "b",
      "called_at": 1.25, "returned_at": 1.31, "outcome": "ok"}
 
-op            read (`value` is what it saw), write (sets `value` whatever was there), or cas (sets
-              `value` if `expected` was there; a create expects null). A removal writes null.
-called_at, returned_at    seconds, all of one clock that never goes back (CLOCK_MONOTONIC is
-              the same for all processes of a machine). `returned_at` is null where unknown.
-outcome       ok; fail: it certainly had no effect; unknown: it may take effect at any time
-              after `called_at`, or never.
+- `op` is "read" (saw `value`), "write" (sets `value`) or "cas" (sets `value` if the key holds
+  `expected`). A creation expects null, and a removal writes null.
+- `called_at` and `returned_at` are seconds on one shared clock, such as CLOCK_MONOTONIC.
+  `returned_at` is null if unknown.
+- `outcome` is "ok", "fail" (had no effect) or "unknown" (may take effect at any later time).
 
-Values that are written once only make the check sharpest. From a shell:
-`python -m swarm.simulation.linearizability FILE...` says what is wrong, and ends with 1.
+The check is strongest if every written value is unique. To check files, run `python -m
+swarm.simulation.linearizability FILE...`, which exits with 1 on a violation.
 
-A key is checked by itself, because a history is linearizable if every key's is. The algorithm is
-Lowe's just-in-time linearization ("Testing for linearizability", 2017): what is carried through
-time is every possible (value, operations that took effect before they returned). An operation takes
-effect no earlier than some return needs it, reads as soon as they can. No possibility left: a
-violation.
+Keys are checked independently with Lowe's just-in-time linearization ("Testing for
+linearizability", 2017). The checker tracks every possible state of the register over time. It
+applies writes as late as possible and reads as early as possible. If no state remains, the history
+is not linearizable.
 """
 
 from __future__ import annotations
@@ -36,7 +32,7 @@ from pathlib import Path
 
 Value = str | int | None
 
-# So many possibilities at once mean far too many clients that write one key at the same time.
+# Give up beyond this many candidate states, which means too many concurrent writes to one key.
 _POSSIBILITIES_MAX = 40_000
 
 
@@ -54,7 +50,7 @@ class Result(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Operation:
-    """What one client asked of one key. The fields are those of the file format, above."""
+    """One client operation on one key. The module docstring describes the fields."""
 
     client: str
     op: Op
@@ -70,7 +66,7 @@ class Operation:
 
     @staticmethod
     def from_json(line: str) -> Operation:
-        """ValueError: the line is none."""
+        """Parse one line of a history file. Raise ValueError if it is malformed."""
         try:
             fields = json.loads(line)
             fields["op"], fields["outcome"] = Op(fields["op"]), Result(fields["outcome"])
@@ -91,8 +87,11 @@ class Operation:
 
 @dataclass(frozen=True, slots=True)
 class Anomaly:
-    """`operation` can't have been answered so: `possible` are the values of the key at the last
-    moment that can be explained, `around` are the operations that overlap it or came last."""
+    """An operation whose result no valid ordering can explain.
+
+    `possible` lists the values that the key could have held just before. `around` lists concurrent
+    and recent operations.
+    """
 
     operation: Operation
     possible: tuple[Value, ...]
@@ -107,13 +106,16 @@ class Anomaly:
 
 
 class TooComplexError(Exception):
-    """Too many clients write one key at the same time for it to be decided."""
+    """The history has too many concurrent writes to one key to be checked."""
 
 
 def check(
     history: Iterable[Operation], initial: Mapping[str, Value] | None = None
 ) -> Anomaly | None:
-    """What can't be explained, or None. `initial`: what keys hold before; None unless said."""
+    """Return the first anomaly, or None if the history is linearizable.
+
+    `initial` gives the starting values of keys, which default to None.
+    """
     by_key: defaultdict[str, list[Operation]] = defaultdict(list)
     for operation in history:
         by_key[operation.key].append(operation)
@@ -125,7 +127,7 @@ def check(
 
 
 def load(path: Path) -> list[Operation]:
-    """ValueError: not a history, with the line's number."""
+    """Read a history file. Raise ValueError with the line number if it is malformed."""
     operations: list[Operation] = []
     with path.open() as lines:
         for number, line in enumerate(lines, 1):
@@ -139,24 +141,24 @@ def load(path: Path) -> list[Operation]:
 
 
 class _Moment(IntEnum):
-    """In the order in which those of one instant are taken."""
+    """Kinds of history events, in the order used to break ties between equal timestamps."""
 
     CALL = 0
     RETURN = 1
     FORGOTTEN = 2
 
 
-# (value, numbers of operations that took effect and have not returned)
+# A candidate state: the register's value and the pending operations that have already taken effect.
 _Possibility = tuple[Value, frozenset[int]]
 
 
 class _Register:
-    """One key's history. Operations are called by their number in the order of their calls."""
+    """Checks the history of one key. Operations are numbered in the order they were called."""
 
     def __init__(self, operations: list[Operation], initial: Value) -> None:
         self._operations = sorted(_relevant_operations(operations), key=lambda o: o.called_at)
         self._reads: dict[int, Operation] = {}
-        # Under way, or of unknown outcome.
+        # Writes that are still pending or whose outcome is unknown.
         self._writes: dict[int, Operation] = {}
         self._unknown: set[int] = set()
         self._possible: set[_Possibility] = {(initial, frozenset())}
@@ -177,8 +179,10 @@ class _Register:
         return None
 
     def _sorted_moments(self) -> list[tuple[float, _Moment, int]]:
-        """In order; what happens at the same time overlaps. An operation of unknown outcome is of
-        no more use once nobody is left who may have seen it."""
+        """Return calls and returns in time order, treating equal timestamps as concurrent.
+
+        A write with an unknown outcome is dropped after the last operation that could have seen it.
+        """
         last_seen: dict[Value, float] = {}
         for operation in self._operations:
             seen = operation.value if operation.op is Op.READ else operation.expected
@@ -213,7 +217,7 @@ class _Register:
         self._possible = {(value, done - {number}) for value, done in self._possible}
 
     def _on_return(self, number: int) -> None:
-        """Only what lets it take effect by now is possible still."""
+        """Keep only the states in which the returning operation has taken effect."""
         reached: set[_Possibility] = set()
         seen = set(self._possible)
         open_ends = list(self._possible)
@@ -237,13 +241,16 @@ class _Register:
         self._possible = self._prune_dominated(reached)
 
     def _with_reads(self, value: Value, done: frozenset[int]) -> _Possibility:
-        """A read that can take effect does: that takes nothing away from anybody."""
+        """Apply all pending reads that saw `value`. This never rules out a valid ordering."""
         read = [n for n, o in self._reads.items() if o.value == value and n not in done]
         return value, (done.union(read) if read else done)
 
     def _prune_dominated(self, possible: set[_Possibility]) -> set[_Possibility]:
-        """Where all else is the same, a possibility that has used fewer of the operations
-        of unknown outcome can do all that another one can."""
+        """Drop redundant candidate states.
+
+        Of two otherwise equal states, the one that has applied only a subset of the writes with
+        unknown outcome can explain everything that the other can.
+        """
         if not self._unknown or len(possible) < 2:
             return possible
         alike: defaultdict[_Possibility, list[frozenset[int]]] = defaultdict(list)
@@ -269,7 +276,7 @@ class _Register:
 
 
 def _relevant_operations(operations: Iterable[Operation]) -> Iterable[Operation]:
-    """A read that was not answered says nothing, a write that failed did nothing."""
+    """Skip unanswered reads and failed writes, which don't constrain the ordering."""
     for operation in operations:
         if operation.outcome is Result.OK or (
             operation.outcome is Result.UNKNOWN and operation.op is not Op.READ

@@ -1,7 +1,7 @@
-"""Virtual time: one heap of (time, sequence, callback), and processes written as generators.
+"""A deterministic event loop with virtual time and generator-based processes.
 
-Nothing here knows what is simulated. What happens at the same time happens in the order in
-which it was asked for, so a run is a function of its seed.
+Callbacks due at the same time run in the order they were scheduled, so a run depends only on its
+seed.
 """
 
 from __future__ import annotations
@@ -12,15 +12,15 @@ from typing import Any
 
 from swarm.simulation.violation import Violation
 
-# More happens within a virtual second only where something goes round in circles.
+# More callbacks than this in one virtual second indicate a livelock.
 _STEPS_A_SECOND_MAX = 50_000
 
-# What a process yields: seconds to sleep, or a signal (with a patience) to wait for.
+# A process yields either a number of seconds to sleep or a `Wait` for a signal.
 Process = Generator["float | Wait", Any, Any]
 
 
 class Loop:
-    """`now` is virtual seconds since the simulation began: true time, which no node sees."""
+    """The event loop. `now` is the true simulation time in seconds, which nodes can't see."""
 
     def __init__(self) -> None:
         self.now = 0.0
@@ -31,7 +31,7 @@ class Loop:
         self._heap: list[tuple[float, int, Callable[..., None], tuple[Any, ...]]] = []
 
     def at(self, time: float, callback: Callable[..., None], *args: Any) -> None:
-        """Call back at that time, or as soon as possible."""
+        """Schedule a callback at `time`, or immediately if that time has passed."""
         self._sequence += 1
         heapq.heappush(self._heap, (max(time, self.now), self._sequence, callback, args))
 
@@ -40,7 +40,7 @@ class Loop:
         heapq.heappush(self._heap, (self.now + delay, self._sequence, callback, args))
 
     def run_until(self, end: float) -> None:
-        """Let everything happen that is due by `end`."""
+        """Run all callbacks that are due by `end`, then advance the clock to `end`."""
         heap, pop = self._heap, heapq.heappop
         while heap and heap[0][0] <= end:
             self.now, _, callback, args = pop(heap)
@@ -54,7 +54,7 @@ class Loop:
 
 
 class Signal:
-    """Something that will be known once, and who waits for it."""
+    """A one-shot event that carries a value, similar to a future."""
 
     __slots__ = ("_loop", "_waiting", "is_set", "value")
 
@@ -65,7 +65,7 @@ class Signal:
         self.value: Any = None
 
     def set(self, value: Any = None) -> None:
-        """Only the first time counts. Who waits goes on after the current event."""
+        """Set the value and schedule the waiting callbacks. Later calls are ignored."""
         if self.is_set:
             return
         self.is_set, self.value = True, value
@@ -81,7 +81,7 @@ class Signal:
 
 
 def first_of(loop: Loop, *signals: Signal) -> Signal:
-    """Set as soon as one of them is."""
+    """Return a signal that is set as soon as any of `signals` is set."""
     first = Signal(loop)
     for signal in signals:
         signal.when_set(first.set)
@@ -89,7 +89,10 @@ def first_of(loop: Loop, *signals: Signal) -> Signal:
 
 
 class Wait:
-    """Yielded by a process: go on with the signal's value, or None after `timeout_s`."""
+    """Suspends a process until a signal is set.
+
+    The process resumes with the signal's value, or with None after `timeout_s` seconds.
+    """
 
     __slots__ = ("signal", "timeout_s")
 
@@ -99,7 +102,7 @@ class Wait:
 
 
 class Running:
-    """A process under way. `done` gets what it returns."""
+    """A running process. The `done` signal receives its return value."""
 
     def __init__(self, loop: Loop, process: Process, alive: Callable[[], bool]) -> None:
         self.done = Signal(loop)
@@ -110,7 +113,7 @@ class Running:
         loop.after(0.0, self._run_step, 0, None)
 
     def _run_step(self, turn: int, value: Any) -> None:
-        """A wake-up of an earlier turn (the time-out of what was answered) is nothing."""
+        """Resume the process, ignoring stale wake-ups such as the timeout of a finished wait."""
         if turn != self._turn:
             return
         self._turn += 1
@@ -133,5 +136,5 @@ class Running:
 
 
 def spawn(loop: Loop, process: Process, alive: Callable[[], bool] = lambda: True) -> Running:
-    """Run a process as long as `alive` says so, asked before each of its steps."""
+    """Start a process that runs until it returns or `alive()` becomes false."""
     return Running(loop, process, alive)

@@ -1,7 +1,7 @@
-"""One machine: its clock, its agent, its containers, and a manager while its role is one.
+"""A simulated machine with a clock, an agent, containers and possibly a manager.
 
-What `swarm.node.node` does with certificates is here: a changed role is fetched from a manager,
-and lived by.
+Like a real node, it renews its certificate when its role changes and then starts or stops its
+manager.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ class _Admitted:
 
 
 class Machine:
-    """`name` is node id, host name and address."""
+    """A simulated node. `name` serves as its node ID, hostname and address."""
 
     def __init__(
         self,
@@ -48,7 +48,7 @@ class Machine:
     ) -> None:
         self.cluster = cluster
         self.name = name
-        # What its certificate says.
+        # The role in the node's certificate, which can lag behind the role in the store.
         self.role: api.NodeRole.ValueType = role
         self.clock = clock
         self.known_managers: Sequence[str] = ()
@@ -58,7 +58,7 @@ class Machine:
             memory_bytes=memory_bytes,
             generic=gpus_of(len(cluster.machines)),
         )
-        # What its agent will find when it starts.
+        # The resources that the agent will detect the next time it starts.
         self.resources = self.whole
         self.description = api.NodeDescription(
             hostname=name,
@@ -73,15 +73,13 @@ class Machine:
             name,
         )
         self.agent = AgentHost(cluster, self, self.containers)
-        # Down: neither process is to run.
+        # Neither the agent nor the manager can start while the power is off.
         self.powered = True
         self._changing_role = self._role_dirty = False
 
     @property
     def address(self) -> str:
         return f"{self.name}:2378"
-
-    # A machine's parts
 
     def begin_manager(self, raft_id: int, disk: Disk, known: Sequence[api.Member] = ()) -> None:
         self.manager = ManagerHost(self.cluster, self, raft_id, disk)
@@ -90,7 +88,7 @@ class Machine:
             self.manager.crash()
 
     def start_agent(self) -> None:
-        """Each time the node has something new to say of itself."""
+        """Start the agent with a new engine version, so that the node's description changes."""
         if self.powered and self.agent.core is None:
             description = api.NodeDescription()
             description.CopyFrom(self.description)
@@ -100,7 +98,7 @@ class Machine:
             self.agent.start(self.full_description())
 
     def full_description(self) -> api.NodeDescription:
-        """Return what managers are to know of the machine, the volumes on its disk included."""
+        """Return the machine's node description, including its volumes."""
         description = api.NodeDescription()
         description.CopyFrom(self.description)
         description.volumes.extend(self.containers.volumes_on_disk())
@@ -111,7 +109,7 @@ class Machine:
             self.manager.start()
 
     def power_off(self) -> None:
-        """Everything on it dies at once."""
+        """Cut the power, killing the agent, the manager and all containers."""
         self.powered = False
         self.agent.crash()
         if self.manager is not None:
@@ -123,8 +121,6 @@ class Machine:
         self.start_manager()
         self.start_agent()
 
-    # Roles (Node._change_role)
-
     def on_removed_from_raft(self, reason: str) -> None:
         manager = self.manager
         if manager is None:
@@ -134,16 +130,16 @@ class Machine:
         self._reconcile_role()
 
     def role_changed(self, role: api.NodeRole.ValueType) -> None:
-        """The managers gave this node another role than its certificate's."""
+        """Start a role change if the assigned role differs from the one in the certificate."""
         if role != self.role:
             self._reconcile_role()
 
     def join_group(self) -> None:
-        """A new manager's first act."""
+        """Start joining the Raft group as a new manager."""
         self._reconcile_role()
 
     def _reconcile_role(self) -> None:
-        """One change after the other: what happens during one is looked at after it."""
+        """Start a role change, or queue another one if a change is in progress."""
         self._role_dirty = True
         if not self._changing_role:
             self._changing_role = True
@@ -156,7 +152,7 @@ class Machine:
         self._changing_role = False
 
     def _renew_certificate(self) -> control.Steps:
-        """A certificate of now from any manager, then what it makes of this node."""
+        """Fetch the node's current role, then start or stop the local manager to match."""
         rng = self.cluster.streams.of(f"renew/{self.name}/{self.cluster.new_number()}")
         while True:
             outcome = yield from control.call_any_manager(
@@ -170,7 +166,7 @@ class Machine:
                 break
             yield _RETRY_S
         if outcome.answer is None:
-            return  # removed from the swarm
+            return  # The node was removed from the cluster.
         if outcome.answer != self.role:
             self.role = outcome.answer
             self.agent.submit(happened.CertificateRenewed(self.role, b"root"))
@@ -185,7 +181,7 @@ class Machine:
         return node.role if node is not None else None
 
     def _join_raft(self) -> control.Steps:
-        """Into the group under a fresh raft id (Node._ask_into_raft): everybody is asked once."""
+        """Ask each manager in turn to admit this node under a new Raft ID."""
         for name in self.cluster.manager_names():
             raft_id = self.cluster.new_raft_id()
             call = control.call_from(
@@ -201,7 +197,7 @@ class Machine:
         self._role_dirty = True
 
     def _serve_join(self, host: ManagerHost, raft_id: int) -> control.Steps:
-        """ManagersApi.JoinRaft, on the manager asked: Admitted, or why not."""
+        """Handle this node's JoinRaft request on the manager `host`."""
         assert host.core is not None, "its processes end with it"
         if not host.core.is_leader_ready:
             return control.NotKnown("not the leader")

@@ -1,5 +1,4 @@
-"""A manager's shell in virtual time: the same core and effects as in `swarm.manager.manager`,
-with the simulated disk, wire and clock in place of the real ones."""
+"""Runs the real ManagerCore against a simulated disk, network and clock."""
 
 from __future__ import annotations
 
@@ -26,15 +25,15 @@ if TYPE_CHECKING:
     from swarm.simulation.cluster import Cluster
     from swarm.simulation.machine import Machine
 
-# A peer whose process is gone is noticed so often at most: the transport's backoff.
+# The minimum interval between reports of an unreachable peer, like the real transport's backoff.
 _UNREACHABLE_S = 0.2
 _SNAPSHOT_TIMEOUT_S = 5.0
-# Until a process that ended by itself is started again.
+# The delay before a manager is restarted after a fatal error.
 _SUPERVISOR_S = 1.0
 
 
 class ObservedCore(ManagerCore):
-    """The manager's core, with somebody who looks at every entry that it applied."""
+    """A ManagerCore that passes every applied log entry to an observer."""
 
     observer: Callable[[AppliedEntry], None]
 
@@ -44,7 +43,7 @@ class ObservedCore(ManagerCore):
 
 
 class ManagerHost:
-    """One manager process after another, on one machine and one disk, under one raft id."""
+    """The manager of one machine. Its disk and Raft ID survive restarts of the process."""
 
     def __init__(self, cluster: Cluster, machine: Machine, raft_id: int, disk: Disk) -> None:
         self.cluster = cluster
@@ -55,14 +54,15 @@ class ManagerHost:
         self.core: ObservedCore | None = None
         self.epoch = 0
         self.ended = False
-        # By a fault that no crash explains: it must be refused.
+        # Set when a fault corrupts or erases the log, in which case the manager must refuse to
+        # start.
         self.log_is_damaged = False
         self.peers: dict[int, str] = {}
         self._known_ids: set[int] = set()
         self._introduced: dict[int, str] = {}
         self._known: Sequence[api.Member] = ()
         self._paused = False
-        # What has happened and is not handled yet; `_turning`: it will be, soon.
+        # Events waiting to be handled. `_turning` is set once the next batch is scheduled.
         self._events: list[ev.Event] = []
         self._turning = False
         self._turn_rng = cluster.streams.of(f"turns/{machine.name}/{raft_id}")
@@ -71,8 +71,6 @@ class ManagerHost:
         self._role_changed = Signal(cluster.loop)
         self._sessions: dict[str, AgentStream] = {}
         self._unreachable_at: dict[int, float] = {}
-
-    # Life
 
     def start(self, known_members: Sequence[api.Member] = ()) -> None:
         self.epoch += 1
@@ -105,16 +103,16 @@ class ManagerHost:
         self._on_tick(self.epoch)
 
     def was_told_nothing(self, storage: MemoryStorage) -> bool:
-        """Node._start_manager: it was stopped before the leader sent anything."""
+        """Return True if the manager restarted before receiving anything from the leader."""
         return not storage.last_index() and not self._known
 
     def _open_disk(self) -> tuple[MemoryStorage, Store, api.HardState] | None:
-        """None where this manager must not or can't start with what is there."""
+        """Load the state from disk, or return None if the manager can't start from it."""
         self.disk.on_persisted = lambda number: self.submit(ev.Persisted(number))
         self.disk.on_room = lambda enough: self.submit(ev.DiskSpace(enough))
         self.disk.on_fatal = self._disk_failed
         if not self.disk.has_log:
-            # Node._go_on_as_manager: a log that was there is gone.
+            # Like a real node, refuse to start a manager whose log has disappeared.
             self.cluster.note(self.name, "manager does not start: its log is gone")
             return None
         try:
@@ -131,7 +129,7 @@ class ManagerHost:
             return None
 
     def crash(self) -> None:
-        """The process is gone at once."""
+        """Kill the manager process without a clean shutdown."""
         if self.core is None:
             return
         self.cluster.note(self.name, "manager crashes")
@@ -139,7 +137,7 @@ class ManagerHost:
         self.disk.crash()
 
     def stop(self, reason: str) -> None:
-        """Let go by the group: this raft id never comes back."""
+        """Stop the manager permanently and erase its disk. Its Raft ID is never reused."""
         self.cluster.note(self.name, "manager ends", reason)
         self._end_process()
         self.disk.wipe()
@@ -176,23 +174,21 @@ class ManagerHost:
         return self.core is not None and self.core.leading
 
     def pause(self) -> None:
-        """SIGSTOP: nothing moves, messages wait."""
+        """Freeze the process as SIGSTOP would. Incoming messages are queued."""
         if self.core is not None:
             self.cluster.note(self.name, "manager pauses")
             self._paused = True
 
     def resume(self) -> None:
-        """What has arrived is stepped first, and missed ticks count as one."""
+        """Unfreeze the process, which handles the queued events and then a single tick."""
         if not self._paused:
             return
         self.cluster.note(self.name, "manager goes on")
         self._paused = False
         self.submit(ev.Tick())
 
-    # Events in, effects out
-
     def submit(self, event: ev.Event) -> None:
-        """Handed to the core together with what comes before the manager's next turn."""
+        """Queue an event for the next batch that the manager handles."""
         if self.core is None:
             return
         self._events.append(event)
@@ -212,7 +208,7 @@ class ManagerHost:
                 self._handle_waiting()
 
     def _handle_waiting(self) -> None:
-        """As Manager._handle_waiting."""
+        """Pass the queued events to the core, check invariants, and perform the effects."""
         core, cluster = self.core, self.cluster
         assert core is not None, "its turns end with it"
         events, self._events = self._events, []
@@ -287,7 +283,7 @@ class ManagerHost:
             self.machine.on_removed_from_raft(reason)
 
     def _disk_failed(self, reason: str) -> None:
-        """Manager._fatal: the process ends at once, and is started again by whoever watches it."""
+        """Crash after a fatal disk error and schedule a restart, as systemd would."""
         self.cluster.note(self.name, "disk fails:", reason)
         self.crash()
         self.cluster.loop.after(_SUPERVISOR_S, self._start_again, self.epoch)
@@ -296,10 +292,8 @@ class ManagerHost:
         if epoch == self.epoch and self.machine.manager is self:
             self.machine.start_manager()
 
-    # Peers
-
     def _set_members(self, members: Sequence[api.Member]) -> None:
-        """As Transport.set_members, which keeps those that introduced themselves."""
+        """Update the peer addresses, keeping peers that connected but aren't yet known members."""
         known = {m.raft_id for m in members}
         self._introduced = {i: name for i, name in self._introduced.items() if i not in known}
         self._known_ids = known
@@ -310,7 +304,7 @@ class ManagerHost:
         } | self._introduced
 
     def _add_peer(self, sender: ManagerHost) -> None:
-        """As Transport.introduce."""
+        """Remember the address of an unknown sender so that replies can reach it."""
         if sender.raft_id not in self._known_ids:
             self._introduced[sender.raft_id] = self.peers[sender.raft_id] = sender.name
 
@@ -322,7 +316,7 @@ class ManagerHost:
             self._to_peer(raft_id, lambda host, b=batch: host.raft_received(self, b))
 
     def raft_received(self, sender: ManagerHost, batch: list[api.Message]) -> None:
-        """As RaftApi.Stream: a removed member is told so."""
+        """Accept Raft messages from a peer, or reject them if the peer has been removed."""
         if self.core is None:
             return
         refused = admission.peer_rejection(
@@ -340,22 +334,22 @@ class ManagerHost:
 
     @property
     def incarnation(self) -> int:
-        """Of the cluster, as far as this manager knows."""
+        """The cluster's incarnation number in this manager's store, or 0 if unknown."""
         cluster = self.core.store.cluster() if self.core is not None else None
         return cluster.incarnation if cluster is not None else 0
 
     def introduce_itself(self) -> None:
-        """As a transport's streams do when they open, which they try again and again."""
+        """Send an empty batch to every peer, as the real transport does when it reconnects."""
         for raft_id in list(self.peers):
             self._to_peer(raft_id, lambda host: host.raft_received(self, []))
 
     def on_rejected(self, epoch: int, reason: str) -> None:
-        """A manager that has begun in this one's place since hears nothing of it."""
+        """Leave the Raft group after a peer's rejection, unless the process has since restarted."""
         if epoch == self.epoch and self.machine.manager is self and not self._paused:
             self._leave_raft(epoch, f"refused: {reason}")
 
     def _to_peer(self, raft_id: int, arrive: Callable[[ManagerHost], None]) -> None:
-        """By address: whatever manager runs there gets it."""
+        """Deliver a message to whichever manager is running at the peer's address."""
         name = self.peers.get(raft_id)
         if name is None:
             return
@@ -385,8 +379,6 @@ class ManagerHost:
 
         self.cluster.loop.after(delay, hand_in)
 
-    # Snapshots
-
     def _save_snapshot(self, effect: fx.SaveSnapshot) -> None:
         def saved(ok: bool) -> None:
             failed = ev.SnapshotFailed("no space")
@@ -396,7 +388,7 @@ class ManagerHost:
         self.disk.save_snapshot(effect.index, effect.term, effect.conf_state, pieces, saved)
 
     def _send_snapshot(self, message: api.Message) -> None:
-        """Always ends in SnapshotSent, ok or not."""
+        """Send a snapshot to a peer, and report success or failure with a SnapshotSent event."""
         name = self.peers.get(message.to)
         chunks = self.disk.read_snapshot(message.snapshot.index)
         if name is None or chunks is None:
@@ -433,7 +425,7 @@ class ManagerHost:
         checksum: int | None,
         done: Callable[[], None],
     ) -> None:
-        """Durable first, then handed over with what was read."""
+        """Save a received snapshot to disk, then pass it to the core."""
 
         def durable(store: Store) -> None:
             copy = api.Message()
@@ -442,8 +434,6 @@ class ManagerHost:
             done()
 
         self.disk.receive_snapshot(message.snapshot, chunks, checksum, durable)
-
-    # Agents
 
     def open_session(self, stream: AgentStream, session_id: str, node_id: str) -> None:
         self._sessions[session_id] = stream
@@ -464,10 +454,8 @@ class ManagerHost:
         if stream is not None:
             stream.to_agent(message)
 
-    # What the API's methods use: see `api`
-
     def submit_request(self, make_event: Callable[[int], ev.Event]) -> Signal:
-        """Submit an event with a token; the signal gets its answer, or never anything."""
+        """Submit a request and return a signal for the reply, which may never arrive."""
         self._token += 1
         promise = self._promises[self._token] = Signal(self.cluster.loop)
         self.submit(make_event(self._token))
@@ -478,7 +466,7 @@ class ManagerHost:
         return self._role_changed
 
     def run(self, process: Process) -> Running:
-        """A process that dies with this manager."""
+        """Start a simulated process that is cancelled when this manager stops."""
         epoch = self.epoch
         return spawn(self.cluster.loop, process, lambda: epoch == self.epoch)
 

@@ -1,4 +1,4 @@
-"""The faults of a scenario, and how they end. Each is a small process with a time of its own."""
+"""Fault injection. Each kind of fault runs as its own process and recurs at random intervals."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ _MACHINES_MAX = 9
 
 
 class Nemesis:
-    """`counts`: how often each fault struck."""
+    """Injects the scenario's faults and records how often each occurred in `counts`."""
 
     def __init__(self, cluster: Cluster) -> None:
         self.counts: dict[str, int] = {}
@@ -44,7 +44,7 @@ class Nemesis:
         self._over = False
         self._under_way = 0
         self._faults: dict[str, tuple[float, _Fault]] = {
-            # Mean seconds between two, and what happens.
+            # Each fault has a mean interval in seconds and a function that injects it.
             "manager_crash": (4.0, self._manager_crash),
             "leader_kill": (5.0, self._leader_kill),
             "election_crash": (5.0, self._election_crash),
@@ -88,7 +88,7 @@ class Nemesis:
                 spawn(cluster.loop, self._repeat_fault(name, mean_s, fault))
 
     def stop_faults(self) -> None:
-        """Everything that is broken is mended: from now on the cluster must come to rest."""
+        """Stop injecting faults and repair everything, so that the cluster can converge."""
         cluster = self._cluster
         self._over = True
         for name in ("dropped", "duplicated", "delayed"):
@@ -108,8 +108,11 @@ class Nemesis:
         cluster.note("storm", "is over")
 
     def make_satisfiable(self, others_ask: Callable[[], bool]) -> control.Steps:
-        """Users' last wishes: all nodes take tasks again, but for one of many that is drained now
-        and then, and what is wanted fits on them: on one of many there is room for little."""
+        """Adjust nodes and services so that the desired state can be reached.
+
+        All nodes are reactivated and services are shrunk to fit. In larger clusters, one node may
+        be drained and another loses most of its resources.
+        """
         while others_ask() or self._under_way:
             yield 0.2
         machines = self._cluster.machines
@@ -125,13 +128,13 @@ class Nemesis:
         if drained:
             yield from self._operator.abandon_volumes_on(drained)
         others = [name for name in machines if name != drained]
-        # The one with most to lose.
+        # Shrink the node with the most running containers, to force evictions.
         small = max(others, key=lambda name: len(machines[name].containers.running_ids()))
         small = small if len(others) > 2 else ""
         for name in others:
             self._set_resources(machines[name], less=name == small)
         yield from self._operator.make_it_fit(on_every_node=not small)
-        # A node that was away while all managers that it knew were replaced has to be told.
+        # Give every node the current manager addresses, in case all the managers it knew are gone.
         addresses = [machines[name].address for name in self._cluster.manager_names()]
         for machine in machines.values():
             machine.known_managers = addresses
@@ -157,8 +160,6 @@ class Nemesis:
                 self.counts[name] = self.counts.get(name, 0) + 1
                 self._cluster.note("storm", f"{name} since {before:.3f} is over")
 
-    # Processes and machines
-
     def _pick_manager(self) -> ManagerHost | None:
         running = [host for host in self._cluster.managers() if host.responsive]
         return self._rng.choice(running) if running else None
@@ -183,7 +184,7 @@ class Nemesis:
         return True
 
     def _election_crash(self) -> control.Steps:
-        """The leader goes, and with it a voter in the middle of writing its vote down."""
+        """Crash the leader, then crash a voter while it is writing its vote to disk."""
         leader = self._cluster.leader()
         others = [h for h in self._cluster.managers() if h is not leader and h.responsive]
         if leader is None or not others:
@@ -200,7 +201,7 @@ class Nemesis:
         return True
 
     def _wait_for_a_bad_moment(self, host: ManagerHost) -> control.Steps:
-        """Between an append and the end of its sync, where a crash hurts most; or any moment."""
+        """Usually wait until the manager is in the middle of a sync, the worst time to crash."""
         if self._rng.random() < 0.3:
             return
         appended = host.disk.next_append()
@@ -220,7 +221,7 @@ class Nemesis:
         return True
 
     def _worker_crash(self) -> control.Steps:
-        """A power cut: containers and a manager on it die too."""
+        """Cut the power to a random machine, and restore it later."""
         machine = self._pick_machine()
         self._cluster.note(machine.name, "power cut")
         machine.power_off()
@@ -229,14 +230,14 @@ class Nemesis:
         return True
 
     def _agent_crash(self) -> control.Steps:
-        """The next one may find less of the machine, or all of it again, and a container less."""
+        """Crash an agent, and sometimes change its machine's resources or remove a container."""
         machine = self._pick_machine()
         if self._resources.random() < 0.5:
-            # Before the agent has written down what became of the start.
+            # Crash just after a container starts, before the agent has recorded the result.
             yield Wait(machine.containers.next_start(), 2.0)
             yield self._resources.uniform(0.0, 0.02)
         machine.agent.crash()
-        # Before it waits: the storm's end may start the agent first.
+        # Change the machine before sleeping, because `stop_faults` may restart the agent early.
         less = self._resources.random() < 0.5
         machine.resources = quarter_of(machine.whole) if less else machine.whole
         if self._resources.random() < 0.4:
@@ -254,10 +255,8 @@ class Nemesis:
         victim.resume()
         return True
 
-    # Wire
-
     def _full_partition(self) -> control.Steps:
-        """Two halves, or one machine cut off, preferably the leader's."""
+        """Split the network in half or isolate one machine, often the leader."""
         names = list(self._cluster.machines)
         size = self._rng.choice((1, 1, max(1, len(names) // 2)))
         side = self._rng.sample(names, size)
@@ -275,7 +274,7 @@ class Nemesis:
         return True
 
     def _one_way_partition(self) -> control.Steps:
-        """Some links carry nothing in one direction."""
+        """Drop all traffic in one direction on a few random links."""
         names = list(self._cluster.machines)
         for _ in range(self._rng.randint(1, 3)):
             if len(names) < 2:
@@ -288,8 +287,7 @@ class Nemesis:
         return True
 
     def _bridge_partition(self) -> control.Steps:
-        """Managers that see each other only over one in the middle, or each only its
-        neighbours: some see the leader, and others don't."""
+        """Connect the managers only in a star or a chain, so that some can't reach each other."""
         cluster, names = self._cluster, [host.name for host in self._cluster.managers()]
         if len(names) < 3:
             yield 0.5
@@ -317,7 +315,7 @@ class Nemesis:
         return True
 
     def _deaf_leader(self) -> control.Steps:
-        """It is heard, and hears nobody: it must not hold the others up (openraft#2083)."""
+        """Drop all traffic to the leader and check that it is replaced (openraft#2083)."""
         cluster, leader = self._cluster, self._cluster.leader()
         if leader is None or len(cluster.managers()) < 3:
             yield 0.5
@@ -336,13 +334,11 @@ class Nemesis:
         return True
 
     def _clock_jump(self) -> control.Steps:
-        """Somebody sets a machine's wall clock; its monotonic one goes on."""
+        """Step a machine's wall clock without affecting its monotonic clock."""
         machine = self._pick_machine()
         machine.clock.skew_s += self._rng.choice((-3600.0, -5.0, 5.0, 3600.0))
         yield 0.0
         return True
-
-    # Members
 
     def _join_manager(self) -> control.Steps:
         return (yield from self._join_node(api.NODE_ROLE_MANAGER))
@@ -416,7 +412,7 @@ class Nemesis:
         return True
 
     def _resign_leader(self) -> control.Steps:
-        """An orderly stop of the leader."""
+        """Make the leader step down gracefully."""
         host = self._cluster.leader()
         if host is None:
             return False

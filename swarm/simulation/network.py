@@ -1,4 +1,4 @@
-"""The wire: every message has its own fate, drawn from the seed and from what is cut."""
+"""A simulated network that can drop, delay, duplicate and reorder messages."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from swarm.simulation.loop import Loop
 
 @dataclass(slots=True)
 class NetworkFaults:
-    """How bad the network is for everybody. Probabilities per message."""
+    """Per-message fault probabilities that apply to all links."""
 
     drop: float = 0.0
     duplicate: float = 0.0
@@ -20,7 +20,7 @@ class NetworkFaults:
 
 
 class Network:
-    """Links are directed: a cut may be one way only. Nodes are named."""
+    """Directed links between named nodes. Each direction can be cut separately."""
 
     def __init__(self, loop: Loop, rng: random.Random) -> None:
         self.network_faults = NetworkFaults()
@@ -28,7 +28,7 @@ class Network:
         self._loop = loop
         self._rng = rng
         self._cut: set[tuple[str, str]] = set()
-        # The last arrival on each link: what keeps an order.
+        # The latest arrival time on each link, used to keep messages in order.
         self._arrival: dict[tuple[str, str], float] = {}
 
     def cut_link(self, source: str, target: str) -> None:
@@ -45,7 +45,7 @@ class Network:
         return (source, target) in self._cut
 
     def send_datagram(self, source: str, target: str, arrive: Callable[[], None]) -> None:
-        """May be lost, come twice, late, or in another order."""
+        """Send a message that may be lost, duplicated, delayed or reordered."""
         if source == target:
             self._loop.after(0.0, arrive)
             return
@@ -63,7 +63,10 @@ class Network:
             self._loop.after(rng.uniform(0.001, 0.5), arrive)
 
     def send_segment(self, source: str, target: str, arrive: Callable[[], None]) -> bool:
-        """A piece of a stream: in order, never twice. False: it is lost, and with it the stream."""
+        """Send a message on an ordered stream.
+
+        Return False if it is lost, which breaks the stream.
+        """
         if source == target:
             self._loop.after(0.0, arrive)
             return True

@@ -1,12 +1,10 @@
-"""The fault that operators answer with `init --force-new-cluster`: the managers' quorum is lost.
+"""Simulates losing the quorum and recovering with `init --force-new-cluster`.
 
-All managers end at once. The one whose log on disk reaches furthest is chosen, as an operator
-with care does: Raft promises that it holds all that was acknowledged, so nothing may be lost, and
-every invariant holds on. The others come back one after the other, too few at a time to elect
-anybody, with their old logs or with empty disks; they are told, and join again under new ids.
+All managers crash, and the operator picks the one with the most up-to-date log. Raft guarantees
+that this log holds every acknowledged write, so all invariants still apply. The other managers
+return one at a time, with their old logs or empty disks, and rejoin under new Raft IDs.
 
-What is not checked: a survivor chosen without care. What was acknowledged by disks that are lost
-is lost then, and there is nobody to say what it was.
+Recovery from an outdated manager is not simulated, because it can lose acknowledged writes.
 """
 
 from __future__ import annotations
@@ -32,14 +30,14 @@ _NOTHING = (0, 0)
 
 
 def force_new_cluster(cluster: Cluster, rng: random.Random) -> control.Steps:
-    """False where there was no group to lose."""
+    """Crash all managers and recover from one. Return False if that isn't possible right now."""
     hosts = [m.manager for m in cluster.machines.values() if m.manager is not None]
     voters = _agreed_voters(hosts)
     if len(voters) < 2:
         return False
     for host in hosts:
         host.crash()
-        host.disk.clear_faults()  # the operator sees to that first
+        host.disk.clear_faults()  # An operator would repair the disks first.
     reaches = {host.name: host.disk.last_entry() for host in hosts}
     candidates = [host for host in hosts if host.raft_id in voters]
     survivor = max(candidates, key=lambda host: (reaches[host.name], host.name))
@@ -50,7 +48,7 @@ def force_new_cluster(cluster: Cluster, rng: random.Random) -> control.Steps:
         return False
     lost = [host for host in hosts if host is not survivor]
     for host in hosts:
-        host.machine.manager = None  # nobody else starts it meanwhile
+        host.machine.manager = None  # This keeps other faults from restarting the manager.
     yield rng.uniform(0.1, 3.0)
     survivor.disk.clear_faults()
     _recreate_cluster(cluster, survivor)
@@ -65,8 +63,10 @@ def force_new_cluster(cluster: Cluster, rng: random.Random) -> control.Steps:
 
 
 def _agreed_voters(hosts: Sequence[ManagerHost]) -> frozenset[int]:
-    """Those that every manager counts. Where they differ, or are one alone, a single one of those
-    that come back might elect itself."""
+    """Return the voters if all running managers agree on them, or else an empty set.
+
+    Without agreement, a returning manager could consider itself the only voter and elect itself.
+    """
     views = {
         frozenset(host.core.consensus.conf_state.voters) for host in hosts if host.core is not None
     }
@@ -75,7 +75,7 @@ def _agreed_voters(hosts: Sequence[ManagerHost]) -> frozenset[int]:
 
 
 def _recreate_cluster(cluster: Cluster, survivor: ManagerHost) -> None:
-    """As `swarm.node.bootstrap.begin_anew`, then a manager process under the new raft id."""
+    """Rewrite the survivor's log as a one-manager cluster and start it under a new Raft ID."""
     machine = survivor.machine
     raft_id = cluster.new_raft_id()
     cluster.note(machine.name, "force new cluster", f"as {raft_id}")
@@ -114,12 +114,12 @@ def _recreate_cluster(cluster: Cluster, survivor: ManagerHost) -> None:
 
 
 def entries_of(storage: MemoryStorage) -> list[api.Entry]:
-    """All that is above the snapshot."""
+    """Return all log entries after the snapshot."""
     return storage.entries(storage.first_index(), storage.last_index() + 1, sys.maxsize)
 
 
 def _comes_back(host: ManagerHost) -> control.Steps:
-    """With its old log, until it is told; its role is a manager's still, so it joins again."""
+    """Restart a manager with its old log and wait until the new cluster makes it rejoin."""
     machine = host.machine
     machine.manager = host
     machine.start_manager()
@@ -128,7 +128,7 @@ def _comes_back(host: ManagerHost) -> control.Steps:
 
 
 def _keep_connecting(cluster: Cluster) -> control.Steps:
-    """What transports do: who hears of no leader hears at least why nobody talks to it."""
+    """Make leaderless managers keep contacting peers, so they learn if they were removed."""
     while True:
         yield _CONNECT_S
         for host in cluster.managers():

@@ -9,20 +9,20 @@ from swarm import api
 
 _ZONE = "zone"
 _ZONES = ("a", "b")
-# Of each node: enough for what services may reserve at rest.
+# Each node has enough GPUs for the services that remain at the end of a run.
 _GPUS = ("g0", "g1", "g2", "g3")
 _REPLICAS_PER_NODE_AT_REST = 2
 
 
 def gpus_of(number: int) -> list[api.GenericResource]:
-    """The generic resources of a node: named on every second one, counted on the others."""
+    """Return a node's GPUs, as named resources on even nodes and as a count on odd nodes."""
     if number % 2:
         return [api.GenericResource(kind="gpu", count=len(_GPUS))]
     return [api.GenericResource(kind="gpu", names=_GPUS)]
 
 
 def quarter_of(whole: api.Resources) -> api.Resources:
-    """What is left of a machine that lost most of it."""
+    """Return a quarter of the given resources."""
     left = api.Resources(nano_cpus=whole.nano_cpus // 4, memory_bytes=whole.memory_bytes // 4)
     for generic in whole.generic:
         kept = generic.names[: len(generic.names) // 4]
@@ -31,7 +31,7 @@ def quarter_of(whole: api.Resources) -> api.Resources:
 
 
 def draw_demand(rng: random.Random, spec: api.ServiceSpec) -> None:
-    """Where it may run, and what of its node it holds."""
+    """Give the spec a random placement and sometimes a GPU reservation."""
     draw_placement(rng, spec)
     del spec.task.resources.reservations.generic[:]
     if rng.random() < 0.3:
@@ -39,7 +39,7 @@ def draw_demand(rng: random.Random, spec: api.ServiceSpec) -> None:
 
 
 def draw_placement(rng: random.Random, spec: api.ServiceSpec) -> None:
-    """Where it may run."""
+    """Give the spec random constraints, spread preferences and a limit on replicas per node."""
     placement = spec.task.placement
     placement.Clear()
     if rng.random() < 0.3:
@@ -53,12 +53,12 @@ def draw_placement(rng: random.Random, spec: api.ServiceSpec) -> None:
 
 
 def first_zone(number: int, spec: api.NodeSpec) -> None:
-    """Nodes begin in the zones by turns."""
+    """Assign a node its initial zone, round-robin."""
     spec.annotations.labels[_ZONE] = _ZONES[number % len(_ZONES)]
 
 
 def draw_zone(rng: random.Random, spec: api.NodeSpec) -> None:
-    """The node goes to another zone, or to none."""
+    """Move the node to a random zone, or remove its zone label."""
     spec.annotations.labels.pop(_ZONE, None)
     zone = rng.choice((*_ZONES, ""))
     if zone:
@@ -66,7 +66,7 @@ def draw_zone(rng: random.Random, spec: api.NodeSpec) -> None:
 
 
 def leave_zone(spec: api.NodeSpec) -> None:
-    """A node in no zone suits every constraint."""
+    """Remove the node's zone label, so that it satisfies every generated constraint."""
     spec.annotations.labels.pop(_ZONE, None)
 
 
@@ -76,7 +76,7 @@ def has_reservations(spec: api.ServiceSpec) -> bool:
 
 
 def relax_max_replicas(spec: api.ServiceSpec) -> None:
-    """There is room for an update that starts its tasks first."""
+    """Raise the limit on replicas per node to leave room for a start-first update."""
     placement = spec.task.placement
     if 0 < placement.max_replicas_per_node < _REPLICAS_PER_NODE_AT_REST:
         placement.max_replicas_per_node = _REPLICAS_PER_NODE_AT_REST

@@ -1,8 +1,8 @@
-"""Services on which the leader's decisions fail: planted exceptions, and what must hold with them.
+"""Injects exceptions into the reconciler to test that it quarantines the affected service.
 
-Whether a decision about a service fails follows from the seed, the service's name and its revision,
-so every leader fails alike and a change may be the cure. The exception comes after the decision has
-written to the draft: what it wrote has to be taken back.
+Whether a service is poisoned depends only on the seed, its name and its revision. So every leader
+fails in the same way, and an update can cure the service. The exception is raised after the
+reconciler has made changes, which it must then undo.
 """
 
 from __future__ import annotations
@@ -22,11 +22,11 @@ SCHEDULER, UPDATER, RESTART_POLICY = "scheduler", "updater", "restart policy"
 
 
 class PlantedError(Exception):
-    """Stands for a bug that one service brings out."""
+    """An injected exception that simulates a bug triggered by one service."""
 
 
 class Poison:
-    """`share`: of the revisions that each of the three places fails on."""
+    """Makes the scheduler, updater and restart policy each fail on a `share` of revisions."""
 
     def __init__(self, seed: int, share: float) -> None:
         self._seed = seed
@@ -48,7 +48,7 @@ class Poison:
         ]
 
     def check_entry(self, changes: Sequence[StoreChange]) -> None:
-        """Check that no decision failed by itself, and that none that failed took effect."""
+        """Check that only injected errors cause a quarantine, and failed placements are undone."""
         for change in changes:
             old, new = change.old, change.new
             if (
@@ -67,7 +67,7 @@ class Poison:
                 )
 
     def quarantine_problem(self, service: api.Service, store: Store) -> str | None:
-        """Return why a service should not be in quarantine, if it should not."""
+        """Report a service that is still quarantined although none of its revisions is poisoned."""
         revisions = {task.revision for task in store.tasks_of_service(service.id)}
         revisions |= {service.revision, service.task_revision}
         places = (SCHEDULER, UPDATER, RESTART_POLICY)

@@ -1,4 +1,4 @@
-"""Many seeds on all cores, and one seed as a readable trace."""
+"""Runs many seeds in parallel, or replays one seed with a full trace."""
 
 from __future__ import annotations
 
@@ -17,16 +17,16 @@ from swarm.simulation.mutants import MUTANTS
 from swarm.simulation.patching import patched
 from swarm.simulation.simulation import Result, simulate
 
-# The work that is handed out ahead of what is done, in seeds a process.
+# The number of seeds to queue in advance for each worker process.
 _AHEAD = 8
-# A violation is told with its trace so many times; of further ones the seed must do.
+# Only this many failures are printed with a trace. Later ones can be replayed from their seed.
 _TRACES_MAX = 5
 
 
 def run(first: int, count: int, mutant: str, faults: Sequence[str], jobs: int = 0) -> int:
-    """Run the seeds, say what failed, and end with a line of JSON. 1 if any failed.
+    """Run the seeds, print any failures and a JSON summary, and return the exit code.
 
-    With a mutant, the first failure is enough: the bug is found.
+    With a planted bug, stop at the first failure.
     """
     summary = _Summary(first, mutant)
     results = _run_seeds(range(first, first + count), mutant, faults, jobs)
@@ -48,7 +48,7 @@ def run(first: int, count: int, mutant: str, faults: Sequence[str], jobs: int = 
 
 
 def replay(seed: int, mutant: str, faults: Sequence[str]) -> int:
-    """The whole trace, and its SHA-256: the same in every process."""
+    """Print the full trace of one seed and its SHA-256, and return the exit code."""
     with patched(MUTANTS[mutant] if mutant else ()):
         result, sha256 = simulate(seed, faults, sink=print)
     if result.failed:
@@ -58,7 +58,7 @@ def replay(seed: int, mutant: str, faults: Sequence[str]) -> int:
 
 
 def find_mutant(mutant: str, first: int, count: int, faults: Sequence[str]) -> Result | None:
-    """The first seed that finds the mutant, in this process."""
+    """Return the result of the first seed that detects the planted bug, or None."""
     for seed in range(first, first + count):
         result = _run_seed(seed, mutant, tuple(faults))
         if result.failed:
@@ -69,12 +69,12 @@ def find_mutant(mutant: str, first: int, count: int, faults: Sequence[str]) -> R
 def _run_seeds(
     seeds: Iterable[int], mutant: str, faults: Sequence[str], jobs: int
 ) -> Generator[Result]:
-    """In the order of the seeds, so that the same seeds say the same thing."""
+    """Yield results in seed order, so that the output is reproducible."""
     jobs = jobs or os.cpu_count() or 1
     if jobs == 1:
         yield from (_run_seed(seed, mutant, tuple(faults)) for seed in seeds)
         return
-    # Not as a context: at its end that waits for the seeds under way, also when interrupted.
+    # A `with` block would wait for the running seeds on exit, even after Ctrl-C.
     pool = ProcessPoolExecutor(jobs, mp_context=get_context("fork"))
     waiting: list[tuple[int, Future[Result]]] = []
     try:
@@ -89,7 +89,7 @@ def _run_seeds(
 
 
 def _with_progress(results: Iterable[Result], count: int) -> Generator[Result]:
-    """On a terminal, how far it is: ten thousand seeds take an hour."""
+    """Yield the results, showing a progress bar if stderr is a terminal."""
     hidden = not sys.stderr.isatty()
     with click.progressbar(
         results, length=count, show_pos=True, hidden=hidden, file=sys.stderr
@@ -101,7 +101,7 @@ def _with_progress(results: Iterable[Result], count: int) -> Generator[Result]:
 
 
 def _await_result(seed: int, future: Future[Result]) -> Result:
-    """A process that was killed, or ran out of memory, must not look like a seed that is fine."""
+    """Wait for a seed's result, and exit with an error if its worker process died."""
     try:
         return future.result()
     except BrokenProcessPool:
@@ -133,7 +133,7 @@ def _report_failure(result: Result, mutant: str, *, with_trace: bool) -> None:
 def _exit_interrupted(summary: _Summary) -> NoReturn:
     print(f"interrupted after {summary.seeds} seeds", file=sys.stderr)
     print(json.dumps(summary.to_json()), flush=True)
-    # Not by sys.exit: seeds that are under way would be waited for.
+    # Avoid sys.exit, which would wait for the running seeds to finish.
     for process in active_children():
         process.terminate()
         process.join()
@@ -141,7 +141,7 @@ def _exit_interrupted(summary: _Summary) -> NoReturn:
 
 
 class _Summary:
-    """What all results add up to."""
+    """Totals over the results of all seeds."""
 
     def __init__(self, first: int, mutant: str) -> None:
         self.first, self.mutant = first, mutant

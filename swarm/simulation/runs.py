@@ -13,7 +13,7 @@ _SECOND_NS = 1_000_000_000
 
 
 def draw_run(rng: random.Random, spec: api.ServiceSpec) -> None:
-    """Make a run of the spec now and then; most of them end by themselves."""
+    """Occasionally turn the spec into a one-off service, as created by `run --rm`."""
     if rng.random() >= 0.12 or is_job(spec):
         return
     spec.replicated.replicas = 1
@@ -25,7 +25,7 @@ def draw_run(rng: random.Random, spec: api.ServiceSpec) -> None:
 
 
 def should_expire(spec: api.ServiceSpec) -> bool:
-    """Is it gone when the storm is over and all is at rest?"""
+    """Return True if the service should have removed itself by the end of the simulation."""
     return spec.HasField("remove_after_ns") and (
         spec.task.container.image == JOB_IMAGE or not spec.replicated.replicas
     )
@@ -34,7 +34,10 @@ def should_expire(spec: api.ServiceSpec) -> bool:
 def start_first_failed(
     service: api.Service, spec: api.ServiceSpec, tasks: Iterable[api.Task]
 ) -> bool:
-    """Was a start-first update of a run in vain? Its old task runs on, then."""
+    """Return True if the service's newest task failed and won't be restarted.
+
+    After a start-first update, this leaves the old task running.
+    """
     newest = [*tasks][-1:]
     return spec.task.restart.condition == api.RESTART_CONDITION_NONE and any(
         task.revision == service.task_revision

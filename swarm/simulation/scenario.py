@@ -1,4 +1,4 @@
-"""What a seed stands for: the size of the cluster, its settings, and which faults it meets."""
+"""Derives the cluster's size, settings and faults from a seed."""
 
 from __future__ import annotations
 
@@ -12,14 +12,14 @@ from swarm.simulation.streams import Streams
 
 GIB = 1 << 30
 CPU = 1_000_000_000
-# A hostile worker fills a log of this size several times.
+# This snapshot threshold is small enough for a hostile worker to reach several times.
 _FILLED_BYTES = 256 << 10
-# In the entries of a seed: then the bytes alone bring a snapshot.
+# No run has this many log entries, so only the log's size in bytes triggers snapshots.
 _NEVER = 10_000
 
-# Decisions about some services fail with an exception. Drawn for itself, in one seed of four.
+# This fault makes the reconciler raise on some services. It is enabled in a quarter of the seeds.
 POISON = "poisoned_services"
-# Every fault, each switchable by name.
+# The names of the faults, as accepted by `--faults`.
 FAULTS = (
     "manager_crash",
     "leader_kill",
@@ -54,26 +54,26 @@ FAULTS = (
     "force_new_cluster",
     POISON,
 )
-# Callers with valid certificates. Drawn by themselves, so that they come with any other faults.
+# Attacks by authenticated callers are chosen independently, so they combine with any other fault.
 HOSTILE = ("hostile_worker", "hostile_client")
 EVERY_FAULT = (*FAULTS, *HOSTILE)
 
 
 @dataclass(slots=True)
 class Scenario:
-    """Drawn from the seed alone; `faults` may be narrowed."""
+    """The parameters of one simulation run."""
 
     seed: int
     managers: int = 3
     workers: int = 2
     faults: frozenset[str] = frozenset()
-    # Seconds of virtual time in which faults happen.
+    # How long faults are injected, in virtual seconds.
     stormy_s: float = 15.0
     clients: int = 2
     election_ticks: int = 7
     snapshot_interval: int = 40
     kept_entries: int = 10
-    # Of the log: as in production, unless somebody fills it.
+    # The log size that triggers a snapshot.
     snapshot_bytes: int = LOG_BYTES_PER_SNAPSHOT
     heartbeat_period_ns: int = 1_000_000_000
     task_history_limit: int = 5
@@ -82,20 +82,20 @@ class Scenario:
     message_bytes: int = 1 << 20
     clock_drift: float = 0.0
     clock_skew_s: float = 0.0
-    # Every tick of a manager comes so much late.
+    # The extra delay added to every manager tick.
     tick_late_s: float = 0.0
     check_mutation: bool = False
-    # A manager takes together what comes within a turn, which lasts up to this long.
+    # A manager batches incoming events for up to this many seconds.
     turn_s: float = 0.0
-    # What a piece of a snapshot takes on the wire.
+    # The time it takes to send one chunk of a snapshot.
     snapshot_piece_s: float = 0.002
     budget: Budget = field(default_factory=Budget)
-    # Some services have a grace period of over a minute, and their tasks need all of it.
+    # If set, some tasks have a grace period of over a minute and use all of it.
     long_stops: bool = False
 
 
 def draw_scenario(seed: int, allowed: Iterable[str] = EVERY_FAULT) -> Scenario:
-    """The scenario of a seed. `allowed`: the faults that may be in it."""
+    """Return the scenario for a seed, using only the faults in `allowed`."""
     allowed = set(allowed)
     rng = Streams(seed).of("scenario")
     managers = rng.choice((1, 2, 3, 3, 3, 3, 4, 5))
@@ -135,14 +135,16 @@ def draw_scenario(seed: int, allowed: Iterable[str] = EVERY_FAULT) -> Scenario:
 
 
 def _draw_hostile(rng: random.Random, allowed: set[str]) -> frozenset[str]:
-    """Each in one seed of ten, or in all seeds if it is asked for."""
+    """Enable each attack in a tenth of the seeds, or always if it was explicitly requested."""
     share = 0.1 if allowed.issuperset(EVERY_FAULT) else 1.0
     return frozenset(name for name in HOSTILE if rng.random() < share and name in allowed)
 
 
 def _draw_budget(rng: random.Random) -> Budget:
-    """In one seed of three so small that the few tasks here take many passes, and a pass many
-    log entries, as a large cluster's do."""
+    """Return the reconciler's work budget, which is tiny in a third of the seeds.
+
+    A tiny budget splits the work into many passes and log entries, as in a large cluster.
+    """
     if rng.random() < 2 / 3:
         return Budget()
     return Budget(

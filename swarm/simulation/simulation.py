@@ -1,4 +1,4 @@
-"""One seed: a storm, its end, and rest."""
+"""Runs one seed by injecting faults, repairing them, and waiting for the cluster to converge."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from swarm.simulation.trace import Trace
 from swarm.simulation.violation import Violation
 from swarm.simulation.workload import Client
 
-# Virtual seconds that the cluster has to come to rest, and must then stay so.
+# The virtual seconds that the cluster gets to converge, and for which it must then stay idle.
 CONVERGE_WITHIN_S = 90.0
 QUIET_S = 3.0
 _POLL_S = 0.25
@@ -51,7 +51,7 @@ def simulate(
     allowed: Iterable[str] = EVERY_FAULT,
     sink: Callable[[str], None] | None = None,
 ) -> tuple[Result, str]:
-    """Run one seed. Returns what came of it, and the SHA-256 of the lines that `sink` got."""
+    """Run one seed. Return its result and the SHA-256 of the trace lines sent to `sink`."""
     trace = Trace(sink)
     result = Result(seed)
     began = time.process_time()
@@ -76,7 +76,7 @@ def simulate(
 
 @contextmanager
 def _garbage_left_until_the_end() -> Generator[None]:
-    """Run Python's garbage collector only once, which saves a sixth of a run's time."""
+    """Defer garbage collection to the end of the block, which saves a sixth of the run time."""
     gc.disable()
     try:
         yield
@@ -121,7 +121,7 @@ def _await_convergence(cluster: Cluster, asked: Callable[[], bool]) -> None:
 
 
 def _remove_poisoned(cluster: Cluster) -> None:
-    """Whatever is stored can be removed, also if decisions about it fail."""
+    """Check that quarantined services can still be removed."""
     leader = cluster.leader()
     assert leader is not None, "the cluster is at rest"
     poisoned = [row for row in leader.store.services() if row.HasField("quarantine")]
@@ -132,9 +132,9 @@ def _remove_poisoned(cluster: Cluster) -> None:
 
 
 def _stay_quiet(cluster: Cluster) -> None:
-    """With nothing new, nobody proposes anything, and nothing changes."""
+    """Check that a converged cluster stays converged and appends nothing to its log."""
     loop, log = cluster.loop, cluster.invariants.log
-    # What was under way when all looked well may still arrive.
+    # Let messages that are still in flight arrive first.
     loop.run_until(loop.now + 1.0)
     before = log.last_working_index
     loop.run_until(loop.now + QUIET_S)

@@ -11,5 +11,8 @@ class Streams:
         self.seed = seed
 
     def of(self, concern: str) -> random.Random:
-        """A fresh generator; the same seed and concern always give the same one."""
+        """Return a new random generator determined by the seed and `concern`.
+
+        Separate generators keep an extra draw in one component from affecting the others.
+        """
         return random.Random(f"{self.seed}/{concern}")

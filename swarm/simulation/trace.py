@@ -1,7 +1,6 @@
-"""What happened, in lines that a person can read; kept short unless a run is replayed.
+"""A readable, deterministic trace of the events in a simulation.
 
-Events are noted as they are and put into words only when somebody reads them: a run that
-finds nothing pays next to nothing.
+Events are formatted only when they are printed, so tracing costs almost nothing in a passing run.
 """
 
 from __future__ import annotations
@@ -17,7 +16,7 @@ _KEPT = 400
 
 
 class Trace:
-    """With `sink`, every line is handed out at once, and its digest kept."""
+    """Keeps the most recent events, or hashes each one and sends it to `sink` if given."""
 
     def __init__(self, sink: Callable[[str], None] | None = None) -> None:
         self._kept: deque[tuple[float, str, str, tuple[Any, ...]]] = deque(maxlen=_KEPT)
@@ -33,7 +32,7 @@ class Trace:
         self._sink(line)
 
     def last_lines(self, count: int) -> list[str]:
-        """The last lines, where they were not handed out."""
+        """Return the last `count` lines of the trace. The list is empty if a sink is set."""
         return [_format_line(*entry) for entry in list(self._kept)[-count:]]
 
     @property

@@ -27,7 +27,7 @@ def describe(thing: object) -> str:
 
 
 def short_id(identifier: str) -> str:
-    """Enough of an id to tell it from others."""
+    """Shorten an ID to its last five characters for display."""
     return identifier[-5:]
 
 

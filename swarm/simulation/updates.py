@@ -17,7 +17,7 @@ def draw_image(rng: random.Random) -> str:
 
 
 def draw_updates(rng: random.Random, spec: api.ServiceSpec) -> None:
-    """How it is updated and rolled back."""
+    """Give the spec random update and rollback settings."""
     for config in (spec.update, spec.rollback):
         config.parallelism = rng.choice((0, 1, 2))
         config.delay_ns = rng.choice((0, _SECOND_NS // 10))
@@ -32,8 +32,7 @@ def draw_updates(rng: random.Random, spec: api.ServiceSpec) -> None:
 
 
 def stuck_updates(view: View) -> list[tuple[str, int, api.ServiceSpec]]:
-    """Paused ones that leave tasks which never run: (service id, version, spec), to be updated
-    with the same spec."""
+    """Return (ID, version, spec) for each service whose paused update left broken tasks."""
     stuck: list[tuple[str, int, api.ServiceSpec]] = []
     for service in view.services():
         spec = view.spec(service.id, service.revision)
@@ -49,7 +48,7 @@ def stuck_updates(view: View) -> list[tuple[str, int, api.ServiceSpec]]:
 
 
 def update_problem(service: api.Service, spec: api.ServiceSpec) -> str | None:
-    """Has the update ended as its spec says? None where it has."""
+    """Report an update that is unfinished, or paused contrary to its failure action."""
     state, action = service.update.state, spec.update.failure_action
     if in_progress(service):
         return f"is still being updated: {service.update.message}"
@@ -66,6 +65,6 @@ def update_problem(service: api.Service, spec: api.ServiceSpec) -> str | None:
 
 
 def fix_image(spec: api.ServiceSpec) -> None:
-    """An image that never runs is replaced, and it is all the same how."""
+    """Replace the image that never starts with a working one."""
     if spec.task.container.image == BROKEN_IMAGE:
         spec.task.container.image = "image:0"

@@ -9,12 +9,12 @@ from swarm.manager.core.scheduler.volumes import volumes_in_use
 from swarm.manager.core.store import View
 from swarm.model.modes import is_job
 
-# Few names, so that services meet the volumes of others. An anonymous one belongs to its slot.
+# There are few names, so that services often share a volume. The empty name is an anonymous volume.
 VOLUME_NAMES = ("data", "shared", "own-{{.Task.Slot}}", "")
 
 
 def draw_volume(rng: random.Random, spec: api.ServiceSpec) -> None:
-    """Let some services mount a volume, and nothing that keeps them off the node that has it."""
+    """Sometimes add a volume mount to the spec."""
     if is_job(spec) or rng.random() >= 0.3:
         return
     spec.task.container.mounts.add(
@@ -24,18 +24,18 @@ def draw_volume(rng: random.Random, spec: api.ServiceSpec) -> None:
 
 
 def draw_abandoned(rng: random.Random) -> tuple[str, bool]:
-    """Return a volume that a user gives up, and whether to use it again instead."""
+    """Return a random volume to abandon, and whether to undo its abandonment instead."""
     return rng.choice(("data", "shared", "own-1")), rng.random() < 0.3
 
 
 def volumes_on(view: View, node_id: str) -> list[str]:
-    """Return the volumes that tasks wait for if the node can't run them."""
+    """Return the names of the volumes that tie tasks to this node."""
     node = view.node(node_id)
     return sorted(volumes_in_use(node)) if node is not None else []
 
 
 def fit_on_one_node(spec: api.ServiceSpec) -> None:
-    """Take away what could keep an update of a service with a volume off the node that has it."""
+    """If the service has a volume, drop limits that could keep its tasks off the volume's node."""
     if spec.task.container.mounts:
         spec.task.resources.Clear()
         spec.task.placement.max_replicas_per_node = 0

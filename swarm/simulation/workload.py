@@ -1,5 +1,4 @@
-"""What users do while the storm goes on: services come, change, grow, shrink and go; nodes are
-drained, promoted and demoted. Every write is asked until its outcome is known."""
+"""Simulated users who create, update and remove services and change nodes during the faults."""
 
 from __future__ import annotations
 
@@ -33,22 +32,21 @@ if TYPE_CHECKING:
     from swarm.simulation.cluster import Cluster
 
 _SECOND_NS = 1_000_000_000
-# Longer than the minute for which Swarm waits for a task to stop.
+# This exceeds the one minute that Docker Swarm waits for a task to stop.
 _LONG_GRACE_NS = 64 * _SECOND_NS
-# Some give up while the outcome is not known.
+# The short timeout makes some clients give up before they know a request's outcome.
 _TIMEOUTS_S = (1.0, 20.0, 20.0)
 _SERVICES_MAX = 4
 _REPLICAS_MAX = 5
-# So that all of it fits on the smallest cluster, an update's surplus included.
+# These limits let the final services fit on the smallest cluster, even during an update.
 _REPLICAS_AT_REST = 2
 _RESERVING_MAX = 2
-# Several clients want these for their services.
+# Clients compete for these service names, which causes name conflicts.
 _SHARED_NAMES = ("shared-1", "shared-2")
-# A label of each spec: the request that wrote it.
 
 
 class Client:
-    """One user: asks one thing after another. Sits on a machine of the cluster's network."""
+    """A simulated user who sends one request at a time over the cluster's network."""
 
     def __init__(self, cluster: Cluster, number: int) -> None:
         self.name = f"c{number}"
@@ -61,10 +59,10 @@ class Client:
         self._volumes_rng = cluster.streams.of(f"volumes/{number}")
         self._stops_rng = cluster.streams.of(f"stops/{number}")
         self._extras_rng = cluster.streams.of(f"extras/{number}")
-        # The operator, number 0, has to see things through.
+        # Client 0 is the operator, who always gets the longest timeout.
         self._timeout_s = self._rng.choice(_TIMEOUTS_S) if number else max(_TIMEOUTS_S)
         self._busy = False
-        # Until then what it gave up waiting for may still be done.
+        # A request that timed out may still take effect until this time.
         self._late_until = 0.0
 
     @property
@@ -96,7 +94,7 @@ class Client:
             yield from self._remove_service("mistyped", "mistyped")
             return
         if draw < 0.25:
-            return  # the read was it
+            return  # A quarter of all actions only read.
         if draw < 0.33:
             what, build, removes = self._files.draw_request()
             yield from self._write(what, build, removes=removes)
@@ -117,10 +115,8 @@ class Client:
         else:
             yield from self._abandon_some_volume()
 
-    # Reads
-
     def _list_services(self) -> control.Steps:
-        """All services, linearizable: (id, version, spec)."""
+        """Return (ID, version, spec) for every service, or None if the read times out."""
         history = self._cluster.invariants.history
         operation = history.begin_operation(self.name, "lists")
         found = yield from self._ask_read(_read_services)
@@ -144,8 +140,6 @@ class Client:
             lambda host: control.serve_read(host, look),
             self._timeout_s,
         )
-
-    # Writes
 
     def _create_random(self) -> control.Steps:
         name = f"web-{self.name}-{self._requests}"
@@ -180,13 +174,13 @@ class Client:
             if self._placement_rng.random() < 0.3:
                 draw_demand(self._placement_rng, spec)
         elif draw < 0.95:
-            pass  # nothing new: an update that was paused goes on
+            pass  # Submitting the same spec again resumes a paused update.
         else:
             spec.task.force_update += 1
         yield from self._replace_spec(service_id, version, spec)
 
     def _replace_spec(self, service_id: str, version: int, spec: api.ServiceSpec) -> control.Steps:
-        """`spec` is a copy of what is there, with something else in it."""
+        """Update the service to `spec`, which must be a modified copy of its current spec."""
         fit_on_one_node(spec)
         wish = self._sign_spec(spec)
         yield from self._write(
@@ -219,19 +213,18 @@ class Client:
         )
 
     def remove_named(self, name: str) -> control.Steps:
-        """Whatever has that name, if anything. NotKnown: ask again."""
+        """Remove the named service if it exists. The caller should retry on NotKnown."""
         found = yield from self._ask_read(lambda view: view.service_by_name(name))
         if not isinstance(found, control.Done) or found.answer is None:
             return found
         return (yield from self._remove_service(found.answer.id, name))
 
     def remove_services(self, services: Iterable[api.Service]) -> control.Steps:
-        """Remove them all."""
         for row in services:
             yield from self._remove_service(row.id, row.name)
 
     def _sign_spec(self, spec: api.ServiceSpec) -> IntendedWrite:
-        """The next request is written into the spec, so that a read says what it saw."""
+        """Label the spec with the next request's ID, so that reads reveal which write they saw."""
         before = writer_of(spec)
         spec.annotations.labels[WRITER] = f"{self.name}.{self._requests + 1}"
         return IntendedWrite(spec.annotations.name, writer_of(spec), before)
@@ -243,7 +236,7 @@ class Client:
             api.NODE_AVAILABILITY_DRAIN,
         )
         availability = self._rng.choice(choice)
-        # Without a draw of chance: two drains of three are in turn.
+        # Two out of three drains are rolling drains. Using the counter avoids a random draw.
         most = self._requests % 3
 
         def change(spec: api.NodeSpec) -> None:
@@ -262,7 +255,7 @@ class Client:
         yield from self._abandon_volume(name, (), undo=undo)
 
     def abandon_volumes_on(self, machine: str) -> control.Steps:
-        """Let the tasks of a drained node start elsewhere."""
+        """Abandon a drained node's volumes so that its tasks can start elsewhere."""
         while True:
             found = yield from self._ask_read(lambda view: volumes_on(view, machine))
             if not isinstance(found, control.Done):
@@ -300,8 +293,10 @@ class Client:
         )
 
     def make_it_fit(self, *, on_every_node: bool) -> control.Steps:
-        """Few replicas, few services that reserve anything, and no image that never runs. What
-        reserves something on each node goes where not every node has that."""
+        """Shrink, repair or remove services until all of their tasks can run.
+
+        Unless `on_every_node` is set, global services with reservations are removed too.
+        """
         while True:
             services = yield from self._list_services()
             if services is None:
@@ -312,7 +307,8 @@ class Client:
                 reserving += has_reservations(old)
                 spec = api.ServiceSpec()
                 spec.CopyFrom(old)
-                # Asking for the field of another mode reads 0, setting it would change the mode.
+                # Assign only when needed, because setting `replicas` would change a global
+                # service's mode.
                 if spec.replicated.replicas > _REPLICAS_AT_REST:
                     spec.replicated.replicas = _REPLICAS_AT_REST
                 fix_image(spec)
@@ -359,7 +355,7 @@ class Client:
         refusals = self._cluster.invariants.refusals
         refusals.check_answer(request_id, outcome)
         if self._extras_rng.random() < 0.15:
-            # As a copy of the request that was late on its way.
+            # Send the request again to simulate a delayed duplicate.
             yield self._extras_rng.choice((0.0, 0.5, 3.0))
             again = yield from self._ask_for(request)
             refusals.check_repeat(request_id, outcome, again)
@@ -376,8 +372,6 @@ class Client:
 
     def _trace_step(self, *what: object) -> None:
         self._cluster.note(self.name, "client", *what)
-
-    # Specs
 
     def _new_spec(self, name: str) -> api.ServiceSpec:
         rng = self._rng
@@ -419,7 +413,7 @@ def _read_services(view: View) -> list[tuple[str, int, api.ServiceSpec | None, i
 
 
 def _read_rollback(view: View, service_id: str) -> tuple[int, IntendedWrite] | None:
-    """The service's version, and what a rollback makes of it; None where there is none."""
+    """Return the service's version and the effect of a rollback, or None if it can't roll back."""
     row = view.service(service_id)
     if row is None:
         return None

@@ -1,4 +1,4 @@
-"""Searches for the deliberate bugs in the store, requests, delays, agents, ports and secrets."""
+"""Search settings for the planted bugs in requests, delays, agents, ingress and secrets."""
 
 from __future__ import annotations
 

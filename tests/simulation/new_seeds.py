@@ -1,5 +1,4 @@
-"""Which seeds nobody has run yet: others for every change of the tree, the same when it is tried
-again."""
+"""Picks seeds that change with every version of the source tree but stay the same on a rerun."""
 
 from __future__ import annotations
 
@@ -13,7 +12,7 @@ CHUNK = 20
 
 
 def first_new_seed() -> int:
-    """SIM_SEED_START, where it is given; else from the tree that is checked out."""
+    """Return SIM_SEED_START if it is set, or else a seed derived from the Git tree."""
     given = os.environ.get("SIM_SEED_START")
     if given:
         return int(given)

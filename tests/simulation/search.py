@@ -1,4 +1,4 @@
-"""How a deliberate bug is looked for."""
+"""Settings for finding a planted bug with the simulator."""
 
 from __future__ import annotations
 
@@ -10,8 +10,10 @@ from swarm.simulation.simulation import Result
 
 @dataclass(frozen=True)
 class Search:
-    """Within `seeds` from 0, with these faults alone, one of the invariants is violated. The search
-    begins at `at`, a seed that found it when this was written, and goes round."""
+    """The faults and number of seeds with which a bug must violate one of `invariants`.
+
+    The search starts at `at`, a seed known to find the bug, and wraps around to 0.
+    """
 
     faults: tuple[str, ...]
     seeds: int

@@ -1,4 +1,4 @@
-"""How long things take at worst, told by the virtual clock."""
+"""Tests of worst-case failure detection and election times, measured in virtual time."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def states(cluster: Cluster) -> dict[str, int]:
 
 @pytest.mark.parametrize("seed", range(40))
 def test_a_lost_worker_is_known_to_be_down_within_five_seconds(seed: int) -> None:
-    # The ticks of a busy machine are a little late, each of them.
+    # Delay every tick slightly, as on a busy machine.
     cluster = begun(Scenario(seed, workers=3, tick_late_s=0.005 * (seed % 5)))
 
     def all_ready() -> bool:
@@ -43,7 +43,7 @@ def test_a_lost_worker_is_known_to_be_down_within_five_seconds(seed: int) -> Non
         return bool(found) and set(found.values()) == {api.NODE_STATE_READY}
 
     seconds_until(cluster, all_ready, 10.0)
-    # At any moment between two heartbeats.
+    # Each seed cuts the power at a different point between two heartbeats.
     cluster.loop.run_until(cluster.loop.now + 2.0 + seed / 40)
     assert all_ready()
     workers = [m for m in cluster.machines.values() if m.manager is None]

@@ -1,6 +1,6 @@
-"""Each deliberate bug is found, by the invariant that it breaks, within a stated number of seeds.
+"""Tests that the simulator finds every planted bug through the expected invariant.
 
-Faults are narrowed to those that the bug needs, so that the tests are quick.
+To keep the tests fast, each search enables only the faults that its bug needs.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ CRASHES = ("manager_crash", "leader_kill", "all_managers_crash")
 POISONED = ("poisoned_services",)
 MEMBERS = ("join_manager", "promote_demote")
 QUORUM = "a quorum has what is committed"
-# Entries that a quorum never had may show in any of these.
+# Committing an entry without a quorum can violate any of these invariants.
 LOST = (
     QUORUM,
     "leader completeness",
@@ -55,7 +55,7 @@ SEARCHES = {
         25,
         (
             "a drain in turn stops what runs once another runs",
-            # Nor does the count of what is on its way know of it.
+            # This bug also makes the drain miscount the tasks that are being moved.
             "a drain in turn moves no more of a service at once than it says",
         ),
         at=7,
@@ -93,7 +93,7 @@ SEARCHES = {
     "status-goes-back": Search(
         ("duplicate", "reorder", "delay", "task_failures"), 20, ("no task's state goes back",)
     ),
-    # Found above its reservations, or as what goes there and away again for ever.
+    # This bug either overcommits a node or makes the scheduler place and evict a task forever.
     "reservation-ignored": Search(
         ("join_worker",), 40, ("no node above its reservations", "the cluster comes to rest"), at=31
     ),
@@ -125,7 +125,7 @@ SEARCHES = {
         30,
         (
             "an update takes no more than its parallelism down at once",
-            # The slots of a job take turns by the same count.
+            # Jobs use the same code to limit their concurrency.
             "a job runs no more than it may at once",
         ),
     ),
@@ -137,7 +137,7 @@ SEARCHES = {
         ("leader_kill", "partition"), 5, ("a service goes by itself only when it has run",)
     ),
     "stop-not-awaited": Search(FAULTS, 10, (OVERLAP,)),
-    # Only one seed of ten has tasks that need over a minute to stop.
+    # Only one seed in ten has tasks that take over a minute to stop.
     "stop-awaited-a-minute": Search(FAULTS, 60, (OVERLAP,), at=52),
     "completion-counted-twice": Search(FAULTS, 60, ("a job's completions are counted once",), at=6),
     "constraints-ignored": Search(
@@ -183,7 +183,7 @@ def test_every_mutant_is_searched_for() -> None:
     assert set(SEARCHES) == set(MUTANTS)
 
 
-# Each takes 20 to 40 seconds, because the cluster it breaks goes on for long.
+# These bugs take 20 to 40 seconds each to find, because their simulations run for a long time.
 SLOW = (
     "abandoned-volume-binds",
     "excess-stays",

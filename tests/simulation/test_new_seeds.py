@@ -1,4 +1,4 @@
-"""A few hundred seeds that were never run before: others each time."""
+"""Runs the simulator on a few hundred seeds that change with every commit."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The simulator runs clean on fixed seeds, and the same in every process."""
+"""Tests that the simulator passes on fixed seeds and is deterministic across processes."""
 
 from __future__ import annotations
 
@@ -124,7 +124,7 @@ def test_a_process_that_dies_is_said_to_have_died(
 def test_an_interrupted_run_leaves_no_process_behind() -> None:
     command = [sys.executable, "-m", "swarm.simulation", "--seeds", "1000", "--jobs", "2"]
     with subprocess.Popen(
-        # A shell's background job, as pytest may be one, ignores the signal.
+        # Restore SIGINT, which is ignored if pytest runs as a background job of a shell.
         [sys.executable, "-c", RESTORE_SIGINT, *command],
         stdout=subprocess.PIPE,
         stderr=subprocess.DEVNULL,
@@ -143,7 +143,7 @@ def test_an_interrupted_run_leaves_no_process_behind() -> None:
 
 
 def is_at_work(pid: str) -> bool:
-    """Has it used CPU time? Before, an interrupt may fall into the middle of a fork."""
+    """Return True once the process has used CPU time, which means its fork has completed."""
     fields = Path("/proc", pid, "stat").read_text().rpartition(")")[2].split()
     return int(fields[11]) > 0
 

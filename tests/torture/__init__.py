@@ -1,4 +1,6 @@
-"""Real managers under real faults: is what their clients saw linearizable? (docs/about/torture.md)
+"""Injects faults into real managers and checks that the clients' history is linearizable.
 
-make torture [MANAGERS=3|5] [MINUTES=10] [SEED=S] [FAULTS=kill,pause,...] [OUT=folder]
+See docs/about/torture.md. Usage:
+
+    make torture [MANAGERS=3|5] [MINUTES=10] [SEED=S] [FAULTS=kill,pause,...] [OUT=folder]
 """

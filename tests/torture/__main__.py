@@ -1,4 +1,4 @@
-"""`make torture`: see docs/about/torture.md."""
+"""Command line of `make torture`, described in docs/about/torture.md."""
 
 from __future__ import annotations
 
@@ -30,8 +30,10 @@ def main() -> None:
 
 
 def _isolated(arguments: argparse.Namespace) -> int:
-    """Run this again in namespaces; history and logs stay where asked for, or where something was
-    wrong."""
+    """Rerun this program in its own namespaces.
+
+    The history and logs are kept if the run fails or an output directory was given.
+    """
     seed = random.SystemRandom().randrange(1 << 32) if arguments.seed is None else arguments.seed
     folder: Path = arguments.out or Path(tempfile.mkdtemp(prefix="swarm-torture-"))
     folder = folder.absolute()
@@ -57,7 +59,7 @@ async def _run(arguments: argparse.Namespace) -> None:
 
 
 def _obstacle() -> str:
-    """Why it can't be done here, and the way out."""
+    """Explain why the test can't run on this machine, or return an empty string."""
     missing = [name for name in _NEEDED if shutil.which(name) is None]
     if missing:
         return f"install {', '.join(missing)} (util-linux, iproute2, nftables, e2fsprogs)"

@@ -1,9 +1,7 @@
-"""Who writes and reads all the while, through the client that swarmctl uses, and writes down what
-each was told.
+"""Clients that read and write continuously through swarmctl's client and record the results.
 
-A register is a service's label, changed by compare-and-set: read at a version, updated at that
-version, with a value that nobody else writes. Beside them services are created whose name is the
-value: what is acknowledged must be there at the end.
+Each register is a service label that clients set to unique values with compare-and-set. Clients
+also create uniquely named services. Every acknowledged service must exist at the end.
 """
 
 from __future__ import annotations
@@ -27,17 +25,17 @@ REGISTERS = tuple(f"register-{number}" for number in range(12))
 LAST_READER = "last-reader"
 _VALUE = "value"
 _PADDING = "padding"
-# So that the log goes through a segment in minutes.
+# Writes are padded so that a log segment fills up within minutes.
 _PADDING_BYTES_MAX = 64 << 10
 _DEADLINE_S = 8.0
 _ATTEMPT_S = 2.0
 _PAUSE_MAX_S = 0.05
-# Verdicts that hold for good: a version never comes back, and no service is ever removed.
+# These rejections are final, because versions are never reused and no service is removed.
 _REFUSED = frozenset({grpc.StatusCode.ABORTED, grpc.StatusCode.ALREADY_EXISTS})
 
 
 class History:
-    """What all clients saw, in `path` as it happens. `with` it; used by many threads."""
+    """A thread-safe record of all client operations, written to `path` as they happen."""
 
     def __init__(self, path: Path) -> None:
         self.operations: list[Operation] = []
@@ -63,7 +61,7 @@ class History:
 
 @dataclass(frozen=True, slots=True)
 class Habits:
-    """How often it does what; one that only knows one manager waits for that one."""
+    """The managers that a client connects to and how often it performs each operation."""
 
     name: str
     sockets: Sequence[Path]
@@ -73,7 +71,7 @@ class Habits:
 
 
 def habits(sockets: Sequence[Path]) -> list[Habits]:
-    """Readers and writers at each manager, and some that go on with the next one."""
+    """Return a reader and a writer for each manager, plus clients that fail over."""
     found = [Habits(f"reader-{n}", [socket], 1, 0, 0) for n, socket in enumerate(sockets, 1)]
     found += [Habits(f"writer-{n}", [socket], 1, 2, 1) for n, socket in enumerate(sockets, 1)]
     for n in range(3):
@@ -83,7 +81,7 @@ def habits(sockets: Sequence[Path]) -> list[Habits]:
 
 
 class Clients:
-    """A thread each; `with` them, they work until the end of the block."""
+    """A context manager that runs each client in its own thread."""
 
     def __init__(self, sockets: Sequence[Path], history: History, seed: int) -> None:
         self._stop = threading.Event()
@@ -105,7 +103,7 @@ class Clients:
             thread.join(2 * _DEADLINE_S)
 
     def check(self) -> None:
-        """RuntimeError where one of them fell: a bug of its own."""
+        """Raise RuntimeError if a client thread has crashed."""
         for thread in self._threads:
             if thread.error is not None:
                 raise RuntimeError(f"{thread.name} fell") from thread.error
@@ -142,7 +140,7 @@ class _Worker(threading.Thread):
 
 
 class Session:
-    """One client: its calls, one after another, and what came of them."""
+    """One client, which makes calls sequentially and records their outcomes."""
 
     def __init__(self, name: str, sockets: Sequence[Path], history: History) -> None:
         self._name = name
@@ -162,7 +160,7 @@ class Session:
         self._client.close()
 
     def read(self, key: str) -> tuple[bool, api.ServiceView | None]:
-        """Whether it was answered, and what is there."""
+        """Return whether the read succeeded, and the service if it exists."""
         called_at = time.monotonic()
         view: api.ServiceView | None = None
         outcome = Result.OK
@@ -176,7 +174,7 @@ class Session:
         return outcome is Result.OK, view
 
     def change(self, key: str, view: api.ServiceView | None, padding_bytes: int) -> None:
-        """To a value of its own, if it still is as it was read."""
+        """Set the register to a unique value, provided it hasn't changed since it was read."""
         spec = (
             _spec(key)
             if view is None
@@ -201,14 +199,14 @@ class Session:
         self._add(Op.CAS, key, labels[_VALUE], called_at, outcome, _value_of(view))
 
     def create_another(self) -> None:
-        """A service that only this call makes."""
+        """Create a service with a unique name."""
         name = self._new_value()
         spec = _spec(name)
         spec.annotations.labels[_VALUE] = name
         self._write(name, None, spec)
 
     def read_all(self, keys: Sequence[str]) -> None:
-        """In one listing. CliError where there is no answer."""
+        """Read all keys with one list request. Raise CliError if it fails."""
         called_at = time.monotonic()
         views = self._client.services.list()
         values = {view.service.name: _value_of(view) for view in views}
@@ -244,7 +242,11 @@ class Session:
 
 
 def _outcome(error: SwarmError) -> Result:
-    """Only a manager's verdict is one; of all else nobody knows what an earlier attempt did."""
+    """Classify an error as a definite failure or an unknown outcome.
+
+    Only a manager's rejection is definite. After any other error, an earlier attempt may have
+    succeeded.
+    """
     cause = error.__cause__
     refused = isinstance(cause, grpc.RpcError) and cause.code() in _REFUSED
     return Result.FAIL if refused else Result.UNKNOWN

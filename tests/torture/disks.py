@@ -1,5 +1,7 @@
-"""A disk of its own for each manager: ext4 in a file, on a loop device, so that an fsync means
-what it says and a full disk is full. Needs root."""
+"""Gives each manager its own ext4 file system on a loop device.
+
+This makes fsync and full-disk errors behave realistically. It requires root.
+"""
 
 from __future__ import annotations
 
@@ -8,14 +10,17 @@ import subprocess
 from contextlib import suppress
 from pathlib import Path
 
-# Log segments of 64 MiB (one in use, one in reserve, one on its way out) and snapshots.
+# This leaves room for snapshots and three 64 MiB log segments (active, spare and being deleted).
 SIZE_BYTES = 400 << 20
 _SMALLEST = 4096
 
 
 class Disk:
-    """Mounted at `folder` until `close`. Its file has no name any more, and the kernel frees loop
-    device and blocks when it is unmounted, or with the mount namespace of whoever made it."""
+    """A file system that is mounted at `folder` until `close` is called.
+
+    The backing file is already unlinked, so the kernel frees it on unmount or when the mount
+    namespace ends.
+    """
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
@@ -25,7 +30,7 @@ class Disk:
         with image.open("wb") as file:
             file.truncate(SIZE_BYTES)
         try:
-            # No blocks in reserve for root: it runs the daemons.
+            # Reserve no blocks for root, because the daemons run as root.
             subprocess.run(["mkfs.ext4", "-q", "-F", "-m", "0", str(image)], check=True)
             subprocess.run(["mount", "-o", "loop", str(image), str(folder)], check=True)
         finally:
@@ -36,7 +41,7 @@ class Disk:
         return self.folder / "ballast"
 
     def fill(self) -> None:
-        """To the last block; called again, also with what was freed since."""
+        """Fill the disk completely. Call again to use up any space freed since."""
         self.full = True
         ballast = os.open(self._ballast, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o600)
         try:

@@ -1,5 +1,7 @@
-"""Everything in namespaces of its own, that end with the process that made them: no daemon, mount,
-loop device or interface is left behind, whatever happens to this process."""
+"""Runs a test in its own namespaces.
+
+No daemon, mount, loop device or network interface is left behind, even if the test is killed.
+"""
 
 from __future__ import annotations
 
@@ -13,8 +15,8 @@ from collections.abc import Sequence
 from benchmarks import processes
 
 _INSIDE = "SWARM_TORTURE_INSIDE"
-# --kill-child: when `unshare` is killed, so is the first process of the pid namespace, and with it
-# all others; the mount namespace goes with its last process.
+# With --kill-child, killing `unshare` kills every process in the PID namespace, which also releases
+# the mount namespace.
 _UNSHARE = ["unshare", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"]
 
 
@@ -23,12 +25,15 @@ def is_inside() -> bool:
 
 
 def run_inside(module: str, arguments: Sequence[str]) -> int:
-    """Run a module of this Python there; its exit code. Ctrl-C and SIGTERM are passed on, and
-    waited for: it cleans up first. Its temporary files are gone after it."""
+    """Run a Python module in new namespaces and return its exit code.
+
+    Ctrl-C and SIGTERM are forwarded so that it can clean up. Its temporary files are deleted
+    afterwards.
+    """
     command = ["setpriv", "--pdeathsig", "KILL", "--", *_UNSHARE]
     command += [sys.executable, "-m", module, *arguments]
     with tempfile.TemporaryDirectory(prefix="swarm-torture-") as temporary:
-        # In a session of its own: the terminal's Ctrl-C comes once, and from here.
+        # Use a new session so that the child gets Ctrl-C only once, forwarded by this process.
         process = subprocess.Popen(
             command,
             stdin=subprocess.DEVNULL,

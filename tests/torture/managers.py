@@ -1,4 +1,4 @@
-"""The daemons, kept as a service manager keeps them: one that ends is started again."""
+"""Supervises the manager daemons and restarts any that exit, as systemd would."""
 
 from __future__ import annotations
 
@@ -24,13 +24,13 @@ from tests.torture.disks import Disk
 _LOOK_EVERY_S = 0.05
 _RESTART_AFTER_S = 1.0
 _LEADS = re.compile(r"term (\d+): this manager leads")
-# What no daemon's log may have.
+# Log lines that match this pattern indicate a bug in the daemon.
 _INTERNAL = re.compile(r"Traceback|internal error|never retrieved|was never awaited")
 
 
 @dataclass(frozen=True, slots=True)
 class Ending:
-    """A daemon that nobody had killed."""
+    """A record of a daemon that exited without being killed by the test."""
 
     name: str
     code: int
@@ -39,7 +39,7 @@ class Ending:
 
     @property
     def is_allowed(self) -> bool:
-        """A daemon may refuse to run on a full disk, if it says so."""
+        """Whether the daemon exited because of a full disk and said so in its log."""
         return self.disk_full and "space" in self.last_lines
 
     def __str__(self) -> str:
@@ -48,7 +48,7 @@ class Ending:
 
 
 class Managers:
-    """`disks` by the managers' numbers."""
+    """The manager daemons under test. `disks` maps each manager's number to its disk."""
 
     def __init__(self, cluster: Cluster, network: Network, disks: dict[int, Disk]) -> None:
         self.cluster = cluster
@@ -68,7 +68,7 @@ class Managers:
         return self.cluster.nodes[number - 1]
 
     async def keep(self) -> None:
-        """Until it is cancelled."""
+        """Restart daemons that exit, until cancelled."""
         while True:
             for node in self.cluster.nodes:
                 self._look_after(node)
@@ -90,7 +90,7 @@ class Managers:
             self.cluster.launch(node)
 
     def kill(self, number: int) -> None:
-        """SIGKILL of the daemon alone; it stays down until `let_start`."""
+        """Send SIGKILL to the daemon only, and keep it down until `let_start` is called."""
         self._held_down[number] += 1
         process = self[number].process
         assert process is not None
@@ -102,7 +102,7 @@ class Managers:
         self._held_down[number] -= 1
 
     def pause(self, number: int) -> list[int]:
-        """SIGSTOP for daemon and agent; what is returned is for `go_on`."""
+        """Send SIGSTOP to the daemon and its agent, and return their PIDs for `go_on`."""
         pids = self[number].pids() if self[number].running else []
         for pid in pids:
             _signal(pid, signal.SIGSTOP)
@@ -113,29 +113,27 @@ class Managers:
             _signal(pid, signal.SIGCONT)
 
     async def leader(self) -> int | None:
-        """The number of a manager that says it leads."""
+        """Return the number of a manager that claims to be the leader, or None."""
         found = await asyncio.gather(*(_leads(node) for node in self.cluster.nodes))
         return next(
             (n.number for n, leads in zip(self.cluster.nodes, found, strict=True) if leads), None
         )
 
     def power_cut(self) -> None:
-        """All at once, agents too."""
+        """Kill all daemons and their agents at the same time."""
         for node in self.cluster.nodes:
             processes.kill(node.pids())
         for node in self.cluster.nodes:
             assert node.process is not None
             node.process.wait()
 
-    # What their logs say
-
     def elections(self) -> int:
-        """Terms in which somebody led."""
+        """Count the terms that had a leader, according to the daemons' logs."""
         logs = (node.log.read_text(errors="replace") for node in self.cluster.nodes)
         return len({term for text in logs for term in _LEADS.findall(text)})
 
     def wrongs(self) -> list[str]:
-        """Daemons that ended without a reason, errors that are none of a user's."""
+        """Return the unexpected daemon exits and the internal errors in the logs."""
         found = [str(ending) for ending in self.endings if not ending.is_allowed]
         for node in self.cluster.nodes:
             text = node.log.read_text(errors="replace")

@@ -1,4 +1,4 @@
-"""Does to the managers what the plan says (Jepsen's word for it)."""
+"""Injects the planned faults into the managers. The name "nemesis" comes from Jepsen."""
 
 from __future__ import annotations
 
@@ -13,13 +13,15 @@ from tests.torture.plan import Fault, Kind
 
 _REFILL_EVERY_S = 0.2
 
-# (sender, receiver): the packets are lost.
+# A (sender, receiver) pair of managers whose packets are dropped.
 Link = tuple[int, int]
 
 
 class Nemesis:
-    """`done` counts the faults that have begun; `log` gets a line for each, with who it really
-    was, and when by the history's clock."""
+    """Executes a fault plan and counts the started faults in `done`.
+
+    Each fault is written to `log` with its actual targets and a timestamp on the history's clock.
+    """
 
     def __init__(self, managers: Managers, log: Path) -> None:
         self.done: Counter[Kind] = Counter()
@@ -28,7 +30,7 @@ class Nemesis:
         self._lost: Counter[Link] = Counter()
 
     async def run(self, plan: Sequence[Fault]) -> None:
-        """Returns when the last fault has ended: everything is healed, daemons may be starting."""
+        """Run the plan until the last fault is healed. Daemons may still be starting afterwards."""
         began = time.monotonic()
         async with asyncio.TaskGroup() as under_way:
             for fault in plan:
@@ -88,7 +90,7 @@ class Nemesis:
             self._drop()
 
     def _drop(self) -> None:
-        """Links that several faults cut are healed by the last of them."""
+        """Drop packets on every link that at least one active fault has cut."""
         self._managers.network.drop([link for link, count in self._lost.items() if count > 0])
 
     async def _fill_disk(self, number: int, until: float, *, kill: bool) -> None:

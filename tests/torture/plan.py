@@ -1,7 +1,6 @@
-"""What is done to the managers, and when: drawn from a seed before anything starts.
+"""Generates a reproducible schedule of faults from a seed.
 
-Who leads when a fault begins is not known in advance, so a fault that aims at the leader says just
-that. All else of a plan is the same for the same seed.
+The leader isn't known in advance, so faults aimed at the leader pick their target at run time.
 """
 
 from __future__ import annotations
@@ -11,7 +10,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from enum import StrEnum
 
-# After so long with faults everything is healed, for as long as a cluster may need to go on.
+# Periods of faults alternate with calm periods that are long enough for the cluster to recover.
 STORM_S = 25.0
 CALM_S = 5.0
 _FIRST_S = 1.0
@@ -50,19 +49,21 @@ _LASTS_S = {
 
 @dataclass(frozen=True, slots=True)
 class Fault:
-    """`order` are the managers' numbers; the first `size` are those it happens to (a bridge: the
-    first one sees all, the two halves of the others do not see each other). `at_s` counts
-    from the beginning."""
+    """A fault that starts `at_s` seconds into the run.
+
+    It affects the first `size` managers in `order`. In a bridge partition, the first manager
+    reaches everyone, and the rest form two halves that can't reach each other.
+    """
 
     kind: Kind
     at_s: float
     lasts_s: float
     order: tuple[int, ...]
     size: int
-    # The leader of that moment comes first, whatever `order` says.
+    # If set, the current leader is moved to the front of `order`.
     at_leader: bool
-    # One-way: what is sent to the first ones is lost, not what they send. Full disk: the
-    # daemon is killed meanwhile, and has to start on it.
+    # If set, a one-way partition drops incoming instead of outgoing packets, and a full-disk fault
+    # also restarts the daemon.
     other_way: bool
 
     @property
@@ -70,7 +71,7 @@ class Fault:
         return self.at_s + self.lasts_s
 
     def aimed(self, leader: int | None) -> tuple[int, ...]:
-        """`order`, with the leader first where it aims at that."""
+        """Return `order`, with the leader first if the fault targets the leader."""
         if not self.at_leader or leader is None:
             return self.order
         return (leader, *(number for number in self.order if number != leader))
@@ -84,12 +85,12 @@ class Fault:
 
 
 def at_once_max(managers: int) -> int:
-    """So many faults overlap at most."""
+    """Return the maximum number of faults that may be active at the same time."""
     return (managers + 1) // 2
 
 
 def draw(seed: int, managers: int, seconds: float, kinds: Sequence[Kind]) -> list[Fault]:
-    """Faults in the order of their beginnings; all have ended after `seconds`."""
+    """Return random faults, sorted by start time, that all end within `seconds`."""
     rng = random.Random(f"torture {seed}")
     plan: list[Fault] = []
     at_s = _FIRST_S
@@ -114,7 +115,7 @@ def _when_allowed(at_s: float, plan: Sequence[Fault], at_once: int) -> float:
 
 
 def _storm_of(at_s: float) -> float:
-    """When the storm began that is on, or over, at this time."""
+    """Return the start time of the most recent fault period at `at_s`."""
     return at_s - at_s % (STORM_S + CALM_S)
 
 

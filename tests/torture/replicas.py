@@ -1,4 +1,4 @@
-"""What is on each manager's disk after the power was cut: read, replayed to one index, compared."""
+"""Replays each manager's log to the same index and compares the resulting stores."""
 
 from __future__ import annotations
 
@@ -18,18 +18,20 @@ from swarm.node.state import StateFolder
 
 @dataclass(frozen=True, slots=True)
 class Compared:
-    """`index` is where all were compared; `difference` is empty where they are equal."""
+    """The result of comparing the stores at `index`. `difference` is empty if they match."""
 
     index: int
     difference: str
 
 
 def compare(state_dirs: Sequence[Path]) -> Compared:
-    """The digests of all tables, at the newest index that every disk knows to be committed. Disk
-    errors where one can't be read."""
+    """Compare table digests at the highest index that every manager knows is committed.
+
+    Raises a disk error if a log can't be read.
+    """
     opened = [RaftDisk.open(StateFolder(folder).raft) for folder in state_dirs]
     commits = [one.storage.initial_state()[0].commit for one in opened]
-    # A snapshot is of what was committed, whether or not the others had heard of that.
+    # A snapshot contains only committed entries, even if the other managers don't know that yet.
     index = max(min(commits), *(one.storage.snapshot().index for one in opened))
     replayed = [_replay(one.store, one.storage, index) for one in opened]
     differing: list[str] = []
@@ -41,7 +43,7 @@ def compare(state_dirs: Sequence[Path]) -> Compared:
 
 
 def _replay(store: Store, storage: MemoryStorage, index: int) -> Store:
-    """As a manager does at its start, up to `index`."""
+    """Apply the log to the store up to `index`, as a manager does at startup."""
     state = api.HardState()
     state.CopyFrom(storage.initial_state()[0])
     state.commit = index

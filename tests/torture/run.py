@@ -1,4 +1,4 @@
-"""One run: a cluster, its clients and faults; then all is healed, read once more, and judged."""
+"""Runs clients and faults against a cluster, then heals it and checks the recorded history."""
 
 from __future__ import annotations
 
@@ -22,18 +22,18 @@ from tests.torture.nemesis import Nemesis
 from tests.torture.plan import CALM_S, Kind, draw
 from tests.torture.verdict import Verdict, judge
 
-# So that a manager that was away needs a snapshot now and then.
+# Snapshots are frequent enough that a manager sometimes needs one to catch up.
 _SNAPSHOT_INTERVAL = 1000
-# A daemon that gRPC ends leaves word of it.
+# Make gRPC log the reason if it aborts a daemon.
 _SAY_WHY = {"GRPC_VERBOSITY": "ERROR"}
-# With everything healed, the slowest manager answers again in this time.
+# Every manager must respond within this time after the faults are healed.
 _SERVES_WITHIN_S = 60.0
 _ASK_AGAIN_S = 0.2
 
 
 @dataclass(frozen=True, slots=True)
 class Settings:
-    """`folder` gets the plan, the history, and the daemons' logs."""
+    """Settings for one run. The plan, the history and the daemons' logs go to `folder`."""
 
     managers: int
     seconds: float
@@ -100,8 +100,7 @@ async def _cluster(settings: Settings) -> AsyncGenerator[Managers]:
 
 
 async def _read_everywhere(managers: Managers, history: History) -> list[str]:
-    """Every manager says once more what there is, for the history's end. What is wrong if one
-    does not."""
+    """Record a final read from every manager, and return errors for those that don't respond."""
     keys = sorted({operation.key for operation in history.operations})
     deadline = time.monotonic() + _SERVES_WITHIN_S
     silent: list[str] = []
@@ -118,7 +117,7 @@ async def _read_everywhere(managers: Managers, history: History) -> list[str]:
 
 
 def _read_all(session: Session, keys: Sequence[str]) -> str:
-    """Why there is no answer, or nothing."""
+    """Read all keys. Return the error message, or an empty string on success."""
     try:
         session.read_all(keys)
     except SwarmError as error:

@@ -1,4 +1,4 @@
-"""Whether what the clients saw can be, and the figures of a run."""
+"""Checks the clients' history for consistency and computes the statistics of a run."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ class Verdict:
 
 
 def judge(history: Sequence[Operation], violations: Sequence[str] = ()) -> Verdict:
-    """`violations` are what was found already."""
+    """Check the history and return a verdict that includes the `violations` found earlier."""
     missing = missing_creations(history)
     found = [*violations, *(f"acknowledged, and not there at the end: {key}" for key in missing)]
     try:
@@ -45,8 +45,10 @@ def judge(history: Sequence[Operation], violations: Sequence[str] = ()) -> Verdi
 
 
 def missing_creations(history: Sequence[Operation]) -> list[str]:
-    """Services whose creation was acknowledged, that one of the last readers did not find. What
-    a register must hold at the end follows from its history alone."""
+    """Return the services whose creation was acknowledged but that a final read didn't find.
+
+    Registers are left to the linearizability check.
+    """
     created = {o.key for o in _acknowledged(history) if o.key not in REGISTERS}
     last = [o for o in history if o.client.startswith(LAST_READER)]
     return sorted({o.key for o in last if o.value is None} & created)
@@ -69,6 +71,6 @@ def _outcomes(history: Sequence[Operation]) -> dict[str, dict[str, int]]:
 
 
 def _longest_without_write(history: Sequence[Operation]) -> float:
-    """Seconds in which no client at any manager had a write acknowledged."""
+    """Return the longest gap between two acknowledged writes, in seconds."""
     answered = sorted(o.returned_at for o in _acknowledged(history) if o.returned_at is not None)
     return max((b - a for a, b in pairwise(answered)), default=0.0)

@@ -1,4 +1,4 @@
-"""What must always hold, checked after every event at the cost of what the event changed."""
+"""Safety properties that the simulator checks incrementally after every event."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ if TYPE_CHECKING:
 
 
 class Invariants:
-    """Told by the managers' shells; raises Violation."""
+    """Receives events from the simulated managers and raises Violation if a check fails."""
 
     def __init__(self, cluster: Cluster) -> None:
         self.log = CommittedLog()
@@ -61,7 +61,7 @@ class Invariants:
         self.checked = 0
 
     def begin(self, store: Store) -> None:
-        """What every manager begins with, at index 1."""
+        """Record the initial state that all managers share at log index 1."""
         self.log.begin(store.store_version)
         self.placement.begin(store)
         self.carried.begin(store)
@@ -72,14 +72,16 @@ class Invariants:
     def on_recovered(
         self, entries: Sequence[Entry], applied: Sequence[AppliedEntry], store: Store
     ) -> None:
-        """Made anew of a log that is the longest of its group: all of it counts as committed,
-        and nothing that was is missing."""
+        """Check that a forced new cluster keeps every committed entry.
+
+        The survivor has the most up-to-date log, and all of its entries now count as committed.
+        """
         for entry, done in zip(entries, applied, strict=True):
             self._took_effect(self.log.on_recovered(entry, done), done)
         self.log.check_recovered(store)
 
     def on_new_cluster(self, beginning: NewCluster) -> None:
-        """A new group, whose log goes on from there."""
+        """Continue checking from the initial state of a forced new cluster."""
         self.log.on_new_cluster(beginning)
         self.raft.on_new_cluster(beginning.index)
         self.refusals.begin(beginning.image.rows, beginning.image.header.revision)
@@ -92,7 +94,10 @@ class Invariants:
         self.states.on_stop(host)
 
     def on_applied(self, host: ManagerHost, entry: AppliedEntry) -> None:
-        """A manager applied an entry; the first to do so says what it means."""
+        """Check an entry that a manager applied.
+
+        Its changes are checked only the first time that any manager applies it.
+        """
         self._took_effect(self.log.on_applied(host, entry), entry)
 
     def _took_effect(self, effects: TookEffect | None, entry: AppliedEntry) -> None:
@@ -120,7 +125,7 @@ class Invariants:
             self.delays.check_entry(entry.changes)
 
     def on_turn(self, host: ManagerHost, events: int, effects: Sequence[fx.Effect]) -> None:
-        """A manager took so many events in one turn."""
+        """Check a manager's state and effects after it has handled a batch of events."""
         self.checked += events
         self.raft.on_turn(host, effects)
         check_entries(host.name, effects)

@@ -1,5 +1,4 @@
-"""What an update of the placement alone may replace, checked per committed entry: no task that
-may stay where it is; and what it takes over to its revision may."""
+"""Invariants for updates that change only a service's placement."""
 
 from __future__ import annotations
 
@@ -17,7 +16,7 @@ _ROWS_KEPT = 2
 
 
 class KeepInPlaceInvariants:
-    """Follows the log's changes once, whoever applies them first."""
+    """Checks that a placement update replaces exactly the tasks on unsuitable nodes."""
 
     def __init__(self) -> None:
         self._specs: dict[tuple[str, int], api.ServiceSpec] = {}
@@ -84,7 +83,8 @@ class KeepInPlaceInvariants:
             row.spec.availability != api.NODE_AVAILABILITY_DRAIN and demand.allows_node(row)
             for row in rows
         )
-        # Whether it is ready is said by who decided this, before or with it.
+        # The leader stores a node's state no later than decisions based on it, so only the newest
+        # row matters.
         ready = bool(rows) and rows[0].status.state == api.NODE_STATE_READY
         if ready and stays and not demand.max_replicas_per_node:
             raise Violation(

@@ -1,7 +1,7 @@
-"""What is to wait waits for as long as it is told, by the clocks of the leaders.
+"""Invariants for restart delays and update monitoring periods.
 
-Times are those that the log has. A moment that lies ahead of a leader's clock is another leader's,
-and nobody knows how long is left of it: it is not waited for.
+Timestamps in the log come from the leader's clock. A leader doesn't wait on a timestamp in its own
+future, because that came from another leader and the remaining time is unknown.
 """
 
 from __future__ import annotations
@@ -19,18 +19,18 @@ from swarm.simulation.violation import Violation
 _ENDED_BY_ITSELF = (api.TASK_STATE_COMPLETE, api.TASK_STATE_FAILED, api.TASK_STATE_REJECTED)
 _COMPLETED = (api.UPDATE_STATE_COMPLETED, api.UPDATE_STATE_ROLLBACK_COMPLETED)
 _DEFAULT_RESTART_DELAY_NS = 5_000_000_000
-# Clocks run up to two percent fast.
+# This margin allows for simulated clocks that run up to 2% fast.
 _DRIFT_MARGIN = 0.95
 
 
 class DelayInvariants:
-    """Follows the log's changes once, whoever applies them first."""
+    """Checks that no restart delay or monitoring period ends early."""
 
     def __init__(self, loop: Loop) -> None:
         self._loop = loop
         self._specs: dict[tuple[str, int], api.ServiceSpec] = {}
         self._services: dict[str, api.Service] = {}
-        # By service, in true time: when an update's task last began to run.
+        # The simulation time at which an updated task last started running, by service ID.
         self._ran_at: dict[str, float] = {}
 
     def check_entry(self, changes: Sequence[StoreChange]) -> None:
@@ -63,7 +63,7 @@ class DelayInvariants:
         runs = old.status.state < api.TASK_STATE_RUNNING == new.status.state
         service = self._services.get(new.service_id)
         is_newest = service is not None and new.revision == service.task_revision
-        # In a global service, a node that comes back late holds nobody up.
+        # Global services are skipped, because their updates don't wait for nodes that are down.
         if runs and new.slot and new.by_update and is_newest and is_desired_running(new):
             self._ran_at[new.service_id] = self._loop.now
         begins = (
@@ -102,7 +102,7 @@ class DelayInvariants:
         if old.update.state == new.update.state or new.update.state not in _COMPLETED:
             return
         if not old.update.slots:
-            return  # it had nothing to replace
+            return  # The update had no tasks to replace.
         config = config_of(old, self._specs[new.id, new.revision])
         watched_s = monitor_ns(config) / 1e9
         if ran_at is not None and self._loop.now - ran_at < _DRIFT_MARGIN * watched_s:

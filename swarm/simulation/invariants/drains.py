@@ -1,5 +1,4 @@
-"""What a drain in turn may do, checked per committed entry: a task that runs is stopped once
-another runs in its stead, and no more of a service are on their way at once than it says."""
+"""Invariants for rolling drains, which move tasks off a node a few at a time."""
 
 from __future__ import annotations
 
@@ -15,7 +14,7 @@ from swarm.simulation.violation import Violation
 
 
 class DrainInvariants:
-    """Follows the log's changes once, whoever applies them first."""
+    """Checks that a rolling drain starts replacements first and respects `max_unavailable`."""
 
     def __init__(self) -> None:
         self._nodes: dict[str, api.Node] = {}
@@ -64,7 +63,7 @@ class DrainInvariants:
                     self._services[row.id] = row
 
     def _started_move(self, change: StoreChange) -> _Move | None:
-        """A new task in the stead of one that a slot keeps meanwhile."""
+        """Return the move that this change starts, if it creates a replacement task."""
         new = change.new
         if change.old is not None or not isinstance(new, api.Task) or not new.replaces:
             return None
@@ -74,13 +73,15 @@ class DrainInvariants:
     def _stopped_by_drain(
         self, change: StoreChange, after: Mapping[str, api.Node]
     ) -> api.Task | None:
-        """The task as it was, where it ran on such a node and nothing else makes it go: that the
-        node went down may be of the same entry (`after`)."""
+        """Return the task that this change stops, if a rolling drain is the only cause.
+
+        `after` holds the nodes changed by the same log entry, which may also mark the node as down.
+        """
         old, new = change.old, change.new
         if not isinstance(old, api.Task) or not isinstance(new, api.Task):
             return None
         node, service = self._nodes.get(old.node_id), self._services.get(old.service_id)
-        # What its node had no room for was evicted before the drain began.
+        # An evicted task was stopped for lack of resources, not by the drain.
         told = (
             is_desired_running(old)
             and new.desired_state == api.TASK_STATE_SHUTDOWN
@@ -110,7 +111,7 @@ class DrainInvariants:
         return old if stays else None
 
     def _has_run(self, old: api.Task) -> bool:
-        """Has another task of its slot run to its end, which is not to run again?"""
+        """Return True if a task in the same slot has completed and won't be restarted."""
         return any(
             task.status.state == api.TASK_STATE_COMPLETE
             and self._revisions[task.service_id, task.revision].spec.task.restart.condition
@@ -127,10 +128,10 @@ class DrainInvariants:
             )
 
     def _check_max_unavailable(self, begun: Sequence[_Move]) -> None:
-        """Nodes may differ in what they allow: those that allow least set out first.
+        """Check that the new moves stay within each node's `max_unavailable`.
 
-        A slot that was on its way sets out again once its replacement has to leave as well, or an
-        update replaces it: after the others, and unchecked.
+        Moves from nodes with lower limits are assumed to start first. A slot that is already moving
+        is exempt when its replacement is itself drained or updated.
         """
         moving = {
             service_id: sum(map(_is_moving, self._wanted[service_id].values()))
@@ -150,12 +151,12 @@ class DrainInvariants:
             moving[task.service_id] -= 1
 
     def _max_unavailable(self, node: api.Node) -> int:
-        """As it is now, or was before the node's last change."""
+        """Return the larger of the node's current and previous `max_unavailable`."""
         before = self._nodes_before.get(node.id, node)
         return max(node.spec.drain.max_unavailable, before.spec.drain.max_unavailable)
 
     def _source_node(self, begun: api.Task) -> api.Node | None:
-        """The node that the slot of a new task is to leave, if it is drained in turn."""
+        """Return the node of the task being replaced, if that node is in a rolling drain."""
         old = self._wanted[begun.service_id].get(slot_key(begun), {}).get(begun.replaces)
         node = self._nodes.get(old.node_id) if old is not None else None
         return node if node is not None and is_rolling_drain(node) else None

@@ -1,5 +1,4 @@
-"""What goes by itself goes when it is over, checked per committed transaction: no service that is
-to stay, none whose task still runs or is yet to run."""
+"""Invariants for services that are removed automatically, as with `run --rm`."""
 
 from __future__ import annotations
 
@@ -16,15 +15,15 @@ _RULE = "a service goes by itself only when it has run"
 
 
 class ExpiryInvariants:
-    """Follows the log's changes once, whoever applies them first."""
+    """Checks that a service expires only if it is set to, and only after its task has exited."""
 
     def __init__(self) -> None:
         self._specs: dict[tuple[str, int], api.ServiceSpec] = {}
-        # Per service, oldest first: leaders' clocks may say otherwise.
+        # Tasks by service ID, kept in log order because the leaders' clocks may disagree.
         self._tasks: dict[str, dict[str, api.Task]] = {}
 
     def check_entry(self, changes: Sequence[StoreChange], asked_for: Collection[int]) -> None:
-        """`asked_for`: the revisions of the store that requests of clients made."""
+        """Check service removals, except at the store versions that clients wrote (`asked_for`)."""
         for change in changes:
             row = change.new if change.new is not None else change.old
             if isinstance(row, api.ServiceRevision):
@@ -52,7 +51,7 @@ class ExpiryInvariants:
                 raise Violation(
                     _RULE, f"task {short_id(task.id)} of {service.name} is still wanted"
                 )
-        # Others are of an update that was taken back, or of a drain that needed them no more.
+        # Ignore tasks left over from a rolled-back update or a cancelled drain.
         newest = [
             task
             for task in tasks
@@ -60,12 +59,12 @@ class ExpiryInvariants:
             and task.desired_state != api.TASK_STATE_REMOVE
         ][-1:]
         has_run = any(map(_has_run, newest))
-        # One that is paused makes no other, and what it made may be forgotten.
+        # A paused update creates no more tasks, and its own may be gone from the task history.
         gave_up = is_paused(service) and any(map(_has_run, tasks))
         if spec.replicated.replicas and not has_run and not gave_up:
             raise Violation(_RULE, f"{service.name} r{service.task_revision} is yet to run")
         ended_at_ns = [task.meta.updated_at_ns for task in tasks if _has_run(task)]
-        # A moment ahead of this leader's clock is another leader's, and is not waited for.
+        # A timestamp in the future came from another leader's clock, so no wait is required.
         if ended_at_ns and all(at <= at_ns < at + spec.remove_after_ns for at in ended_at_ns):
             raise Violation(
                 "a run stays for as long as it is told after its end",

@@ -1,4 +1,4 @@
-"""Secrets and configs: what is removed was not in use, a node holds what its tasks need alone."""
+"""Invariants for the removal of secrets and configs and their distribution to nodes."""
 
 from __future__ import annotations
 
@@ -28,13 +28,13 @@ _TO_PREPARE = (Phase.PREPARE_QUEUED, Phase.PREPARE_SAVING)
 
 
 class FileInvariants:
-    """Follows the log's changes once, whoever applies them first."""
+    """Checks that specs refer only to existing secrets and configs, and none is removed in use."""
 
     def __init__(self) -> None:
         self._there: dict[FileKey, None] = {}
         self._named: dict[tuple[str, int], frozenset[FileKey]] = {}
         self._services: dict[str, api.Service] = {}
-        # Numbers of tasks that are wanted, of each revision that names something.
+        # The number of tasks that should be running, by (service ID, revision).
         self._wanted: dict[tuple[str, int], int] = {}
 
     def check_entry(self, changes: Sequence[StoreChange]) -> None:
@@ -86,14 +86,14 @@ class FileInvariants:
 
 
 def _may_run(service: api.Service) -> tuple[int, ...]:
-    """Return the service's revision, and the one that an update may still go back to."""
+    """Return the service's current revision and any revision it could still roll back to."""
     if service.update.state in (api.UPDATE_STATE_UPDATING, api.UPDATE_STATE_PAUSED):
         return service.revision, service.previous_revision
     return (service.revision,)
 
 
 def watch_usage(cluster: Cluster) -> Generator[float]:
-    """Look again and again whether the managers know which secrets and configs are in use."""
+    """Periodically check the store's index of which services use each secret and config."""
     while True:
         yield _POLL_S
         for host in cluster.managers()[:1]:
@@ -102,7 +102,7 @@ def watch_usage(cluster: Cluster) -> Generator[float]:
 
 
 def _usage_problem(store: Store) -> str | None:
-    """Return what the store takes for used and is not, or the other way round."""
+    """Report a secret or config for which the store lists the wrong services as users."""
     running = {
         (task.service_id, task.revision) for task in store.tasks() if is_desired_running(task)
     }
@@ -123,7 +123,7 @@ def _usage_problem(store: Store) -> str | None:
 
 
 def check_given(name: str, core: AgentCore) -> None:
-    """A task that is about to be prepared has its secrets and configs on its node."""
+    """Check that the agent has the secrets and configs of each task it is about to prepare."""
     for life in core.tasks.values():
         if life.phase not in _TO_PREPARE or not life.served or life.withdrawn:
             continue
@@ -142,7 +142,7 @@ def check_given(name: str, core: AgentCore) -> None:
 
 
 def check_held(name: str, core: AgentCore) -> None:
-    """A node never has what no task on it names."""
+    """Check that the agent holds only secrets and configs that its tasks refer to."""
     held = [*core.dependencies.secrets, *core.dependencies.configs]
     if not held:
         return
@@ -158,7 +158,7 @@ def check_held(name: str, core: AgentCore) -> None:
 
 
 def holdings_problem(name: str, core: AgentCore, store: Store) -> str | None:
-    """At rest: what a node holds and its tasks do not need, or need and it does not hold."""
+    """Report a mismatch between the secrets and configs that a node holds and needs."""
     needed = {key for task in store.tasks_of_node(name) for key in needed_by(task, store)}
     secrets = {key for table, key in needed if table == api.TABLE_SECRET}
     configs = {key for table, key in needed if table == api.TABLE_CONFIG}

@@ -1,13 +1,14 @@
-"""What clients saw, against what was committed: strict serialisability of the whole store, no
-acknowledged write lost, each request at most once.
+"""Checks the responses that clients received against the committed log.
 
-Every operation is answered with the revision of the store that it made or saw. Operations that
-do not overlap must have revisions in their order, and what was read at a revision must be what
-the log made of it by then. With that, the revisions are the order that linearizability asks for
-(Herlihy and Wing, 1990).
+The store must be strictly serializable, keep every acknowledged write, and apply each request at
+most once.
 
-That trusts the answers' revisions. So the history is kept as well, as a client of real processes
-would write it down, and checked by itself at the end (`linearizability`).
+Every response carries the store version that it wrote or read. Operations that don't overlap must
+have versions in real-time order, and a read must match the log at its version. The versions then
+form a valid linearization (Herlihy and Wing, 1990).
+
+This check trusts the reported versions, so the history also goes through the independent checker in
+`linearizability` at the end of the run.
 """
 
 from __future__ import annotations
@@ -25,13 +26,16 @@ from swarm.simulation.linearizability import Operation as Recorded
 from swarm.simulation.loop import Loop
 from swarm.simulation.violation import Violation
 
-# The label by which a spec tells whose request wrote it.
+# The label that records which request wrote a service spec.
 WRITER = "writer"
 
 
 @dataclass(slots=True)
 class Operation:
-    """`floor`: the highest revision that anybody had been answered with when it began."""
+    """A client operation in progress.
+
+    `floor` is the highest store version that any client had seen when the operation started.
+    """
 
     client: str
     what: str
@@ -45,22 +49,25 @@ class Operation:
 
 @dataclass(frozen=True, slots=True)
 class IntendedWrite:
-    """What a write makes of one service: who wrote it last, or None for its removal."""
+    """The expected effect of a write on a service's writer label. None means removal."""
 
     service: str
     written: Value
-    # What it replaces; a removal replaces whatever is there.
+    # The value that the write expects to replace. Removals ignore it.
     replaces: Value = None
 
 
 def writer_of(spec: api.ServiceSpec) -> str | None:
-    """Whose request wrote the spec; a spec that is gone back to keeps its writer."""
+    """Return the ID of the request that wrote the spec. A rollback restores the earlier ID."""
     return spec.annotations.labels.get(WRITER)
 
 
 @dataclass(slots=True)
 class _Versions:
-    """A service's revisions of the store, and its spec revision from each on (0: gone)."""
+    """The history of one service.
+
+    From store version `at[i]` on, the service has revision `spec[i]`, or 0 if it was removed.
+    """
 
     at: list[int] = field(default_factory=list[int])
     spec: list[int] = field(default_factory=list[int])
@@ -75,11 +82,9 @@ class History:
         self._services: dict[str, _Versions] = {}
         self._written: dict[str, api.ServiceRevision] = {}
         self._recorded: list[Recorded] = []
-        # Services that somebody has asked for, by name.
+        # The names of all services that clients have tried to write.
         self._named: dict[str, None] = {}
         self.counts = {"writes": 0, "reads": 0, "refused": 0, "unknown": 0}
-
-    # From the log
 
     def took_effect(self, effects: TookEffect) -> None:
         for attempt_id, revision in effects:
@@ -113,7 +118,7 @@ class History:
                 versions.spec.append(row.revision if change.new is not None else 0)
 
     def _rolled_back(self, old: api.Service, new: api.Service) -> None:
-        """Record a rollback by the reconciler like a client's change, made at any time."""
+        """Record an automatic rollback as a write that could have happened at any earlier time."""
         row = self._written.get(revision_id(new.id, new.revision))
         if row is None or row.who != "reconciler" or old.revision == new.revision:
             return
@@ -122,13 +127,11 @@ class History:
         self._record_op(asked, Op.CAS, new.name, writer_of(row.spec), Result.OK, before)
 
     def _record_expiry(self, service: api.Service) -> None:
-        """One that is to go once it has run; it may have been over at any time."""
+        """Record a service's expiry as a removal that could have happened at any earlier time."""
         row = self._written[revision_id(service.id, service.revision)]
         if row.spec.HasField("remove_after_ns"):
             asked = Operation("reconciler", "removes", 0.0, 0)
             self._record_op(asked, Op.WRITE, service.name, None)
-
-    # From clients
 
     def begin_operation(
         self, client: str, what: str, wish: IntendedWrite | None = None
@@ -174,7 +177,10 @@ class History:
         services: Mapping[str, int],
         writers: Mapping[str, Value],
     ) -> None:
-        """The answer: spec revisions by service id, and who wrote each service, by name."""
+        """Check the result of a read against the log.
+
+        `services` maps service IDs to revisions, and `writers` maps service names to writer labels.
+        """
         self.counts["reads"] += 1
         for name in self._named:
             self._record_op(operation, Op.READ, name, writers.get(name))
@@ -189,7 +195,7 @@ class History:
                 )
 
     def check_linearizable(self) -> None:
-        """Nobody asks any more: can any order explain all answers?"""
+        """Check at the end of a run that the recorded history is linearizable."""
         anomaly = check(self._recorded)
         if anomaly is not None:
             raise Violation("the history is linearizable", str(anomaly))

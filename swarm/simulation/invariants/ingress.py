@@ -1,4 +1,4 @@
-"""Where agents send what comes in at a published port: to tasks that run, at their listeners."""
+"""Checks that agents route published ports only to running tasks, at the right addresses."""
 
 from __future__ import annotations
 
@@ -15,13 +15,13 @@ if TYPE_CHECKING:
     from swarm.simulation.cluster import Cluster
 
 _POLL_S = 0.5
-# A look may fall between a change and its way to the agent, or between two pauses of a process.
+# A stale route is tolerated for a few polls, because the update may still be in transit or a
+# process may be paused.
 _STALE_POLLS_MAX = 4
 
 
 def watch_backends(cluster: Cluster) -> Generator[float]:
-    """Look again and again for tasks that an agent still sends to, though the manager that serves
-    it knows that they have ended, or that their node is down."""
+    """Periodically check that no agent keeps routing to a task its manager knows is gone."""
     seen: dict[tuple[str, int, str, int, str], int] = {}
     while True:
         yield _POLL_S
@@ -49,7 +49,7 @@ def watch_backends(cluster: Cluster) -> Generator[float]:
 
 
 def table_problem(cluster: Cluster, name: str, store: Store) -> str | None:
-    """At rest: how the agent's table differs from what runs."""
+    """Report a difference between the agent's ingress table and the running tasks."""
     table = cluster.machines[name].agent.ingress
     expected = {service.id: service for service in store.services() if _is_reached(service, store)}
     if table.keys() != expected.keys():

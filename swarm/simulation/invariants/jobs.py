@@ -1,5 +1,4 @@
-"""What a job may do, checked per committed transaction: a slot that is complete is never run again,
-and no more than `max_concurrent` are at work at once."""
+"""Invariants for jobs, checked after each committed transaction."""
 
 from __future__ import annotations
 
@@ -14,13 +13,13 @@ from swarm.simulation.violation import Violation
 
 
 class JobInvariants:
-    """Follows the log's changes once, whoever applies them first."""
+    """Checks that a job never reruns a completed slot or exceeds `max_concurrent`."""
 
     def __init__(self) -> None:
         self._services: dict[str, api.Service] = {}
         self._specs: dict[tuple[str, int], api.ServiceSpec] = {}
         self._complete: dict[tuple[SlotKey, int], str] = {}
-        # Tasks at work, per service and revision: id to slot.
+        # Maps (service ID, revision) to the active tasks and their slots.
         self._at_work: dict[tuple[str, int], dict[str, SlotKey]] = {}
 
     def check_entry(self, changes: Sequence[StoreChange]) -> None:

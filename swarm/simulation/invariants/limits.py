@@ -6,12 +6,12 @@ from swarm.manager.core import effects as fx
 from swarm.model.limits import NODE_DESCRIPTION_BYTES_MAX
 from swarm.simulation.violation import Violation
 
-# Two descriptions, and what is small beside them.
+# A log entry may hold two node descriptions plus some smaller changes.
 _ENTRY_BYTES_MAX = 2 * NODE_DESCRIPTION_BYTES_MAX + (128 << 10)
 
 
 def check_entries(name: str, effects: Sequence[fx.Effect]) -> None:
-    """`name`: of the manager with these effects."""
+    """Check that the manager called `name` appends no oversized log entry."""
     for effect in effects:
         if isinstance(effect, fx.Persist):
             for entry in effect.entries:

@@ -1,5 +1,7 @@
-"""State machine safety: what was applied anywhere at an index is applied everywhere there, and
-leaves every manager's tables equal."""
+"""Checks Raft's state machine safety property.
+
+All managers must apply the same entry at each index and end up with identical tables.
+"""
 
 from __future__ import annotations
 
@@ -16,26 +18,27 @@ from swarm.simulation.violation import Violation
 if TYPE_CHECKING:
     from swarm.simulation.manager_host import ManagerHost
 
-# Ids of requests that took effect, with the store's revision that they made.
+# A (request ID, resulting store version) pair for each request that took effect.
 TookEffect = list[tuple[str, int]]
 
 
 class CommittedLog:
-    """The one log that all managers apply, as it becomes known."""
+    """The committed log, reconstructed from the entries that managers apply."""
 
     def __init__(self) -> None:
-        # Position 0 is index 2: index 1 is the snapshot that everybody begins with.
+        # The list starts at log index 2, because index 1 is the initial snapshot.
         self._entries: list[api.Entry] = []
-        # Highest term in which the entry can have been committed: its first applier's.
+        # For each entry, the term in which it was first applied. It was committed no later than
+        # that.
         self._terms: list[int] = []
         self._state_at: dict[int, tuple[int, ...]] = {}
         self._compared: dict[int, tuple[int, TrackerConfig]] = {}
         self._config_at: dict[int, TrackerConfig] = {}
         self._revision = 0
         self._empty_since = 1
-        # Rows of nodes that a leader was to write by the newest entry, after somebody else had.
+        # The leader's node updates in the newest entry that failed with a version conflict.
         self.refused_nodes: list[api.Node] = []
-        # Ids of clients' requests that were refused.
+        # The IDs of client requests that were rejected.
         self.refused_requests: dict[str, None] = {}
 
     def begin(self, revision: int) -> None:
@@ -47,18 +50,21 @@ class CommittedLog:
 
     @property
     def last_working_index(self) -> int:
-        """Of the last entry that is not a new leader's empty one."""
+        """The index of the last entry, ignoring the empty entries that new leaders append."""
         return self._empty_since
 
     def committed_before(self, term: int) -> api.Entry | None:
-        """The last entry that is known to have been committed before that term."""
+        """Return the last entry that is known to have been committed before `term`."""
         for position in range(len(self._terms) - 1, -1, -1):
             if self._terms[position] < term:
                 return self._entries[position]
         return None
 
     def on_applied(self, host: ManagerHost, applied: AppliedEntry) -> TookEffect | None:
-        """None where it was known; else what took effect with it."""
+        """Record an applied entry and return the requests that took effect in it.
+
+        Return None if the entry has been applied before.
+        """
         core = host.core
         assert core is not None, "it applies"
         index = applied.index
@@ -66,11 +72,11 @@ class CommittedLog:
         return self._record_entry(host.name, entry, applied, core.consensus.node.raft.term)
 
     def on_recovered(self, entry: api.Entry, applied: AppliedEntry) -> TookEffect | None:
-        """As `applied`, by who makes a new cluster of the log that holds the entry."""
+        """Record an entry that was replayed while forcing a new cluster."""
         return self._record_entry("the survivor", entry, applied, entry.term)
 
     def check_recovered(self, store: Store) -> None:
-        """That store is what the new cluster begins with."""
+        """Check that the store of a forced new cluster reflects the whole committed log."""
         index = self.last_index
         if store.applied_index < index:
             raise Violation(
@@ -85,7 +91,7 @@ class CommittedLog:
             )
 
     def on_new_cluster(self, beginning: NewCluster) -> None:
-        """The log goes on after a snapshot; what came between are no entries."""
+        """Pad the log with empty entries up to the new cluster's initial snapshot."""
         index, term = beginning.index, beginning.term
         while self.last_index < index:
             self._entries.append(api.Entry(index=self.last_index + 1, term=term))
@@ -120,8 +126,10 @@ class CommittedLog:
         return self._effects_of(entry, applied)
 
     def _effects_of(self, entry: api.Entry, applied: AppliedEntry) -> TookEffect:
-        """A transaction took effect when it made the revision that comes next; one that was
-        known already is answered with an older one."""
+        """Return the requests that took effect in this entry.
+
+        Duplicate requests are left out. Their results carry an older store version.
+        """
         effects: TookEffect = []
         if not entry.data:
             return effects
@@ -147,7 +155,7 @@ class CommittedLog:
         return effects
 
     def compare_state(self, host: ManagerHost) -> None:
-        """Tables and members of this manager with those of any other at the same index."""
+        """Check that this manager's tables and membership match the others' at the same index."""
         core = host.core
         assert core is not None, "it has just handled an event"
         index = core.consensus.applied_index

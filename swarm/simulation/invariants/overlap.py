@@ -1,5 +1,7 @@
-"""Two tasks of one slot must not run at once, unless an update starts its tasks first, or a drain
-in turn does. Both might write to the same database."""
+"""Checks that two tasks of the same slot never run at the same time.
+
+Both could write to the same database. Start-first updates and rolling drains are exempt.
+"""
 
 from __future__ import annotations
 
@@ -14,17 +16,17 @@ from swarm.simulation.violation import Violation
 
 
 class OverlapInvariants:
-    """Follows the log's changes once, whoever applies them first.
+    """Checks that a task starts only after its predecessor's container has stopped.
 
-    `container_runs` answers for a node and a task from the machine itself, not from the store.
+    `container_runs(node_id, task_id)` inspects the machine directly instead of trusting the store.
     """
 
     def __init__(self, container_runs: Callable[[str, str], bool]) -> None:
         self._container_runs = container_runs
         # The newest row of each node, and the one before it: a decision may be based on that one.
         self._nodes: dict[str, list[api.Node]] = {}
-        # The same of services, by revision: a failure that rolls an update back also makes a task
-        # that is still the update's.
+        # The last two revisions of each service. A failure that triggers a rollback can still
+        # create a task under the previous revision's settings.
         self._services: dict[str, list[api.Service]] = {}
         self._revisions: dict[tuple[str, int], api.ServiceRevision] = {}
         self._tasks: dict[SlotKey, dict[str, api.Task]] = {}
@@ -80,7 +82,7 @@ class OverlapInvariants:
 
 
 def _may_start_now(change: StoreChange) -> bool:
-    """Return True if the change lets a task start that was not allowed to before."""
+    """Return True if the change moves a task's desired state to RUNNING."""
     old, new = change.old, change.new
     was_allowed = isinstance(old, api.Task) and old.desired_state >= api.TASK_STATE_RUNNING
     return (

@@ -1,8 +1,7 @@
-"""Where tasks may be, checked per committed entry: what nodes have is never given twice, and
-a task goes only where its service's placement lets it.
+"""Invariants for the scheduler's placement decisions.
 
-A row of a node may change while a placement that was computed before is on its way: the row
-before it counts too. Such a task is evicted as soon as it is seen, which rest.py looks at.
+A node can change while a placement is being committed, so a placement is also valid if it suits the
+node's previous version. `convergence` checks that such a task is evicted later.
 """
 
 from __future__ import annotations
@@ -20,15 +19,15 @@ from swarm.simulation.violation import Violation
 
 
 class PlacementInvariants:
-    """Follows the log's changes once, whoever applies them first."""
+    """Checks that placements respect constraints, replica limits and node resources."""
 
     def __init__(self) -> None:
         self._demands: dict[tuple[str, int], Demand] = {}
         # The newest row of each node, and the one before it.
         self._nodes: dict[str, list[api.Node]] = {}
         self._on: dict[str, dict[str, api.Task]] = {}
-        # Placed or carried by one decision, however many entries it takes: all of them are proposed
-        # at one moment.
+        # One reconciler pass can span several log entries. They are grouped by their shared
+        # timestamp.
         self._decided_at_ns = 0
         self._together: list[api.Task] = []
 
@@ -38,7 +37,7 @@ class PlacementInvariants:
 
     def check_entry(self, changes: Sequence[StoreChange]) -> None:
         placed: list[api.Task] = []
-        # Taken over to another revision, where they are.
+        # Tasks that moved to a new revision without being replaced.
         carried: list[api.Task] = []
         for change in changes:
             old, new = change.old, change.new
@@ -91,8 +90,10 @@ class PlacementInvariants:
             self._check_names(task.node_id)
 
     def _check_replicas(self, placed: Sequence[api.Task]) -> None:
-        """The log does not say in what order a decision's tasks were placed: the most may be where
-        those with the lowest limit came first."""
+        """Check the limit on replicas per node for tasks that were placed in the same pass.
+
+        The log doesn't record their order, so assume that tasks with lower limits came first.
+        """
         of_place: dict[tuple[str, str], list[api.Task]] = {}
         for task in placed:
             of_place.setdefault((task.node_id, task.service_id), []).append(task)
@@ -114,8 +115,10 @@ class PlacementInvariants:
         return limit if task.slot and limit else math.inf
 
     def _has_room(self, node: api.Node, placed: api.Task) -> bool:
-        """For what the task reserves, and all others on the node: those that hold more of anything
-        else than there is any more are on their way."""
+        """Return True if the node has enough of each resource that the task reserves.
+
+        Other resources may be overcommitted while tasks are being evicted.
+        """
         has, room = node.description.resources, amounts_of(node.description.resources)
         wish = self._demand_of(placed)
         demands = [self._demand_of(task) for task in self._on[node.id].values()]

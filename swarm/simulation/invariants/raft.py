@@ -1,4 +1,4 @@
-"""Raft's own promises (Raft paper, figure 3), and what must survive a restart."""
+"""Checks Raft's safety properties (Raft paper, figure 3) and durability across restarts."""
 
 from __future__ import annotations
 
@@ -19,7 +19,10 @@ if TYPE_CHECKING:
 
 @dataclass(slots=True)
 class _Seen:
-    """Of one raft id, over all its lives. `promised`: what others may rely on."""
+    """The observed state of one Raft member, kept across its restarts.
+
+    The `promised_` fields hold the term and index that it has acknowledged to its peers.
+    """
 
     term: int = 0
     commit: int = 0
@@ -37,12 +40,13 @@ class RaftInvariants:
         self._seen: dict[int, _Seen] = {}
         self._leaders: dict[int, int] = {}
         self._votes: dict[tuple[int, int], int] = {}
-        # Log matching: an entry's index and term name it and the one before it.
+        # Maps (index, term) to the previous entry's term and the entry's data, to check log
+        # matching.
         self._entries: dict[tuple[int, int], tuple[int, bytes]] = {}
         self.elections = 0
 
     def on_start(self, host: ManagerHost, hard_state: api.HardState) -> None:
-        """Term, vote and what was promised never go back over a restart."""
+        """Check that the term, the vote and all acknowledged entries survived a restart."""
         seen = self._seen.setdefault(host.raft_id, _Seen())
         if hard_state.term < seen.promised_term:
             raise Violation(
@@ -76,13 +80,15 @@ class RaftInvariants:
         seen.vote, seen.config = hard_state.vote, None
 
     def on_new_cluster(self, index: int) -> None:
-        """Another group goes on from `index`. Its terms and its entries above that are its own;
-        a leader of the old group's last term leads it no more."""
+        """Forget the old cluster's leaders and its entries after `index`.
+
+        A forced new cluster may reuse those terms and indexes.
+        """
         self._leaders.clear()
         self._entries = {key: known for key, known in self._entries.items() if key[0] <= index}
 
     def on_stop(self, host: ManagerHost) -> None:
-        """Of its volatile state nothing is expected any more."""
+        """Forget the volatile state of a manager that has stopped."""
         seen = self._seen[host.raft_id]
         seen.commit, seen.role = 0, Role.FOLLOWER
 
@@ -103,7 +109,7 @@ class RaftInvariants:
             )
         if raft.role is Role.LEADER and (seen.role is not Role.LEADER or raft.term != seen.term):
             self._check_election(host, raft.term)
-        # Elected in this very turn, it may have learnt of a commit as a follower before.
+        # Skip a newly elected leader, which may have learned the commit index as a follower.
         led = seen.role is Role.LEADER and raft.term == seen.term
         if led and raft.role is Role.LEADER and raft.log.committed > seen.commit:
             _check_commit(host, raft.log.term(raft.log.committed))
@@ -118,8 +124,10 @@ class RaftInvariants:
                     self._check_sent(seen, message)
 
     def _check_quorum(self, host: ManagerHost, commit: int, before: TrackerConfig) -> None:
-        """What a leader commits by counting is on the disks of a quorum, of the configuration
-        before this turn or of the one that came into force in it."""
+        """Check that a quorum has synced the entry that the leader just committed.
+
+        If the membership has just changed, a quorum of either configuration is enough.
+        """
         assert host.core is not None, "it leads"
         now = host.core.consensus.node.raft.tracker.config
         if self._has_quorum(host, commit, before) or self._has_quorum(host, commit, now):
@@ -168,7 +176,7 @@ class RaftInvariants:
     def _check_append(self, host: ManagerHost, persist: fx.Persist, seen: _Seen) -> None:
         if not persist.entries:
             return
-        # A tail that a newer leader replaces is not promised any more.
+        # Acknowledged entries no longer have to survive once a newer leader overwrites them.
         seen.promised_index = min(seen.promised_index, persist.entries[0].index - 1)
         assert host.core is not None, "it appends"
         first = persist.entries[0]
@@ -178,7 +186,10 @@ class RaftInvariants:
             before = entry.term
 
     def _check_matching(self, host: ManagerHost, entry: api.Entry, before: int) -> None:
-        """`before` is the term of the entry before it, 0 where that is not known any more."""
+        """Check the log matching property.
+
+        `before` is the previous entry's term, or 0 if unknown.
+        """
         key = (entry.index, entry.term)
         known = self._entries.get(key)
         if known is None:
@@ -208,7 +219,7 @@ class RaftInvariants:
 
 
 def _check_commit(host: ManagerHost, entry_term: int) -> None:
-    """Only an entry of its own term is committed by a leader's counting (Raft paper, 5.4.2)."""
+    """Check that a leader commits only entries from its own term (Raft paper, 5.4.2)."""
     assert host.core is not None, "it leads"
     raft = host.core.consensus.node.raft
     if entry_term != raft.term:

@@ -1,5 +1,8 @@
-"""A refused transaction leaves nothing behind, and its refusal is in the log before anybody hears
-of it. Asked again, a request gets the answer that it had."""
+"""Invariants for rejected requests.
+
+A rejected transaction changes nothing. The rejection is logged before the client is told, and a
+retry gets the same response.
+"""
 
 from __future__ import annotations
 
@@ -14,19 +17,19 @@ from swarm.simulation.control import Done, Outcome, Refused
 from swarm.simulation.violation import Violation
 
 _NO_TRACES = "a refused transaction leaves no traces"
-# An index is compared by building it anew, which takes some milliseconds.
+# Checking the indexes means rebuilding them, which is slow, so limit the checks per run.
 _INDEXES_CHECKED_MAX = 3
-# How many of the newest changes that a watch would be told are compared.
+# The number of recent watch events to compare.
 _CHANGES_COMPARED = 20
 
 _Rows = Mapping[api.Table.ValueType, dict[str, StoreObject]]
 
 
 class RejectionInvariants:
-    """Keeps the rows that the log's changes make. After a refusal, a store must hold the same."""
+    """Keeps its own copy of the tables and compares the store with it after each rejection."""
 
     def __init__(self, refused_requests: Mapping[str, None]) -> None:
-        """`refused_requests`: ids of the attempts that the log refused, as they become known."""
+        """Keep a live view of the IDs of the rejected attempts in the log."""
         self._refused_requests = refused_requests
         self._rows: _Rows = {}
         self._revision = 0
@@ -35,13 +38,13 @@ class RejectionInvariants:
         self._indexes_checked = 0
 
     def begin(self, rows: Iterable[Sequence[StoreObject]], revision: int) -> None:
-        """`rows`: those of each table, in the order of TABLES."""
+        """Reset the copy of the tables. `rows` holds each table's rows, in the order of TABLES."""
         self._rows = _by_id(rows)
         self._revision = revision
         self._newest.clear()
 
     def on_applied(self, entry: AppliedEntry) -> None:
-        """The entry was applied for the first time."""
+        """Apply a newly committed entry to the copy of the tables."""
         for change in entry.changes:
             row = change.new if change.new is not None else change.old
             assert row is not None, "a change from nothing to nothing"
@@ -55,7 +58,7 @@ class RejectionInvariants:
             self._to_compare = True
 
     def compare_store(self, store: Store) -> None:
-        """`store` has applied all that is known of the log."""
+        """Check that an up-to-date store shows no trace of a rejected transaction."""
         if not self._to_compare:
             return
         self._to_compare = False
@@ -79,8 +82,8 @@ class RejectionInvariants:
             check_indexes(store)
 
     def check_answer(self, request_id: str, outcome: Outcome) -> None:
-        """A client was answered."""
-        if not isinstance(outcome, Refused) or outcome.whenever_asked:
+        """Check that a rejection sent to a client is recorded in the log."""
+        if not isinstance(outcome, Refused) or outcome.is_invalid:
             return
         if not any(f"{request_id}#{n}" in self._refused_requests for n in range(10)):
             raise Violation(
@@ -89,9 +92,9 @@ class RejectionInvariants:
             )
 
     def check_repeat(self, request_id: str, first: Outcome, again: Outcome) -> None:
-        """The same request came a second time, and was answered."""
+        """Check that a repeated request gets the same response as the original."""
         same = first == again
-        if isinstance(first, Refused) and first.whenever_asked:
+        if isinstance(first, Refused) and first.is_invalid:
             same = isinstance(again, Refused)
         if not same and isinstance(again, Done | Refused):
             raise Violation(
@@ -101,7 +104,7 @@ class RejectionInvariants:
 
 
 def check_indexes(store: Store) -> None:
-    """What is kept beside the rows is what the rows say."""
+    """Check that the store's indexes and digests match its rows."""
     try:
         store.check()
     except AssertionError as error:

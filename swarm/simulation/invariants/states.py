@@ -1,10 +1,8 @@
-"""How many different situations of the managers a run went through.
+"""Counts the distinct Raft states that a run visits, as a measure of coverage.
 
-A situation is what the running managers look like to Raft, each as (role, terms behind the
-highest, entries behind the longest log, entries not known to be committed, entries not yet applied,
-whether its log begins above the slowest commit, voters, voters going out, learners), with numbers
-above 8 as 8, and which manager is which left out. One is noted after every event that changed any
-of it.
+A state lists each running manager's role, its lag in terms and entries, its uncommitted and
+unapplied entries, whether it has compacted past the slowest manager, and the size of its
+configuration. Lags are capped at 8, and the managers' identities are ignored.
 """
 
 from __future__ import annotations
@@ -19,12 +17,13 @@ if TYPE_CHECKING:
 _LAG_MAX = 8
 _ROLES = {role: number for number, role in enumerate(Role)}
 
-# Role, term, last index, commit, applied, first index, voters, outgoing voters, learners.
+# The fields are role, term, last index, commit index, applied index, first index, and the numbers
+# of voters, outgoing voters and learners.
 _RaftState = tuple[int, int, int, int, int, int, int, int, int]
 
 
 class States:
-    """`seen`: digests of 32 bits, the same in every process."""
+    """Collects a deterministic 32-bit hash of each visited state in `seen`."""
 
     def __init__(self) -> None:
         self.seen: set[int] = set()

@@ -12,10 +12,10 @@ from swarm.worker.core.state_machine import AgentCore
 
 
 class StatusInvariants:
-    """Follows the log's changes once, whoever applies them first."""
+    """Checks that managers acknowledge a task status only after it is committed."""
 
     def __init__(self) -> None:
-        # All that the log has had of each task, oldest first.
+        # Every committed status of each task, oldest first.
         self._statuses: dict[str, list[api.TaskStatus]] = {}
 
     def check_entry(self, changes: Sequence[StoreChange]) -> None:
@@ -26,7 +26,7 @@ class StatusInvariants:
                 del self._statuses[change.old.id]
 
     def check_acks(self, manager: str, updates: Iterable[api.TaskStatusUpdate]) -> None:
-        """The manager lets an agent forget these."""
+        """Check that each acknowledged status, or a newer one, is in the log."""
         for update in updates:
             stored = self._statuses.get(update.task_id, ())
             if stored and not any(_is_as_new(one, update.status) for one in reversed(stored)):
@@ -38,7 +38,7 @@ class StatusInvariants:
 
 
 def status_problem(name: str, core: AgentCore, store: Store) -> str | None:
-    """At rest: what the agent knows of a task and the store does not."""
+    """Report a task for which the agent has a newer status than the store."""
     for life in core.tasks.values():
         task = store.task(life.id)
         if task is not None and not _is_as_new(task.status, life.status):
@@ -47,7 +47,7 @@ def status_problem(name: str, core: AgentCore, store: Store) -> str | None:
 
 
 def _is_as_new(stored: api.TaskStatus, told: api.TaskStatus) -> bool:
-    """Return True if `stored` is as new as `told`: states only grow, and times within a state."""
+    """Return True if `stored` is at least as new as `told`, by state and then by timestamp."""
     if stored.state != told.state:
         return stored.state > told.state
     return stored == told or stored.timestamp_ns > told.timestamp_ns

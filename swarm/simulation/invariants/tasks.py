@@ -1,4 +1,4 @@
-"""What the store may never say of tasks, checked per committed transaction."""
+"""Invariants for task states and the status reports that change them."""
 
 from __future__ import annotations
 
@@ -12,11 +12,10 @@ from swarm.simulation.violation import Violation
 
 
 class TaskInvariants:
-    """Follows the log's changes once, whoever applies them first."""
+    """Checks that task states only advance and that no slot has duplicate active tasks."""
 
     def __init__(self) -> None:
-        # Ids of tasks wanted running, per slot and revision, each with that of the task that it
-        # takes over from.
+        # For each (slot, revision), maps the ID of each active task to the task that it replaces.
         self._wanted: dict[tuple[SlotKey, int], dict[str, str]] = {}
 
     def check_entry(self, changes: Sequence[StoreChange]) -> None:

@@ -1,5 +1,4 @@
-"""What an update may do, checked per committed entry: never more slots at once than its
-parallelism, a failure counted when it happens, a rollback to the previous spec and no further."""
+"""Invariants for rolling updates and rollbacks."""
 
 from __future__ import annotations
 
@@ -20,21 +19,23 @@ _ENDED_BY_ITSELF = (api.TASK_STATE_COMPLETE, api.TASK_STATE_FAILED, api.TASK_STA
 
 
 class UpdateInvariants:
-    """Follows the log's changes once, whoever applies them first."""
+    """Checks that updates respect their parallelism, count failures and roll back correctly."""
 
     def __init__(self) -> None:
         self._services: dict[str, api.Service] = {}
         self._revisions: dict[tuple[str, int], api.ServiceRevision] = {}
         # Tasks that are wanted, oldest first, per slot of each service.
         self._wanted: dict[str, dict[SlotKey, dict[str, api.Task]]] = {}
-        # By service: a failure that was not counted, as the decision that it is in ends the update.
+        # Uncounted task failures by service ID. They are allowed only if the same pass ends the
+        # update.
         self._uncounted: dict[str, str] = {}
 
     def check_entry(self, changes: Sequence[StoreChange]) -> None:
         for change in changes:
             if isinstance(change.new, api.ServiceRevision):
                 self._revisions[change.new.service_id, change.new.revision] = change.new
-        # By entries, not by transactions: what makes room for a slot may come behind it.
+        # Check whole entries, because the transaction that frees capacity may follow the one that
+        # uses it.
         self._check_failures(changes)
         at_ns = changes[0].at_ns if changes else 0
         before = {
@@ -79,10 +80,10 @@ class UpdateInvariants:
             slots = self._in_flux(service_id, at_ns)
             config = self._config_of(service_id)
             if self._has_surplus(service_id):
-                continue  # which slots go is not said yet
-            # Not those that come back to the task of an earlier update.
+                continue  # The service is scaling down, and the slots to remove aren't chosen yet.
+            # Ignore slots that merely fall back to a task from an earlier update.
             begun = [slot for slot in slots if slot not in before and slot in made]
-            # In a global service a node that is down holds nobody else up, and may come back.
+            # Global services can exceed the limit when a node that was down comes back.
             counted = [slot for slot in slots if slot.slot]
             if begun and config is not None and 0 < config.parallelism < len(counted):
                 raise Violation(
@@ -92,7 +93,7 @@ class UpdateInvariants:
                 )
 
     def _in_flux(self, service_id: str, at_ns: int) -> list[SlotKey]:
-        """Return slots whose newest task an update made, until it runs and the delay is over."""
+        """Return the slots whose updated task is still starting or within the update delay."""
         service, config = self._services.get(service_id), self._config_of(service_id)
         if service is None or config is None:
             return []
@@ -143,7 +144,10 @@ class UpdateInvariants:
                 self._uncounted.setdefault(service.id, detail)
 
     def _check_uncounted(self, old: api.Service, new: api.Service) -> None:
-        """A decision may take several entries: the one that ends the update comes behind."""
+        """Check that an uncounted failure is followed by a pause or a new revision.
+
+        That change can arrive in a later log entry of the same pass.
+        """
         if new.revision == old.revision and new.update == old.update:
             return
         detail = self._uncounted.pop(new.id, None)
@@ -151,7 +155,7 @@ class UpdateInvariants:
             raise Violation("a failure that an update watches for is counted", detail)
 
     def _is_failure(self, service: api.Service, old: api.Task, new: api.Task) -> bool:
-        """Is it given up now, having ended by itself while an update watched it?"""
+        """Return True if this change shuts down a task that failed while being monitored."""
         spec = self._spec_of(service.id, service.revision)
         config = config_of(service, spec)
         ran_ns = old.meta.updated_at_ns - old.running_at_ns
@@ -162,7 +166,7 @@ class UpdateInvariants:
             and in_progress(service)
             and config.failure_action != api.UPDATE_FAILURE_ACTION_CONTINUE
             and old.status.state in _ENDED_BY_ITSELF
-            # What is to run once, and does, is none.
+            # A clean exit is a failure only if the task is meant to keep running.
             and (
                 old.status.state != api.TASK_STATE_COMPLETE
                 or spec.task.restart.condition == api.RESTART_CONDITION_ANY

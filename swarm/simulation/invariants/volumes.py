@@ -1,4 +1,4 @@
-"""No task starts with an empty volume while its own is on another node."""
+"""Checks that no task starts with an empty volume while its data is on another node."""
 
 from __future__ import annotations
 
@@ -18,10 +18,10 @@ from swarm.simulation.violation import Violation
 
 
 class VolumeInvariants:
-    """Follows the log's changes once, whoever applies them first.
+    """Checks that tasks are placed on the nodes that hold their volumes.
 
-    A node's row may change while a placement that was computed before is on its way. So a volume
-    counts as known if the newest row of its node and the one before it both have it.
+    A node can change while a placement is being committed. So a volume counts as known only if both
+    the current and the previous version of the node list it.
     """
 
     def __init__(self) -> None:
@@ -96,12 +96,12 @@ class VolumeInvariants:
             for other in tasks.values()
             if other.id != task.id and _had_node(other) and not is_terminal(other)
         ]
-        # A service that came a moment before it, and has the volume there.
+        # Another task on this node may be about to create the volume.
         if any(
             other.node_id == task.node_id and name in self._volumes_of(other) for other in others
         ):
             return True
-        # One replica more than there are volumes.
+        # A new replica may get a new volume if other replicas use all the existing ones.
         siblings = {
             o.node_id for o in others if o.service_id == task.service_id and is_desired_running(o)
         }
@@ -111,7 +111,7 @@ class VolumeInvariants:
         return any(_has_volume(row, name) for row in self._rows.get(node_id, ()))
 
     def _volumes_of(self, task: api.Task) -> set[str]:
-        """Return the names of the task's volumes, as far as they are known."""
+        """Return the names of the task's named volumes and known anonymous volumes."""
         sources = self._sources.get((task.service_id, task.revision), ())
         named = {source.replace("{{.Task.Slot}}", str(task.slot)) for source in sources if source}
         anonymous = {

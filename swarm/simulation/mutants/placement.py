@@ -66,7 +66,7 @@ stub("excess-stays", excess_tasks, returns=frozenset())
 
 @mutant(home._earlier_tasks)
 def own_volume_forgotten(real: Real, *_: Any) -> list[Any]:
-    """Any node with a volume of that name will do, not only the one that the slot used."""
+    """Accept any node with a volume of the same name, not just the node used before."""
     return []
 
 

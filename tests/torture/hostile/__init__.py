@@ -1,1 +1,1 @@
-"""Callers with certificates send extreme values to real managers: docs/about/torture.md."""
+"""Sends extreme values to real managers from authenticated callers (docs/about/torture.md)."""

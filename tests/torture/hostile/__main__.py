@@ -1,4 +1,4 @@
-"""`python -m tests.torture.hostile`: see docs/about/torture.md."""
+"""Command line of the hostile-caller test, described in docs/about/torture.md."""
 
 from __future__ import annotations
 

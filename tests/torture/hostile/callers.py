@@ -1,4 +1,4 @@
-"""A worker, a joining machine and a user, who send valid messages with extreme values."""
+"""A hostile worker, joining node and user that send well-formed messages with extreme values."""
 
 from __future__ import annotations
 
@@ -24,23 +24,24 @@ from swarm.security.tls import admin_channel, join_channel, manager_channel
 from swarm.simulation.extremes import distort, fill_plausibly
 
 _CALL_S = 5.0
-# Of an answer that has no end.
+# How long to read from a streaming response that never ends.
 _STREAM_S = 0.3
 _OPTIONS = (("grpc.max_receive_message_length", -1), ("grpc.use_local_subchannel_pool", 1))
-# What a manager says where something in it broke.
+# These status codes indicate a bug in the manager.
 _BUGS = (grpc.StatusCode.INTERNAL, grpc.StatusCode.UNKNOWN)
-# By this side's gRPC, if the manager has ended a stream to which it still writes.
+# The gRPC client reports this error when it writes to a stream that the manager has closed.
 _ENDED_MEANWHILE = "Internal error from Core"
-# Backup spends a second of CPU on its passphrase, each time. The other is for managers alone.
+# Backup is skipped because each call costs a second of CPU time. RegisterImages is only for
+# managers.
 _NOT_CALLED = ("Calls", "Backup", "RegisterImages")
 _SESSION_S = 5.0
-# Managers take 20 a second from everybody.
+# Managers accept at most 20 join requests per second in total.
 _JOIN_PAUSE_S = 0.1
 
 
 @dataclass
 class Sent:
-    """What was sent, and what became of it."""
+    """Statistics on the messages sent and their outcomes."""
 
     messages_max: int
     known: dict[str, list[Any]]
@@ -58,14 +59,14 @@ class Sent:
         return self.count >= self.messages_max
 
     async def follow(self, kind: str, call: Awaitable[object]) -> None:
-        """Wait for a call's end, and note how it was."""
+        """Wait for a call to finish and record its outcome."""
         self.by_kind[kind] += 1
         try:
             await call
         except grpc.aio.AioRpcError as error:
             self.failed(kind, error)
         except asyncio.CancelledError:
-            # gRPC says it of a call that the manager has ended.
+            # gRPC also raises CancelledError when the manager ends the call.
             task = asyncio.current_task()
             if task is None or task.cancelling():
                 raise
@@ -82,7 +83,7 @@ class Sent:
 
 
 class User:
-    """An administrator's certificate, and every method of the control API."""
+    """Calls the methods of the control API with an administrator's certificate."""
 
     def __init__(
         self, sent: Sent, addresses: Sequence[str], root_pem: bytes, pair: KeyPair, seed: str
@@ -117,7 +118,7 @@ class User:
             request.spec.template_driver = ""
         distort(request, self._rng)
         if isinstance(request, control.UpdateNodeRequest):
-            # A manager that its user demotes is one less, and rightly so.
+            # Keep each node's role, because a valid demotion would remove a manager from the test.
             request.spec.role = 1 if request.node_id in self._sent.known["manager_id"] else 0
         if hasattr(request, "request_id") and self._rng.random() < 0.9:
             request.request_id = secrets.token_hex(8)
@@ -146,8 +147,10 @@ class User:
 
 
 class Worker:
-    """A worker's certificate: sessions with one manager, one after the other. `join` makes it a
-    node, again if a user has removed it."""
+    """Opens one session after another to a manager, using a worker's certificate.
+
+    It calls `join` to become a node, and again whenever a user removes the node.
+    """
 
     def __init__(
         self, sent: Sent, address: str, join: Callable[[], Awaitable[NodeBundle]], seed: str
@@ -221,7 +224,7 @@ class Worker:
 
 
 class Joiner:
-    """A join token, and machines that nobody has."""
+    """Uses a valid join token to register machines that don't exist."""
 
     def __init__(self, sent: Sent, address: str, root_pem: bytes, seed: str) -> None:
         self._sent = sent

@@ -1,4 +1,4 @@
-"""Whether the cluster keeps taking writes, within its limits, and gives everything up again."""
+"""Checks that a cluster under attack accepts writes, limits its resources and can be emptied."""
 
 from __future__ import annotations
 
@@ -20,9 +20,9 @@ from tests.daemons import Daemon
 WRITE_WITHIN_S = 5.0
 _PAUSE_S = 0.5
 MEMORY_BYTES_MAX = 1 << 30
-# Two snapshots' worth is kept, a third is written, and the next segment is prepared.
+# The log keeps two snapshot intervals while a third is written, plus a preallocated segment.
 LOG_BYTES_MAX = 5 * LOG_BYTES_PER_SNAPSHOT
-# What a daemon says of itself, to be read by people.
+# The size limit for a daemon's log output.
 SAID_BYTES_MAX = 20 << 20
 _REMOVED_WITHIN_S = 60.0
 
@@ -38,7 +38,7 @@ class Health:
     log_bytes: int = 0
 
     async def watch(self) -> None:
-        """Without an end."""
+        """Check the cluster's health repeatedly until cancelled."""
         while True:
             await asyncio.to_thread(self.check)
             await asyncio.sleep(_PAUSE_S)
@@ -49,7 +49,7 @@ class Health:
         self._learn()
 
     def _write(self) -> None:
-        """One config, by whichever manager answers."""
+        """Create a config through any manager that responds."""
         request = api.CreateConfigRequest(request_id=secrets.token_hex(8))
         request.spec.annotations.name = f"probe-{secrets.token_hex(4)}"
         request.spec.data = b"x"
@@ -66,7 +66,7 @@ class Health:
         self._ask_any(lambda one: one.control.RemoveConfig(removal, timeout=2))
 
     def _ask_any(self, call: Callable[[Daemon], Any]) -> str:
-        """Return why nobody did it, or an empty text."""
+        """Try the call on each manager. Return the error, or an empty string on success."""
         deadline = time.monotonic() + 4 * WRITE_WITHIN_S
         while True:
             for one in self.managers:
@@ -103,7 +103,7 @@ class Health:
             self.violations.append(what)
 
     def _learn(self) -> None:
-        """Ids for the callers: messages about what is not there are soon refused."""
+        """Collect real IDs for the attackers, because unknown IDs are rejected too early."""
         try:
             stub = self.managers[0].control
             services = stub.ListServices(api.ListServicesRequest(), timeout=5).services
@@ -113,10 +113,8 @@ class Health:
         self.known["service_id"] = ids or [""]
         self.known["reference"] = [*ids, *self.known["node_id"], "s1", "probe"]
 
-    # At the end
-
     def remove_everything(self) -> dict[str, int]:
-        """Remove all that a user can remove. Return how many there were of each kind."""
+        """Remove every object that a user can remove, and return the count of each kind."""
         counts = {
             "services": self._remove(
                 lambda stub: [
@@ -159,7 +157,7 @@ class Health:
         return counts
 
     def _tasks(self) -> str:
-        """Return how many there are, or why nobody knows."""
+        """Return the number of tasks as text, or the error if they can't be listed."""
         try:
             answer = self.managers[0].control.ListTasks(api.ListTasksRequest(), timeout=10)
         except grpc.RpcError as error:
@@ -169,7 +167,7 @@ class Health:
     def _remove(
         self, find: Callable[[Any], Iterable[str]], remove: Callable[[Any, str], Any]
     ) -> int:
-        """Again, as long as something is left: one may be in another's way."""
+        """Remove objects in repeated rounds, because one may block the removal of another."""
         stub = self.managers[0].control
         deadline = time.monotonic() + _REMOVED_WITHIN_S
         found: set[str] = set()
@@ -189,7 +187,7 @@ class Health:
 
 
 def _bytes_on_disk(folder: Path) -> int:
-    """Return what the files of a folder take. Some may be deleted meanwhile."""
+    """Return the disk usage of a directory, tolerating files that are deleted meanwhile."""
     size = 0
     for path in folder.glob("*"):
         with suppress(FileNotFoundError):

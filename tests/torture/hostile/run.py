@@ -1,4 +1,4 @@
-"""Three real managers, their hostile callers, and the verdict."""
+"""Runs hostile callers against three real managers and reports the result."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ class Settings:
 
 
 async def attack(settings: Settings) -> tuple[dict[str, Any], list[str]]:
-    """Return figures, and what was wrong."""
+    """Run the attack and return its statistics and the problems found."""
     daemons = Daemons()
     daemons.check_logs = False
     try:
@@ -39,7 +39,7 @@ async def attack(settings: Settings) -> tuple[dict[str, Any], list[str]]:
 
 
 def _drain(managers: list[Daemon]) -> None:
-    """Tasks go to the hostile worker, who runs none of them."""
+    """Drain the managers so that all tasks go to the hostile worker, which never runs them."""
     for view in managers[0].nodes().values():
         request = api.UpdateNodeRequest(node_id=view.node.id)
         request.spec.CopyFrom(view.node.spec)
@@ -57,7 +57,7 @@ async def _attack(settings: Settings, managers: list[Daemon]) -> tuple[dict[str,
         "service_id": [""],
         "reference": ["s1"],
         "version": [0],
-        # The agent has seen nothing of another cluster.
+        # Use the cluster's real incarnation number, as a legitimate agent would.
         "incarnation": [1],
         "revision": [0],
         "token": [tokens.worker],
@@ -78,7 +78,7 @@ async def _attack(settings: Settings, managers: list[Daemon]) -> tuple[dict[str,
             except JoinError as error:
                 if "token is not valid" not in str(error):
                     raise
-                # A hostile user has changed it since.
+                # The hostile user has rotated the join token in the meantime.
         known["node_id"] = [*known["node_id"], joined.node_id][-9:]
         known["token"] = [token]
         return bundle

@@ -1,4 +1,4 @@
-"""The checker against small histories with a known answer, and against trying every order."""
+"""Tests the linearizability checker against known histories and a brute-force search."""
 
 from __future__ import annotations
 

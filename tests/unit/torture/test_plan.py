@@ -1,4 +1,4 @@
-"""What is done to real managers follows from the seed, within its bounds."""
+"""Tests that fault plans are reproducible and stay within their limits."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Disks that hold the same, at the index that all know of, are told from such that do not."""
+"""Tests that comparing the managers' disks detects diverging stores."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from tests.torture.replicas import compare
 
 
 def disk(state_dir: Path, services: Sequence[str], commit: int) -> Path:
-    """A manager that wrote an entry for each service, and knows that so much is committed."""
+    """Write a manager's log with one entry per service and the given commit index."""
     raft = StateFolder(state_dir).raft
     conf_state = api.ConfState(voters=[1])
     RaftDisk.create(raft, NewCluster(1, 1, conf_state, Store().snapshot(1, 1, conf_state)))

@@ -1,4 +1,4 @@
-"""A history that can't be is found, whatever way it went wrong."""
+"""Tests that each kind of inconsistent history is detected."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def test_a_stale_read_is_found() -> None:
 
 
 def test_a_lost_update_is_found() -> None:
-    """Both changed what they had read, and both were told that they had."""
+    """Two compare-and-set operations on the same old value can't both succeed."""
     both = [cas(1, None, "a"), cas(2, "a", "b"), cas(2.1, "a", "c"), read(3, "c")]
     assert not judge(both).figures["linearizable"]
 
@@ -43,7 +43,7 @@ def test_a_write_of_unknown_outcome_may_have_happened_or_not() -> None:
     unknown = cas(2, "a", "b", outcome=Result.UNKNOWN)
     assert judge([cas(1, None, "a"), unknown, read(5, "a"), read(6, "b")]).violations == []
     assert judge([cas(1, None, "a"), unknown, read(5, "a")]).violations == []
-    # But not both, one after the other.
+    # Once a read has seen the new value, a later read must not see the old one.
     assert judge([cas(1, None, "a"), unknown, read(5, "b"), read(6, "a")]).violations
 
 
