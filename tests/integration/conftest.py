@@ -1,4 +1,4 @@
-"""Fixtures with real parts."""
+"""Shared fixtures for the integration tests."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-# tests/ is no package (importmode=importlib), so its helpers are loaded by path.
+# Load the helper by path, because tests/ is not a package under pytest's importlib mode.
 _spec = importlib.util.spec_from_file_location(
     "swarm_tests_engine", Path(__file__).parent.parent / "engine.py"
 )
@@ -20,7 +20,7 @@ _spec.loader.exec_module(engine)
 
 @pytest.fixture(scope="session")
 def dockerd() -> Iterator[Path]:
-    """The socket of a Docker Engine that only this session uses."""
+    """Start a private Docker Engine for this test session, and yield its socket."""
     missing = engine.missing_for_engine()
     if missing:
         pytest.skip(missing)

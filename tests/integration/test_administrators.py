@@ -1,4 +1,4 @@
-"""An administrator's certificate, from `swarmctl cert create` to its use from another machine."""
+"""Tests for creating an administrator's certificate and using it from another machine."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def daemons() -> Iterator[Daemons]:
 
 
 class User:
-    """Whoever types at a prompt, with a home folder of their own."""
+    """A user who runs swarmctl with their own home directory."""
 
     def __init__(self, home: Path) -> None:
         self.home = home
@@ -53,7 +53,7 @@ def test_a_certificate_is_made_and_used(daemons: Daemons, tmp_path: Path) -> Non
     user = User(tmp_path / "home")
     tcp = ",".join(f"{one.address}:2378" for one in managers[:3])
 
-    # Without one, an address is passed over, and where nothing else is left that is the answer.
+    # Without a certificate, TCP addresses are skipped, and the command fails if no others remain.
     code, _, said = user.types("node", "ls", SWARM_HOST=tcp)
     assert code == 1
     assert "swarmctl cert create" in said
@@ -62,7 +62,7 @@ def test_a_certificate_is_made_and_used(daemons: Daemons, tmp_path: Path) -> Non
     code, listed, said = user.types("node", "ls", "-q", SWARM_HOST=mixed)
     assert (code, len(listed.splitlines()), said) == (0, 4, "")
 
-    # A worker's socket gives none, a follower's does.
+    # A worker can't issue a certificate, but a follower can.
     code, _, said = user.types("-H", f"unix://{worker.socket}", "cert", "create")
     assert code == 1
     assert "not a swarm manager" in said
@@ -75,7 +75,7 @@ def test_a_certificate_is_made_and_used(daemons: Daemons, tmp_path: Path) -> Non
     assert stat.S_IMODE((own / "key.pem").stat().st_mode) == 0o600
     assert f"SWARM_CERT_PATH={own}" in told
 
-    # It is found by itself, by its folder, and file by file.
+    # The certificate can be found by default, through its folder, or through one flag per file.
     made = own.rename(tmp_path / "elsewhere")
     files = ["--tlscacert", str(made / "ca.pem"), "--tlscert", str(made / "cert.pem")]
     for words, environment in (
@@ -106,7 +106,7 @@ def test_a_certificate_is_made_and_used(daemons: Daemons, tmp_path: Path) -> Non
     (row,) = [json.loads(line) for line in told.splitlines()]
     assert (row["Name"], row["Who"]) == ("ann", f"uid {os.getuid()}")
 
-    # What is there is not replaced unasked; another expires when it is told to.
+    # An existing certificate isn't overwritten by default, and a new one has the requested expiry.
     code, _, said = user.types("cert", "create", **remote)
     assert code == 1
     assert "already exists" in said

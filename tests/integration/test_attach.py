@@ -1,4 +1,4 @@
-"""`run -i`, `run -it`, `attach` at a terminal, through managers that do not have the task."""
+"""Tests for `run -it` and `attach` through managers other than the task's own node."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ PATIENCE_S = 20.0
 
 
 class Terminal:
-    """swarmctl at a terminal of 33 rows and 99 columns."""
+    """Runs swarmctl in a pseudo-terminal with 33 rows and 99 columns."""
 
     def __init__(self, local: Local, *words: str, host: str) -> None:
         self._ours, self._theirs = pty.openpty()
@@ -50,7 +50,7 @@ class Terminal:
         self._seen = self._seen.partition(what)[2]
 
     def end(self) -> tuple[int, bytes]:
-        """Its exit code, and what it said last; the terminal is as it was."""
+        """Return swarmctl's exit code and last output, checking that it restored the terminal."""
         self.process.wait(PATIENCE_S)
         while self._read(0.0):
             pass
@@ -84,7 +84,7 @@ def test_a_terminal_is_the_containers_through_any_manager(locals_: Locals) -> No
     at.resize(40, 80)
     at.process.send_signal(signal.SIGWINCH)
     at.type(b"until stty size | grep '40 80'; do sleep 0.1; done\r")
-    # Between two commands, a shell at a terminal takes no notice of Ctrl-C; its child ends.
+    # An interactive shell ignores Ctrl-C at its prompt, so start a child to interrupt.
     at.type(b"sh -c 'echo slee\"\"ps; exec sleep 100'\r")
     at.until(b"40 80\r\n")
     at.until(b"sleeps")
@@ -96,7 +96,7 @@ def test_a_terminal_is_the_containers_through_any_manager(locals_: Locals) -> No
     code, said = at.end()
     assert (code, said.endswith(b"read escape sequence\r\n")) == (0, True)
 
-    # Through a manager that has nothing to do with the task's node, and is killed.
+    # Attach through a manager on another node, and then kill that manager.
     (row,) = local.rows("ps")
     number = next(n for n in (1, 2, 3) if f"manager-{n}" != row["Node"])
     at = Terminal(local, "attach", "sh", host=hosts[number - 1])
@@ -135,15 +135,15 @@ def test_a_command_in_a_container_through_any_manager(locals_: Locals) -> None:
     (row,) = local.rows("service", "ps", "web", "--filter", "name=web.1")
     others = [host for n, host in enumerate(hosts, 1) if f"manager-{n}" != row["Node"]]
 
-    # The terminal has its size before the command looks.
+    # The terminal size must be set before the command starts.
     script = "stty size; read line; echo got $line; exit 7"
     at = Terminal(local, "exec", "-it", "web.1", "sh", "-c", script, host=others[0])
     at.until(b"33 99")
-    at.type(b"\x10\x11typed\r")  # no key is kept from it
+    at.type(b"\x10\x11typed\r")  # `exec` passes the detach keys through to the command.
     at.until(b"got")
     assert at.end()[0] == 7
 
-    # Who leaves takes the command along.
+    # The command is killed when its client disconnects.
     marker = f"10{os.getpid()}"
     at = Terminal(local, "exec", "web.1", "sh", "-c", f"echo up; sleep {marker}", host=others[1])
     at.until(b"up")

@@ -1,4 +1,4 @@
-"""Managers that are locked when they start: with real daemons, disks and SIGKILL."""
+"""Tests for autolocked managers, using real daemons that are killed and restarted."""
 
 import os
 import subprocess
@@ -23,7 +23,7 @@ def daemons() -> Iterator[Daemons]:
 
 
 def swarmctl(node: Daemon, *words: str, typed: str = "") -> tuple[int, str]:
-    """The exit code, and what it said."""
+    """Run swarmctl against the node, and return its exit code and output."""
     done = subprocess.run(
         [sys.executable, "-m", "swarm.cli", "-H", f"unix://{node.socket}", *words],
         input=typed,
@@ -42,12 +42,12 @@ def unlock_key_of(node: Daemon, *flags: str) -> str:
 
 
 def secrets_in(folder: Path) -> list[str]:
-    """Files from which somebody who has the disk learns a key."""
+    """Return the files in the folder that contain an unencrypted key."""
     marks = (b"PRIVATE KEY", b"swarm-key-1", b"SWMKEY-")
     found: list[str] = []
     for place, _, names in os.walk(folder):
         for path in (Path(place, name) for name in names):
-            with suppress(FileNotFoundError):  # it was renamed just now
+            with suppress(FileNotFoundError):  # The daemon may have just renamed the file.
                 if path.is_file() and any(mark in path.read_bytes() for mark in marks):
                     found.append(str(path))
     return found
@@ -78,11 +78,11 @@ def test_a_manager_is_out_until_somebody_gives_the_key(daemons: Daemons) -> None
         assert "swarm could not be unlocked: invalid key provided" in said
 
     assert swarmctl(node, "swarm", "unlock", typed=key + "\n") == (0, "")
-    assert until(node.running) == {task}  # it has run all the time
+    assert until(node.running) == {task}  # The task kept running while the manager was locked.
     assert "swarm is not locked" in swarmctl(node, "swarm", "unlock", typed=key)[1]
     assert not secrets_in(node.state_dir)
 
-    # Whoever has lost the key can still give the node up, and its tasks end with it.
+    # A locked node can leave the cluster without the key, which also stops its tasks.
     node.kill()
     node.start()
     node.leave(force=True)
@@ -101,7 +101,7 @@ def test_the_lock_follows_the_swarms_settings_on_every_manager(daemons: Daemons)
     assert old in said
     until(lambda: not any(secrets_in(node.state_dir) for node in nodes))
 
-    # A manager that is away while the key changes opens with the one before.
+    # A manager that was down during a key rotation is unlocked with the old key.
     away = next(node for node in nodes if node is not leader_of(nodes))
     away.terminate()
     here = [node for node in nodes if node is not away]
@@ -112,12 +112,13 @@ def test_the_lock_follows_the_swarms_settings_on_every_manager(daemons: Daemons)
     assert swarmctl(away, "swarm", "unlock", typed=old) == (0, "")
     lock = away.state_dir / "autolock"
     with_old = lock.read_bytes()
-    until(lambda: lock.read_bytes() != with_old)  # once it has caught up with the others
+    # The manager switches to the new key once it has caught up.
+    until(lambda: lock.read_bytes() != with_old)
     away.terminate()
     away.start()
     assert swarmctl(away, "swarm", "unlock", typed=new) == (0, "")
 
-    # A worker has nothing to lock.
+    # Demoting the manager removes its lock file.
     here[0].set_role(away.name, manager=False)
     until(lambda: not lock.exists())
     assert secrets_in(away.state_dir)
@@ -134,7 +135,7 @@ def test_the_lock_follows_the_swarms_settings_on_every_manager(daemons: Daemons)
 
 
 def test_a_manager_that_finds_no_others_stays_locked(daemons: Daemons) -> None:
-    """What it has on its disk may be from before there was a lock."""
+    """The manager's local state may be older than the decision to enable autolock."""
     nodes = daemons.cluster(2)
     assert swarmctl(nodes[0], "swarm", "update", "--autolock")[0] == 0
     key = unlock_key_of(nodes[0])

@@ -1,4 +1,4 @@
-"""swarmd as systemd sees it: ready, alive, told to read its settings, told to stop."""
+"""Tests for swarmd's systemd integration: readiness, watchdog, reload and shutdown."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def daemons() -> Iterator[Daemons]:
 
 
 class Systemd:
-    """Its end of NOTIFY_SOCKET."""
+    """A fake systemd that receives notifications on NOTIFY_SOCKET."""
 
     def __init__(self, path: Path) -> None:
         self._socket = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
@@ -35,7 +35,7 @@ class Systemd:
         self.environment = {"NOTIFY_SOCKET": str(path), "WATCHDOG_USEC": "300000"}
 
     def hears(self, word: str) -> str:
-        """The next message that says `word`."""
+        """Wait for the next notification that contains `word`."""
         while True:
             text = self._messages.get(timeout=20)
             if word in text.split("\n"):
@@ -46,7 +46,7 @@ class Systemd:
             self._messages.put(text.decode())
 
     def close(self) -> None:
-        self._socket.shutdown(socket.SHUT_RD)  # the reader's end
+        self._socket.shutdown(socket.SHUT_RD)  # This unblocks the reader thread.
         self._socket.close()
 
 
@@ -70,7 +70,7 @@ def test_from_ready_to_stopped(daemons: Daemons, systemd: Systemd) -> None:
     node.launch("--config", str(file))
     systemd.hears("READY=1")
     systemd.hears("WATCHDOG=1")
-    node.init()  # at once: its socket answers when it says that it is ready
+    node.init()  # The socket must accept requests as soon as swarmd reports readiness.
     until(lambda: engine_labels(node) == {"zone": "a"}, saying="the label of the start")
 
     file.write_text('label = ["zone=b"]\nlog-level = "debug"\nruntime = "oci"\n')
@@ -80,7 +80,8 @@ def test_from_ready_to_stopped(daemons: Daemons, systemd: Systemd) -> None:
     systemd.hears("READY=1")
     until(lambda: engine_labels(node) == {"zone": "b"}, saying="the label of the file now")
     assert "SIGHUP: changed settings: label, log-level" in node.log()
-    assert "change when swarmd is restarted" not in node.log()  # a flag is over the file
+    # A command-line flag overrides the configuration file.
+    assert "change when swarmd is restarted" not in node.log()
     assert node.process.poll() is None
 
     file.write_text('label = "zone"\n')
@@ -107,7 +108,7 @@ def test_the_socket_is_the_groups(daemons: Daemons) -> None:
 
 
 def test_a_manager_takes_more_connections_than_a_shell_allows(daemons: Daemons) -> None:
-    """Without a descriptor left it could not go on with its log."""
+    """A manager that runs out of file descriptors can't write its Raft log."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (min(soft, 1024), hard))
     try:

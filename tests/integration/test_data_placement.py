@@ -1,4 +1,4 @@
-"""A database finds its data again although other nodes have more room. Real containers."""
+"""Tests that a database task returns to the node with its volume, using real containers."""
 
 from __future__ import annotations
 
@@ -76,7 +76,7 @@ def test_database_stays_with_its_volume(local: Local, tmp_path: Path) -> None:
     assert (node_of(local, "blog_db"), local.rows_of("blog_db")) == (home, 6)
 
     if home == "manager-1":
-        return  # the only manager: without it nobody decides anything
+        return  # Skip the rest, because killing the only manager would stop all scheduling.
     local.do("local", "kill", home)
     waits = f"volume blog_rows is on {home}, which is down."
     until(lambda: waits in local.do("service", "ps", "--no-trunc", "blog_db"), saying=waits)

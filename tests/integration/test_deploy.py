@@ -1,4 +1,4 @@
-"""What makes a machine a node: scripts and units, checked and installed into a scratch root."""
+"""Tests for the install scripts and systemd units, which are installed into a temporary root."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def run(*command: str | Path, cwd: Path = ROOT, **variables: str) -> str:
 
 
 def scripts() -> list[Path]:
-    """All that are run by a shell."""
+    """Return all shell scripts in the repository."""
     folders = (".ci", "benchmarks", "deploy", "tests", "vagrant")
     files = [path for folder in folders for path in (ROOT / folder).rglob("*") if path.is_file()]
     found = [path for path in files if path.suffix in ("", ".sh") and ".vagrant" not in path.parts]
@@ -59,7 +59,7 @@ def test_installed_into_a_scratch_root_verified_and_removed(tmp_path: Path) -> N
     assert (root / "usr/local/bin/swarmd").readlink() == VENV / "bin/swarmd"
     unit = root / "usr/local/lib/systemd/system/swarmd.service"
     assert f"ExecStart={VENV}/bin/swarmd --config /etc/swarm/swarmd.toml" in unit.read_text()
-    # What it can't start without may come later, and systemd is not to give it up.
+    # systemd must keep restarting swarmd, because a missing dependency may appear later.
     assert "\nStartLimitIntervalSec=0\n" in unit.read_text().partition("[Service]")[0]
     docker_api = unit.with_name("swarm-docker-api.service")
     assert f"ExecStart={VENV}/bin/swarmctl system serve " in docker_api.read_text()
@@ -86,7 +86,7 @@ def test_installed_into_a_scratch_root_verified_and_removed(tmp_path: Path) -> N
 
 
 def test_a_unit_that_is_another_one_is_a_change(tmp_path: Path) -> None:
-    """And with systemd the reason to start swarmd anew."""
+    """A changed unit file must be reported, so that the installer restarts swarmd."""
     install = (ROOT / "deploy/install.sh", "--root", tmp_path, "--venv", VENV)
     run(*install)
     name = "/usr/local/lib/systemd/system/swarmd.service"
@@ -108,7 +108,7 @@ def test_an_environment_may_be_named_from_where_one_is(tmp_path: Path) -> None:
 def test_a_wheelhouse_may_be_named_from_where_one_is(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """pip runs in the checkout."""
+    """Relative paths must be resolved first, because pip runs in the checkout."""
     script = runpy.run_path(str(ROOT / "deploy/environment.py"))
     wheelhouses: list[Path] = []
     monkeypatch.setattr(
@@ -121,7 +121,7 @@ def test_a_wheelhouse_may_be_named_from_where_one_is(
 
 
 def test_install_ignores_umask_and_swarm_host(tmp_path: Path) -> None:
-    """However careful the administrator's shell is, and whatever managers it names."""
+    """The install must work with a strict umask and with SWARM_HOST pointing elsewhere."""
     python = tmp_path / "venv/bin/python"
     python.parent.mkdir(parents=True)
     python.write_text('#!/bin/sh\necho "asks ${SWARM_HOST:-this machine}"\n')
@@ -137,7 +137,7 @@ def test_install_ignores_umask_and_swarm_host(tmp_path: Path) -> None:
 
 
 def test_packages_that_are_installed_leave_the_token_alone(tmp_path: Path) -> None:
-    """It comes by stdin, which apt-get and what it calls may read."""
+    """The join token arrives on stdin, so apt-get must not be allowed to consume it."""
     script = (ROOT / "deploy/install.sh").read_text()
     function = script[script.index("has_static_busybox() {") : script.index("make_environment() {")]
     call = next(line for line in script.splitlines() if line.startswith("install_packages "))
@@ -156,10 +156,11 @@ def test_packages_that_are_installed_leave_the_token_alone(tmp_path: Path) -> No
 
 
 def test_no_environment_is_made_in_place_of_something_else(tmp_path: Path) -> None:
-    """`--venv ~` is a home, and not where one is to be."""
+    """A mistake such as `--venv ~` must not overwrite an existing directory."""
     letter = tmp_path / "letter"
     letter.write_text("dear")
-    nothing = tmp_path.with_name("wheels")  # nothing is installed, whatever becomes of it
+    # A missing wheelhouse ensures that nothing gets installed.
+    nothing = tmp_path.with_name("wheels")
     command = [sys.executable, ROOT / "deploy/environment.py", "--venv", tmp_path]
     done = subprocess.run([*command, "--wheelhouse", nothing], capture_output=True, text=True)
     assert done.returncode == 1
@@ -188,7 +189,7 @@ def test_a_container_joins_as_soon_as_whom_it_is_to_join_answers(tmp_path: Path)
 
 
 def test_entrypoint_moves_itself_to_a_child_cgroup(tmp_path: Path) -> None:
-    """The kernel enables controllers in a group without processes only (version 2)."""
+    """cgroup v2 can enable controllers only in a cgroup that has no processes."""
     groups = tmp_path / "cgroup"
     groups.mkdir()
     for name, text in {
@@ -205,7 +206,8 @@ def test_entrypoint_moves_itself_to_a_child_cgroup(tmp_path: Path) -> None:
         PATH=f"{tmp_path}:{os.environ['PATH']}",
         SWARM_CGROUPS=str(groups),
     )
-    assert (groups / "swarmd/cgroup.procs").read_text() == "7\n"  # the last that was written
+    # The fake cgroup file keeps only the last PID that was written.
+    assert (groups / "swarmd/cgroup.procs").read_text() == "7\n"
     assert (groups / "cgroup.subtree_control").read_text() == "+cpu +memory +pids\n"
 
 
@@ -240,7 +242,7 @@ def test_a_wrong_option_is_refused_in_a_line_and_changes_nothing(
 
 
 def test_the_vagrantfile_is_valid(tmp_path: Path) -> None:
-    """With what is said to libvirt; what is said to VirtualBox takes VirtualBox to be looked at."""
+    """Only the libvirt settings are validated, because the others need VirtualBox installed."""
     vagrant = needs("vagrant")
     home = {"VAGRANT_HOME": str(tmp_path), "VAGRANT_CHECKPOINT_DISABLE": "1"}
     variables = home | {"MANAGERS": "2", "WORKERS": "1", "VAGRANT_DOTFILE_PATH": f"{tmp_path}/.v"}
@@ -259,7 +261,7 @@ def test_the_vagrantfile_is_valid(tmp_path: Path) -> None:
 
 
 def test_the_compose_file_is_valid() -> None:
-    """By the Compose Specification's schema; the image is not built here: that takes a registry."""
+    """Validate the file against the Compose schema, without building its image."""
     shown = run(VENV / "bin/swarmctl", "stack", "config", "-c", ROOT / "deploy/docker-compose.yml")
     assert [line.strip() for line in shown.splitlines() if "SWARM_JOIN" in line] == [
         "SWARM_JOIN: manager-1"

@@ -1,4 +1,4 @@
-"""A bug report's bundle of a daemon that has secrets of all kinds: none is in it."""
+"""Tests that a diagnostics bundle contains none of the daemon's secrets."""
 
 from __future__ import annotations
 
@@ -77,7 +77,7 @@ def test_no_secret_is_in_the_bundle(daemons: Daemons, tmp_path: Path) -> None:
 
 
 def test_with_no_daemon_it_says_so_in_the_bundle(tmp_path: Path, daemons: Daemons) -> None:
-    node = daemons.new()  # not started
+    node = daemons.new()  # This daemon is deliberately never started.
     config = tmp_path / "swarmd.toml"
     config.write_text('runtime = "process"\n')
     file = tmp_path / "report.tar.gz"

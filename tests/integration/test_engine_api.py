@@ -1,4 +1,4 @@
-"""Docker's own client on `swarmctl system serve`: a real one, and a cluster of real processes."""
+"""Tests that run the real Docker CLI against `swarmctl system serve` on a real cluster."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ secrets:
 
 
 class Docker:
-    """Its client, with the swarm for a daemon."""
+    """Runs the Docker CLI against the cluster's Engine API socket."""
 
     def __init__(self, local: Local, path: Path) -> None:
         self.swarm = local
@@ -85,7 +85,7 @@ class Docker:
         connection.sock = socket.socket(socket.AF_UNIX)
         connection.sock.settimeout(30)
         connection.sock.connect(str(self.path))
-        # Closed with the answer.
+        # The connection is closed together with the response.
         connection.request(method, path, body, headers={"Connection": "close"})
         return connection.getresponse()
 
@@ -236,7 +236,7 @@ def test_a_command_that_goes_on_ends_with_its_client(docker: Docker) -> None:
 
 
 def test_a_command_need_not_read_all_that_is_typed(docker: Docker) -> None:
-    """Nor does it, or one without a client, leave a thread behind."""
+    """An exec with unread input or without a client must not leak a server thread."""
     docker.do("service", "create", "--detach", "--no-resolve-image", "--name=deaf", "swarm/demo")
     find = ("ps", "--filter=name=^deaf", "--format={{.Names}}")
     [name] = until(lambda: docker.lines(*find), saying="its container")
@@ -256,7 +256,7 @@ def test_a_command_need_not_read_all_that_is_typed(docker: Docker) -> None:
 
 
 def test_a_container_is_given_its_own_time_to_stop(docker: Docker) -> None:
-    """Not the 10 s of one that says nothing of it."""
+    """`docker stop` uses the service's grace period instead of the default of 10 s."""
     options = ("--detach", "--no-resolve-image", "--name=slow", "--stop-grace-period=1s")
     trap = "trap '' TERM; while true; do sleep 0.1; done"
     docker.do("service", "create", *options, "swarm/demo", "sh", "-c", trap)
@@ -319,7 +319,7 @@ def test_nodes_secrets_and_configs_are_listed_and_changed(docker: Docker) -> Non
 
 
 def test_volumes_are_those_of_all_nodes(docker: Docker) -> None:
-    """Plain processes have none; tests of `swarmctl volume` look at others."""
+    """The process runtime has no volumes, so only the empty case is tested here."""
     assert not docker.lines("volume", "ls", "-q")
     assert "no such volume" in docker.run("volume", "rm", "data").stderr
     assert docker.do("volume", "rm", "--force", "data") == "data"
@@ -401,7 +401,7 @@ def test_a_question_may_be_long(docker: Docker) -> None:
 
 
 def test_who_follows_keeps_nobody_waiting(docker: Docker) -> None:
-    """Nor waits for a status, where there is nothing to be seen yet."""
+    """Log followers get headers before any output exists, and don't block other requests."""
     docker.do("service", "create", "--detach", "--no-resolve-image", "--name=calm", "swarm/demo")
     follow = "/services/calm/logs?follow=1&stdout=1&tail=0"
     with ThreadPoolExecutor(THREADS + 1) as clients:
@@ -414,7 +414,7 @@ def test_who_follows_keeps_nobody_waiting(docker: Docker) -> None:
 
 
 def test_who_hangs_up_leaves_no_thread_behind(docker: Docker) -> None:
-    """More follow the events than can be served at once, one after the other."""
+    """Open and drop more event streams than the server has threads."""
     for _ in range(THREADS + 1):
         response = docker.get("/v1.41/events?since=1")
         assert response.status == 200

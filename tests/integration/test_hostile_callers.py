@@ -1,4 +1,4 @@
-"""Callers with valid certificates can't stop real managers (`python -m tests.torture.hostile`)."""
+"""Tests that authenticated callers can't crash real managers (see tests.torture.hostile)."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ async def test_extreme_values_in_every_message_stop_nobody() -> None:
 
 
 async def test_huge_node_description_stops_no_manager() -> None:
-    """It says a MiB ten times, and 20 MiB once."""
+    """An agent sends ten node descriptions of 1 MiB and one of 20 MiB."""
     daemons = Daemons()
     try:
         first, *_ = await asyncio.to_thread(daemons.cluster, 3)

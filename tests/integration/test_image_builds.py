@@ -1,4 +1,4 @@
-"""The same Dockerfile through the engine and through buildah: the same files, the same config."""
+"""Tests that Docker and buildah produce the same files and configuration from a Dockerfile."""
 
 from __future__ import annotations
 
@@ -59,14 +59,14 @@ CMD ["cat /from/hello"]
 
 
 def context_of(folder: Path, dockerfile: str) -> Path:
-    """An archive, as swarmctl sends it."""
+    """Create a build context archive like the one that swarmctl uploads."""
     source = folder / "source"
     (source / "deep").mkdir(parents=True)
     (source / "Dockerfile").write_text(dockerfile)
     (source / "deep" / "file").write_text("content")
     (source / "deep" / "file").chmod(0o664)
     os.utime(source / "deep" / "file", (1_000_000_000, 1_000_000_000))
-    # What is not sent is swarmctl's to say: builders take all that came.
+    # Only swarmctl applies .dockerignore, so builders must use every file that they receive.
     (source / "deep" / "notes").write_text("sent")
     (source / ".dockerignore").write_text("deep/notes\n")
     (source / "out").symlink_to("/etc/passwd")
@@ -82,7 +82,7 @@ def context_of(folder: Path, dockerfile: str) -> Path:
 
 
 async def built(builder: Builder, folder: Path, dockerfile: str, base: Path) -> tuple[Any, ...]:
-    """The image in a store of its own, and what was said."""
+    """Build an image into a new store, and return the store, the image and the build output."""
     await builder.load_base(BASE, base)
     context = context_of(folder, dockerfile)
     said = ""
@@ -95,7 +95,7 @@ async def built(builder: Builder, folder: Path, dockerfile: str, base: Path) -> 
 
 
 def files(store: ImageStore, image: api.Image) -> dict[str, tuple[Any, ...]]:
-    """Of all layers, upper over lower."""
+    """Return the image's files, with upper layers overriding lower ones."""
     found: dict[str, tuple[Any, ...]] = {}
     for layer in store.layout.read_image(store.get_descriptor(image.id)).layers:
         with tarfile.open(store.layout.blob_path(layer)) as tar:
@@ -112,14 +112,14 @@ def files(store: ImageStore, image: api.Image) -> dict[str, tuple[Any, ...]]:
 
 
 def config(store: ImageStore, image: api.Image) -> dict[str, Any]:
-    """What a container is made of."""
+    """Return the fields of the image's configuration that affect its containers."""
     whole = store.layout.read_image(store.get_descriptor(image.id)).config
     names = (
         "Env", "Cmd", "Entrypoint", "WorkingDir", "User", "ExposedPorts", "Volumes", "Labels",
         "StopSignal", "Healthcheck", "Shell", "OnBuild",
     )  # fmt: skip
     found = {name: whole["config"].get(name) or None for name in names}
-    # A variable of the base that is set anew keeps its place in the engine's list alone.
+    # Sort the variables, because Docker and buildah order overridden ones differently.
     return {**found, "Env": sorted(found["Env"] or [])}
 
 
@@ -146,7 +146,8 @@ async def _both_build(dockerd: Path, tmp_path: Path) -> None:
         assert config(one, image)["Healthcheck"]["Interval"] == 5_000_000_000
         assert config(one, image)["Entrypoint"][:2] == ["/bin/sh", "-c"]
         assert config(one, image)["OnBuild"] == ["RUN echo built", "ENV ON=1"]
-        assert files(one, image)["srv/app/out"][4] == "/etc/passwd"  # as a link, with no content
+        # The symlink is copied as a link and is not followed.
+        assert files(one, image)["srv/app/out"][4] == "/etc/passwd"
 
         _, again, said = await built(engine, tmp_path / "engine2", DOCKERFILE, base)
         assert "Using cache" in said

@@ -1,4 +1,4 @@
-"""An image of 100 MB to six nodes, each in a network namespace of its own."""
+"""Tests for distributing a 100 MB image to six nodes in separate network namespaces."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ pytestmark = pytest.mark.skipif(
 )
 
 TESTS = Path(__file__).parents[1]
-# tests/ is no package (importmode=importlib), so its helpers are loaded by path.
+# Load the helper by path, because tests/ is not a package under pytest's importlib mode.
 _spec = importlib.util.spec_from_file_location("swarm_tests_hosts", TESTS / "hosts.py")
 assert _spec is not None
 assert _spec.loader is not None
@@ -45,7 +45,7 @@ MEGABYTES = 100
 
 
 class Node:
-    """A process in a host. `lies`: it serves wrong bytes."""
+    """An image server process on a simulated host, which serves corrupt data if `lies` is set."""
 
     def __init__(self, host: Any, root: KeyPair, *, archive: str = "", lies: bool = False) -> None:
         request = create_request()
@@ -79,7 +79,7 @@ class Node:
         return json.loads(line) if line else {"event": "ended"}
 
     def sent_bytes(self) -> int:
-        """By the network's own count (proc(5), /proc/net/dev)."""
+        """Return the number of bytes that the node has sent, according to /proc/net/dev."""
         lines = self.host.run("cat", "/proc/net/dev").splitlines()
         (line,) = [line for line in lines if "eth0:" in line]
         return int(line.partition(":")[2].split()[8])

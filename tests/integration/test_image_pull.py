@@ -1,4 +1,4 @@
-"""Pulling by skopeo from a registry of the test's own, on loopback."""
+"""Tests for pulling images with skopeo from a test registry on loopback."""
 
 from __future__ import annotations
 
@@ -107,7 +107,7 @@ async def test_cluster_image_is_preferred_to_registry(registry: str, tmp_path: P
     assert pinned.startswith(f"{registry}/public/app@sha256:")
     assert len(Registry.asked) > seen
 
-    # Now they are here: nobody is asked any more.
+    # The images are now cached, so the registry gets no more requests.
     seen = len(Registry.asked)
     assert await provided(name) == name
     assert await provided(by_digest) == pinned

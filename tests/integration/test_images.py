@@ -1,4 +1,4 @@
-"""Images on real daemons: loaded on one node, run on all, kept by two, and gone when removed."""
+"""Tests for loading, running, replicating and removing images on real daemons."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def test_an_image_that_one_node_has_runs_on_all(
     digest = local.do("image", "inspect", "-f", "{{.Descriptor.digest}}", "mine/app:1").strip()
     until(lambda: local.do("image", "inspect", "-f", "{{len .Nodes}}", "mine/app:1") == "2\n")
 
-    # The name moves on, and the service stays with what it was made of.
+    # A service keeps its original image when the tag moves to another one.
     local.do(
         "service", "create", "--name", "all", "--mode", "global", "--entrypoint", "sleep",
         "--stop-grace-period", "1s", "mine/app:1", "1000",
@@ -101,10 +101,10 @@ def the_image_of_a_registry_runs_with_a_login(
 
 
 def unpacked(local: Local) -> set[Path]:
-    """The nodes' layers, as their containers see them."""
+    """Return the unpacked layer directories of all nodes."""
     return set(local.folder.glob("*/worker/runtime/oci/layers/*"))
 
 
 def having(local: Local, digest: str) -> list[Path]:
-    """The nodes' files with the image's manifest."""
+    """Return the path of the image's manifest on each node that has it."""
     return list(local.folder.glob(f"*/worker/images/blobs/sha256/{digest.partition(':')[2]}"))

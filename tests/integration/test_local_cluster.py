@@ -1,4 +1,4 @@
-"""`swarmctl local`: what it starts, what it breaks, and that it leaves nothing."""
+"""Tests for starting, breaking and cleaning up clusters with `swarmctl local`."""
 
 from __future__ import annotations
 
@@ -73,7 +73,7 @@ def test_kill_stops_tasks_and_start_restores_node(locals_: Locals) -> None:
     before = local.running("web")
     lost = next(task for task, node in before.items() if node == "worker-1")
     family = processes.daemon_and_agent(record.load(local.folder).node("worker-1"))
-    assert len(family) == 2  # daemon and agent
+    assert len(family) == 2  # Each node has a daemon process and an agent process.
     local.do("local", "kill", "worker-1")
     assert not any(is_alive(process) for process in family)
     assert tasks_of(local, "worker-1") == []
@@ -132,7 +132,7 @@ def test_an_up_that_is_ended_leaves_nothing(locals_: Locals, number: signal.Sign
         process.send_signal(number)
         process.wait(60)
     if number is signal.SIGKILL:
-        # Its daemons go on; the next `up` begins with removing them.
+        # The daemons survive the kill, so the next `local up` must remove them first.
         local.do("local", "up", "--managers", "1", "--workers", "0", "--runtime", "process")
         assert list(local.nodes()) == ["manager-1"]
     else:
@@ -238,7 +238,7 @@ def test_what_can_not_start_says_why_and_leaves_nothing(locals_: Locals) -> None
 
 
 def tasks_of(local: Local, node: str) -> list[int]:
-    """The processes of the demo service that a node runs: with its own environment."""
+    """Return the PIDs of a node's demo tasks, identified by their environment."""
     mark = f"SWARM_NODE={node}".encode()
     folder = os.fsencode(local.folder)
     found: list[int] = []

@@ -1,4 +1,4 @@
-"""The socket in front of gRPC: it says who is at the other end, and passes everything on."""
+"""Tests for the Unix socket proxy that identifies local callers and forwards to gRPC."""
 
 import os
 from pathlib import Path

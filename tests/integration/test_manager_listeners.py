@@ -1,4 +1,4 @@
-"""A real manager's listeners on loopback: who may call what, over real TLS."""
+"""Tests for authorization on a real manager's TLS listeners."""
 
 import asyncio
 import secrets
@@ -63,7 +63,7 @@ if TYPE_CHECKING:
 
 
 class OneManager:
-    """A cluster of one, without an agent."""
+    """A cluster with a single manager and no agent."""
 
     def __init__(self, folder: Path, addresses: Addresses) -> None:
         self.config = NodeConfig(state_dir=folder, socket=folder / "sock", hostname="m1")
@@ -156,7 +156,7 @@ def on_a_stream(channel: grpc.aio.Channel) -> "ControlAsyncStub":
 
 @pytest.fixture(params=[ControlStub, on_a_stream], ids=["each a call", "on a stream"])
 def asks(request: pytest.FixtureRequest) -> Asks:
-    """What may be asked does not depend on how."""
+    """Run a test with each way of sending requests, which must be authorized alike."""
     return request.param
 
 
@@ -183,8 +183,7 @@ async def test_socket_watch_ends_when_node_stops_managing(
 
 
 async def test_who_joins_a_lone_manager_is_told_its_address_of_now(manager: OneManager) -> None:
-    """Its machine may have got another one; or one more, as of a VPN, which those that are there
-    need not reach."""
+    """A manager's address can change, or it can gain a VPN address that others can't reach."""
     (before,) = manager.store.members()
     now = Addresses("0.0.0.0", "203.0.113.7", 2377)
     await manager.role.update_addresses(now, is_given=False)
@@ -202,7 +201,7 @@ async def test_who_joins_a_lone_manager_is_told_its_address_of_now(manager: OneM
 async def test_manager_with_peers_keeps_its_known_address(
     manager: OneManager,
 ) -> None:
-    """They could not reach it at a wrong one, and could not be told the right one any more."""
+    """Other managers couldn't reach it at a wrong address, and could never learn the right one."""
     (before,) = manager.store.members()
     other = api.Member(id="7", raft_id=7, node_id="n7", learner=True, address="203.0.113.8:2378")
     await manager.role.manager.propose(
@@ -215,7 +214,7 @@ async def test_manager_with_peers_keeps_its_known_address(
 async def test_a_stranger_who_asks_nothing_holds_no_connection(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Nobody who is on the join port has shown who they are, and a manager's descriptors end."""
+    """Unauthenticated clients on the join port must not use up the manager's file descriptors."""
     monkeypatch.setattr(listeners, "_JOIN_IDLE_MS", 300)
     monkeypatch.setattr(listeners, "_HANDSHAKE_MS", 300, raising=False)
     one = OneManager(tmp_path, Addresses("127.9.9.1", "127.9.9.1", 2377))
@@ -242,7 +241,7 @@ async def test_a_stranger_who_asks_nothing_holds_no_connection(
 async def test_lost_manager_gets_new_address_if_reachable(
     manager: OneManager, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Not a loopback address, say, at which the leader would find itself."""
+    """A loopback address, for example, would make the leader connect to itself."""
     bundle, _ = await manager.join(manager.token("manager"))
     lost = api.Member(
         id="7", raft_id=7, node_id=bundle.identity.node_id, address="203.0.113.8:2378"
@@ -269,8 +268,10 @@ async def test_lost_manager_gets_new_address_if_reachable(
 async def test_a_manager_that_answers_where_it_is_known_stays_there(
     manager: OneManager, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Its daemon was started again beside a VPN, say, which others have no part in. After each look
-    at its quorum, Raft takes every other manager for lost until it is heard again."""
+    """A restarted manager may report a VPN address that the others can't reach.
+
+    Raft's activity flag can't decide this, because every quorum check resets it.
+    """
     bundle, _ = await manager.join(manager.token("manager"))
     server = grpc.aio.server()
     known, other = (
@@ -390,7 +391,7 @@ async def test_admin_certificate_is_issued_only_to_users(manager: OneManager, as
         again = await ask(request, metadata=for_somebody)
     assert validity_of(again.certificate_pem) == validity_of(answer.certificate_pem)
     start, end = validity_of(answer.certificate_pem)
-    assert end - start == timedelta(hours=2)  # backdated by an hour, as all are
+    assert end - start == timedelta(hours=2)  # All certificates are backdated by one hour.
     identity = identity_of(answer.certificate_pem)
     assert (identity.role, identity.name, identity.node_id) == (Role.ADMIN, "ann", "")
     assert answer.manager_addresses == [manager.addresses.node_address]
@@ -446,7 +447,7 @@ async def test_a_node_that_was_removed_is_told_so(manager: OneManager) -> None:
 async def test_returning_manager_accepts_newly_joined_leader(
     manager: OneManager, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Its log does not tell of that node, and only that node could send what does."""
+    """A lagging manager may learn of a new member only from that member's own Raft messages."""
     keys = create_request()
     certificate = issue_node_certificate(
         manager.root,
@@ -464,13 +465,13 @@ async def test_returning_manager_accepts_newly_joined_leader(
         await _write_and_finish(RaftStub(channel).Stream())
         code, _ = await refused(ManagersStub(channel).JoinRaft(api.JoinRaftRequest()))
         assert code is grpc.StatusCode.UNAVAILABLE
-        # One that was removed is no newcomer, whatever raft id it names.
+        # A removed member can't pose as a newcomer by using another Raft ID.
         removed = api.Member(raft_id=77, node_id=newcomer.identity.node_id, removed=True)
         store = manager.role.manager.store
         monkeypatch.setattr(type(store), "members", lambda _: [removed])
         code, _ = await refused(RaftStub(channel).Stream())  # type: ignore[arg-type]
         assert code is grpc.StatusCode.UNAVAILABLE
-        # Nor has one left the group whose node alone is gone: there may be no quorum without it.
+        # A member whose node was deleted still counts, because the quorum may depend on it.
         member = api.Member(raft_id=78, node_id=newcomer.identity.node_id)
         monkeypatch.setattr(type(store), "members", lambda _: [removed, member])
         await _write_and_finish(RaftStub(channel).Stream())
@@ -506,7 +507,7 @@ async def test_certificates_of_others_and_old_ones_do_not_get_in(manager: OneMan
 async def test_manager_renews_its_own_expired_certificate(
     manager: OneManager,
 ) -> None:
-    """After months without power there is nobody else who could."""
+    """After months without power, no other manager could renew the expired certificate."""
     node = Node(manager.config)
     old = expired(manager.bundle.certificate_pem, manager.root)
     manager.bundle = NodeBundle(manager.bundle.key_pem, old, manager.bundle.root_pem)
@@ -522,7 +523,7 @@ async def test_manager_renews_its_own_expired_certificate(
 
 
 def expired(certificate_pem: bytes, root: KeyPair) -> bytes:
-    """The same certificate, signed by the same root, that ran out a minute ago."""
+    """Return a validly signed copy of the certificate that expired a minute ago."""
     old = x509.load_pem_x509_certificate(certificate_pem)
     issuer = x509.load_pem_x509_certificate(root.certificate_pem)
     key = load_pem_private_key(root.key_pem, None)
@@ -557,7 +558,7 @@ async def test_tokens_choose_the_role_and_wrong_ones_are_refused(manager: OneMan
 async def test_a_token_of_another_cluster_shows_its_secret_to_nobody(
     manager: OneManager, tmp_path: Path
 ) -> None:
-    """The digest is checked before the secret is sent: a stranger on the port learns nothing."""
+    """The CA digest is checked before the join secret is sent, so an impostor learns nothing."""
     other_root = create_root("another", now=datetime.now(UTC))
     with pytest.raises(SecurityError, match=r"digest|root|token"):
         await manager.join(generate_token(other_root.certificate_pem))
@@ -614,7 +615,7 @@ async def test_no_secret_in_what_users_and_nodes_see(manager: OneManager) -> Non
 
 
 async def test_an_agent_speaks_for_its_own_node_alone(manager: OneManager) -> None:
-    """A status of a task on another node changes nothing."""
+    """A status report for another node's task is ignored."""
     victim, victim_answer = await manager.join(manager.token("worker"), "victim")
     evil, _ = await manager.join(manager.token("worker"), "evil")
     async with manager.admin() as channel:
@@ -635,7 +636,8 @@ async def test_an_agent_speaks_for_its_own_node_alone(manager: OneManager) -> No
                     task_id=task.id, status=api.TaskStatus(state=api.TASK_STATE_RUNNING)
                 )
                 await attack.write(api.AgentMessage(statuses=api.StatusReport(updates=[update])))
-                # Answered once it was looked at: the report is acknowledged, and dropped.
+                # Wait for the acknowledgement, which shows that the manager has processed the
+                # report.
                 while not (await attack.read()).acknowledged.updates:
                     pass
                 stored = manager.store.task(task.id)
@@ -726,7 +728,7 @@ async def test_each_noun_is_updated_by_its_own_method(manager: OneManager) -> No
 async def test_a_snapshot_that_is_not_taken_is_refused_in_a_line(
     manager: OneManager, caplog: pytest.LogCaptureFixture, version: int, said: str
 ) -> None:
-    """By a manager that stops meanwhile, and by one that is older than the leader."""
+    """This covers a manager that is stopping and one that is older than the leader."""
     bundle, _ = await manager.join(manager.token("manager"), "m2")
     message = api.Message(to=manager.state.raft_id, from_=5)
     message.snapshot.index, message.snapshot.term = 900, 9
@@ -747,7 +749,7 @@ async def test_a_snapshot_that_is_not_taken_is_refused_in_a_line(
 
 
 async def test_whoever_asks_a_manager_that_stops_is_told_so(manager: OneManager) -> None:
-    """The node's own socket is there for longer than its part as a manager."""
+    """The node's local socket stays open after its manager has stopped."""
     stopped = manager.role.manager
     async with asyncio.timeout(20):
         reading = asyncio.create_task(stopped.read(15))

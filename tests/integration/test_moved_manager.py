@@ -1,4 +1,4 @@
-"""A manager whose machine gets another address while the others go on."""
+"""Tests for a manager whose IP address changes while the other managers keep running."""
 
 from __future__ import annotations
 

@@ -1,5 +1,7 @@
-"""Daemons that are killed, frozen, cut off from a quorum, out of disk: what was acknowledged stays,
-and what runs goes on."""
+"""Tests for daemons that are killed, frozen, cut off from the quorum or out of disk space.
+
+Acknowledged writes must survive, and tasks must keep running.
+"""
 
 import os
 import secrets
@@ -38,9 +40,9 @@ def service_names(node: Daemon) -> set[str]:
 
 
 def processes(nodes: list[Daemon]) -> dict[str, list[int]]:
-    """Return the pids of each task on all nodes. A task in two places shows as two pids.
+    """Return each task's PIDs across all nodes, so that a duplicated task has two.
 
-    An agent that starts tries its runtime with a container of its own, which is left out.
+    The probe container that an agent runs at startup is excluded.
     """
     found: dict[str, list[int]] = {}
     for node in nodes:
@@ -67,7 +69,7 @@ def test_all_killed_at_once_and_started_again(daemons: Daemons) -> None:
     # An agent that starts also runs a container to see whether its runtime works.
     until(lambda: processes(nodes) == before)
     assert {task.id for task in leader.tasks()} == tasks
-    # One role after the other.
+    # Kill a manager first, and then a worker.
     for node in (leader, nodes[3]):
         node.kill()
         node.start()
@@ -143,7 +145,7 @@ def test_a_frozen_leader_and_a_frozen_worker(daemons: Daemons) -> None:
     assert set(acknowledged) <= service_names(leader)
     until(lambda: len(others[0].running()) == 8)
     until(lambda: set(processes(nodes)) == others[0].running(), saying="superseded ones stopped")
-    # Agents that were served by the frozen manager found another in time: none was given up.
+    # The frozen manager's agents reconnected in time, so none of their tasks was rescheduled.
     assert first & others[0].running() == safe
     frozen, superseded = worker.pause(), set(worker.task_processes())
     assert superseded
@@ -164,7 +166,7 @@ def test_a_frozen_leader_and_a_frozen_worker(daemons: Daemons) -> None:
 
 
 def leader_of_running(managers: list[Daemon]) -> int:
-    """Whom all of these follow, if it is one of them."""
+    """Return the leader that all these managers agree on, if it is one of them."""
     infos = [one.info() for one in managers]
     leaders = {info.leader_raft_id for info in infos}
     own = {info.raft_id for info in infos}
@@ -182,7 +184,7 @@ def test_without_a_quorum_it_says_so_and_tasks_go_on(daemons: Daemons) -> None:
     until(lambda: not alone.info().leader_raft_id)
     for call in (
         lambda: alone.create_service("no", 1, timeout=1),
-        lambda: alone.nodes(),  # with more patience than it takes
+        lambda: alone.nodes(),  # This call has a long timeout, unlike the others.
         lambda: alone.control.ListServices(api.ListServicesRequest(), timeout=1),
         lambda: alone.control.JoinTokens(api.JoinTokensRequest(), timeout=1),
         lambda: alone.control.GetNode(api.GetNodeRequest(reference="self"), timeout=1),
@@ -202,7 +204,7 @@ def test_without_a_quorum_it_says_so_and_tasks_go_on(daemons: Daemons) -> None:
 
 @pytest.fixture
 def small_disk(daemons: Daemons) -> Iterator[Path]:
-    """A file system with room for a manager's log, and little more."""
+    """Mount a file system that is barely large enough for a manager's Raft log."""
     if os.geteuid() != 0:
         pytest.skip("mounting a tmpfs needs root")
     folder = daemons.folder / "small"
@@ -226,14 +228,14 @@ def test_a_full_disk_loses_nothing(daemons: Daemons, small_disk: Path) -> None:
     first.create_service("before", 0)
     filler = small_disk / "filler"
     fill(filler)
-    # The log's space is reserved ahead: writes go on until another segment is needed, and what
-    # is new on this disk is refused in a line.
+    # Log space is preallocated, so writes succeed until a new segment is needed. A new node on the
+    # full disk fails with a one-line error.
     first.create_service("reserved", 0)
     second = daemons.new(folder=small_disk).start()
     said = error_of(second.join, answer.worker_token, answer.join_address)
     assert "space" in said.details()  # type: ignore[attr-defined]
     assert not second.info().node_id
-    # Full when it starts: it serves what it has, and writes wait for space.
+    # A manager that starts on a full disk serves reads, and writes wait for free space.
     first.kill()
     first.start()
     until(lambda: settled(first, 1, len(first.nodes())) or first.nodes())

@@ -1,4 +1,4 @@
-"""Init, join and leave with real daemons: what can't be is said in a line and changes nothing."""
+"""Tests for init, join and leave on real daemons, including their error messages."""
 
 import contextlib
 import json
@@ -25,7 +25,7 @@ def daemons() -> Iterator[Daemons]:
 
 
 def refused(call, *args: object, **fields: object) -> str:
-    """What is said, in one line."""
+    """Make a call that must fail, and return its one-line error message."""
     with pytest.raises(grpc.RpcError) as caught:
         call(*args, **fields)
     said = caught.value.details()  # type: ignore[attr-defined]
@@ -59,7 +59,7 @@ def test_what_cannot_join_is_told_why(daemons: Daemons) -> None:
     assert len(manager.nodes()) == 1
     rotated = manager.tokens(rotate_worker=True)
     assert "may have been replaced" in refused(joiner.join, cluster.worker_token, there)
-    # A dead address is no reason to give up while there is another one.
+    # Joining succeeds if at least one of the given addresses is reachable.
     joiner.join(rotated.worker, nobody, there)
     assert "already part of a swarm" in refused(joiner.join, rotated.worker, there)
     assert "already part of a swarm" in refused(joiner.init)
@@ -82,7 +82,7 @@ def test_ports_that_are_taken_are_named_with_their_holder(daemons: Daemons) -> N
         said = refused(node.join, cluster.manager_token, cluster.join_address)
         assert f"pid {os.getpid()}" in said
         assert len(manager.nodes()) == 1
-        # A worker listens on neither port. To be a manager it needs both, and waits for them.
+        # A worker doesn't need the manager ports. After a promotion, it waits until both are free.
         node.join(cluster.worker_token, cluster.join_address)
         until(lambda: settled(manager, 1, 2))
         manager.set_role("n2", manager=True)
@@ -103,7 +103,7 @@ def test_a_worker_leaves_is_removed_and_joins_again(daemons: Daemons) -> None:
     manager.remove_node("n2")
     worker.join(tokens.worker, tokens.join_addresses[0])
     until(lambda: settled(manager, 1, 2))
-    # Removed while it runs: it says so, and gets out by `leave --force`.
+    # A node that is removed while running reports this, and recovers with `leave --force`.
     manager.remove_node("n2", force=True)
     until(lambda: "removed from the swarm" in worker.info().error)
     assert worker.info().state == api.LOCAL_NODE_STATE_ERROR
@@ -127,7 +127,7 @@ def test_a_manager_leaves_by_force_only(daemons: Daemons) -> None:
 
 
 def test_two_nodes_may_have_one_name(daemons: Daemons) -> None:
-    """As in Docker: a name that is not unique is no reference."""
+    """As in Docker, an ambiguous name can't be used to refer to a node."""
     manager = daemons.new("same").start()
     twin = Daemon(daemons.folder, manager.address[:-1] + "2", "same")
     twin.state_dir, twin.socket = daemons.folder / "twin", daemons.folder / "twin.sock"
@@ -235,7 +235,7 @@ def run_swarmd(*flags: str) -> "subprocess.CompletedProcess[str]":
 
 
 def test_a_node_without_a_runtime_says_so(daemons: Daemons) -> None:
-    """It is a manager all the same; its agent is tried again until one works."""
+    """The node still acts as a manager, and restarts its agent until a runtime works."""
     os.environ["DOCKER_HOST"] = f"unix://{daemons.folder}/none.sock"
     try:
         node = daemons.new(runtime="docker").start()
@@ -259,7 +259,7 @@ def test_interrupted_join_keeps_node_id_on_retry(daemons: Daemons) -> None:
     node.join(cluster.worker_token, cluster.join_address)
     node_id = node.info().node_id
     node.kill()
-    # As if it had died before it wrote down that it is a member.
+    # Simulate a crash before the node saved its membership.
     (node.state_dir / "node.json").unlink()
     node.start()
     assert not node.info().node_id
@@ -276,7 +276,7 @@ def test_interrupted_join_keeps_node_id_on_retry(daemons: Daemons) -> None:
 
 @pytest.mark.parametrize("role", ["init", "worker", "manager"])
 def test_killed_at_any_moment_it_is_in_no_swarm_or_in_it_whole(daemons: Daemons, role: str) -> None:
-    """Delays go up through what an init or a join takes."""
+    """Kill the daemon after increasing delays that span the duration of an init or join."""
     manager = daemons.new().start()
     cluster = manager.init()
     until(lambda: settled(manager, 1, 1))
@@ -306,7 +306,7 @@ def test_killed_at_any_moment_it_is_in_no_swarm_or_in_it_whole(daemons: Daemons,
 
 
 def kill_after(node: Daemon, role: str, token: str, address: str, delay_s: float) -> None:
-    """SIGKILL so long after the request was sent."""
+    """Send an init or join request, and kill the daemon `delay_s` seconds later."""
     stub = node.daemon
     if role == "init":
         call = stub.Init.future(api.InitRequest())

@@ -1,4 +1,4 @@
-"""Logs that are followed survive their manager: agents move, tasks are replaced, lines go on."""
+"""Tests that following service logs continues after a manager fails."""
 
 import secrets
 import threading
@@ -44,7 +44,7 @@ def test_followed_logs_go_on_when_the_leader_is_killed(daemons: Daemons) -> None
                     number = int(line.data.split()[-1])
                     lines.setdefault(line.task_id, []).append(number)
         except grpc.RpcError:
-            pass  # cancelled below
+            pass  # The test cancels the stream when it is done.
 
     thread = threading.Thread(target=read)
     thread.start()
@@ -53,7 +53,8 @@ def test_followed_logs_go_on_when_the_leader_is_killed(daemons: Daemons) -> None
         leader.stop_hard()
         seen = {task: len(lines[task]) for task in on_survivors}
         until(lambda: all(len(lines[task]) > seen[task] + 100 for task in on_survivors), 40)
-        # The lost leader's task runs elsewhere, and is followed without being asked for.
+        # The dead leader's task is rescheduled, and its replacement's log is followed
+        # automatically.
         until(lambda: len(lines) == 4, 40)
     finally:
         stream.cancel()

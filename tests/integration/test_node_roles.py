@@ -1,4 +1,4 @@
-"""Promote, demote, and what goes with it: Raft membership, certificates, tasks that stay."""
+"""Tests for how promotion and demotion affect Raft membership, certificates and tasks."""
 
 import secrets
 import shutil
@@ -45,7 +45,7 @@ def test_promoted_demoted_and_promoted_again(daemons: Daemons) -> None:
         until(lambda: settled(first, 2, 3))
         assert node.info().role == api.NODE_ROLE_MANAGER
         raft_ids.add(node.info().raft_id)
-        # A follower serves the control API, whole.
+        # A follower serves both reads and writes of the control API.
         assert set(node.nodes()) == {"n1", "n2", "n3"}
         node.create_service(f"s{len(raft_ids)}", 1)
         first.set_role("n2", manager=False)
@@ -55,14 +55,14 @@ def test_promoted_demoted_and_promoted_again(daemons: Daemons) -> None:
     assert len(raft_ids) == 2
     assert certificate.read_bytes() != before
     until(lambda: len(first.running()) == 2)
-    # A quorum that does not hold without it: with n2 as a manager that is dead, n1 stays.
+    # While manager n2 is dead, demoting n1 is refused because it would break the quorum.
     first.set_role("n2", manager=True)
     first.set_role("n3", manager=True)
     until(lambda: settled(first, 3, 3))
     node.kill()
     until(lambda: first.nodes()["n2"].manager.reachability == 1)
     assert "loss of quorum" in refused(other.set_role, "n1", manager=False)
-    # The dead one may go: what is left is a quorum.
+    # The dead manager can be demoted, because the others still form a quorum.
     first.set_role("n2", manager=False)
     until(lambda: not first.nodes()["n2"].HasField("manager"))
     node.start()
@@ -84,7 +84,7 @@ def test_the_leader_is_demoted_and_its_tasks_stay(daemons: Daemons) -> None:
     assert leader_of(others) in others
     assert others[0].running() == tasks
     assert leader.task_processes() == processes
-    # And again the next one, from three to one.
+    # Demote the new leader too, which leaves a single manager.
     leader = leader_of(others)
     leader.set_role(leader.name, manager=False)
     (last,) = (one for one in others if one is not leader)
@@ -109,7 +109,7 @@ def test_manager_without_log_needs_new_raft_id(daemons: Daemons) -> None:
     assert not info.raft_id
     assert not (lost.state_dir / "raft").exists()
     until(lambda: rest[0].nodes()[lost.name].manager.reachability == 1)
-    # What it said is what helps.
+    # Following the advice in the error message solves the problem.
     rest[0].set_role(lost.name, manager=False)
     until(lambda: is_worker(lost))
     rest[0].set_role(lost.name, manager=True)
@@ -120,7 +120,7 @@ def test_manager_without_log_needs_new_raft_id(daemons: Daemons) -> None:
 def test_renewed_certificates_are_used_and_streams_go_on(
     daemons: Daemons, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A daemon whose rule says "now" renews every second."""
+    """The daemon is patched to renew its certificate every second."""
     rule = daemons.folder / "rule"
     rule.mkdir()
     (rule / "sitecustomize.py").write_text(

@@ -1,4 +1,4 @@
-"""Real managers with a service that the leader's decisions fail on."""
+"""Tests with real managers and a service that makes the leader's control loop raise errors."""
 
 from __future__ import annotations
 
@@ -9,7 +9,8 @@ from pathlib import Path
 import pytest
 from local_clusters import Local, Locals, until
 
-# Only the daemons of this test read it: an exception for services that are named after the place.
+# This code is injected into the test's daemons, and raises an exception for specially named
+# services.
 PLANTED = """
 import importlib.abc, sys
 
@@ -70,7 +71,7 @@ def test_others_are_updated_while_a_service_is_in_quarantine(local: Local, tmp_p
 
 
 def deploy_others(local: Local, folder: Path, round_: int) -> None:
-    """Create or update all of them in one request."""
+    """Create or update all the healthy services in one request."""
     service = {"image": "swarm/demo", "environment": {"ROUND": str(round_)}}
     file = folder / "compose.json"
     file.write_text(json.dumps({"services": dict.fromkeys(OTHERS, service)}))

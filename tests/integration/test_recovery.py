@@ -1,4 +1,4 @@
-"""A swarm that lost its quorum or all of its machines: made anew from a log or from a backup."""
+"""Tests for recovering a cluster from one manager's log or from a backup."""
 
 import asyncio
 import secrets
@@ -30,7 +30,7 @@ def daemons() -> Iterator[Daemons]:
 
 
 def swarmctl(node: Daemon, *words: str, fails: bool = False) -> str:
-    """Its output; of a command that has to fail, its one line."""
+    """Run swarmctl and return its output, or its error line if it is expected to fail."""
     done = subprocess.run(
         [sys.executable, "-m", "swarm.cli", "-H", f"unix://{node.socket}", *words],
         stdin=subprocess.DEVNULL,
@@ -94,8 +94,8 @@ def test_force_new_cluster_recovers_from_lost_quorum(
     assert after.node_id == before.node_id
     assert after.raft_id not in (0, before.raft_id)
     assert after.leader_raft_id == after.raft_id
-    # The lost ones are known still, as nodes that are down; the worker has come back by itself,
-    # and its containers have gone on all the while.
+    # The lost managers are listed as down. The worker reconnects by itself, and its containers
+    # never stopped.
     until(lambda: states(survivor)[worker.name] == api.NODE_STATE_READY)
     until(lambda: all(states(survivor)[one.name] == api.NODE_STATE_DOWN for one in lost))
     until(lambda: len(survivor.running()) == 8)
@@ -104,7 +104,8 @@ def test_force_new_cluster_recovers_from_lost_quorum(
     assert any(task.service_id == service for task in survivor.tasks())
     survivor.create_service("new", 1)
 
-    # Two of three of the old group are its quorum. They are told before they elect anybody.
+    # The two old managers could form a quorum, so they must learn of the new cluster before they
+    # elect a leader.
     for one in lost:
         one.launch()
     for one in lost:
@@ -117,12 +118,12 @@ def test_force_new_cluster_recovers_from_lost_quorum(
         assert (one.state_dir / "raft" / "wal").is_dir(), "its log may be wanted yet"
         assert "not a swarm manager" in swarmctl(one, "service", "ls", fails=True)
     assert survivor.info().leader_raft_id == after.raft_id
-    # It is so after a restart too, without anybody who tells.
+    # An old manager remembers across restarts that it was superseded.
     lost[0].terminate()
     lost[0].start()
     assert "recreated" in lost[0].info().error
 
-    # What they were told is what helps; the other way keeps the node's id.
+    # Leaving and rejoining works as the error advises. The alternative keeps the node's ID.
     lost[0].leave(force=True)
     lost[0].join(survivor.tokens().manager, f"{survivor.address}:2377")
     survivor.set_role(lost[1].name, manager=False)
@@ -144,7 +145,7 @@ def test_interrupted_force_new_cluster_resumes_on_start(daemons: Daemons) -> Non
     other.stop_hard()
     old = survivor.info().raft_id
     survivor.kill()
-    # As a kill leaves it between the intent and the log.
+    # Simulate a crash after the recovery was requested but before the log was rewritten.
     path = survivor.state_dir / "node.json"
     text = path.read_text()
     assert '"new_raft_id": 0' in text
@@ -152,7 +153,7 @@ def test_interrupted_force_new_cluster_resumes_on_start(daemons: Daemons) -> Non
     survivor.start()
     assert survivor.info().raft_id == 77 != old
     until(lambda: survivor.info().leader_raft_id == 77)
-    # And as it leaves it after the log, before node.json: nothing is done twice.
+    # Simulate a crash between rewriting the log and saving node.json. No step may run twice.
     survivor.kill()
     text = path.read_text()
     path.write_text(text.replace('"new_raft_id": 0', '"new_raft_id": 77'))
@@ -161,7 +162,7 @@ def test_interrupted_force_new_cluster_resumes_on_start(daemons: Daemons) -> Non
     assert sorted((survivor.state_dir / "raft" / "snapshots").glob("*.snap")) == snapshots
     until(lambda: survivor.info().leader_raft_id == 77)
     until(lambda: len(survivor.running()) == 2)
-    # Alone, it may do it again: for another address.
+    # A single manager can force a new cluster again to change its address.
     swarmctl(survivor, "init", "--force-new-cluster", "--advertise-addr", other.address)
     assert survivor.info().node_address == other.address
     assert survivor.tokens().join_addresses == [f"{other.address}:2377"]
@@ -188,7 +189,7 @@ def test_restore_creates_cluster_that_old_nodes_rejoin(daemons: Daemons) -> None
         str(backup), fails=True,
     )  # fmt: skip
     assert backup.read_bytes() == content
-    # The old swarm goes on for a while: what came later is not in the backup.
+    # Make changes after the backup, which the restored cluster won't know about.
     later = manager.create_service("later", 2)
     until(lambda: len(manager.running()) == 8)
     doomed = {task.id for task in manager.tasks() if task.service_id == later}
@@ -233,19 +234,19 @@ def test_restore_creates_cluster_that_old_nodes_rejoin(daemons: Daemons) -> None
     assert info.raft_id not in (old.raft_id, 0)
     assert restored.tokens().worker == tokens.worker
     assert restored.tokens().manager == tokens.manager
-    # The worker has seen later revisions of the old incarnation. It comes back, its tasks go on,
-    # those that the backup knows nothing of end, and none runs twice.
+    # The worker has seen newer state than the backup has. When it reconnects, known tasks keep
+    # running, unknown ones stop, and none runs twice.
     until(lambda: states(restored)[worker.name] == api.NODE_STATE_READY, 30)
     until(lambda: states(restored)[manager.name] == api.NODE_STATE_DOWN, 30)
     until(lambda: len(restored.running()) == 6, 30)
     until(lambda: set(processes([restored, worker])) == restored.running(), 30)
     assert not doomed & set(worker.task_processes())
-    # A manager of the old swarm that comes back is of the past.
+    # A manager of the old cluster that comes back is told that it was superseded.
     follower.start()
     until(lambda: "recreated without this manager" in follower.info().error)
     restored.create_service("more", 1)
     until(lambda: len(restored.running()) == 7)
-    # The same tokens, the same root: a new node joins as ever.
+    # The join tokens and root CA were restored, so a new node can join as usual.
     fresh = daemons.new("fresh")
     fresh.start()
     fresh.join(tokens.worker, f"{restored.address}:2377")
@@ -293,7 +294,7 @@ def test_a_damaged_log_is_refused_with_a_way_out_that_works(daemons: Daemons) ->
 
 
 def test_the_backup_method_is_for_users_and_not_for_nodes(daemons: Daemons) -> None:
-    """A worker's and a manager's certificate are both refused, at the method."""
+    """The backup RPC rejects both worker and manager certificates."""
     manager, worker = daemons.cluster(1, 1)
     for node in (manager, worker):
         folder = node.state_dir / "certificates"
@@ -312,8 +313,7 @@ def test_the_backup_method_is_for_users_and_not_for_nodes(daemons: Daemons) -> N
 
 
 def test_a_disk_from_the_past_brings_no_removed_member_back(daemons: Daemons) -> None:
-    """As after a machine's snapshot was rolled back: node.json and the log are an earlier
-    member's, which was removed since."""
+    """Simulate rolling a machine back to a snapshot from before its Raft member was removed."""
     managers = daemons.cluster(3)
     node = next(one for one in managers if one is not leader_of(managers))
     rest = [one for one in managers if one is not node]
@@ -346,7 +346,7 @@ def test_a_disk_from_the_past_brings_no_removed_member_back(daemons: Daemons) ->
 
 
 def test_a_backup_that_finds_no_room_leaves_the_older_one(daemons: Daemons) -> None:
-    """A file size limit stands for a full disk: the same error to who writes."""
+    """A file size limit simulates a full disk."""
     (manager,) = daemons.cluster(1)
     secret = passphrase_file(daemons)
     target = daemons.folder / "swarm.backup"

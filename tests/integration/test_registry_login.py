@@ -1,4 +1,4 @@
-"""`swarmctl login` and `logout` against a registry of the test's own, on loopback."""
+"""Tests for `swarmctl login` and `logout` against a test registry on loopback."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from swarm.cli.main import main
 from swarm.client.registry_logins import RegistryLogins, registry_auth
 from swarm.model.registry_reference import server_of
 
-# As docker's own helpers are; it keeps a login in a file beside it, and notes its arguments.
+# A fake Docker credential helper that stores one login in a file and records its arguments.
 HELPER = """#!/bin/sh
 kept=$(dirname "$0")/kept
 given=$(cat)
@@ -68,7 +68,7 @@ def test_a_login_is_checked_and_kept_for_its_owner(
         "auths": {registry: {"auth": auth}},
     }
 
-    # The same login again, without being asked for it; and as it is sent along.
+    # A second login reuses the stored credentials without prompting.
     assert main(["login", f"http://{registry}/v2/"]) == 0
     assert capsys.readouterr().out == (
         "Authenticating with existing credentials...\nLogin Succeeded\n"

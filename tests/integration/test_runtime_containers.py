@@ -1,4 +1,4 @@
-"""What the agent relies on, of the docker and the oci runtime, with real containers."""
+"""Contract tests for the docker and oci runtimes, using real containers."""
 
 from __future__ import annotations
 
@@ -61,7 +61,7 @@ def sh(task_id: str, script: str, **fields: object) -> TaskRun:
 
 
 class Node:
-    """Makes the runtime of a node: again and again the same, or another cluster's."""
+    """Creates runtime drivers for one node, to simulate agent restarts or a second cluster."""
 
     def __init__(self, kind: str, socket: Path | None, directory: Path) -> None:
         self.kind = kind
@@ -174,7 +174,8 @@ async def test_volumes_outlive_their_tasks_until_they_are_removed(node: Node, ru
     other = node.runtime("another")
     assert await other.volumes.list() == []
     if node.kind == "docker":
-        await other.volumes.remove("things")  # it is not this cluster's
+        # Another cluster's driver must not remove this volume.
+        await other.volumes.remove("things")
         assert len(await runtime.volumes.list()) == 1
     await other.close()
     await runtime.volumes.remove("things")
@@ -220,7 +221,7 @@ async def test_an_anonymous_volume_stays_with_its_slot(
 
 
 async def engine_volumes(runtime: DockerRuntime | OciRuntime) -> list[str]:
-    """All that an engine has: what a task alone had must not pile up there."""
+    """Return the names of all Docker volumes, so that tests can detect leaked ones."""
     if not isinstance(runtime, DockerRuntime):
         return []
     return sorted(found["Name"] for found in (await runtime.client.volumes.list())["Volumes"] or ())
@@ -228,7 +229,8 @@ async def engine_volumes(runtime: DockerRuntime | OciRuntime) -> list[str]:
 
 async def test_life_of_a_task(runtime: Runtime):
     await runtime.prepare(sh("t1", "echo out; echo err >&2; exit 3"))
-    await runtime.prepare(sh("t1", "exit 9"))  # adopts the first
+    # Preparing a task again reuses the existing container.
+    await runtime.prepare(sh("t1", "exit 9"))
     (created,) = await runtime.list()
     assert (created.name, created.state) == ("web.1.t1", ContainerState.CREATED)
     assert created.labels["com.docker.swarm.service.name"] == "web"
@@ -241,7 +243,7 @@ async def test_life_of_a_task(runtime: Runtime):
     assert abs(ended.finished_at_ns - before) < 30e9
     assert sorted(await output(runtime, "t1")) == [("stderr", b"err\n"), ("stdout", b"out\n")]
     assert await output(runtime, "t1", streams=("stderr",)) == [("stderr", b"err\n")]
-    assert (await runtime.start("t1")).pid == 0  # not a second time
+    assert (await runtime.start("t1")).pid == 0  # An exited task is not started again.
     (exited,) = await runtime.list()
     assert exited.exit == ended
     await runtime.remove("t1")
@@ -343,7 +345,7 @@ async def test_long_log_lines_are_whole(runtime: Runtime, tty: bool):
         assert sent == lines[-max(tail, 0) :]
 
 
-# Each line prints one thing that a field of the spec decides, as `name=what`.
+# Each line of this script prints the effect of one spec field as `name=value`.
 LOOK_AROUND = r"""
 echo "args=$0,$1"
 echo "env=$A"
@@ -374,14 +376,14 @@ echo "cpu=$(cat cpu/cpu.cfs_quota_us 2>/dev/null || cat cpu.max | awk '{print $1
 echo "pids=$(cat pids/pids.max 2>/dev/null || cat pids.max)"
 """
 SWAP = 32 << 20
-# Of version 1 of cgroups it is memory and swap together.
+# cgroup v1 reports the sum of the memory and swap limits.
 SWAP_SHOWN = SWAP + (64 << 20 if Path("/sys/fs/cgroup/memory").is_dir() else 0)
-# Docker's default set, with SYS_TIME (25) and without CHOWN (0) and KILL (5).
+# Docker's default capabilities, plus SYS_TIME (bit 25), minus CHOWN (0) and KILL (5).
 CAPABILITIES = f"{(0xA80425FB | 1 << 25) & ~(1 << 0) & ~(1 << 5):016x}"
 
 
 def whole_spec(bound: Path) -> api.ServiceSpec:
-    """Something in every field that a container can show."""
+    """Return a spec that sets every field that can be observed from inside a container."""
     spec = api.ServiceSpec()
     container = spec.task.container
     container.image = DEMO_REFERENCE
@@ -553,11 +555,11 @@ async def test_exec_runs_as_given_user_and_ends_on_close(runtime: Runtime):
     assert (code, rest) == (0, ["/tmp", "b=c", "CapEff:\t0000000000000000"])
     assert "groups=0(root)" in (await ran(runtime, "id"))[1]
 
-    # What it leaves behind has its output still, and is not waited for.
+    # `exec` must not wait for a background process that keeps the output pipe open.
     async with asyncio.timeout(20):
         assert await ran(runtime, "sleep 500 & echo begun; exit 3") == (3, "begun\n")
         assert (await ran(runtime, "sleep 500 & echo begun", tty=True))[1] == "begun\r\n"
-    if runtime.name == "oci":  # the engine is told a moment later
+    if runtime.name == "oci":  # Docker sets the terminal size only after the command starts.
         assert (await ran(runtime, "stty size", tty=True, size=(33, 99)))[1] == "33 99\r\n"
 
     process = await runtime.exec("t1", ExecOptions(("sleep", "501")))
@@ -565,7 +567,7 @@ async def test_exec_runs_as_given_user_and_ends_on_close(runtime: Runtime):
     await process.close()
     running = (await ran(runtime, "ps"))[1]
     assert "sleep 502" in running
-    if runtime.name == "oci":  # the engine has no way to end one
+    if runtime.name == "oci":  # Docker can't kill an exec command.
         assert "sleep 501" not in running
 
 
@@ -577,7 +579,7 @@ async def test_a_command_beside_it_that_is_not_there(runtime: Runtime):
             process = await runtime.exec("t1", ExecOptions(("nosuch",), tty=tty))
         except RuntimeFailed as error:
             said, code = str(error), error.exit_code
-        else:  # the engine says it as the command's output
+        else:  # Docker reports the error in the command's output.
             said = b"".join([line.data async for line in process.output()]).decode()
             code = await process.wait()
             await process.close()
@@ -599,7 +601,7 @@ async def test_images_are_loaded(runtime: Runtime, tmp_path: Path):
 
 
 async def told(attachment: Attachment, end: bytes) -> bytes:
-    """What it writes, up to that."""
+    """Read the attached task's output until `end` appears."""
     seen = b""
     async with contextlib.aclosing(attachment.output()) as pieces:
         async for piece in pieces:
@@ -641,12 +643,12 @@ async def test_a_terminal_has_a_size_and_is_left_and_taken_up_again(node: Node):
         await attachment.close()
         await runtime.close()
 
-        runtime = node.runtime()  # the agent of now was never attached to it
+        runtime = node.runtime()  # Simulate an agent restart with a new driver.
         again = await runtime.attach("a2")
         assert again is not None
         await again.write(b"echo =$x=\r")
         await told(again, b"=42=")
-        # Between two commands, a shell at a terminal takes no notice of Ctrl-C; its child ends.
+        # An interactive shell ignores Ctrl-C at its prompt, so start a child to interrupt.
         await again.write(b"sh -c 'echo sl\"\"eeps; exec sleep 100'\r")
         await told(again, b"sleeps")
         await again.write(b"\x03exit 7\r")

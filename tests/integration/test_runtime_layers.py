@@ -1,4 +1,4 @@
-"""Layers with whiteouts, links and names that want out, unpacked and run as an overlay."""
+"""Tests for unpacking and mounting layers with whiteouts, links and path traversal attempts."""
 
 from __future__ import annotations
 
@@ -28,7 +28,10 @@ pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="layers need root")
 
 
 def layer(*members: tuple[str, bytes | str | None], prefix: str = "") -> bytes:
-    """Members: bytes is a file, "->x" a symbolic link, "=x" a hard link, None a directory."""
+    """Build a layer from (name, content) pairs.
+
+    Bytes make a file, "->x" a symlink, "=x" a hard link, and None a directory.
+    """
     buffer = io.BytesIO()
     with tarfile.open(fileobj=buffer, mode="w") as tar:
         for name, content in members:
@@ -64,7 +67,7 @@ def unpacked(data: bytes, directory: Path) -> str:
 
 @pytest.fixture
 def mounted(tmp_path: Path):
-    """Mounts layers, lowest first, and gives the root."""
+    """Yield a function that mounts layers, lowest first, and returns the root directory."""
     roots: list[Path] = []
 
     def mount(*layers: bytes) -> Path:
@@ -140,7 +143,7 @@ def test_links_that_want_out_stay_inside(tmp_path: Path):
         ("abs/file", b"theirs"),
     )
     with pytest.raises(ValueError):
-        unpacked(data, tmp_path / "in")  # the link leads nowhere in the chroot
+        unpacked(data, tmp_path / "in")  # The link's target doesn't exist inside the chroot.
     unpacked(layer(("d", None), ("s", "->/d"), ("s/file", b"in")), tmp_path / "in2")
     assert (tmp_path / "in2" / "d" / "file").read_text() == "in"
     with pytest.raises(ValueError):

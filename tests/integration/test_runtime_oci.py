@@ -1,4 +1,4 @@
-"""What only the oci runtime does: networks, volumes, monitors, and leaving nothing behind."""
+"""Tests for the oci runtime's networks, volumes, monitors and cleanup."""
 
 from __future__ import annotations
 
@@ -59,8 +59,7 @@ async def runtime(tmp_path: Path, identity: Identity):
 
 
 def traces(identity: Identity, folder: Path) -> list[str]:
-    """What this node's tasks may leave on a machine, which others use as well: the bridge and the
-    links on it, namespaces, control groups, mounts, secrets."""
+    """List this node's bridge, links, namespaces, cgroups, mounts and secrets to detect leaks."""
     bridge = NodeNetwork(identity, nat=False).netns_name("").removesuffix("-")
     secrets = f"swarm-{bridge.removeprefix('sw')}*"
     links = subprocess.run(["ip", "-o", "link"], capture_output=True, text=True, check=True).stdout
@@ -133,7 +132,7 @@ asyncio.run(main())
 
 
 async def test_nat_comes_and_goes_with_the_bridge(tmp_path: Path, identity: Identity):
-    """In a network namespace of the test's own, for the rules are the whole machine's."""
+    """The test runs in its own network namespace, because NAT rules affect the whole machine."""
     if shutil.which("nft") is None:
         pytest.skip("nft is not installed")
     command = ["unshare", "-n", sys.executable, "-c", NAT_SCRIPT, str(tmp_path / "nat")]
@@ -175,7 +174,8 @@ async def node(identity: Identity):
 async def test_container_with_a_reused_address_is_reached_at_once(
     node: NodeNetwork, monkeypatch: pytest.MonkeyPatch
 ):
-    monkeypatch.setattr(network, "PREFIX_LENGTH", 29)  # five addresses, so one soon comes again
+    # With only five addresses, one is soon reused.
+    monkeypatch.setattr(network, "PREFIX_LENGTH", 29)
     await node.attach("other")
     address = await node.attach("old")
     await assert_reached(address)
@@ -186,7 +186,7 @@ async def test_container_with_a_reused_address_is_reached_at_once(
 
 
 async def assert_reached(address: str) -> None:
-    # The node uses a wrong entry of its neighbour table for more than five seconds.
+    # A stale ARP entry lasts over five seconds, so it would cause a timeout here.
     async with asyncio.timeout(4):
         with pytest.raises(ConnectionRefusedError):
             await asyncio.open_connection(address, 8000)
@@ -194,7 +194,7 @@ async def assert_reached(address: str) -> None:
 
 @pytest.mark.parametrize("is_old", [False, True])
 async def test_bridge_keeps_its_mac_address_when_a_port_leaves(node: NodeNetwork, is_old: bool):
-    if is_old:  # made by a version that gave it no address of its own
+    if is_old:  # Older versions created the bridge without a fixed MAC address.
         options = f"{node.bridge} type bridge"
         await asyncio.to_thread(subprocess.run, f"ip link add {options}".split(), check=True)
         subnet = f"ip addr add 198.51.100.1/24 dev {node.bridge}"
@@ -240,7 +240,7 @@ async def test_isolation(runtime: OciRuntime):
     await runtime.wait("t")
     lines = (await output(runtime, "t")).splitlines()
     assert lines[1:6] == ["nomount", "noproc", "0", "nouser", "0"]
-    assert lines[6].split()[1] == "00000000a80425fb"  # Docker's default set
+    assert lines[6].split()[1] == "00000000a80425fb"  # These are Docker's default capabilities.
 
 
 async def test_terminal_and_exec(runtime: OciRuntime):
@@ -251,7 +251,7 @@ async def test_terminal_and_exec(runtime: OciRuntime):
         "t", ExecOptions(("sh", "-c", "id -u; tty"), tty=True, user="nobody")
     )
     said = b"".join([line.data async for line in process.output()])
-    # runc may turn the line's end twice in the first moment.
+    # runc may translate newlines twice just after it starts.
     assert said.replace(b"\r\r\n", b"\r\n").startswith(b"65534\r\n/dev/pts/")
     assert await process.wait() == 0
     await process.close()

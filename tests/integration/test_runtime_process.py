@@ -1,4 +1,4 @@
-"""The process runtime with real processes, and its monitors under SIGKILL."""
+"""Tests for the process runtime with real processes, including killed monitors."""
 
 from __future__ import annotations
 
@@ -82,7 +82,7 @@ async def test_runs_to_its_end_with_code_and_output(runtime: ProcessRuntime):
 
 async def test_names_labels_and_states_in_the_list(runtime: ProcessRuntime):
     await runtime.prepare(sh("t1", "sleep 60", labels={"a": "b"}))
-    await runtime.prepare(sh("t1", "exit 9"))  # adopts the first
+    await runtime.prepare(sh("t1", "exit 9"))  # Preparing a task again keeps its original command.
     (created,) = await runtime.list()
     assert (created.task_id, created.name, created.state) == (
         "t1",
@@ -143,7 +143,7 @@ async def test_a_port_is_given_and_reachable(runtime: ProcessRuntime):
 
 
 async def test_a_port_of_both_protocols_has_one_number(runtime: ProcessRuntime):
-    """As its variable can name only one: a DNS server's."""
+    """A port that is published for TCP and UDP, as for DNS, has only one $PORT_ variable."""
     ports = (Port(53), Port(53, "udp"), Port(80))
     await runtime.prepare(sh("t1", "echo $PORT $PORT_53 $PORT_80", ports=ports))
     dns, dns_udp, web = [(await runtime.start("t1")).endpoints[port].port for port in ports]
@@ -380,7 +380,7 @@ async def test_a_task_of_another_user_reads_its_secrets(runtime: ProcessRuntime)
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root may become another user")
 async def test_a_task_of_another_user_is_at_home_where_they_are(runtime: ProcessRuntime):
-    """And not where swarmd is, where they may write nothing."""
+    """The task must not inherit swarmd's $HOME, which its user can't write to."""
     nobody = pwd.getpwuid(65534)
     for user, said in ("65534", f"{nobody.pw_dir} {nobody.pw_name}"), ("54321", "/ 54321"):
         await runtime.prepare(sh(user, "echo $HOME $USER", user=user))
@@ -418,7 +418,7 @@ async def test_stdin_once_closes_when_last_client_detaches(
     assert first is not None
     assert second is not None
     await first.write(b"a\n")
-    await first.close()  # killed: it never said that all is typed
+    await first.close()  # Disconnect without closing stdin, as a killed client would.
     await second.write(b"b\n")
     said = b""
     async for piece in second.output():
@@ -444,7 +444,7 @@ async def test_a_task_whose_files_a_power_cut_emptied_is_prepared_anew(
 async def test_after_a_start_of_the_machine_nobody_is_taken_for_a_task(
     runtime: ProcessRuntime, tmp_path: Path
 ):
-    """Another process may have the number of its monitor, and have started at the same moment."""
+    """After a reboot, another process may have the monitor's PID and start time."""
     await runtime.prepare(sh("t1", "exit 0"))
     await runtime.start("t1")
     await runtime.wait("t1")

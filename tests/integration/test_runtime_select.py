@@ -1,4 +1,4 @@
-"""Which runtime a node takes, and what it says of the others; the demo image without busybox."""
+"""Tests for choosing a runtime, and for building the demo image without busybox."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ async def test_auto_takes_docker_first(tmp_path: Path, dockerd: Path):
 
 
 async def test_auto_stays_with_the_runtime_that_has_tasks(tmp_path: Path):
-    """Another one would say that they are gone, while they run."""
+    """A different runtime would report the running tasks as lost."""
     engineless = config(tmp_path, docker_host=str(tmp_path / "none.sock"))
     choice = await choose_runtime("auto", engineless, with_tasks="process")
     assert (choice.runtime.name, choice.stays) == ("process", True)

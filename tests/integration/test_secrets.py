@@ -1,4 +1,4 @@
-"""Secrets and configs on real daemons: given to tasks in memory, and left nowhere."""
+"""Tests that real daemons deliver secrets and configs in memory and leave no copies."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from local_clusters import Local, Locals, until
 from swarm.local import processes, record
 from swarm.worker.runtime.task_files import memory_folders
 
-# Where they are: on `process` two variables say it, in a container they are at Docker's places.
+# The process runtime passes the directories in variables, while containers use Docker's paths.
 SHOW = "sha256sum < ${SECRETS_DIR:-/run/secrets}/key; cat ${CONFIGS_DIR:-}/motd; sleep 1000"
 TEMPLATE = '{{ .Service.Name }}.{{ .Task.Slot }} has {{ secret "key" | len }} in {{ env "MODE" }}\n'
 
@@ -39,7 +39,7 @@ def test_a_secret_is_in_memory_for_its_tasks_and_nowhere_else(
     locals_: Locals, tmp_path: Path, runtime: str
 ) -> None:
     local = locals_.up(1, 1, runtime)
-    # An agent that starts again on a busy machine is not to be given up meanwhile.
+    # Use a long heartbeat period, so that a slow agent restart doesn't mark the node as down.
     local.do("swarm", "update", "--dispatcher-heartbeat", "10s")
     key = secrets.token_hex(32)
     (tmp_path / "key").write_text(key)
@@ -74,7 +74,7 @@ def test_a_secret_is_in_memory_for_its_tasks_and_nowhere_else(
 
 
 def the_agent_is_killed_and_adopts(local: Local, digest: str) -> None:
-    """What runs keeps what it has; what is started next is given it anew."""
+    """Check that running and new tasks both have their secrets after an agent restart."""
     running = local.running("web")
     node = record.load(local.folder).node("worker-1")
     agents = processes.daemon_and_agent(node) - {processes.find_daemon(node)}
@@ -117,7 +117,7 @@ def test_what_is_not_there_or_in_the_way_is_said(locals_: Locals, tmp_path: Path
 
 
 def files_with(folder: Path, text: str) -> list[str]:
-    """Files of the cluster that hold the text, as grep -r would find them."""
+    """Return the files below the folder that contain the text."""
     found: list[str] = []
     for path, _, names in os.walk(folder):
         for name in names:
@@ -128,5 +128,5 @@ def files_with(folder: Path, text: str) -> list[str]:
 
 
 def in_memory() -> set[str]:
-    """Tasks that have files in this machine's memory."""
+    """Return the IDs of the tasks that have secrets or configs on this machine's tmpfs."""
     return {path.name for root in memory_folders() for path in root.glob("swarm-*/*")}

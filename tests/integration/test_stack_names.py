@@ -1,4 +1,4 @@
-"""The kernel's part of names: rules that come and go with the agent, and serve containers alone."""
+"""Tests for the nftables rules that redirect containers' DNS queries to the agent."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`swarmctl stats`: of tasks on any node, through any manager."""
+"""Tests that `swarmctl stats` measures tasks on any node through any manager."""
 
 import json
 import subprocess
@@ -18,7 +18,7 @@ def locals_() -> Iterator[Locals]:
 
 
 def measured(local: Local, *references: str) -> dict[str, dict[str, Any]]:
-    """By name."""
+    """Run `swarmctl stats` once, and return its rows by container name."""
     lines = local.do("stats", "--no-stream", "--format", "json", *references).splitlines()
     return {row["Name"]: row for row in map(json.loads, lines)}
 
@@ -36,9 +36,9 @@ def test_what_tasks_use_on_all_nodes(locals_: Locals) -> None:
     assert set(measured(local, "web.2", "busy")) == {"busy.1", "web.2"}
     assert len(local.do("stats", "--no-stream", "web", "web.1").splitlines()) == 3
     assert "no such service" in local.run("stats", "nosuch").stderr
-    local.do("rm", "-f", "busy")  # it has a CPU for itself
+    local.do("rm", "-f", "busy")  # Remove the busy task, which uses a whole CPU.
 
-    # Until somebody stops it, with what runs at each moment.
+    # Without --no-stream, the command keeps showing the current tasks until it is interrupted.
     command = [sys.executable, "-m", "swarm.cli", "stats", "web", "--format", "{{.Name}}"]
     with subprocess.Popen(command, stdout=subprocess.PIPE, env=local.environment()) as showing:
         assert showing.stdout is not None

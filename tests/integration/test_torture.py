@@ -1,4 +1,4 @@
-"""A short run of `make torture`; and that nothing is left of one, however it ends."""
+"""Tests that a short `make torture` run works and always cleans up after itself."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ ROOT = Path(__file__).parents[2]
 
 @pytest.fixture
 def folder() -> Iterator[Path]:
-    """Sockets' paths must be short."""
+    """Yield a temporary directory whose path is short enough for Unix sockets."""
     made = Path(tempfile.mkdtemp(prefix="swt"))
     yield made
     shutil.rmtree(made, ignore_errors=True)
@@ -47,7 +47,7 @@ def start(folder: Path, *words: str) -> subprocess.Popen[str]:
 
 
 def left_of(folder: Path) -> Sequence[str]:
-    """Processes, mounts and loop devices that have to do with what is in the folder."""
+    """Return the processes, mounts and loop devices that refer to the folder."""
     found = subprocess.run(["losetup", "-a"], capture_output=True, text=True, check=True)
     lines = found.stdout.splitlines() + Path("/proc/self/mountinfo").read_text().splitlines()
     for entry in Path("/proc").iterdir():

@@ -1,4 +1,4 @@
-"""`swarmctl volume` with real containers: what is in use, or named by a service, is kept."""
+"""Tests that `swarmctl volume` keeps the volumes that containers or services still use."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def locals_() -> Iterator[Locals]:
 
 
 def create(local: Local, name: str, *words: str) -> None:
-    """A service that writes to its volumes, and stops at once when it is told to."""
+    """Create a service that writes to its volume and exits immediately on SIGTERM."""
     command = ("sh", "-c", "trap exit TERM; echo kept > /v/file; sleep 1000 & wait")
     local.do("service", "create", "--name", name, *words, "swarm/demo", *command)
 
@@ -55,7 +55,7 @@ def test_volumes_of_all_nodes(locals_: Locals) -> None:
         f"Error response from daemon: remove rows-1: volume is in use - [{task}]\n"
     )
 
-    # Scaled to none, a service still names what it will go on with.
+    # A service that is scaled to zero still protects its volumes.
     local.do("service", "scale", "db=0")
     until(lambda: local.rows("service", "ps", "db") == [] or not local.running("db"))
     assert "service db]" in local.run("volume", "rm", "rows-1").stderr
@@ -131,7 +131,7 @@ def test_what_else_an_engine_has_is_left_alone(
 
 
 def keeps_its_rows(local: Local, tmp_path: Path) -> None:
-    """Whatever replaces the task of a database that has no volume option at all."""
+    """Check that a database with only an image VOLUME keeps its data when it is replaced."""
     archive = tmp_path / "database.tar"
     write_database_image(archive)
     local.do("image", "load", "-i", str(archive))
@@ -169,7 +169,7 @@ def loses_its_volume_when_it_is_removed(local: Local) -> None:
 def test_a_database_without_a_volume_option_keeps_its_rows(locals_: Locals, tmp_path: Path) -> None:
     local = locals_.up(1, 0, "oci")
     keeps_its_rows(local, tmp_path)
-    local.do("local", "kill", "--all")  # as a power cut does
+    local.do("local", "kill", "--all")  # Simulate a power failure.
     local.do("local", "start", "--all")
     until(lambda: local.rows_of("db") == 6, saying="another task after the power cut")
     loses_its_volume_when_it_is_removed(local)

@@ -1,4 +1,4 @@
-"""The agent as a process: a manager over gRPC with mutual TLS, tasks as real processes."""
+"""Tests for the agent process, with a fake manager over mutual TLS and real task processes."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ CLUSTER = "c" * 25
 
 
 class Dispatcher(DispatcherServicer):
-    """A manager that knows of one node."""
+    """A fake manager that serves a single node."""
 
     def __init__(self):
         self.address = ""
@@ -254,7 +254,7 @@ async def agent(dispatcher, tmp_path):
 
 
 async def test_agent_accepts_ingress_table_of_100_000_tasks(dispatcher, agent):
-    """Twice what gRPC takes unasked: the session ended with it, and so did each one after."""
+    """The table is twice gRPC's default message limit, which used to break every session."""
     endpoint = api.PortEndpoint(target_port=80, host="10.0.10.10", port=40_000)
     backend = api.IngressBackend(task_id="t" * 25, node_id="n" * 25, endpoints=[endpoint])
     dispatcher.ingress = [api.IngressService(service_id="s9", backends=[backend] * 100_000)]
@@ -277,12 +277,12 @@ async def test_a_task_from_assignment_to_removal(dispatcher, agent, tmp_path):
 
     dispatcher.run("t1", "echo hello; echo world >&2; exec sleep 60")
     status = await dispatcher.until_state("t1", api.TASK_STATE_RUNNING)
-    if os.geteuid() == 0:  # others have no right to a higher priority, and keep what they have
+    if os.geteuid() == 0:  # Only root may raise a process's priority.
         assert os.getpriority(os.PRIO_PROCESS, agent.process.pid) < 0
         assert os.getpriority(os.PRIO_PROCESS, status.container.pid) == 0
     assert dispatcher.histories["t1"] == sorted(dispatcher.histories["t1"])
 
-    # Followed: that it runs does not say that it has written already.
+    # Follow the log, because a running task may not have written anything yet.
     options = api.LogOptions(follow=True, tail=-1, stdout=True, stderr=True)
     wanted = api.LogSubscription(id="sub", task_ids=["t1"], options=options)
     dispatcher.send(api.ManagerMessage(log_subscription=wanted))
@@ -402,7 +402,7 @@ async def test_role_renewal_and_managers(dispatcher, agent, tmp_path):
 
 @pytest.fixture
 async def fake(dispatcher, tmp_path):
-    """An agent in this process, with a runtime in memory."""
+    """Run an agent inside the test process, with the fake runtime."""
     worker = bundle(dispatcher.root, Role.WORKER)
     runtime = FakeRuntime()
     database = Database(tmp_path / "agent.db")

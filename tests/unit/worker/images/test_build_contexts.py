@@ -1,4 +1,4 @@
-"""A build context is unpacked by root: whatever is in it, nothing outside of the folder changes."""
+"""Tests that unpacking a malicious build context can't change files outside its folder."""
 
 import copy
 import io

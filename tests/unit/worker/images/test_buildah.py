@@ -1,4 +1,4 @@
-"""A buildah that does what it is told to, at a bad moment."""
+"""Tests for error handling in builds, using a shell script in place of buildah."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def context(tmp_path: Path) -> Path:
 
 
 def pretend(monkeypatch: pytest.MonkeyPatch, folder: Path, script: str) -> BuildahBuilder:
-    """`script` is what `buildah build` does."""
+    """Install a fake buildah whose `build` command runs `script`."""
     program = folder / "bin" / "buildah"
     program.parent.mkdir()
     program.write_text(f'#!/bin/sh\ncase "$*" in *" build "*) {script};; esac\n')
@@ -56,7 +56,7 @@ async def test_cancelled_build_kills_its_processes(
 async def test_what_a_build_lays_aside_goes_with_its_context(
     tmp_path: Path, context: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Where it is killed, as when nobody waits any more, it does not clear up itself."""
+    """buildah doesn't remove its temporary files if a cancelled build kills it."""
     monkeypatch.delenv("TMPDIR", raising=False)
     builder = pretend(monkeypatch, tmp_path, 'echo "$TMPDIR"; exit 1')
     lines = builder.build(api.BuildSettings(), context, tmp_path / "result")
@@ -78,7 +78,7 @@ async def test_a_build_has_the_nodes_proxies_however_they_are_written(
 async def test_a_build_may_write_a_line_without_an_end(
     tmp_path: Path, context: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """As `base64 -w0` does, or a program that draws its progress."""
+    """Progress bars and `base64 -w0` can print megabytes without a newline."""
     line = "head -c 3000000 /dev/zero | tr '\\0' x; echo"
     builder = pretend(monkeypatch, tmp_path, f"{line}; echo Error: it is wrong; exit 1")
     said: list[str] = []

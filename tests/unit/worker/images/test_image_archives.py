@@ -1,4 +1,4 @@
-"""Archives into the layout and out of it, and archives that are wrong."""
+"""Tests for importing and exporting image archives, including invalid ones."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def layout(tmp_path: Path) -> Layout:
 
 
 def rewritten(archive: Path, change: Any) -> Path:
-    """The archive with each member's content put through `change(name, data)`; None drops it."""
+    """Copy an archive, passing each member through `change`, which returns None to drop it."""
     target = archive.with_name("changed.tar")
     with tarfile.open(archive) as source, tarfile.open(target, "w") as tar:
         for member in source.getmembers():
@@ -55,7 +55,7 @@ def rewritten(archive: Path, change: Any) -> Path:
 
 
 async def test_blobs_of_incomplete_image_expire(archive: Path, layout: Layout):
-    """As of one that was given up between two layers, or loaded by an agent that was killed."""
+    """Cancelled downloads and crashed agents leave blobs that no image references."""
     (whole,) = await ImageStore(layout).load(archive)
     old, _ = layout.write_blob(io.BytesIO(b"old"))
     new, _ = layout.write_blob(io.BytesIO(b"new"))
@@ -201,7 +201,7 @@ HOSTILE = {
 
 
 def an_oci_archive(config: dict[str, Any], **padding: str) -> dict[str, bytes]:
-    """With `padding` in its manifest; the digests are right."""
+    """Return the files of a valid OCI archive whose manifest has the extra `padding` fields."""
     files: dict[str, bytes] = {"oci-layout": b"{}"}
 
     def put(content: bytes) -> dict[str, Any]:

@@ -1,4 +1,4 @@
-"""Several images at once, from a real peer; and one that turns out to be none."""
+"""Tests for downloading images from a real peer, including concurrent and invalid ones."""
 
 from __future__ import annotations
 
@@ -65,7 +65,7 @@ def test_blobs_that_make_no_image_are_an_error_like_any_other(tmp_path: Path) ->
 
 
 def layers_archive(archive: Path, name: str, layers: dict[str, bytes]) -> None:
-    """A `docker save` archive; a layer is whatever bytes it is given: nobody unpacks it here."""
+    """Write a `docker save` archive whose layers are arbitrary bytes."""
     diff_ids = [f"sha256:{hashlib.sha256(data).hexdigest()}" for data in layers.values()]
     files = {
         "config.json": json.dumps(
@@ -93,7 +93,7 @@ def a_node_bundle(root: KeyPair, role: Role = Role.WORKER) -> tuple[str, NodeBun
 
 
 class Peers:
-    """A node that takes, and one that has what the test gave it; `reads`: what was read there."""
+    """A downloading node and a serving node, with `reads` counting the pieces served."""
 
     def __init__(self, folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         root = create_root("cluster", now=datetime.now(UTC))
@@ -246,7 +246,7 @@ async def test_who_has_a_certificate_but_no_ticket_gets_nothing(
             refusal = await peers.refused.get()
         assert refusal == "a manager's ticket for this cluster is missing"
         assert not peers.reads
-        peers.ticket = good  # the next answer of a manager has one
+        peers.ticket = good  # The manager's next response carries a valid ticket.
         async with asyncio.timeout(5):
             await fetching
         assert peers.ours.pinned_digests() == [image]
@@ -264,7 +264,7 @@ async def test_watch_reports_pieces_that_arrive_mid_response(tmp_path: Path) -> 
     blob = f"sha256:{hashlib.sha256(NO_MANIFEST).hexdigest()}"
     answers = aiter(peer.WatchPieces(api.WatchPiecesRequest(blobs=[blob]), None))  # pyright: ignore
     async with asyncio.timeout(5):
-        # Who has nothing says so, too: nobody waits for it longer than for others.
+        # A peer without pieces still answers immediately, so that downloaders don't wait for it.
         assert not (await anext(answers)).here
         store.layout.write_blob(io.BytesIO(NO_MANIFEST))
         await store.notify_watchers()
@@ -286,7 +286,8 @@ async def test_what_was_broken_off_goes_on_where_it_was(peers: Peers, tmp_path: 
         async with asyncio.timeout(10):
             await peers.fetcher.ensure_image(image)
         assert peers.ours.pinned_digests() == [image]
-        # Config and manifest are a piece each; what was under way at the break comes again.
+        # The config and manifest add one piece each. Pieces in flight at the interruption are sent
+        # again.
         assert 42 <= peers.reads.total() <= 42 + 8
     finally:
         await peers.stop()
@@ -321,7 +322,7 @@ async def test_a_disk_that_becomes_full_does_not_cost_what_was_taken(
 async def test_fetch_succeeds_after_last_moment_cancel(
     peers: Peers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """What is checked and put in its place by a thread is so whoever waits for it."""
+    """The thread that verifies and moves a blob finishes even if the download is cancelled."""
     await peers.start()
     adopt, calls = Layout.adopt_partial, list[str]()
     reached, go_on, done = threading.Event(), threading.Event(), threading.Event()
@@ -379,7 +380,7 @@ async def test_blob_can_complete_during_garbage_collection(
 
 
 def damage(store: ImageStore, blob: str) -> None:
-    """One bit of its second MiB is another by now."""
+    """Flip one bit in the second MiB of a blob."""
     with store.layout.blob_path(blob).open("rb+") as file:
         file.seek((1 << 20) + 5)
         (byte,) = file.read(1)

@@ -1,4 +1,4 @@
-"""A node reads the name of an image as the managers do that let it in."""
+"""Tests that nodes and managers parse image references in the same way."""
 
 from __future__ import annotations
 

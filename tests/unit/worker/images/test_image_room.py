@@ -1,4 +1,4 @@
-"""A disk that is too small, and what is left behind on it."""
+"""Tests for image operations on a full disk, and for the cleanup afterwards."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ pytestmark = pytest.mark.skipif(
 
 @pytest.fixture
 def small(tmp_path: Path) -> Iterator[Path]:
-    """A disk of 40 MiB, of which a tenth stays free."""
+    """Mount a 40 MiB file system, of which the image store keeps a tenth free."""
     disk = tmp_path / "small"
     disk.mkdir()
     subprocess.run(["mount", "-t", "tmpfs", "-o", "size=40m", "tmpfs", disk], check=True)
@@ -88,7 +88,7 @@ async def test_an_upload_that_would_fill_the_disk_is_refused_before(store: Image
 async def test_a_node_lives_while_the_files_of_a_build_are_removed(
     store: ImageStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """After five silent seconds its tasks would go to others."""
+    """If cleanup blocked heartbeats for five seconds, the node's tasks would be rescheduled."""
     lives = threading.Event()
     waited: list[bool] = []
     remove = shutil.rmtree
@@ -105,7 +105,7 @@ async def test_a_node_lives_while_the_files_of_a_build_are_removed(
 
 
 async def test_without_root_folders_that_are_only_read_are_removed_too() -> None:
-    """As those of Go's modules, in a build's context."""
+    """A build context can contain read-only directories, such as Go's module cache."""
     with tempfile.TemporaryDirectory() as place:
         os.chown(place, _NOBODY, _NOBODY)
         os.seteuid(_NOBODY)
@@ -125,7 +125,7 @@ async def test_an_upload_of_unknown_size_leaves_room_and_no_file(store: ImageSto
         target = folder / "a"
         with pytest.raises(NoRoom, match="This node's disk has no room for the build context"):
             await store.spool_upload(portions(100), target, 0, "the build context")
-        # What it is made into would have had as much again.
+        # The upload stops at half the free space, because importing it needs a second copy.
         assert 15 * MIB < target.stat().st_size < 20 * MIB
     assert files(store.layout.directory) == []
 
@@ -133,7 +133,7 @@ async def test_an_upload_of_unknown_size_leaves_room_and_no_file(store: ImageSto
 async def test_an_archive_that_would_fill_the_disk_is_not_begun(
     store: ImageStore, tmp_path: Path
 ) -> None:
-    """As `image save` makes one, and an engine is given one before a task starts."""
+    """Archives are written by `image save`, and to load an image into Docker."""
     write_archive(tmp_path / "big.tar", "big:1", [Entry("big", os.urandom(20 * MIB))], {})
     (image,) = await store.load(tmp_path / "big.tar")
     async with store.scratch_dir() as folder:
@@ -202,7 +202,7 @@ async def test_what_becomes_larger_than_the_disk_leaves_nothing(
 async def test_a_layer_larger_than_its_room_leaves_nothing(
     store: ImageStore, tmp_path: Path
 ) -> None:
-    """It begins to be copied in, from another disk: what of it is here goes again."""
+    """Blobs that were copied before the disk filled up are removed again."""
     layers = [Entry("big", os.urandom(25 * MIB))]
     write_archive(tmp_path / "a.tar", "big:1", layers, {})
     taken = store.layout.directory / "taken"
@@ -237,7 +237,7 @@ def unasked(address: str, node_id: str) -> grpc.aio.Channel:
 
 
 def leave(layout: Layout, content: bytes, age_s: float = 0.0) -> str:
-    """Half of a blob, as an attempt leaves it."""
+    """Create a partial blob like the one that an interrupted download leaves."""
     digest = f"sha256:{hashlib.sha256(content).hexdigest()}"
     path = layout.partial_path(digest)
     path.parent.mkdir(parents=True, exist_ok=True)

@@ -1,4 +1,4 @@
-"""What skopeo says of registries, and what a user is told."""
+"""Tests for translating skopeo's errors into messages for users."""
 
 from __future__ import annotations
 
@@ -59,7 +59,7 @@ async def test_pull_that_fills_disk_is_aborted_and_cleaned_up(
     program, folder = tmp_path / "bin" / "skopeo", tmp_path / "scratch"
     program.parent.mkdir()
     folder.mkdir()
-    # It lays layers aside before it knows how large they are.
+    # Like skopeo, this fake writes layers to its temporary directory without checking their size.
     program.write_text('#!/bin/sh\n[ "$1" = --tmpdir ] && echo layer > "$2/blob"\nexec sleep 60\n')
     program.chmod(0o755)
     monkeypatch.setenv("PATH", f"{program.parent}:{os.environ['PATH']}")

@@ -1,4 +1,4 @@
-"""A task as the engine's container configuration, and what the engine says back."""
+"""Tests for building Docker's container configuration and parsing its responses."""
 
 from __future__ import annotations
 
@@ -81,7 +81,7 @@ def test_every_field_is_handed_on():
 
 
 def test_a_volume_with_a_name_is_labelled_as_this_clusters():
-    """By it the others of an engine are left alone."""
+    """The cluster label keeps us from touching Docker volumes that belong to others."""
     labels = {"swarm.cluster.id": "not this one", "of": "web"}
     mounts = (Mount("volume", "/v", "data", volume_labels=labels), Mount("volume", "/w"))
     run = TaskRun("t1", "web.1.t1", "nginx", mounts=mounts)
@@ -160,7 +160,7 @@ def test_a_terminals_log_has_no_frames():
 
 
 def test_endless_terminal_line_arrives_in_chunks():
-    """As `top` does: it would grow in memory, and be too large for a message."""
+    """Output without newlines, as from `top`, must not be buffered without limit."""
     parser = LogParser(True)
     shown = parser.feed(STAMP)
     for _ in range(100):

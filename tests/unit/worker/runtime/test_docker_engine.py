@@ -1,4 +1,4 @@
-"""The docker runtime with an engine that has many tasks, or goes away at a bad moment."""
+"""Tests for the docker runtime with many tasks and with dropped connections."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from swarm.worker.runtime.port import Identity, RuntimeFailed, TaskRun
 
 
 class Engine:
-    """What of the Engine API a task's life needs. `breaks`: it goes away while it starts one."""
+    """A minimal fake of the Docker Engine API, which disconnects during a start if `breaks`."""
 
     def __init__(self) -> None:
         self.states: dict[str, str] = {}
@@ -141,7 +141,7 @@ async def test_what_an_engine_started_before_it_went_away_has_started(
 async def test_cancelled_prepare_still_tracks_container(
     engine: Engine, runtime: DockerRuntime
 ) -> None:
-    """Nobody wants the task any more while the engine makes its container."""
+    """The task is cancelled while Docker is still creating its container."""
     preparing = asyncio.create_task(runtime.prepare(TaskRun("t1", "t1", "image")))
     await engine.made.wait()
     preparing.cancel()
@@ -185,7 +185,7 @@ async def test_only_volumes_on_local_disk_are_reported(
         a_volume("ours", "cluster"),
         a_volume("folder", type="none", o="bind,rw", device=str(tmp_path)),
         a_volume("partition", type="ext4", device="/dev/sdb1"),
-        # What follows is somebody else's, or can be reached from elsewhere.
+        # The remaining volumes belong to someone else or aren't on the local disk.
         a_volume("0" * 64),
         a_volume("theirs", "another"),
         a_volume("plugin", driver="rexray"),
@@ -200,7 +200,7 @@ async def test_only_volumes_on_local_disk_are_reported(
 async def test_another_clusters_volume_is_told_of_once_a_task_has_it(
     engine: Engine, runtime: DockerRuntime
 ) -> None:
-    """A cluster was created again: the engine can't change the labels of what was there before."""
+    """A recreated cluster must track its old volumes, because Docker can't relabel them."""
     engine.volumes = [a_volume("db", "before"), a_volume("db2", "before")]
     assert await runtime.volumes.on_disk() == []
     assert [volume.name for volume in await runtime.volumes.on_disk(["db"])] == ["db"]

@@ -1,4 +1,4 @@
-"""Connections to an engine that carry stdio."""
+"""Tests for the Docker connections that carry standard streams."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The runtime in memory does what the port says."""
+"""Tests that the fake runtime follows the `Runtime` interface."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def fake() -> FakeRuntime:
 
 
 def as_port(fake: FakeRuntime) -> Runtime:
-    return fake  # the type checker compares it with the port
+    return fake  # The type checker verifies that FakeRuntime implements Runtime.
 
 
 async def test_life_and_restart(fake: FakeRuntime):

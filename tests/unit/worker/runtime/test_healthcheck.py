@@ -1,4 +1,4 @@
-"""When a health check runs and what its results mean."""
+"""Tests for scheduling health checks and interpreting their results."""
 
 from __future__ import annotations
 
@@ -70,7 +70,7 @@ def test_after_the_start_period_failures_count():
 
 
 async def test_slow_check_from_start_period_does_not_count():
-    """One that hangs, while the service is not up yet."""
+    """A check that begins in the start period doesn't count, even if it fails afterwards."""
     checks = 0
 
     async def slow(_: tuple[str, ...]) -> tuple[int, bytes]:
@@ -92,7 +92,7 @@ async def test_slow_check_from_start_period_does_not_count():
 
 
 async def test_a_check_that_hangs_is_ended_with_all_that_it_began(tmp_path: Path):
-    """Also what has a session of its own and holds its output open."""
+    """Children of the check are killed too, even if they run in their own session."""
     script = f"setsid sh -c 'echo $$ > {tmp_path}/pid; exec sleep 60' & wait"
     fifo = tmp_path / "pid"
     os.mkfifo(fifo)
@@ -109,7 +109,7 @@ async def test_a_check_that_hangs_is_ended_with_all_that_it_began(tmp_path: Path
 
 
 async def test_adopted_task_is_checked_immediately():
-    """And not after another interval, in which nobody would be sent to it."""
+    """Waiting another interval after an agent restart would keep traffic away from the task."""
 
     async def works(_: tuple[str, ...]) -> tuple[int, bytes]:
         return 0, b""

@@ -1,4 +1,4 @@
-"""Reading and writing a task's log: tail, since, rotation, torn records, follow."""
+"""Tests for task log files, including tail, since, follow, rotation and partial records."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def numbers(lines: list[LogLine]) -> list[int]:
 def test_lines_are_cut_at_newlines_and_the_rest_is_kept():
     lines = LineSplitter(b"e")
     assert lines.feed(b"a\nb", 1) == b"1 e F a\n"
-    # By its time each can be told from the others.
+    # Lines that arrive together get distinct timestamps.
     assert lines.feed(b"c\n\n", 2) == b"2 e F bc\n3 e F \n"
     assert lines.feed(b"end", 4) == b""
     assert lines.flush(5) == b"5 e P end\n"

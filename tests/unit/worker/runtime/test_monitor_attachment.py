@@ -1,4 +1,4 @@
-"""The agent's side of a monitor's socket."""
+"""Tests for the agent's connection to a monitor's attach socket."""
 
 from __future__ import annotations
 

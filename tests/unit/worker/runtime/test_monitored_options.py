@@ -1,4 +1,4 @@
-"""Log options as Docker spells them."""
+"""Tests for parsing Docker's log options."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Monitors at bad moments: killed while they start a task, and on a full disk."""
+"""Tests for monitor processes that are killed or run out of disk space."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ async def test_killing_monitor_during_start_kills_task(tmp_path: Path) -> None:
     os.mkfifo(fifo)
 
     async def launch() -> dict[str, Any]:
-        """An OCI runtime that says who it is, and takes its time."""
+        """Return launch settings for a fake OCI runtime that reports its PID and then hangs."""
         return {
             "kind": "oci",
             "argv": ["/bin/sh", "-c", f"echo $$ > {fifo}; exec sleep 60"],
@@ -70,7 +70,7 @@ async def test_killing_monitor_during_start_kills_task(tmp_path: Path) -> None:
 async def test_late_monitor_does_not_start_cancelled_task(
     tmp_path: Path,
 ) -> None:
-    """One that an agent launched that was killed at once."""
+    """The monitor was launched by an agent that crashed immediately afterwards."""
 
     async def nothing(_: TaskDir) -> None: ...
 
@@ -180,7 +180,7 @@ async def test_an_agent_ends_though_a_task_is_slow_to_start(tmp_path: Path) -> N
 
 
 async def test_task_stops_gracefully_on_machine_shutdown(tmp_path: Path) -> None:
-    """SIGTERM goes to all processes then."""
+    """When the machine shuts down, the task and its monitor both receive SIGTERM."""
     runtime = ProcessRuntime(tmp_path)
     script = "trap 'sleep 0.3; echo bye; exit 7' TERM; echo up; while :; do sleep 0.1; done"
     await runtime.prepare(TaskRun("t1", "t1", "", command=("sh", "-c", script)))
@@ -221,10 +221,11 @@ async def test_a_start_says_which_limit_a_process_may_not_have(tmp_path: Path) -
 def test_a_start_says_that_the_oom_score_may_not_be_lowered(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """As where swarmd does not run as root."""
+    """Simulate the permission error that swarmd gets when it isn't running as root."""
 
     def refuse(*_: object) -> None:
-        raise PermissionError(errno.EACCES, "Permission denied")  # as at a write: it names no file
+        # Like an error from write(), this one has no file name.
+        raise PermissionError(errno.EACCES, "Permission denied")
 
     monkeypatch.setattr(start, "open", refuse, raising=False)
     with pytest.raises(start.StartError, match="OOM score adjustment of -900"):
@@ -286,7 +287,7 @@ def test_log_recovers_after_rotation_on_full_disk(
     with monkeypatch.context() as patched:
         patched.setattr(os, "open", full)
         log.append(b"two\n")
-    # Whoever opens a file now must not get a number that the log still takes for its own.
+    # The log must not keep using a file descriptor that another file has reused.
     with (tmp_path / "other").open("w") as other:
         log.append(b"six\n")
         log.close()

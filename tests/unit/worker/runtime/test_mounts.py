@@ -1,4 +1,4 @@
-"""Which volumes a task's container gets, and whose the anonymous ones are."""
+"""Tests for a container's mounts and the naming of anonymous volumes."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Commands in a task that are children of the agent: what they get, and how they end."""
+"""Tests for `exec` commands that run as child processes of the agent."""
 
 from __future__ import annotations
 
@@ -21,19 +21,18 @@ async def started(*argv: str, tty: bool = False, control: bool = True) -> Subpro
 
 
 async def test_relayed_terminal_is_raw_from_the_start() -> None:
-    """`runc exec` has one of its own in the container, and makes ours raw a moment late: lines
-    ended twice, and what was typed was there twice."""
+    """runc switches to raw mode too late, which used to double line endings and echoed input."""
     process = await started("echo", "a", tty=True, control=False)
     assert b"".join([line.data async for line in process.output()]) == b"a\n"
     await process.close()
 
 
 async def test_input_is_not_written_to_reused_descriptor() -> None:
-    """Its descriptor is the next file's that the agent opens, as its database's."""
+    """A closed terminal's descriptor may be reused for another file, such as the database."""
     process = await started("sleep", "60", tty=True)
     terminal = process._terminal  # pyright: ignore[reportPrivateUsage]
     typing = asyncio.create_task(process.write(b"typed\n" * 100_000))
-    await asyncio.sleep(0.2)  # it has not taken all
+    await asyncio.sleep(0.2)  # Give the write time to fill the terminal's buffer.
     assert not typing.done()
     typing.cancel()
     await asyncio.gather(typing, return_exceptions=True)
@@ -53,7 +52,7 @@ async def test_input_is_not_written_to_reused_descriptor() -> None:
 
 
 async def test_who_gets_the_terminals_descriptor_next_hears_what_comes() -> None:
-    """Who leaves while a command writes stops reading only after it is closed."""
+    """A reader that stops after `close` must not unregister a reused file descriptor."""
     process = await started("yes", tty=True)
     terminal = process._terminal  # pyright: ignore[reportPrivateUsage]
     assert terminal is not None
@@ -80,7 +79,7 @@ async def test_who_gets_the_terminals_descriptor_next_hears_what_comes() -> None
 async def test_closing_terminal_ends_command_of_other_user(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """As `sudo` does, where swarmd is not root."""
+    """Simulate a command that became root through sudo while swarmd is unprivileged."""
 
     def refuse(_pid: int, _number: int) -> None:
         raise PermissionError
@@ -96,7 +95,7 @@ async def test_closing_terminal_ends_command_of_other_user(
 
 
 async def test_pipes_of_a_command_at_a_terminal_break_as_anywhere() -> None:
-    """Python ignores SIGPIPE, and who is begun by it inherits that: `yes | head` complains."""
+    """Commands must not inherit Python's ignored SIGPIPE, or `yes | head` prints an error."""
     for tty in (False, True):
         process = await started("grep", "SigIgn", "/proc/self/status", tty=tty)
         said = b"".join([line.data async for line in process.output()])

@@ -1,4 +1,4 @@
-"""Files of tasks in memory: theirs alone while they are there, and gone with them."""
+"""Tests that a task's secrets and configs are private and are removed with the task."""
 
 from __future__ import annotations
 

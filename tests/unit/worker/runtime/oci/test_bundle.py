@@ -1,4 +1,4 @@
-"""What is on disk for a container, when it is made at a bad moment."""
+"""Tests for creating OCI bundles and volumes despite crashes and concurrent tasks."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ RUN = TaskRun("t1", "t1", "image", mounts=(Mount("volume", "/data", "things"),))
 
 @pytest.fixture(autouse=True)
 def _no_mounts(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A root is what the lowest layer has; owners stay as they are."""
+    """Replace the overlay mount with a copy of the lowest layer, and disable chown."""
 
     def copy(target: Path, layers: list[Path], upper: Path, work: Path) -> None:
         del upper, work
@@ -75,7 +75,7 @@ def test_next_task_fills_volume_after_disk_was_full(
 
 
 def test_volume_is_renamed_only_after_sync(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Else a database could find its folder after a power cut, with all files empty."""
+    """Without the sync, a power failure could leave a volume whose files are all empty."""
     synced: list[list[str]] = []
 
     def sync(folder: Path) -> None:

@@ -1,4 +1,4 @@
-"""Control groups on disk."""
+"""Tests for the handling of containers' cgroup directories."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A task and its image as an OCI runtime configuration; users; references."""
+"""Tests for the OCI runtime configuration, user lookup and image references."""
 
 from __future__ import annotations
 
@@ -98,7 +98,7 @@ def test_capabilities_added_and_dropped():
 
 
 def test_no_capability_is_given_that_swarmd_lacks():
-    # As its systemd unit leaves them: without SYS_MODULE, bit 16.
+    # swarmd's systemd unit drops SYS_MODULE, which is bit 16.
     ours = capabilities_of("Name:\tpython\nCapPrm:\t000001fffffeffff\nCapEff:\t0\n")
     place = HostSetup("/r", "/swarm-x", "", "host", [], ours)
 
@@ -121,7 +121,7 @@ def test_calls_are_denied_unless_their_capability_is_given():
     assert {"mount", "keyctl", "clone3"} <= denied(run())
     assert "mount" not in denied(run(cap_add=("SYS_ADMIN",)))
     assert "keyctl" in denied(run(cap_add=("SYS_ADMIN",)))
-    # A time server, a tool that measures.
+    # Time servers and profilers need these system calls.
     assert {"clock_settime", "clock_adjtime", "bpf"} <= denied(run())
     assert not {"clock_settime", "clock_adjtime"} & denied(run(cap_add=("SYS_TIME",)))
     assert "bpf" not in denied(run(cap_add=("BPF",)))
@@ -259,7 +259,7 @@ def test_resolv_conf_names_whom_systemd_resolved_asks(tmp_path: Path):
     stub.write_text("nameserver\t127.0.0.53\noptions edns0\n")
     asked.write_text("nameserver\t9.9.9.9\nsearch a.example\n")
     assert resolv_conf(run(), stub, asked) == "nameserver 9.9.9.9\nsearch a.example\n"
-    # As in a container of Docker's, where the one server is at 127.0.0.11: the agent can ask it.
+    # If the host has only a loopback name server, as inside Docker, containers use the agent's.
     assert resolv_conf(run(), stub, tmp_path / "none") == "options edns0\nnameserver 198.18.0.1\n"
     assert resolv_conf(run(), asked, stub) == "nameserver 9.9.9.9\nsearch a.example\n"
     assert resolv_conf(run(dns=("1.1.1.1",)), asked) == "search a.example\nnameserver 1.1.1.1\n"

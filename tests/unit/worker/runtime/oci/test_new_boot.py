@@ -1,4 +1,4 @@
-"""Containers that were there before the machine was started anew."""
+"""Tests for containers that were created before the last reboot."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from swarm.worker.runtime.port import Identity
 
 
 async def test_whoever_has_the_pid_of_a_container_by_now_is_left_alone(tmp_path: Path) -> None:
-    """An OCI runtime would take them for it where they started as long after the boot."""
+    """After a reboot, runc can mistake a process with the same PID for the container."""
     program = tmp_path / "runc"
     program.write_text(f'#!/bin/sh\necho "$@" >>{tmp_path}/asked\n')
     program.chmod(0o755)

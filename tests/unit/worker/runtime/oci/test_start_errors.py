@@ -1,4 +1,4 @@
-"""What runc and crun say of a container that does not start, in Docker's words."""
+"""Tests for translating runc's and crun's start errors into Docker's messages."""
 
 import pytest
 

@@ -1,5 +1,4 @@
-"""Which addresses containers get beside the networks that a machine knows already, and their way
-out of it."""
+"""Tests for choosing a free container subnet and maintaining its NAT rules."""
 
 from __future__ import annotations
 
@@ -16,7 +15,7 @@ from swarm.worker.runtime.port import Identity, RuntimeFailed
 
 @pytest.fixture
 def routes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> list[str]:
-    """Of a machine on which `ip` and `nft` do nothing."""
+    """Stub out `ip` and `nft`, and return the fake machine's list of routes."""
     known = ["default", "192.168.1.0/24"]
 
     async def run(*command: str, stdin: str = "") -> str:

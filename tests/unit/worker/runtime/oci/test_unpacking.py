@@ -1,4 +1,4 @@
-"""Layers that nobody waits for any more while they are unpacked."""
+"""Tests for layer unpacking that is cancelled or interrupted."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def an_image(layout: Layout) -> StoredImage:
 async def test_who_gives_up_leaves_no_program_that_goes_on_unpacking(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The next one would find its files under its own."""
+    """A leftover unpacker would write into the directory of the next attempt."""
     fifo, program = tmp_path / "pid", tmp_path / "unpack.py"
     os.mkfifo(fifo)
     program.write_text(
@@ -50,7 +50,7 @@ async def test_who_gives_up_leaves_no_program_that_goes_on_unpacking(
 async def test_a_full_disk_is_no_fault_of_the_image(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Who is refused an image looks through all of it for what is damaged."""
+    """A full disk must not be reported as a bad image, which would trigger a scan for damage."""
     archive = io.BytesIO()
     with tarfile.open(fileobj=archive, mode="w") as tar:
         tar.addfile(tarfile.TarInfo("file"), io.BytesIO())
@@ -84,7 +84,7 @@ async def test_a_layer_that_a_power_cut_left_half_is_unpacked_again(
     images = OciImages(tmp_path, lambda: {driver.layer_name(image.digest)}, layout)
 
     async def after_a_power_cut(boot: str) -> bytes:
-        """What a task finds."""
+        """Return the file content that a task sees after booting with the given boot ID."""
         monkeypatch.setattr(driver, "boot_id", lambda: boot)
         (layer,) = await images.unpack_layers(image)
         found = (layer / "file").read_bytes()

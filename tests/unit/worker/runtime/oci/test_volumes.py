@@ -1,4 +1,4 @@
-"""Which volumes a node shows as the swarm's, and which it removes."""
+"""Tests for listing and removing the oci runtime's volumes."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def mount(name: str, **labels: str) -> Mount:
 
 
 def made(volumes: OciVolumes, *mounts: Mount) -> None:
-    """As a task's container makes them."""
+    """Create volumes in the same way as preparing a container does."""
     volumes.claim(mounts)
     for one in mounts:
         folder = volumes.directory / one.source
@@ -36,7 +36,7 @@ def left(folder: Path) -> list[str]:
 
 
 async def test_a_volume_is_the_swarms_whose_task_had_it_last(tmp_path: Path) -> None:
-    """After `swarmctl leave` and `init`, what the old swarm's tasks wrote is nobody's to prune."""
+    """After `swarmctl leave` and `init`, the new cluster must not prune the old one's data."""
     old, new = (OciVolumes(tmp_path, cluster, dict) for cluster in ("old", "new"))
     made(old, mount("db", of="old"), mount("logs"))
     assert await new.list() == []
@@ -88,7 +88,7 @@ async def test_what_an_agent_was_killed_in_removing_goes_with_the_next(tmp_path:
 async def test_what_is_free_goes_at_once_however_long_others_take(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A service that names the second while the first is deleted finds it, or finds it gone."""
+    """A volume that is queued for deletion must already be invisible to new tasks."""
     begun, go_on = threading.Event(), threading.Event()
 
     def slow(folder: Path) -> None:
@@ -104,7 +104,7 @@ async def test_what_is_free_goes_at_once_however_long_others_take(
     await asyncio.to_thread(begun.wait, 10)
     assert await volumes.list() == []
     for one in removing:
-        one.cancel()  # the manager that asked has waited long enough
+        one.cancel()  # Simulate a timeout of the manager's request.
     go_on.set()
     await asyncio.gather(*volumes._deleting)
     assert left(tmp_path) == []
@@ -117,7 +117,7 @@ async def test_nothing_but_volumes_is_removed(tmp_path: Path, name: str) -> None
 
 
 async def test_a_node_that_joins_its_swarm_again_has_its_volumes(tmp_path: Path) -> None:
-    """What the daemon keeps when it leaves is what the next agent finds."""
+    """Volumes survive leaving the cluster, so the next agent finds them again."""
     state = StateFolder(tmp_path)
     slot = {
         "com.docker.volume.anonymous": "",
@@ -137,7 +137,7 @@ async def test_a_node_that_joins_its_swarm_again_has_its_volumes(tmp_path: Path)
 async def test_record_without_volume_is_ignored(
     tmp_path: Path,
 ) -> None:
-    """The record comes first. The node lost power before the volume was there."""
+    """Simulate a power failure between writing a volume's record and creating its folder."""
     volumes = OciVolumes(tmp_path, "c", dict)
     volumes.claim([mount("db", of="before")])
     assert await volumes.on_disk() == []
