@@ -1,6 +1,6 @@
-"""swarmctl's process: the program that is installed, and `python -m swarm.cli`.
+"""The entry point of `swarmctl` and `python -m swarm.cli`.
 
-Ctrl-C while Python still loads, before anybody is there to say it in a line, ends it in silence.
+If the user presses Ctrl-C while modules are still loading, the process exits without a traceback.
 """
 
 from __future__ import annotations
@@ -11,11 +11,11 @@ import sys
 from collections.abc import Sequence
 
 _CAUGHT = signal.getsignal(signal.SIGINT)
-if _CAUGHT is signal.default_int_handler:  # not where it is ignored, as in a shell's background
+if _CAUGHT is signal.default_int_handler:  # background jobs keep ignoring SIGINT
     signal.signal(signal.SIGINT, signal.SIG_DFL)
 
 
-# gRPC reads it when it is imported. Its log lines about failed handshakes are for its developers.
+# Hide gRPC's log lines about failed handshakes. This must be set before gRPC is imported.
 os.environ.setdefault("GRPC_VERBOSITY", "ERROR")
 
 

@@ -1,4 +1,4 @@
-"""`swarmctl events`: what happens in the swarm, as it happens."""
+"""`swarmctl events`: streams cluster events in real time."""
 
 from __future__ import annotations
 
@@ -63,7 +63,6 @@ def events(
 
 
 def _parse_format(format: str | None) -> Template | str | None:  # noqa: A002
-    """Raises CliError."""
     if not format:
         return None
     if format == "json":
@@ -75,7 +74,7 @@ def _parse_format(format: str | None) -> Template | str | None:  # noqa: A002
 
 
 def kinds_of(filters: Mapping[str, Sequence[str]]) -> Sequence[str]:
-    """Raises CliError."""
+    """Return the values of the `type` filter. Raise CliError if a type is unknown."""
     kinds = filters.get("type", ())
     for kind in kinds:
         if kind not in KINDS:
@@ -84,7 +83,7 @@ def kinds_of(filters: Mapping[str, Sequence[str]]) -> Sequence[str]:
 
 
 def follow_events(client: Client, request: api.EventsRequest) -> Iterator[api.ClusterEvent]:
-    """Where a manager is lost the next one goes on after the last event."""
+    """Yield cluster events, and warn on stderr if older events are no longer stored."""
     for answer in client.cluster.events(request):
         if answer.missed:
             click.echo("Warning: some earlier events are no longer stored.", err=True)
@@ -96,12 +95,15 @@ def matches_filters(event: api.ClusterEvent, filters: Mapping[str, Sequence[str]
     if (actions and event.action not in actions) or (scopes and "swarm" not in scopes):
         return False
     if filters.get("label"):
-        return False  # no event of a swarm carries labels
+        return False  # cluster events have no labels
     return all(_is_about(event, kind, filters[kind]) for kind in KINDS if kind in filters)
 
 
 def _is_about(event: api.ClusterEvent, kind: str, references: Iterable[str]) -> bool:
-    """Of the object itself; a task's also of its service and of its node."""
+    """Return True if the event concerns one of the referenced objects.
+
+    A task event also concerns the task's service and node.
+    """
     attributes = event.attributes
     known = [event.id, attributes.get("name", "")] if event.kind == kind else []
     if event.kind == "task" and kind in ("service", "node"):
@@ -110,7 +112,7 @@ def _is_about(event: api.ClusterEvent, kind: str, references: Iterable[str]) -> 
 
 
 def event_to_json(event: api.ClusterEvent) -> Json:
-    """As the Engine API writes it."""
+    """Convert an event to the Engine API's JSON."""
     return {
         "Type": event.kind,
         "Action": event.action,
@@ -128,11 +130,10 @@ def _format_event(event: api.ClusterEvent) -> str:
 
 
 def _render_event(template: Template | str, event: api.ClusterEvent) -> str:
-    """Raises CliError."""
     shown = event_to_json(event)
     if isinstance(template, str):
         return to_json(shown)
-    # A template calls them by the names that they have in Docker's program, `json .` as above.
+    # Templates use the field names of Docker's Go struct, which differ from the JSON keys.
     fields = {"Scope": shown["scope"], "Time": shown["time"], "TimeNano": shown["timeNano"]}
     try:
         return template.render(shown, strict=True, absent=fields)

@@ -1,4 +1,4 @@
-"""`swarmctl explain`: why a task is where it is, or nowhere, and why it fails."""
+"""`swarmctl explain`: shows why a task was placed on its node, is pending or keeps failing."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from swarm.model.units import (
 
 _LOG_LINES = 5
 _LOG_LINE_LETTERS_MAX = 1000
-# Slots whose last lines are fetched.
+# Logs are fetched for at most this many failing slots.
 _LOGS_MAX = 3
 
 
@@ -139,7 +139,7 @@ def _failure_lines(slot: api.FailingSlot) -> Iterable[str]:
 
 
 def _last_lines(client: Client, task_id: str) -> list[str]:
-    """Of the attempt's log. Where it can't be had, that is said in its stead."""
+    """Return the last lines of a task's log, or the reason why the log is unavailable."""
     request = api.ServiceLogsRequest(
         references=[task_id], options=api.LogOptions(tail=_LOG_LINES, stdout=True, stderr=True)
     )

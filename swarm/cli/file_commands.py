@@ -1,4 +1,4 @@
-"""The verbs that `swarmctl secret` and `swarmctl config` share."""
+"""`swarmctl secret` and `swarmctl config`, which have the same subcommands."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ from swarm.client import Client
 from swarm.model.units import human_duration
 
 FILTERS = ("id", "label", "name")
-# More than any may have: the managers say how much that is.
+# This exceeds the size limit of secrets and configs, so the manager reports oversized files.
 _READ_BYTES_MAX = 1 << 20
 
 
@@ -131,7 +131,7 @@ def add_verbs(group: DockerGroup, noun: FileNoun) -> None:
 
 
 def _read_content(name: str) -> bytes:
-    """Raises CliError."""
+    """Read a file, or stdin if `name` is "-"."""
     if name == "-":
         return sys.stdin.buffer.read(_READ_BYTES_MAX)
     try:
@@ -172,7 +172,6 @@ def _ago(at_ns: int) -> str:
 
 
 def matches_filters(row: api.Secret | api.Config, filters: Mapping[str, Sequence[str]]) -> bool:
-    """Do all filters of `ls` let it through?"""
     for key, value in (("id", row.id), ("name", row.spec.annotations.name)):
         wanted = filters.get(key, ())
         if wanted and not value.startswith(tuple(wanted)):

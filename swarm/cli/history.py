@@ -1,4 +1,4 @@
-"""`swarmctl history`: who changed what, and when."""
+"""`swarmctl history`: lists a service's revisions with their authors and changes."""
 
 from __future__ import annotations
 
@@ -63,7 +63,7 @@ def service(
 
 
 def _revision_rows(answer: api.ServiceHistoryResponse, now_ns: int) -> list[dict[str, object]]:
-    """Newest first."""
+    """Return one table row per revision, newest first."""
     rows: list[dict[str, object]] = []
     earlier: list[api.ServiceRevision] = []
     for row in answer.revisions:

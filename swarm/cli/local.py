@@ -1,4 +1,4 @@
-"""`swarmctl local`: a cluster on this machine, to try things on and to break."""
+"""`swarmctl local`: manages a test cluster on this machine and injects failures into it."""
 
 from __future__ import annotations
 
@@ -212,7 +212,7 @@ def _on_nodes(
     every: bool = False,
     running: bool = False,
 ) -> None:
-    """Print the name of each node that it was done to, as Docker does."""
+    """Apply `act` to the nodes under the cluster's lock, and print the names of those affected."""
     if every == bool(nodes):
         raise CliError("Give the names of the nodes, or --all.")
     with _as_cli_errors():

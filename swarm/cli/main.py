@@ -1,4 +1,4 @@
-"""swarmctl's entry point: the root of its commands, whose modules load when they are used."""
+"""swarmctl's root command. Subcommands are imported on first use."""
 
 from __future__ import annotations
 
@@ -230,13 +230,13 @@ def cli(
 
 
 def translate_error(error: Exception) -> CliError | None:
-    """What libraries raise, in words for the user."""
+    """Convert common OS and encoding errors to a CliError. Return None for other errors."""
     if isinstance(error, OSError) and error.filename is not None:
         return CliError(f"{error.filename}: {error.strerror}")
     if isinstance(error, OSError) and error.errno == errno.ENOSPC:
         return CliError("cannot write the output: the disk is full")
     if isinstance(error, UnicodeEncodeError) and error.encoding == "utf-8":
-        # The text itself may be a secret.
+        # Don't echo the argument, because it may be a secret.
         return CliError("An argument is not valid UTF-8.")
     return None
 

@@ -1,4 +1,4 @@
-"""Files that a user names: read at once and whole, or not at all; written in their place."""
+"""Safe reading and atomic writing of files named on the command line."""
 
 from __future__ import annotations
 
@@ -10,18 +10,20 @@ from typing import BinaryIO
 
 from swarm.cli.framework.errors import CliError
 
-# Far above what a compose file, a Dockerfile, a secret or a config may have.
+# This is far larger than any valid Compose file, Dockerfile, secret or config.
 BYTES_MAX = 8 << 20
 _OWN_DESCRIPTORS = ("/dev/fd/", "/proc/self/fd/", "/dev/stdin")
 
 
 def read(path: str | Path) -> bytes:
-    """Raises OSError, also for a device, a pipe that nobody may ever write to, and too much.
-    /dev/null is how one says that there is to be nothing in a file."""
+    """Return the content of a regular file or /dev/null.
+
+    Raise OSError for oversized files, and for devices and named pipes, which could block forever.
+    """
     with os.fdopen(os.open(path, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC), "rb") as file:
         status = os.fstat(file.fileno())
         mode = status.st_mode
-        # What a shell makes of <(COMMAND) is one of this process's own descriptors.
+        # Allow pipes from the shell's process substitution, <(COMMAND).
         if str(path).startswith(_OWN_DESCRIPTORS):
             os.set_blocking(file.fileno(), True)
         elif stat.S_ISDIR(mode):
@@ -32,8 +34,10 @@ def read(path: str | Path) -> bytes:
 
 
 def resolve_target(path: str | Path) -> Path:
-    """Where a new file has to go to be found at `path`. Raises OSError for a device and the like,
-    which are not to be replaced: /dev/null is everybody's."""
+    """Resolve symlinks in an output path.
+
+    Raise OSError if the path exists and isn't a regular file, so that /dev/null is never replaced.
+    """
     named = Path(path)
     if named.exists() and not named.is_file():
         raise OSError(errno.EINVAL, "it is not a regular file")
@@ -41,7 +45,7 @@ def resolve_target(path: str | Path) -> Path:
 
 
 def read_all(file: BinaryIO) -> bytes:
-    """Raises OSError where that is too much."""
+    """Read a file to its end. Raise OSError if it is larger than BYTES_MAX."""
     content = file.read(BYTES_MAX + 1)
     if len(content) > BYTES_MAX:
         raise OSError(errno.EFBIG, f"it is larger than {BYTES_MAX} bytes")
@@ -49,7 +53,7 @@ def read_all(file: BinaryIO) -> bytes:
 
 
 def write_atomically(path: Path, content: bytes, mode: int) -> None:
-    """Whole or not at all, never readable by more than `mode` says. Raises CliError."""
+    """Replace a file atomically. The new file has the permissions `mode` from the start."""
     fresh = path.with_name(f".{path.name}.new")
     try:
         fresh.unlink(missing_ok=True)

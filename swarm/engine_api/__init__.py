@@ -1,6 +1,6 @@
-"""Docker's Engine API for a swarm: what Docker's own clients ask on a socket, answered by managers.
+"""Serves Docker's Engine API for the cluster, so that Docker's own clients can control it.
 
-A module per noun says which questions it answers (`ROUTES`) and how; `server` does HTTP. An answer
-is worked out in a thread, with the client that all of swarmctl's commands use. JSON is that of
-`swarm.model.docker`.
+Each resource has a module that lists its handlers in `ROUTES`, and `server` handles HTTP. Handlers
+run in threads and call the managers through `swarm.client`. `swarm.model.docker` converts to and
+from JSON.
 """

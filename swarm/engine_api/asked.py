@@ -1,4 +1,4 @@
-"""One request of a Docker client, and what can be answered."""
+"""The request, response and route types that Engine API handlers use."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ Filters = dict[str, list[str]]
 
 @dataclass(frozen=True)
 class Request:
-    """`path`: the parts of it that vary, by their names in the route."""
+    """An Engine API request. `path` maps the route's placeholders to their values."""
 
     client: Client
     path: Mapping[str, str]
@@ -25,24 +25,25 @@ class Request:
     body: Json
 
     def get_bool(self, name: str) -> bool:
-        """As Docker reads a bool in a query."""
+        """Parse a boolean query parameter by Docker's rules."""
         return self.query.get(name, "").strip().lower() not in ("", "0", "no", "false", "none")
 
     def get_int(self, name: str) -> int:
-        """Raises ApiError."""
+        """Parse an unsigned 64-bit query parameter. Raise ApiError if it is missing or invalid."""
         text = self.query.get(name, "")
         if not (text.isascii() and text.isdigit()) or int(text[:20]) >= 2**64:
             raise ApiError(f"invalid {name} '{text}': it must be a whole number")
         return int(text)
 
     def get_limit(self, name: str) -> int | None:
-        """None for no limit, which clients write as 0, as -1 or not at all. Raises ApiError."""
+        """Parse a limit parameter. Return None for no limit, which is 0, -1 or a missing value."""
         return None if self.query.get(name, "") in ("", "-1") else self.get_int(name) or None
 
     def get_filters(self, allowed: Collection[str]) -> Filters:
-        """`{"name": ["web"]}`, or `{"name": {"web": true}}` as older clients write it.
+        """Parse the `filters` query parameter.
 
-        Raises ApiError, also for one that is not `allowed`: to leave it out would show too much.
+        Both `{"name": ["web"]}` and `{"name": {"web": true}}` are accepted. Raise ApiError for a
+        key that isn't in `allowed`, because ignoring it would return too many results.
         """
         text = self.query.get("filters", "")
         if not text:
@@ -72,7 +73,7 @@ def _filter_values(key: str, value: Any) -> list[str]:
 
 @dataclass(frozen=True)
 class Response:
-    """An answer with a status of its own."""
+    """A JSON response with an explicit HTTP status."""
 
     status: int
     content: Any = None
@@ -80,7 +81,7 @@ class Response:
 
 @dataclass(frozen=True)
 class Stream:
-    """An answer without a known end. `client` is its own, closed when nobody listens any more."""
+    """A streaming response. It owns `client`, which is closed when the caller disconnects."""
 
     client: Client
     content_type: str
@@ -89,7 +90,7 @@ class Stream:
 
 @dataclass(frozen=True)
 class Hijack:
-    """From here on the connection is `run`'s, which returns at its end. `client` is its own."""
+    """A response that hands the raw connection to `run`. `client` is closed when `run` returns."""
 
     client: Client
     content_type: str
@@ -97,12 +98,12 @@ class Hijack:
 
 
 class UnsupportedError(ApiError):
-    """What an engine does and a swarm does not, and what to do instead; one line."""
+    """The request works on a Docker engine but not on this cluster. It results in status 501."""
 
 
 @dataclass(frozen=True)
 class Route:
-    """`path` as aiohttp has it: "/services/{id}"."""
+    """Maps an HTTP method and an aiohttp path, such as "/services/{id}", to a handler."""
 
     method: str
     path: str

@@ -1,6 +1,7 @@
-"""/exec: commands in containers, as `docker exec` has them run.
+"""The /exec endpoints, which `docker exec` uses to run commands in containers.
 
-A client first says what is to be run, then takes the connection over for what is typed and written.
+A client first creates an exec instance. Starting it hijacks the connection for the command's input
+and output.
 """
 
 from __future__ import annotations
@@ -31,18 +32,18 @@ from swarm.model.docker.json_values import (
 )
 
 _READ_BYTES = 32 * 1024
-# Frames typed and not sent yet: then nothing more is read of the client.
+# Reading from the client pauses once this many input frames are waiting to be sent.
 _QUEUED_FRAMES_MAX = 4
-# A client asks for the exit code a moment after the end.
+# Finished instances are kept up to this limit, because clients fetch the exit code afterwards.
 _INSTANCES_MAX = 1000
 _DISCONNECT_POLL_S = 1.0
-# So long a client may take to close what has ended.
+# Seconds that a client gets to close its connection after the command exits.
 _CLOSE_TIMEOUT_S = 5.0
 _CANNOT_RUN = 126
 
 
 class ExecInstance:
-    """One that was asked for, before, while and after it runs."""
+    """The state of one `docker exec` command, from its creation until after it exits."""
 
     def __init__(self, task_id: str, command: api.ExecCommand) -> None:
         self.task_id = task_id
@@ -55,19 +56,19 @@ class ExecInstance:
         self._is_attached = threading.Event()
 
     def mark_started(self) -> None:
-        """Before `run` or `run_for`, which are for once. Raises ApiError."""
+        """Claim the instance before running it. Raise ApiError if it was already started."""
         if not self._started.acquire(blocking=False):
             raise ApiError("This command has already run. Create a new exec instance.")
 
     def resize(self, rows: int, columns: int) -> None:
-        """Of the client's terminal. It may be told before there is anybody to tell."""
+        """Record the client's terminal size, and forward it if the command is attached."""
         self._size = api.TerminalSize(rows=rows, columns=columns)
         if self._is_attached.is_set():
-            with suppress(queue.Full):  # there will be another
+            with suppress(queue.Full):  # the next resize will correct the size
                 self._input.put_nowait(api.AttachInput(size=self._size))
 
     def run_attached(self, client: Client, connection: socket.socket) -> None:
-        """To its end, or until who has the connection is gone. What goes wrong is said there."""
+        """Run the command until it exits or the client disconnects. Send errors to the client."""
         typing = threading.Thread(
             target=self._forward_stdin, args=(client, connection), daemon=True
         )
@@ -83,7 +84,7 @@ class ExecInstance:
             self._input = queue.Queue()
 
     def run(self, client: Client, connection: socket.socket | None = None) -> None:
-        """Raises CliError."""
+        """Run the command and record its exit code. Send its output to `connection`, if any."""
         self.is_running = True
         try:
             for output in client.tasks.attach(self._input_messages()):
@@ -96,7 +97,7 @@ class ExecInstance:
                     connection.sendall(self._encode_output(output))
         finally:
             self.is_running = False
-            # Or gRPC's thread would wait for requests for ever.
+            # End the input stream, or gRPC's thread would wait for requests forever.
             self._is_attached.set()
             with suppress(queue.Full):
                 self._input.put_nowait(None)
@@ -117,7 +118,10 @@ class ExecInstance:
             yield message
 
     def _forward_stdin(self, client: Client, connection: socket.socket) -> None:
-        """What the client sends. Its last word is no farewell: it may go on listening."""
+        """Forward the client's input.
+
+        After EOF, wait for the disconnect, because the client may still be reading output.
+        """
         with suppress(OSError):
             while data := connection.recv(_READ_BYTES):
                 self._queue_input(api.AttachInput(stdin=data), connection)
@@ -127,7 +131,7 @@ class ExecInstance:
         client.close()
 
     def _queue_input(self, message: api.AttachInput, connection: socket.socket) -> None:
-        """Once there is room. Raises OSError where the client is gone before."""
+        """Queue input, blocking while the queue is full. Raise OSError if the client leaves."""
         while True:
             try:
                 self._input.put(message, timeout=_DISCONNECT_POLL_S)
@@ -151,14 +155,17 @@ def _error_output(message: str) -> api.AttachOutput:
 
 
 def _is_closed(connection: socket.socket, within_s: float = 0.0) -> bool:
-    """Has the client, or this end, closed it altogether?"""
+    """Return True if the connection is closed in both directions."""
     waiting = select.poll()
-    waiting.register(connection, 0)  # POLLHUP, POLLERR and POLLNVAL are always told
+    waiting.register(connection, 0)  # poll always reports POLLHUP, POLLERR and POLLNVAL
     return bool(waiting.poll(within_s * 1000))
 
 
 def _close_gracefully(connection: socket.socket) -> None:
-    """Let the client read to the end: closed while it still types, it would lose the rest."""
+    """Half-close the connection and wait for the client to close its side.
+
+    Closing fully while the client is still sending would discard its unread output.
+    """
     with suppress(OSError):
         connection.shutdown(socket.SHUT_WR)
         _is_closed(connection, _CLOSE_TIMEOUT_S)
@@ -166,7 +173,7 @@ def _close_gracefully(connection: socket.socket) -> None:
 
 
 class ExecStore:
-    """Those that were asked for of late, by their ids."""
+    """Holds the most recent exec instances by ID."""
 
     def __init__(self) -> None:
         self._by_id: OrderedDict[str, ExecInstance] = OrderedDict()
@@ -179,7 +186,6 @@ class ExecStore:
         return command_id
 
     def get(self, command_id: str) -> ExecInstance:
-        """Raises NotFoundError."""
         try:
             return self._by_id[command_id]
         except KeyError:

@@ -1,4 +1,4 @@
-"""/containers: the running tasks of the whole swarm, as an engine would list its own."""
+"""The /containers endpoints, which present the tasks of the whole cluster as containers."""
 
 from __future__ import annotations
 
@@ -82,7 +82,7 @@ def _to_summary(view: api.TaskView, hostname: str) -> Json:
 
 
 def _labels_of(view: api.TaskView, hostname: str) -> dict[str, str]:
-    """With those by which Docker's engines mark the containers of a swarm."""
+    """Return the container's labels, plus those that Docker adds to swarm containers."""
     task = view.task
     return map_to_json(view.spec.task.container.labels) | {
         "com.docker.swarm.node.id": task.node_id,
@@ -99,19 +99,19 @@ def _name_of(task: api.Task) -> str:
 
 
 def _state_of(view: api.TaskView) -> str:
-    """Return Docker's word; "dead" if the container is on a node that is down."""
+    """Return Docker's state for a container. A running task on a down node is "dead"."""
     if view.task.status.state != api.TASK_STATE_RUNNING:
         return "exited"
     return "dead" if view.node_down else "running"
 
 
 def plain_reference(text: str) -> str:
-    """Of a name as `docker ps` shows it, SERVICE.SLOT.ID, the task's id."""
+    """Extract the task ID from a container name SERVICE.SLOT.ID. Return other text unchanged."""
     return text.rpartition(".")[2] if text.count(".") == 2 else text
 
 
 def get_task(client: Client, reference: str) -> api.TaskView:
-    """Raises CliError."""
+    """Return the task for a container's name or ID. Raise NotFoundError if there is none."""
     try:
         return client.tasks.get(plain_reference(reference))
     except NotFoundError:
@@ -149,7 +149,7 @@ def _kill_container(asked: Request) -> Response:
 
 
 def _stop_container(asked: Request) -> Response:
-    """What is to run is started anew by its service, as on an engine in a swarm of Docker's."""
+    """Stop a container. As in Docker Swarm, its service may then start a replacement."""
     task = container_task(asked.client, plain_reference(asked.path["id"]))
     container = get_task(asked.client, task.id).spec.task.container
     grace_ns = grace_of(container, _timeout_s(asked))
@@ -159,7 +159,7 @@ def _stop_container(asked: Request) -> Response:
 
 
 def _timeout_s(asked: Request) -> int | None:
-    """Raises ApiError."""
+    """Return the stop timeout in seconds, -1 for no limit, or None for the default."""
     match asked.query.get("t", ""):
         case "":
             return None

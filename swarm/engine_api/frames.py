@@ -1,15 +1,15 @@
-"""Output of two streams on one connection, as Docker's clients take it apart."""
+"""Docker's framing for sending stdout and stderr over one connection."""
 
 from __future__ import annotations
 
 import struct
 
-# The last: what went wrong here. Clients end with it.
+# The ERROR stream reports a server-side failure. Clients stop reading when they receive it.
 STDOUT, STDERR, ERROR = 1, 2, 3
 MULTIPLEXED = "application/vnd.docker.multiplexed-stream"
-# Of a terminal, where there is but one.
+# A terminal has a single output stream, so its output isn't framed.
 RAW = "application/vnd.docker.raw-stream"
-# Which of the two, and how many bytes follow.
+# A frame header holds the stream number and the payload length.
 _HEAD = struct.Struct(">B3xI")
 
 

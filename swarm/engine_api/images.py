@@ -1,4 +1,4 @@
-"""/images, and /distribution, which clients ask before they create a service."""
+"""The /images endpoints, and /distribution, which clients query before creating a service."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def _list_images(asked: Request) -> list[Json]:
 
 
 def _to_summary(pairs: list[tuple[api.Image, str]]) -> Json:
-    """One image, with those of its names that are asked for."""
+    """Build the list entry for one image, with the names that matched the filters."""
     image, names = pairs[0][0], [name for _, name in pairs if name]
     return {
         "Id": image.config_digest,
@@ -48,7 +48,10 @@ def _inspect_image(asked: Request) -> Any:
 
 
 def _inspect_distribution(asked: Request) -> Json:
-    """Of an image that the swarm has: for others the client says that no digest is recorded."""
+    """Return the digest and platform of an image that is stored in the cluster.
+
+    Other images get a 404, and Docker's client warns that it couldn't record the digest.
+    """
     image = _get(asked).image
     return {
         "Descriptor": {"mediaType": _MANIFEST, "digest": image.id, "size": size_of(image)},

@@ -1,4 +1,4 @@
-"""/services/{id}/logs and its like, and /events: answers that go on."""
+"""The streaming endpoints for logs and events."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def _task_logs(asked: Request) -> Stream:
 
 
 def _stream_logs(asked: Request, reference: str, service_id: str, spec: api.ServiceSpec) -> Stream:
-    """A terminal has but one stream, which clients take as it is."""
+    """Stream the logs of a service or task. The output is framed unless the container has a TTY."""
     query = asked.query
     options = log_options(query.get("since"), query.get("until"), query.get("tail", "all"))
     options.follow = asked.get_bool("follow")

@@ -1,7 +1,8 @@
-"""/networks, as far as stacks need them: services of a stack reach each other by name as it is.
+"""The minimal /networks endpoints that `docker stack deploy` needs.
 
-`docker stack deploy` makes a network for each stack, and names it in every service. So those of a
-stack are taken for made, and nothing is stored. Any other network is not there yet.
+Docker's client creates a network for each stack and attaches every service to it. Services of a
+stack can already reach each other by name, so these networks are accepted but not stored. Other
+networks aren't supported.
 """
 
 from __future__ import annotations
@@ -36,7 +37,7 @@ _INGRESS: Json = {
     "Labels": None,
 }
 
-# What a filter says of it.
+# The value that each list filter must have to match the ingress network.
 _FILTER_VALUES = {
     "dangling": "false",
     "driver": "overlay",
@@ -48,9 +49,9 @@ _FILTER_VALUES = {
 
 
 def without_networks(spec: Json) -> tuple[Json, list[str]]:
-    """A service's spec without those of its stack, and the names that it has in them.
+    """Return a service's spec without its stack's networks, and its aliases on them.
 
-    Raises ApiError for any other network.
+    Raise ApiError if the spec names any other network.
     """
     stack = stack_of(get_map(spec, "Labels"))
     networks = _networks_of(spec)
@@ -69,7 +70,7 @@ def without_networks(spec: Json) -> tuple[Json, list[str]]:
 
 
 def has_networks(spec: Json) -> bool:
-    """`docker service update` writes back none, as it read none. Raises ApiError."""
+    """Return True if the spec names a network. `docker service update` normally sends none."""
     return bool(_networks_of(spec))
 
 

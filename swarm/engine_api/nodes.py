@@ -1,4 +1,4 @@
-"""/nodes"""
+"""The /nodes endpoints."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""HTTP on a unix socket: a request to a route's answer, an error to its status."""
+"""The HTTP server, which dispatches requests to handlers and maps errors to status codes."""
 
 from __future__ import annotations
 
@@ -35,12 +35,11 @@ _NOUNS = (
     system, nodes, services, tasks, containers, commands, volumes, files, networks, images, logs,
 )  # fmt: skip
 log = logging.getLogger(__name__)
-# So many questions are worked on at once, and beside them so many who follow logs or events, or run
-# commands.
+# The thread pool sizes for ordinary requests and for long-lived streams (logs, events, exec).
 THREADS, FOLLOWERS = 64, 1024
-# What follows has a status by then: a client may wait for that for less long than for a line.
+# A stream sends its headers within this time even if it has no data, so clients don't time out.
 _STATUS_WITHIN_S = 0.5
-# What managers take in one request is less.
+# This is larger than any request that the managers accept.
 _BODY_BYTES_MAX = 4 << 20
 _FOREVER_S = 1e9
 _PING = {
@@ -50,7 +49,7 @@ _PING = {
     "Swarm": "active/manager",
     "Cache-Control": "no-cache, no-store, must-revalidate",
 }
-# Of what managers refuse, in their own words.
+# Maps the gRPC code of a manager's rejection to an HTTP status.
 _STATUSES = {
     grpc.StatusCode.NOT_FOUND: 404,
     grpc.StatusCode.INVALID_ARGUMENT: 400,
@@ -62,14 +61,14 @@ _STATUSES = {
 
 
 class Server:
-    """Use `app` with one of aiohttp's runners. `client` is shared by all requests."""
+    """The Engine API server. Run `app` with an aiohttp runner. All requests share `client`."""
 
     def __init__(self, client: Client) -> None:
         self._client = client
         self._threads = ThreadPoolExecutor(THREADS, thread_name_prefix="engine-api")
         self._followers = ThreadPoolExecutor(FOLLOWERS, thread_name_prefix="engine-api-follower")
         self.app = web.Application(client_max_size=_BODY_BYTES_MAX)
-        # As clients ask before they know the version, and after.
+        # Clients omit the version prefix until they have negotiated a version.
         for version in ("", "/v{version:[0-9]+[.][0-9]+}"):
             self.app.router.add_get(f"{version}/_ping", _handle_ping)
             for route in (route for noun in _NOUNS for route in noun.ROUTES):
@@ -101,7 +100,7 @@ class Server:
             except (SwarmError, ApiError) as error:
                 return _error_response(error)
             except ValueError as error:
-                # A number that its field has no room for, or text that is no Unicode.
+                # Protobuf raises ValueError for out-of-range numbers and invalid Unicode.
                 return _json_response({"message": f"invalid request: {error}"}, 400)
 
         return handle
@@ -110,7 +109,7 @@ class Server:
         response = web.StreamResponse(headers={"Content-Type": answer.content_type})
         next_piece = _in_thread(self._followers, next, answer.pieces, None)
         try:
-            # What can't be followed has a status of its own.
+            # Wait briefly for the first chunk, so that an early failure gets an error status.
             await asyncio.wait([next_piece], timeout=_STATUS_WITHIN_S)
             if next_piece.done():
                 next_piece.result()
@@ -121,13 +120,13 @@ class Server:
         except SwarmError as error:
             if not response.prepared:
                 raise
-            # Cut off: with a proper end it would look as if that were all.
+            # Abort the connection, because a clean end would make the stream look complete.
             log.warning("an answer is not complete: %s", error.message)
             if request.transport is not None:
                 request.transport.abort()
         finally:
             next_piece.cancel()
-            # Ends the thread that waits for the next piece, too.
+            # Closing the client also unblocks the thread that waits for the next chunk.
             answer.client.close()
         return response
 
@@ -136,10 +135,10 @@ class Server:
         transport = request.transport
         if transport is None:
             return response
-        # A thread reads and writes from now on, as it does with a manager.
+        # Take the socket away from the event loop. A thread does blocking I/O on it from now on.
         cast("asyncio.ReadTransport", transport).pause_reading()
         connection = cast("socket.socket", transport.get_extra_info("socket")).dup()
-        # Not None: that would have the descriptor itself block, which the loop has as well.
+        # A timeout of None would clear O_NONBLOCK, which is shared with the event loop's socket.
         connection.settimeout(_FOREVER_S)
 
         def talk() -> None:
@@ -153,7 +152,7 @@ class Server:
             log.debug("a conversation ended: %s", error)
         finally:
             answer.client.close()
-            # What ends before the thread does: it may wait for something to read.
+            # If the handler was cancelled, this wakes the thread from a blocking read.
             with suppress(OSError):
                 connection.shutdown(socket.SHUT_RDWR)
             transport.abort()
@@ -167,7 +166,7 @@ def _in_thread(
 
 
 def _hijack_header(request: web.Request, content_type: str) -> bytes:
-    """Before what has no length and is in no chunks. Not all clients ask for another protocol."""
+    """Return the HTTP header for a hijacked connection. Not all clients request an upgrade."""
     if "Upgrade" in request.headers:
         status = "101 UPGRADED\r\nConnection: Upgrade\r\nUpgrade: tcp"
     else:
@@ -190,7 +189,7 @@ async def _handle_unknown(request: web.Request) -> web.Response:
 
 
 def _check_version(version: str) -> None:
-    """Raises ApiError, as Docker says it."""
+    """Raise ApiError with Docker's message if the client's API version isn't supported."""
     asked, newest, oldest = map(
         _parse_version, (version, system.API_VERSION, system.MIN_API_VERSION)
     )
@@ -211,7 +210,7 @@ def _parse_version(version: str) -> tuple[int, ...]:
 
 
 async def _read_body(request: web.Request) -> Json:
-    """Raises ApiError."""
+    """Parse the request body. Raise ApiError unless it is empty or a JSON object."""
     text = await request.read()
     try:
         found: Any = json.loads(text) if text.strip() else {}
@@ -230,13 +229,13 @@ def _to_response(answer: Any) -> web.Response:
 
 
 def _json_response(content: Any, status: int) -> web.Response:
-    # With a charset behind it Docker's client takes an error for text.
+    # Omit the charset from the content type, or Docker's client treats errors as plain text.
     body = json.dumps(content).encode() + b"\n"
     return web.Response(body=body, status=status, content_type="application/json")
 
 
 def _error_response(error: SwarmError | ApiError) -> web.Response:
-    """Without what swarmctl puts before it: Docker's client does that, too."""
+    """Convert an error to an HTTP response. Strip the "Error" prefix, as Docker adds its own."""
     cause = error.__cause__
     message, status = str(error), 400
     if isinstance(error, UnsupportedError):

@@ -1,4 +1,4 @@
-"""/services"""
+"""The /services endpoints."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def _inspect_service(asked: Request) -> Json:
 
 def _create_service(asked: Request) -> Response:
     spec = _parse_spec(asked.body)
-    # Docker's client leaves it to the daemon to think of one.
+    # Docker's client expects the daemon to generate a name if none is given.
     spec.annotations.name = spec.annotations.name or random_name()
     answer = asked.client.services.create(spec, registry_auth=asked.headers.get(_LOGIN, ""))
     return Response(
@@ -57,9 +57,10 @@ def _update_service(asked: Request) -> Json:
 
 
 def updated_spec(body: Json, current: api.ServiceSpec) -> api.ServiceSpec:
-    """What a client makes of `current`: it names networks anew, or says nothing of them.
+    """Build a service's new spec from an update request.
 
-    Raises ApiError.
+    Fields that Docker's JSON can't express keep their values. So do the aliases, unless the request
+    names networks.
     """
     spec = _parse_spec(body)
     preserve_service_fields(spec, current)
@@ -69,7 +70,6 @@ def updated_spec(body: Json, current: api.ServiceSpec) -> api.ServiceSpec:
 
 
 def _parse_spec(body: Json) -> api.ServiceSpec:
-    """Raises ApiError."""
     body, aliases = without_networks(body)
     spec = service_spec_from_json(body)
     spec.aliases.extend(aliases)

@@ -1,4 +1,4 @@
-"""/info, /version and /swarm"""
+"""The /info, /version and /swarm endpoints."""
 
 from __future__ import annotations
 
@@ -13,11 +13,11 @@ from swarm.model.docker.json_values import Json
 from swarm.model.docker.tls import tls_info_to_json
 from swarm.model.docker.unsaid import preserve_cluster_fields
 
-# Those of Docker 25: its clients, older ones and those since take it.
+# These are the API versions of Docker 25, which both older and newer clients accept.
 API_VERSION, MIN_API_VERSION = "1.44", "1.24"
 
 
-# What Docker's client would warn of: containers are on other machines.
+# Docker's client warns unless these features are reported. They depend on each node's kernel.
 _SUPPORTED = (
     "MemoryLimit",
     "SwapLimit",
@@ -97,7 +97,7 @@ def _unlock_key(asked: Request) -> Json:
 
 
 def _reject_membership_change(asked: Request) -> None:
-    """What a node becomes is its own machine's affair."""
+    """Reject init, join, leave and unlock, which must be run on the node itself."""
     del asked
     raise UnsupportedError(
         "Docker can't change this cluster's nodes. Use 'swarmctl swarm' on the machine."
@@ -105,7 +105,7 @@ def _reject_membership_change(asked: Request) -> None:
 
 
 def _inspect_plugin(asked: Request) -> None:
-    """`docker inspect NAME` asks for one of each kind, until one is there."""
+    """Report that the plugin doesn't exist, so that `docker inspect` tries other kinds."""
     raise NotFoundError(f"plugin {asked.path['id']} not found")
 
 

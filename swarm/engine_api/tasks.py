@@ -1,4 +1,4 @@
-"""/tasks"""
+"""The /tasks endpoints."""
 
 from __future__ import annotations
 
@@ -28,8 +28,11 @@ def _list_tasks(asked: Request) -> list[Json]:
 
 
 def task_for_clients(view: api.TaskView) -> Json:
-    """Its container is the one that /containers has, whatever its node's engine calls it. Docker
-    counts a job's slots from 0, and its client waits for those."""
+    """Convert a task to the JSON that Docker's clients expect.
+
+    The container ID is the task ID, as in /containers. A job's slots are numbered from 0, as in
+    Docker.
+    """
     shown = task_to_json(view)
     if "ContainerStatus" in shown["Status"]:
         shown["Status"]["ContainerStatus"]["ContainerID"] = view.task.id
@@ -39,7 +42,7 @@ def task_for_clients(view: api.TaskView) -> Json:
 
 
 def _resolve_ids(references: Iterable[str], find: Callable[[str], str]) -> list[str] | None:
-    """Of those that are there; None where none is asked for."""
+    """Resolve references to IDs, skipping unknown ones. Return None if there are no references."""
     references = list(references)
     if not references:
         return None
@@ -48,7 +51,7 @@ def _resolve_ids(references: Iterable[str], find: Callable[[str], str]) -> list[
         try:
             found.append(find(reference))
         except NotFoundError:
-            continue  # it has no tasks
+            continue  # an unknown service or node has no tasks
     return found
 
 

@@ -1,4 +1,4 @@
-"""/volumes: a name once, however many nodes have one so called."""
+"""The /volumes endpoints. Volumes with the same name on several nodes appear as one."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ def _list_volumes(asked: Request) -> Json:
 
 
 def _find_volumes(asked: Request) -> list[api.Volume]:
-    """Raises NotFoundError."""
+    """Return the requested volume on every node that has it, or raise NotFoundError."""
     name = asked.path["id"]
     found = [volume for volume in all_volumes(asked.client) if volume.name == name]
     if not found:
@@ -31,7 +31,7 @@ def _inspect_volume(asked: Request) -> Json:
 
 
 def _remove_volume(asked: Request) -> Response:
-    """From all nodes. Forced, also where there is none."""
+    """Remove a volume from all nodes. With `force`, a missing volume isn't an error."""
     try:
         remove_volumes(asked.client, _find_volumes(asked))
     except NotFoundError:

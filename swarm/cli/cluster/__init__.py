@@ -1,1 +1,1 @@
-"""Commands for the cluster as a whole: init, join, backup, certificates, Docker's socket."""
+"""Commands for the whole cluster, such as init, join, backup and certificates."""

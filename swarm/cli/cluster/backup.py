@@ -1,4 +1,4 @@
-"""`swarmctl cluster`: the cluster's state to a file, and a new cluster from one."""
+"""`swarmctl cluster`: backs up the cluster's state to a file and restores it."""
 
 from __future__ import annotations
 
@@ -68,7 +68,7 @@ def _to_stdout(answers: Iterator[api.BackupResponse]) -> None:
 
 
 def _write_backup(answers: Iterator[api.BackupResponse], target: IO[bytes]) -> int:
-    """What a manager that was lost meanwhile has sent is overwritten."""
+    """Write the backup and return its size. Start over if the stream restarts after a failover."""
     for answer in answers:
         if answer.begins:
             target.seek(0)
@@ -79,8 +79,10 @@ def _write_backup(answers: Iterator[api.BackupResponse], target: IO[bytes]) -> i
 
 @contextlib.contextmanager
 def _open_atomic(path: Path) -> Generator[IO[bytes]]:
-    """A file that takes `path`'s place when it is whole and on the disk. For its owner alone: it
-    holds the swarm's root key."""
+    """Open a temporary file that replaces `path` once it is complete and synced to disk.
+
+    Only its owner can read it, because a backup contains the cluster's root key.
+    """
     if path.is_dir():
         raise CliError(f"{path} is a folder. Give a file name.")
     try:
@@ -154,7 +156,7 @@ def _open_input(file: str) -> contextlib.AbstractContextManager[IO[bytes]]:
 
 
 def _read_passphrase(path: str | None, *, confirm: bool) -> str:
-    """From the file, without its line's end; else from the terminal."""
+    """Read the passphrase from a file, or prompt for it if `path` is None."""
     if path is None:
         if not sys.stdin.isatty():
             raise CliError("The passphrase can't be typed here. Give it with --passphrase-file.")

@@ -1,4 +1,4 @@
-"""`swarmctl cert`: certificates with which the managers are spoken to from other machines."""
+"""`swarmctl cert`: issues client certificates for remote access to the managers."""
 
 from __future__ import annotations
 
@@ -121,7 +121,10 @@ def _user_name() -> str:
 
 
 def _prepare_folder(folder: Path, *, force: bool) -> None:
-    """The folder, with nothing of another certificate in it. CliError."""
+    """Create the output folder.
+
+    Raise CliError if it isn't writable, or if it already holds a certificate and `force` isn't set.
+    """
     try:
         folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     except OSError as error:

@@ -1,4 +1,4 @@
-"""`swarmctl context`: several clusters from one machine."""
+"""`swarmctl context`: saves connection settings and switches between clusters."""
 
 from __future__ import annotations
 

@@ -1,8 +1,7 @@
-"""`swarmctl diagnose`: what a bug report needs, in one file, and nothing that is secret.
+"""`swarmctl diagnose`: collects an archive for a bug report, without secrets.
 
-Of services only named fields are taken, none of which holds an environment, a command, a label or a
-file's content; text that others wrote goes through `redaction` besides. What can't be had is said
-in errors.txt: it is often part of the answer.
+Only selected fields of services are included, never environment variables, commands, labels or file
+contents. Free text is redacted. Anything that can't be collected is listed in errors.txt.
 """
 
 from __future__ import annotations
@@ -60,7 +59,7 @@ def diagnose(session: Session, output: str | None, log: str | None) -> None:
 
 
 def _collect_files(session: Session, log: str | None) -> dict[str, str]:
-    """Texts by file name."""
+    """Return a map from file name to content for the diagnostic archive."""
     parts: dict[str, Callable[[], str]] = {
         "versions.json": _version_report,
         "node.json": lambda: _to_json(_describe_self(session)),
@@ -106,7 +105,7 @@ def _os_name() -> str:
 
 
 def _describe_self(session: Session) -> dict[str, Any]:
-    """This node, and Raft as it sees it."""
+    """Describe the local node and its view of Raft."""
     from swarm import api
 
     info = session.client.daemon.info(deadline_s=_TIMEOUT_S)
@@ -195,7 +194,7 @@ def _config_file() -> Path:
 
 
 def _read_log(path: str | None) -> str:
-    """The last lines."""
+    """Return the end of swarmd's log, from a file or from the systemd journal."""
     if path is None and not _LOG_FILE.exists():
         command = ["journalctl", "--unit=swarmd", f"--lines={_LOG_LINES}", "--no-pager"]
         return subprocess.run(

@@ -1,4 +1,4 @@
-"""`swarmctl swarm`, and its verbs at the top: the cluster as a whole."""
+"""`swarmctl swarm`: creates, joins, configures and leaves a cluster."""
 
 from __future__ import annotations
 
@@ -60,7 +60,7 @@ swarm.add_command(unlock_key)
 
 
 def _setting_flags(command: Any) -> Any:
-    """The cluster's settings, None where not typed."""
+    """Add the flags for cluster settings. An omitted flag has the value None."""
     for decorate in (
         docker_bool_option(
             "--autolock",
@@ -166,7 +166,7 @@ def init(
 
 
 def _reject_settings(ctx: click.Context) -> None:
-    """A new cluster of old state has its settings."""
+    """Reject setting flags, because --force-new-cluster keeps the existing settings."""
     for name in ("availability", *_SETTINGS):
         if was_given(ctx, name):
             flag = name.replace("_", "-")

@@ -1,4 +1,4 @@
-"""What must not leave a machine in a bug report, taken out of text."""
+"""Removes secrets from the text in bug reports."""
 
 from __future__ import annotations
 
@@ -9,12 +9,12 @@ REDACTED = "<redacted>"
 _PATTERNS = (
     (re.compile(r"SWMTKN-[\w-]+"), REDACTED),
     (re.compile(r"SWMKEY-[\w-]+"), REDACTED),
-    # Keys and certificates, also one that the text's end has cut off.
+    # Match PEM keys and certificates, including one that is cut off at the end of the text.
     (re.compile(r"-----BEGIN [^-]+-----.*?(-----END [^-]+-----|\Z)", re.DOTALL), REDACTED),
-    # user:password@ in URLs, or one of the two alone: a token is often written as the user.
+    # Match credentials in URLs. A lone username counts too, because it is often a token.
     (re.compile(r"(\w+://)[^/\s]*@"), rf"\1{REDACTED}@"),
     (re.compile(r"(?i)(authorization:\s*)\S.*"), rf"\1{REDACTED}"),
-    # NAME=value and name: value, where the name says what it is.
+    # Match NAME=value and "name: value" if the name suggests a secret.
     (
         re.compile(
             r"""(?ix)
@@ -27,7 +27,10 @@ _PATTERNS = (
 
 
 def redact(text: str) -> str:
-    """Tokens, keys, passwords; whoever knows that a text is nothing but secret leaves it out."""
+    """Replace anything that looks like a token, key or password.
+
+    This is a best-effort filter, so don't pass it text that is known to be secret.
+    """
     for pattern, instead in _PATTERNS:
         text = pattern.sub(instead, text)
     return text

@@ -1,4 +1,4 @@
-"""`swarmctl system serve`: Docker's own clients, and whatever speaks as they do, use the swarm."""
+"""`swarmctl system serve`: serves Docker's Engine API for the cluster on a unix socket."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def serve(session: Session, group: str, address: str | None) -> None:
     from swarm.engine_api.server import Server
 
     path = _socket_path(session, address)
-    # Nobody is served where no manager answers; and the first connection is made by one thread.
+    # Fail early if no manager answers. This also connects before any request thread starts.
     session.client.cluster.get()
     listening = _open_socket(path, group)
     try:
@@ -49,7 +49,6 @@ def serve(session: Session, group: str, address: str | None) -> None:
 
 
 def _socket_path(session: Session, address: str | None) -> Path:
-    """Raises CliError."""
     if address is None:
         folder = session.environment.get("XDG_RUNTIME_DIR") or "/run/swarm"
         return Path(folder) / _SOCKET
@@ -60,39 +59,39 @@ def _socket_path(session: Session, address: str | None) -> Path:
 
 
 def _open_socket(path: Path, group: str) -> socket.socket:
-    """Raises CliError."""
     from swarm.daemon.sockets.unix_path import check_path, listen_at
 
     try:
         check_path(path, group, advice="choose another path")
-        # A user's own group may be everybody's.
+        # Grant group access only on request, because all users may share a primary group.
         return listen_at(path, group, mode=0o660 if group else 0o600)
     except OSError as error:
         raise CliError(str(error)) from error
 
 
 def _is_safe_to_log(record: logging.LogRecord) -> bool:
-    """Is it about a request that was HTTP?"""
+    """Return False for log records about malformed HTTP requests."""
     from aiohttp.http_exceptions import HttpProcessingError
 
     return not (record.exc_info and isinstance(record.exc_info[1], HttpProcessingError))
 
 
 async def _run_server(server: Server, listening: socket.socket) -> None:
-    """Until it is told to end."""
+    """Serve requests until SIGINT or SIGTERM."""
     from aiohttp import web
 
-    # A client that hangs up ends the log that it followed.
+    # Cancel a handler when its client disconnects, so that log streams are closed.
     runner = web.AppRunner(
         server.app,
         access_log=None,
         handler_cancellation=True,
         shutdown_timeout=1.0,
-        # As Go's: `docker service ps` names all its services in one line, and a login may be long.
+        # Use Go's limits. `docker service ps` lists all its services in the URL, and registry
+        # credentials can be long.
         max_line_size=_HEAD_BYTES_MAX,
         max_field_size=_HEAD_BYTES_MAX,
     )
-    # It would write down what it can't read, which may be a login.
+    # aiohttp logs the content of malformed requests, which may include credentials.
     logging.getLogger("aiohttp.server").addFilter(_is_safe_to_log)
     await runner.setup()
     await web.SockSite(runner, listening).start()

@@ -1,4 +1,4 @@
-"""`swarmctl info` and `swarmctl version`."""
+"""The `swarmctl info` and `swarmctl version` commands."""
 
 from __future__ import annotations
 
@@ -44,14 +44,14 @@ def info(session: Session, format: str | None) -> None:  # noqa: A002 - the flag
 
 
 def _print_formatted(shown: Json, format: str) -> None:  # noqa: A002 - the flag's name
-    """One object, in no array. Raises CliError."""
-    # In templates Docker writes it so, in JSON ApiVersion.
+    """Print one object as JSON or through a template, without wrapping it in an array."""
+    # Docker spells this field APIVersion in templates but ApiVersion in JSON.
     absent = {**ZERO_VALUES, "APIVersion": _API_VERSION}
     print_inspect([shown], format="{{json .}}" if format == "json" else format, absent=absent)
 
 
 def system_info(client: Client) -> dict[str, Any]:
-    """Docker's Info, as far as a swarm has it."""
+    """Return the fields of Docker's /info response that apply to a cluster."""
     from swarm.model.docker.cluster import info_to_json
 
     own = client.daemon.info()
@@ -72,7 +72,7 @@ def system_info(client: Client) -> dict[str, Any]:
 
 
 def _this_machine() -> dict[str, Any]:
-    """Who is no manager is asked on its own machine alone."""
+    """Describe the local machine. A worker's daemon can only be queried locally."""
     return {
         "OSType": platform.system().lower(),
         "Architecture": platform.machine(),
@@ -82,7 +82,7 @@ def _this_machine() -> dict[str, Any]:
 
 
 def _machine_of(node: Any) -> dict[str, Any]:
-    """What a node, which may be far away, has said of itself."""
+    """Describe a possibly remote machine from its node's description."""
     described = node.description
     return {
         "OSType": described.platform.os,
@@ -95,8 +95,10 @@ def _machine_of(node: Any) -> dict[str, Any]:
 def _with_cluster(
     client: Client, own: Any, swarm: dict[str, Any]
 ) -> tuple[dict[str, Any], dict[str, Any] | None]:
-    """With what the managers know, also of the machine; without, and the reason as its error, if
-    they don't answer."""
+    """Return the swarm info with the cluster's details added, and the machine's description.
+
+    If the managers don't answer, set the "Error" field and return None for the machine.
+    """
     from swarm.model.docker.cluster import info_to_json
     from swarm.model.docker.tls import tls_info_to_json
 
@@ -170,7 +172,7 @@ def _swarm_lines(swarm: Json) -> list[str]:
 
 
 def _format_period(duration_ns: int) -> str:
-    """A whole number of seconds in words, as Docker prints it; less than that exactly."""
+    """Format whole seconds in words, as Docker does, and other durations exactly."""
     whole = duration_ns and duration_ns % NS_PER_SECOND == 0
     return human_duration(duration_ns) if whole else format_duration(duration_ns)
 
@@ -191,7 +193,7 @@ def version(session: Session, format: str | None) -> None:  # noqa: A002 - the f
         try:
             _print_formatted({"Client": client, "Server": server}, format)
         except SwarmError as error:
-            # Where nobody answers, {{.Server.Version}} fails for that reason.
+            # Report the connection error, since it is why {{.Server.Version}} failed.
             raise failure or error from None
     else:
         lines = ["Client:", *_version_lines(client)]

@@ -1,4 +1,4 @@
-"""`swarmctl system`: `info` and `events` under their noun, and one `prune` for all that has one."""
+"""`swarmctl system`: groups the `info`, `events`, `serve` and `prune` commands."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ def prune(
     from swarm.cli.volume.group import PRUNE_FILTERS
     from swarm.cli.volume.group import prune as prune_volumes
 
-    prune_filter(filter)  # one that is wrong removes nothing
+    prune_filter(filter)  # validate the filters before anything is removed
     if volumes:
         prune_filter(filter, PRUNE_FILTERS)
     which = "all images that no service uses" if all else "all dangling images"

@@ -1,1 +1,1 @@
-"""`swarmctl compose` and `swarmctl stack`."""
+"""The `swarmctl compose` and `swarmctl stack` commands."""

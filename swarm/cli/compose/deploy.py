@@ -1,4 +1,4 @@
-"""A stack to the cluster: what changes is said, or only planned, or waited for."""
+"""Deploys a stack, reports the changes and waits for its services to converge."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ def deploy_request(
 
 @contextmanager
 def locate_errors(stack: Stack) -> Generator[None]:
-    """What a manager says of a part, with where that is written. Raises CliError."""
+    """Prefix errors about a service, secret or config with its position in the Compose file."""
     try:
         yield
     except SwarmError as error:
@@ -65,8 +65,10 @@ def locate_errors(stack: Stack) -> Generator[None]:
 
 
 def keep_images(stack: Stack, running: Iterable[api.ServiceView]) -> None:
-    """A service whose file names the same image as before stays with the one that it has, though
-    the name may be another's now; but for images that this deployment builds."""
+    """Keep each service's deployed image if its image name in the Compose file is unchanged.
+
+    This holds even if the tag has moved. Images that this deployment builds are always updated.
+    """
     built = {build.image for build in stack.builds}
     before = {view.service.name: view.spec for view in running}
     for spec in stack.services:
@@ -85,12 +87,13 @@ def deploy(
     check_index: int | None = None,
     login: Callable[[str], str] | None = None,
 ) -> list[str]:
-    """Build what is to be built, then change the cluster, at once. The names of its services, in
-    the order in which they depend on each other. `login`: from an image to what it is pulled with,
-    to be sent along. Raises CliError.
+    """Build the stack's images, then deploy the stack in one atomic change.
+
+    Return the names of the services to wait for, in dependency order. `login` returns the registry
+    credentials for an image.
     """
     build_images(client, stack.builds)
-    # Those are not waited for to run: who depends on them waits for them to be done.
+    # Don't wait for one-off services. Their dependents already wait for them to complete.
     completing = {
         dependency.service_name
         for spec in stack.services
@@ -119,8 +122,11 @@ def deploy(
 def wait_for_services(
     client: Client, names: Sequence[str], *, quiet: bool, timeout: int | None
 ) -> bool:
-    """One after the other, as they depend on each other; `timeout` in ns for each. False: Ctrl-C
-    has ended the waiting for all."""
+    """Wait for each service in order.
+
+    Return False if the user presses Ctrl-C. `timeout` is in nanoseconds and applies to each
+    service.
+    """
     timeout_s = None if timeout is None else timeout / NS_PER_SECOND
     for name in names:
         if not quiet:
@@ -133,7 +139,7 @@ def wait_for_services(
 
 
 def diff(client: Client, stack: Stack, *, prune: bool) -> bool:
-    """Show how the cluster differs from the files. Whether it does."""
+    """Print how the deployed stack differs from its files. Return True if it differs."""
     request = deploy_request(stack, prune=prune, plan=True)
     with locate_errors(stack):
         changes = client.stacks.deploy(request).changes
@@ -163,19 +169,19 @@ def _describe_change(change: api.StackChange) -> str:
 
 
 def services_of(client: Client, name: str) -> list[api.ServiceView]:
-    """Those of the stack, by name."""
+    """Return a stack's services, sorted by name."""
     services = client.services.list()
     found = [view for view in services if stack_name(view) == name]
     return sorted(found, key=lambda view: view.service.name)
 
 
 def stack_name(view: api.ServiceView) -> str:
-    """Empty: of none."""
+    """Return the name of the service's stack, or "" if it isn't part of one."""
     return stack_of(view.spec.annotations.labels)
 
 
 def require_services(client: Client, name: str) -> list[api.ServiceView]:
-    """As `services_of`. Raises CliError where there are none."""
+    """Return a stack's services. Raise CliError if it has none."""
     found = services_of(client, name)
     if not found:
         raise CliError(f"nothing found in stack: {name}")

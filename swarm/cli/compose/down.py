@@ -1,4 +1,4 @@
-"""`swarmctl compose down`: a project goes, and what it wrote if that is asked for."""
+"""`swarmctl compose down`: removes a project and, optionally, its volumes."""
 
 from __future__ import annotations
 
@@ -23,9 +23,9 @@ from swarm.model.units import NS_PER_SECOND
 if TYPE_CHECKING:
     from swarm.cli.compose.group import ComposeOptions
 
-# For managers and nodes to be done with tasks that were killed after their grace period.
+# Extra time for killed tasks to be cleaned up after their stop grace period.
 _TASKS_GONE_S = 30.0
-# A node removes a container after its task is gone from the managers' books.
+# A volume can stay in use for this long, because nodes remove a container after its task.
 _CONTAINERS_GONE_S = 10.0
 _POLL_S = 0.2
 
@@ -48,7 +48,7 @@ _POLL_S = 0.2
 )
 @click.pass_obj
 def down(chosen: ComposeOptions, remove_orphans: bool, volumes: bool) -> None:
-    del remove_orphans  # all that is of the stack goes
+    del remove_orphans  # the whole stack is always removed
     client, name = chosen.session.client, chosen.name
     services = services_of(client, name) if volumes else []
     remove_stack(chosen.session, name)
@@ -58,8 +58,8 @@ def down(chosen: ComposeOptions, remove_orphans: bool, volumes: bool) -> None:
 
 
 def _wait_for_tasks(client: Client, services: Sequence[api.ServiceView]) -> None:
-    """Until none is left, or should be by then: a node that is down says nothing of its own."""
-    if not services:  # a request for the tasks of no service is one for all tasks
+    """Wait until the services have no tasks. Give up eventually, because a node may be down."""
+    if not services:  # an empty filter would match all tasks
         return
     containers = [view.spec.task.container for view in services]
     grace_ns = max(
@@ -76,7 +76,7 @@ def _wait_for_tasks(client: Client, services: Sequence[api.ServiceView]) -> None
 
 
 def _remove_volumes_of(client: Client, stack: str) -> None:
-    """Those that others made have no label of the stack. Raises CliError for what is still used."""
+    """Remove the volumes that carry the stack's label. Raise CliError if one is still in use."""
     copies: dict[str, list[api.Volume]] = {}
     for found in all_volumes(client):
         if stack_of(found.labels) == stack:
@@ -93,7 +93,7 @@ def _remove_volumes_of(client: Client, stack: str) -> None:
 
 
 def _remove_once_free(client: Client, volumes: Sequence[api.Volume]) -> None:
-    """Raises CliError."""
+    """Remove volumes, retrying while their containers are still being removed."""
     deadline = time.monotonic() + _CONTAINERS_GONE_S
     while True:
         try:

@@ -1,4 +1,4 @@
-"""`swarmctl compose exec`: a command in a container of one of the project's services."""
+"""`swarmctl compose exec`: runs a command in a container of the project."""
 
 from __future__ import annotations
 

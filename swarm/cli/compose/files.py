@@ -1,4 +1,4 @@
-"""Compose files on this machine, as commands are told to read them."""
+"""Finds and loads the Compose files that a command refers to."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ Command = Callable[..., Any]
 
 
 def file_flags(*names: str) -> Callable[[Command], Command]:
-    """Which files, with which variables and profiles; `names` are those of the files' flag."""
+    """Declare --profile, --env-file and a flag for Compose files, spelled as in `names`."""
 
     def decorate(command: Command) -> Command:
         for option in (
@@ -66,7 +66,7 @@ def read_project(
     name: str = "",
     services: Sequence[str] = (),
 ) -> Project:
-    """`services`: only those, and what they need. Raises CliError."""
+    """Load a Compose project. `services` limits it to those services and their dependencies."""
     with _as_cli_error():
         return _new_loader(environment).load(
             files,
@@ -85,14 +85,14 @@ def read_name(
     env_files: Sequence[str] = (),
     project_folder: str = "",
 ) -> str:
-    """The project's name alone; empty: neither files nor folder give one. Raises CliError."""
+    """Return the project's name, or "" if neither the files nor their folder provide one."""
     with _as_cli_error():
         loader = _new_loader(environment)
         return loader.project_name(files, env_files=env_files, project_folder=project_folder)
 
 
 def read_stack(project: Project, name: str) -> Stack:
-    """Raises CliError."""
+    """Convert a project to a stack. Raise CliError if the name or the project is invalid."""
     from swarm.compose.stack import check_stack_name, stack_of
 
     try:
@@ -104,13 +104,13 @@ def read_stack(project: Project, name: str) -> Stack:
 
 
 def print_notes(notes: Iterable[Note]) -> None:
-    """Each once, on stderr."""
+    """Print each distinct note on stderr."""
     for line in dict.fromkeys(map(str, notes)):
         click.echo(line, err=True)
 
 
 def find_files(environment: Mapping[str, str], env_files: Sequence[str]) -> list[str]:
-    """COMPOSE_FILE, or those that docker compose would find here or above. Raises CliError."""
+    """Return the files in COMPOSE_FILE, or search this folder and its parents as Docker does."""
     from swarm.compose.loader import DEFAULT_FILES, OVERRIDE_FILES
 
     with _as_cli_error():
@@ -134,7 +134,7 @@ def _new_loader(environment: Mapping[str, str]) -> Loader:
 
 @contextmanager
 def _as_cli_error() -> Generator[None]:
-    """What is wrong with the files, as a CliError."""
+    """Convert errors in Compose files to CliError."""
     from swarm.compose.errors import ComposeError, NoSuchServiceError
 
     try:
@@ -144,5 +144,4 @@ def _as_cli_error() -> Generator[None]:
 
 
 def _read_file(path: str) -> bytes:
-    """Raises OSError."""
     return regular_file.read_all(sys.stdin.buffer) if path == "-" else regular_file.read(path)

@@ -1,6 +1,6 @@
-"""`swarmctl compose`: compose files as the hand is used to type it, on the swarm.
+"""`swarmctl compose`: the commands of `docker compose`, applied to the cluster.
 
-A project is a stack: `compose up` deploys it, `compose down` removes it, and `swarmctl stack` shows
+A project is a stack. `compose up` deploys it, `compose down` removes it, and `swarmctl stack` shows
 the same services.
 """
 
@@ -60,7 +60,7 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True)
 class ComposeOptions:
-    """What was typed between `compose` and its verb."""
+    """The options given between `compose` and its subcommand."""
 
     session: Session
     files: tuple[str, ...]
@@ -70,7 +70,7 @@ class ComposeOptions:
     project_directory: str | None
 
     def load_project(self, services: Sequence[str] = ()) -> Project:
-        """`services`: only those, and what they need. Raises CliError."""
+        """Load the project. `services` limits it to those services and their dependencies."""
         project = read_project(
             self._file_paths(),
             self.session.environment,
@@ -89,9 +89,9 @@ class ComposeOptions:
 
     @cached_property
     def name(self) -> str:
-        """-p, COMPOSE_PROJECT_NAME, the files' own name, or the folder's.
+        """The project name, from -p, COMPOSE_PROJECT_NAME, the Compose file or the folder.
 
-        Read once: what comes from a pipe is not there a second time.
+        It is cached, because a file from a pipe can be read only once.
         """
         named = self.project_name or self.session.environment.get("COMPOSE_PROJECT_NAME", "")
         return named or _check_named(
@@ -104,8 +104,10 @@ class ComposeOptions:
         )
 
     def find_services(self, names: Sequence[str], project: str = "") -> list[api.ServiceView]:
-        """Of the project, as they run in the swarm; only those of these names, if any. `project`:
-        its name, where the files have been read already."""
+        """Return the project's deployed services, limited to `names` if any are given.
+
+        Pass the name as `project` if the files were already read.
+        """
         project = project or self.name
         found = services_of(self.session.client, project)
         wanted = {f"{project}_{name}" for name in names}
@@ -259,7 +261,7 @@ def up(
     try:
         waited = wait_for_services(client, names, quiet=quiet, timeout=wait_timeout)
     except SwarmError:
-        if stays:  # it may say why
+        if stays:  # the logs may explain the failure
             show(follow=False)
         raise
     if waited and stays:
@@ -346,7 +348,7 @@ def ps(
 
 
 def _is_active(view: api.TaskView) -> bool:
-    """Return True if the task runs or is to run. A job's task does until it is complete."""
+    """Return True if the task should be running, hasn't completed, and its node isn't down."""
     task = view.task
     is_wanted = task.desired_state <= api.TASK_STATE_RUNNING and not view.node_down
     return is_wanted and task.status.state != api.TASK_STATE_COMPLETE
@@ -378,7 +380,7 @@ def ls(
         and (not names or any(matches_name(name, text) for text in names))
     ]
     if format == "json" and not quiet:
-        click.echo(to_json(rows))  # one list, unlike Docker's other commands
+        click.echo(to_json(rows))  # Docker Compose prints one array instead of JSON lines
         return
     columns = (Column("Name", "NAME"), Column("Status", "STATUS"))
     print_list(rows, columns, format=format, quiet=quiet, quiet_field="Name")
@@ -474,7 +476,10 @@ def _apply_scales(stack: Stack, wishes: Sequence[str]) -> None:
 
 
 def _force_update(stack: Stack, running: Sequence[api.ServiceView], named: set[str]) -> None:
-    """What the named ones depend on is left alone, as docker compose leaves it; none: all."""
+    """Force new tasks for the `named` services, or for all if `named` is empty.
+
+    As in Docker Compose, their dependencies aren't recreated.
+    """
     before: dict[str, api.ServiceSpec] = {view.service.name: view.spec for view in running}
     for spec in stack.services:
         old = before.get(spec.annotations.name)
@@ -485,8 +490,11 @@ def _force_update(stack: Stack, running: Sequence[api.ServiceView], named: set[s
 def _show_logs(
     client: Client, names: Sequence[str], *, follow: bool, raw: bool, timestamps: bool
 ) -> None:
-    """Output so far; or as it comes, until all has run that runs once. Ctrl-C ends the showing, not
-    the services."""
+    """Print the services' logs.
+
+    With `follow`, continue until the services stop. Ctrl-C stops the output and leaves the services
+    running.
+    """
     try:
         print_logs(
             client,

@@ -1,4 +1,4 @@
-"""`swarmctl compose pull|port|version`: what scripts ask before and after `compose up`."""
+"""The `pull`, `port` and `version` subcommands of `swarmctl compose`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`swarmctl compose restart|stop|start|scale`: services of a project that are there already."""
+"""The `restart`, `stop`, `start` and `scale` subcommands of `swarmctl compose`."""
 
 from __future__ import annotations
 
@@ -88,7 +88,7 @@ def scale(chosen: ComposeOptions, wishes: tuple[str, ...]) -> None:
 
 
 def finished_services(client: Client, services: Sequence[api.ServiceView]) -> list[api.ServiceView]:
-    """Those whose tasks have run to their end, with none to follow: `up` begins them again."""
+    """Return the services whose tasks have all exited and won't restart. `up` reruns them."""
     if not services:
         return []
     tasks: dict[str, list[api.Task]] = {}
@@ -104,7 +104,7 @@ def finished_services(client: Client, services: Sequence[api.ServiceView]) -> li
 def _start_changes(
     chosen: ComposeOptions, stack: Stack, services: tuple[str, ...]
 ) -> dict[str, Change]:
-    """What is stopped gets the replicas that the files give it."""
+    """Return changes that scale stopped services back to the replicas in the Compose file."""
     stopped = _stopped_names(chosen, services, stack.name)
     return {
         short_name(stack.name, spec.annotations.name): _scale_to(spec.replicated.replicas)
@@ -122,7 +122,7 @@ def _stopped_names(chosen: ComposeOptions, services: tuple[str, ...], project: s
 
 
 def parse_scale(wish: str) -> tuple[str, int]:
-    """SERVICE=NUM. Raises CliError."""
+    """Parse SERVICE=NUM. Raise CliError if it is malformed."""
     name, equals, count = wish.partition("=")
     if not equals or not _COUNT.fullmatch(count):
         raise CliError(f"Invalid scale {wish}. Write SERVICE=NUM.")
@@ -130,7 +130,7 @@ def parse_scale(wish: str) -> tuple[str, int]:
 
 
 def _short_names(chosen: ComposeOptions, services: tuple[str, ...]) -> list[str]:
-    """Of those services, or of all that the project has in the swarm. Raises CliError."""
+    """Return the names of the deployed services, without the project prefix."""
     found = chosen.find_services(services)
     if not found:
         raise CliError(f"nothing found in stack: {chosen.name}")

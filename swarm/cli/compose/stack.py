@@ -1,4 +1,4 @@
-"""`swarmctl stack`: services, secrets and configs of compose files, deployed as one change."""
+"""`swarmctl stack`: deploys and manages the services, secrets and configs of Compose files."""
 
 from __future__ import annotations
 
@@ -235,13 +235,13 @@ def logs(session: Session, name: str, **flags: Any) -> None:
 @click.argument("names", metavar="STACK", nargs=-1, required=True)
 @click.pass_obj
 def rm(session: Session, names: tuple[str, ...], detach: bool) -> None:
-    del detach  # tasks are stopped by their nodes; nothing of the stack is left to be seen
+    del detach  # the stack is deleted immediately, and nodes stop its tasks in the background
     for name in names:
         remove_stack(session, name)
 
 
 def remove_stack(session: Session, name: str) -> None:
-    """Says what goes; a stack that is not there is said, and no error, as in Docker."""
+    """Remove a stack and print what was removed. As in Docker, a missing stack isn't an error."""
     try:
         changes = session.client.stacks.remove(name)
     except NotFoundError:
@@ -251,7 +251,7 @@ def remove_stack(session: Session, name: str) -> None:
 
 
 def _split_paths(files: Sequence[str]) -> list[str]:
-    """One flag may name several, with commas between them. Raises CliError."""
+    """Split comma-separated --compose-file values. Raise CliError if there are none."""
     try:
         named = [name for text in files for name in comma_separated(text)]
     except ValueError as error:

@@ -1,1 +1,1 @@
-"""How commands are declared: flags, help, examples, completion, errors."""
+"""The framework for declaring commands: flags, help, examples, completion and errors."""

@@ -1,7 +1,7 @@
-"""Commands and groups that parse, complain and explain as Docker's client does, on top of click.
+"""click commands and groups with the syntax, error messages and help of Docker's CLI.
 
-click keeps what it is good at: declaring parameters, contexts, completion. The command line is
-split by `flag_parser` (pflag's rules) and handed to click in a form that it can't misread.
+click handles parameter declarations, contexts and completion. `flag_parser` splits the command line
+by pflag's rules and passes it to click in an unambiguous form.
 """
 
 from __future__ import annotations
@@ -26,9 +26,9 @@ CONTEXT_SETTINGS = {"help_option_names": ["--help", "-h"]}
 
 @dataclass(frozen=True)
 class LazyCommand:
-    """A subcommand whose module is imported only when it is used, so that help stays quick.
+    """A subcommand whose module is imported on first use, to keep startup fast.
 
-    `target` is "module:attribute"; `help` is the line in the parent's list.
+    `target` is "module:attribute". `help` is the summary shown in the parent's help.
     """
 
     name: str
@@ -43,17 +43,20 @@ class LazyCommand:
 
 
 def lazy_verb(name: str, target: str, about: str, *aliases: str) -> LazyCommand:
-    """Return a verb of a noun. `target` is "module:attribute", as seen from `swarm.cli`."""
+    """Declare a lazily imported command.
+
+    `target` is "module:attribute", relative to `swarm.cli`.
+    """
     return LazyCommand(name, f"swarm.cli.{target}", about, aliases, is_group=False)
 
 
 def was_given(ctx: click.Context, name: str) -> bool:
-    """Whether the flag with the python name `name` was typed (pflag's `Changed`)."""
+    """Return True if the parameter `name` was set on the command line (pflag's `Changed`)."""
     return ctx.get_parameter_source(name) is ParameterSource.COMMANDLINE
 
 
 class _DockerSyntax(click.Command):
-    """What commands and groups share: flags as pflag reads them, errors in Docker's words."""
+    """Base class that parses flags like pflag and words usage errors like Docker."""
 
     def __init__(
         self,
@@ -70,7 +73,6 @@ class _DockerSyntax(click.Command):
         self.unsupported = tuple(word.partition("=")[0] for word in unsupported)
 
     def usage_line(self, ctx: click.Context) -> str:
-        """The line that starts with `Usage:`."""
         usage = help_text.default_usage(self) if self.usage is None else self.usage
         return help_text.usage_line(ctx, usage)
 
@@ -101,7 +103,7 @@ class _DockerSyntax(click.Command):
         return rest
 
     def _arguments_parsed(self, ctx: click.Context, arguments: Sequence[str]) -> None:
-        """Called when flags and arguments are read and `--help` was not among them."""
+        """Hook that runs after the command line is parsed, unless `--help` was given."""
 
     def _flag_specs(self, options: dict[str, click.Option]) -> dict[str, FlagSpec]:
         specs = {name: FlagSpec(name, supported=False) for name in self.unsupported}
@@ -120,7 +122,7 @@ class _DockerSyntax(click.Command):
         return f"{usage}\n\nRun '{ctx.command_path} --help' for more information"
 
     def _docker_error(self, ctx: click.Context, error: click.UsageError, count: int) -> CliError:
-        """click's complaint about a value, a missing flag or the arguments, in Docker's words."""
+        """Reword a click usage error to match Docker's message."""
         if isinstance(error, click.MissingParameter) and isinstance(error.param, click.Option):
             name = _long_name(error.param).lstrip("-")
             return self._flag_error(ctx, f'required flag(s) "{name}" not set')
@@ -132,7 +134,8 @@ class _DockerSyntax(click.Command):
 
     def _aliases_section(self, ctx: click.Context) -> str:
         if not self.aliases or ctx.info_name != self.name:
-            return ""  # they are those of the name that it has elsewhere
+            # Aliases don't apply when the command is invoked through a shortcut such as `rmi`.
+            return ""
         parent = f"{ctx.parent.command_path} " if ctx.parent else ""
         names = [ctx.command_path, *(parent + alias for alias in self.aliases)]
         return f"Aliases:\n  {', '.join(names)}"
@@ -156,7 +159,11 @@ class _DockerSyntax(click.Command):
 
 
 class DockerCommand(_DockerSyntax):
-    """A verb. With `trailing_command` all from the first argument on belongs to the container."""
+    """A command such as `service ls`.
+
+    With `trailing_command`, flag parsing stops at the first argument, so that later flags go to the
+    container's command.
+    """
 
     def __init__(self, *args: Any, trailing_command: bool = False, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
@@ -164,8 +171,11 @@ class DockerCommand(_DockerSyntax):
 
 
 class DockerGroup(_DockerSyntax, click.Group):
-    """A noun, or the root. `lazy` subcommands are imported when used; `unsupported` names flags
-    (with dashes) and verbs (without) of Docker's that are not there yet."""
+    """A group of commands, such as `service` or swarmctl itself.
+
+    `lazy` subcommands are imported on first use. `unsupported` lists Docker's flags and subcommands
+    that aren't implemented.
+    """
 
     command_class = DockerCommand
     group_class = type
@@ -197,7 +207,7 @@ class DockerGroup(_DockerSyntax, click.Group):
         return self.commands.get(name)
 
     def _resolve_alias(self, name: str) -> str:
-        """The name of the command that `name` is an alias of; otherwise `name`."""
+        """Return the command name for an alias, or `name` unchanged if it isn't an alias."""
         for command in (*self._lazy.values(), *self.commands.values()):
             if name in getattr(command, "aliases", ()) and command.name:
                 return command.name
@@ -206,17 +216,18 @@ class DockerGroup(_DockerSyntax, click.Group):
     def resolve_command(
         self, ctx: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
-        if ctx.resilient_parsing:  # Tab was pressed: no place for complaints
+        if ctx.resilient_parsing:  # don't report errors during tab completion
             return args[0], self.get_command(ctx, args[0]), args[1:]
         if args[0] == "help" and ctx.parent is None:
-            # cobra's: `docker help service create` is `docker service create --help`.
+            # As in Docker, `help service create` means `service create --help`.
             args = [*args[1:], "--help"]
             if len(args) == 1:
                 click.echo(self.get_help(ctx))
                 ctx.exit(0)
         command = self.get_command(ctx, args[0])
         if command is not None:
-            # `rmi` is the command `rm` of images, and another one has that name here.
+            # Don't use `command.name`. For the shortcut `rmi` it would be `rm`, which is a
+            # different command at this level.
             return self._resolve_alias(args[0]), command, args[1:]
         if args[0] in self.unsupported:
             message = f"'{ctx.command_path} {args[0]}' is not supported yet"
@@ -250,7 +261,7 @@ class DockerGroup(_DockerSyntax, click.Group):
 
 
 def did_you_mean(typed: str, known: Iterable[str], before: str = "") -> str:
-    """Return a question that names the nearest known word, on a new line; "" if none is near."""
+    """Return a "Did you mean" line with the closest known word, or "" if none is close."""
     near = difflib.get_close_matches(typed, known, n=1)
     return f"\nDid you mean `{before}{near[0]}`?" if near else ""
 
@@ -261,12 +272,12 @@ def _first_line(command: click.Command | None) -> str:
 
 
 def _long_name(option: click.Option) -> str:
-    """The spelling that names the option: the first long one."""
+    """Return the option's first long name, or its short name if it has no long one."""
     return next((name for name in option.opts if name.startswith("--")), option.opts[0])
 
 
 def _click_words(options: dict[str, click.Option], spec: FlagSpec, value: str) -> list[str]:
-    """One flag as click reads it without doubt."""
+    """Convert a parsed flag to arguments that click can't misinterpret."""
     option = options[spec.key]
     if option.is_flag:
         try:
@@ -292,7 +303,7 @@ def _flag_names(option: click.Option) -> str:
 
 
 def _expected_arguments(command: click.Command, count: int) -> str:
-    """What the command's declaration says about the number of arguments; empty if `count` fits."""
+    """Describe how many arguments the command expects, or return "" if `count` is valid."""
     arguments = [p for p in command.params if isinstance(p, click.Argument)]
     low = sum(abs(p.nargs) for p in arguments if p.required)
     unlimited = any(p.nargs == -1 for p in arguments)

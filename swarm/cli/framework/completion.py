@@ -1,6 +1,6 @@
-"""`swarmctl completion`, and the names that Tab offers: of services, nodes, secrets and the like.
+"""`swarmctl completion`, and tab completion for the names of services, nodes and so on.
 
-The script of each shell is click's; it runs swarmctl again with the line so far.
+click generates the shell scripts. They call swarmctl with the partial command line.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from swarm.client import Client
 
 _TIMEOUT_S = 2.0
-"""Whoever pressed Tab does not wait longer."""
+"""Completion gives up after this many seconds, so that the shell doesn't hang."""
 _SHELLS = ("bash", "fish", "zsh")
 
 
@@ -42,12 +42,12 @@ def completion(ctx: click.Context, shell: str) -> None:
     assert found is not None
     program = ctx.find_root().info_name or "swarmctl"
     script = found(ctx.find_root().command, {}, program, "_SWARMCTL_COMPLETE")
-    # Without `source`, which in bash's case runs bash to look at its version.
+    # Avoid `script.source()`, which runs bash to check its version.
     click.echo(script.source_template % script.source_vars())
 
 
 def offer_names(command: click.Command) -> None:
-    """Arguments and flags that name something of the cluster complete to its names."""
+    """Enable name completion for the command's parameters that refer to cluster objects."""
     for parameter in command.params:
         words = _words_of(command, parameter)
         list_names = next((ask for word, ask in _NAMES if word in words), None)
@@ -56,11 +56,11 @@ def offer_names(command: click.Command) -> None:
 
 
 def _words_of(command: click.Command, parameter: click.Parameter) -> set[str]:
-    """What the help calls the parameter: SERVICE, NODE and so on."""
+    """Return the parameter's placeholders in the help text, such as SERVICE or NODE."""
     if isinstance(parameter, click.Option):
         return {_FLAGS[name] for name in parameter.opts if name in _FLAGS}
     if command.name == "create":
-        return set()  # a name that is not there yet
+        return set()  # a new name can't be completed
     text = parameter.metavar or str(getattr(command, "usage", None) or "")
     return set(re.findall(r"[A-Za-z]+", text))
 
@@ -77,7 +77,7 @@ def _complete_with(
 
 
 def _fetch_names(ctx: click.Context, list_names: Callable[[Client], Iterable[str]]) -> list[str]:
-    """Nothing where nobody answers: a completion is no place for an error."""
+    """Fetch completion candidates. Return an empty list if the cluster is unreachable."""
     typed = ctx.find_root().params
     session = Session(tuple(typed.get("host") or ()), context=typed.get("context") or "")
     try:
@@ -89,7 +89,6 @@ def _fetch_names(ctx: click.Context, list_names: Callable[[Client], Iterable[str
 
 
 def _service_annotations(client: Client) -> list[api.Annotations]:
-    """Those of all services."""
 
     services = client.services.list(deadline_s=_TIMEOUT_S)
     return [view.spec.annotations for view in services]

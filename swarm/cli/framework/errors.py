@@ -1,4 +1,4 @@
-"""Errors that a user reads at the prompt, and the exit codes that go with them."""
+"""swarmctl's errors and exit codes."""
 
 from __future__ import annotations
 
@@ -13,14 +13,14 @@ Item = TypeVar("Item")
 
 EXIT_ERROR = 1
 EXIT_TEMPLATE = 64
-"""`inspect --format` with a template that does not parse."""
+"""Exit code for an `inspect --format` template that doesn't parse."""
 EXIT_USAGE = 125
-"""A flag that is unknown, unsupported or has a bad value."""
+"""Exit code for a flag that is unknown, unsupported or has an invalid value."""
 EXIT_INTERRUPTED = 130
 
 
 class CliError(SwarmError):
-    """What was wrong, where, and what to do; ends the command with `exit_code`."""
+    """An error that a command detects itself. swarmctl prints it and exits with `exit_code`."""
 
     def __init__(self, message: str, exit_code: int = EXIT_ERROR) -> None:
         super().__init__(message)
@@ -28,8 +28,11 @@ class CliError(SwarmError):
 
 
 def act_on_each(references: Iterable[str], act: Callable[[str], object]) -> None:
-    """Print each reference that is done. One that fails stops none of the others: at the end all
-    that failed is one CliError, a line each. What has the exit code 0 is told, and no failure."""
+    """Call `act` for each reference, and print the references that succeed.
+
+    Failures don't stop the loop. They are raised together at the end as one CliError. An error with
+    exit code 0 is printed but doesn't fail the command.
+    """
     errors: list[str] = []
     exit_code = 0
     for reference in references:

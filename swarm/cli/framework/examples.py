@@ -9,10 +9,10 @@ _SCRIPT = Path(__file__).with_name("examples.sh")
 
 
 def example_of(command_path: str) -> str:
-    """Return the first example of a command, with the comment right above it; "" if there is none.
+    """Return a command's first example with its comment, or "" if it has none.
 
-    `command_path` is the command as it is typed, such as "swarmctl service create". For a noun the
-    first example of any of its verbs is returned.
+    Examples are lines of `examples.sh`, which a test runs. `command_path` is the command as typed,
+    such as "swarmctl service create". A group gets the first example of any subcommand.
     """
     is_wanted = re.compile(rf"(?<![\w-]){re.escape(command_path)}(?![\w-])").search
     comment = ""

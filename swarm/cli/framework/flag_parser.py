@@ -1,8 +1,7 @@
-"""Splits a command line into flags and arguments as pflag, Docker's flag library, does. Pure.
+"""Splits a command line into flags and arguments like pflag, Docker's flag library.
 
-It differs from click's own parser in what Docker users type: `-f=value`, `--detach=false`,
-`-dq=false`, a value that starts with a dash (`--name -x`), and in the words of its errors.
-Source: the syntax chapter of github.com/spf13/pflag.
+Unlike click's parser, it accepts `-f=value`, `--detach=false`, `-dq=false` and values that start
+with a dash, and it uses pflag's error messages. See the syntax section of github.com/spf13/pflag.
 """
 
 from __future__ import annotations
@@ -12,11 +11,11 @@ from dataclasses import dataclass, field
 
 
 class FlagError(Exception):
-    """A flag that is unknown or lacks its value; the text is pflag's."""
+    """A flag is unknown or has no value. The message matches pflag's."""
 
 
 class UnknownFlagError(FlagError):
-    """A long flag, `name`, that the command doesn't have."""
+    """The command has no long flag with this name."""
 
     def __init__(self, name: str) -> None:
         super().__init__(f"unknown flag: {name}")
@@ -25,7 +24,7 @@ class UnknownFlagError(FlagError):
 
 @dataclass(frozen=True)
 class FlagSpec:
-    """How one flag is written: its key (for the caller), and whether it stands alone as a bool."""
+    """The syntax of one flag. `key` identifies the flag, and a boolean flag needs no value."""
 
     key: str
     is_bool: bool = False
@@ -34,7 +33,7 @@ class FlagSpec:
 
 @dataclass
 class ParsedLine:
-    """Flags in the order typed, each with its spec and the text of its value; and arguments."""
+    """A parsed command line: flags with their values in the order given, and arguments."""
 
     flags: list[tuple[FlagSpec, str]] = field(default_factory=list[tuple[FlagSpec, str]])
     arguments: list[str] = field(default_factory=list[str])
@@ -43,10 +42,10 @@ class ParsedLine:
 def parse_line(
     line: Sequence[str], specs: Mapping[str, FlagSpec], *, interspersed: bool
 ) -> ParsedLine:
-    """Parse `line`. `specs` maps each spelling ("--name", "-n") to its flag.
+    """Parse a command line, or raise FlagError.
 
-    Not interspersed: everything from the first argument on is arguments, whatever it looks like.
-    Raises FlagError.
+    `specs` maps each spelling ("--name", "-n") to its flag. Unless `interspersed` is set, flag
+    parsing stops at the first argument.
     """
     parsed = ParsedLine()
     rest = list(reversed(line))
@@ -90,7 +89,7 @@ def _long_flag(
 def _short_flags(
     word: str, rest: list[str], specs: Mapping[str, FlagSpec], parsed: ParsedLine
 ) -> None:
-    """One word of one-letter flags: `-dq`, `-fvalue`, `-f=value`, `-d=false`."""
+    """Parse one group of short flags, such as `-dq`, `-fvalue`, `-f=value` or `-d=false`."""
     letters = word[1:]
     while letters:
         letter, letters = letters[0], letters[1:]

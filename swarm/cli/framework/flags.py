@@ -1,7 +1,7 @@
-"""The kinds of values that Docker's flags take, and the flags that many commands share.
+"""Value types for Docker-style flags, and the flags that many commands share.
 
-A bad value prints what Docker prints: `invalid argument "x" for "--replicas" flag: …`; the part
-after the colon is what the types here raise.
+An invalid value produces Docker's message, `invalid argument "x" for "--replicas" flag: REASON`.
+The parsers in this module supply the reason.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ _INT64_MAX = 2**63 - 1
 
 
 class Value(click.ParamType):  # pyright: ignore[reportMissingTypeArgument] - generic since 8.5
-    """A click type with Docker's name for the kind of value, and a parser of its text."""
+    """A click type built from a parse function and the type name that help displays."""
 
     def __init__(self, name: str, parse: Callable[[str], Any]) -> None:
         self.name = name
@@ -36,7 +36,7 @@ class Value(click.ParamType):  # pyright: ignore[reportMissingTypeArgument] - ge
         param: click.Parameter | None,  # noqa: ARG002 - click's signature
         ctx: click.Context | None,  # noqa: ARG002
     ) -> Any:
-        """Parse what was typed; a value of another type is a default that is parsed already."""
+        """Parse a string. Any other value is an already parsed default and is returned as is."""
         if not isinstance(value, str):
             return value
         try:
@@ -49,7 +49,7 @@ class Value(click.ParamType):  # pyright: ignore[reportMissingTypeArgument] - ge
 
 
 class BadFlagValue(click.BadParameter):
-    """The text of a flag's value does not parse; the message is Go's reason."""
+    """A flag's value can't be parsed. The message matches that of Go's parser."""
 
     def __init__(self, text: str, reason: str) -> None:
         super().__init__(reason)
@@ -57,11 +57,11 @@ class BadFlagValue(click.BadParameter):
 
 
 class BoolFlag(click.Option):
-    """A flag that stands alone for true, and takes `=false` and the like."""
+    """A boolean flag that is true when given alone, and also accepts a value such as `=false`."""
 
 
 def parse_bool(text: str) -> bool:
-    """Go's strconv.ParseBool."""
+    """Parse a boolean like Go's strconv.ParseBool."""
     if text in _TRUE:
         return True
     if text in _FALSE:
@@ -73,7 +73,7 @@ def _parse_integer(text: str, low: int, high: int, function: str) -> int:
     digits = text[1:] if low < 0 and text[:1] in ("+", "-") else text
     if not (digits.isascii() and digits.isdigit()):
         raise ValueError(f"strconv.{function}: parsing {units.quote(text)}: invalid syntax")
-    # Longer than any number in range, so that a huge one is not converted at all.
+    # More than 21 characters is always out of range, so skip the costly conversion.
     number = int(text) if len(text) <= 21 else high + 1
     if not low <= number <= high:
         raise ValueError(f"strconv.{function}: parsing {units.quote(text)}: value out of range")
@@ -108,7 +108,7 @@ DECIMAL = Value("decimal", units.parse_cpus)
 
 
 def metavar(name: str) -> Value:
-    """A text value that is called otherwise in the help: "mount", "port", "secret"."""
+    """Return a string type that help displays under another name, such as "mount"."""
     return Value(name, str)
 
 
@@ -118,7 +118,10 @@ def docker_bool_option(
     default: bool | None = False,
     hidden: bool = False,
 ) -> Decorator[F]:
-    """`--detach`, `--detach=false`, `-d=0`. With `default=None` one sees that it was not typed."""
+    """Declare a boolean flag that accepts `--detach`, `--detach=false` and `-d=0`.
+
+    Use `default=None` to detect that the flag was omitted.
+    """
     return click.option(*names, cls=BoolFlag, type=BOOL, default=default, help=help, hidden=hidden)
 
 
@@ -134,24 +137,24 @@ _INSPECT_FORMAT_HELP = """Format output using a custom template:
 
 
 def format_option() -> Decorator[F]:
-    """`--format` of a list."""
+    """Declare `--format` for a list command."""
     return click.option("--format", "format", type=STRING, help=_FORMAT_HELP)
 
 
 def inspect_format_option() -> Decorator[F]:
-    """`-f, --format` of an inspect command."""
+    """Declare `-f, --format` for an inspect command."""
     return click.option("--format", "-f", "format", type=STRING, help=_INSPECT_FORMAT_HELP)
 
 
 def wants_pretty(pretty: bool, format: str | None) -> bool:  # noqa: A002 - the flag's name
-    """`--pretty`, or Docker's other way to say it. Raises CliError for a format along with it."""
+    """Return True for `--pretty` or `--format pretty`. Raise CliError if both flags are set."""
     if pretty and format:
         raise CliError("--format is incompatible with human friendly format")
     return pretty or format == "pretty"
 
 
 def filter_option() -> Decorator[F]:
-    """`-f, --filter key=value`, repeatable."""
+    """Declare the repeatable flag `-f, --filter key=value`."""
     return click.option(
         "--filter",
         "-f",
@@ -165,19 +168,17 @@ def filter_option() -> Decorator[F]:
 def quiet_option(
     help: str = "Only display IDs",  # noqa: A002 - click's own word for it
 ) -> Decorator[F]:
-    """`-q, --quiet`."""
     return docker_bool_option("--quiet", "-q", help=help)
 
 
 def no_trunc_option() -> Decorator[F]:
-    """`--no-trunc`."""
     return docker_bool_option("--no-trunc", help="Don't truncate output")
 
 
 def parse_filters(values: Sequence[str], allowed: Collection[str]) -> dict[str, list[str]]:
-    """What `--filter key=value` asked for: the values of each key (any of them may match).
+    """Group the values of `--filter key=value` flags by key.
 
-    Raises CliError for text without "=" and for a key that this list does not know.
+    Raise CliError if a filter has no "=" or its key isn't in `allowed`.
     """
     filters: dict[str, list[str]] = {}
     for text in values:
@@ -199,10 +200,7 @@ def parse_filters(values: Sequence[str], allowed: Collection[str]) -> dict[str, 
 def filter_choices(
     filters: Mapping[str, Sequence[str]], key: str, known: Collection[str]
 ) -> list[str]:
-    """The filter's values, which may be written as a table shows them: "Running" is "running".
-
-    Raises CliError for a value that nothing can have.
-    """
+    """Return a filter's values in lowercase. Raise CliError if a value isn't in `known`."""
     for value in filters.get(key, ()):
         if value.lower() not in known:
             raise CliError(f"Invalid {key} filter: '{value}'")

@@ -1,4 +1,4 @@
-"""The text of `--help`, in the layout of Docker's client (its cobra templates)."""
+"""Formats `--help` output in the layout of Docker's CLI."""
 
 from __future__ import annotations
 
@@ -16,12 +16,12 @@ _NARROWEST_HELP = 24
 
 
 def usage_line(ctx: click.Context, usage: str) -> str:
-    """`Usage:  swarmctl service rm SERVICE [SERVICE...]`."""
+    """Return a line such as `Usage:  swarmctl service rm SERVICE [SERVICE...]`."""
     return f"Usage:  {ctx.command_path} {usage}".rstrip()
 
 
 def default_usage(command: click.Command) -> str:
-    """What follows the command's name, from its options and the metavars of its arguments."""
+    """Derive a usage string such as `[OPTIONS] NODE` from the command's parameters."""
     pieces = ["[OPTIONS]"] if visible_options(command) else []
     for param in command.params:
         if not isinstance(param, click.Argument):
@@ -36,13 +36,13 @@ def default_usage(command: click.Command) -> str:
 
 
 def visible_options(command: click.Command) -> list[click.Option]:
-    """The options that help shows, sorted by their long names."""
+    """Return the options that aren't hidden, sorted by long name."""
     options = [p for p in command.params if isinstance(p, click.Option) and not p.hidden]
     return sorted(options, key=_sort_name)
 
 
 def describe_options(title: str, options: Sequence[click.Option]) -> str:
-    """The `Options:` section; empty when there are none."""
+    """Return the `Options:` section, or "" if there are no options."""
     if not options:
         return ""
     heads = [_option_head(option) for option in options]
@@ -55,7 +55,7 @@ def describe_options(title: str, options: Sequence[click.Option]) -> str:
 
 
 def describe_commands(title: str, commands: Sequence[tuple[str, str]]) -> str:
-    """A section that lists commands, `(name, short help)`; empty when there are none."""
+    """Return a help section that lists `(name, summary)` pairs, or "" if there are none."""
     if not commands:
         return ""
     width = max(_NAME_PADDING, *(len(name) for name, _ in commands)) + 1
@@ -64,7 +64,7 @@ def describe_commands(title: str, commands: Sequence[tuple[str, str]]) -> str:
 
 
 def describe_example(example: str) -> str:
-    """Return the `Example:` section; empty if there is no example."""
+    """Return the `Example:` section, or "" if there is no example."""
     return f"Example:\n{textwrap.indent(example, '  ')}" if example else ""
 
 
@@ -91,7 +91,7 @@ def _type_name(option: click.Option) -> str:
 
 
 def _default_note(option: click.Option) -> str:
-    """` (default "vip")`, for a default that is not the zero of its kind, as pflag decides."""
+    """Return a suffix such as ` (default "vip")`. Like pflag, omit it for zero values."""
     default = cast("object", option.default)
     if option.multiple or not isinstance(default, str | int | float) or not default:
         return ""
@@ -109,5 +109,5 @@ def _wrap_help(text: str, indent: int) -> str:
 
 
 def _wrap_line(line: str, width: int) -> list[str]:
-    # A value such as "global-job" stays whole.
+    # Don't split values such as "global-job" across lines.
     return textwrap.wrap(line, width, break_on_hyphens=False) or [""]

@@ -1,4 +1,4 @@
-"""`swarmctl inspect`: whatever has this name or id, in the order in which Docker looks for it."""
+"""`swarmctl inspect`: finds an object of any kind by name or ID, in Docker's lookup order."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from swarm.model.docker.service import service_to_json, task_spec_to_json
 from swarm.model.docker.task import task_to_json
 from swarm.model.reference import InvalidReference, parse
 
-# As images are named it would be none, but as ids they have it.
+# A string of 64 hex digits is a valid image ID but not a valid image name.
 _BARE_ID = re.compile(r"[0-9a-f]{64}")
 
 
@@ -74,7 +74,6 @@ def _print_objects(
     references: Sequence[str],
     format: str | None,  # noqa: A002 - the flag's name
 ) -> None:
-    """Raises CliError."""
     objects: list[object] = []
     errors: list[str] = []
     for reference in references:
@@ -86,7 +85,10 @@ def _print_objects(
 
 
 def _find_object(client: Client, kinds: Sequence[str], reference: str) -> Json:
-    """Raises NotFoundError, AmbiguousError, and CliError where nobody answers."""
+    """Return the JSON of the first kind of object that matches `reference`.
+
+    Raise NotFoundError or AmbiguousError if no kind has exactly one match.
+    """
     ambiguous: AmbiguousError | None = None
     for kind in kinds:
         try:
@@ -94,7 +96,7 @@ def _find_object(client: Client, kinds: Sequence[str], reference: str) -> Json:
         except NotFoundError:
             continue
         except AmbiguousError as error:
-            # Of thousands of tasks some have ids that begin as a node is called.
+            # Keep looking. A short node name can also be a prefix of several task IDs.
             ambiguous = ambiguous or error
     if ambiguous is not None:
         raise ambiguous
@@ -102,8 +104,10 @@ def _find_object(client: Client, kinds: Sequence[str], reference: str) -> Json:
 
 
 def _container_json(client: Client, reference: str) -> Json:
-    """Its task, with what templates for Docker's engine look for. Of one that was stopped no task
-    is kept."""
+    """Return the container's task as JSON, plus the fields of Docker's container JSON.
+
+    A stopped container has no task, so its service is described instead.
+    """
     view = find_container(client, reference)
     task = newest_task(client, view.service.id)
     word = state_of(view, task)
@@ -131,7 +135,7 @@ def _image_json(client: Client, reference: str) -> Json:
     try:
         parse(reference)
     except InvalidReference:
-        # A manager refuses to look for it; another thing may have such a name.
+        # The manager would reject this image name, but it may be valid for another kind.
         raise NotFoundError(f"Error: no such image: {reference}") from None
     answer = client.images.get(reference)
     return image_to_json(answer.image, answer.config)

@@ -1,4 +1,4 @@
-"""What every `prune` has: its filters, and the question before it."""
+"""The flags, filters and confirmation prompt that all `prune` commands share."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ _FILTERS = ("label", "label!", "until")
 
 
 def prune_flags(command: Callable[..., Any]) -> Callable[..., Any]:
-    """--filter and --force."""
+    """Add --filter and --force to a command."""
     command = docker_bool_option("--force", "-f", help="Do not prompt for confirmation")(command)
     return click.option(
         "--filter",
@@ -32,7 +32,7 @@ def prune_flags(command: Callable[..., Any]) -> Callable[..., Any]:
 def prune_filter(
     values: Sequence[str], allowed: Collection[str] = _FILTERS
 ) -> Callable[[int, Mapping[str, str]], bool]:
-    """Whether something that was made then, with these labels, is meant. Raises CliError."""
+    """Turn --filter values into a predicate on an object's creation time and labels."""
     filters = parse_filters(values, allowed)
     until = filters.get("until", ())
     if len(until) > 1:
@@ -52,6 +52,6 @@ def prune_filter(
 
 
 def confirm_prune(what: str) -> bool:
-    """The user's word for it that `what` goes."""
+    """Ask the user to confirm the removal, and return True if they agree."""
     click.echo(f"WARNING! This will remove {what}.")
     return click.confirm("Are you sure you want to continue?", default=False)

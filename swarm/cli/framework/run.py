@@ -1,4 +1,4 @@
-"""From a command line to an exit code: the one place where exceptions become messages."""
+"""Runs a command line and turns exceptions into error messages and exit codes."""
 
 from __future__ import annotations
 
@@ -22,10 +22,10 @@ def run(
     prog_name: str = "swarmctl",
     translate: Translate | None = None,
 ) -> int:
-    """Run `root` with `argv` (the process's own by default) and return the exit code.
+    """Run `root` with `argv` (default `sys.argv`) and return the exit code.
 
-    `translate` turns what a library raises, such as an RPC's error, into a `CliError`, or returns
-    None; what nobody knows becomes one line, never a traceback. Ctrl-C gives 130.
+    `translate` can convert a library's exception to a CliError. Any other exception is printed as
+    one line, without a traceback. Ctrl-C returns 130.
     """
     _prepare_streams()
     try:
@@ -45,14 +45,13 @@ def run(
 
 
 def _prepare_streams() -> None:
-    """Started with `>&-` there is no stdout at all: what is printed goes nowhere. With `<&-` there
-    is nothing to read."""
+    """Replace closed standard streams with /dev/null, and tolerate encoding errors."""
     for name, mode in (("stdin", "r"), ("stdout", "w"), ("stderr", "w")):
         if getattr(sys, name) is None:
             setattr(sys, name, open(os.devnull, mode))  # noqa: PTH123, SIM115
     for stream in (sys.stdout, sys.stderr):
         if isinstance(stream, io.TextIOWrapper) and stream.errors == "strict":
-            stream.reconfigure(errors="replace")  # a terminal of another encoding has no "…"
+            stream.reconfigure(errors="replace")  # not every encoding can represent "…"
 
 
 def _one_line(error: Exception) -> str:
@@ -61,7 +60,7 @@ def _one_line(error: Exception) -> str:
 
 
 def _report_error(error: SwarmError | click.ClickException) -> int:
-    """Its exit code, once it is told; what was found comes before what was not."""
+    """Print the error after any buffered output, and return its exit code."""
     _flush_streams()
     try:
         if isinstance(error, click.ClickException):
@@ -74,7 +73,10 @@ def _report_error(error: SwarmError | click.ClickException) -> int:
 
 
 def _flush_streams() -> None:
-    """What its reader did not wait for goes nowhere, without Python's complaint at exit."""
+    """Flush stdout and stderr.
+
+    A broken pipe is redirected to /dev/null, so that Python doesn't report it again at exit.
+    """
     for stream in (sys.stdout, sys.stderr):
         try:
             stream.flush()

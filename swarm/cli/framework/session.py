@@ -1,4 +1,4 @@
-"""What commands are given (`@click.pass_obj`): the options of the root, and a client on demand."""
+"""The Session object that every command receives through `@click.pass_obj`."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 @dataclass
 class Session:
-    """One run of swarmctl. gRPC is loaded with the first use of `client`."""
+    """swarmctl's global options and its client. gRPC is imported on the first use of `client`."""
 
     hosts: Sequence[str] = ()
     certificate_files: Mapping[str, str] = field(default_factory=dict[str, str])

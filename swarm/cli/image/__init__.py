@@ -1,1 +1,1 @@
-"""`swarmctl image` and `swarmctl build`."""
+"""The `swarmctl image`, `build` and `login` commands."""

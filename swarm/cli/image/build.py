@@ -1,4 +1,4 @@
-"""`swarmctl build`: a Dockerfile's image, known to the whole cluster."""
+"""`swarmctl build`: builds an image from a Dockerfile and makes it available to all nodes."""
 
 from __future__ import annotations
 
@@ -121,10 +121,10 @@ def build_image(
     inline: str = "",
     quiet: bool = False,
 ) -> api.Image:
-    """Builds it on the node of the manager that answers; `file` is as typed after -f, `inline` a
-    Dockerfile's text in place of one.
+    """Build an image on the node of the connected manager.
 
-    `names` of the settings are checked, and given tags. Raises CliError.
+    `file` is the value of -f. `inline` is Dockerfile text to use instead of a file. The image names
+    in `settings` are validated and get a default tag.
     """
     if not context.is_dir():
         raise CliError(f"unable to prepare context: path {str(context)!r} not found")
@@ -204,7 +204,7 @@ def _parse_dockerfile(source: Path, text: str) -> list[Instruction]:
 
 
 def _load_ignore(context: Path, source: Path) -> Ignore:
-    """`NAME.dockerignore` beside the Dockerfile goes before the context's."""
+    """Load `NAME.dockerignore` next to the Dockerfile, or else the context's `.dockerignore`."""
     for path in (source.with_name(f"{source.name}.dockerignore"), context / ".dockerignore"):
         try:
             text = regular_file.read(path).decode(errors="replace")
@@ -220,7 +220,10 @@ def _load_ignore(context: Path, source: Path) -> Ignore:
 def _pack_context(
     archive: IO[bytes], context: Path, ignore: Ignore, always: Mapping[str, bytes]
 ) -> None:
-    """The context without what is ignored; the Dockerfile is sent in any case."""
+    """Write the build context as a tar archive, skipping ignored files.
+
+    The files in `always` are included even if they are ignored.
+    """
     with tarfile.open(fileobj=archive, mode="w", format=tarfile.PAX_FORMAT) as tar:
         for path, name in _walk_context(context, "", ignore):
             if name not in always:
@@ -262,7 +265,7 @@ def _walk_context(folder: Path, below: str, ignore: Ignore) -> Iterator[tuple[Pa
 
 
 def _path_in_context(source: Path, context: Path) -> str:
-    """Its name in the context; empty: it is outside."""
+    """Return the file's path relative to the build context, or "" if it is outside."""
     try:
         return source.resolve().relative_to(context.resolve()).as_posix()
     except ValueError:
@@ -270,7 +273,7 @@ def _path_in_context(source: Path, context: Path) -> str:
 
 
 def parse_build_args(pairs: Sequence[str], environment: Mapping[str, str]) -> dict[str, str]:
-    """`NAME` alone takes the value that it has in the environment, if it has one."""
+    """Parse --build-arg values. A name without "=" takes its value from the environment."""
     values: dict[str, str] = {}
     for pair in pairs:
         name, equals, value = pair.partition("=")

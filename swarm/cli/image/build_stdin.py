@@ -19,7 +19,7 @@ from swarm.client import Client
 def build_from_stdin(
     client: Client, settings: api.BuildSettings, file: str | None, *, quiet: bool
 ) -> api.Image:
-    """`file`: the Dockerfile's name in the archive. Raises CliError."""
+    """Build from a Dockerfile or a tar archive on stdin. `file` names the archive's Dockerfile."""
     if file == "-":
         raise CliError("invalid argument: can't use stdin for both build context and dockerfile")
     with tempfile.TemporaryDirectory() as folder, tempfile.TemporaryFile() as given:

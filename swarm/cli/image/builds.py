@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 
 def build_images(client: Client, builds: Sequence[Build], *, quiet: bool = False) -> None:
-    """Raises CliError for the first that can't be built, before anything is deployed."""
+    """Build the images of a Compose project. Raise CliError at the first failure."""
     from swarm import api
     from swarm.cli.image.build import build_image
 

@@ -1,4 +1,4 @@
-"""`swarmctl image`: the images that all nodes of the cluster can run, without a registry."""
+"""`swarmctl image`: manages the images that the cluster distributes without a registry."""
 
 from __future__ import annotations
 
@@ -161,7 +161,6 @@ def pull(session: Session, reference: str, quiet: bool) -> None:
 
 
 def pull_image(session: Session, reference: str, *, quiet: bool) -> None:
-    """Raises CliError."""
     auth = registry_auth(session.environment, reference)
     for progress in session.client.images.pull(reference, registry_auth=auth):
         if progress.text and not quiet:
@@ -243,7 +242,7 @@ def prune(
         request.image_ids.extend(
             row.id for row in images if is_meant(row.created_at_ns, row.labels)
         )
-    # A request that names no image is one for all images.
+    # Skip the call if the filter matches nothing, because an empty list prunes all images.
     if request.image_ids or not filter:
         answer = session.client.images.prune(request)
     if answer.deleted:
@@ -260,7 +259,7 @@ def _load_requests(file: IO[bytes]) -> Iterator[api.LoadImageRequest]:
 
 
 def _size_of(file: IO[bytes]) -> int:
-    """0 for a pipe, whose end nobody knows."""
+    """Return the file's size in bytes, or 0 if it is unknown, as for a pipe."""
     try:
         status = os.fstat(file.fileno())
     except OSError:
@@ -269,7 +268,7 @@ def _size_of(file: IO[bytes]) -> int:
 
 
 def read_chunks(file: IO[bytes]) -> Iterator[bytes]:
-    """Its content, in messages of a size that suits the wire."""
+    """Yield the file's content in chunks that fit in a gRPC message."""
     while data := file.read(CHUNK_BYTES):
         yield data
 
@@ -292,7 +291,7 @@ def _open_input(source: str | None) -> contextlib.AbstractContextManager[IO[byte
 
 @contextlib.contextmanager
 def _open_output(output: str | None) -> Generator[IO[bytes]]:
-    """A file that is whole or not there."""
+    """Open stdout, or a temporary file that replaces `output` once it is complete."""
     if output is None:
         yield sys.stdout.buffer
         return
@@ -330,8 +329,10 @@ def _seconds(row: api.Image) -> float:
 def filter_images(
     images: Sequence[api.Image], filters: Mapping[str, Sequence[str]]
 ) -> Iterator[tuple[api.Image, str]]:
-    """Those that all filters of `ls` let through, the newest first, with each of their names; ""
-    where there is none. Raises CliError."""
+    """Yield the (image, name) pairs that match the filters, newest first.
+
+    An untagged image has an empty name.
+    """
     after_ns, before_ns = _time_bounds(images, filters)
     for row in sorted(images, key=lambda row: -row.created_at_ns):
         if after_ns < row.created_at_ns < before_ns:
@@ -343,14 +344,14 @@ def filter_images(
 def _time_bounds(
     images: Iterable[api.Image], filters: Mapping[str, Sequence[str]]
 ) -> tuple[float, float]:
-    """Between which times an image is to be made. Raises CliError."""
+    """Return the range of creation times that the `since` and `before` filters allow."""
     since = [_created_ns(images, text) for text in filters.get("since", ())]
     before = [_created_ns(images, text) for text in filters.get("before", ())]
     return max(since, default=-inf), min(before, default=inf)
 
 
 def _created_ns(images: Iterable[api.Image], reference: str) -> int:
-    """Of the image that has this name, or an id that begins so. Raises CliError."""
+    """Return the creation time of the image with this name or ID prefix."""
     start = reference.removeprefix("sha256:")
     for row in images:
         is_named = reference in row.names or f"{reference}:latest" in row.names
@@ -364,13 +365,16 @@ def _is_named(name: str, wanted: str | None) -> bool:
 
 
 def _matches_name(name: str, pattern: str) -> bool:
-    """With its tag or without. A registry at [::1]:5000 is no pattern."""
+    """Match an image name, with or without its tag, against a literal name or a glob.
+
+    The literal comparison is needed for registries such as [::1]:5000.
+    """
     names = (name, name.rpartition(":")[0])
     return pattern in names or any(_matches_pattern(text, pattern) for text in names)
 
 
 def _matches_pattern(name: str, pattern: str) -> bool:
-    """As Go's path.Match: "*" is a part of the name, and ends at a slash."""
+    """Match a glob like Go's path.Match, in which "*" doesn't match a slash."""
     parts, patterns = name.split("/"), pattern.split("/")
     return len(parts) == len(patterns) and all(map(fnmatchcase, parts, patterns))
 

@@ -1,4 +1,4 @@
-"""`swarmctl login` and `logout`: who one is to a registry, in docker's own configuration file."""
+"""`swarmctl login` and `logout`: manage registry credentials in Docker's config file."""
 
 from __future__ import annotations
 

@@ -1,1 +1,1 @@
-"""`swarmctl node`."""
+"""The `swarmctl node` commands."""

@@ -1,4 +1,4 @@
-"""Waiting for a node that is drained in turn to become empty, while showing what is left on it."""
+"""Waits for a rolling drain to finish, and shows the tasks that remain on the node."""
 
 from __future__ import annotations
 
@@ -22,10 +22,10 @@ _NAMES_MAX = 5
 def wait_for_drain(
     client: Client, node_id: str, name: str, *, quiet: bool, timeout_s: float | None
 ) -> None:
-    """Until no task is left on the node.
+    """Wait until the node has no tasks left.
 
-    Ctrl-C ends the waiting, not the drain. Without a terminal, or with `timeout_s`, it ends after a
-    while with a CliError; so it does where the drain is ended by somebody else.
+    Ctrl-C stops the wait but not the drain. Raise CliError on timeout or if the drain is cancelled.
+    Without a terminal, the timeout defaults to DEFAULT_TIMEOUT_S.
     """
     if timeout_s is None and not sys.stdout.isatty():
         timeout_s = DEFAULT_TIMEOUT_S
@@ -58,7 +58,7 @@ def _poll_drain(
 
 
 def _remaining_tasks(client: Client, node_id: str, name: str) -> list[api.Task]:
-    """The node's tasks that have not ended. Raises CliError where it is drained no more."""
+    """Return the node's unfinished tasks. Raise CliError if the node is no longer draining."""
     try:
         node = client.nodes.get(node_id).node
     except NotFoundError as error:
@@ -79,7 +79,7 @@ def _progress_line(client: Client, left: Sequence[api.Task]) -> str:
 
 
 def _pending_reasons(client: Client, left: Iterable[api.Task]) -> Iterable[str]:
-    """Why replacements find no node."""
+    """Yield the reasons why replacement tasks can't be scheduled."""
     for service_id in dict.fromkeys(task.service_id for task in left):
         try:
             found = client.services.get(service_id).service

@@ -1,4 +1,4 @@
-"""`swarmctl node`: the machines of the cluster."""
+"""`swarmctl node`: lists, inspects, promotes, demotes and removes nodes."""
 
 from __future__ import annotations
 
@@ -109,7 +109,6 @@ def _manager_status(view: api.NodeView) -> str:
 
 
 def matches_filters(view: api.NodeView, filters: Mapping[str, Sequence[str]]) -> bool:
-    """Do all filters of `ls` let it through?"""
     found = view.node
     for key, value in (("id", found.id), ("name", found.description.hostname)):
         wanted = filters.get(key, ())
@@ -151,7 +150,6 @@ def inspect(session: Session, nodes: tuple[str, ...], format: str | None, pretty
 
 
 def node_json(client: Client, reference: str) -> Json:
-    """Raises NotFoundError."""
     return node_to_json(client.nodes.get(reference), tls_info_to_json(root_certificate(client)))
 
 
@@ -246,6 +244,6 @@ def _remove_node(client: Client, reference: str, force: bool) -> None:
 
 
 def _find_nodes(client: Client, references: Sequence[str]) -> tuple[list[api.NodeView], list[str]]:
-    """Each node once, and a line for each that is not there."""
+    """Return the distinct nodes found, and an error line for each unknown reference."""
     found, errors = find_each(references, lambda reference: client.nodes.get(reference))
     return list({view.node.id: view for view in found}.values()), errors

@@ -1,4 +1,4 @@
-"""`swarmctl node update`, and how a node is read, changed and written."""
+"""`swarmctl node update`: changes a node's availability, role and labels."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from swarm.model.docker.words import AVAILABILITY, NODE_ROLE
 
 
 def drain_flags(command: Callable[..., Any]) -> Callable[..., Any]:
-    """--max-unavailable, and how its end is waited for."""
+    """Add --max-unavailable and the flags that control waiting for the drain."""
     return apply_all(
         command,
         flag(
@@ -109,7 +109,7 @@ def update(
 
 
 def _check_max_unavailable(most: int | None, availability: str | None) -> None:
-    """Raises CliError."""
+    """Raise CliError if --max-unavailable is 0 or is used without `--availability drain`."""
     if most is not None and availability != "drain":
         raise CliError("--max-unavailable can only be used with --availability drain", EXIT_USAGE)
     if most == 0:
@@ -126,10 +126,7 @@ def change_node(
     change: Callable[[api.NodeSpec], api.NodeSpec],
     check_index: int | None = None,
 ) -> str:
-    """Read, change, write; where somebody else came between, once more. Gives the node's id.
-
-    Raises CliError.
-    """
+    """Apply `change` to a node's spec, retrying on conflicts. Return the node's ID."""
 
     def update() -> str:
         request = _update_request(client, reference, change, check_index)
@@ -147,7 +144,7 @@ def _update_request(
     change: Callable[[api.NodeSpec], api.NodeSpec],
     check_index: int | None,
 ) -> api.UpdateNodeRequest:
-    """From the spec as it is now."""
+    """Fetch the node's current spec and build the update request from it."""
     found = client.nodes.get(reference).node
     try:
         spec = change(found.spec)

@@ -1,1 +1,1 @@
-"""How answers are shown: tables, inspect, progress."""
+"""Output formatting: tables, inspect output and progress displays."""

@@ -1,4 +1,4 @@
-"""Single objects as Docker's client prints them: `inspect`, as JSON or by a template."""
+"""Prints the output of `inspect` commands, as JSON or through a Go template."""
 
 from __future__ import annotations
 
@@ -20,11 +20,10 @@ def print_inspect(
     format: str | None = None,  # noqa: A002 - the flag's name
     absent: Mapping[str, object] = ZERO_VALUES,
 ) -> None:
-    """Print objects (as from JSON) in an array indented by 4, on one line, or by a template each.
+    """Print objects as an indented JSON array, as compact JSON, or through a template.
 
-    `errors` is what went wrong for others, such as "no such service: web": after what was found
-    is printed they are raised as one CliError. So are templates that fail for some object.
-    `absent` is what a template finds where the JSON has no such key.
+    Afterwards, raise one CliError for `errors` (such as failed lookups) and any template failures.
+    `absent` holds the values that a template sees for keys missing from the JSON.
     """
     template = _parse_template(format) if format and format != _JSON else None
     failed = list(errors)

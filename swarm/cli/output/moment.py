@@ -1,4 +1,4 @@
-"""Moments as --since and --until give them, and as lines begin with them."""
+"""Parses the values of --since and --until, and formats timestamps for logs and events."""
 
 from __future__ import annotations
 
@@ -15,19 +15,19 @@ _LAST_NS = 2**63 - 1
 
 
 def parse_time(flag: str, text: str | None, now_ns: int) -> int:
-    """Unix nanoseconds of "42m" ago, a number of seconds, or an RFC 3339 time; 0 for none.
+    """Parse a relative time ("42m"), Unix time or RFC 3339 time into Unix nanoseconds.
 
-    Raises CliError.
+    Return 0 if `text` is empty. Raise CliError if it is invalid.
     """
     if not text:
         return 0
     if text == "0":
-        return 1  # no duration, as in Docker, but the beginning of time
+        return 1  # as in Docker, "0" means the epoch and not zero seconds ago
     try:
         at_ns = now_ns - parse_duration(text)
     except ValueError:
         at_ns = _absolute_ns(flag, text)
-    # "Until 9999-12-31" is for ever: no message holds that many nanoseconds.
+    # Clamp dates such as 9999-12-31, which overflow 64-bit nanoseconds.
     return min(max(at_ns, 1), _LAST_NS)
 
 
@@ -46,12 +46,12 @@ def _timestamp_ns(text: str) -> int:
     fraction = _FRACTION.search(text)
     ns = int(fraction[1].ljust(9, "0")[:9]) if fraction else 0
     moment = datetime.fromisoformat(_FRACTION.sub("", text))
-    # Local time by mktime: what datetime does for it fails at the last day that it knows.
+    # Use mktime for local time, because datetime.timestamp() fails on 9999-12-31.
     seconds = time.mktime(moment.timetuple()) if moment.tzinfo is None else moment.timestamp()
     return int(seconds) * NS_PER_SECOND + ns
 
 
 def fixed_nano(unix_ns: int) -> str:
-    """A time with all nine digits, so that columns align."""
+    """Format a timestamp with all nine fractional digits, so that columns line up."""
     seconds, ns = divmod(unix_ns, NS_PER_SECOND)
     return f"{datetime.fromtimestamp(seconds, UTC):%Y-%m-%dT%H:%M:%S}.{ns:09d}Z"

@@ -1,4 +1,4 @@
-"""Names that users read: of images, of nodes, of services that were given none."""
+"""Generating, displaying, sorting and matching names."""
 
 from __future__ import annotations
 
@@ -97,19 +97,21 @@ _DOCKER_HUB = re.compile(r"^(docker\.io/library/|docker\.io/)")
 
 
 def random_name() -> str:
-    """A name for a service without one, as Docker gives them: "brave_hopper"."""
+    """Return a random Docker-style service name, such as "brave_hopper"."""
     return f"{secrets.choice(_ADJECTIVES)}_{secrets.choice(_PEOPLE)}"
 
 
 def hostnames(client: Client) -> dict[str, str]:
-    """Of all nodes, by id."""
+    """Return a map from node ID to hostname."""
     nodes = client.nodes.list()
     return {view.node.id: view.node.description.hostname for view in nodes}
 
 
 def display_image(image: str) -> str:
-    """With the tag that it means, as Docker shows it; without the digest behind a tag, and
-    without Docker Hub's name."""
+    """Shorten an image reference for display, as Docker does.
+
+    Add an implied ":latest", and drop the Docker Hub prefix and any digest after a tag.
+    """
     name, at, _ = image.partition("@")
     if ":" not in name.rpartition("/")[2]:
         if at:
@@ -119,13 +121,13 @@ def display_image(image: str) -> str:
 
 
 def natural_key(text: str) -> list[tuple[int, int, str]]:
-    """A sort key in which "web.2" comes before "web.10"."""
+    """Return a sort key that puts "web.2" before "web.10"."""
     parts = enumerate(_DIGITS.split(text))
     return [(1, int(part), "") if number % 2 else (0, 0, part) for number, part in parts]
 
 
 def matches_name(name: str, pattern: str) -> bool:
-    """A filter's part of a name, or a regular expression for one."""
+    """Return True if `pattern` matches the name as a substring or a regular expression."""
     try:
         return pattern in name or re.search(pattern, name) is not None
     except re.error:
@@ -137,13 +139,13 @@ def passes_filters(
     fits: Mapping[str, Callable[[str], bool]],
     labels: Mapping[str, str],
 ) -> bool:
-    """Of each filter one value has to fit, and all labels that are asked for to be there."""
+    """Return True if every filter has a matching value and all requested labels are present."""
     return all(any(map(fits[key], filters[key])) for key in fits if key in filters) and all(
         has_label(labels, text) for text in filters.get("label", ())
     )
 
 
 def has_label(labels: Mapping[str, str], text: str) -> bool:
-    """A filter's "key" or "key=value"."""
+    """Return True if the labels match a filter of the form "key" or "key=value"."""
     key, equals, value = text.partition("=")
     return key in labels and (not equals or labels[key] == value)

@@ -1,4 +1,4 @@
-"""The PORTS column of `service ls`. Pure."""
+"""Formats the PORTS column of `service ls`."""
 
 from __future__ import annotations
 
@@ -9,9 +9,10 @@ from swarm.model.docker.words import PROTOCOL
 
 
 def display_ports(ports: Iterable[api.PortConfig]) -> str:
-    """Ingress ports, with runs of them as ranges: "*:8081-8083->81-83/tcp, *:53->53/udp".
+    """Format ingress ports, such as "*:8081-8083->81-83/tcp, *:53->53/udp".
 
-    A run is consecutive published ports that lead to consecutive target ports, or all to one.
+    Consecutive published ports collapse into a range if their target ports are consecutive or
+    identical.
     """
     ingress = [port for port in ports if port.publish_mode == api.PUBLISH_MODE_INGRESS]
     ingress.sort(key=lambda port: (port.protocol, port.published_port))

@@ -1,4 +1,4 @@
-"""`inspect --pretty`: Engine API objects for people, in the layout of Docker's client. Pure."""
+"""Formats Engine API objects for `inspect --pretty`, in the layout of Docker's CLI."""
 
 from __future__ import annotations
 
@@ -288,7 +288,7 @@ def node_text(node: Json) -> str:
 
 
 def _go_time(created_at: str) -> str:
-    """As Go prints a time: 2026-11-23 22:21:11.593916809 +0000 utc."""
+    """Format a timestamp in Go's style: 2026-11-23 22:21:11.593916809 +0000 utc."""
     day, _, rest = created_at.removesuffix("Z").partition("T")
     return f"{day} {rest} +0000 utc"
 

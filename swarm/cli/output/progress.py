@@ -1,7 +1,7 @@
-"""How the convergence of a service looks while one waits for it, as `docker service create` shows.
+"""The progress display for a converging service, modeled on `docker service create`.
 
-Somebody else watches the cluster and feeds views; `render` makes lines of a view, and
-`ServiceProgress` writes them: redrawn in place on a terminal, otherwise only what changed.
+The caller watches the cluster and passes in snapshots. On a terminal the display is redrawn in
+place. Otherwise only changed lines are printed.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from typing import TextIO
 
 MAX_SLOTS_SHOWN = 20
 _LONGEST_ERROR = 75
-_STATE_WIDTH = 9  # "preparing"
+_STATE_WIDTH = 9  # length of the longest state, "preparing"
 _STEPS = {
     "new": 1,
     "allocated": 2,
@@ -35,7 +35,7 @@ _UNLIMITED_WIDTH = 1000
 
 @dataclass(frozen=True)
 class SlotView:
-    """One line of the display: "2/3" or a node's id, the task's state, and what went wrong."""
+    """One task's line in the progress display. `name` is a slot such as "2/3", or a node ID."""
 
     name: str
     state: str = ""
@@ -44,11 +44,11 @@ class SlotView:
 
 @dataclass(frozen=True)
 class ServiceView:
-    """What is known at one moment.
+    """A snapshot of a service's progress.
 
-    `running` of `total` tasks run (of a job: are complete; then `active` of `active_max` are at
-    work). `message` says why nothing moves, such as "no suitable node (...)", `rollback_message`
-    why it goes back. `verify_seconds`: all run, and are watched for so many seconds.
+    `running` counts running tasks, or completed tasks for a job. `active` counts a job's running
+    tasks. `message` explains why tasks are pending, and `rollback_message` why the update is
+    rolling back. `verify_seconds` is the time left to check that all tasks stay up.
     """
 
     running: int
@@ -64,7 +64,7 @@ class ServiceView:
 
 
 def render(view: ServiceView, width: int = 80, *, bars: bool = True) -> list[str]:
-    """The lines of the display, none longer than `width`."""
+    """Return the lines of the progress display, truncated to `width`."""
     bar_length = _bar_length(width) if bars else 0
     longest = _LONGEST_ERROR if bars else _UNLIMITED_WIDTH
     lines = _job_lines(view, bar_length) if view.job else [_overall_line(view)]
@@ -72,7 +72,7 @@ def render(view: ServiceView, width: int = 80, *, bars: bool = True) -> list[str
         lines += [_slot_line(slot, view.job, bar_length, longest) for slot in view.slots]
     message = " ".join(view.message.split())
     if message and not any(line.endswith(f": {message}") for line in lines):
-        # All of it, as it may say what to do.
+        # Wrap the message instead of truncating it, because it may end with advice.
         lines += wrap(f"pending: {message}", max(width, 1), subsequent_indent="  ")
     if view.rollback_message:
         lines.append(f"rollback: {_one_line(view.rollback_message, longest)}")
@@ -83,7 +83,7 @@ def render(view: ServiceView, width: int = 80, *, bars: bool = True) -> list[str
 
 
 class ServiceProgress:
-    """Writes views of a service to `out`. Quiet: writes nothing at all."""
+    """Writes a service's progress to `out`, unless `quiet` is set."""
 
     def __init__(self, out: TextIO, *, tty: bool, quiet: bool = False, width: int = 80) -> None:
         self._out = out
@@ -93,7 +93,7 @@ class ServiceProgress:
         self._shown: list[str] = []
 
     def update(self, view: ServiceView) -> None:
-        """Show `view` in place of what was shown before."""
+        """Replace the displayed progress with `view`."""
         if self._quiet:
             return
         width = self._width if self._tty else _UNLIMITED_WIDTH
@@ -116,15 +116,15 @@ class ServiceProgress:
         self._shown = []
 
     def _new_lines(self, lines: Sequence[str]) -> str:
-        """Lines that were not shown in the last view."""
+        """Return the lines that weren't in the previous update."""
         old = set(self._shown)
         return "".join(f"{line}\n" for line in lines if line not in old)
 
 
 def _redraw(old: Sequence[str], new: Sequence[str]) -> str:
-    """What to write below `old` lines so that `new` ones stand in their place.
+    """Return the terminal output that replaces the `old` lines with the `new` ones.
 
-    Only lines that differ are written; the cursor is left at the start of the line below.
+    Only changed lines are rewritten. The cursor starts and ends below the display.
     """
     text = f"\x1b[{len(old)}A" if old else ""
     for index, line in enumerate(new):
@@ -171,7 +171,7 @@ def _bar_length(width: int) -> int:
 
 
 def _draw_bar(current: int, total: int, length: int) -> str:
-    """`[=====>    ]`; empty without a length or a total."""
+    """Return a bar such as `[=====>    ]`, or "" if `length` or `total` is 0."""
     if not length or total <= 0:
         return ""
     done = min(current * length // total, length)

@@ -1,4 +1,4 @@
-"""What differs between two specs, in the Engine API's names. Pure."""
+"""Compares two specs and reports the differences with the Engine API's field names."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ _FORMATTERS: Mapping[str, Callable[[int], str]] = {
 
 @dataclass(frozen=True, slots=True)
 class Difference:
-    """One value of a spec. None: it is not there, or not any more."""
+    """One changed value in a spec. `old` is None if it was added, and `new` if it was removed."""
 
     path: str
     old: str | None
@@ -48,7 +48,7 @@ class Difference:
 
 
 def diff_specs(old: Json, new: Json) -> list[Difference]:
-    """Every value that is other, in the order of the names; of lists, what came and what went."""
+    """Return the changed values, sorted by path. Lists report their added and removed items."""
     return list(_diff_values((), old, new))
 
 

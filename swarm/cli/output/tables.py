@@ -1,4 +1,4 @@
-"""Lists as Docker's client prints them: tables, JSON lines, and the user's own templates."""
+"""Prints lists as Docker's CLI does: as a table, as JSON lines or through a Go template."""
 
 from __future__ import annotations
 
@@ -20,9 +20,10 @@ _JSON = "json"
 
 @dataclass(frozen=True)
 class Column:
-    """A field of a list: its name in templates and JSON, its header, how its value is shortened.
+    """A table column.
 
-    `truncate` is applied unless `--no-trunc`. Not `default`: the table shows it only when asked.
+    `field` is its key in templates and JSON. `truncate` shortens the value unless `--no-trunc` is
+    set. If `default` is False, the default table omits the column.
     """
 
     field: str
@@ -40,10 +41,10 @@ def print_list(
     no_trunc: bool = False,
     quiet_field: str = "ID",
 ) -> None:
-    """Print rows (field to value) as `--format` says: table, table TEMPLATE, json or a TEMPLATE.
+    """Print rows in the given format: "table", "table TEMPLATE", "json" or a template.
 
-    `quiet` prints only `quiet_field`, where the format is the default one. Raises CliError for a
-    template that is wrong, and then prints nothing.
+    With `quiet` and the default format, print only `quiet_field`. If the template is invalid, raise
+    CliError and print nothing.
     """
     shown = [_truncate_row(row, columns, no_trunc) for row in rows]
     chosen = format or _TABLE
@@ -63,10 +64,10 @@ def print_list(
 
 
 def tabulate(lines: Iterable[Sequence[str]]) -> str:
-    """Cells in columns, each line ended, as Docker's tabwriter aligns them.
+    """Align cells in columns like Docker's tabwriter.
 
-    A column is as wide as its widest cell and 3 spaces, at least 10. The last cell of a line is
-    not padded. As in Go's tabwriter, a column is a run of lines that have a cell there.
+    A column is 3 wider than its widest cell, and at least 10 wide. The last cell of a line isn't
+    padded. As in Go, a column only spans consecutive lines that have a cell at that position.
     """
     table = [list(line) for line in lines]
     widths = _column_widths(table)
@@ -80,7 +81,7 @@ def tabulate(lines: Iterable[Sequence[str]]) -> str:
 
 
 def _column_widths(table: Sequence[Sequence[str]]) -> list[list[int]]:
-    """For each line, the widths of all its cells but the last."""
+    """Return the padded cell widths of each line, excluding its last cell."""
     widths: list[list[int]] = [[] for _ in table]
     start = 0
     most_cells = max((len(line) for line in table), default=0)
@@ -104,7 +105,7 @@ def _column_widths(table: Sequence[Sequence[str]]) -> list[list[int]]:
 def _truncate_row(
     row: Mapping[str, object], columns: Sequence[Column], no_trunc: bool
 ) -> Mapping[str, object]:
-    """The row by field name, as Docker's JSON has it, with values cut where columns say so."""
+    """Return the row with its keys sorted and its long values truncated."""
     shown = {field: row[field] for field in sorted(row)}
     for column in () if no_trunc else columns:
         value = shown.get(column.field)
@@ -147,7 +148,7 @@ def _table_by_template(
 
 
 def _render_header(source: str, columns: Sequence[Column]) -> str:
-    """The template applied to the columns' headers, with functions that leave them as they are."""
+    """Render the header row of a table template. Functions such as `lower` leave headers as is."""
     headers: dict[str, object] = {column.field: column.header for column in columns}
     headers["Label"] = _label_header
     functions: dict[str, Callable[..., Any]] = dict.fromkeys(_SHAPING_FUNCTIONS, _first_text)
@@ -161,10 +162,10 @@ _SHAPING_FUNCTIONS = ("json", "split", "join", "title", "lower", "upper", "trunc
 
 
 def _first_text(*arguments: Any) -> str:
-    """The header among the arguments: Docker's functions for headers take it first."""
+    """Return the first argument unchanged. This replaces template functions in the header row."""
     return str(arguments[0]) if arguments else ""
 
 
 def _label_header(name: str) -> str:
-    """`{{.Label "com.example.team-name"}}` has the header "team name"."""
+    """Return the header for a label column, such as "team name" for "com.example.team-name"."""
     return name.rpartition(".")[2].replace("-", " ").replace("_", " ")

@@ -1,4 +1,4 @@
-"""This process's terminal while it is a container's: raw, put back whatever comes; its size."""
+"""Terminal handling while attached to a container: raw mode, detach keys and resizing."""
 
 from __future__ import annotations
 
@@ -13,21 +13,21 @@ from contextlib import contextmanager
 from swarm.cli.framework.errors import EXIT_USAGE, CliError
 
 DETACH_KEYS = "ctrl-p,ctrl-q"
-# What Ctrl and each of these makes, by its place.
+# The index of each character is the byte that it produces together with Ctrl.
 _CONTROL = "@abcdefghijklmnopqrstuvwxyz[\\]^_"
 _FATAL_SIGNALS = (signal.SIGTERM, signal.SIGHUP)
 
 
 class DetachKeys:
-    """Looks among what is typed for the keys that detach, which the container never gets."""
+    """Detects the detach key sequence in typed input and withholds it from the container."""
 
     def __init__(self, text: str) -> None:
-        """As Docker writes them: "ctrl-p,ctrl-q". Raises CliError."""
+        """Parse a key sequence such as "ctrl-p,ctrl-q". Raise CliError if it is invalid."""
         self._keys = bytes(_parse_key(name, text) for name in text.split(",")) if text else b""
         self._matched = b""
 
     def feed(self, typed: bytes) -> tuple[bytes, bool]:
-        """What goes on to the container, and whether it is to be left."""
+        """Return the bytes to forward to the container, and whether the user detached."""
         passed = bytearray()
         for number in typed:
             self._matched += bytes((number,))
@@ -53,7 +53,7 @@ def _parse_key(name: str, text: str) -> int:
 
 @contextmanager
 def raw_mode(descriptor: int) -> Generator[None]:
-    """Every key is passed on as it is, Ctrl-C too; as it was on every way out, a signal's too."""
+    """Put the terminal in raw mode, and restore it on exit, SIGTERM or SIGHUP."""
     saved = termios.tcgetattr(descriptor)
 
     def restore() -> None:
@@ -75,7 +75,7 @@ def raw_mode(descriptor: int) -> Generator[None]:
 
 
 def get_size() -> tuple[int, int] | None:
-    """Rows and columns of the terminal that is written to, or typed at; None: there is none."""
+    """Return the terminal's rows and columns, or None if neither stdout nor stdin is a terminal."""
     for stream in (sys.stdout, sys.stdin):
         try:
             columns, rows = os.get_terminal_size(stream.fileno())
@@ -87,7 +87,7 @@ def get_size() -> tuple[int, int] | None:
 
 @contextmanager
 def resize_pipe() -> Generator[int]:
-    """A descriptor that something can be read of when the size has changed."""
+    """Yield a file descriptor that becomes readable when the terminal is resized."""
     reading, writing = os.pipe()
     os.set_blocking(writing, False)
     handler = signal.signal(signal.SIGWINCH, _ignore_signal)
@@ -101,4 +101,4 @@ def resize_pipe() -> Generator[int]:
 
 
 def _ignore_signal(_number: int, _frame: object) -> None:
-    """The signal's byte in the pipe is all that is wanted of it."""
+    """Do nothing. Python only writes to the wakeup pipe if the signal has a handler."""

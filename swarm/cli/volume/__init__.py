@@ -1,1 +1,1 @@
-"""`swarmctl volume`."""
+"""The `swarmctl volume` commands."""

@@ -1,4 +1,4 @@
-"""`swarmctl volume`: volumes, each on the node whose tasks made it."""
+"""`swarmctl volume`: manages volumes. Each volume lives on the node where a task created it."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ from swarm.worker.runtime.volumes import ANONYMOUS_LABEL
 FILTERS = ("dangling", "driver", "label", "name", "node")
 PRUNE_FILTERS = ("label", "label!")
 _TRUE, _FALSE = ("true", "1"), ("false", "0")
-# Of nodes that can't be reached.
+# A warning names at most this many unreachable nodes.
 _NAMED_MAX = 10
 _COLUMNS = (
     Column("Driver", "DRIVER"),
@@ -80,7 +80,7 @@ def ls(
         _to_row(found) for found in all_volumes(session.client) if matches_filters(found, filters)
     ]
     if quiet:
-        # `volume rm $(swarmctl volume ls -q)` removes a name from all nodes.
+        # List each name once, because `volume rm` removes it from all nodes.
         rows = list({row["Name"]: row for row in rows}.values())
     print_list(rows, _COLUMNS, format=format, quiet=quiet, quiet_field="Name")
 
@@ -166,7 +166,7 @@ def prune(
 
 
 def all_volumes(client: Client) -> list[api.Volume]:
-    """By name and node. Nodes that can't be asked are said."""
+    """Return all volumes, sorted by name and node. Warn on stderr about unreachable nodes."""
     answer = client.volumes.list()
     if answer.missing_nodes:
         names = sorted(answer.missing_nodes, key=natural_key)
@@ -183,7 +183,7 @@ def all_volumes(client: Client) -> list[api.Volume]:
 
 
 def remove_volumes(client: Client, volumes: Sequence[api.Volume]) -> None:
-    """None of them where managers know that one is in use. Raises CliError."""
+    """Remove volumes, or raise CliError. If one is known to be in use, none is removed."""
     _, errors = _try_remove(client, volumes, dangling=False)
     if errors:
         raise CliError("\n".join(errors))
@@ -192,7 +192,7 @@ def remove_volumes(client: Client, volumes: Sequence[api.Volume]) -> None:
 def _try_remove(
     client: Client, volumes: Sequence[api.Volume], *, dangling: bool
 ) -> tuple[list[api.VolumeRemoval], list[str]]:
-    """What is gone, and a line for each that is not."""
+    """Remove volumes. Return the successful removals and an error line for each failure."""
     if not volumes:
         return [], []
     places = [api.VolumePlace(name=found.name, node_id=found.node_id) for found in volumes]
@@ -231,7 +231,6 @@ def _to_row(found: api.Volume) -> dict[str, object]:
 
 
 def matches_filters(found: api.Volume, filters: Mapping[str, Sequence[str]]) -> bool:
-    """Do all filters of `ls` let it through?"""
     fits: dict[str, Callable[[str], bool]] = {
         "dangling": lambda text: (text in _TRUE) == found.dangling,
         "driver": lambda text: text == found.driver,
