@@ -1,1 +1,1 @@
-"""What swarmd and its agent share about the machine: disk, priority, keepalive, sockets."""
+"""Operating system support for swarmd and its agent: disk, priority, keepalive, sockets."""

@@ -1,9 +1,8 @@
-"""How bytes become durable, and what can go wrong with that.
+"""Durable file writes and their errors.
 
-The rules are the ones that databases learnt the hard way: a new file is written beside,
-fsynced, renamed, and its folder fsynced; a failed fsync is never tried again, because the
-kernel may have dropped the dirty pages and the second call would lie
-(https://wiki.postgresql.org/wiki/Fsync_Errors).
+A file is written under a temporary name, synced and renamed, and then its folder is synced. A
+failed fsync is never retried, because the kernel may have dropped the dirty pages and would then
+report success (https://wiki.postgresql.org/wiki/Fsync_Errors).
 """
 
 import errno
@@ -17,20 +16,15 @@ _NO_SPACE_CODES = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG})
 
 
 class FatalDiskError(Exception):
-    """A write or fsync failed: what is on the disk is unknown, so the process must end."""
+    """A write or fsync failed. The disk's contents are unknown, so the process must exit."""
 
 
 class NoSpaceError(Exception):
-    """There is no space for a file. Nothing that existed before was changed."""
+    """The disk is full. No existing data was changed."""
 
 
 class CorruptFileError(Exception):
-    """A file is damaged in a way that no crash explains, so it is refused, never repaired.
-
-    Attributes:
-        path: the damaged file.
-        offset: where in it, in bytes.
-    """
+    """A file is damaged at byte `offset` in a way that a crash can't explain."""
 
     def __init__(self, path: Path, offset: int, problem: str, recovery_hint: str) -> None:
         super().__init__(f"{path} is damaged at byte {offset}: {problem}. {recovery_hint}")
@@ -48,8 +42,10 @@ def _open_reader(path: Path) -> BinaryIO:
 
 @dataclass(frozen=True)
 class Disk:
-    """All that the log and the snapshots ask of a file system, as `os` has it: tests hand in calls
-    that fail, and the simulator a file system that loses what was not synced."""
+    """The file system calls that the log and the snapshots use.
+
+    Tests substitute failing calls, and the simulator substitutes a disk that loses unsynced data.
+    """
 
     fdatasync: Callable[[int], None] = os.fdatasync
     fsync: Callable[[int], None] = os.fsync
@@ -71,12 +67,12 @@ REAL_DISK = Disk()
 
 
 def is_no_space(error: OSError) -> bool:
-    """Whether the call failed because the disk, a quota or a file size limit is full."""
+    """Return True if the error means a full disk, an exceeded quota or a file size limit."""
     return error.errno in _NO_SPACE_CODES
 
 
 def fatal_error(doing: str, path: Path, error: OSError) -> FatalDiskError:
-    """The error to raise when a write or fsync has failed."""
+    """Return the exception to raise after a failed write or fsync."""
     what_to_do = "Check the disk with dmesg and smartctl"
     if is_no_space(error):
         what_to_do = "Free some space there"
@@ -87,18 +83,14 @@ def fatal_error(doing: str, path: Path, error: OSError) -> FatalDiskError:
 
 
 def write_all(fd: int, data: bytes, offset: int, disk: Disk = REAL_DISK) -> None:
-    """Write all of ``data`` at ``offset``, however many calls that takes."""
+    """Write all of `data` at `offset`, continuing after short writes."""
     done = disk.pwrite(fd, data, offset)
     while done < len(data):
         done += disk.pwrite(fd, data[done:], offset + done)
 
 
 def sync_file(fd: int, path: Path, disk: Disk = REAL_DISK) -> None:
-    """fsync the open file ``fd``, whose name is ``path``.
-
-    Raises:
-        FatalDiskError: it failed, for whatever reason.
-    """
+    """Sync an open file to disk, or raise FatalDiskError."""
     try:
         disk.fsync(fd)
     except OSError as error:
@@ -106,11 +98,7 @@ def sync_file(fd: int, path: Path, disk: Disk = REAL_DISK) -> None:
 
 
 def fsync_folder(folder: Path, disk: Disk = REAL_DISK) -> None:
-    """Make creations, renames and removals in ``folder`` durable.
-
-    Raises:
-        FatalDiskError: the fsync failed.
-    """
+    """Make creations, renames and removals in `folder` durable, or raise FatalDiskError."""
     fd = disk.open(folder, os.O_RDONLY | os.O_DIRECTORY, 0)
     try:
         disk.fsync(fd)
@@ -121,7 +109,7 @@ def fsync_folder(folder: Path, disk: Disk = REAL_DISK) -> None:
 
 
 def remove_file(path: Path, disk: Disk = REAL_DISK) -> None:
-    """Remove a file, if it is there; the folder is the caller's to fsync."""
+    """Remove a file if it exists. The caller must sync the folder."""
     try:
         disk.unlink(path)
     except FileNotFoundError:
@@ -129,7 +117,7 @@ def remove_file(path: Path, disk: Disk = REAL_DISK) -> None:
 
 
 def make_folder(folder: Path, disk: Disk = REAL_DISK, mode: int = 0o700) -> None:
-    """Create ``folder`` and its missing parents durably; an existing one is left as it is."""
+    """Durably create a folder and its parents if they don't exist."""
     missing: list[Path] = []
     while not disk.is_folder(folder):
         missing.append(folder)
@@ -143,11 +131,10 @@ def make_folder(folder: Path, disk: Disk = REAL_DISK, mode: int = 0o700) -> None
 
 
 def write_synced(path: Path, data: bytes, mode: int = 0o600, disk: Disk = REAL_DISK) -> None:
-    """Write ``path`` anew and fsync it; the folder is the caller's to fsync.
+    """Overwrite and sync a file.
 
-    Raises:
-        NoSpaceError: the disk is full; the unfinished file is gone.
-        FatalDiskError: the write or fsync failed.
+    The caller must sync the folder. If the disk is full, remove the partial file and raise
+    NoSpaceError. Other write failures raise FatalDiskError.
     """
     try:
         fd = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, mode)
@@ -173,11 +160,9 @@ def _no_space(path: Path) -> NoSpaceError:
 
 
 def write_durably(path: Path, data: bytes, mode: int = 0o600, disk: Disk = REAL_DISK) -> None:
-    """Replace ``path`` so that a crash leaves the old content or the new, never a mixture.
+    """Replace a file atomically, so that a crash leaves either the old or the new content.
 
-    Raises:
-        NoSpaceError: the disk is full; ``path`` is as it was.
-        FatalDiskError: the write or fsync failed.
+    Raise NoSpaceError if the disk is full, and FatalDiskError if a write or fsync fails.
     """
     beside = path.with_name(f".{path.name}.tmp")
     write_synced(beside, data, mode, disk)

@@ -1,10 +1,9 @@
-"""Options of gRPC connections by which both ends notice that the other is gone without a word.
+"""Keepalive options with which both ends of a gRPC connection detect a dead peer.
 
-gRPC has two limits for that. The first it hands to the kernel, which ends a connection whose bytes
-nobody takes any more: of a machine without power, or behind a cut cable. Where a kernel still takes
-them, as that of a process that hangs, or a proxy's, only the second holds; it is a minute unless it
-is given. An answer to a ping queues behind all that is on its way: with less than this, an image
-that goes over a line of 4 Mbit/s is cut off.
+The keepalive timeout is enforced by the kernel and detects a power loss or cut cable. The ping
+timeout (one minute by default) detects a hung process or proxy whose kernel still accepts data.
+Ping replies queue behind other data, so a shorter ping timeout would abort image transfers on a 4
+Mbit/s link.
 """
 
 CHANNEL_KEEPALIVE = (
@@ -12,7 +11,7 @@ CHANNEL_KEEPALIVE = (
     ("grpc.keepalive_timeout_ms", 5_000),
     ("grpc.http2.ping_timeout_ms", 20_000),
     ("grpc.keepalive_permit_without_calls", 1),
-    # Else one a minute where nobody says anything.
+    # By default, gRPC pings an idle connection only once a minute.
     ("grpc.http2.max_pings_without_data", 0),
 )
 SERVER_KEEPALIVE = (

@@ -1,4 +1,4 @@
-"""Heartbeats and elections go on while tasks use every processor."""
+"""Raises the daemon's CPU priority, so that busy tasks can't delay heartbeats and elections."""
 
 import logging
 import os
@@ -11,10 +11,10 @@ _SESSION = Path("/proc/self/autogroup")
 
 
 def prefer_this_session() -> None:
-    """What Linux weighs against other work is not a process but its session, or its cgroup, and
-    how nice a thread is counts among those of the same session alone (sched(7), autogroup). So
-    where this process has a session of its own, as a daemon does, that goes first. Tasks
-    begin sessions of their own.
+    """Raise the priority of this process's session, if the process is the session leader.
+
+    Linux divides CPU time between sessions or cgroups first, and a thread's nice value counts only
+    within its session (see autogroup in sched(7)). Tasks run in their own sessions.
     """
     if os.getsid(0) != os.getpid():
         return
@@ -25,10 +25,7 @@ def prefer_this_session() -> None:
 
 
 def prefer_this_process() -> None:
-    """A higher priority, where we may have it.
-
-    Only this thread has it; what it starts begins with the normal one (SCHED_RESET_ON_FORK).
-    """
+    """Raise the calling thread's priority if permitted. Its children get normal priority."""
     try:
         policy = os.SCHED_OTHER | os.SCHED_RESET_ON_FORK
         os.sched_setscheduler(0, policy, os.sched_param(0))

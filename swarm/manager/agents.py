@@ -1,4 +1,4 @@
-"""The agents of nodes, which a manager asks on a user's behalf: of all nodes, whoever leads."""
+"""Calls the agents on many nodes on behalf of a user. Any manager can do this."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ OpenChannel = Callable[[str, str], grpc.aio.Channel]
 
 
 class Agents:
-    """`open_channel` takes an address and the id of the node there."""
+    """Makes concurrent calls to agents. `open_channel` takes an address and a node id."""
 
     def __init__(self, manager: Manager, open_channel: OpenChannel) -> None:
         self._manager = manager
@@ -30,7 +30,7 @@ class Agents:
         self._asking: set[asyncio.Task[object]] = set()
 
     def addresses(self) -> dict[str, str]:
-        """Of the nodes that are up, by their ids."""
+        """Return the agent address of every ready node, by node id."""
         return {
             node.id: node.description.images.address
             for node in self._manager.store.nodes()
@@ -43,8 +43,10 @@ class Agents:
         call: Callable[[grpc.aio.Channel, str], Awaitable[Answer]],
         within_s: float,
     ) -> dict[str, Answer]:
-        """What `call(channel, node_id)` gives, by node, as far as it does in time. The nodes that
-        take longer, or had no turn yet, are asked all the same."""
+        """Run `call` for every node, and return the results that arrive in time by node id.
+
+        Calls that are slower or still queued continue in the background.
+        """
         turns = asyncio.Semaphore(_CONCURRENT_CALLS)
         answers: dict[str, Answer] = {}
 
@@ -53,7 +55,7 @@ class Agents:
                 try:
                     answers[node_id] = await call(channel, node_id)
                 except grpc.aio.AioRpcError as error:
-                    # Its own words may have several lines.
+                    # The node's error may span several lines, but should take only one in the log.
                     said = " ".join((error.details() or "").split())[:_ERROR_LENGTH_MAX]
                     log.warning("node %s failed to do what a manager asked: %s", node_id, said)
 

@@ -1,9 +1,8 @@
-"""Who is attached to a task, or runs a command in it: joined, by whichever manager they ask, with
-the agent that has it.
+"""Connects `attach` and `exec` clients to the agent that runs the task, through any manager.
 
-The agent answers by a call of its own to the manager that holds its session: what is typed and
-shown shares a stream with nothing else, and each side waits for the other. Nothing is stored; where
-a manager on the way is lost it is over, and the task goes on.
+The agent opens a separate stream to the manager that holds its session, so each attachment has its
+own backpressure. Nothing is stored. If a manager on the path fails, the attachment ends and the
+task keeps running.
 """
 
 import asyncio
@@ -21,9 +20,9 @@ from swarm.api.v1.managers_pb2_grpc import ManagersStub
 from swarm.manager.core.validate import ErrorCode, InvalidRequest
 from swarm.manager.manager import AgentSession, Manager, Unavailable
 
-# So many frames wait on their way; then whoever sends them does.
+# A sender blocks when this many frames are queued.
 _WAITING_MAX = 8
-# An agent that has lost its manager finds another one within it.
+# This is enough time for an agent that has lost its manager to find another one.
 _FOUND_WITHIN_S = 10.0
 _ASK_AGAIN_S = 0.2
 _ANSWER_S = 2.0
@@ -34,7 +33,7 @@ InputQueue = asyncio.Queue[api.AttachInput | None]
 
 @dataclass(slots=True)
 class _Attachment:
-    """One who is attached, and the agent. None ends either queue."""
+    """The input and output queues between a client and an agent. None marks a queue's end."""
 
     session: AgentSession
     typed: InputQueue
@@ -50,12 +49,12 @@ class AttachBroker:
         self._open_channel = open_channel
         self._pairs: dict[str, _Attachment] = {}
 
-    # For agents
+    # Calls from agents
 
     async def serve_agent(
         self, node_id: str, shown: AsyncIterator[api.AttachOutput]
     ) -> AsyncIterator[api.AttachInput]:
-        """The agent's call: what it shows, for what is typed. Ends when nobody is attached."""
+        """Pass the agent's output to the client, and yield its input until it detaches."""
         first = await anext(shown, None)
         pair = self._pairs.get(first.attached.attach_id) if first is not None else None
         if first is None or pair is None or pair.session.node_id != node_id:
@@ -71,19 +70,20 @@ class AttachBroker:
             _close_queue(pair.shown)
 
     def session_closed(self, session: AgentSession) -> None:
-        """Who waits for its agent's answer asks wherever that has gone; who has it keeps it."""
+        """End the session's unanswered attachments, so that they retry at another manager."""
         for pair in self._pairs.values():
             if pair.session is session and not pair.answered:
                 pair.shown.put_nowait(None)
 
-    # For managers
+    # Calls from clients and other managers
 
     async def attach_local(
         self, start: api.AttachStart, typed: InputQueue
     ) -> AsyncGenerator[api.AttachOutput, None]:
-        """From the agent that has the task: an empty answer, then its own. `start` has its id.
+        """Attach through a local agent session, and yield an empty frame and then the output.
 
-        Raises InvalidRequest where its session is not with this manager.
+        `start.reference` must be a task id. Raise InvalidRequest if the task's agent isn't
+        connected to this manager.
         """
         session = self._session_of(start.reference)
         if session is None:
@@ -110,7 +110,7 @@ class AttachBroker:
     async def serve_manager(
         self, inputs: AsyncIterator[api.AttachInput]
     ) -> AsyncIterator[api.AttachOutput]:
-        """As `local`, for another manager, whose first message says for which task."""
+        """Attach to a task on behalf of another manager, whose first message names the task."""
         first = await anext(inputs, None)
         if first is None:
             return
@@ -126,9 +126,10 @@ class AttachBroker:
     async def attach_task(
         self, start: api.AttachStart, inputs: AsyncIterator[api.AttachInput]
     ) -> AsyncGenerator[api.AttachOutput, None]:
-        """By whichever manager holds the session of the task's agent; it waits for the start.
+        """Attach to a task through the manager that holds its agent's session.
 
-        Raises Unavailable where none does for long, or the one that did is lost.
+        This waits for the task to start. Raise Unavailable if no such manager is found in time, or
+        if it fails.
         """
         typed: InputQueue = asyncio.Queue(_WAITING_MAX)
         typing = asyncio.create_task(_fill_queue(inputs, typed))
@@ -158,7 +159,7 @@ class AttachBroker:
     async def _find_session(
         self, start: api.AttachStart, typed: InputQueue
     ) -> AsyncGenerator[api.AttachOutput, None] | None:
-        """Past its empty answer: that of the first manager to give one."""
+        """Return the output stream of the first manager that can reach the task, or None."""
         if self._session_of(start.reference) is not None:
             sources = [self.attach_local(start, typed)]
         else:
@@ -211,7 +212,10 @@ async def _probe_source(
 
 
 async def _until_lost(outputs: AsyncIterator[api.AttachOutput]) -> AsyncIterator[api.AttachOutput]:
-    """Nothing, where its manager is lost before the agent has answered."""
+    """Yield the output, and raise Unavailable if the connection breaks midway.
+
+    A failure before the first frame ends the stream silently, so that the caller can retry.
+    """
     answered = False
     try:
         async for output in outputs:
@@ -232,11 +236,11 @@ async def _forward_input(
             await call.write(message)
         await call.done_writing()
     except (grpc.aio.AioRpcError, asyncio.InvalidStateError):
-        return  # the reader of its answers sees why
+        return  # the task that reads from this call reports the error
 
 
 async def _fill_queue(source: AsyncIterator[_T], sink: "asyncio.Queue[_T | None]") -> None:
-    """To the end of the source, in whatever way that comes."""
+    """Copy the source into the queue, and add None when the source ends or fails."""
     try:
         async for item in source:
             await sink.put(item)
@@ -246,7 +250,7 @@ async def _fill_queue(source: AsyncIterator[_T], sink: "asyncio.Queue[_T | None]
 
 
 def _close_queue(frames: "asyncio.Queue[_T | None]") -> None:
-    """What still waits is for nobody."""
+    """Discard all queued frames and mark the end of the queue."""
     while not frames.empty():
         frames.get_nowait()
     frames.put_nowait(None)

@@ -1,13 +1,11 @@
-"""Backups: the store at one index, encrypted with a key that a passphrase gives.
+"""The backup file format: a snapshot of the store, encrypted with a passphrase.
 
-The manager's own key stays on its machine, and a backup is for the day that machine is gone. So
-its key is scrypt(passphrase, salt), and whoever has file and passphrase can restore it anywhere;
-docs/decisions says why a passphrase.
+A backup must be usable after the manager and its key are lost, so its key is derived from a
+passphrase with scrypt (see docs/decisions).
 
-A backup is a header of 48 bytes (magic with the format's version, scrypt's parameters and salt,
-the key's id, a crc32), then frames: kind, length, sealed text. Each frame is sealed together with
-the header and its place, and the last one says that it is the last: no chunk can be missing,
-exchanged, or from another backup. Blocking; memory is bounded by a chunk.
+A 48-byte header is followed by frames of kind, length and ciphertext. Each frame is authenticated
+with the header and its position, and the last one is marked. Missing, reordered or foreign frames
+are therefore detected. All calls block, and buffer about one chunk at a time.
 """
 
 import hashlib
@@ -28,21 +26,21 @@ from swarm.security.errors import SecurityError
 PASSPHRASE_CHARACTERS_MIN = 12
 _MAGIC = b"SWARMBAK"
 _VERSION = 1
-# Magic, version, scrypt's log2(n), r, p, key id, salt.
+# The header holds the magic, the version, scrypt's log2(n), r and p, the key id and the salt.
 _HEADER = struct.Struct("<8sBBBB4s16s")
 _CHECK = struct.Struct("<I")
 _HEADER_BYTES = 48
 _FRAME = struct.Struct("<BI")
 _PLACE = struct.Struct("<BQ")
 _CHUNK_BYTES_MAX = 4 << 20
-# 128 MiB and about half a second for each guess (OWASP's choice for scrypt).
+# OWASP recommends these scrypt parameters. Each guess costs 128 MiB and about half a second.
 _SCRYPT = (17, 8, 1)
 _SCRYPT_MAX = (19, 8, 4)
 _HINT = "Nothing was changed. Use another backup."
 
 
 class BackupError(Exception):
-    """It can't be made or read: one line, with what to do."""
+    """A backup can't be written or read. The message tells the user what to do."""
 
 
 class _Kind(IntEnum):
@@ -52,14 +50,14 @@ class _Kind(IntEnum):
 
 @dataclass(frozen=True, slots=True)
 class Backup:
-    """What was read: a store, and the place in the log that it was taken at."""
+    """A decoded backup: the store and the log position at which it was taken."""
 
     store: Store
     header: api.SnapshotHeader
 
 
 def check_passphrase(passphrase: str) -> None:
-    """BackupError for one that is too easily guessed."""
+    """Raise BackupError if the passphrase is too short."""
     if len(passphrase) < PASSPHRASE_CHARACTERS_MIN:
         raise BackupError(
             f"The passphrase is too short ({len(passphrase)} characters). Use at least "
@@ -68,7 +66,7 @@ def check_passphrase(passphrase: str) -> None:
 
 
 def write_backup(pieces: Iterable[bytes], passphrase: str) -> Iterator[bytes]:
-    """The backup's bytes, for each of a `StoreImage.serialised` some."""
+    """Encrypt the serialised pieces of a store, and yield the bytes of the backup file."""
     salt = os.urandom(16)
     key = _derive_key(passphrase, salt, *_SCRYPT)
     fields = _HEADER.pack(_MAGIC, _VERSION, *_SCRYPT, key_id_of(key), salt)
@@ -89,7 +87,7 @@ def _seal_frame(
 
 
 class BackupReader:
-    """Takes a backup's bytes in whatever portions they come, and checks all of them."""
+    """Decrypts and verifies a backup that arrives in chunks of any size."""
 
     def __init__(self, passphrase: str) -> None:
         self._passphrase = passphrase
@@ -102,10 +100,10 @@ class BackupReader:
         self._restoration = Restoration()
 
     def feed(self, data: bytes) -> None:
-        """BackupError."""
+        """Process more bytes. Raise BackupError for damage or a wrong passphrase."""
         self._buffer += data
         if self._encrypter is None:
-            # Enough to say that it is something else.
+            # The first few bytes are enough to reject a file that isn't a backup.
             if not _MAGIC.startswith(self._buffer[: len(_MAGIC)]):
                 raise BackupError("This file is not a backup of a cluster.")
             if len(self._buffer) < _HEADER_BYTES:
@@ -115,7 +113,7 @@ class BackupReader:
             pass
 
     def finish(self) -> Backup:
-        """All of it was fed. BackupError."""
+        """Return the decoded backup. Raise BackupError if it is incomplete."""
         if not self._ended:
             raise self._damage_error("it is incomplete", self._offset + len(self._buffer))
         store = self._restoration.finish()
@@ -142,7 +140,7 @@ class BackupReader:
         return Encrypter(key)
 
     def _read_frame(self, encrypter: Encrypter) -> bool:
-        """Whether there was a whole one."""
+        """Decode the next frame. Return False if the buffer holds no complete frame."""
         if self._ended:
             if self._buffer:
                 raise self._damage_error("there is more data after its end")

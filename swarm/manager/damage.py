@@ -4,7 +4,7 @@ from pathlib import Path
 
 
 def recovery_hint(raft_folder: Path) -> str:
-    """For the end of an error. Whatever happens, the folder is moved, not repaired or deleted."""
+    """Return advice on recovering from a damaged Raft log or snapshot, for error messages."""
     return (
         f"Move {raft_folder} away. On another manager, run `swarmctl node demote` for this "
         "node, start swarmd here, then run `swarmctl node promote`. If most managers are "

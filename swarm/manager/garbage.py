@@ -1,22 +1,21 @@
-"""What Python's garbage collector need not look at.
+"""Keeps the store's rows out of Python's cyclic garbage collection.
 
-Rows are no cycles: their references free them. But each of the collector's full rounds looks at
-every one of them, a tenth of a second for 100,000 tasks, in which the loop stands still. So
-what was loaded or applied is left alone from then on (`gc.freeze`). Cycles that had become
-garbage, and survived the young generations, by that moment are lost: a few.
+A full collection over 100,000 tasks blocks the event loop for 0.1 s. Rows contain no cycles, so we
+exclude them with `gc.freeze`. The price is that a few cycles that are already garbage at that
+moment are never freed.
 """
 
 import gc
 from collections.abc import Generator
 from contextlib import contextmanager
 
-# New rows that a round may look at.
+# The heap is frozen again after this many new rows.
 _ROWS_MAX = 5_000
 
 
 @contextmanager
 def gc_paused() -> Generator[None]:
-    """What is made inside stays: no rounds meanwhile, and none over it."""
+    """Disable garbage collection inside the block, and freeze the heap afterwards."""
     gc.disable()
     try:
         yield
@@ -26,13 +25,13 @@ def gc_paused() -> Generator[None]:
 
 
 def freeze_heap() -> None:
-    """Everything that is there now."""
+    """Exclude all existing objects from future garbage collections."""
     gc.collect(1)
     gc.freeze()
 
 
 class NewRows:
-    """Counts rows as they come, so that they are left alone before they are many."""
+    """Counts new rows, and freezes the heap before they slow down garbage collection."""
 
     def __init__(self) -> None:
         self._count = 0

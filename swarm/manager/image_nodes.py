@@ -1,4 +1,4 @@
-"""The nodes, as far as images are concerned: the one of this manager does what users ask."""
+"""Passes image requests to the agents, usually to the one on the manager's own node."""
 
 from __future__ import annotations
 
@@ -27,18 +27,18 @@ Request = TypeVar("Request")
 
 
 class Answering(Protocol):
-    """What is used of a call."""
+    """The part of a gRPC call's interface that `Upload` needs."""
 
     async def initial_metadata(self) -> Any: ...
 
 
-# A user waits for it; the nodes that take longer go on without them.
+# These timeouts are short because a user is waiting. Slower nodes finish in the background.
 _AGENT_START_S = 10.0
 _PRUNE_S = 4.0
 
 
 class Upload(Generic[Request]):
-    """Requests on their way to a node, until it answers: it may refuse before all is sent."""
+    """A request stream that ends as soon as the node responds, for example with a rejection."""
 
     def __init__(self, requests: AsyncIterator[Request]) -> None:
         self._requests = aiter(requests)
@@ -55,7 +55,7 @@ class Upload(Generic[Request]):
 
     @contextmanager
     def watch_call(self, call: Answering) -> Generator[None]:
-        """While the call that sends them is under way."""
+        """Watch the gRPC call for an early response while the block runs."""
         listening = asyncio.create_task(self._await_response(call))
         try:
             yield
@@ -81,11 +81,11 @@ class ImageNodes:
         return member.node_id if member is not None else ""
 
     def choose_peers(self, image: api.Image, node_id: str) -> list[api.ImagePeerAddress]:
-        """From which nodes this one is to take it."""
+        """Return the peers from which the node should download the image."""
         return self._peers.find_peers(image, node_id, self._manager.store, time.monotonic())
 
     def ticket_for(self, node_id: str) -> bytes:
-        """With which a node that was let in is let in by others."""
+        """Issue a ticket with which the node can download images from its peers."""
         return issue_ticket(self._bundle(), node_id, now=datetime.now(UTC))
 
     @asynccontextmanager
@@ -107,8 +107,10 @@ class ImageNodes:
             await asyncio.sleep(0.1)
 
     async def prune_images(self, *, every: bool) -> int:
-        """On all nodes that are up, what nobody needs goes; the bytes that those took which were
-        done in time."""
+        """Remove unused images on all ready nodes.
+
+        Return the number of bytes freed by the nodes that answered in time.
+        """
 
         async def prune(channel: grpc.aio.Channel, _: str) -> int:
             request = api.PruneNodeRequest(all=every)

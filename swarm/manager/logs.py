@@ -1,6 +1,6 @@
-"""Logs of tasks: asked of the managers that hold the agents' sessions, and by them of the agents.
+"""Streams task logs from the agents, through the managers that hold their sessions.
 
-Nothing is stored. A subscription lives as long as the call that asked for it.
+Managers store no logs. A subscription ends with the call that created it.
 """
 
 import asyncio
@@ -17,30 +17,35 @@ from swarm import api
 from swarm.api.v1.managers_pb2_grpc import ManagersStub
 from swarm.manager.manager import AgentSession, Manager
 
-# Not yet taken by whoever reads. An agent that is faster than its reader is told to stop, and asked
-# for the rest once half of it is taken: its session's stream is not for waiting.
+# A slow reader must not block the agent's session. When this much is buffered for a reader, its
+# subscriptions are paused until half has been read.
 _WAITING_BYTES_MAX = 64 << 20
-# Some milliseconds' worth: a manager that asks for a hundred thousand at once leads no longer.
+# Resuming this many subscriptions takes a few milliseconds. Resuming 100,000 in one go would block
+# Raft and cost the leadership.
 _ASKED_PER_TURN = 500
-# What a batch takes beside its lines, about.
+# The approximate memory overhead of a batch, excluding its lines.
 _BATCH_BYTES = 1 << 10
-# Batches between a manager and the reader; those behind them wait where they are.
+# Log sources block when this many batches are queued for the reader.
 _QUEUE_MAX = 16
-# Calls for one who follows, of which new tasks bring more; then one asks for all of them.
+# Following new tasks opens more streams. Above this limit, they are replaced by one subscription
+# for all tasks.
 _SOURCES_MAX = 100
-# Tasks that were silent for longer than others are asked for apart from them.
+# When resubscribing, tasks are grouped by how long they have been silent, using these thresholds.
 _SILENCES_S = (10, 600)
-# Asked anew, a log ends where it did at first; by so much may clocks differ.
+# A resumed read stops at the time of the original request, plus this margin for clock skew.
 _CLOCK_SKEW_NS = 10 * 10**9
-# After an agent or a manager went away, all is asked for anew this often, for so long: agents
-# find another manager within it.
+# After losing an agent or manager, we resubscribe at this interval until the agents have had time
+# to reconnect.
 _ROUND_S = 1.0
 _RESUBSCRIBE_WINDOW_S = 10.0
 
 
 @dataclass(frozen=True, slots=True)
 class _Subscription:
-    """Tasks of one agent, each with the time of its last line that came; 0: none yet."""
+    """A log subscription at one agent.
+
+    `positions` maps each task id to the timestamp of its last received line, or 0.
+    """
 
     session: AgentSession
     positions: dict[str, int]
@@ -51,9 +56,9 @@ class _Reader:
     id: str
     options: api.LogOptions
     began_ns: int = field(default_factory=time.time_ns)
-    # By the id of the subscription: what has more to say.
+    # The active subscriptions, by subscription id.
     asked: dict[str, _Subscription] = field(default_factory=dict[str, _Subscription])
-    # What is to be asked for again once there is room.
+    # These subscriptions are paused until the reader has caught up.
     held: deque[_Subscription] = field(default_factory=deque[_Subscription])
     batches: "asyncio.Queue[api.LogBatch]" = field(default_factory=lambda: asyncio.Queue())
     waiting_bytes: int = 0
@@ -88,7 +93,7 @@ class _Reader:
         return batch
 
     def _resume_paused(self) -> None:
-        """With those that were held first, each task from where its own lines were."""
+        """Resume the oldest paused subscriptions, each task after its last received line."""
         enough = self._subscriptions + _ASKED_PER_TURN
         while self.held and self._subscriptions < enough:
             part = self.held.popleft()
@@ -104,7 +109,7 @@ class _Reader:
 
 @dataclass(slots=True)
 class _Round:
-    """Of asking for the lines of these tasks, by id: all that there were at this revision."""
+    """One round of log subscriptions, with the task ids that existed at a store version."""
 
     tasks: set[str]
     revision: int
@@ -117,7 +122,7 @@ class LogBroker:
         self._open_channel = open_channel
         self._readers: dict[str, _Reader] = {}
 
-    # From agents
+    # Messages from agents
 
     def ingest_batch(self, session: AgentSession, batch: api.LogBatch) -> None:
         reader = self._readers.get(batch.subscription_id.partition(".")[0])
@@ -129,7 +134,7 @@ class LogBroker:
             return
         batch.node_id = session.node_id
         if any(line.task_id not in part.positions for line in batch.lines):
-            # A node speaks for its own tasks: whoever has taken one over is not heard for others'.
+            # Drop lines for other nodes' tasks, so that a compromised node can't forge their logs.
             own = [line for line in batch.lines if line.task_id in part.positions]
             del batch.lines[:]
             batch.lines.extend(own)
@@ -154,12 +159,12 @@ class LogBroker:
                     )
                 )
 
-    # For managers
+    # Calls from clients and other managers
 
     async def read_local(
         self, task_ids: Sequence[str], options: api.LogOptions
     ) -> AsyncIterator[api.LogBatch]:
-        """From the agents whose sessions this manager holds; nothing for tasks of others."""
+        """Yield the logs of the tasks whose agents are connected to this manager."""
         by_session: dict[str, tuple[AgentSession, list[str]]] = {}
         for task_id in task_ids:
             task = self._manager.store.task(task_id)
@@ -182,7 +187,7 @@ class LogBroker:
     async def read_logs(
         self, tasks: Sequence[api.Task], options: api.LogOptions
     ) -> AsyncGenerator[api.LogBatch, None]:
-        """From all managers at once. A manager or node that can't be reached becomes an `error`."""
+        """Yield logs from all managers. An unreachable manager or node yields an error batch."""
         queue: asyncio.Queue[api.LogBatch | None] = asyncio.Queue(_QUEUE_MAX)
         begun = [task.id for task in tasks if _is_accepted(task)]
         sources = self._start_sources(begun, options, queue)
@@ -203,8 +208,11 @@ class LogBroker:
         options: api.LogOptions,
         has_ended: Callable[[], bool],
     ) -> AsyncGenerator[api.LogBatch, None]:
-        """Until `has_ended`, and all is read. Tasks that are made are asked for as they come; where
-        agents move to another manager, all are asked for anew, each from where its lines were."""
+        """Follow the tasks' logs until `has_ended` returns True and all lines are read.
+
+        New tasks are included as they appear. If an agent moves to another manager, each task
+        resumes after its last line.
+        """
         positions: dict[str, int] = {}
         said: set[str] = set()
         restless_until = 0.0
@@ -217,7 +225,7 @@ class LogBroker:
             errors = set[str]()
             handed_out = dict(positions)
             if first and options.tail == 0:
-                # What was there before is not wanted later either.
+                # With --tail 0, later subscriptions must skip the old lines too.
                 options = _from_the_beginning(options)
                 options.since_ns = max(options.since_ns, time.time_ns())
             first = False
@@ -253,7 +261,7 @@ class LogBroker:
         first: bool,
         queue: "asyncio.Queue[api.LogBatch | None]",
     ) -> "list[asyncio.Task[None]]":
-        """Those that have said something go on; those that are new begin at their beginning."""
+        """Subscribe to each task from its last received line, or else from the beginning."""
         whole = options if first else _from_the_beginning(options)
         sources = self._start_sources([i for i in asked if i not in positions], whole, queue)
         known = {task_id: positions[task_id] for task_id in asked if task_id in positions}
@@ -265,7 +273,10 @@ class LogBroker:
         return sources
 
     def _new_tasks(self, this: _Round, tasks_now: Callable[[], Sequence[api.Task]]) -> list[str]:
-        """Looked for at each batch of lines, of which a thousand tasks write thousands."""
+        """Return the ids of tasks that are new in this round.
+
+        This runs for every batch, so it skips the search if the store is unchanged.
+        """
         revision = self._manager.store.store_version
         if revision == this.revision:
             return []
@@ -314,7 +325,10 @@ class LogBroker:
         queue: "asyncio.Queue[api.LogBatch | None]",
         address: str,
     ) -> None:
-        """Says when it has ended, unless it is cancelled: nobody takes from a full queue then."""
+        """Copy batches into the queue, followed by None.
+
+        After cancellation nothing is added, because a full queue would block forever.
+        """
         try:
             async with aclosing(batches):  # type: ignore[type-var]
                 async for batch in batches:
@@ -329,13 +343,17 @@ class LogBroker:
 
 
 def _is_over(this: _Round, restless_until: float) -> bool:
-    """Is it time to ask for all anew, while agents look for managers?"""
+    """Return True if it is time to resubscribe because agents may be reconnecting."""
     now = time.monotonic()
     return now < restless_until and now - this.began > _ROUND_S
 
 
 def _group_by_idle_time(positions: dict[str, int]) -> Iterable[list[str]]:
-    """All that are asked for at once send again what they wrote since the quietest of them did."""
+    """Group tasks whose last lines have a similar age.
+
+    A group resumes from its oldest position, so one quiet task would make busy ones resend many
+    lines.
+    """
     newest_ns = max(positions.values(), default=0)
     groups: dict[int, list[str]] = {}
     for task_id, position_ns in positions.items():
@@ -345,8 +363,7 @@ def _group_by_idle_time(positions: dict[str, int]) -> Iterable[list[str]]:
 
 
 def _is_accepted(task: api.Task) -> bool:
-    """Assignments are sent some at once. An agent that is asked before it has this one says that
-    the task is not there any more."""
+    """Return True if the agent has received the task, so that it can be asked for logs."""
     return task.status.state > api.TASK_STATE_ASSIGNED
 
 
@@ -364,7 +381,7 @@ async def _stop_sources(sources: "Sequence[asyncio.Task[None]]") -> None:
 
 
 async def _poll_queue(queue: "asyncio.Queue[api.LogBatch | None]") -> api.LogBatch | None:
-    """None where a source ended, or nothing came for a moment."""
+    """Return the next batch, or None if a source has ended or the wait timed out."""
     try:
         async with asyncio.timeout(_ROUND_S):
             return await queue.get()
@@ -373,5 +390,5 @@ async def _poll_queue(queue: "asyncio.Queue[api.LogBatch | None]") -> api.LogBat
 
 
 def _is_new(line: api.LogLine, handed_out: dict[str, int]) -> bool:
-    """Not among the lines that an earlier round handed out already."""
+    """Return True unless an earlier subscription has already delivered this line."""
     return line.timestamp_ns > handed_out.get(line.task_id, 0)

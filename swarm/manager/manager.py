@@ -1,7 +1,7 @@
-"""A manager's shell: events in, the core's effects performed, answers to whoever waits.
+"""The manager's I/O shell, which feeds events to the core and performs its effects.
 
-There is no decision about the protocol here. Everything runs on one event loop; the log and
-the snapshots have threads of their own (`raft_disk`).
+All protocol decisions are made in the core. The shell runs on one event loop, and `raft_disk`
+writes the log and snapshots in separate threads.
 """
 
 import asyncio
@@ -34,20 +34,22 @@ _T = TypeVar("_T")
 log = logging.getLogger(__name__)
 
 TICK_S = 0.1
-# A loop that woke up this late lets messages that have arrived go first.
+# If a tick is this late, pending messages are handled first to avoid a needless election.
 _LATE_S = 0.1
 _EVENTS_PER_TURN = 64
 _SNAPSHOT_RETRY_S = 1.0
 
 
 class Unavailable(Exception):  # noqa: N818 - gRPC's own word for it
-    """Not done, or not known to be done: ask again with the same request id."""
+    """The request failed or its outcome is unknown. Retry it with the same request id."""
 
 
 @dataclass(frozen=True, slots=True)
 class RemovedFromCluster:
-    """Why this manager is none any more. `superseded`: not by a vote of its group, but because
-    the cluster was made anew without it."""
+    """The reason why this manager has left the Raft group.
+
+    `superseded` is True if the cluster was recreated without it.
+    """
 
     reason: str
     superseded: bool = False
@@ -55,7 +57,7 @@ class RemovedFromCluster:
 
 @dataclass(slots=True)
 class AgentSession:
-    """An agent's stream: what is to be written to it, serialised or not, None at its end."""
+    """An agent's stream and its queue of outgoing messages. None in the queue ends the stream."""
 
     session_id: str
     node_id: str
@@ -64,7 +66,7 @@ class AgentSession:
 
 
 class Manager:
-    """`stopped(let_go)` is called once when this manager is one no longer."""
+    """Drives a ManagerCore, and calls `stopped` when the manager is removed from the cluster."""
 
     def __init__(
         self,
@@ -78,7 +80,7 @@ class Manager:
         self.core = core
         self.watches = Watches()
         self.loop_lag_s = 0.0
-        # Before each of the last ticks.
+        # The members that were reachable before each of the last few ticks.
         self._reachable_before: deque[frozenset[int]] = deque()
         self.new_rows = NewRows()
         self._disk = disk
@@ -101,17 +103,17 @@ class Manager:
         self._reading: dict[int, asyncio.Future[None]] = {}
         self._joining: dict[int, asyncio.Future[fx.JoinAnswer]] = {}
         self._sessions: dict[str, AgentSession] = {}
-        # The newest one last; a node has several for a moment.
+        # Maps a node id to its sessions, newest last. A reconnecting node briefly has several.
         self._sessions_of: dict[str, list[AgentSession]] = {}
         self._role_changed = asyncio.Event()
         self._tasks: set[asyncio.Task[None]] = set()
         self._ticker: asyncio.Task[None] | None = None
         self._is_stopped = False
 
-    # Life
+    # Starting and stopping
 
     async def start(self, known_members: Sequence[api.Member] = ()) -> None:
-        """`known_members`: whom to answer before this manager's own log says who is who."""
+        """Start the manager. It talks to `known_members` until its log lists the members."""
         self._disk.start(
             lambda number: self.submit(ev.Persisted(number)),
             lambda enough: self.submit(ev.DiskSpace(enough)),
@@ -123,7 +125,7 @@ class Manager:
         freeze_heap()
 
     async def stop(self) -> None:
-        """Without a farewell: see `resign` for handing leadership over first."""
+        """Stop immediately. To transfer leadership, call `resign` first."""
         self._is_stopped = True
         if self._ticker is not None:
             self._ticker.cancel()
@@ -138,7 +140,7 @@ class Manager:
         await self._disk.close()
 
     async def resign(self, timeout_s: float = 3.0) -> None:
-        """Hand leadership over, if this manager leads and another one can."""
+        """Transfer leadership if this manager is the leader and another voter is reachable."""
         if not self.leading or not self._has_transferee():
             return
         self.submit(ev.Resign())
@@ -155,7 +157,7 @@ class Manager:
 
     async def _run_ticker(self) -> None:
         loop = asyncio.get_running_loop()
-        # Until the next heartbeat, and as long as its answer is on its way.
+        # The window covers one heartbeat interval, plus a tick for the reply.
         ticks = self.core.consensus.timing.heartbeat_ticks + 1
         self._reachable_before = deque(maxlen=ticks)
         due = loop.time() + TICK_S
@@ -169,12 +171,14 @@ class Manager:
             self.submit(ev.Tick())
 
     def reachable_members(self) -> frozenset[int] | None:
-        """Heard of lately; only the leader knows, others say None. At some ticks Raft looks whether
-        it has its quorum, and takes everybody for lost until they are heard again."""
+        """Return the raft ids of recently active members, or None if this isn't the leader.
+
+        Raft marks all peers as inactive at each quorum check, so the last few ticks are included.
+        """
         reachable = self.core.reachable_members()
         return None if reachable is None else reachable.union(*self._reachable_before)
 
-    # What the API asks
+    # Requests from the API
 
     @property
     def store(self) -> Store:
@@ -186,7 +190,7 @@ class Manager:
 
     @property
     def incarnation(self) -> int:
-        """Of the cluster, as far as this manager knows; 0 before it has caught up."""
+        """The cluster's incarnation number, or 0 until this manager has caught up."""
         cluster = self.store.cluster()
         return cluster.incarnation if cluster is not None else 0
 
@@ -195,7 +199,7 @@ class Manager:
         return member.address if member is not None and not member.removed else ""
 
     async def propose(self, transaction: api.Transaction) -> api.Verdict:
-        """Durable on a quorum and applied here, or `Unavailable`."""
+        """Commit a transaction and return its result once it is applied, or raise Unavailable."""
         token, future = self._add_waiter(self._waiting)
         self.submit(ev.Propose(token, transaction))
         answer = await future
@@ -204,7 +208,7 @@ class Manager:
         return answer.verdict
 
     async def read(self, timeout_s: float) -> None:
-        """Returns when the store holds all that was committed before the call."""
+        """Wait until the store contains everything that was committed before this call."""
         token, future = self._add_waiter(self._reading)
         self.submit(ev.Read(token))
         try:
@@ -216,7 +220,7 @@ class Manager:
             self._reading.pop(token, None)
 
     async def join_raft(self, node_id: str, address: str, join_address: str) -> int:
-        """The raft id under which the node was added."""
+        """Add a node to the Raft group and return its new raft id."""
         token, future = self._add_waiter(self._joining)
         raft_id = secrets.randbits(63) | 1
         self.submit(ev.JoinRaft(token, node_id, address, join_address, raft_id))
@@ -226,13 +230,13 @@ class Manager:
         return answer.raft_id
 
     def set_address(self, address: str) -> None:
-        """What this manager tells the others of itself, when it calls them."""
+        """Set the address that this manager announces when it connects to its peers."""
         if self._transport.address != address:
             self._transport.address = address
             self._transport.reconnect()
 
     def lost_members(self) -> list[tuple[api.Member, str]]:
-        """Those that this leader can't reach, and where they say that they are."""
+        """Return the unreachable members that have announced a new address, with that address."""
         reachable = self.reachable_members()
         if reachable is None:
             return []
@@ -240,17 +244,17 @@ class Manager:
         return [(m, where) for m, where in found if m is not None and m.raft_id not in reachable]
 
     async def move_member(self, member: api.Member, address: str, join_address: str) -> None:
-        """All are told that the member is there now. Unavailable."""
+        """Commit a member's new address. Raise Unavailable if leadership is lost."""
         moved = api.Member()
         moved.CopyFrom(member)
         moved.address, moved.join_address = address, join_address
         change = api.Change(replace=api.Object(member=moved), expected_version=member.meta.version)
         if (await self.propose(api.Transaction(changes=[change]))).code != api.VERDICT_OK:
-            return  # it has changed meanwhile: looked at once more, a little later
+            return  # the member changed concurrently, and the caller retries later
         log.info("manager %x is now at %s (before: %s)", member.raft_id, address, member.address)
 
     async def role_change(self, timeout_s: float) -> None:
-        """Wait until somebody else leads than now, or for so long."""
+        """Wait until the leader changes or the timeout expires."""
         event = self._role_changed
         try:
             async with asyncio.timeout(timeout_s):
@@ -264,10 +268,10 @@ class Manager:
             "Make sure more than half of the managers are online."
         )
 
-    # What the wire brings
+    # Messages from the network
 
     def introduce_peer(self, raft_id: int, address: str) -> None:
-        """A member calls; its address is as it says."""
+        """Record the address that a connecting manager has announced."""
         self._transport.introduce_peer(raft_id, address)
 
     def receive_messages(self, messages: list[api.Message]) -> None:
@@ -306,20 +310,19 @@ class Manager:
         return session
 
     def session_of(self, node_id: str) -> AgentSession | None:
-        """The newest session of a node's agent with this manager."""
+        """Return the node's newest session with this manager, or None."""
         sessions = self._sessions_of.get(node_id)
         return sessions[-1] if sessions else None
 
     def reconnect(self) -> None:
-        """The node's certificate was renewed: use the new one."""
+        """Reconnect to the other managers with the node's renewed certificate."""
         self._transport.reconnect()
         self._relay.reconnect()
 
-    # Events in, effects out
+    # Events and effects
 
     def submit(self, event: ev.Event) -> None:
-        """Hand an event to the core, after those that came before it and together with those
-        that come before the loop's next round."""
+        """Queue an event. The core handles queued events in order, in batches."""
         self._events.append(event)
         if not self._scheduled:
             self._scheduled = True
@@ -328,7 +331,7 @@ class Manager:
     def _handle_waiting(self) -> None:
         self._scheduled = False
         if self._is_stopped:
-            return  # listeners end a moment later, and the disk takes nothing any more
+            return  # events can still arrive after the log has been closed
         count = min(len(self._events), _EVENTS_PER_TURN)
         events = [self._events.popleft() for _ in range(count)]
         loop = asyncio.get_running_loop()
@@ -406,7 +409,8 @@ class Manager:
             log.exception("snapshot %d can't be sent", message.snapshot.index)
             ok = False
         if not ok:
-            # Who refuses it, because its disk is full perhaps, is asked again at once otherwise.
+            # Without this pause, Raft would immediately resend the snapshot to a peer whose disk
+            # may be full.
             await asyncio.sleep(_SNAPSHOT_RETRY_S)
         self.submit(ev.SnapshotSent(message.to, ok))
 
@@ -421,7 +425,7 @@ class Manager:
             return
         self.submit(ev.SnapshotSaved(effect.index))
 
-    # Small
+    # Pending requests and callbacks
 
     def _add_waiter(
         self, waiting: "dict[int, asyncio.Future[_T]]"

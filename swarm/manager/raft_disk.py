@@ -1,9 +1,8 @@
 """The threads that write Raft's log and snapshots.
 
-One thread appends and syncs the log: all that waits shares one fsync. Another one writes
-snapshots, so that a long one holds up neither the log nor the loop. What is done is handed back
-on the loop; what can't be done ends the process, because a failed fsync says nothing about
-what is on the disk (PostgreSQL's fsyncgate).
+One thread appends to the log, with a single fsync for all queued writes. Another writes snapshots,
+so that they delay neither the log nor the event loop. A failed write ends the process, because the
+disk's contents are then unknown (PostgreSQL's fsyncgate).
 """
 
 import asyncio
@@ -33,7 +32,7 @@ from swarm.security.key_lock import KeyLock
 
 _T = TypeVar("_T")
 
-# After each piece of a snapshot, which takes half a millisecond: see `save_snapshot`.
+# The snapshot thread sleeps this long after each piece (0.5 ms of work) to release the GIL.
 _PAUSE_S = 0.003
 
 log = logging.getLogger(__name__)
@@ -41,7 +40,7 @@ log = logging.getLogger(__name__)
 
 @dataclass(slots=True)
 class Opened:
-    """What a start finds on disk."""
+    """The log and store that were loaded from disk at startup."""
 
     disk: "RaftDisk"
     storage: MemoryStorage
@@ -49,12 +48,15 @@ class Opened:
 
 
 class DiskClosed(Exception):  # noqa: N818 - an outcome, not a fault
-    """This manager ends, and takes nothing more."""
+    """The manager is stopping and accepts no more disk work."""
 
 
 class RaftDisk:
-    """`on_persisted(number)`, `on_room(enough)` are called on the loop; `on_fatal(reason)` from
-    any thread, and must not return."""
+    """Runs Raft's disk writes in background threads.
+
+    `on_persisted` and `on_room` are called on the event loop. `on_fatal` can be called from any
+    thread and must not return.
+    """
 
     def __init__(self, files: RaftFiles) -> None:
         self._files = files
@@ -67,7 +69,7 @@ class RaftDisk:
 
     @staticmethod
     def open(folder: Path, lock: KeyLock | None = None) -> Opened:
-        """Read log and newest snapshot. CorruptFileError, NoSpaceError, FatalDiskError."""
+        """Load the log and the newest snapshot. Raise CorruptFileError if they are damaged."""
         with gc_paused():
             return RaftDisk._open(folder, lock)
 
@@ -79,20 +81,20 @@ class RaftDisk:
 
     @staticmethod
     def create(folder: Path, beginning: NewCluster, lock: KeyLock | None = None) -> None:
-        """The first manager's beginning: a snapshot with the group and its store."""
+        """Write the initial snapshot and log of a new cluster."""
         folder.mkdir(mode=0o700, parents=True, exist_ok=True)
         RaftFiles.create(folder, open_encrypter(folder, lock), beginning)
 
     def recreate_log(self, beginning: NewCluster) -> None:
-        """The beginning of another group on this disk: a snapshot above all that the log holds,
-        as if a leader had sent it. From its rename on it is what the next `open` finds, and the
-        log is void."""
+        """Replace the log with the initial snapshot of a new cluster."""
         self._files.recreate_log(beginning)
 
     @staticmethod
     def create_empty(folder: Path, lock: KeyLock | None = None) -> None:
-        """An empty log for a manager that joins, in place of whatever is there. Where the folder
-        is empty later on, the log was lost."""
+        """Create an empty log for a joining manager, replacing any old one.
+
+        This lets a later start tell a new log from a lost one.
+        """
         shutil.rmtree(folder, ignore_errors=True)
         folder.mkdir(mode=0o700, parents=True)
         wal, _, _ = Wal.open(folder / "wal", open_encrypter(folder, lock))
@@ -121,8 +123,7 @@ class RaftDisk:
         self._queue.put(index)
 
     async def save_snapshot(self, effect: SaveSnapshot) -> None:
-        """Serialised piece by piece, with a pause after each: a thread that computes keeps the
-        interpreter from the loop for milliseconds at a time."""
+        """Write a snapshot in a thread, pausing regularly so that the event loop gets the GIL."""
 
         def paced_pieces() -> Iterator[bytes]:
             for piece in effect.image.serialised():
@@ -145,15 +146,17 @@ class RaftDisk:
         return self._files.begin_snapshot(snapshot)
 
     def discard_snapshot(self, writer: SnapshotWriter) -> None:
-        """After what its thread still writes of it, which goes on when a call is given up: the
-        file's descriptor may be the log's as soon as it is closed."""
+        """Discard a partial snapshot after its queued writes have finished.
+
+        If it were closed earlier, the log could reuse its file descriptor and receive those writes.
+        """
         if self._is_closed:
             writer.discard()
         else:
             self._snapshot_thread.submit(writer.discard)
 
     async def on_snapshot_thread(self, function: Callable[..., _T], *args: object) -> _T:
-        """DiskClosed, and whatever the function raises."""
+        """Run a function on the snapshot thread. Raise DiskClosed if the manager is stopping."""
         if self._is_closed:
             raise DiskClosed("this manager is stopping")
         return await asyncio.get_running_loop().run_in_executor(
@@ -190,8 +193,10 @@ class RaftDisk:
             on_fatal(f"cannot write the cluster's log: {error}")
 
     def _drain_queue(self) -> list[Persist | int] | None:
-        """Everything that waits; None at the end. Nothing at all when it is time to look whether
-        there is room again."""
+        """Wait for work and return all queued items, or None after `close`.
+
+        While the disk is full, return an empty list regularly so that the caller checks for space.
+        """
         try:
             item = self._queue.get(timeout=None if self._had_room else DISK_SPACE_RETRY_S)
         except queue.Empty:

@@ -1,7 +1,7 @@
-"""A manager's log and snapshots in one folder: what a start finds there, and what is written.
+"""Reads and writes the folder that holds a manager's log and snapshots.
 
-Blocking, and without threads: `raft_disk` gives each of the two a thread, and the simulator runs
-them as they are, over a disk of its own.
+All calls block. `raft_disk` runs them in threads, and the simulator runs them directly on a
+simulated disk.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -19,13 +19,13 @@ from swarm.manager.snapshots import Snapshots, SnapshotWriter
 from swarm.manager.wal import SEGMENT_BYTES, Wal
 from swarm.security.encryption import Encrypter
 
-# How often to look for room where there was none: nothing is written meanwhile that would show it.
+# A full disk is polled at this interval, because no write would reveal that space was freed.
 DISK_SPACE_RETRY_S = 1.0
 
 
 @dataclass(slots=True)
 class OpenedFiles:
-    """What a start finds on disk."""
+    """The log and store that were loaded from disk at startup."""
 
     files: "RaftFiles"
     storage: MemoryStorage
@@ -33,7 +33,7 @@ class OpenedFiles:
 
 
 class RaftFiles:
-    """`log` is for one thread; `snapshots` for another."""
+    """A manager's log and snapshots, each of which may be used by a different thread."""
 
     def __init__(self, log: Wal, snapshots: Snapshots) -> None:
         self.log = log
@@ -48,7 +48,7 @@ class RaftFiles:
         segment_bytes: int = SEGMENT_BYTES,
         check_mutation: bool = False,
     ) -> OpenedFiles:
-        """Read log and newest snapshot. CorruptFileError, NoSpaceError, FatalDiskError."""
+        """Load the log and the newest snapshot. Raise CorruptFileError if they are damaged."""
         snapshots = Snapshots(folder / "snapshots", encrypter, disk=disk)
         newest = snapshots.find_newest()
         store, snapshot = Store(check_mutation), None
@@ -80,7 +80,7 @@ class RaftFiles:
         disk: Disk = REAL_DISK,
         segment_bytes: int = SEGMENT_BYTES,
     ) -> None:
-        """The first manager's beginning: a snapshot with the group and its store."""
+        """Write the initial snapshot and log of a new cluster."""
         _save_first_snapshot(Snapshots(folder / "snapshots", encrypter, disk=disk), beginning)
         log, _, _ = Wal.open(
             folder / "wal",
@@ -95,8 +95,11 @@ class RaftFiles:
         log.close()
 
     def write(self, work: Sequence[Persist | int]) -> int:
-        """Append all, sync once; a number alone is an index to compact to. Returns the last
-        number that is durable now. NoSpaceError, FatalDiskError."""
+        """Write all items with one sync, and return the number of the last Persist effect.
+
+        An integer item compacts the log up to that index. Failures raise NoSpaceError or
+        FatalDiskError.
+        """
         number, must_sync = 0, False
         for item in work:
             if isinstance(item, int):
@@ -111,8 +114,10 @@ class RaftFiles:
         return number
 
     def recreate_log(self, beginning: NewCluster) -> None:
-        """The beginning of another group: a snapshot above all that the log holds, as if a leader
-        had sent it. From its rename on it is what the next `open` finds, and the log is void."""
+        """Atomically replace the log with the initial snapshot of a new cluster.
+
+        The snapshot's index is above all entries, so the next `open` discards them.
+        """
         _save_first_snapshot(self.snapshots, beginning)
 
     def save_snapshot(
@@ -123,8 +128,7 @@ class RaftFiles:
         pieces: Iterable[bytes],
         older: int = 0,
     ) -> None:
-        """`pieces`: of a `StoreImage.serialised`, each written as it comes. `older`: how many of
-        the earlier snapshots a user wants kept; one is in any case."""
+        """Write a snapshot, and keep `older` previous ones (at least one)."""
         with self.snapshots.open_writer(index, term, conf_state) as writer:
             for piece in pieces:
                 writer.write(piece)
@@ -136,12 +140,14 @@ class RaftFiles:
             yield from reader
 
     def begin_snapshot(self, snapshot: api.Snapshot) -> SnapshotWriter:
-        """One that a leader sends."""
+        """Open a writer for a snapshot that the leader is sending."""
         return self.snapshots.open_writer(snapshot.index, snapshot.term, snapshot.conf_state)
 
     def _earlier_snapshot_index(self) -> int:
-        """Of the one before the newest, which is used if the newest can't be read. Older ones are
-        kept for users, without the log from then on."""
+        """Return the index of the second newest snapshot, up to which the log may be compacted.
+
+        That snapshot is the fallback if the newest one is damaged.
+        """
         kept = self.snapshots.list()
         return kept[:2][-1].index if kept else 0
 
@@ -153,12 +159,12 @@ def _save_first_snapshot(snapshots: Snapshots, beginning: NewCluster) -> None:
 
 @dataclass(slots=True)
 class WriteBatcher:
-    """What needs no sync waits for what does, and goes along with it."""
+    """Holds back writes that need no fsync until one arrives that does."""
 
     _held: list[Persist] = field(default_factory=list[Persist])
 
     def add(self, effect: Persist) -> list[Persist]:
-        """What is to be written now, in order."""
+        """Add a write, and return the writes that should go to disk now."""
         self._held.append(effect)
         return self.pop_all() if effect.must_sync or effect.snapshot is not None else []
 

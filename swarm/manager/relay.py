@@ -1,7 +1,7 @@
-"""The stream on which a follower tells the leader what it heard from its agents.
+"""The stream on which a follower forwards its agents' reports to the leader.
 
-Nothing is kept for a leader that can't be reached: heartbeats age, and statuses are relayed
-again until they are committed.
+Batches for an unreachable leader are dropped. Old heartbeats are useless, and statuses are resent
+until they are committed.
 """
 
 import asyncio
@@ -31,7 +31,7 @@ class RelayStream:
         self._pause_s = 0.0
 
     def send(self, leader: int, batch: api.RelayBatch) -> None:
-        """To this leader; dropped when too much waits already."""
+        """Queue a batch for the leader, or drop it if the queue is full."""
         if leader != self._leader or self._task is None or self._task.done():
             self._open_stream(leader)
         try:
@@ -61,7 +61,7 @@ class RelayStream:
             while True:
                 await call.write(await waiting.get())
         except (grpc.aio.AioRpcError, asyncio.InvalidStateError):
-            pass  # the first batch after a pause connects again
+            pass  # the next batch reconnects after the backoff
         finally:
             await channel.close()
         self._pause_s = next_pause_s(self._pause_s, time.monotonic() - began)

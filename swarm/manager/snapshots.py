@@ -1,9 +1,10 @@
-"""Snapshots of the state on disk: written in chunks beside, synced, renamed.
+"""Snapshot files, which are written under a temporary name, synced and renamed.
 
-A file ``INDEX-TERM.snap`` is a magic number and frames: one with what it is a snapshot of, one a
-chunk, and a trailer with the number of chunks, their length and checksum. Each frame is sealed
-together with its place, so that no chunk can be missing, exchanged or from another snapshot.
-Memory is bounded by a chunk. Blocking; each writer or reader is for one thread.
+A file `INDEX-TERM.snap` has a magic number, a metadata frame, one frame per chunk, and a trailer
+with the count, length and checksum of the chunks. Each frame is authenticated with its position, so
+missing, reordered or foreign chunks are detected.
+
+All calls block, and hold one chunk in memory. Readers and writers aren't thread-safe.
 """
 
 import errno
@@ -46,14 +47,14 @@ _MAGIC = b"SWARMSNP\x01\0\0\0\0\0\0\0"
 _FRAME = struct.Struct("<II")
 _TRAILER = struct.Struct("<QQI")
 _CONTEXT = struct.Struct("<8sQQBQ")
-# Synced in steps, so that the log's fdatasync beside never waits for a whole snapshot.
+# A snapshot is synced in steps, so that the log's fdatasync never waits for all of it.
 _SYNC_BYTES = 8 << 20
 
 log = logging.getLogger(__name__)
 
 
 class ChecksumError(Exception):
-    """The data received is not what was sent; it was discarded."""
+    """A received snapshot had the wrong checksum and was discarded."""
 
 
 class _Kind(IntEnum):
@@ -64,14 +65,7 @@ class _Kind(IntEnum):
 
 @dataclass(frozen=True)
 class SnapshotInfo:
-    """What a file is a snapshot of.
-
-    Attributes:
-        index: of the last entry that is in it.
-        term: of that entry.
-        conf_state: the Raft group at that index.
-        path: the file.
-    """
+    """A snapshot's path, with the index, term and Raft configuration at its last entry."""
 
     index: int
     term: int
@@ -80,47 +74,40 @@ class SnapshotInfo:
 
 
 class Snapshots:
-    """The snapshots in a folder."""
+    """A folder of snapshots. Reading raises WrongKeyError if they use another key."""
 
     def __init__(self, folder: Path, encrypter: Encrypter, *, disk: Disk = REAL_DISK) -> None:
         make_folder(folder, disk)
-        # Names may be in the kernel's cache alone, and the log below a snapshot goes.
+        # After a crash, a snapshot's name may exist only in the page cache. Sync it before the log
+        # is compacted.
         fsync_folder(folder, disk)
         self._folder = folder
         self._encrypter = encrypter
         self._disk = disk
         self._attempts = itertools.count()
-        # Found by `newest`, and not set aside yet.
+        # These are the damaged files that `find_newest` skipped and that haven't been renamed yet.
         self._broken: list[CorruptFileError] = []
         for unfinished in self._find_files("*.tmp"):
             self._disk.unlink(unfinished)
 
     def list(self) -> list[SnapshotInfo]:
-        """The snapshots, newest first; only their first frame is read.
-
-        Raises:
-            WrongKeyError: they are sealed with another key.
-        """
+        """Return the metadata of all snapshots, newest first, without verifying their content."""
         found: list[SnapshotInfo] = []
         for path in self._list_paths():
             try:
                 with self._open_file(path) as reader:
                     found.append(reader.info)
             except FileNotFoundError:
-                continue  # pruned by another thread since the folder was read
+                continue  # another thread has just pruned this snapshot
             except CorruptFileError as error:
                 log.warning("%s", error)
         return found
 
     def find_newest(self) -> SnapshotInfo | None:
-        """The newest snapshot whose whole content is intact, None when there never was one.
+        """Return the newest intact snapshot, or None if there are no snapshots.
 
-        Where an older one is intact, whether the log reaches back to that is for the log to say;
-        if it does, :meth:`set_aside` is to follow.
-
-        Raises:
-            CorruptFileError: there are snapshots, and none is intact.
-            WrongKeyError: they are sealed with another key.
+        Raise CorruptFileError if all are damaged. Call `set_aside` after checking that the log
+        reaches back to the result.
         """
         broken: list[CorruptFileError] = []
         for path in self._list_paths():
@@ -139,8 +126,10 @@ class Snapshots:
         return None
 
     def set_aside(self) -> None:
-        """Rename the damaged ones that :meth:`newest` passed over (``.broken``). Not before it is
-        certain that this manager can do without them: a disk may read them again next time."""
+        """Rename the damaged snapshots that `find_newest` skipped to `*.broken`.
+
+        Call this only if the manager can start without them, because a read error may be temporary.
+        """
         broken, self._broken = self._broken, []
         for error in broken:
             self._disk.rename(error.path, error.path.with_suffix(".broken"))
@@ -150,30 +139,24 @@ class Snapshots:
     def save(
         self, index: int, term: int, conf_state: api.ConfState, chunks: Iterable[bytes]
     ) -> SnapshotInfo:
-        """Write a snapshot as :meth:`begin` does, from start to end."""
+        """Write and commit a complete snapshot."""
         with self.open_writer(index, term, conf_state) as writer:
             for chunk in chunks:
                 writer.write(chunk)
             return writer.commit()
 
     def open_writer(self, index: int, term: int, conf_state: api.ConfState) -> "SnapshotWriter":
-        """Begin a snapshot, of this manager's state or one received from a leader.
-
-        Raises:
-            NoSpaceError: the disk is full.
-            FatalDiskError: the disk failed.
-        """
+        """Start writing a snapshot, either of the local store or from the leader."""
         path = self._folder / f"{index:016x}-{term:016x}.snap"
         beside = path.with_suffix(f".{next(self._attempts)}.tmp")
         info = SnapshotInfo(index, term, conf_state, path)
         return SnapshotWriter(info, beside, self._encrypter, self._disk)
 
     def open_reader(self, index: int) -> "SnapshotReader":
-        """The chunks of the snapshot at ``index``; it may be pruned meanwhile.
+        """Open the snapshot at `index`.
 
-        Raises:
-            FileNotFoundError: there is none at this index.
-            CorruptFileError: it is damaged.
+        It stays readable even if it is pruned. Raise FileNotFoundError if it doesn't exist, and
+        CorruptFileError if it is damaged.
         """
         for path in self._list_paths():
             if path.name.startswith(f"{index:016x}-"):
@@ -181,7 +164,7 @@ class Snapshots:
         raise FileNotFoundError(f"{self._folder} has no snapshot at index {index}.")
 
     def prune(self, keep: int = 2) -> int:
-        """Remove all but the newest ``keep``, and what was set aside; returns how many."""
+        """Delete broken snapshots and all but the newest `keep`. Return how many were deleted."""
         paths = self._list_paths()
         unneeded = [*paths[keep:]]
         if len(paths) >= keep:
@@ -204,11 +187,10 @@ class Snapshots:
 
 
 class SnapshotWriter:
-    """A snapshot being written; as a context manager it discards what was not committed.
+    """Writes a snapshot.
 
-    Attributes:
-        checksum: crc32 of all data so far.
-        bytes_written: of data so far.
+    As a context manager, it discards the file unless it was committed. If the disk is full, methods
+    discard the file and raise NoSpaceError. Other disk failures raise FatalDiskError.
     """
 
     def __init__(self, info: SnapshotInfo, beside: Path, encrypter: Encrypter, disk: Disk) -> None:
@@ -232,13 +214,7 @@ class SnapshotWriter:
         self._write_frame(_Kind.SUBJECT, 0, subject.SerializeToString())
 
     def write(self, chunk: bytes) -> None:
-        """Add a chunk; readers get the same chunks.
-
-        Raises:
-            ValueError: it has more than 4 MiB; 256 KiB to 1 MiB are good.
-            NoSpaceError: the disk is full; the snapshot is discarded.
-            FatalDiskError: the disk failed.
-        """
+        """Append a chunk, ideally of 256 KiB to 1 MiB. Raise ValueError above 4 MiB."""
         if len(chunk) > MAX_CHUNK_BYTES:
             raise ValueError(f"a chunk has {MAX_CHUNK_BYTES} bytes at most, not {len(chunk)}")
         self._write_frame(_Kind.CHUNK, self._chunks, chunk)
@@ -251,13 +227,8 @@ class SnapshotWriter:
     def commit(self, checksum: int | None = None) -> SnapshotInfo:
         """Make the snapshot durable and visible.
 
-        Args:
-            checksum: what the sender computed over all data, to be compared.
-
-        Raises:
-            ChecksumError: it differs; the snapshot is discarded.
-            NoSpaceError: the disk is full; the snapshot is discarded.
-            FatalDiskError: the disk failed.
+        If the sender's crc32 `checksum` doesn't match the data, discard the file and raise
+        ChecksumError.
         """
         if checksum is not None and checksum != self.checksum:
             self.discard()
@@ -277,7 +248,7 @@ class SnapshotWriter:
         return self._info
 
     def discard(self) -> None:
-        """Remove what was written; nothing after a commit."""
+        """Delete the partial file. This does nothing after a commit."""
         if self._fd >= 0:
             self._close_file()
             remove_file(self._beside, self._disk)
@@ -328,11 +299,7 @@ class SnapshotWriter:
 
 
 class SnapshotReader:
-    """The chunks of a snapshot, as they were written; a context manager.
-
-    Attributes:
-        info: what it is a snapshot of.
-    """
+    """A context manager that reads a snapshot's metadata and chunks."""
 
     def __init__(self, path: Path, encrypter: Encrypter, disk: Disk = REAL_DISK) -> None:
         name = _NAME.fullmatch(path.name)
@@ -349,11 +316,7 @@ class SnapshotReader:
             raise
 
     def __iter__(self) -> Iterator[bytes]:
-        """Yield the chunks that are left.
-
-        Raises:
-            CorruptFileError: it is damaged from here on; nothing that was yielded is wrong.
-        """
+        """Yield verified chunks, and raise CorruptFileError at the first damaged one."""
         chunks = length = checksum = 0
         while True:
             kind, plaintext = self._read_frame((_Kind.CHUNK, _Kind.TRAILER), chunks)
@@ -369,7 +332,6 @@ class SnapshotReader:
             raise self._damage_error("there is more data after its end")
 
     def close(self) -> None:
-        """Close the file."""
         self._file.close()
 
     def __enter__(self) -> "SnapshotReader":
@@ -417,7 +379,7 @@ class SnapshotReader:
         except OSError as error:
             if error.errno != errno.EIO:
                 raise fatal_error("reading", self._path, error) from error
-            # Of a sector that is gone: an older snapshot may do.
+            # Treat a bad sector as damage, so that an older snapshot is tried.
             raise self._damage_error("the disk can't read it (see dmesg)") from error
 
     def _damage_error(self, problem: str, offset: int | None = None) -> CorruptFileError:

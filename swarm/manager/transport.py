@@ -1,7 +1,7 @@
-"""Raft's messages between managers: one stream a peer, batches on it, bounded outboxes.
+"""Sends Raft messages between managers, in batches over one stream per peer.
 
-A message may be lost: Raft repeats what matters. So a full outbox drops, and says so; nothing
-ever waits for a peer. Death is judged by Raft's own silence, never by gRPC.
+Raft tolerates lost messages, so a full outbox drops them instead of blocking. Only Raft's timeouts
+decide whether a peer has failed.
 """
 
 import asyncio
@@ -28,20 +28,21 @@ _BACKOFF_FIRST_S = 0.1
 _BACKOFF_MAX_S = 1.0
 _SNAPSHOT_TIMEOUT_S = 600.0
 _STATUS_TIMEOUT_S = 1.0
-# An append without entries says only what is committed: it waits this long for company.
+# An empty append only carries the commit index, so it waits this long to be batched with other
+# messages.
 _COMMIT_DELAY_S = 0.005
 
-# Which raft id is calling, of which incarnation of the cluster: see `membership.admission`.
+# These headers give the caller's raft id and cluster incarnation to `membership.admission`.
 RAFT_ID_METADATA = "swarm-raft-id"
 INCARNATION_METADATA = "swarm-incarnation"
-# Where to answer it: a member that is behind has not read of every other one yet.
+# The caller also sends its address, because a lagging member may not have it in its log yet.
 ADDRESS_METADATA = "swarm-raft-address"
 
 OpenChannel = Callable[[str], grpc.aio.Channel]
 
 
 def next_pause_s(last_s: float, lived_s: float) -> float:
-    """Before a peer is called again: longer each time, and short after a stream that was of use."""
+    """Return the next reconnect delay, which doubles unless the last stream was long-lived."""
     if not last_s or lived_s > _BACKOFF_MAX_S:
         return _BACKOFF_FIRST_S
     return min(2 * last_s, _BACKOFF_MAX_S)
@@ -55,8 +56,11 @@ class Outbox:
     due: asyncio.TimerHandle | None = None
 
     def put(self, message: api.Message) -> bool:
-        """Add the message, unless too much waits already. Its own size does not matter: one that
-        never went out would stop the log for good."""
+        """Queue a message, or return False if the outbox is already full.
+
+        The message's own size is ignored, because an entry that never fits would block replication
+        forever.
+        """
         if len(self.messages) >= _OUTBOX_MESSAGES_MAX or self.size_bytes >= _OUTBOX_BYTES_MAX:
             return False
         self.messages.append(message)
@@ -73,7 +77,7 @@ class Outbox:
             self.filled.set()
 
     async def next_batch(self) -> api.RaftBatch:
-        """All that waits, up to a batch's size."""
+        """Wait for messages and return as many as fit in a batch."""
         await self.filled.wait()
         self.filled.clear()
         batch = api.RaftBatch()
@@ -136,7 +140,7 @@ class _Peer:
             sending = asyncio.ensure_future(self._send_batches(call))
             ended = asyncio.ensure_future(call.code())
             await asyncio.wait({sending, ended}, return_when=asyncio.FIRST_COMPLETED)
-            # A write fails a moment before the stream says why it ended.
+            # A write fails slightly before the stream's status is available.
             code = await asyncio.wait_for(ended, _STATUS_TIMEOUT_S)
             details = await call.details()
             raise grpc.aio.AioRpcError(
@@ -166,9 +170,11 @@ class _Peer:
 
 
 class Transport:
-    """Outgoing messages. `unreachable` is called when messages to a peer were lost, `refused`
-    when a peer says why it does not take ours. `address` is this manager's own, `incarnation()`
-    the store's."""
+    """Sends this manager's Raft messages to its peers.
+
+    `unreachable` is called when messages to a peer are lost, and `refused` when a peer rejects
+    them. `address` and `incarnation` identify this manager to the peers.
+    """
 
     def __init__(
         self,
@@ -186,15 +192,16 @@ class Transport:
         self.unreachable = unreachable
         self.refused = refused
         self._peers: dict[int, _Peer] = {}
-        # Of `set_members`, and those that only said themselves who they are.
+        # Members come from the store. Introduced peers are known only because they connected to us.
         self._members: dict[int, api.Member] = {}
         self._introduced: dict[int, api.Member] = {}
-        # Where members say that they are, and the group does not know them.
+        # Maps a raft id to the address that the member announced, if it differs from the stored
+        # one.
         self.moved: dict[int, str] = {}
         self._closing: set[asyncio.Task[None]] = set()
 
     def call_metadata(self) -> tuple[tuple[str, str], ...]:
-        """Who this is, in a call's metadata."""
+        """Return the gRPC metadata that identifies this manager."""
         return (
             (RAFT_ID_METADATA, str(self.raft_id)),
             (INCARNATION_METADATA, str(self._incarnation())),
@@ -202,14 +209,16 @@ class Transport:
         )
 
     def set_members(self, members: Iterable[api.Member]) -> None:
-        """Talk to these; a peer whose address changed gets a new connection."""
+        """Set the peers to connect to, and reconnect to any whose address has changed."""
         self._members = {member.raft_id: member for member in members}
         self.moved.clear()
         self._sync_peers()
 
     def introduce_peer(self, raft_id: int, address: str) -> None:
-        """It calls from there. Answered, as long as no member under that id is known: this manager
-        may be behind, and its leader have joined since."""
+        """Record a caller's address, and connect to it if it isn't a known member.
+
+        A lagging manager must be able to answer a leader that has joined in the meantime.
+        """
         member = self._members.get(raft_id)
         if member is not None and address and address != member.address:
             self.moved[raft_id] = address
@@ -236,7 +245,7 @@ class Transport:
                 self._peers[raft_id] = _Peer(member, self)
 
     def reconnect(self) -> None:
-        """Use the node's new certificate from now on."""
+        """Reconnect to all members, to use a new certificate or address."""
         members = list(self._members.values())
         self.set_members(())
         self.set_members(members)
@@ -248,10 +257,10 @@ class Transport:
                 self.unreachable(message.to)
 
     async def send_snapshot(self, message: api.Message, pieces: Iterator[bytes]) -> bool:
-        """Stream a snapshot; True when the peer has it, durable. Raises what reading it raises.
+        """Stream a snapshot to a peer, and return True once the peer has stored it.
 
-        On a connection of its own: it does not end with the other stream, and no heartbeat
-        queues behind it.
+        The snapshot has its own connection, so heartbeats don't queue behind it. Errors from
+        reading `pieces` are raised.
         """
         peer = self._peers.get(message.to)
         if peer is None:
@@ -261,8 +270,8 @@ class Transport:
                 call = RaftStub(channel).SendSnapshot(
                     metadata=self.call_metadata(), timeout=_SNAPSHOT_TIMEOUT_S
                 )
-                # Not by gRPC, which takes an error of the iterator for a cancelled call.
-                with suppress(asyncio.InvalidStateError):  # it has ended, and says why below
+                # We iterate ourselves, because gRPC would report a read error as a cancelled call.
+                with suppress(asyncio.InvalidStateError):  # `await call` raises the real error
                     async for chunk in _snapshot_chunks(message, pieces):
                         await call.write(chunk)
                     await call.done_writing()
@@ -286,7 +295,7 @@ class Transport:
 async def _snapshot_chunks(
     message: api.Message, pieces: Iterator[bytes]
 ) -> AsyncIterator[api.SnapshotChunk]:
-    """The file's pieces, read in a thread: neither the loop nor memory is held up."""
+    """Yield a snapshot's chunks, reading them one at a time in a thread."""
     checksum = 0
     yield api.SnapshotChunk(message=message)
     while (piece := await asyncio.to_thread(next, pieces, None)) is not None:

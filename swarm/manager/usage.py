@@ -1,4 +1,4 @@
-"""What tasks use of their nodes, asked of each node once a second while somebody looks."""
+"""Polls the nodes once a second for their tasks' resource usage while a client is watching."""
 
 from __future__ import annotations
 
@@ -12,9 +12,9 @@ from swarm.api.v1.usage_pb2_grpc import TaskNodeStub
 from swarm.manager.agents import Agents
 
 _PERIOD_S = 1.0
-# Who takes longer is left out this time.
+# A node that takes longer to answer is left out of the current sample.
 _ANSWER_S = 2.0
-# Raft has its turns in between.
+# Concurrent calls are limited so that they don't starve Raft on the event loop.
 _ASKED_AT_ONCE = 100
 
 
@@ -25,7 +25,7 @@ class Usages:
     async def follow(
         self, tasks_now: Callable[[], Sequence[api.Task] | None]
     ) -> AsyncGenerator[list[api.TaskUsage], None]:
-        """Of these tasks, or all that run (None), as they are at each moment. Without an end."""
+        """Yield usage samples forever. If `tasks_now` returns None, sample all running tasks."""
         channels: dict[tuple[str, str], grpc.aio.Channel] = {}
         clock = asyncio.get_running_loop().time
         turns = asyncio.Semaphore(_ASKED_AT_ONCE)
@@ -50,7 +50,7 @@ class Usages:
                 await channel.close()
 
     def _by_node(self, tasks: Iterable[api.Task] | None) -> Mapping[tuple[str, str], list[str]]:
-        """By address and id of the nodes that are up, which tasks are asked for; none: all."""
+        """Group task ids by the address and id of their node. An empty list means all tasks."""
         places = {node_id: (at, node_id) for node_id, at in self._agents.addresses().items()}
         if tasks is None:
             return {place: [] for place in places.values()}

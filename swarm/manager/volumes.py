@@ -1,4 +1,4 @@
-"""Named volumes, which are on nodes: all of them are asked, by the manager that a user asks."""
+"""Lists and removes named volumes by calling the nodes that hold them."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from swarm import api
 from swarm.api.v1.volume_pb2_grpc import VolumeNodeStub
 from swarm.manager.agents import Agents
 
-# A user waits for it. A node that has much to delete goes on without them.
+# The timeout is short because a user is waiting. A slow node finishes deleting in the background.
 _ANSWER_S = 4.0
 
 
@@ -20,7 +20,7 @@ class NodeVolumes:
         self._agents = agents
 
     async def list(self) -> dict[str, Sequence[api.Volume]]:
-        """By the nodes that answer."""
+        """Return the volumes of every node that answers, by node id."""
 
         async def ask(channel: grpc.aio.Channel, node_id: str) -> Sequence[api.Volume]:
             request = api.NodeVolumesRequest()
@@ -32,12 +32,12 @@ class NodeVolumes:
         return await self._agents.ask(self._agents.addresses(), ask, _ANSWER_S)
 
     async def remove(self, names: Mapping[str, Sequence[str]]) -> list[api.VolumeRemoval]:
-        """`names` by node. What became of those whose nodes answer in time."""
+        """Remove the volumes listed for each node id. Return the results that arrive in time."""
         began = time.monotonic()
 
         async def ask(channel: grpc.aio.Channel, node_id: str) -> Sequence[api.VolumeRemoval]:
             if time.monotonic() > began + _ANSWER_S:
-                return ()  # its turn came late: a service may name them by now
+                return ()  # too late, because a service may be using these volumes by now
             request = api.RemoveNodeVolumesRequest(names=names[node_id])
             answer = await VolumeNodeStub(channel).Remove(request, timeout=_ANSWER_S)
             for removal in answer.removals:

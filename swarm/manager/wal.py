@@ -1,12 +1,11 @@
-"""Raft's log on disk: what has to survive before a message is sent.
+"""The write-ahead log that stores Raft's entries and hard state.
 
-One record holds everything that was appended since the last sync: one encryption, one write, one
-fdatasync. So at any moment one record at most is not acknowledged, which is what makes a
-torn end certain (see :mod:`swarm.manager.wal_records`). Segments are preallocated, the
-next one always in advance: a full disk shows before an append could fail.
+Each sync writes one record with one fdatasync. At most one record is therefore unacknowledged,
+which makes a torn write recognisable (see `wal_records`). The next segment is always preallocated,
+so a full disk is noticed before an append fails.
 
-An entry at an index that is there already replaces that one and all after it, as in etcd's log.
-Blocking; for one thread.
+As in etcd, an entry at an existing index replaces that entry and all later ones. All calls block
+and must come from one thread.
 """
 
 import logging
@@ -39,10 +38,10 @@ from swarm.manager.wal_segments import (
 from swarm.security.encryption import Encrypter
 
 SEGMENT_BYTES = 64 << 20
-# A start reads whole segments, and small records take their time however few bytes they are:
-# where the snapshot lies in the middle of a segment, no more of it than this is read for nothing.
+# Startup reads whole segments, and even small records take time. This limit bounds the time spent
+# on records that the snapshot already covers.
 SEGMENT_RECORDS = 8_192
-# A record's payload; more is written as several records, each synced before the next.
+# A batch above this size is split into several records, each synced before the next.
 _BATCH_BYTES = 4 << 20
 _LENGTH = struct.Struct("<I")
 
@@ -51,24 +50,25 @@ log = logging.getLogger(__name__)
 
 @dataclass(slots=True)
 class _OpenSegment:
-    """The segment that is written to."""
+    """The log segment that is currently being written."""
 
     fd: int
     path: Path
     sequence: int
     offset: int
     capacity: int
-    # The number of its first record.
+    # The number of the segment's first record.
     first_number: int
 
 
 class Wal:
-    """The log; :meth:`open` makes one.
+    """The write-ahead log.
 
-    Attributes:
-        has_room: whether the next segment is allocated. Without it, hand leadership over and
-            refuse writes: the current segment will do for a while, but no longer.
-        last_index: the index of the last entry appended.
+    Create one with `Wal.open`. After a disk failure, every write raises FatalDiskError and the
+    process must exit.
+
+    `has_room` is False if the next segment couldn't be allocated. The manager should then transfer
+    leadership and refuse writes before the current segment fills up.
     """
 
     @staticmethod
@@ -82,26 +82,14 @@ class Wal:
         segment_records: int = SEGMENT_RECORDS,
         disk: Disk = REAL_DISK,
     ) -> tuple["Wal", api.HardState, list[api.Entry]]:
-        """Open the log in ``folder``, or begin one where there is none.
+        """Open or create a log.
 
-        Args:
-            folder: where the segments are.
-            encrypter: with the key that they are sealed with.
-            snapshot_index: the index of the snapshot that the state was restored from, 0 for none.
-            snapshot_term: the term of the entry at that index.
-            segment_bytes: the size of segments to come.
-            segment_records: after so many records a segment is full, however small they are.
-            disk: how to reach the disk.
+        Return it with the hard state and the entries after the snapshot at `snapshot_index` (0 for
+        none). Entries that conflict with the snapshot are dropped. A segment is full after
+        `segment_bytes` or `segment_records`.
 
-        Returns:
-            The log, the hard state, and the entries after the snapshot, without gaps. Entries
-            that contradict the snapshot are dropped: it came from a leader.
-
-        Raises:
-            CorruptFileError: the log is damaged, or does not reach back to the snapshot.
-            SecurityError: the key is another one.
-            NoSpaceError: there is no space for the first segment.
-            FatalDiskError: the disk failed.
+        Raise CorruptFileError if the log is damaged or doesn't reach back to the snapshot,
+        SecurityError for a wrong key, and NoSpaceError if the first segment doesn't fit.
         """
         make_folder(folder, disk)
         wal = Wal(folder, encrypter, segment_bytes, segment_records, disk)
@@ -121,7 +109,7 @@ class Wal:
             raise
         hard_state = api.HardState()
         hard_state.CopyFrom(wal._hard_state)
-        # A snapshot holds committed entries only, whatever was known of them when it came.
+        # Everything in a snapshot is committed, even if the stored commit index is lower.
         hard_state.commit = max(hard_state.commit, snapshot_index)
         return wal, hard_state, entries or []
 
@@ -145,7 +133,7 @@ class Wal:
         self._hard_state = api.HardState()
         self._pending_hard_state: api.HardState | None = None
         self._pending: list[tuple[int, int, bytes]] = []
-        # Of what is on disk; last_index is of what was appended.
+        # These describe the last entry on disk. `last_index` also counts unsynced entries.
         self._synced_index = 0
         self._synced_term = 0
         self._failure: FatalDiskError | None = None
@@ -160,19 +148,14 @@ class Wal:
 
     @property
     def room_bytes(self) -> int:
-        """How many bytes can be written without asking the file system for space."""
+        """The number of bytes that can be written without allocating more disk space."""
         left = self._open.capacity - self._open.offset
         return left + (self._next.size_bytes if self._next.is_ready else 0)
 
-    # --- writing --------------------------------------------------------------------------
+    # Writing
 
     def append(self, hard_state: api.HardState | None, entries: Sequence[api.Entry]) -> None:
-        """Take over what :meth:`sync` is to write.
-
-        Raises:
-            ValueError: the entries do not connect to the log.
-            FatalDiskError: an earlier write failed.
-        """
+        """Buffer data for the next `sync`. Raise ValueError if the entries leave a gap."""
         self._raise_if_failed()
         if entries:
             first, last = entries[0].index, entries[-1].index
@@ -181,8 +164,8 @@ class Wal:
                     f"entries {first} to {last} do not connect to a log that ends at "
                     f"{self.last_index}"
                 )
-            # What these replace is not written first: of several records only the first may come
-            # to the disk, and would say that the old entry is the one that was committed.
+            # Drop buffered entries that are being replaced. If a crash left only the first of
+            # several records, it would mark the old entries as committed.
             while self._pending and self._pending[-1][0] >= first:
                 self._pending.pop()
             self._pending.extend(
@@ -194,12 +177,10 @@ class Wal:
             self._pending_hard_state.CopyFrom(hard_state)
 
     def sync(self) -> None:
-        """Make durable all that was appended.
+        """Make all appended data durable.
 
-        Raises:
-            NoSpaceError: the segment is full and there is no next one. What was appended is still
-                held, and a later call may succeed.
-            FatalDiskError: the process must end; later calls raise it again.
+        Raise NoSpaceError if no segment has room. The data stays buffered, so a later call may
+        succeed.
         """
         self._raise_if_failed()
         while self._pending or self._pending_hard_state is not None:
@@ -208,12 +189,9 @@ class Wal:
             self.reserve_segment()
 
     def restart(self, index: int, term: int) -> None:
-        """Let the log continue after a snapshot from a leader; all entries before are void.
+        """Durably discard all entries and continue after a snapshot from the leader.
 
-        The snapshot has to be durable already. Durable on return.
-
-        Raises:
-            NoSpaceError, FatalDiskError: as :meth:`sync`.
+        The snapshot must already be on disk. Raise NoSpaceError if a new segment doesn't fit.
         """
         self._raise_if_failed()
         self._pending.clear()
@@ -224,11 +202,7 @@ class Wal:
         self._start_segment(SegmentHeader(self._open.sequence + 1, index + 1, term, restart=True))
 
     def reserve_segment(self) -> bool:
-        """Allocate the next segment unless it is; False when there is no space for it.
-
-        Raises:
-            FatalDiskError: the disk failed.
-        """
+        """Preallocate the next segment if necessary. Return False if the disk is full."""
         self._raise_if_failed()
         if not self._next.is_ready:
             try:
@@ -244,14 +218,10 @@ class Wal:
         return self.has_room
 
     def compact(self, index: int) -> int:
-        """Remove the segments that hold nothing above ``index``; returns how many.
-
-        Raises:
-            FatalDiskError: the disk failed.
-        """
+        """Delete the segments that have no entry above `index`, and return their number."""
         self._raise_if_failed()
         unneeded = self._segments[: position_for(self._segments, index) or 0]
-        # Oldest first: whatever a crash leaves is without gaps.
+        # Delete the oldest segment first, so that a crash can't leave a gap.
         for segment in unneeded:
             self._run_io("removing", segment.path, self._disk.unlink, segment.path)
         if unneeded:
@@ -260,7 +230,7 @@ class Wal:
         return len(unneeded)
 
     def close(self) -> None:
-        """Write what is left and close; after a failure, only close."""
+        """Sync and close the log. The sync is skipped after a disk failure."""
         if self._open.fd < 0:
             return
         try:
@@ -276,7 +246,7 @@ class Wal:
             self._open.fd = -1
 
     def _write_batch(self) -> None:
-        """Write and sync as much of what is pending as one record takes."""
+        """Write and sync as many pending entries as fit in one record."""
         count, size = 0, 0
         for _, _, blob in self._pending:
             size += len(blob) + _LENGTH.size
@@ -289,7 +259,7 @@ class Wal:
             index, term, _ = taken[-1]
         hard_state = self._pending_hard_state
         if hard_state is not None:
-            # No record may say that more is committed than the log holds up to there.
+            # A record's commit index must not exceed the last entry written so far.
             hard_state = self._clamp_commit(hard_state, index)
         self._write_record(pack_batch(hard_state, [blob for _, _, blob in taken]))
         del self._pending[:count]
@@ -309,7 +279,7 @@ class Wal:
         self._append_record(self._open, RecordType.BATCH, plaintext)
 
     def _has_many_records(self) -> bool:
-        """It is closed for that only where there is space for another one."""
+        """Return True if the segment has reached its record limit and the next one is ready."""
         written = self._number - self._open.first_number + 1
         return written >= self._segment_records and self._next.is_ready
 
@@ -327,10 +297,10 @@ class Wal:
         write_all(segment.fd, record, segment.offset, self._disk)
         self._disk.fdatasync(segment.fd)
 
-    # --- segments -------------------------------------------------------------------------
+    # Segments
 
     def _start_segment(self, header: SegmentHeader, record_bytes: int = 0) -> None:
-        """Make a new segment the current one; it is durable with its header before its name."""
+        """Switch to a new segment. Its header is synced before the file gets its final name."""
         plaintext = header.pack(self._hard_state)
         header_bytes = encoded_size(len(plaintext) + self._encrypter.overhead)
         try:
@@ -356,7 +326,7 @@ class Wal:
         self.reserve_segment()
 
     def _finish_open(self) -> None:
-        """Give back what a full segment did not need: several are kept, for slow followers."""
+        """Close the current segment and free its unused preallocated space."""
         if self._open.fd >= 0:
             self._run_io(
                 "cutting", self._open.path, self._disk.cut, self._open.fd, self._open.offset
@@ -364,7 +334,7 @@ class Wal:
             self._disk.close(self._open.fd)
 
     def _resume_segment(self, segments: list[Segment], replay: Replay) -> None:
-        """Take up writing where the log that was read ends."""
+        """Reopen the last segment for appending after the log has been replayed."""
         last = segments[-1]
         try:
             fd = self._disk.open(last.path, os.O_RDWR | os.O_CLOEXEC, 0)
@@ -386,24 +356,22 @@ class Wal:
         self.reserve_segment()
 
     def _write_again(self, records: bytes, torn_bytes: int) -> None:
-        """Make durable what was read, and give a torn end back its zeros, so that the next
-        record's sectors begin as zeros.
+        """Rewrite and sync the replayed records, and overwrite a torn record with zeros.
 
-        What was read may be in the kernel's cache alone, where a process was killed before its
-        fsync, or where that failed: the kernel takes the pages for clean then, and no later
-        fsync writes them. But it is promised from now on.
+        The records may exist only in the page cache if the last process died before its fsync. If
+        that fsync failed, the kernel has marked the pages as clean, so they must be written again.
         """
         zeros = bytes(min(torn_bytes, self._open.capacity - self._open.offset))
         write_all(self._open.fd, records + zeros, 0, self._disk)
         self._disk.fdatasync(self._open.fd)
 
-    # --- failing --------------------------------------------------------------------------
+    # Disk failures
 
     def _fsync_folder(self) -> None:
         fsync_folder(self._folder, self._disk)
 
     def _run_io(self, doing: str, path: Path, action: Callable[..., object], *args: object) -> None:
-        """Do something that must not fail; if it does, nothing is done ever again."""
+        """Run a disk operation. If it fails, the log refuses all further writes."""
         try:
             action(*args)
         except FatalDiskError as error:

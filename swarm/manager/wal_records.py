@@ -1,15 +1,13 @@
-"""The records of a log segment, and how a torn end is told from damage.
+"""The record format of the log, which distinguishes a torn write from corruption.
 
-A record is a header of 24 bytes, the sealed payload, and 8 to 15 bytes of 0xA5 that round the
-whole to a multiple of 8. Segments are preallocated with zeros, and the log writes and syncs one
-record at a time. Hence:
+A record has a 24-byte header, an encrypted payload, and 8 to 15 bytes of 0xA5 that pad it to a
+multiple of 8. Segments start out as zeros, and records are synced one at a time. Therefore:
 
-- zeros where a header should be, up to the end of the file: the log ends here;
-- a record that was acknowledged is whole. One that a crash has torn is the last, and at least
-  one of its sectors still is what it was before: zeros. Because records are aligned to 8 bytes
-  and hold no long run of zeros (ciphertext, filler), a missing sector shows in every piece of it;
-- everything else is damage. It is refused, because cutting it off could drop what this manager
-  has promised to keep (Protocol-Aware Recovery, Alagappan et al., FAST 2018).
+- If only zeros remain where a header should be, the log ends there.
+- Only the last record can be torn by a crash, and then one of its sectors still holds zeros.
+  Records are aligned and contain no long run of zeros, so a missing sector is always visible.
+- Anything else is corruption. It is reported as an error, because truncating the log could drop
+  acknowledged entries (Protocol-Aware Recovery, Alagappan et al., FAST 2018).
 """
 
 import struct
@@ -24,7 +22,7 @@ from swarm.daemon.disk import CorruptFileError
 _HEADER = struct.Struct("<3sBIQI")
 _HEADER_CHECK = struct.Struct("<I")
 _HEADER_BYTES = _HEADER.size + _HEADER_CHECK.size
-# The third byte is the format's version; "\xd7W" because no text and no zeros begin so.
+# The magic can't be mistaken for text or zeros. It is followed by the format version.
 _MAGIC = b"\xd7W"
 _VERSION = b"\x01"
 _ALIGNMENT = 8
@@ -34,7 +32,7 @@ _ZEROS = bytes(1 << 20)
 
 
 class RecordType(IntEnum):
-    """What a record holds."""
+    """Whether a record is a segment header or a batch of entries."""
 
     SEGMENT = 1
     BATCH = 2
@@ -42,7 +40,7 @@ class RecordType(IntEnum):
 
 @dataclass(frozen=True, slots=True)
 class Record:
-    """A record as it was found: still sealed."""
+    """A record read from disk, with its payload still encrypted."""
 
     type: int
     number: int
@@ -59,7 +57,7 @@ class Scan:
 
 
 def encode_record(record_type: RecordType, number: int, payload: bytes) -> bytes:
-    """The bytes of a record, a multiple of 8."""
+    """Return a record's bytes, padded to a multiple of 8."""
     header = _HEADER.pack(_MAGIC + _VERSION, record_type, len(payload), number, zlib.crc32(payload))
     return b"".join(
         (header, _HEADER_CHECK.pack(zlib.crc32(header)), payload, _padding_for(payload))
@@ -67,24 +65,17 @@ def encode_record(record_type: RecordType, number: int, payload: bytes) -> bytes
 
 
 def encoded_size(payload_bytes: int) -> int:
-    """How many bytes a record with such a payload takes."""
+    """Return the size on disk of a record with a payload of this size."""
     return _HEADER_BYTES + payload_bytes + _padding_bytes(payload_bytes)
 
 
 def scan(
     path: Path, data: bytes, scan_result: Scan, *, last: bool, recovery_hint: str
 ) -> Iterator[Record]:
-    """Yield the intact records of a segment, then say in ``scan_result`` where they end.
+    """Yield a segment's intact records, and store their end offset in `scan_result`.
 
-    Args:
-        path: the segment, for messages.
-        data: all of it.
-        scan_result: filled in as records are yielded.
-        last: whether it is the newest segment, the only one that may end in a torn record.
-        recovery_hint: what to tell somebody whose segment is damaged.
-
-    Raises:
-        CorruptFileError: it is damaged, with the place.
+    Only the `last` segment may end in a torn record. Other damage raises a CorruptFileError with
+    `recovery_hint`.
     """
     offset, number = 0, None
     while offset < len(data):
@@ -106,7 +97,7 @@ def scan(
 
 
 def end_of_data(data: bytes) -> int:
-    """The offset behind the last byte that is not zero."""
+    """Return the offset just after the last non-zero byte."""
     return len(data.rstrip(b"\0"))
 
 
@@ -126,7 +117,7 @@ def _intact_record(data: bytes, offset: int) -> tuple[Record | None, int]:
 
 
 def _parse_header(data: bytes, offset: int) -> tuple[int, int, int, int] | None:
-    """Type, payload length, number and payload check of an intact header."""
+    """Return a header's type, payload length, number and checksum, or None if it is damaged."""
     if offset + _HEADER_BYTES > len(data):
         return None
     magic, record_type, length, number, check = _HEADER.unpack_from(data, offset)
@@ -139,7 +130,7 @@ def _parse_header(data: bytes, offset: int) -> tuple[int, int, int, int] | None:
 
 
 def _is_torn(data: bytes, offset: int) -> bool:
-    """Whether what begins at ``offset`` is one record that a crash cut short, the last one."""
+    """Return True if the data at `offset` is a final record that a crash left incomplete."""
     header_end = offset + _HEADER_BYTES
     if header_end > len(data):
         return True
@@ -147,20 +138,20 @@ def _is_torn(data: bytes, offset: int) -> bool:
     if header is None:
         if _is_zero(data, header_end, len(data)):
             return True
-        # The header's sector is missing, while some of what follows it was written.
+        # The header's sector may have been lost although later sectors were written.
         return _misses_a_sector(data, offset, header_end) and not _has_header(data, header_end)
     length = header[1]
     end = header_end + length + _padding_bytes(length)
     if end > len(data):
         return True
     if not _is_zero(data, end, len(data)):
-        # Something was written after it, so it had been synced: it was whole once.
+        # More data follows, so this record was once completely synced and was damaged later.
         return False
     return _misses_a_sector(data, offset, end) or _is_cut_trailer(data[end - _ALIGNMENT : end])
 
 
 def _misses_a_sector(data: bytes, start: int, end: int) -> bool:
-    """Whether all that the range has in one of its sectors is zeros, as before it was written."""
+    """Return True if the range's part of some disk sector contains only zeros."""
     while start < end:
         sector_end = min(end, (start // _SECTOR + 1) * _SECTOR)
         if _is_zero(data, start, sector_end):
@@ -175,7 +166,7 @@ def _is_cut_trailer(trailer: bytes) -> bool:
 
 
 def _has_header(data: bytes, start: int) -> bool:
-    """Whether any intact header follows, at whatever place records may begin."""
+    """Return True if there is an intact record header at any aligned offset from `start` on."""
     position = data.find(_MAGIC + _VERSION, start)
     while position >= 0:
         if position % _ALIGNMENT == 0 and _parse_header(data, position) is not None:

@@ -1,11 +1,10 @@
-"""Reading the log back: from segments to a hard state and entries.
+"""Replays log segments to recover Raft's hard state and entries.
 
-What is inside the records:
+There are two types of record:
 
-- SEGMENT, the first of each file: its sequence, the index that comes next, the term of the entry
-  before, whether the log restarts here after a snapshot, and the hard state, so that
-  earlier segments can be removed.
-- BATCH: a hard state or none, and entries.
+- SEGMENT starts each file. It holds a SegmentHeader and the hard state, so that earlier segments
+  can be deleted.
+- BATCH holds entries and an optional hard state.
 """
 
 import errno
@@ -30,13 +29,10 @@ _LENGTH = struct.Struct("<I")
 
 @dataclass(frozen=True, slots=True)
 class SegmentHeader:
-    """How a segment begins.
+    """The first record of a log segment.
 
-    Attributes:
-        sequence: its number.
-        first_index: the index of the entry that comes next.
-        previous_term: the term of the entry before that, 0 for none.
-        restart: whether all entries in earlier segments are void.
+    `first_index` is the index of the next entry, and `previous_term` is the term of the entry
+    before it. If `restart` is set, all entries in earlier segments are discarded.
     """
 
     sequence: int
@@ -45,7 +41,7 @@ class SegmentHeader:
     restart: bool = False
 
     def pack(self, hard_state: api.HardState) -> bytes:
-        """The plaintext of the record, with the hard state of the moment."""
+        """Serialise the header together with the current hard state."""
         return _SEGMENT.pack(
             self.sequence,
             self.first_index,
@@ -58,12 +54,12 @@ class SegmentHeader:
 
 
 def seal_context(sequence: int, number: int, record_type: int) -> bytes:
-    """What a record is authenticated with besides its content: its place."""
+    """Return the associated data that binds an encrypted record to its position in the log."""
     return _CONTEXT.pack(b"swarmwal", sequence, number, record_type)
 
 
 def pack_batch(hard_state: api.HardState | None, entries: Sequence[bytes]) -> bytes:
-    """The plaintext of a batch with serialised entries."""
+    """Combine an optional hard state and serialised entries into a record payload."""
     if hard_state is None:
         parts = [_HARD_STATE.pack(False, 0, 0, 0)]
     else:
@@ -75,7 +71,7 @@ def pack_batch(hard_state: api.HardState | None, entries: Sequence[bytes]) -> by
 
 
 def unpack_batch(plaintext: bytes) -> tuple[api.HardState | None, list[api.Entry]]:
-    """The inverse of :func:`pack_batch`."""
+    """Parse a record payload into its optional hard state and its entries."""
     present, term, vote, commit = _HARD_STATE.unpack_from(plaintext)
     hard_state = api.HardState(term=term, vote=vote, commit=commit) if present else None
     entries: list[api.Entry] = []
@@ -89,16 +85,14 @@ def unpack_batch(plaintext: bytes) -> tuple[api.HardState | None, list[api.Entry
 
 
 class Replay:
-    """What the segments from a snapshot on add up to.
+    """The result of reading all log segments after a snapshot.
 
     Attributes:
-        hard_state: the last one written.
-        last_index, last_term: of the last entry.
-        number: of the last record.
-        segment_number: of the last segment's first record.
-        end: where the last segment's intact records end, in bytes.
-        torn_bytes: how many bytes of a torn record follow.
-        newest: the last segment's intact records, as they were read.
+        number: The number of the last record.
+        segment_number: The number of the last segment's first record.
+        newest: The bytes of the last segment's intact records.
+        end: The offset at which those records end.
+        torn_bytes: The size of the torn record that follows them, or 0.
     """
 
     def __init__(
@@ -116,7 +110,7 @@ class Replay:
         self.last_index = self.last_term = self.number = self.end = self.torn_bytes = 0
         self.segment_number = 0
         self.newest = b""
-        # The entry before the first of _entries.
+        # The index and term of the entry just before `_entries`.
         self._base_index = self._base_term = 0
         self._entries: list[api.Entry] = []
 
@@ -138,9 +132,9 @@ class Replay:
             raise self._gap_error(segments[-1].path, self._base_index + 1, snapshot_index)
 
     def entries_after(self, index: int, term: int) -> list[api.Entry] | None:
-        """The entries after a snapshot; None when the log does not contain its last entry.
+        """Return the entries after a snapshot.
 
-        Then whatever the log holds contradicts the snapshot, or ends before it (Raft, section 7).
+        Return None if the log conflicts with the snapshot or ends before it (Raft, section 7).
         """
         if index > self.last_index:
             return None
@@ -169,7 +163,7 @@ class Replay:
         except OSError as error:
             if error.errno != errno.EIO:
                 raise fatal_error("reading", segment.path, error) from error
-            # A sector that is gone does not come back by starting again.
+            # Report a bad sector as damage, because a restart won't fix it.
             problem = "the disk can't read it (see dmesg)"
             raise CorruptFileError(segment.path, 0, problem, self._hint) from error
         result = Scan()
@@ -216,7 +210,7 @@ class Replay:
             self.hard_state = hard_state
 
     def _add_entry(self, entry: api.Entry) -> None:
-        """Add an entry; it replaces the one at its index and all after it."""
+        """Add an entry, replacing any entries at or after its index."""
         position = entry.index - self._base_index - 1
         if position < len(self._entries):
             del self._entries[max(position, 0) :]

@@ -1,7 +1,7 @@
-"""The files of the log: their names, and making them in advance.
+"""Names and preallocates the log's segment files.
 
-A segment is named ``SEQUENCE-FIRSTINDEX.wal`` (as etcd's), so that a start knows without opening
-them which ones hold entries above its snapshot.
+As in etcd, a segment is named `SEQUENCE-FIRSTINDEX.wal`, so startup can skip old segments without
+opening them.
 """
 
 import os
@@ -27,13 +27,7 @@ _NEXT = "next.tmp"
 
 @dataclass(frozen=True, slots=True)
 class Segment:
-    """A segment's file.
-
-    Attributes:
-        sequence: counts segments, without gaps.
-        first_index: the index of the entry that came next when it was begun.
-        path: the file.
-    """
+    """A segment file, with its sequence number and the log index at which it was started."""
 
     sequence: int
     first_index: int
@@ -41,12 +35,12 @@ class Segment:
 
 
 def name_of(sequence: int, first_index: int) -> str:
-    """The file name of a segment."""
+    """Return the file name of a log segment."""
     return f"{sequence:016x}-{first_index:016x}.wal"
 
 
 def list_segments(folder: Path, disk: Disk = REAL_DISK) -> list[Segment]:
-    """The segments in order."""
+    """Return the folder's log segments, oldest first."""
     found = ((_NAME.fullmatch(name), folder / name) for name in disk.names(folder))
     return sorted(
         (Segment(int(name[1], 16), int(name[2], 16), path) for name, path in found if name),
@@ -55,10 +49,10 @@ def list_segments(folder: Path, disk: Disk = REAL_DISK) -> list[Segment]:
 
 
 def position_for(segments: Sequence[Segment], index: int) -> int | None:
-    """The position of the first segment to read for all entries after ``index``.
+    """Return the position of the first segment needed to read all entries after `index`.
 
-    It is the last one that was begun when the log reached to ``index`` at most: whatever is
-    above ``index`` now was written later, even where the log was overwritten in between.
+    This is the last segment that was started while the log ended at or before `index`. All current
+    entries above `index` were written later, even if the log was overwritten.
     """
     for position in range(len(segments) - 1, -1, -1):
         if segments[position].first_index <= index + 1:
@@ -67,7 +61,7 @@ def position_for(segments: Sequence[Segment], index: int) -> int | None:
 
 
 class NextSegment:
-    """A file that is preallocated while there is still a segment to write into."""
+    """The next segment file, which is preallocated before the current one fills up."""
 
     def __init__(self, folder: Path, disk: Disk, size_bytes: int) -> None:
         self._path = folder / _NEXT
@@ -77,26 +71,20 @@ class NextSegment:
 
     @property
     def is_ready(self) -> bool:
-        """Whether the file is there."""
+        """Whether the next segment has been allocated."""
         return self._fd >= 0
 
     @property
     def size_bytes(self) -> int:
-        """The size of a segment."""
         return self._size_bytes
 
     def allocate_file(self, size_bytes: int = 0) -> None:
-        """Allocate the file, with ``size_bytes`` if that is more than usual.
-
-        Raises:
-            NoSpaceError: the disk is full.
-            FatalDiskError: the disk failed.
-        """
+        """Allocate the next segment with at least `size_bytes`, or raise NoSpaceError."""
         size_bytes = max(size_bytes, self._size_bytes)
         if self.is_ready and self._disk.size(self._fd) >= size_bytes:
             return
         self.discard_file()
-        # Where there is space, but no inode is left, no file can even be opened.
+        # Even open() can fail with ENOSPC, if the file system has run out of inodes.
         fd = -1
         try:
             flags = os.O_RDWR | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC
@@ -119,12 +107,12 @@ class NextSegment:
         self._fd = fd
 
     def claim_file(self) -> tuple[int, Path]:
-        """Hand over the open file and its path."""
+        """Return the file's descriptor and path. The caller now owns the file."""
         fd, self._fd = self._fd, -1
         return fd, self._path
 
     def discard_file(self) -> None:
-        """Remove the file, also one of an earlier process."""
+        """Delete the preallocated file, even if an earlier process created it."""
         if self.is_ready:
             self._disk.close(self._fd)
             self._fd = -1

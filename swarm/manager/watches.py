@@ -1,4 +1,4 @@
-"""Who watches the store: every watch gets every change, in order, or is told to begin anew."""
+"""Delivers store changes to watchers in order, and cuts off watchers that fall behind."""
 
 import asyncio
 from collections.abc import Sequence
@@ -6,8 +6,7 @@ from collections.abc import Sequence
 from swarm.manager.core.effects import Changed
 from swarm.manager.core.store import StoreChange
 
-# Changes that a watcher has yet to take. One further behind is cut off: it lists anew, and holds
-# nobody's memory meanwhile.
+# To bound memory, a watcher with more unread changes is cut off and must list the objects again.
 _BEHIND_MAX = 50_000
 
 
@@ -17,7 +16,7 @@ class Watch:
         self.behind = 0
 
     async def next(self) -> Sequence[StoreChange] | None:
-        """None: changes were missed, begin anew."""
+        """Wait for the next changes. None means that some were missed and the watch has ended."""
         changes = await self._changes.get()
         self.behind -= len(changes or ())
         return changes
@@ -38,7 +37,7 @@ class Watches:
         self._watches: set[Watch] = set()
 
     def open(self) -> Watch:
-        """From now on; close it again."""
+        """Start watching for changes. The caller must close the watch."""
         watch = Watch()
         self._watches.add(watch)
         return watch

@@ -1,7 +1,7 @@
-"""Which addresses a node listens on, and which it tells others.
+"""The addresses that a node listens on and advertises.
 
-Two listeners, on neighbouring ports: the join listener (2377, what a user types), and the one
-with mutual TLS for all else (2378).
+A manager listens on two neighbouring ports. New nodes join through 2377, and all other traffic uses
+mutual TLS on 2378.
 """
 
 import errno
@@ -13,12 +13,13 @@ from pathlib import Path
 
 JOIN_PORT = 2377
 LOOPBACK = "127.0.0.1"
-# Somewhere in other networks, of IPv4 and of IPv6: nobody is there.
+# These IPv4 and IPv6 addresses are reserved for documentation. We use them to find the default
+# route.
 ROUTE_PROBES = "192.0.2.1:9", "[2001:db8::1]:9"
 
 
 class AddressError(Exception):
-    """One line: which address, what is wrong, what to give instead."""
+    """An address is invalid or can't be resolved. The message says what to use instead."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,8 +41,10 @@ class Addresses:
         return join_host_port(self.advertise_host, self.node_port)
 
     def own_node_address(self) -> str:
-        """By which this machine itself reaches its manager: what it tells others may be a router's
-        address, or one that it had."""
+        """Return the address at which this machine can reach its own manager.
+
+        The advertised address may not work locally, because it can be a router's or out of date.
+        """
         if not is_unspecified(self.listen_host):
             host = self.listen_host
         elif is_local_address(self.advertise_host):
@@ -52,7 +55,10 @@ class Addresses:
 
 
 def resolve_addresses(listen: str, advertise: str) -> Addresses:
-    """What HOST[:PORT] or interface names mean on this machine. AddressError."""
+    """Resolve the listen and advertise settings to IP addresses, or raise AddressError.
+
+    Each setting is HOST[:PORT] or the name of a network interface.
+    """
     listen_host, listen_port = split_host_port(listen, JOIN_PORT)
     listen_host = _address_of(listen_host)
     if advertise:
@@ -71,7 +77,7 @@ def resolve_addresses(listen: str, advertise: str) -> Addresses:
 
 
 def split_host_port(text: str, default_port: int) -> tuple[str, int]:
-    """HOST, HOST:PORT or [IPv6]:PORT. AddressError."""
+    """Parse HOST, HOST:PORT or [IPv6]:PORT. Raise AddressError if the text is invalid."""
     host, port = text, ""
     if text.startswith("["):
         host, _, rest = text[1:].partition("]")
@@ -79,7 +85,7 @@ def split_host_port(text: str, default_port: int) -> tuple[str, int]:
     elif text.count(":") == 1:
         host, _, port = text.partition(":")
     try:
-        # What a look-up does first, and fails at with no error of its own.
+        # getaddrinfo() encodes the name in the same way, but fails with a confusing UnicodeError.
         host.encode("idna")
     except UnicodeError:
         raise AddressError(
@@ -104,7 +110,7 @@ def is_unspecified(host: str) -> bool:
 
 
 def can_listen_on(text: str) -> bool:
-    """Whether HOST[:PORT], or an interface, can be listened on now."""
+    """Return True if the HOST[:PORT] or interface name resolves to a local address."""
     try:
         host, _ = split_host_port(text, JOIN_PORT)
         return is_local_address(_address_of(host))
@@ -113,18 +119,19 @@ def can_listen_on(text: str) -> bool:
 
 
 def is_local_address(host: str) -> bool:
-    """Whether the address is one of this machine now."""
+    """Return True if the IP address currently belongs to this machine."""
     try:
         with socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET) as probe:
             probe.bind((host, 0))
     except OSError as error:
-        # Without a descriptor left there is no telling: an address is rarely lost.
+        # We can't check without a free file descriptor. Addresses rarely disappear, so assume that
+        # this one is still local.
         return error.errno in (errno.EMFILE, errno.ENFILE)
     return True
 
 
 def _address_of(host: str) -> str:
-    """An IP address as it is; a name or interface as the address that it has."""
+    """Resolve a host name or interface name to an IP address."""
     try:
         return str(ipaddress.ip_address(host))
     except ValueError:
@@ -141,7 +148,7 @@ def _address_of(host: str) -> str:
 
 
 def _interface_address(name: str) -> str:
-    """The first IPv4 address of an interface (Linux), or nothing."""
+    """Return the first IPv4 address of a Linux network interface, or "" if it has none."""
     try:
         import fcntl
         import struct
@@ -155,10 +162,11 @@ def _interface_address(name: str) -> str:
 
 
 def address_towards(remotes: Iterable[str]) -> str:
-    """This machine's address on its way to the first of these HOST[:PORT] that has one: where
-    machines share a network besides the one that their default route leads to, or have no
-    such route, the default is not what the others can reach. "" where none has. No packet is
-    sent, but a name is looked up: blocking."""
+    """Return the local IP address that routes to the first routable remote, or "" if none is.
+
+    Nodes may share a network that the default route doesn't lead to, so the default address isn't
+    always reachable. This sends no packet to the remote, but may block on a DNS lookup.
+    """
     for remote in remotes:
         try:
             host, port = split_host_port(remote, JOIN_PORT)
@@ -172,8 +180,10 @@ def address_towards(remotes: Iterable[str]) -> str:
 
 
 def _outgoing_address(listen_host: str) -> str:
-    """The address this machine would use to reach another one; without a route to elsewhere, that
-    of its first network. Of IPv6 where it listens for that, and has no other."""
+    """Return the local address of the default route, or else of the first network interface.
+
+    IPv6 is used only if the node listens on IPv6 and has no IPv4 route.
+    """
     found = address_towards(ROUTE_PROBES if ":" in listen_host else ROUTE_PROBES[:1])
     if found:
         return found
@@ -183,8 +193,10 @@ def _outgoing_address(listen_host: str) -> str:
 
 
 def _is_container_bridge(interface: str) -> bool:
-    """A bridge without a wire to other machines (Linux). It has its address also while the
-    machine's own network is not there yet."""
+    """Return True if the interface is a Linux bridge with no link to other machines.
+
+    Such a bridge has an address even while the machine's real network is down.
+    """
     links = Path("/sys/class/net")
     try:
         ports = [links / port.name for port in (links / interface / "brif").iterdir()]

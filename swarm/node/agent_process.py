@@ -1,7 +1,7 @@
-"""The agent, a process of its own: containers, images and logs never share Raft's loop.
+"""Runs the agent as a child process, so that container work never blocks Raft's event loop.
 
-swarmd talks to it in lines of JSON on its stdin and stdout (`swarm.worker.main`). When swarmd
-ends, its stdin ends, and so does the agent; tasks stay.
+swarmd and the agent (`swarm.worker.main`) exchange JSON lines over the agent's stdin and stdout.
+The agent exits when its stdin closes, and its tasks keep running.
 """
 
 import asyncio
@@ -17,12 +17,12 @@ log = logging.getLogger(__name__)
 _BACKOFF_FIRST_S = 0.2
 _BACKOFF_MAX_S = 5.0
 _STOP_TIMEOUT_S = 10.0
-# Beside what its tasks are given to end.
+# When the agent stops its tasks, it gets this much time on top of their grace periods.
 _STOP_TASKS_MARGIN_S = 60.0
 
 
 class AgentProcess:
-    """Keeps an agent running, started anew when it dies. `on_event` gets what it says."""
+    """Runs the agent, restarts it when it dies, and passes its events to `on_event`."""
 
     def __init__(self, config: dict[str, Any], on_event: Callable[[dict[str, Any]], None]) -> None:
         self._config = config
@@ -31,9 +31,9 @@ class AgentProcess:
         self._supervisor: asyncio.Task[None] | None = None
         self._stopping = asyncio.Event()
         self._stop_command: dict[str, Any] = {}
-        # Until an agent says that there is none any more, or that it can't work.
+        # This stays True until the agent reports that it has stopped all tasks or has failed.
         self._has_tasks_to_stop = False
-        # By the loop's clock, when each of those that were told to end is killed.
+        # Maps the id of each stopping task to the event loop time at which its grace period ends.
         self._tasks_end_at: dict[str, float] = {}
         self._failure = ""
 
@@ -49,17 +49,17 @@ class AgentProcess:
         self._send_command({"cmd": "managers", "addresses": addresses})
 
     def change_settings(self, settings: dict[str, Any]) -> None:
-        """Some of the keys of its configuration have other values from now on."""
+        """Send changed settings to the agent, and keep them for its next restart."""
         self._config |= settings
         self._send_command({"cmd": "settings", "settings": settings})
 
     def set_bundle(self, bundle: dict[str, str]) -> None:
-        """The node has another certificate."""
+        """Send the node's renewed certificate and key to the agent."""
         self._config["bundle"] = bundle
         self._send_command({"cmd": "renewed", "bundle": bundle})
 
     async def stop(self, *, goodbye: bool = False, stop_tasks: bool = False) -> None:
-        """End the agent. Tasks stay unless asked otherwise."""
+        """Stop the agent. Its tasks keep running unless `stop_tasks` is set."""
         self._stop_command = (
             {"cmd": "stop_all"} if stop_tasks else {"cmd": "stop", "goodbye": goodbye}
         )
@@ -80,7 +80,7 @@ class AgentProcess:
                 await self._supervisor
 
     async def _wait_for(self, keeper: asyncio.Task[None], *, stop_tasks: bool) -> None:
-        """As long as an agent may take that does not hang."""
+        """Wait for the agent to exit, but no longer than a healthy agent would need."""
         clock = asyncio.get_running_loop().time
         began = clock()
         while not keeper.done():
@@ -110,8 +110,11 @@ class AgentProcess:
             backoff_s = min(2 * backoff_s, _BACKOFF_MAX_S)
 
     def _is_finished(self) -> bool:
-        """One that ends before it has stopped its tasks is followed by one that does: nobody else
-        knows of them."""
+        """Return True if the agent should not be restarted.
+
+        An agent that dies while stopping its tasks is restarted, because only an agent can stop
+        them.
+        """
         return self._stopping.is_set() and not self._has_tasks_to_stop
 
     async def _run_once(self) -> int:
@@ -127,11 +130,12 @@ class AgentProcess:
                 limit=1 << 20,
             )
         except OSError as error:
-            # For want of memory, processes or open files: that passes.
+            # The machine is probably out of memory, processes or file descriptors, so a retry may
+            # succeed.
             reason = f"cannot start the agent's process ({error.strerror or error})"
             self._handle_event({"event": "failed", "reason": reason})
             return 1
-        self._tasks_end_at.clear()  # this one says it anew
+        self._tasks_end_at.clear()  # the new agent reports its own deadlines
         self._send_command(self._config)
         if self._stopping.is_set():
             self._send_command(self._stop_command)
@@ -147,7 +151,7 @@ class AgentProcess:
         return await self._process.wait()
 
     def _handle_event(self, event: dict[str, Any]) -> None:
-        """Why the agent can't work is said once, not at every try."""
+        """Process an event from the agent. A repeated failure is logged only once."""
         failure = str(event.get("reason", "")) if event.get("event") == "failed" else ""
         if failure and failure != self._failure:
             log.error("The agent can't work: %s. It tries again.", failure.rstrip("."))
@@ -168,4 +172,4 @@ class AgentProcess:
         try:
             process.stdin.write(json.dumps(command).encode() + b"\n")
         except (BrokenPipeError, ConnectionResetError):
-            pass  # it is ending; the keeper sees that
+            pass  # the agent is exiting, and the supervisor will notice

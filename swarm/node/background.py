@@ -1,4 +1,4 @@
-"""Work that goes on beside whatever else a node does, until it is done or cancelled."""
+"""A set of background asyncio tasks that can be cancelled together."""
 
 import asyncio
 import logging
@@ -19,7 +19,7 @@ class Background:
         return task
 
     async def cancel(self) -> None:
-        """End all that goes on."""
+        """Cancel all background tasks and wait for them to finish."""
         tasks = list(self._tasks)
         for task in tasks:
             task.cancel()

@@ -1,7 +1,7 @@
-"""How a cluster begins: empty, from a backup, or from what a manager without a quorum has left.
+"""Creates a cluster from scratch, from a backup, or from the log of a surviving manager.
 
-The store is written as a snapshot that names this manager as the only member. What makes the node
-a member of a cluster, node.json, is written last, by the caller.
+The store is saved as a Raft snapshot with this manager as the only member. The caller writes
+node.json last, because that file marks the node as part of a cluster.
 """
 
 import asyncio
@@ -40,7 +40,7 @@ from swarm.security.tokens import generate_token
 def create_cluster(
     config: NodeConfig, folder: StateFolder, addresses: Addresses, request: api.InitRequest
 ) -> tuple[StoredState, NodeBundle]:
-    """InvalidRequest for impossible settings; disk errors."""
+    """Write the log and keys of a new cluster. Raise InvalidRequest for invalid settings."""
     now = datetime.now(UTC)
     cluster_id = RandomIds(secrets.randbits).new()
     root = create_root(cluster_id, now=now)
@@ -91,9 +91,11 @@ def restore_cluster(
     store: Store,
     position: api.SnapshotHeader,
 ) -> tuple[StoredState, NodeBundle]:
-    """A backup's store as a new cluster of the same name, with a new node of this machine's as
-    its only manager. `position`: of the log that it was taken from. NothingToRecover,
-    SecurityError; disk errors."""
+    """Restore a backup as a cluster with the same id, with this node as its only manager.
+
+    `position` is the log position at which the backup was taken. Raise NothingToRecover if the
+    backup contains no cluster, and SecurityError if its keys are invalid.
+    """
     now, now_ns = datetime.now(UTC), time.time_ns()
     old = store.cluster()
     if old is None:
@@ -128,8 +130,10 @@ def restore_cluster(
 async def recreate_cluster(
     folder: StateFolder, node_id: str, raft_id: int, addresses: Addresses, config: NodeConfig
 ) -> None:
-    """What this manager's log holds becomes that of a new cluster with it as the only member,
-    under `raft_id`. Done again, it changes nothing. NothingToRecover; disk errors."""
+    """Turn this manager's log into that of a cluster whose only member is `raft_id`.
+
+    The operation is idempotent. Raise NothingToRecover if the log contains no cluster.
+    """
     opened = await asyncio.to_thread(RaftDisk.open, folder.raft, folder.lock)
     try:
         await asyncio.to_thread(_recreate_log, opened, node_id, raft_id, addresses, config)
@@ -182,13 +186,13 @@ def member_of(node_id: str, raft_id: int, addresses: Addresses) -> api.Member:
 
 
 def _create_log(folder: StateFolder, beginning: NewCluster) -> None:
-    # What an init that was cut off left behind is of no cluster.
+    # An interrupted `init` may have left files behind.
     shutil.rmtree(folder.raft, ignore_errors=True)
     RaftDisk.create(folder.raft, beginning, folder.lock)
 
 
 def _create_lock(folder: StateFolder, unlock_key: str) -> None:
-    """Before anything is written that is to be under it."""
+    """Enable autolock if there is an unlock key. Call this before writing any other key."""
     if unlock_key:
         folder.folder.mkdir(mode=0o700, parents=True, exist_ok=True)
         folder.lock.change_key(unlock_key, lambda: None)
@@ -217,8 +221,10 @@ def _first_bundle(
 
 
 def placeholder_identity(state: StoredState) -> NodeBundle:
-    """For an agent that has only to stop its tasks, where the node's own keys can't be read. No
-    manager lets anybody in with it."""
+    """Create a throwaway certificate that no manager accepts.
+
+    A locked node can't read its real keys, but needs an agent to stop its tasks when it leaves.
+    """
     now = datetime.now(UTC)
     root, keys = create_root(state.cluster_id, now=now), create_request()
     certificate = issue_node_certificate(
@@ -243,7 +249,8 @@ def _first_state(
         cluster_id=bundle.identity.cluster_id,
         node_id=bundle.identity.node_id,
         listen_addr=request.listen_address or config.listen_addr,
-        # What is configured may be configured anew.
+        # Store only an explicitly requested address, so that later changes to the configuration
+        # file take effect.
         advertise_addr=request.advertise_address,
         raft_id=raft_id,
         managers=(addresses.node_address,),

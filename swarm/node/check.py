@@ -1,7 +1,7 @@
-"""`swarmd check`: what this machine lacks for its part in a swarm, before it is put to work.
+"""The `swarmd check` command, which tests whether this machine can be a node.
 
-Findings are what a person can act on: what is so, why it matters, what to do. A warning costs
-something; a problem keeps swarmd from its work.
+Each finding says what is wrong and how to fix it. A warning means that a feature is limited. A
+problem means that swarmd can't work.
 """
 
 import asyncio
@@ -24,7 +24,8 @@ from swarm.worker.runtime.select import AUTO, RuntimeConfig, choose_runtime
 
 _GIB = 1 << 30
 _SPACE_LEAST, _SPACE_COMFORTABLE = _GIB // 2, 4 * _GIB
-# A follower's vote waits for its disk: near the election timeout (0.7 s) nobody could lead.
+# A vote must be synced to disk, so elections fail if fsync takes nearly as long as the election
+# timeout (0.7 s).
 _FSYNC_SLOW_MS, _FSYNC_TOO_SLOW_MS = 10.0, 300.0
 
 
@@ -42,7 +43,7 @@ class Finding:
 
 
 def check_machine(config: NodeConfig) -> tuple[str, bool]:
-    """Lines for a person, and whether this machine has all that it needs. Takes some seconds."""
+    """Run all checks, which takes a few seconds. Return the report and whether they passed."""
     found = list(run_checks(config))
     width = max(len(finding.about) for finding in found)
     lines = [f"{f.verdict:<8} {f.about:<{width}}  {f.text}" for f in found]
@@ -241,7 +242,7 @@ def _check_ports(config: NodeConfig) -> Finding:
 
 
 def _check_runtimes(wanted: str, state_dir: Path) -> Iterator[Finding]:
-    """Run a container with each runtime, on the disk where swarmd would keep it."""
+    """Run a test container with each runtime, in the state folder if possible."""
     folder = state_dir if os.access(state_dir, os.W_OK) else None
     works: list[str] = []
     for name in AUTO if wanted == "auto" else (wanted,):
@@ -268,7 +269,7 @@ def _check_runtimes(wanted: str, state_dir: Path) -> Iterator[Finding]:
 
 
 async def _probe_runtime(name: str, place: Path | None) -> tuple[str, str]:
-    """Return the runtime's version, and why it doesn't work. `place`: None for a temporary one."""
+    """Return the runtime's version and an error message, which is empty if the runtime works."""
     with tempfile.TemporaryDirectory(
         prefix="swarm-check-", dir=place, ignore_cleanup_errors=True
     ) as folder:

@@ -1,7 +1,8 @@
-"""swarmd's settings: flags over environment over configuration file over defaults.
+"""Loads swarmd's settings.
 
-The file is TOML with the flags' names (`listen-addr = "10.0.0.1"`, `label = ["zone=a"]`), the
-variables are SWARMD_LISTEN_ADDR and so on.
+Flags override environment variables, which override the configuration file. The file is TOML with
+the flags' names (`listen-addr = "10.0.0.1"`, `label = ["zone=a"]`). The variables have names like
+SWARMD_LISTEN_ADDR.
 """
 
 import os
@@ -18,21 +19,21 @@ from swarm.node.addresses import JOIN_PORT, AddressError, split_host_port
 
 _HOSTNAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,63}")
 RUNTIMES = ("auto", "docker", "oci", "process")
-# Settings that are given again and again; parted by commas in the environment.
+# These settings take several values, which are separated by commas in environment variables.
 _LISTS = ("label", "node_generic_resource")
 
 
 class ConfigError(Exception):
-    """One line: which setting, what is wrong with it, what it takes."""
+    """A setting is unknown or invalid. The message says which values are accepted."""
 
 
 @dataclass(frozen=True, slots=True)
 class NodeConfig:
-    """Addresses are HOST, HOST:PORT or an interface's name; see `addresses`."""
+    """The settings of swarmd. An address is HOST, HOST:PORT or an interface name."""
 
     state_dir: Path
     socket: Path
-    # Whose members may use the socket, besides root; "" for this process's own group.
+    # Members of this group may use the socket. The default is the group of the swarmd process.
     group: str = ""
     listen_addr: str = "0.0.0.0:2377"
     advertise_addr: str = ""
@@ -40,13 +41,13 @@ class NodeConfig:
     runtime: str = "auto"
     label: tuple[str, ...] = ()
     log_level: str = "info"
-    # Raft's clock, in ticks of 100 ms.
+    # Raft's timeouts are measured in ticks of 100 ms.
     election_ticks: int = 7
     heartbeat_ticks: int = 1
-    # What to report instead of what the machine has; 0 for what it has.
+    # These override the resources that the node reports. With 0, the real amount is reported.
     cpus: float = 0.0
     memory_bytes: int = 0
-    # KIND=COUNT, or KIND=NAME for each distinct one.
+    # Each resource is KIND=COUNT, or KIND=NAME for a named device.
     node_generic_resource: tuple[str, ...] = ()
     labels: Mapping[str, str] = field(default_factory=dict[str, str])
 
@@ -66,7 +67,7 @@ def default_socket() -> Path:
 
 
 def load_config(flags: Mapping[str, Any], environment: Mapping[str, str]) -> NodeConfig:
-    """Merge the sources. `flags` holds those that were given. ConfigError, OSError."""
+    """Merge flags, environment and configuration file. Raise ConfigError for a bad setting."""
     names = {f.name for f in fields(NodeConfig)} - {"labels"}
     values: dict[str, Any] = {}
     path = flags.get("config") or environment.get("SWARMD_CONFIG")
@@ -152,7 +153,7 @@ def _read_int(values: Mapping[str, Any], name: str, default: int) -> int:
 
 
 def _not_negative(values: Mapping[str, Any], name: str, kind: type[int] | type[float]) -> float:
-    """0 where it is not given: what the machine has."""
+    """Read a setting that must be a non-negative number. Return 0 if it is unset."""
     try:
         number = kind(values.get(name) or 0)
         if 0 <= number < float("inf"):

@@ -1,4 +1,4 @@
-"""The unix socket: this node's own affairs, and the control API as far as this node has it."""
+"""The gRPC services on swarmd's unix socket: node commands and the control API."""
 
 import asyncio
 import logging
@@ -68,7 +68,7 @@ class DaemonApi(DaemonServicer):
         )
 
     async def _read_cluster(self) -> api.Cluster:
-        """Once this first manager leads."""
+        """Wait until the first manager has become leader, then return the cluster object."""
         role = self._node.manager_server
         assert role is not None
         await role.manager.read(10.0)
@@ -141,7 +141,7 @@ class DaemonApi(DaemonServicer):
         if not membership.exists:
             return info
         info.node_id, info.cluster_id = membership.state.node_id, membership.state.cluster_id
-        # A manager that is locked is there also where its address can't be found.
+        # A locked manager should report its state even if its address can't be resolved.
         with suppress(AddressError):
             info.node_address = membership.known_addresses.advertise_host
         info.manager_addresses.extend(membership.state.managers)
@@ -162,7 +162,7 @@ class DaemonApi(DaemonServicer):
 
 
 class ControlOnSocket:
-    """The control API where this node is a manager; else the word on what to do instead."""
+    """Serves the control API on a manager, and returns a helpful error on any other node."""
 
     def __init__(self, node: Node) -> None:
         self._node = node
@@ -199,8 +199,10 @@ class ControlOnSocket:
 
 
 async def _stream_until(ended: asyncio.Event, answers: AsyncGenerator[Any]) -> AsyncGenerator[Any]:
-    """Raises Unavailable then: this socket outlives the role, and whoever watches would wait for
-    news that don't come here any more."""
+    """Yield the answers until the manager stops, then raise Unavailable.
+
+    The unix socket outlives the manager, so a watching client would otherwise wait forever.
+    """
     over = asyncio.ensure_future(ended.wait())
     coming: asyncio.Future[Any] | None = None
     async with aclosing(answers):
@@ -221,7 +223,7 @@ async def _stream_until(ended: asyncio.Event, answers: AsyncGenerator[Any]) -> A
 
 
 class _as_request_errors:  # noqa: N801 - reads as a statement where it is used
-    """This node's own errors become a status with their one line."""
+    """Convert expected node errors to a gRPC status with the same message."""
 
     def __enter__(self) -> None: ...
 

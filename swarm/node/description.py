@@ -1,4 +1,4 @@
-"""What a machine says of itself when it joins. The agent says it again, with its runtime."""
+"""The description of this machine that is sent when it joins a cluster."""
 
 import logging
 import os

@@ -1,4 +1,4 @@
-"""What this node is in its cluster: its state, certificate and addresses, and what ails it."""
+"""A node's identity in its cluster: its stored state, certificate and addresses."""
 
 import logging
 from datetime import UTC, datetime
@@ -36,14 +36,14 @@ LOCKED = (
 
 
 class NodeError(Exception):
-    """A request that this node can't fulfil: one line, with what to do."""
+    """This node can't fulfil a request. The message tells the user what to do."""
 
 
 class NodeIdentity:
-    """What is written down is written before it is relied on."""
+    """A node's state and certificate. Changes are saved to disk before they take effect."""
 
     def __init__(self, config: NodeConfig) -> None:
-        """StateError."""
+        """Load the node's state. Raise StateError if it is damaged or unreadable."""
         self.config = config
         self.folder = StateFolder(config.state_dir)
         self.keys = NodeKeys(config.state_dir, lock=self.folder.lock)
@@ -53,12 +53,12 @@ class NodeIdentity:
         self.state = self.folder.load()
         self._bundle: NodeBundle | None = None
         self._addresses: Addresses | None = None
-        # What keeps a part of this node from its work: "certificate", "manager", "agent".
+        # Maps a component ("certificate", "manager" or "agent") to its current error message.
         self.problems: dict[str, str] = {}
 
     @property
     def exists(self) -> bool:
-        """Is this node in a cluster?"""
+        """Whether this node belongs to a cluster."""
         return bool(self.state.node_id)
 
     @property
@@ -68,34 +68,33 @@ class NodeIdentity:
 
     @property
     def is_manager(self) -> bool:
-        """By its certificate. What is locked can't be read, and is a manager's."""
+        """Whether this node has a manager's certificate. A locked node is always a manager."""
         if not self.exists or self.is_locked:
             return self.exists
         return self.bundle.identity.role is Role.MANAGER
 
     @property
     def is_worker(self) -> bool:
-        """By a certificate that could be read."""
+        """Whether this node has loaded a worker's certificate."""
         return self.exists and self._bundle is not None and not self.is_manager
 
     @property
     def is_locked(self) -> bool:
-        """This manager has been started, and waits for the unlock key."""
+        """Whether this manager is waiting for its unlock key."""
         return self.exists and self.folder.lock.is_locked
 
     @property
     def problem(self) -> str:
-        """What keeps this node from its work, in a line, or nothing."""
+        """The most important current error of this node, or "" if it is healthy."""
         found = (self.problems.get(part) for part in ("certificate", "manager", "agent"))
         return next((text for text in found if text), "")
 
     def refuse_if_locked(self) -> None:
-        """NodeError."""
         if self.is_locked:
             raise NodeError(LOCKED)
 
     def refuse_if_exists(self) -> None:
-        """NodeError."""
+        """Raise NodeError if this node already belongs to a cluster."""
         if self.exists:
             raise NodeError(
                 "This node is already part of a swarm. Use `swarmctl leave` to leave this swarm "
@@ -105,14 +104,16 @@ class NodeIdentity:
     # Addresses
 
     def resolve_addresses(self) -> Addresses:
-        """As they are now. AddressError."""
+        """Resolve and cache this node's addresses. Raise AddressError if that fails."""
         self._addresses = self.addresses_with(self.listen_addr(), self.state.advertise_addr)
         return self._addresses
 
     def listen_addr(self) -> str:
-        """As it was when this node came into the swarm: others know a manager by that. Where the
-        machine has that address no longer, and has the one that is configured now, it is that: no
-        daemon would ever start again. Never all addresses: one may just come late at boot."""
+        """Return the listen address that this node joined with, which other nodes know.
+
+        If the machine has lost that address, fall back to the configured one so that swarmd can
+        start. Never fall back to 0.0.0.0, because the address may just be assigned late at boot.
+        """
         old, configured = self.state.listen_addr, self.config.listen_addr
         if not old or old == configured or can_listen_on(old):
             return old
@@ -120,43 +121,49 @@ class NodeIdentity:
         return old if is_unspecified(host) or not can_listen_on(configured) else configured
 
     def forget_configured_address(self) -> None:
-        """Earlier versions wrote it down as if it had been asked for, and a later one that was
-        configured had no effect."""
+        """Remove a stored advertise address that only repeats the configured one.
+
+        Earlier versions stored it, so changing the configuration had no effect.
+        """
         if self.state.advertise_addr and self.state.advertise_addr == self.config.advertise_addr:
             self._try_update_state(advertise_addr="")
 
     @property
     def known_addresses(self) -> Addresses:
-        """As others know them: found when this node's parts were started. To look a name up takes
-        its time, and an interface may have lost its address for a while."""
+        """The addresses that were resolved when the agent or manager last started.
+
+        They are cached because DNS is slow and an interface may briefly lose its address.
+        """
         return self._addresses or self.resolve_addresses()
 
     def addresses_with(self, listen: str, advertise: str) -> Addresses:
-        """What is not given is as configured. AddressError."""
+        """Resolve the given addresses, using the configured ones in place of empty strings."""
         return resolve_addresses(
             listen or self.config.listen_addr, advertise or self.config.advertise_addr
         )
 
     @property
     def is_address_given(self) -> bool:
-        """Somebody said where others reach this node; else it is what this machine uses."""
+        """Whether the advertise address was set by the user rather than detected."""
         if self.state.advertise_addr or self.config.advertise_addr:
             return True
         return not is_unspecified(self.known_addresses.listen_host)
 
     @property
     def has_no_network(self) -> bool:
-        """When its address was looked for, there was none that others reach, or the machine has
-        lost it since."""
+        """Whether the detected address is loopback or no longer belongs to this machine."""
         if self.is_address_given:
             return False
         found = self.known_addresses
         return found.advertise_host == LOOPBACK or not is_local_address(found.advertise_host)
 
     def has_new_address(self) -> bool:
-        """Whether there is another address now, which `addresses` gives. Blocking. In place of a
-        lost one, only one that leads to others: while a cable is out, there may still be that of a
-        bridge of containers, and that would stay."""
+        """Return True if the machine has a new address to advertise.
+
+        This may block. A lost address is replaced only by one that routes to other machines.
+        Otherwise an unplugged cable could switch the node to the address of a container bridge
+        permanently.
+        """
         known = self.known_addresses.advertise_host
         found = self.addresses_with(self.listen_addr(), self.state.advertise_addr).advertise_host
         if found in (known, LOOPBACK):
@@ -164,14 +171,17 @@ class NodeIdentity:
         others = (*ROUTE_PROBES, *self.state.managers)
         return known == LOOPBACK or any(address_towards([other]) == found for other in others)
 
-    # What is written down
+    # Persistent state
 
     def load_bundle(self) -> NodeBundle:
-        """The certificate and key on disk. One that has run out is a problem, and no more.
-        StateError, SecurityError, disk errors."""
+        """Load the node's certificate and key.
+
+        Raise StateError if they are missing or unusable. An expired certificate is only recorded in
+        `problems`.
+        """
         place = f"{self.folder.folder}/certificates"
-        # Whoever reads this has no daemon that could leave the swarm, and node.json says that the
-        # node is in it: all of the state goes, or nothing changes.
+        # swarmd won't start, so the user can't run `swarmctl leave` and has to move the whole state
+        # folder.
         recovery_hint = (
             f"Restore it from a backup, or move {self.folder.folder} away, start swarmd "
             "again and join again."
@@ -193,8 +203,11 @@ class NodeIdentity:
         return bundle
 
     def check_certificate(self, now: datetime) -> bool:
-        """Is it valid? Else that is a problem, which may go with the clock: a machine without one
-        of its own has the right time a while after its start."""
+        """Return True if the certificate is valid now, and record a problem otherwise.
+
+        The problem may clear by itself, because a machine without a hardware clock learns the time
+        only after booting.
+        """
         return self._check_validity(self.bundle, now)
 
     def _check_validity(self, bundle: NodeBundle, now: datetime) -> bool:
@@ -209,30 +222,27 @@ class NodeIdentity:
         return True
 
     def set_identity(self, state: StoredState, bundle: NodeBundle) -> None:
-        """This is what the node is from now on. Disk errors."""
+        """Save the node's state and start using the given certificate."""
         self._bundle = bundle
         if state != self.state:
             self.folder.save(state)
         self.state, self._addresses = state, None
 
     def update_state(self, **changes: object) -> None:
-        """StateError, disk errors."""
         self.state = self.folder.update_state(**changes)
 
     def restore_state(self, before: StoredState) -> None:
-        """Disk errors."""
         self.folder.save(before)
         self.state, self._addresses = before, None
 
     def save_bundle(self, bundle: NodeBundle) -> None:
-        """Another certificate, perhaps of another role. Disk errors."""
+        """Save and use a renewed certificate, which may have a different role."""
         self.keys.save(bundle, now=datetime.now(UTC))
         self._bundle = bundle
         self.problems.pop("certificate", None)
 
     def set_unlock_key(self, unlock_key: str) -> None:
-        """What is secret on this manager's disk opens with this key; "": it is not locked. Disk
-        errors, SecurityError."""
+        """Encrypt this manager's keys with `unlock_key`, or decrypt them if it is empty."""
 
         def rewrite_keys() -> None:
             rewrite_key(self.folder.raft, self.folder.lock)
@@ -243,28 +253,28 @@ class NodeIdentity:
             log.info("this manager is %s", "locked when it starts" if unlock_key else "not locked")
 
     def forget_raft(self) -> None:
-        """Not in the group any more, or not yet. StateError, disk errors."""
+        """Delete this node's Raft log and raft id."""
         self.folder.forget_raft()
         self.state = self.folder.load()
         self.problems.pop("manager", None)
 
     def forget_cluster(self) -> None:
-        """In no cluster. Keys are kept."""
+        """Delete all cluster state except the node's keys."""
         self.folder.forget_all()
         self.state, self._bundle = StoredState(), None
         self.problems.clear()
 
-    # Managers that this node knows
+    # Known managers
 
     def remember_manager(self, address: str) -> None:
-        """A worker's list of managers is as old as its join: the one that serves it is alive."""
+        """Move a manager that is known to be alive to the front of the stored list."""
         known = self.state.managers
         if address and known[:1] != (address,):
             others = (other for other in known if other != address)
             self.set_managers((address, *others)[:_MANAGERS_REMEMBERED])
 
     def set_managers(self, addresses: tuple[str, ...]) -> None:
-        """Where that can't be written, the old list must do."""
+        """Store the managers' addresses. Keep the old list if the write fails."""
         self._try_update_state(managers=addresses)
 
     def _try_update_state(self, **changes: object) -> None:

@@ -1,7 +1,7 @@
-"""The joiner's side: pin the root by the token's digest, then get a certificate.
+"""The client side of joining a cluster and renewing a certificate.
 
-Nothing is sent to a server whose certificate does not go back to the pinned root: the token's
-secret least of all.
+The join token contains a digest of the root certificate. The token's secret is sent only to a
+server whose certificate is signed by that root.
 """
 
 import asyncio
@@ -44,9 +44,9 @@ log = logging.getLogger(__name__)
 
 _CONNECT_TIMEOUT_S = 5.0
 _CALL_TIMEOUT_S = 15.0
-# Of managers there are several: one that hangs must not hold up the rest.
+# This timeout is short so that one hung manager doesn't delay trying the others.
 _TRY_TIMEOUT_S = 5.0
-# Between tries while others join: half a minute, all in all.
+# These pauses between attempts at a busy manager add up to half a minute.
 _BUSY_BACKOFF_S = (1.0, 2.0, 4.0, 8.0, 15.0)
 _RETRYABLE_CODES = (
     grpc.StatusCode.UNAVAILABLE,
@@ -57,18 +57,21 @@ _NO_MANAGER = "no manager is known"
 
 
 class JoinError(Exception):
-    """One line: what went wrong with whom, and what to do."""
+    """A request to the managers failed. The message tells the user what to do."""
 
 
 class _ManagerBusyError(JoinError):
-    """A manager can be reached, and has too much to do."""
+    """A manager is reachable but is handling too many joins."""
 
 
 async def join_cluster(
     remotes: Sequence[str], request: api.JoinClusterRequest, keys: Request
 ) -> tuple[NodeBundle, api.JoinClusterResponse]:
-    """Try the managers in turn. A refusal is final, an unreachable one is not; where a hundred
-    machines join at once, each has to wait for its turn. JoinError, SecurityError."""
+    """Join through the first reachable manager, and return the node's new certificate.
+
+    Retry with backoff while the managers are busy. Raise JoinError if one refuses or none is
+    reachable, and SecurityError if the token doesn't match the cluster.
+    """
     pauses_s = iter(_BUSY_BACKOFF_S)
     while True:
         try:
@@ -106,14 +109,16 @@ async def _join_any(
 
 
 def _is_busy(error: grpc.aio.AioRpcError) -> bool:
-    """Refused by gRPC's limit of calls, or by the manager's own."""
+    """Return True if the call hit gRPC's concurrency limit or the manager's join limit."""
     details = error.details() or ""
     return TOO_MANY in details or "Concurrent RPC limit" in details
 
 
 async def _best_explanation(problem: str, address: str, error: grpc.aio.AioRpcError) -> str:
-    """Return what `error` of the manager at `address` means, or `problem` if that says more: a
-    manager's answer says more than an address that leads nowhere."""
+    """Return the more informative of the previous `problem` and the new `error`.
+
+    A manager's answer is more informative than a failed connection.
+    """
     details = error.details() or ""
     clock = await asyncio.to_thread(clock_problem, address, details, now=datetime.now(UTC))
     if clock:
@@ -124,7 +129,7 @@ async def _best_explanation(problem: str, address: str, error: grpc.aio.AioRpcEr
 
 
 def explain_failure(target: str, error: grpc.aio.AioRpcError) -> str:
-    """gRPC's own words are for its developers."""
+    """Translate a gRPC error into a message for users."""
     details = error.details() or ""
     if error.code() is grpc.StatusCode.DEADLINE_EXCEEDED or "timed out" in details:
         return f"{target} answers too slowly. Try again, or use another manager."
@@ -147,7 +152,7 @@ async def _join_at(
     now = datetime.now(UTC)
     lead = await asyncio.to_thread(clock_lead, host, port, presented, now=now)
     if lead < -BACKDATE or (lead and not is_valid(presented, now=now)):
-        # A new certificate from there would not be valid here.
+        # The clocks differ so much that this node would reject its own new certificate.
         raise Unreachable(
             f"{lead_text(lead, target)}. Set the right time on both, then join again."
         )
@@ -170,7 +175,7 @@ async def _join_at(
 
 
 def _as_worker_only(request: api.JoinClusterRequest, reason: str) -> api.JoinClusterRequest:
-    """Return a copy that a manager refuses with `reason` if the token is for managers."""
+    """Return a copy of the request that fails with `reason` if it has a manager token."""
     changed = api.JoinClusterRequest()
     changed.CopyFrom(request)
     changed.cannot_manage = request.cannot_manage or reason
@@ -178,7 +183,7 @@ def _as_worker_only(request: api.JoinClusterRequest, reason: str) -> api.JoinClu
 
 
 async def renew_certificate(bundle: NodeBundle, managers: Sequence[str]) -> NodeBundle:
-    """A certificate with the node's role of now, from any manager. JoinError."""
+    """Get a certificate for the node's current role from any manager, or raise JoinError."""
     keys = create_request(bundle.key_pem)
     problem = _NO_MANAGER
     for address in managers:
@@ -209,7 +214,7 @@ async def renew_certificate(bundle: NodeBundle, managers: Sequence[str]) -> Node
 async def join_raft(
     bundle: NodeBundle, managers: Sequence[str], addresses: Addresses
 ) -> api.JoinRaftResponse:
-    """Ask the leader, whoever it is, for membership under a fresh raft id. JoinError."""
+    """Ask the managers to add this node to Raft under a new raft id, or raise JoinError."""
     problem = _NO_MANAGER
     request = api.JoinRaftRequest(
         address=addresses.node_address, join_address=addresses.join_address
@@ -226,11 +231,13 @@ async def join_raft(
 
 
 def addresses_of(managers: Sequence[api.ManagerAddress], remotes: Sequence[str]) -> tuple[str, ...]:
-    """As they say, and last where this machine found one (`remotes`: what a user typed): a manager
-    may have had another address when it came, or one that is good in its own network only."""
+    """Return the managers' advertised addresses, followed by the ones that the user typed.
+
+    An advertised address may be outdated, or reachable only from the manager's own network.
+    """
     addresses = [manager.address for manager in managers]
     for remote in remotes:
-        # One that is mistyped was not needed: another has answered.
+        # A mistyped address can be ignored, because the join succeeded through another one.
         with suppress(AddressError):
             host, port = split_host_port(remote, JOIN_PORT)
             addresses.append(join_host_port(host, port + 1))

@@ -1,6 +1,6 @@
-"""The gRPC servers of a node: the unix socket, and on a manager the two ports.
+"""A node's gRPC servers and their message size limits.
 
-Frame limits are set once, here.
+Every node serves a unix socket, and a manager also serves two TCP ports.
 """
 
 import errno
@@ -37,9 +37,10 @@ log = logging.getLogger(__name__)
 _MESSAGE_BYTES_MAX = 32 << 20
 _JOIN_MESSAGE_BYTES_MAX = 64 << 10
 _JOIN_CALLS_MAX = 32
-# Who asks nothing for so long is no machine that joins, and takes a descriptor.
+# Idle connections to the join port are closed so that they can't use up file descriptors.
 _JOIN_IDLE_MS = 20_000
-# The same of who does not even begin with TLS, on either port: nodes give up long before.
+# A client that doesn't finish the TLS handshake in this time is dropped. Real nodes give up much
+# sooner.
 _HANDSHAKE_MS = 20_000
 
 _SERVER_OPTIONS = (
@@ -48,17 +49,17 @@ _SERVER_OPTIONS = (
     ("grpc.so_reuseport", 0),
     *SERVER_KEEPALIVE,
 )
-# How channels reconnect, and notice that nobody is there, is `swarm.security.tls`'s to say.
+# The options for reconnecting and keepalive are added by `swarm.security.tls`.
 CHANNEL_OPTIONS = (
     ("grpc.max_receive_message_length", _MESSAGE_BYTES_MAX),
     ("grpc.max_send_message_length", -1),
-    # Connections are the caller's own: closing one must not leave another half dead.
+    # Channels don't share connections, so closing one channel can't break another.
     ("grpc.use_local_subchannel_pool", 1),
 )
 
 
 class ListenError(Exception):
-    """One line: which address can't be listened on, and what to do."""
+    """An address can't be listened on. The message tells the user what to do."""
 
 
 def _create_server(
@@ -66,10 +67,10 @@ def _create_server(
     options: Sequence[tuple[str, int]],
     calls_max: int | None = None,
 ) -> grpc.aio.Server:
-    """One whose methods are found by their names, as they come.
+    """Create a gRPC server that looks up methods by name instead of registering them.
 
-    For a registered method gRPC keeps a task that waits for its next call, and each call of any
-    method begins by looking at all those tasks: a tenth of a millisecond for our 70.
+    gRPC keeps a waiting task for each registered method and scans all of them on every call. That
+    costs 0.1 ms with our 70 methods.
     """
     server = grpc.aio.server(
         interceptors=interceptors, options=options, maximum_concurrent_rpcs=calls_max
@@ -79,7 +80,7 @@ def _create_server(
 
 
 def _register_nothing(service_name: str, method_handlers: object) -> None:
-    """They are generic handlers too."""
+    """Skip registration, because gRPC also adds the same methods as generic handlers."""
 
 
 async def serve_socket(
@@ -89,7 +90,7 @@ async def serve_socket(
     daemon: DaemonServicer,
     control: object,
 ) -> grpc.aio.Server:
-    """Behind the local daemon's socket (`local_socket`), which lets its users in."""
+    """Start the gRPC server to which `LocalSocket` forwards local users' connections."""
     server = _create_server((interceptor,), _SERVER_OPTIONS)
     add_DaemonServicer_to_server(daemon, server)
     add_ControlServicer_to_server(ControlWithCalls(control, interceptor.check), server)  # type: ignore[arg-type]
@@ -110,7 +111,7 @@ async def serve_node_port(
     control: ControlApi,
     daemon: DaemonServicer | None = None,
 ) -> grpc.aio.Server:
-    """All that is between nodes, and administrators: mutual TLS."""
+    """Start the mutual TLS server that other nodes and remote administrators use."""
     options = (*_SERVER_OPTIONS, ("grpc.server_handshake_timeout_ms", _HANDSHAKE_MS))
     server = _create_server((interceptor,), options)
     add_RaftServicer_to_server(raft, server)
@@ -132,7 +133,7 @@ async def serve_join_port(
     errors: grpc.aio.ServerInterceptor,
     join: JoinApi,
 ) -> grpc.aio.Server:
-    """TLS with a server certificate only, for those that have none yet."""
+    """Start the TLS server for joining nodes, which have no client certificate yet."""
     options = (
         *_SERVER_OPTIONS[1:],
         ("grpc.max_receive_message_length", _JOIN_MESSAGE_BYTES_MAX),
@@ -148,11 +149,11 @@ async def serve_join_port(
 
 
 def check_ports_free(addresses: Addresses) -> None:
-    """ListenError if a manager's two ports can't be listened on now. Blocking, for a moment."""
+    """Raise ListenError unless both manager ports are free. This may block briefly."""
     for port in (addresses.node_port, addresses.join_port):
         family = socket.AF_INET6 if ":" in addresses.listen_host else socket.AF_INET
         with socket.socket(family, socket.SOCK_STREAM) as probe:
-            # As gRPC does: connections of an earlier life that linger are in nobody's way.
+            # Like gRPC, ignore connections that a previous process left in TIME_WAIT.
             probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             try:
                 probe.bind((addresses.listen_host, port))
@@ -162,8 +163,10 @@ def check_ports_free(addresses: Addresses) -> None:
 
 
 def check_listen_host(addresses: Addresses) -> None:
-    """ListenError if the listen address is none of this machine: a worker's published ports and
-    tasks are listened for on it, too."""
+    """Raise ListenError if the listen address doesn't belong to this machine.
+
+    Workers need the address too, for their published ports.
+    """
     family = socket.AF_INET6 if ":" in addresses.listen_host else socket.AF_INET
     with socket.socket(family, socket.SOCK_STREAM) as probe:
         try:
@@ -181,7 +184,7 @@ def _cannot_listen(host: str, port: int, error: OSError) -> ListenError:
             recovery_hint = "Stop that program, or choose another address with --listen-addr."
         case errno.EADDRNOTAVAIL:
             why = "it is not an address of this machine"
-            # A node that is in a swarm does not go over to all of them: `Membership.listen_addr`.
+            # Don't suggest 0.0.0.0, because `NodeIdentity.listen_addr` never falls back to it.
             recovery_hint = "Choose one of its addresses with --listen-addr."
         case errno.EACCES:
             why = "only root can use ports below 1024"
@@ -193,7 +196,7 @@ def _cannot_listen(host: str, port: int, error: OSError) -> ListenError:
 def _bind_port(
     server: grpc.aio.Server, address: str, credentials: grpc.ServerCredentials, shown: str
 ) -> None:
-    """What can be known beforehand was checked (`check_free`); this is for what came between."""
+    """Bind the server, or raise ListenError if the port was taken after it was checked."""
     bind: Callable[[str, grpc.ServerCredentials], int] = server.add_secure_port
     try:
         bound = bind(address, credentials)

@@ -1,9 +1,9 @@
-"""The unix socket that users reach, in front of gRPC's own.
+"""A proxy in front of gRPC's unix socket that identifies the calling user.
 
-gRPC does not tell who is at the other end of a unix socket. So this takes the connections,
-asks the kernel for the peer's uid, and passes the bytes on from a socket whose name says it;
-that name is what gRPC shows as the call's peer. gRPC's socket is in a folder of this user's
-alone: in the node's state folder, where a kill leaves nothing that a later start does not find.
+gRPC doesn't expose the credentials of a unix peer, but it does expose the peer's socket name. The
+proxy asks the kernel for the caller's uid and forwards the connection from a socket whose name
+contains that uid. gRPC's socket is in a private part of the state folder, where the next start can
+clean up after a crash.
 """
 
 import asyncio
@@ -24,9 +24,11 @@ _LONGEST_NAME = peer_name(2**32 - 2, 10**9)
 
 
 class LocalSocket:
-    """Listens on `path`, 0660: `group` may use it, or whose group this process is in. `behind` is
-    where gRPC is to listen: in `folder`, or in a temporary one where its name is too long for a
-    socket."""
+    """Accepts users on `path` (mode 0660, owned by `group`) and forwards them to gRPC.
+
+    gRPC must listen on the path `behind`. That path is in `folder`, or in a temporary folder if it
+    would be too long for a socket.
+    """
 
     def __init__(self, path: Path, folder: Path, group: str = "") -> None:
         self._path = path
@@ -39,12 +41,11 @@ class LocalSocket:
         self._connecting: set[asyncio.Task[None]] = set()
 
     def check(self) -> None:
-        """OSError, in words, when the path is another daemon's, or no socket's, or nobody is in
-        the group because there is none."""
+        """Raise OSError if the socket path is unusable or the group doesn't exist."""
         check_path(self._path, self._group, advice="choose another with --socket")
 
     async def start(self) -> None:
-        """OSError when the path can't be listened on."""
+        """Start listening. Raise OSError if the socket can't be created."""
         self.check()
         self._listener = Listener(listen_at(self._path, self._group), self._on_accept)
 
@@ -90,7 +91,7 @@ class LocalSocket:
             connection.close()
             raise
         finally:
-            # The name stays with the connection; the file is of no use.
+            # The connection keeps its socket name after the file is removed.
             name.unlink(missing_ok=True)
         return connection
 
@@ -104,7 +105,7 @@ def _empty_folder(folder: Path) -> Path:
 
 
 def _peer_uid(connection: socket.socket) -> int:
-    """Linux's SO_PEERCRED; elsewhere the socket's file rights alone say who may come."""
+    """Return the uid of the connected user, or our own uid on systems without SO_PEERCRED."""
     if not hasattr(socket, "SO_PEERCRED"):
         return os.getuid()
     credentials = connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 12)

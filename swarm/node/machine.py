@@ -1,4 +1,4 @@
-"""Facts about this machine, for `swarmd check`. Linux; blocking."""
+"""Blocking probes of the Linux kernel, clock and disk for `swarmd check`."""
 
 import ctypes
 import os
@@ -9,15 +9,15 @@ import tempfile
 import time
 from pathlib import Path
 
-_STA_UNSYNC = 0x40  # adjtimex(2)
-_STATUS_OFFSET = 40  # of `status` in struct timex on 64-bit Linux
-_TIMEX_BYTES = 256  # more than it takes
+_STA_UNSYNC = 0x40  # the "clock unsynchronized" flag of adjtimex(2)
+_STATUS_OFFSET = 40  # offset of `status` in struct timex on 64-bit Linux
+_TIMEX_BYTES = 256  # larger than sizeof(struct timex)
 _FSYNCS = 30
 _RECORD_BYTES = 4096
 
 
 def has_module(name: str, root: Path = Path("/")) -> bool:
-    """Whether the kernel has it: loaded, built in, or there to be loaded."""
+    """Return True if the kernel module is loaded, built in, or available for loading."""
     if (root / "sys/module" / name).exists():
         return True
     if name in _file_systems(root):
@@ -42,8 +42,11 @@ def _file_systems(root: Path) -> set[str]:
 
 
 def has_link_type(kind: str) -> bool:
-    """Whether network links of this kind can be made. As root: one is, for a moment, in a network
-    namespace of its own, which a kernel without modules can answer, too."""
+    """Return True if the kernel can create network links of this type.
+
+    This needs root. A test link is created in a temporary namespace, which also works on kernels
+    without modules.
+    """
     command = ["unshare", "--net", "ip", "link", "add", "swarm-check", "type", kind]
     try:
         return subprocess.run(command, capture_output=True, check=False).returncode == 0
@@ -52,7 +55,7 @@ def has_link_type(kind: str) -> bool:
 
 
 def cgroup_controllers(root: Path = Path("/sys/fs/cgroup")) -> tuple[int, set[str]]:
-    """The version of control groups, 0 for none, and the controllers that there are."""
+    """Return the cgroup version (0 if none is mounted) and the available controllers."""
     try:
         return 2, set((root / "cgroup.controllers").read_text().split())
     except OSError:
@@ -65,7 +68,7 @@ def cgroup_controllers(root: Path = Path("/sys/fs/cgroup")) -> tuple[int, set[st
 
 
 def is_clock_synchronised() -> bool | None:
-    """What the kernel was told by NTP's daemon; None where that can't be known."""
+    """Return whether NTP has synchronised the kernel's clock, or None if that is unknown."""
     buffer = ctypes.create_string_buffer(_TIMEX_BYTES)
     try:
         state = ctypes.CDLL(None).adjtimex(buffer)
@@ -78,7 +81,7 @@ def is_clock_synchronised() -> bool | None:
 
 
 def fsync_ms(folder: Path) -> tuple[float, float]:
-    """Median and slowest of some writes like those of Raft's log, in milliseconds. OSError."""
+    """Return the median and maximum time of small synced writes, in milliseconds."""
     times: list[float] = []
     with tempfile.TemporaryFile(dir=folder) as file:
         for _ in range(_FSYNCS):
@@ -91,5 +94,5 @@ def fsync_ms(folder: Path) -> tuple[float, float]:
 
 
 def nearest_existing(path: Path) -> Path:
-    """The path, or the nearest folder above it that is there."""
+    """Return the path if it exists, or else its nearest existing parent."""
     return next(folder for folder in (path, *path.parents) if folder.exists())

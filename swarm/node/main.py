@@ -1,4 +1,4 @@
-"""swarmd: a node's daemon."""
+"""The command line and main loop of swarmd, the daemon that runs on every node."""
 
 import asyncio
 import faulthandler
@@ -26,16 +26,16 @@ if TYPE_CHECKING:
 log = logging.getLogger(__name__)
 
 _EXIT_USAGE = 125
-"""A setting that is unknown or has a bad value, as with swarmctl."""
+"""The exit code for an unknown or invalid setting, the same as in swarmctl."""
 
 GRPC_SETTINGS = {
-    # gRPC's own log lines are for its developers, except for the one with which it ends this
-    # process.
+    # Hide gRPC's internal log messages, except for errors that explain a crash.
     "GRPC_VERBOSITY": "ERROR",
-    # Each message would wake two threads more on its way in, and one on its way out (decision 19).
+    # gRPC's event engine would wake two extra threads per received message and one per sent message
+    # (docs/decisions, 19).
     "GRPC_EXPERIMENTS": "-event_engine_client,-event_engine_listener",
 }
-"""Read by gRPC when it is imported; what the environment says goes before."""
+"""Default environment variables for gRPC, which reads them when it is imported."""
 
 
 class _Command(click.Command):
@@ -136,7 +136,7 @@ def check(config: NodeConfig) -> None:
 
 
 def _run_daemon(config: NodeConfig, given: Mapping[str, Any]) -> None:
-    """`given`: the flags, which outlive a reading of the configuration file anew."""
+    """Run swarmd until it is stopped. `given` holds the flags, which also apply after SIGHUP."""
     supervisor = Supervisor(os.environ)
     try:
         lock = _lock_state_dir(config.state_dir)
@@ -147,8 +147,8 @@ def _run_daemon(config: NodeConfig, given: Mapping[str, Any]) -> None:
         format="%(asctime)s %(levelname)s %(message)s",
         stream=sys.stderr,
     )
-    # A call's error is logged where it is answered (`api/interceptor.py`); gRPC's traceback of an
-    # answer that nobody was left to hear is of no use to anybody.
+    # Our interceptor already logs failed calls. gRPC would only add tracebacks for clients that
+    # have disconnected.
     logging.getLogger("grpc").setLevel(logging.CRITICAL)
     prefer_this_session()
     prefer_this_process()
@@ -158,7 +158,8 @@ def _run_daemon(config: NodeConfig, given: Mapping[str, Any]) -> None:
 
 
 async def _run_node(config: NodeConfig, given: Mapping[str, Any], supervisor: Supervisor) -> int:
-    # Before gRPC's import, which is here so that a wrong flag is answered at once.
+    # gRPC reads these variables on import. It is imported late so that a wrong flag is reported
+    # quickly.
     os.environ.update(GRPC_SETTINGS | os.environ)
     from swarm.daemon.disk import CorruptFileError, FatalDiskError, NoSpaceError
     from swarm.manager.api.authorization import check_certificates, refuse_nobody
@@ -222,7 +223,7 @@ async def _run_node(config: NodeConfig, given: Mapping[str, Any], supervisor: Su
     except OSError as error:
         return _print_error(_error_text(error))
     finally:
-        # The node first: another manager is to lead before anybody waits for one.
+        # Stop the node first, so that leadership is transferred before clients are disconnected.
         if node is not None:
             await node.stop()
         if front is not None:
@@ -234,7 +235,7 @@ async def _run_node(config: NodeConfig, given: Mapping[str, Any], supervisor: Su
 
 
 def _reload_settings(node: "Node", given: Mapping[str, Any]) -> None:
-    """What can't be used changes nothing."""
+    """Reload the configuration. If it is invalid, log an error and keep the old one."""
     try:
         reloaded = reload_config(node.membership.config, settings.load_config(given, os.environ))
     except (ConfigError, OSError) as error:
@@ -259,11 +260,11 @@ def _error_text(error: OSError) -> str:
 
 
 class StateFolderTaken(Exception):  # noqa: N818 - an outcome, not a fault
-    """Another daemon has it, or it can't be had by one alone, or it is no folder."""
+    """The state folder is in use by another swarmd, can't be locked, or isn't a folder."""
 
 
 def _lock_state_dir(folder: Path) -> Any:
-    """One daemon per state folder. Raises StateFolderTaken, OSError."""
+    """Lock the state folder against other daemons, or raise StateFolderTaken."""
     try:
         folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     except FileExistsError:
@@ -280,7 +281,8 @@ def _lock_state_dir(folder: Path) -> Any:
             "--state-dir."
         ) from None
     except OSError as error:
-        # As on network file systems without locks: nobody else is to be looked for.
+        # Some network file systems don't support locks. That doesn't mean that another swarmd is
+        # running.
         handle.close()
         raise StateFolderTaken(
             f"Can't lock {folder} ({error.strerror}). Choose a folder on a local disk with "
@@ -290,7 +292,7 @@ def _lock_state_dir(folder: Path) -> Any:
 
 
 def main() -> None:
-    faulthandler.enable()  # what ends Python itself (a segmentation fault) leaves a word, too
+    faulthandler.enable()  # print a traceback on a segmentation fault
     try:
         sys.exit(command.main(prog_name="swarmd", standalone_mode=False))
     except click.UsageError as error:

@@ -1,4 +1,4 @@
-"""This node's part among the managers: let into the Raft group, in it, blocked from it, let go."""
+"""Starts and stops this node's manager as the node joins and leaves the Raft group."""
 
 import asyncio
 import logging
@@ -27,8 +27,11 @@ _RETRY_MAX_S = 10.0
 
 
 class ManagerLifecycle:
-    """`changing` is held by whoever changes what the node is, also here while it is brought up.
-    `let_go(role, why)` is called when the group goes on without this manager."""
+    """Moves this node into and out of the Raft group.
+
+    Every change of the node's role holds the lock `changing`. `on_removed` is called when the group
+    has removed this manager.
+    """
 
     def __init__(
         self,
@@ -42,21 +45,19 @@ class ManagerLifecycle:
         self._background = background
         self._on_removed = let_go
         self.role: ManagerServer | None = None
-        # Set while there is a role.
         self.is_up = asyncio.Event()
-        # A manager that must not go on under its raft id, and waits for somebody's decision.
         self.is_barred = False
-        # The group went on without it, and that is not written down yet: the disk may be full.
         self._is_let_go = False
-        # What a manager's listener tells administrators of this node; set before anything starts.
+        # The manager also serves this API to remote administrators. It must be set before the
+        # start.
         self.daemon_api: DaemonServicer | None = None
         self._start_task: asyncio.Task[None] | None = None
-        # Of a role that is one no longer.
+        # This task shuts down the previous server.
         self._stop_task: asyncio.Task[None] | None = None
         self._known_members: list[api.Member] = []
 
     def manager_addresses(self) -> list[str]:
-        """Of all managers: HOST:PORT."""
+        """Return the HOST:PORT addresses of all known managers."""
         return self._voter_addresses() or list(self._membership.state.managers)
 
     def other_addresses(self) -> list[str]:
@@ -64,8 +65,10 @@ class ManagerLifecycle:
         return [address for address in self.manager_addresses() if address != own]
 
     def save_addresses(self) -> bool:
-        """Keep the list of managers on disk fresh: after a long stop it is what is known. Was it
-        another?"""
+        """Store the managers' current addresses for the next start.
+
+        Return True if they have changed.
+        """
         known = self._voter_addresses()
         if not known or set(known) == set(self._membership.state.managers):
             return False
@@ -75,17 +78,19 @@ class ManagerLifecycle:
     def _voter_addresses(self) -> list[str]:
         return self.role.manager_addresses() if self.role is not None else []
 
-    # Into the group
+    # Joining the Raft group
 
     async def resume_manager(self) -> None:
-        """As the manager that this node was, or is to become. ListenError, SecurityError, disk
-        errors."""
+        """Start the manager from its stored state, or begin to join the Raft group.
+
+        Raise ListenError if its ports are taken, and SecurityError if its keys are unusable.
+        """
         if self._membership.state.new_raft_id and self._membership.folder.has_log:
             log.warning("An interrupted --force-new-cluster is completed now.")
             try:
                 await self._recreate_cluster()
             except NothingToRecover as error:
-                # As where it is not cut off: then this manager is what it was.
+                # The manager keeps its old identity, as it would have without the interruption.
                 log.warning("This manager's log can't be used for a new cluster: %s", error)
                 self._membership.update_state(new_raft_id=0)
         if self._membership.state.superseded:
@@ -98,8 +103,11 @@ class ManagerLifecycle:
             await self._rejoin_group()
 
     async def _rejoin_group(self) -> None:
-        """A member whose log is gone must not come back under its old id with an empty one: it
-        could vote against what it had acknowledged (raft-faults: node loses its disk)."""
+        """Restart under the stored raft id, or join the Raft group if there is none.
+
+        A member that has lost its log is blocked instead. With an empty log, it could vote for a
+        candidate that lacks committed entries.
+        """
         folder, raft_id = self._membership.folder, self._membership.state.raft_id
         if raft_id and not folder.has_log:
             hostname = self._membership.config.hostname
@@ -121,7 +129,7 @@ class ManagerLifecycle:
         log.error("%s", reason)
 
     async def _start_server(self) -> None:
-        """Under the raft id that it has. ListenError, SecurityError, StateError, disk errors."""
+        """Open the Raft log and start the manager under the stored raft id."""
 
         def stopped(let_go: RemovedFromCluster) -> None:
             self._on_removed(role, let_go)
@@ -138,10 +146,11 @@ class ManagerLifecycle:
                 self.daemon_api,
             )
         except UnknownOperation as error:
-            # As where an update was taken back.
+            # This happens if swarmd was downgraded after a newer version wrote the log.
             raise StateError(f"{membership.folder.raft} can't be used. {error}") from None
         if role.is_blank and not self._known_members:
-            # Stopped before the leader sent anything: nothing was promised under this id.
+            # The manager stopped before it received anything from the leader, so its raft id can
+            # safely be dropped.
             await role.close()
             self.forget_group()
             return
@@ -151,7 +160,7 @@ class ManagerLifecycle:
         self.is_up.set()
 
     def start_manager(self) -> None:
-        """Into the group, however long it takes."""
+        """Join the Raft group in the background, and retry until that succeeds."""
         if self._start_task is None or self._start_task.done():
             self._start_task = self._background.spawn(self._retry_start())
 
@@ -184,7 +193,7 @@ class ManagerLifecycle:
             self.forget_group()
         if not membership.state.raft_id:
             addresses = membership.resolve_addresses()
-            # Before others count on this node: can it do its part at all?
+            # Check that this node can serve before the other managers start to count on it.
             await asyncio.to_thread(check_ports_free, addresses)
             await asyncio.to_thread(
                 RaftDisk.create_empty, membership.folder.raft, membership.folder.lock
@@ -194,10 +203,10 @@ class ManagerLifecycle:
             membership.update_state(raft_id=answer.raft_id)
         await self._start_server()
 
-    # A new cluster from this manager's log
+    # Forcing a new cluster
 
     def check_force(self) -> None:
-        """May this manager be made a cluster of its own? NodeError."""
+        """Raise NodeError unless --force-new-cluster is allowed on this node."""
         if not self._membership.exists:
             raise NodeError(
                 "This node is not part of a swarm. Create a new one with `swarmctl init`, "
@@ -220,8 +229,11 @@ class ManagerLifecycle:
             )
 
     async def force_new_cluster(self, listen: str, advertise: str, addresses: Addresses) -> None:
-        """Go on alone with the log that is here, at these addresses. ListenError, SecurityError,
-        disk errors, NothingToRecover: then it is what it was."""
+        """Restart as the only manager of a new cluster that is built from the local log.
+
+        If the ports are taken or the log can't be rewritten, restore the previous state and raise
+        the error.
+        """
         before = self._membership.state
         self._membership.update_state(
             new_raft_id=new_raft_id(), listen_addr=listen, advertise_addr=advertise
@@ -234,7 +246,8 @@ class ManagerLifecycle:
             await self._recreate_cluster()
         except BaseException as error:
             if is_begun and isinstance(error, asyncio.CancelledError):
-                # swarmd ends, and a thread writes the new log: the next start goes on with it.
+                # swarmd is stopping while a thread still writes the new log. The next start
+                # completes the change.
                 raise
             self._membership.restore_state(before)
             await self._resume_or_retry()
@@ -247,8 +260,7 @@ class ManagerLifecycle:
         log.warning("This node is now the cluster's only manager.")
 
     async def _recreate_cluster(self) -> None:
-        """From the intent in node.json to a log of the new cluster. Whatever ends this process,
-        the next start takes it up again."""
+        """Rewrite the log for the new raft id in node.json. This can be repeated after a crash."""
         membership = self._membership
         addresses, raft_id = membership.resolve_addresses(), membership.state.new_raft_id
         await recreate_cluster(
@@ -271,11 +283,14 @@ class ManagerLifecycle:
             log.error("%s", error)
             self.start_manager()
 
-    # Out of the group
+    # Leaving the Raft group
 
     async def stop(self, *, resign: bool = True) -> None:
-        """End what runs; the log stays. Whoever is cancelled meanwhile leaves the rest of it to the
-        next: until then its ports are taken."""
+        """Stop the manager and keep its log.
+
+        If the caller is cancelled, the shutdown continues and the next call waits for it to release
+        the ports.
+        """
         role, self.role = self.role, None
         self.is_up.clear()
         if role is not None:
@@ -286,7 +301,7 @@ class ManagerLifecycle:
             ended.result()
 
     async def step_down(self) -> None:
-        """A worker from now on."""
+        """Stop the manager and delete its log, so that the node continues as a worker."""
         managers = self.other_addresses()
         await self.stop(resign=False)
         self._is_let_go = True
@@ -294,19 +309,21 @@ class ManagerLifecycle:
         self._membership.set_managers(tuple(managers) or self._membership.state.managers)
 
     async def mark_superseded(self) -> None:
-        """The cluster was made anew without this manager. What it has in its log may be what
-        somebody wants back, so nobody but they decides that it goes."""
+        """Block this manager because the cluster was recreated without it.
+
+        Its log may hold changes that the new cluster lacks, so only an operator may delete it.
+        """
         self._membership.update_state(superseded=True)
         await self.stop(resign=False)
         await self.resume_manager()
 
     def forget_group(self) -> None:
-        """Not in the group any more, or not yet: its old raft id never comes back. Disk errors."""
+        """Delete the Raft log and the raft id, which is never used again."""
         self._membership.forget_raft()
         self.reset()
 
     def reset(self) -> None:
-        """Nothing is known of any group."""
+        """Forget everything that is held in memory about the Raft group."""
         self._known_members = []
         self.is_barred = self._is_let_go = False
         self.is_up.clear()

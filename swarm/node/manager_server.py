@@ -1,4 +1,4 @@
-"""A node's part as a manager: Raft, the API and the two listeners, started and stopped as one."""
+"""Assembles a running manager from Raft, the API services and two gRPC listeners."""
 
 import asyncio
 import logging
@@ -59,8 +59,11 @@ _CATCH_UP_S = 60.0
 
 
 class ManagerServer:
-    """`bundle()` gives the node's certificate of now. `stopped(let_go)` is called when this
-    manager is one no longer. `daemon` tells administrators what this node is."""
+    """All parts of a manager, which start and stop together.
+
+    `bundle` returns the node's current certificate. `stopped` is called when the manager is removed
+    from the cluster. `daemon` serves node information to remote administrators.
+    """
 
     def __init__(
         self,
@@ -76,7 +79,7 @@ class ManagerServer:
         self._daemon = daemon
         self._bundle = bundle
         opened = RaftDisk.open(folder.raft, folder.lock)
-        # Nothing was ever written under this raft id: no vote, no entry, no snapshot.
+        # A blank manager has never stored an entry or snapshot under this raft id.
         self.is_blank = opened.storage.last_index() == 0
         core = ManagerCore(
             raft_id=raft_id,
@@ -110,8 +113,10 @@ class ManagerServer:
         self._is_current = False
 
     async def start(self, known_members: Sequence[api.Member] = ()) -> None:
-        """ListenError, and then it is closed. `known_members`: whom to answer before the log says
-        who is who."""
+        """Start the manager, or close it and raise ListenError if its ports are taken.
+
+        `known_members` are the peers to talk to until the log lists the members.
+        """
         try:
             await asyncio.to_thread(check_ports_free, self._addresses)
             await self._start_listeners()
@@ -122,14 +127,14 @@ class ManagerServer:
         self._catching_up = asyncio.create_task(self._catch_up())
 
     async def _catch_up(self) -> None:
-        """What was on disk may be of long ago."""
+        """Wait until the store has caught up with the leader after a restart."""
         while not self._is_current:
             with suppress(Unavailable):
                 await self.manager.read(_CATCH_UP_S)
                 self._is_current = True
 
     async def close(self) -> None:
-        """Give up what was opened, where it was not started."""
+        """Release the resources of a manager that was never started."""
         await self._stop_servers()
         await self.manager.disk.close()
 
@@ -173,20 +178,23 @@ class ManagerServer:
 
     @property
     def has_quorum(self) -> bool:
-        """Whether this manager is one of several, and they have a leader."""
+        """Whether the cluster has several voting managers and a leader."""
         voters = [m for m in self.manager.store.members() if not m.removed and not m.learner]
         return len(voters) > 1 and bool(self.manager.core.leader)
 
     def reconnect_peers(self) -> None:
-        """The node has a new certificate: new connections with it from now on."""
+        """Reconnect to the other managers with the node's renewed certificate."""
         self.manager.reconnect()
         self.forwarding.reconnect()
 
     async def update_addresses(self, own: Addresses, *, is_given: bool) -> None:
-        """A manager's machine may get another address. The swarm's only one says so itself, where
-        somebody gave that (`is_given`) or the old one is gone: of two, one may be a VPN's. One of
-        several is believed by a leader that has lost it, once that very node answers there and not
-        where it was: whom the others look for at a wrong address they lose. Unavailable."""
+        """On the leader, record the new address of any manager that has moved.
+
+        A single manager updates its own address if the user set it (`is_given`) or the old one is
+        gone. An additional address is ignored, because it may belong to a VPN. In a larger group a
+        wrong address would cut a member off, so the member must answer at the new address and not
+        at the old one. Raise Unavailable if the change can't be committed.
+        """
         self.manager.set_address(own.node_address)
         if not self.manager.core.is_leader_ready:
             return
@@ -200,7 +208,8 @@ class ManagerServer:
                 await self.manager.move_member(alone, own.node_address, own.join_address)
             return
         for member, address in self.manager.lost_members():
-            # For a moment it may only have said nothing, and have two addresses.
+            # Check the old address too, because the member may have two addresses and only have
+            # been silent briefly.
             if await self._is_reachable(address, member.node_id) and not await self._is_reachable(
                 member.address, member.node_id
             ):
@@ -217,20 +226,22 @@ class ManagerServer:
         return True
 
     def sign_own_certificate(self) -> NodeBundle:
-        """Signed here, with the root's key that each manager has. InvalidRequest, SecurityError."""
+        """Renew this manager's certificate locally, with the root key from the store."""
         before = self._bundle()
         keys = create_request(before.key_pem)
         answer = renew_certificate(self.manager.store, before.identity.node_id, keys.csr_pem)
         return NodeBundle(keys.key_pem, answer.certificate_pem, answer.root_certificate_pem)
 
     def unlock_key(self) -> str | None:
-        """What the swarm's managers are to be locked with; "": nothing; None: not known yet, as
-        while there is no quorum."""
+        """Return the cluster's unlock key, or "" if autolock is off.
+
+        Return None until the store has caught up, which needs a quorum.
+        """
         cluster = self.manager.store.cluster() if self._is_current else None
         return cluster.secrets.unlock_key if cluster is not None else None
 
     def manager_addresses(self) -> list[str]:
-        """Of all managers that are voters, this one first."""
+        """Return the addresses of all voting managers, with this one first."""
         members = [m for m in self.manager.store.members() if not m.removed and not m.learner]
         members.sort(key=lambda m: m.raft_id != self.manager.core.raft_id)
         return [m.address for m in members]
@@ -252,16 +263,19 @@ class ManagerServer:
         return self._bundle().identity.cluster_id
 
     async def _reject_removed(self, caller: Caller, method: str) -> str:
-        """A node that was removed has a certificate in order for a while yet. One that has just
-        joined may be news to a follower: it looks again when it knows what the leader knew."""
+        """Return an error message if the calling node was removed, and "" otherwise.
+
+        A removed node's certificate stays valid, so the store decides. A follower may not know a
+        new node yet, so it catches up with the leader before it rejects one.
+        """
         if not self._is_unknown(caller):
             return ""
         try:
             await self.manager.read(_RECHECK_TIMEOUT_S)
         except Unavailable:
             if method in RAFT_METHODS and not self._was_manager(caller):
-                # It may lead, and have joined while this manager was away: what says so comes
-                # from nobody else.
+                # The caller may be a leader that joined while this manager was down. We can only
+                # learn that by accepting its Raft messages.
                 return ""
             raise
         if not self._is_unknown(caller):
@@ -272,8 +286,11 @@ class ManagerServer:
         )
 
     def _was_manager(self, caller: Caller) -> bool:
-        """And is none any more: Raft's admission goes by the raft id that a caller names, which may
-        be any. Whose node alone was removed still has a vote, without which nobody may lead."""
+        """Return True if the calling node was a Raft member and has been removed from Raft.
+
+        The check uses the certificate's node id, because a caller can claim any raft id. A member
+        whose node object was deleted still has a vote, which a quorum may need.
+        """
         known = [m for m in self.manager.store.members() if m.node_id == caller.node_id]
         return bool(known) and all(member.removed for member in known)
 
@@ -287,8 +304,10 @@ class ManagerServer:
 
 
 def _exit_fatally(reason: str) -> None:
-    """Raft's log or the core can't be trusted any more: end at once, answer nobody. Everything
-    acknowledged is on the disks of a quorum."""
+    """Exit immediately because the Raft log or the core can no longer be trusted.
+
+    No acknowledged write is lost, because a quorum has stored each one.
+    """
     log.critical("%s. This manager stops now.", reason.rstrip("."))
     logging.shutdown()
     os._exit(70)

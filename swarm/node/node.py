@@ -1,7 +1,7 @@
-"""A node's life: in no cluster, joining, a worker, a manager, and from one to the other.
+"""A node's life cycle: creating, joining and leaving a cluster, and changing roles.
 
-Every step is written down before it is relied on, so that a start after a crash in any place
-goes on where the node was.
+Each step is saved to disk before it takes effect, so the node can resume after a crash at any
+point.
 """
 
 import asyncio
@@ -39,15 +39,16 @@ _RENEWAL_PAUSE_MIN_S = 1.0
 _RENEWAL_RETRY_S = 60.0
 _CLOCK_CHECK_S = 60.0
 _MAINTENANCE_S = 5.0
-# How long `join` waits until this node is among the managers; it goes on trying after that.
+# `join` waits this long for a new manager to start. After that, the node keeps trying in the
+# background.
 _JOIN_TIMEOUT_S = 15.0
 
 
 class Node:
-    """One machine's part in a cluster. All methods run on one event loop."""
+    """Runs the agent and, on a manager node, the manager. All methods use one event loop."""
 
     def __init__(self, config: NodeConfig) -> None:
-        """StateError."""
+        """Load the node's state. Raise StateError if it is damaged or unreadable."""
         self.membership = NodeIdentity(config)
         self.runtime = ""
         self.runtime_reason = ""
@@ -62,49 +63,58 @@ class Node:
 
     @property
     def manager_server(self) -> ManagerServer | None:
-        """While this node is one of the managers, and has its part in Raft."""
+        """The running manager, or None if this node isn't active in the Raft group."""
         return self._lifecycle.role
 
     @property
     def needs_help(self) -> bool:
-        """The problem does not go away by itself."""
+        """Whether the node has a problem that an operator must fix."""
         return self._lifecycle.is_barred or "certificate" in self.membership.problems
 
     def set_daemon_api(self, daemon_api: DaemonServicer) -> None:
-        """What a manager's listener says of this node. Before `start`."""
+        """Set the node API that a manager serves remotely. Call this before `start`."""
         self._lifecycle.daemon_api = daemon_api
 
-    # What users ask
+    # User commands
 
     async def init(self, request: api.InitRequest) -> None:
-        """A new cluster with this node as its first manager, from nothing or from this manager's
-        own log. NodeError, AddressError, ListenError."""
+        """Create a cluster with this node as its first manager.
+
+        With `force_new_cluster`, the cluster is built from this manager's log. Failures raise
+        NodeError, AddressError or ListenError.
+        """
         begin = self._force_new_cluster if request.force_new_cluster else self._init_cluster
         await self._run_shielded(begin(request))
 
     async def restore(
         self, settings: api.RestoreSettings, store: Store, position: api.SnapshotHeader
     ) -> None:
-        """A backup's store as a new cluster with this node as its first manager. NodeError,
-        AddressError, ListenError, NothingToRecover."""
+        """Create a cluster from a backup, with this node as its first manager.
+
+        Failures raise NodeError, AddressError, ListenError or NothingToRecover.
+        """
         await self._run_shielded(self._restore_backup(settings, store, position))
 
     async def join(self, request: api.JoinRequest) -> None:
-        """Become a node of the cluster whose token it is. NodeError, JoinError, SecurityError."""
+        """Join a cluster with a token. Failures raise NodeError, JoinError or SecurityError."""
         await self._run_shielded(self._join_cluster(request))
 
     async def unlock(self, unlock_key: str) -> None:
-        """Go on as the manager that was started, and whose keys are locked. NodeError, and what
-        `start` raises: then it is locked as before."""
+        """Decrypt this manager's keys and start it.
+
+        Raise NodeError for a wrong key. If the start fails, the manager is locked again.
+        """
         await self._run_shielded(self._unlock_keys(unlock_key))
 
     async def leave(self, *, force: bool) -> None:
-        """Stop this node's tasks and forget the cluster. NodeError."""
+        """Stop this node's tasks and leave the cluster. A manager needs `force`."""
         await self._run_shielded(self._leave_cluster(force=force))
 
     async def _run_shielded(self, work: Coroutine[Any, Any, None]) -> None:
-        """What was begun is done whole, though whoever asked may have gone meanwhile. NodeError
-        where it can't be: who left now would have no agent left that stops the tasks."""
+        """Run a command to completion, even if its client disconnects.
+
+        Raise NodeError while swarmd is stopping, because the agent may already be gone.
+        """
         if self._is_ending:
             work.close()
             raise NodeError("swarmd is stopping. Start it again, then repeat your command.")
@@ -116,7 +126,7 @@ class Node:
     def _request_done(self, task: "asyncio.Task[None]") -> None:
         self._requests.discard(task)
         if not task.cancelled():
-            task.exception()  # said to whoever asked, if they are still there
+            task.exception()  # avoids asyncio's warning if the client has disconnected
 
     async def _init_cluster(self, request: api.InitRequest) -> None:
         async with self._changing:
@@ -141,10 +151,10 @@ class Node:
     async def _bootstrap_cluster(
         self, addresses: Addresses, create: Callable[[], tuple[StoredState, NodeBundle]]
     ) -> None:
-        """The first manager of a cluster, or nothing that is left of it."""
+        """Start the first manager of a new cluster, and clean up if that fails."""
         await asyncio.to_thread(check_ports_free, addresses)
         try:
-            # What an earlier life left behind is of another cluster.
+            # Remove any files that are left over from a previous cluster.
             await self._forget_cluster()
             state, bundle = await asyncio.to_thread(create)
             await self._start_member(state, bundle)
@@ -198,21 +208,23 @@ class Node:
                 managers=addresses_of(answer.managers, request.remote_addresses),
             )
             try:
-                # What an earlier life left behind is of another cluster.
+                # Remove any files that are left over from a previous cluster.
                 await self._forget_cluster()
                 membership.keys.save(bundle, now=datetime.now(UTC))
                 await self._start_member(state, bundle)
             except BaseException:
-                # The key stays: asked again, this machine is the same node.
+                # Keep the key, so that a repeated join gets the same node id.
                 await self._tear_down()
                 raise
         if membership.is_manager:
             await self._wait_until_manager()
 
     def _addresses_to_join_with(self, request: api.JoinRequest) -> tuple[Addresses, str]:
-        """And what is to be kept of them, beside what the configuration says: the address that was
-        asked for, or where nobody gave one and the others are reached from another than this
-        machine's usual one, that."""
+        """Return the addresses to join with, and the advertise address to store.
+
+        An address is stored if the user asked for it, or if the managers aren't reached through the
+        machine's default address.
+        """
         advertise = request.advertise_address or self.membership.config.advertise_addr
         usual = self.membership.addresses_with(request.listen_address, advertise)
         if advertise or not is_unspecified(usual.listen_host):
@@ -223,8 +235,10 @@ class Node:
         return self.membership.addresses_with(request.listen_address, found), found
 
     def _keys_to_join_with(self) -> Request:
-        """The key of a join that was cut off, where there is one: it is the same node then, and
-        no second one that nobody ever hears of."""
+        """Return a certificate request, reusing the key of an interrupted join.
+
+        The node id depends on the key, so a new key would leave an orphaned node in the cluster.
+        """
         try:
             return create_request(self.membership.keys.load().key_pem)
         except SecurityError:
@@ -269,7 +283,7 @@ class Node:
         async with self._changing:
             self._check_leave(force=force)
             if self.membership.is_locked:
-                # Tasks run on, and an agent alone can stop them.
+                # A locked node's tasks are still running, and only an agent can stop them.
                 state = self.membership.state
                 self.membership.set_identity(state, placeholder_identity(state))
                 self._start_agent()
@@ -287,10 +301,13 @@ class Node:
                 "the other managers can do without it."
             )
 
-    # Life
+    # Starting and stopping
 
     async def start(self) -> None:
-        """Go on as what this node was. StateError, SecurityError, ListenError, disk errors."""
+        """Resume the role that is saved in the state folder.
+
+        Failures raise StateError, SecurityError, ListenError or a disk error.
+        """
         if not self.membership.exists:
             log.info("This node is not part of a swarm. Use `swarmctl init` or `swarmctl join`.")
             return
@@ -302,13 +319,13 @@ class Node:
         await self._start_member(self.membership.state, self.membership.load_bundle())
 
     def apply_config(self, config: NodeConfig) -> None:
-        """Settings that were changed while this daemon runs (`reload`)."""
+        """Apply settings that were reloaded after SIGHUP."""
         self.membership.config = config
         if self._agent is not None:
             self._agent.change_settings(_settings_of_agent(config))
 
     async def stop(self) -> None:
-        """End the daemon; tasks go on."""
+        """Stop the agent and the manager. Tasks keep running."""
         self._is_ending = True
         for request in list(self._requests):
             request.cancel()
@@ -324,24 +341,28 @@ class Node:
         if self.membership.is_manager:
             await self._lifecycle.resume_manager()
         elif state.raft_id or self.membership.folder.raft.exists():
-            # Or what a crash left of it: the swarm's root key and secrets are in there.
+            # A worker must not keep any Raft files, because they contain the cluster's root key and
+            # secrets.
             self._lifecycle.forget_group()
         self._start_agent()
         self._background.spawn(self._renewal_loop())
         self._background.spawn(self._maintenance_loop())
 
     async def _tear_down(self) -> None:
-        """In no cluster, and nothing of one is left but the keys."""
+        """Stop all tasks and delete all cluster state except the node's keys."""
         await self._background.cancel()
-        # What the agent has to say of its last tasks still goes through this manager.
+        # Stop the agent before the manager, which forwards the agent's final task statuses.
         await self._stop_agent(stop_tasks=True)
         await self._lifecycle.stop()
         self._lifecycle.reset()
         await self._forget_cluster()
 
     async def _forget_cluster(self) -> None:
-        """To remove images and what was unpacked of them may take minutes, and systemd ends who
-        gives no sign of life for half a one."""
+        """Delete the cluster state in a thread.
+
+        Deleting images can take minutes, and systemd's watchdog kills swarmd if the event loop
+        blocks for 30 seconds.
+        """
         await asyncio.to_thread(self.membership.folder.forget_all)
         self.membership.forget_cluster()
 
@@ -375,8 +396,10 @@ class Node:
             self._agent.set_managers(self._managers_for_agent())
 
     def _managers_for_agent(self) -> list[str]:
-        """Members are known by the address that they joined with. This machine may have another by
-        now, and its agent has to find its manager all the same: there may be no other."""
+        """Return the manager addresses for the agent, including the local manager's.
+
+        The store may list an outdated address for this machine, which may be the only manager.
+        """
         known = self._lifecycle.manager_addresses()
         own = self.membership.known_addresses.own_node_address()
         return known if self.manager_server is None or own in known else [own, *known]
@@ -405,10 +428,10 @@ class Node:
             case _:
                 pass
 
-    # What happens to a member
+    # Role changes and certificate renewal
 
     async def _change_role(self, role: str) -> None:
-        """The managers gave this node another role."""
+        """Switch to the role that the managers have assigned to this node."""
         membership = self.membership
         async with self._changing:
             if not membership.exists or membership.bundle.identity.role == f"swarm-{role}":
@@ -419,13 +442,16 @@ class Node:
                 log.warning("%s", error)
                 return
             if role == "worker" and membership.is_manager and self._lifecycle.is_barred:
-                # It was promoted again meanwhile: that is to give it a new raft id.
+                # The blocked manager was demoted and promoted again, so it rejoins under a new raft
+                # id.
                 await self._step_down()
                 self._lifecycle.start_manager()
 
     def _sync_autolock(self) -> None:
-        """As the swarm wants its managers to be when they start; a worker has nothing to lock. Who
-        is neither in the group nor demoted stays as it is."""
+        """Lock or unlock the keys on disk to match the cluster's autolock setting.
+
+        A worker is never locked. A manager that isn't running keeps its current lock.
+        """
         role = self.manager_server
         if role is not None:
             unlock_key = role.unlock_key()
@@ -443,14 +469,14 @@ class Node:
         self._send_managers()
 
     def _on_removed(self, role: ManagerServer, let_go: RemovedFromCluster) -> None:
-        """Removed from the group. The certificate follows when the managers say so."""
+        """React to this manager's removal from the Raft group."""
         if let_go.superseded:
             self._background.spawn(self._after_supersession(role))
         else:
             self._background.spawn(self._after_removal(role, let_go.reason))
 
     async def _after_supersession(self, role: ManagerServer) -> None:
-        """The agent goes on, with the new cluster's managers."""
+        """Block the manager of a replaced cluster. The agent follows the new managers."""
         async with self._changing:
             if self.manager_server is role:
                 await self._lifecycle.mark_superseded()
@@ -463,13 +489,14 @@ class Node:
             try:
                 await self._step_down()
             except (StateError, *DISK_ERRORS) as error:
-                log.warning("%s", error)  # tried again before it goes on as a manager
+                log.warning("%s", error)  # the cleanup is retried before the manager rejoins
         await self._change_role("worker")
-        # Let go for its silence, or not demoted in full yet: then it is refused for a while.
+        # A manager that was removed only for being unreachable should rejoin. If it is being
+        # demoted, the leader refuses it.
         self._lifecycle.start_manager()
 
     async def _renewal_loop(self) -> None:
-        """Somewhere between 50 and 80 % of the certificate's life (Docker Swarm's rule)."""
+        """Renew the certificate after 50 to 80 % of its lifetime, as Docker Swarm does."""
         while True:
             await self._until_due()
             try:
@@ -480,8 +507,11 @@ class Node:
                 await asyncio.sleep(_RENEWAL_RETRY_S)
 
     async def _until_due(self) -> None:
-        """By the clock, which may be set, and goes on while the machine sleeps: the loop's does
-        not. One that is not valid yet was signed while a clock was ahead."""
+        """Wait until the certificate is due for renewal or is invalid.
+
+        This polls the wall clock, because the event loop's clock ignores time changes and
+        suspension. A certificate that isn't valid yet was signed while a clock was ahead.
+        """
         certificate_pem = self.membership.bundle.certificate_pem
         due = renewal_time(certificate_pem, random.SystemRandom().random())
         wait_s = _RENEWAL_PAUSE_MIN_S
@@ -492,7 +522,7 @@ class Node:
             wait_s = (due - now).total_seconds() if is_good else 0.0
 
     async def _renew_certificate(self) -> None:
-        """Get the certificate of now, and live the role that it says."""
+        """Get a new certificate, and start or stop the manager to match its role."""
         was_manager = self.membership.is_manager
         self.membership.save_bundle(await self._next_certificate())
         if self._agent is not None:
@@ -507,8 +537,11 @@ class Node:
             await self._step_down()
 
     async def _next_certificate(self) -> NodeBundle:
-        """From any manager. Once it has run out, as after months without power, all refuse it: a
-        manager helps itself then, or no cluster would ever come back."""
+        """Request a new certificate from any manager.
+
+        A manager whose certificate has expired signs a new one itself. Otherwise a cluster could
+        never recover after being switched off for months.
+        """
         bundle, role = self.membership.bundle, self.manager_server
         if role is not None and not is_valid(bundle.certificate_pem, now=datetime.now(UTC)):
             log.warning("This manager's certificate has expired. It renews the certificate itself.")
@@ -516,7 +549,7 @@ class Node:
                 return role.sign_own_certificate()
             except InvalidRequest as error:
                 raise JoinError(str(error)) from None
-        # This node's own part in the group may be what has just come to its end.
+        # Ask the other managers first, because this one may just have been removed.
         managers = self._lifecycle.other_addresses()
         if role is not None:
             managers.append(self.membership.known_addresses.node_address)
@@ -535,15 +568,18 @@ class Node:
                     )
             is_lost = self.manager_server is not None and "agent" in self.membership.problems
             if self._lifecycle.save_addresses() or is_lost:
-                # Where it is lost, this machine may be in another network than before.
+                # If the agent has no session, the machine may have moved to another network.
                 self._send_managers()
             if self.membership.has_no_network:
-                # Else who leaves the swarm meanwhile has no agent that stops its tasks.
+                # Shield the agent's restart, or a concurrent `leave` could find no agent to stop
+                # the tasks.
                 await self._run_shielded(self._look_for_network())
 
     async def _look_for_network(self) -> None:
-        """At boot it may come after this daemon, and DHCP may give another address: at a loopback
-        one others can't reach tasks, nor at one that the machine has no longer."""
+        """Restart the agent if the machine has a new address to advertise.
+
+        The network may come up after swarmd, or DHCP may assign a different address.
+        """
         membership = self.membership
         async with self._changing:
             if membership.exists and await asyncio.to_thread(membership.has_new_address):
@@ -553,7 +589,7 @@ class Node:
 
 
 def _settings_of_agent(config: NodeConfig) -> dict[str, Any]:
-    """Those that may change while it runs."""
+    """Return the agent's settings that can change while it is running."""
     return {
         "labels": dict(config.labels),
         "log_level": config.log_level,

@@ -1,17 +1,17 @@
-"""SIGHUP: what the configuration says now, as far as it can be taken over while swarmd runs."""
+"""Reloads the configuration after SIGHUP."""
 
 from dataclasses import dataclass, fields, replace
 
 from swarm.node.config import NodeConfig
 
-# What this node says of itself, and how much it says. All else is decided at the start: where it
-# listens, where its state is, Raft's clock, the runtime that has its tasks.
+# SIGHUP can change only the log level and what the node reports about itself. Other settings need a
+# restart.
 _CHANGEABLE = ("label", "labels", "log_level", "cpus", "memory_bytes", "node_generic_resource")
 
 
 @dataclass(frozen=True, slots=True)
 class Reloaded:
-    """`config`: what holds from now on. The names of settings are as users write them."""
+    """The configuration after a reload, and the flag names of the settings that differed."""
 
     config: NodeConfig
     changed: tuple[str, ...]

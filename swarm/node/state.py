@@ -1,6 +1,6 @@
-"""What a node is, as its state folder says: kept in DIR/node.json, replaced as a whole.
+"""A node's persistent state in node.json, which is always replaced atomically.
 
-Nothing secret is in it: keys are under DIR/certificates, Raft's log under DIR/raft.
+The file has no secrets. Keys are in certificates/, and the Raft log is in raft/.
 """
 
 import json
@@ -14,7 +14,7 @@ from swarm.security.key_lock import KeyLock
 
 
 class StateError(Exception):
-    """The state folder can't be used: one line, with the way out."""
+    """The state folder is unusable. The message says how to recover."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -23,13 +23,13 @@ class StoredState:
     node_id: str = ""
     listen_addr: str = ""
     advertise_addr: str = ""
-    # 0: not (yet) a member of the Raft group.
+    # The raft id is 0 if the node isn't a member of the Raft group.
     raft_id: int = 0
-    # While the log is made that of a new cluster: the raft id that this node has in it.
+    # While --force-new-cluster is in progress, this is the node's raft id in the new cluster.
     new_raft_id: int = 0
-    # The cluster was made anew without this manager, whose log is kept.
+    # True if the cluster was recreated without this manager. Its log is kept.
     superseded: bool = False
-    # HOST:PORT of managers' mutual TLS listeners, the last that this node heard of.
+    # The last known HOST:PORT addresses of the managers' mutual TLS listeners.
     managers: tuple[str, ...] = field(default=())
 
 
@@ -38,7 +38,7 @@ class StateFolder:
         self.folder = folder
         self.lock = KeyLock(folder)
         self._path = folder / "node.json"
-        # It has this name while all that belonged to it is removed.
+        # node.json is renamed to this path while the cluster's files are being deleted.
         self._forgotten = folder / "node.json.forgotten"
 
     @property
@@ -51,16 +51,19 @@ class StateFolder:
 
     @property
     def volumes(self) -> Path:
-        """Where the oci runtime has them (`worker.runtime.oci`); docker has its own."""
+        """The folder in which the oci runtime keeps named volumes."""
         return self.worker / "runtime" / "oci" / "volumes"
 
     @property
     def has_log(self) -> bool:
-        """Whether Raft's log is there, if only with nothing in it."""
+        """Whether a Raft log exists, even an empty one."""
         return any((self.raft / "wal").glob("*.wal"))
 
     def load(self) -> StoredState:
-        """An empty state where there is none: the node is in no cluster. StateError."""
+        """Read node.json, or return an empty state if it is missing.
+
+        Raise StateError if the file is damaged or unreadable.
+        """
         try:
             content = json.loads(self._path.read_text())
             content["managers"] = tuple(content.get("managers", ()))
@@ -86,17 +89,19 @@ class StateFolder:
         return state
 
     def forget_raft(self) -> None:
-        """Not a manager any more: its log and keys go, and its old raft id never comes back."""
+        """Delete the Raft log, its key and the raft id, which is never used again."""
         known = self.load()
         forgotten = replace(known, raft_id=0, new_raft_id=0, superseded=False)
-        # Where only the files are left, the disk may be full of them.
+        # Avoid a needless write, because the disk may be full until the log is deleted.
         if forgotten != known:
             self.save(forgotten)
         shutil.rmtree(self.raft, ignore_errors=True)
 
     def forget_all(self) -> None:
-        """The node left its cluster. node.json goes first: nothing half left is started again.
-        What tasks wrote to their volumes stays, as an engine keeps it."""
+        """Delete the cluster's files but keep volume data, as Docker does.
+
+        node.json is renamed first, so that a node never starts from half-deleted state.
+        """
         with suppress(FileNotFoundError):
             self._path.rename(self._forgotten)
         shutil.rmtree(self.raft, ignore_errors=True)
@@ -106,12 +111,12 @@ class StateFolder:
 
     @property
     def is_half_forgotten(self) -> bool:
-        """`forget_all` was cut off, by a kill or for want of power."""
+        """Whether a crash interrupted the deletion of the cluster's files."""
         return self._forgotten.exists()
 
 
 def _remove_except(kept: Path, folder: Path) -> None:
-    """All that is in the folder but `kept`, and the folder too where that is not there."""
+    """Delete everything in `folder` except `kept`, or the whole folder if `kept` is missing."""
     if not kept.is_dir():
         shutil.rmtree(folder, ignore_errors=True)
         return

@@ -1,4 +1,4 @@
-"""What systemd is told of this daemon: sd_notify(3), a datagram a word, and nothing without it."""
+"""Reports swarmd's status to systemd with the sd_notify(3) protocol."""
 
 import asyncio
 import logging
@@ -10,17 +10,17 @@ from contextlib import contextmanager
 
 log = logging.getLogger(__name__)
 
-# A sign of life is owed once in WATCHDOG_USEC: three are sent in that time.
+# systemd expects one ping per watchdog period. We send three to be safe.
 _PINGS_PER_PERIOD = 3
-# systemd reads at once; were it ever so busy that its queue is full, swarmd goes on without it.
+# swarmd must not hang if systemd's notification queue is full.
 _SEND_TIMEOUT_S = 1.0
 
 
 class Supervisor:
-    """Says when this daemon is ready, reads its settings anew, lives, stops.
+    """Tells systemd when swarmd is ready, reloading or stopping, and feeds its watchdog.
 
-    The variables by which systemd asks for it are taken out of `environment`: they are for this
-    process, not for its children.
+    systemd's variables are removed from `environment`, so that child processes don't inherit them.
+    Without them, this class does nothing.
     """
 
     def __init__(self, environment: MutableMapping[str, str]) -> None:
@@ -30,7 +30,7 @@ class Supervisor:
         self._status: str | None = None
 
     def notify_ready(self, status: str) -> None:
-        """`status` is what `systemctl status` shows. From here on the watchdog is fed."""
+        """Report readiness and start feeding the watchdog. `systemctl status` shows `status`."""
         self._status = status
         self._sd_notify("READY=1", f"STATUS={status}")
         if self.watchdog_s and self._watching is None:
@@ -38,7 +38,7 @@ class Supervisor:
 
     @contextmanager
     def reloading(self) -> Generator[None]:
-        """While the settings are read anew. Before the daemon is ready that makes it no readier."""
+        """Tell systemd that a reload is in progress, unless swarmd is still starting."""
         if self._status is None:
             yield
             return
@@ -56,8 +56,7 @@ class Supervisor:
             self._watching.cancel()
 
     async def _feed_watchdog(self) -> None:
-        """On the loop that all of swarmd's work is done on: one that hangs says nothing here, and
-        systemd starts swarmd again."""
+        """Ping systemd from the event loop, so that it restarts swarmd if the loop hangs."""
         while True:
             self._sd_notify("WATCHDOG=1")
             await asyncio.sleep(self.watchdog_s / _PINGS_PER_PERIOD)
@@ -65,7 +64,7 @@ class Supervisor:
     def _sd_notify(self, *lines: str) -> None:
         if not self._address:
             return
-        # "@" stands for the zero byte of an abstract name.
+        # A leading "@" stands for the zero byte that starts an abstract socket name.
         address = "\0" + self._address[1:] if self._address.startswith("@") else self._address
         try:
             with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as sender:
@@ -76,7 +75,7 @@ class Supervisor:
 
 
 def _watchdog_s(environment: MutableMapping[str, str]) -> float:
-    """How often systemd wants a sign of life from this process; 0 for never."""
+    """Return systemd's watchdog period in seconds, or 0 if the watchdog is off."""
     period_us, pid = environment.pop("WATCHDOG_USEC", ""), environment.pop("WATCHDOG_PID", "")
     if not period_us.isdecimal() or (pid and pid != str(os.getpid())):
         return 0.0

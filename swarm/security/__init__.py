@@ -1,1 +1,1 @@
-"""Who is who: certificates, join tokens, roles, TLS credentials, and keys at rest."""
+"""Certificates, join tokens, roles, TLS credentials and encryption at rest."""

@@ -1,10 +1,10 @@
-"""Numbers in base 36, the alphabet of Docker's ids and join tokens."""
+"""Base 36 encoding, which Docker uses for ids and join tokens."""
 
 _DIGITS = "0123456789abcdefghijklmnopqrstuvwxyz"
 
 
 def encode(data: bytes, width: int) -> str:
-    """``data`` as one big-endian number in base 36, padded on the left with 0 to ``width``."""
+    """Encode bytes as a big-endian number in base 36, padded with zeros to `width` digits."""
     number = int.from_bytes(data)
     digits: list[str] = []
     while number:
@@ -14,11 +14,7 @@ def encode(data: bytes, width: int) -> str:
 
 
 def decode(text: str, size: int) -> bytes:
-    """The inverse of :func:`encode`: ``size`` bytes, big-endian.
-
-    Raises:
-        ValueError: a character is outside 0-9a-z, or the number needs more than ``size`` bytes.
-    """
+    """Decode base 36 into `size` bytes. Raise ValueError if it is invalid or too large."""
     if not text or not set(text) <= set(_DIGITS):
         raise ValueError("not base 36")
     try:

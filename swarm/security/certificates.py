@@ -1,8 +1,10 @@
-"""The cluster's certificate authority and what it issues.
+"""The cluster's certificate authority.
 
-Contents and lifetimes are Docker Swarm's (swarmkit ca/certificates.go): ECDSA P-256, the common
-name is the node's id, the organizational unit its role, the organization the cluster's id.
-From a certificate request only the public key is taken; the subject is the authority's to say.
+Certificates follow Docker Swarm (swarmkit ca/certificates.go) and use ECDSA P-256. The common name
+is the node id, the organizational unit is the role, and the organization is the cluster id. The
+authority takes only the public key from a request and sets the subject itself.
+
+The functions here raise SecurityError for malformed or unacceptable input.
 """
 
 import hashlib
@@ -26,7 +28,7 @@ ROOT_LIFETIME = timedelta(days=20 * 365)
 NODE_LIFETIME = timedelta(days=90)
 ADMIN_LIFETIME = timedelta(days=365)
 MINIMUM_LIFETIME = timedelta(hours=1)
-# Clocks of nodes differ: a certificate is valid for one whose clock is an hour late.
+# Certificates are backdated so that a node whose clock is up to an hour behind accepts them.
 BACKDATE = timedelta(hours=1)
 
 # The join listener's certificate proves a manager, but is no identity to call with.
@@ -41,7 +43,7 @@ _SERVER = ExtendedKeyUsageOID.SERVER_AUTH
 
 @dataclass(frozen=True)
 class KeyPair:
-    """A certificate and its private key, both PEM."""
+    """A certificate and its private key, in PEM format."""
 
     certificate_pem: bytes
     key_pem: bytes = field(repr=False)
@@ -49,7 +51,7 @@ class KeyPair:
 
 @dataclass(frozen=True)
 class Request:
-    """A certificate request and the private key it was made with, both PEM."""
+    """A certificate signing request and its private key, in PEM format."""
 
     key_pem: bytes = field(repr=False)
     csr_pem: bytes
@@ -57,13 +59,9 @@ class Request:
 
 @dataclass(frozen=True)
 class Identity:
-    """Whom a certificate is for.
+    """The subject of a certificate.
 
-    Attributes:
-        node_id: empty in an administrator's certificate.
-        role: what its holder is.
-        cluster_id: the cluster that it was issued for.
-        name: the common name: the node's id, or the administrator's name.
+    `name` is the node's id or the administrator's name. `node_id` is empty for an administrator.
     """
 
     node_id: str
@@ -72,11 +70,11 @@ class Identity:
     name: str
 
 
-# --- issuing ------------------------------------------------------------------------------
+# Issuing certificates
 
 
 def create_root(cluster_id: str, *, now: datetime) -> KeyPair:
-    """A new certificate authority, valid for 20 years."""
+    """Create a root certificate and key that are valid for 20 years."""
     key = ec.generate_private_key(ec.SECP256R1())
     subject = _make_subject(common_name="swarm-ca", unit="", cluster_id=cluster_id)
     usage = _key_usage(signs_certificates=True)
@@ -95,14 +93,14 @@ def create_root(cluster_id: str, *, now: datetime) -> KeyPair:
 
 
 def create_request(key_pem: bytes | None = None) -> Request:
-    """A certificate request for a new P-256 key, or for the given one."""
+    """Create a certificate signing request for the given key, or for a new P-256 key."""
     key = ec.generate_private_key(ec.SECP256R1()) if key_pem is None else load_key(key_pem)
     csr = x509.CertificateSigningRequestBuilder(x509.Name([])).sign(key, hashes.SHA256())
     return Request(_key_to_pem(key), csr.public_bytes(serialization.Encoding.PEM))
 
 
 def node_id_of(csr_pem: bytes) -> str:
-    """The id of the node with the request's key: 25 characters, the same for the same key."""
+    """Derive the 25-character node id from the public key in a certificate request."""
     public = _request_key(csr_pem).public_bytes(
         serialization.Encoding.DER, serialization.PublicFormat.SubjectPublicKeyInfo
     )
@@ -119,11 +117,7 @@ def issue_node_certificate(
     now: datetime,
     lifetime: timedelta = NODE_LIFETIME,
 ) -> bytes:
-    """A certificate with which a node serves and calls.
-
-    Raises:
-        SecurityError: the request, the role or the lifetime is not acceptable.
-    """
+    """Issue a certificate that a node can use both as a server and as a client."""
     if role not in (Role.MANAGER, Role.WORKER):
         raise SecurityError(f"a node's role must be manager or worker, not {role.value}")
     return _issue_certificate(
@@ -146,11 +140,7 @@ def issue_admin_certificate(
     now: datetime,
     lifetime: timedelta = ADMIN_LIFETIME,
 ) -> bytes:
-    """A certificate with which a person calls from another machine; it can't serve.
-
-    Raises:
-        SecurityError: the request, the name or the lifetime is not acceptable.
-    """
+    """Issue a client-only certificate for a remote administrator."""
     return _issue_certificate(
         root,
         csr_pem,
@@ -228,15 +218,11 @@ def _issue_certificate(
     return _certificate_to_pem(certificate)
 
 
-# --- reading and checking -----------------------------------------------------------------
+# Reading and verifying certificates
 
 
 def identity_of(certificate_pem: bytes) -> Identity:
-    """Whom the first certificate of the PEM text is for.
-
-    Raises:
-        SecurityError: it is no certificate of a node or an administrator.
-    """
+    """Return a certificate's subject, which must be a node or an administrator."""
     subject = load_certificates(certificate_pem)[0].subject
     name = _single_value(subject, NameOID.COMMON_NAME)
     cluster_id = _single_value(subject, NameOID.ORGANIZATION_NAME)
@@ -250,17 +236,13 @@ def identity_of(certificate_pem: bytes) -> Identity:
 
 
 def validity_of(certificate_pem: bytes) -> tuple[datetime, datetime]:
-    """From when to when the certificate is valid."""
+    """Return the start and end of the certificate's validity period."""
     certificate = load_certificates(certificate_pem)[0]
     return certificate.not_valid_before_utc, certificate.not_valid_after_utc
 
 
 def check_validity(certificate_pem: bytes, *, now: datetime) -> None:
-    """Refuse a certificate that has expired or is not valid yet.
-
-    Raises:
-        SecurityError: the message names the certificate, the moment, and what to do.
-    """
+    """Raise SecurityError if the certificate has expired or isn't valid yet."""
     start, end = validity_of(certificate_pem)
     who = _common_name(load_certificates(certificate_pem)[0])
     if now > end:
@@ -276,7 +258,7 @@ def check_validity(certificate_pem: bytes, *, now: datetime) -> None:
 
 
 def is_valid(certificate_pem: bytes, *, now: datetime) -> bool:
-    """Whether it has begun, and not run out."""
+    """Return True if `now` is within the certificate's validity period."""
     start, end = validity_of(certificate_pem)
     return start <= now <= end
 
@@ -284,16 +266,10 @@ def is_valid(certificate_pem: bytes, *, now: datetime) -> bool:
 def verify_chain(
     certificate_pem: bytes, root_pem: bytes, *, now: datetime, name: str | None = None
 ) -> None:
-    """Refuse a certificate that the root (or one of a bundle of roots) has not issued.
+    """Raise SecurityError unless the certificate is valid now and issued by a trusted root.
 
-    Args:
-        certificate_pem: the certificate, followed by intermediate ones where there are any.
-        root_pem: one or several roots.
-        now: the moment at which it has to be valid.
-        name: a DNS name that it has to carry, for example "swarm-manager".
-
-    Raises:
-        SecurityError: it is not trusted, not valid now, or does not carry the name.
+    `certificate_pem` may include intermediates, and `root_pem` may hold several roots. If `name` is
+    given, the certificate must also have that DNS name.
     """
     check_validity(certificate_pem, now=now)
     leaf, *intermediates = load_certificates(certificate_pem)
@@ -314,32 +290,22 @@ def verify_chain(
 
 
 def check_pair(certificate_pem: bytes, key_pem: bytes) -> None:
-    """Refuse a private key that is not the certificate's.
-
-    Raises:
-        SecurityError: they do not belong together.
-    """
+    """Raise SecurityError if the private key doesn't belong to the certificate."""
     if load_key(key_pem).public_key() != load_certificates(certificate_pem)[0].public_key():
         raise SecurityError("the private key doesn't belong to the certificate")
 
 
 def renewal_time(certificate_pem: bytes, fraction: float) -> datetime:
-    """When to ask for the next certificate: between 50 and 80 % of the lifetime.
+    """Return when to renew a certificate, between 50 and 80 % of its lifetime.
 
-    Args:
-        certificate_pem: the certificate in use.
-        fraction: a random number in [0, 1), so that nodes do not all ask at once.
+    `fraction` is a random number in [0, 1) that keeps nodes from all renewing at the same time.
     """
     start, end = validity_of(certificate_pem)
     return start + (end - start) * (0.5 + 0.3 * fraction)
 
 
 def load_certificates(pem: bytes) -> list[x509.Certificate]:
-    """All certificates of a PEM text, one at least.
-
-    Raises:
-        SecurityError: there is none.
-    """
+    """Parse one or more PEM certificates."""
     try:
         return x509.load_pem_x509_certificates(pem)
     except ValueError:
@@ -347,11 +313,7 @@ def load_certificates(pem: bytes) -> list[x509.Certificate]:
 
 
 def load_key(pem: bytes) -> ec.EllipticCurvePrivateKey:
-    """The private key of a PEM text.
-
-    Raises:
-        SecurityError: it is no unencrypted elliptic curve key.
-    """
+    """Parse an unencrypted elliptic curve private key in PEM format."""
     try:
         key = serialization.load_pem_private_key(pem, password=None)
     except (ValueError, TypeError):
@@ -361,7 +323,7 @@ def load_key(pem: bytes) -> ec.EllipticCurvePrivateKey:
     return key
 
 
-# --- parts --------------------------------------------------------------------------------
+# Building blocks
 
 
 def _request_key(csr_pem: bytes) -> ec.EllipticCurvePublicKey:
@@ -416,7 +378,7 @@ def _general_name(host: str) -> x509.GeneralName:
 
 
 def _single_value(name: x509.Name, oid: x509.ObjectIdentifier) -> str:
-    """The one value of an attribute; nothing where there are several, as that is ambiguous."""
+    """Return the value of a name attribute, or "" if it is missing or ambiguous."""
     values = name.get_attributes_for_oid(oid)
     return str(values[0].value) if len(values) == 1 else ""
 

@@ -1,7 +1,7 @@
-"""Clocks that differ, named where TLS only says that a certificate is not valid.
+"""Detects clock skew, to explain why TLS rejects a certificate.
 
 In TLS 1.2 a server's first message contains its time (RFC 5246, 7.4.1.2, gmt_unix_time), and gRPC's
-TLS library fills it in. The time isn't authenticated. It is good enough for an error message.
+TLS library fills it in. The time isn't authenticated, so it is used only to diagnose errors.
 """
 
 import socket
@@ -15,20 +15,17 @@ from swarm.security.tls import presented_certificate
 
 _TIMEOUT_S = 2.0
 _HANDSHAKE_RECORD, _SERVER_HELLO = 22, 2
-# After the headers of the record (5 bytes) and of the message (4), and the version (2).
+# The server's time follows the record header (5 bytes), message header (4) and version (2).
 _TIME_AT = slice(11, 15)
-# How gRPC's TLS library says that the other side's certificate isn't valid by this machine's clock.
+# gRPC uses these phrases if the peer's certificate is invalid by the local clock.
 _NOT_VALID_NOW = ("certificate is not yet valid", "certificate has expired")
 
 
 def clock_problem(target: str, details: str, *, now: datetime) -> str:
-    """Return "this machine's clock is 3 hours behind that of TARGET" if that is why a connection
-    failed, else "". May block for some seconds.
+    """Describe the clock skew that made a connection fail, or return "" if there is none.
 
-    Args:
-        target: HOST:PORT of a manager.
-        details: gRPC's words for the failure.
-        now: this machine's time.
+    `target` is a manager's HOST:PORT, and `details` is gRPC's error text. This may block for a few
+    seconds.
     """
     if not any(words in details for words in _NOT_VALID_NOW):
         return ""
@@ -45,17 +42,17 @@ def clock_problem(target: str, details: str, *, now: datetime) -> str:
 
 
 def clock_lead(host: str, port: int, certificate_pem: bytes, *, now: datetime) -> timedelta:
-    """Return how far `now` is ahead of the clock of a TLS server, or zero if that isn't known.
+    """Return how far `now` is ahead of a TLS server's clock, or zero if that is unknown.
 
-    A server that fills in a random time is recognised by `certificate_pem`, which it presents:
-    that isn't valid then.
+    Some servers send a random time, so a time outside the validity of the server's certificate is
+    ignored.
     """
     time = _server_time(host, port)
     return now - time if time and is_valid(certificate_pem, now=time) else timedelta()
 
 
 def lead_over_issuer(certificate_pem: bytes, *, now: datetime) -> timedelta:
-    """Return how far `now` is ahead of the clock of whoever has just issued a certificate."""
+    """Return how far `now` is ahead of the clock that has just issued this certificate."""
     return now - (validity_of(certificate_pem)[0] + BACKDATE)
 
 
@@ -75,7 +72,7 @@ def _server_time(host: str, port: int) -> datetime | None:
     try:
         context.wrap_bio(ssl.MemoryBIO(), greeting).do_handshake()
     except ssl.SSLWantReadError:
-        pass  # the greeting is written, and the answer is read below
+        pass  # the ClientHello is now in the buffer, ready to be sent
     try:
         with socket.create_connection((host, port), timeout=_TIMEOUT_S) as connection:
             connection.sendall(greeting.read())

@@ -1,14 +1,13 @@
-"""Encryption at rest of the log, snapshots and backups.
+"""Encryption at rest for the log, snapshots and backups.
 
-AES-256-GCM breaks if a nonce is ever used twice with one key, and a manager seals millions of
-records over years and restarts. A random 96-bit nonce under one key is safe for 2^32 messages
-only (NIST SP 800-38D, 8.3), a counter must survive every crash and must not run twice in a copied
-machine. So each process, and within it every 2^24 messages, draws a random 128-bit salt and seals
-under a key of its own, HKDF(key, salt), with random nonces: the chance of one repeated nonce is
-2^-49 per salt. Nothing has to be remembered, and a fork or a cloned machine does no harm.
+AES-256-GCM breaks if a nonce is reused with the same key, and a manager encrypts millions of
+records. Random 96-bit nonces are safe for only 2^32 messages (NIST SP 800-38D, 8.3). A counter
+would have to survive crashes and cloned machines. Instead, we derive a subkey with HKDF from a
+random 128-bit salt, at each start and after every 2^24 messages. The chance of a repeated nonce is
+then 2^-49 per salt, and no state has to be stored.
 
-A sealed text is: version (1 byte), key id (4), salt (16), nonce (12), ciphertext, tag (16). All
-before the ciphertext is authenticated with it.
+A sealed message consists of version (1 byte), key id (4), salt (16), nonce (12), ciphertext and tag
+(16). The header is authenticated too.
 """
 
 import os
@@ -43,12 +42,12 @@ _KEY_OF_LOG = b"raft/key"
 
 
 def generate_key() -> bytes:
-    """A random 256-bit key."""
+    """Return a random 256-bit key."""
     return os.urandom(_KEY_BYTES)
 
 
 class Encrypter:
-    """Seals with one key, opens what that key or an older one has sealed. Thread-safe."""
+    """Encrypts with the current key and decrypts with it or an older one. It is thread-safe."""
 
     overhead = _HEADER_BYTES + _TAG_BYTES
 
@@ -62,11 +61,12 @@ class Encrypter:
         self._renew_salt()
 
     def seal(self, plaintext: bytes, aad: bytes = b"") -> bytes:
-        """Encrypt; ``aad`` is not stored, but has to be the same for :meth:`open`.
+        """Encrypt and authenticate the plaintext.
 
-        Use it to say what the text is and where it belongs, so that nobody can move it.
+        `aad` isn't stored and must be passed to `open` again. Use it to bind the data to its
+        location, so that an attacker can't move it.
         """
-        # Several threads may pass the limit together; it has room for that.
+        # This counter needs no lock, because slightly exceeding the limit is safe.
         self._seals_left -= 1
         if self._seals_left <= 0:
             self._renew_salt()
@@ -75,11 +75,10 @@ class Encrypter:
         return b"".join((prefix, nonce, cipher.encrypt(nonce, plaintext, prefix + aad)))
 
     def open(self, sealed: bytes, aad: bytes = b"") -> bytes:
-        """Decrypt and authenticate.
+        """Decrypt and authenticate a sealed message.
 
-        Raises:
-            WrongKeyError: another key or a newer version sealed it.
-            SecurityError: it was changed, moved or cut short.
+        Raise WrongKeyError for an unknown key or format, and SecurityError if the data was
+        modified, moved or truncated.
         """
         if len(sealed) < self.overhead:
             raise SecurityError("the encrypted data is incomplete")
@@ -114,12 +113,9 @@ class Encrypter:
 
 
 def open_encrypter(raft_folder: Path, lock: "KeyLock | None" = None) -> Encrypter:
-    """The encrypter with this manager's key, ``raft_folder/key``, which may be under lock.
+    """Return an encrypter with the key in `raft_folder`, creating the key on first use.
 
-    The key is created where there is nothing yet that one could have encrypted.
-
-    Raises:
-        SecurityError: the key is missing beside a log, or the file is damaged.
+    Raise SecurityError if the key file is damaged, or is missing although a log exists.
     """
     path = raft_folder / _KEY_FILE
     if path.exists():
@@ -136,7 +132,7 @@ def open_encrypter(raft_folder: Path, lock: "KeyLock | None" = None) -> Encrypte
 
 
 def rewrite_key(raft_folder: Path, lock: "KeyLock") -> None:
-    """As the lock has it now. Nothing where there is no key."""
+    """Rewrite the log's key file, if there is one, after autolock was turned on or off."""
     path = raft_folder / _KEY_FILE
     if path.exists():
         content = lock.reveal(path.read_bytes(), _KEY_OF_LOG)
@@ -144,7 +140,7 @@ def rewrite_key(raft_folder: Path, lock: "KeyLock") -> None:
 
 
 def _lost_key_hint(raft_folder: Path) -> str:
-    """No backup of the swarm has it: it never leaves its machine."""
+    """Return advice for a lost log key, which is never part of a cluster backup."""
     return (
         f"move {raft_folder} away, start swarmd again, and run `swarmctl node demote` and "
         "`swarmctl node promote` for this node on another manager"
@@ -152,7 +148,7 @@ def _lost_key_hint(raft_folder: Path) -> str:
 
 
 def _read_keys(path: Path, lock: "KeyLock | None") -> list[bytes]:
-    """One key a line, the one to seal with first."""
+    """Read a key file, which has one key per line with the current key first."""
     keys: list[bytes] = []
     content = path.read_bytes()
     if lock is not None:
@@ -175,7 +171,7 @@ def _read_keys(path: Path, lock: "KeyLock | None") -> list[bytes]:
 
 
 def key_id_of(key: bytes) -> bytes:
-    """What names a key without telling it: 4 bytes."""
+    """Return a 4-byte id that identifies a key without revealing it."""
     if len(key) != _KEY_BYTES:
         raise ValueError(f"an encryption key must have {_KEY_BYTES} bytes, not {len(key)}")
     return _derive_key(key, None, b"swarm key id", _KEY_ID_BYTES)

@@ -1,20 +1,17 @@
-"""What certificates, tokens, roles and keys raise."""
+"""Exceptions for certificates, tokens, roles and keys."""
 
 
 class SecurityError(Exception):
-    """Something about identity, trust or keys is wrong; one line that says what to do.
-
-    Never holds a key, a token's secret or a sealed text.
-    """
+    """A certificate, token or key is invalid. The message never contains a secret."""
 
 
 class AccessDenied(SecurityError):  # noqa: N818 - the field's term, as in PERMISSION_DENIED
-    """The caller is known, but its role may not do this."""
+    """The caller is authenticated, but its role doesn't permit the operation."""
 
 
 class WrongKeyError(SecurityError):
-    """The text was sealed with a key, or in a format, that is not known here."""
+    """The data was encrypted with an unknown key or in an unknown format."""
 
 
 class Unreachable(SecurityError):  # noqa: N818 - the field's term
-    """Nobody there, or nobody who speaks TLS: another address may do better."""
+    """No TLS server answers at the address, so the caller may try another one."""

@@ -1,9 +1,8 @@
-"""A manager's keys at rest under lock, as `swarm update --autolock` has it.
+"""Encrypts a manager's keys on disk, for `swarm update --autolock`.
 
-Its TLS key and the key of its log are sealed with a key of the machine's own. That one is in
-DIR/autolock, sealed with the swarm's unlock key, which is on no manager's disk in the clear: who
-starts a manager gives it, and until then the manager is out. So another unlock key is one file
-renamed, and no crash leaves files that need two of them.
+The TLS key and the log key are encrypted with a machine key. The machine key is stored in the file
+`autolock`, encrypted with the unlock key that an operator enters after each start. Rotating the
+unlock key replaces only that file, so a crash never leaves files that need different unlock keys.
 """
 
 import base64
@@ -23,34 +22,34 @@ _OWN_KEY = b"autolock"
 
 
 def generate_unlock_key() -> str:
-    """As Docker Swarm writes them: SWMKEY-1- and 256 random bits in base 64."""
+    """Return a new unlock key in Docker's format: SWMKEY-1- and 256 random bits in base 64."""
     return _UNLOCK_KEY_PREFIX + base64.b64encode(os.urandom(_UNLOCK_KEY_BYTES)).decode().rstrip("=")
 
 
 class KeyLock:
-    """Of the state folder `folder`. Without a lock, `protect` and `reveal` change nothing."""
+    """The autolock of a state folder. If it is off, key files are stored unencrypted."""
 
     def __init__(self, folder: Path, disk: Disk = REAL_DISK) -> None:
         self._path = folder / "autolock"
         self._disk = disk
-        # Known once it is unlocked: the machine's own key, and what seals with it.
+        # The machine key and its encrypter are available only after unlocking.
         self._own_key = b""
         self._sealer: Encrypter | None = None
         self._unlock_key = ""
-        # Whether all that `protect` is for was written since there is a lock.
+        # True once all key files have been rewritten in encrypted form.
         self._all_sealed = False
 
     @property
     def is_locked(self) -> bool:
-        """Somebody has to give the unlock key before anything here can be read."""
+        """Whether the keys are unreadable until the unlock key is entered."""
         return not self._own_key and self._path.exists()
 
     def uses_key(self, unlock_key: str) -> bool:
-        """Whether all is as `change` to that key would make it."""
+        """Return True if all key files are already protected by this unlock key."""
         return unlock_key == self._unlock_key and (self._all_sealed or not unlock_key)
 
     def unlock(self, unlock_key: str) -> None:
-        """SecurityError: it is not the key."""
+        """Decrypt the machine key. Raise SecurityError if the unlock key is wrong."""
         try:
             own_key = _encrypter_of(unlock_key).open(self._path.read_bytes(), _OWN_KEY)
         except SecurityError:
@@ -59,13 +58,15 @@ class KeyLock:
         self._unlock_key, self._all_sealed = unlock_key.strip(), True
 
     def lock(self) -> None:
-        """As after a start."""
+        """Drop the decrypted keys from memory."""
         self._own_key, self._sealer = b"", None
         self._unlock_key, self._all_sealed = "", False
 
     def change_key(self, unlock_key: str, rewrite: Callable[[], None]) -> None:
-        """It opens with this key from now on; "": there is no lock any more. `rewrite` writes anew
-        what `protect` is for. After a disk error: ask again."""
+        """Switch to a new unlock key, or turn autolock off if the key is empty.
+
+        `rewrite` must save all protected files again. The call can be repeated after a disk error.
+        """
         if not unlock_key:
             self._sealer, self._all_sealed = None, False
             rewrite()
@@ -81,22 +82,22 @@ class KeyLock:
         self._unlock_key = unlock_key
 
     def remove_lock(self) -> None:
-        """There is no lock any more."""
+        """Turn autolock off by deleting the machine key."""
         if self._path.exists():
             self._path.unlink()
             fsync_folder(self._path.parent, self._disk)
         self.lock()
 
     def protect(self, content: bytes, what: bytes) -> bytes:
-        """As it is to be written; `what` it is has to be said again to `reveal` it."""
+        """Encrypt a key file if autolock is on. `reveal` must get the same label `what`."""
         if self._sealer is None:
             return content
         return _SEALED + base64.b64encode(self._sealer.seal(content, what)) + b"\n"
 
     def reveal(self, content: bytes, what: bytes) -> bytes:
-        """What was written, under lock or not. SecurityError."""
+        """Decrypt a key file if it is encrypted. Raise SecurityError if that fails."""
         if not content.startswith(_SEALED):
-            # Putting the lock on was cut off.
+            # If autolock is on, a crash prevented this file from being encrypted.
             self._all_sealed = False
             return content
         if not self._own_key:

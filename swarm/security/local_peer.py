@@ -1,8 +1,4 @@
-"""How a uid travels from the unix socket that users reach to gRPC: in a socket's name.
-
-gRPC does not tell who is at the other end of a unix socket, but shows the peer's name
-(`context.peer()`); `swarm.node.local_socket` gives its connections such names.
-"""
+"""Passes a local user's uid to gRPC in the name of a unix socket."""
 
 import re
 
@@ -10,11 +6,11 @@ _NAME = re.compile(r"/uid-(\d+)-\d+$")
 
 
 def peer_name(uid: int, number: int) -> str:
-    """A file name for one connection of this user."""
+    """Return a socket name that carries the user's uid to gRPC (see `node.local_socket`)."""
     return f"uid-{uid}-{number}"
 
 
 def uid_of_peer(peer: str) -> int | None:
-    """The uid in a call's `context.peer()`; None where there is none to be known."""
+    """Extract the uid from gRPC's `context.peer()`, or return None if it has none."""
     found = _NAME.search(peer)
     return int(found.group(1)) if found else None

@@ -1,8 +1,7 @@
-"""A node's private key, certificate and root certificate on disk.
+"""Stores a node's private key, certificate and root certificate.
 
-All three have to fit together, and no crash may leave a new key beside an old certificate. So
-each set is a folder of its own, written whole, and one rename of a link makes it the current
-one (the way of Kubernetes' AtomicWriter):
+A crash must never leave a new key with an old certificate. Each set is therefore written to its own
+folder and activated by renaming a symlink, as in Kubernetes' AtomicWriter:
 
     DIR/certificates/000002/{node.key, node.crt, root.crt}
     DIR/certificates/current -> 000002
@@ -37,14 +36,14 @@ _KEY_OF_NODE = b"node.key"
 
 @dataclass(frozen=True)
 class NodeBundle:
-    """What a node needs to speak TLS, all PEM."""
+    """A node's private key, certificate and root certificate, in PEM format."""
 
     key_pem: bytes = field(repr=False)
     certificate_pem: bytes
     root_pem: bytes
 
     def to_texts(self) -> dict[str, str]:
-        """For a pipe to another process of the node."""
+        """Return the bundle as strings that can be sent to the agent as JSON."""
         return {
             "key": self.key_pem.decode(),
             "certificate": self.certificate_pem.decode(),
@@ -53,42 +52,36 @@ class NodeBundle:
 
     @classmethod
     def from_texts(cls, texts: dict[str, str]) -> "NodeBundle":
-        """KeyError."""
         key, certificate, root = (texts[name] for name in ("key", "certificate", "root"))
         return cls(key.encode(), certificate.encode(), root.encode())
 
     @cached_property
     def identity(self) -> Identity:
-        """Whom the certificate is for."""
+        """The node id, role and cluster id in the certificate."""
         return certificates.identity_of(self.certificate_pem)
 
 
 class NodeKeys:
-    """The keys of the node whose state is in a folder; one process at a time writes them."""
+    """The key files in a node's state folder. Only one process may write them at a time."""
 
     def __init__(self, folder: Path, disk: Disk = REAL_DISK, lock: KeyLock | None = None) -> None:
-        """`lock`: what a manager's key may be under."""
         self._folder = folder / "certificates"
         self._lock = lock or KeyLock(folder)
         self._disk = disk
 
     def exists(self) -> bool:
-        """Whether this machine has a certificate, that is, belongs to a cluster."""
+        """Return True if this node has a certificate."""
         return (self._folder / _CURRENT).is_symlink()
 
     def load(self) -> NodeBundle:
-        """The current set.
-
-        Raises:
-            SecurityError: there is none, or it can't be read.
-        """
+        """Read the current key and certificates. Raise SecurityError if that fails."""
         if not self.exists():
             raise SecurityError(
                 f"This node has no certificate in {self._folder}. Run `swarmctl swarm init` "
                 "or `swarmctl swarm join`."
             )
         try:
-            # Resolved once: a renewal in between must not mix two sets.
+            # Resolve the link only once, so that a concurrent renewal can't mix old and new files.
             current = (self._folder / _CURRENT).resolve(strict=True)
             key, certificate, root = ((current / name).read_bytes() for name in _FILES)
         except OSError as error:
@@ -96,9 +89,9 @@ class NodeKeys:
         return NodeBundle(self._lock.reveal(key, _KEY_OF_NODE), certificate, root)
 
     def pending_request(self) -> Request:
-        """A certificate request with a key that is on disk until a certificate for it is saved.
+        """Return a certificate request whose key stays on disk until a certificate is saved.
 
-        After a crash while joining it is the same key again, hence the same node id.
+        A join that is repeated after a crash therefore gets the same node id.
         """
         make_folder(self._folder, self._disk)
         pending = self._folder / _PENDING
@@ -109,12 +102,10 @@ class NodeKeys:
         return request
 
     def save(self, bundle: NodeBundle, *, now: datetime) -> None:
-        """Make ``bundle`` the current set; after a crash it is either that or the one before.
+        """Atomically replace the node's key and certificates.
 
-        Raises:
-            SecurityError: its parts do not fit together; nothing was changed.
-            NoSpaceError: the disk is full; the set before stays.
-            FatalDiskError: writing failed.
+        Raise SecurityError if they don't match, NoSpaceError if the disk is full, and
+        FatalDiskError if a write fails.
         """
         certificates.check_pair(bundle.certificate_pem, bundle.key_pem)
         certificates.verify_chain(bundle.certificate_pem, bundle.root_pem, now=now)
@@ -124,13 +115,13 @@ class NodeKeys:
         self._remove_all_but(generation)
 
     def remove_outdated(self) -> None:
-        """After a crash the set before may be there, with its key in the clear. Disk errors."""
+        """Delete old key folders left by a crash, which may contain an unencrypted key."""
         current = self._folder / (self._folder / _CURRENT).readlink()
         if self._list_generations() != [current]:
             self._remove_all_but(current)
 
     def remove(self) -> None:
-        """Forget all keys, as leaving a cluster does."""
+        """Delete all of the node's keys and certificates."""
         if self._folder.exists():
             shutil.rmtree(self._folder)
             fsync_folder(self._folder.parent, self._disk)
@@ -144,7 +135,7 @@ class NodeKeys:
             for (name, mode), content in zip(_FILES.items(), contents, strict=True):
                 write_synced(generation / name, content, mode, self._disk)
         except NoSpaceError:
-            # Tried again and again, it would take what room there is.
+            # Remove the partial folder, or repeated attempts would use up the remaining space.
             shutil.rmtree(generation, ignore_errors=True)
             raise
         fsync_folder(generation, self._disk)

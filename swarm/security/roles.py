@@ -1,7 +1,7 @@
-"""Who calls, and what their role may do.
+"""Identifies the caller of a gRPC method and checks its role.
 
-The role is in the certificate (organizational unit), so every listener can decide by itself.
-Which role may call which method is a table beside each service; here is how it is applied.
+The role is part of the certificate, so each listener can authorize calls locally. Each service
+provides a table of the roles that may call its methods.
 """
 
 from collections.abc import Collection, Iterable, Mapping
@@ -13,12 +13,12 @@ from swarm.security.errors import AccessDenied, SecurityError
 
 
 class Role(StrEnum):
-    """What a caller is. The values are the organizational units in certificates, as Docker's."""
+    """A caller's role. As in Docker, it is the organizational unit of the certificate."""
 
     MANAGER = "swarm-manager"
     WORKER = "swarm-worker"
     ADMIN = "swarm-admin"
-    # Whoever may open the unix socket; never in a certificate.
+    # Users of the unix socket have this role. It never appears in a certificate.
     LOCAL = "local"
 
 
@@ -32,13 +32,10 @@ _ROLE_NAMES = {
 
 @dataclass(frozen=True)
 class Caller:
-    """Who makes a call.
+    """The authenticated caller of a gRPC method.
 
-    Attributes:
-        role: what the caller may be trusted with.
-        node_id: the node that calls, empty where the caller is a person.
-        cluster_id: the cluster that its certificate was issued for, empty on the local socket.
-        who: what is recorded as the author of a change: "node ID", "admin NAME", "uid 1000".
+    `node_id` is empty for a person, and `cluster_id` is empty on the unix socket. `who` is recorded
+    as the author of changes, for example "node ID", "admin NAME" or "uid 1000".
     """
 
     role: Role
@@ -49,17 +46,14 @@ class Caller:
 
 @lru_cache(maxsize=256)
 def local_caller(uid: int | None = None) -> Caller:
-    """The caller on the unix socket; ``uid`` is the peer's, where it is known."""
+    """Return the Caller for a user of the unix socket."""
     return Caller(Role.LOCAL, "", "", "local socket" if uid is None else f"uid {uid}")
 
 
 def caller_from_auth_context(auth_context: Mapping[str, Iterable[bytes]]) -> Caller:
-    """The caller as gRPC's ``context.auth_context()`` shows it.
+    """Return the Caller for a gRPC auth context, whose certificate gRPC has already verified.
 
-    gRPC has verified the certificate's chain and validity in the handshake.
-
-    Raises:
-        SecurityError: there is no certificate, or it names no role (UNAUTHENTICATED).
+    Raise SecurityError if a remote caller has no certificate or no role.
     """
     for pem in auth_context.get("x509_pem_cert", ()):
         return _caller_of(pem)
@@ -73,7 +67,7 @@ def caller_from_auth_context(auth_context: Mapping[str, Iterable[bytes]]) -> Cal
 
 @lru_cache(maxsize=4096)
 def _caller_of(certificate_pem: bytes) -> Caller:
-    # Parsing takes longer than an average handler; a certificate's answer never changes.
+    # The result is cached because parsing a certificate takes longer than a typical call.
     from swarm.security.certificates import identity_of
 
     identity = identity_of(certificate_pem)
@@ -89,17 +83,10 @@ def authorize(
     *,
     cluster_id: str = "",
 ) -> None:
-    """Let the call pass, or refuse it. A method that the table does not name is refused.
+    """Raise AccessDenied unless `allowed` lists the caller's role for the method.
 
-    Args:
-        caller: who calls.
-        method: gRPC's full name, "/package.Service/Method".
-        allowed: the roles for each method.
-        cluster_id: the cluster served here; a certificate of another one is refused even if
-            both share a certificate authority.
-
-    Raises:
-        AccessDenied: the role does not suffice (PERMISSION_DENIED).
+    `method` has the form "/package.Service/Method". A certificate for a cluster other than
+    `cluster_id` is rejected, even if both clusters share a certificate authority.
     """
     if caller.role not in allowed.get(method, ()):
         raise AccessDenied(

@@ -1,7 +1,7 @@
-"""Tickets: a manager's word that a node is a member of the swarm.
+"""Short-lived tickets with which a node proves to other nodes that it is in the cluster.
 
-A certificate outlives its node's membership, and nodes do not know who is a member. So a manager
-signs a ticket for a node that it has let in, good for a few minutes, and other nodes ask for it.
+A certificate stays valid after its node is removed, and workers have no list of nodes. They
+therefore require a ticket that a manager has signed in the last few minutes.
 """
 
 from __future__ import annotations
@@ -20,16 +20,16 @@ from swarm.security.errors import AccessDenied, SecurityError
 from swarm.security.node_keys import NodeBundle
 from swarm.security.roles import Role
 
-# Longer than any clock of the swarm is wrong by, and than managers take to have a leader again.
+# A ticket must outlast both clock skew and a leader election.
 TICKET_LIFETIME = timedelta(minutes=10)
 _ALGORITHM = ec.ECDSA(hashes.SHA256())
-# What is signed is a ticket and nothing else.
+# This prefix keeps a ticket's signature from being valid for any other purpose.
 _PURPOSE = b"swarm ticket 1\0"
 _REMEMBERED_MAX = 4096
 
 
 def issue_ticket(bundle: NodeBundle, node_id: str, *, now: datetime) -> bytes:
-    """By the manager whose keys these are."""
+    """Return a ticket for the node, signed with the manager's key in `bundle`."""
     ticket = api.Ticket(
         node_id=node_id,
         cluster_id=bundle.identity.cluster_id,
@@ -43,7 +43,7 @@ def issue_ticket(bundle: NodeBundle, node_id: str, *, now: datetime) -> bytes:
 
 
 class TicketCheck:
-    """What was found to be good once is not worked out again."""
+    """Verifies tickets, and caches those with a valid signature."""
 
     def __init__(self, cluster_id: str, root_pem: Callable[[], bytes]) -> None:
         self._cluster_id = cluster_id
@@ -51,7 +51,7 @@ class TicketCheck:
         self._good: dict[bytes, api.Ticket] = {}
 
     def check(self, signed: bytes, node_id: str, *, now: datetime | None = None) -> None:
-        """Raises AccessDenied unless it is that node's, and still good."""
+        """Raise AccessDenied unless the ticket is valid and belongs to the node."""
         now = now or datetime.now(UTC)
         ticket = self._good.get(signed) or self._verify_ticket(signed, now)
         if ticket.node_id != node_id or ticket.cluster_id != self._cluster_id:

@@ -1,10 +1,8 @@
-"""TLS for gRPC: who shows which certificate, and what the other side checks.
+"""TLS credentials for gRPC servers and channels.
 
-Between nodes both sides show a certificate of the cluster's authority, and a client also checks
-that it talks to a *manager*: the name ``swarm-manager`` is in managers' certificates only, and
-stands in for the host name. A machine that joins has no certificate and no root yet; it gets the
-root over a link that trusts just the certificate presented there, and believes it only if the
-join token's digest says so.
+Nodes use mutual TLS. A client verifies the name `swarm-manager`, which only managers' certificates
+have, instead of a host name. A joining node has no root certificate yet. It fetches the root over
+an unverified connection and checks it against the digest in the join token.
 """
 
 import socket
@@ -26,38 +24,38 @@ from swarm.security.tokens import JoinToken
 
 ChannelOptions = Sequence[tuple[str, str | int]]
 
-# Reconnecting: quick enough for a failover, slow enough for a dead peer (DESIGN, who is alive).
-# What gRPC calls the smallest backoff is how long one attempt may take, handshakes included: on a
-# machine whose processors are all busy, that is far more than the pause between two attempts.
+# Reconnect quickly enough for a failover, without flooding a dead peer. gRPC's "minimum backoff" is
+# really the timeout of one connection attempt, so it must allow for a slow handshake on a busy
+# machine.
 _RECONNECT: ChannelOptions = (
     ("grpc.initial_reconnect_backoff_ms", 100),
     ("grpc.min_reconnect_backoff_ms", 2000),
     ("grpc.max_reconnect_backoff_ms", 1000),
 )
 
-# How long handshakes that have begun may take to get hold of the listener's certificate.
+# Running handshakes get this long to pick up the old certificate before it is replaced.
 _HANDSHAKE_GRACE_S = 0.1
 
 
-# --- servers ------------------------------------------------------------------------------
+# Servers
 
 
 def node_server_credentials(current: Callable[[], NodeBundle]) -> grpc.ServerCredentials:
-    """For the listener between nodes: callers without a certificate of this cluster are refused.
+    """Return server credentials that require a client certificate from this cluster.
 
-    ``current`` is asked at each handshake, in a thread of gRPC: a renewed certificate is shown
-    to the next client, while open connections live on.
+    gRPC calls `current` from its own thread at each handshake. New connections therefore get a
+    renewed certificate, and open ones are unaffected.
     """
     return _dynamic_credentials(current, require_client_authentication=True)
 
 
 def join_server_credentials(current: Callable[[], NodeBundle]) -> grpc.ServerCredentials:
-    """For the join listener: the server shows its certificate and asks for none."""
+    """Return credentials for the join port, which doesn't ask for a client certificate."""
     return _dynamic_credentials(current, require_client_authentication=False)
 
 
 def local_server_credentials() -> grpc.ServerCredentials:
-    """For the unix socket, whose file mode says who may come; callers get ``Role.LOCAL``."""
+    """Return credentials for the unix socket, whose file mode controls access."""
     return grpc.local_server_credentials(grpc.LocalConnectionType.UDS)
 
 
@@ -73,11 +71,11 @@ def _dynamic_credentials(
 
 
 class ServerCertificate:
-    """What a listener shows: the certificate of now, told to gRPC only when it is another one.
+    """Gives gRPC a server's certificate only when it has changed.
 
-    gRPC frees the one before without looking whether a handshake in another thread is about to
-    use it (https://github.com/grpc/grpc/issues/36693): a new one for every handshake ends the
-    process as soon as two clients come at once.
+    gRPC frees the old certificate even if a handshake in another thread is about to use it
+    (https://github.com/grpc/grpc/issues/36693). Replacing it for every handshake would crash the
+    process when two clients connect together.
     """
 
     def __init__(self, current: Callable[[], NodeBundle]) -> None:
@@ -88,11 +86,12 @@ class ServerCertificate:
         return _server_config(self._shown)
 
     def renewed_config(self) -> grpc.ServerCertificateConfiguration | None:
-        """None for the same as before. Called by gRPC with a lock of the listener's held."""
+        """Return the new certificate, or None if it is unchanged."""
         bundle = self._current()
         if bundle == self._shown:
             return None
-        # No handshake begins meanwhile, and those that had begun have what they need by then.
+        # gRPC holds the listener's lock here, so no new handshake starts while we wait for running
+        # ones.
         time.sleep(_HANDSHAKE_GRACE_S)
         self._shown = bundle
         return _server_config(bundle)
@@ -104,16 +103,15 @@ def _server_config(bundle: NodeBundle) -> grpc.ServerCertificateConfiguration:
     )
 
 
-# --- clients ------------------------------------------------------------------------------
+# Clients
 
 
 def manager_channel(
     target: str, bundle: NodeBundle, options: ChannelOptions = ()
 ) -> grpc.aio.Channel:
-    """A channel from this node to a manager.
+    """Open a channel from this node to a manager.
 
-    It keeps the certificate that it was made with: after a renewal make a new one, move the calls
-    there and close this one (grpc has no client side of dynamic credentials).
+    gRPC can't change a channel's certificate, so open a new channel after a renewal.
     """
     return _tls_channel(target, bundle.root_pem, bundle.key_pem, bundle.certificate_pem, options)
 
@@ -121,7 +119,7 @@ def manager_channel(
 def node_channel(
     target: str, node_id: str, bundle: NodeBundle, options: ChannelOptions = ()
 ) -> grpc.aio.Channel:
-    """A channel from this node to that very node, manager or worker. See `manager_channel`."""
+    """Open a channel that connects only to the node with the given id."""
     return _tls_channel(
         target, bundle.root_pem, bundle.key_pem, bundle.certificate_pem, options, name=node_id
     )
@@ -135,16 +133,16 @@ def admin_channel(
 
 
 def join_channel(target: str, root_pem: bytes, options: ChannelOptions = ()) -> grpc.aio.Channel:
-    """A channel to the join listener of a manager, once the root is pinned."""
+    """Open a channel to a manager's join port, trusting the verified root certificate."""
     return _tls_channel(target, root_pem, None, None, options)
 
 
 def unverified_channel(
     target: str, certificate_pem: bytes, options: ChannelOptions = ()
 ) -> grpc.aio.Channel:
-    """A channel to whoever presented this certificate: to ask for the root, nothing else.
+    """Open a channel that trusts the certificate that the server itself presented.
 
-    See :func:`pin_root` for what makes the answer trustworthy.
+    Use it only to fetch the root certificate, and verify that with `pin_root`.
     """
     return _tls_channel(target, certificate_pem, None, None, options)
 
@@ -160,26 +158,22 @@ def _tls_channel(
     credentials = grpc.ssl_channel_credentials(root_pem, key_pem, certificate_pem)
     own = [
         ("grpc.ssl_target_name_override", name),
-        # One that the node has for images and builds knows no way to other nodes.
+        # The node may have an HTTP proxy for pulling images, but that proxy can't reach other
+        # nodes.
         ("grpc.enable_http_proxy", 0),
     ]
     options = [*own, *_RECONNECT, *CHANNEL_KEEPALIVE, *options]
     return grpc.aio.secure_channel(target, credentials, options=options)
 
 
-# --- joining ------------------------------------------------------------------------------
+# Joining
 
 
 def presented_certificate(host: str, port: int, *, timeout: float) -> bytes:
-    """The certificate that whoever listens there presents, as PEM. It proves nothing yet.
+    """Fetch a server's certificate in PEM format, without verifying it.
 
-    Args:
-        host: name or address.
-        port: of the join listener.
-        timeout: seconds for connecting, and for each step of the handshake.
-
-    Raises:
-        Unreachable: nobody listens there, or it does not speak TLS.
+    `timeout` is in seconds and applies to each network operation. Raise Unreachable if no TLS
+    server answers.
     """
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
@@ -207,16 +201,10 @@ def presented_certificate(host: str, port: int, *, timeout: float) -> bytes:
 
 
 def pin_root(root_pem: bytes, token: JoinToken, certificate_pem: bytes, *, now: datetime) -> None:
-    """Decide whether to believe a root certificate that came over an unverified link.
+    """Verify a root certificate that was fetched over an unverified connection.
 
-    Args:
-        root_pem: as the server gave it, byte for byte.
-        token: the join token, taken apart.
-        certificate_pem: what the server presented.
-        now: the moment, for the certificate's validity.
-
-    Raises:
-        SecurityError: the token does not pin this root, or the server is no manager of it.
+    Raise SecurityError unless it matches the token's digest and has issued `certificate_pem`, the
+    server's certificate, to a manager.
     """
     tokens.check_root(root_pem, token)
     certificates.verify_chain(certificate_pem, root_pem, now=now, name=Role.MANAGER.value)

@@ -1,7 +1,7 @@
-"""Join tokens, as Docker Swarm makes them: ``SWMTKN-1-<digest>-<secret>``.
+"""Join tokens in Docker Swarm's format, `SWMTKN-1-<digest>-<secret>`.
 
-The digest pins the root certificate, so that it may be fetched over a link that nobody has
-vouched for; the secret chooses the role (swarmkit ca/config.go, GenerateJoinToken).
+The digest pins the root certificate, so a node can fetch it over an unverified connection. The
+secret determines the node's role (swarmkit ca/config.go, GenerateJoinToken).
 """
 
 import hashlib
@@ -21,33 +21,27 @@ _HINT = "Print it again on a manager with `swarmctl swarm join-token worker`."
 
 @dataclass(frozen=True)
 class JoinToken:
-    """A token taken apart.
-
-    Attributes:
-        digest: SHA-256 of the root certificate's PEM text.
-        secret: the part that only the cluster knows, in base 36.
-    """
+    """A parsed join token: the root certificate's SHA-256 digest and a secret in base 36."""
 
     digest: bytes
     secret: str = field(repr=False)
 
 
 def root_digest(root_pem: bytes) -> bytes:
-    """SHA-256 of the PEM text byte for byte, a bundle as a whole.
+    """Return the SHA-256 digest of the whole PEM text, as Docker does.
 
-    Docker hashes the text too, not the DER: with a bundle, a digest of one certificate would
-    let somebody in the middle add roots of their own.
+    Hashing only one certificate of a bundle would let an attacker append their own roots.
     """
     return hashlib.sha256(root_pem).digest()
 
 
 def generate_token(root_pem: bytes) -> str:
-    """A new token with a random secret for the cluster with this root certificate."""
+    """Return a join token with a new random secret."""
     return format_token(root_pem, secrets.token_bytes(_SECRET_BYTES))
 
 
 def format_token(root_pem: bytes, secret: bytes) -> str:
-    """The text of the token with this root certificate and this secret of 16 bytes."""
+    """Build a join token from the root certificate and a 16-byte secret."""
     if len(secret) != _SECRET_BYTES:
         raise ValueError(
             f"a join token's secret must have {_SECRET_BYTES} bytes, not {len(secret)}"
@@ -57,11 +51,7 @@ def format_token(root_pem: bytes, secret: bytes) -> str:
 
 
 def parse_token(text: str) -> JoinToken:
-    """Take a token apart.
-
-    Raises:
-        SecurityError: it is no join token; the message says what is wrong and never quotes it.
-    """
+    """Parse a join token. If it is invalid, raise a SecurityError that doesn't quote it."""
     parts = text.strip().split("-")
     if parts[0] != "SWMTKN":
         raise SecurityError(f"The join token must begin with SWMTKN-1-. {_HINT}")
@@ -84,16 +74,12 @@ def _decode_part(name: str, text: str, width: int, size: int) -> bytes:
 
 
 def tokens_equal(one: str, other: str) -> bool:
-    """Compare two tokens without telling by the time taken how much of them is right."""
+    """Compare two tokens in constant time."""
     return hmac.compare_digest(one.encode(), other.encode())
 
 
 def check_root(root_pem: bytes, token: JoinToken) -> None:
-    """Refuse a root certificate that the token does not pin.
-
-    Raises:
-        SecurityError: the digests differ.
-    """
+    """Raise SecurityError if the root certificate doesn't match the token's digest."""
     if not hmac.compare_digest(root_digest(root_pem), token.digest):
         raise SecurityError(
             "The join token doesn't belong to this cluster. Check the address. On a "

@@ -1,1 +1,1 @@
-"""What the agent's proxies and the daemon's own socket are made of."""
+"""Socket building blocks for the agent's proxies and swarmd's unix socket."""

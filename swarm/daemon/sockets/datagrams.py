@@ -1,9 +1,7 @@
-"""Datagrams between the clients of a port and whoever is behind it, a flow for each client.
+"""A UDP proxy that keeps one flow per client.
 
-UDP knows no connections: a flow ends when nobody has said anything for as long as Linux remembers
-one, or when whoever is behind it refuses. Answers leave from the address that the client has
-written to, also where the port is open on all addresses of the machine: else it would not take
-them.
+A flow ends when it is idle for too long or its backend refuses a datagram. Replies are sent from
+the address that the client used, because the client would drop them otherwise.
 """
 
 from __future__ import annotations
@@ -17,15 +15,15 @@ from collections.abc import Callable, Container, Hashable
 from dataclasses import dataclass
 from typing import Any, Protocol
 
-# nf_conntrack_udp_timeout_stream.
+# This matches Linux's default for nf_conntrack_udp_timeout_stream.
 IDLE_S = 120.0
-# Of one port; beyond it the one that was silent for longest goes.
+# If a port has more flows than this, the least recently used one is closed.
 FLOWS_MAX = 4096
 _BYTES_MAX = 65_535
 _PER_TURN = 64
-# Whoever is to get no new clients and has not answered one for so long has lost it.
+# A draining backend loses a client if it doesn't answer within this time.
 _ANSWERS_WITHIN_S = 1.0
-_IP_PKTINFO = 8  # which the socket module does not name
+_IP_PKTINFO = 8  # Python's socket module lacks this constant
 _V4_INFO = struct.Struct("=i4s4s")
 _V6_INFO = struct.Struct("=16si")
 
@@ -39,7 +37,7 @@ class Target(Hashable, Protocol):
 
 
 def bind_datagrams(host: str, port: int) -> socket.socket:
-    """Raises OSError: EADDRINUSE where somebody else has the port."""
+    """Return a bound, non-blocking UDP socket. Raise OSError if the port is in use."""
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     sock = socket.socket(family, socket.SOCK_DGRAM)
     try:
@@ -60,13 +58,16 @@ class _Flow:
     sock: socket.socket
     target: Target
     spoken_at: float
-    # When the first datagram was sent that nothing has come back for; 0: all were answered.
+    # The time of the oldest unanswered datagram, or 0 if all were answered.
     unanswered_since: float = 0.0
 
 
 class DatagramRelay:
-    """`sock` is of `bind_datagrams`. `pick(now)` says who gets a new client, None: nobody, and the
-    datagram is lost; `failed(target, now)` hears of those that refuse."""
+    """Forwards datagrams between the clients of a UDP socket and their backends.
+
+    `sock` comes from `bind_datagrams`. `pick` chooses the backend for a new client, or returns None
+    to drop the datagram. `failed` is called when a backend refuses a datagram.
+    """
 
     def __init__(
         self,
@@ -78,7 +79,7 @@ class DatagramRelay:
         self._pick = pick
         self._failed = failed
         self._loop = asyncio.get_running_loop()
-        # By client, and the address that it writes to. Whoever spoke last is last.
+        # Flows are keyed by client and destination address, with the most recently used one last.
         self._flows: OrderedDict[tuple[Any, bytes], _Flow] = OrderedDict()
         self._wanted: Container[Target] | None = None
         self._takes_clients = True
@@ -90,11 +91,11 @@ class DatagramRelay:
         return int(self._sock.getsockname()[1])
 
     def set_targets(self, targets: Container[Target]) -> None:
-        """Others go on with their clients for as long as they answer them."""
+        """Set the active backends. Removed ones keep their clients while they still answer."""
         self._wanted = targets
 
     def stop_accepting(self) -> None:
-        """No new clients."""
+        """Ignore new clients, but keep serving existing flows."""
         self._takes_clients = False
 
     def close(self) -> None:
@@ -108,13 +109,13 @@ class DatagramRelay:
         for _ in range(_PER_TURN):
             try:
                 data, details, _, client = self._sock.recvmsg(_BYTES_MAX, socket.CMSG_SPACE(20))
-            except OSError:  # there is no more; or a client is gone, which is its own affair
+            except OSError:  # no datagram is waiting, or a client has gone away
                 return
             self._forward_datagram(data, client, _own_address(details))
 
     def _forward_datagram(self, data: bytes, client: Any, own: bytes) -> None:
         now, key = self._loop.time(), (client, own)
-        for _ in range(2):  # of one that has ended meanwhile, the first that is sent hears
+        for _ in range(2):  # retry once, because only a failed send reveals a dead backend
             flow = self._flows.get(key)
             if flow is not None and self._is_stale(flow, now):
                 self._close_flow(key)
@@ -125,7 +126,7 @@ class DatagramRelay:
             try:
                 flow.sock.send(data)
             except BlockingIOError:
-                return  # as on any road that is full
+                return  # the send buffer is full, so drop the datagram
             except OSError as error:
                 if error.errno != errno.EMSGSIZE:
                     self._on_refused(key, flow)
@@ -170,7 +171,8 @@ class DatagramRelay:
             except BlockingIOError:
                 return
             except OSError as error:
-                # A road is narrower than it seemed: what is sent from now on is cut to fit.
+                # EMSGSIZE only means that the path MTU has shrunk. The kernel fragments later
+                # datagrams.
                 if error.errno != errno.EMSGSIZE:
                     self._on_refused(key, flow)
                 return
@@ -179,7 +181,7 @@ class DatagramRelay:
             try:
                 self._sock.sendmsg([data], _source_info(own), 0, client)
             except OSError:
-                return  # the client is gone, or its road is full
+                return  # the client is gone, or the send buffer is full
 
     def _on_refused(self, key: tuple[Any, bytes], flow: _Flow) -> None:
         self._close_flow(key)
@@ -198,7 +200,7 @@ class DatagramRelay:
 
 
 def _own_address(details: list[tuple[int, int, bytes]]) -> bytes:
-    """Which one the client has written to, out of IP_PKTINFO."""
+    """Return a datagram's destination address from its IP_PKTINFO data."""
     for level, _, data in details:
         if level == socket.IPPROTO_IP:
             return bytes(_V4_INFO.unpack(data)[1])

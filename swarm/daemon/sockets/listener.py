@@ -1,4 +1,4 @@
-"""A listening socket that hands out what it accepts, and loses nobody when it closes."""
+"""A listening socket that doesn't drop queued connections when it closes."""
 
 from __future__ import annotations
 
@@ -10,22 +10,25 @@ from collections.abc import Callable
 
 ACCEPTS_PER_TURN = 64
 BACKLOG = 1024
-# Out of file descriptors or memory: those who wait are accepted later.
+# Accepting pauses for this long when the process runs out of file descriptors or memory.
 PAUSE_S = 0.1
 _OPEN_FILES = 65536
 _EXHAUSTED = (errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM)
 
 
 def allow_many_connections() -> None:
-    """As many as this process may have: a shell gives it a thousand, and where they are used up no
-    file can be opened either, as a manager's next piece of log."""
+    """Raise the limit on open files.
+
+    The usual limit is 1,024. If connections used it up, a manager couldn't open its next log
+    segment.
+    """
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     wanted = _OPEN_FILES if hard == resource.RLIM_INFINITY else min(hard, _OPEN_FILES)
     resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, wanted), hard))
 
 
 def bind(host: str, port: int) -> socket.socket:
-    """A listening socket. Raises OSError: EADDRINUSE where somebody else has the port."""
+    """Return a non-blocking TCP listening socket. Raise OSError if the port is in use."""
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     sock = socket.socket(family, socket.SOCK_STREAM)
     try:
@@ -40,7 +43,7 @@ def bind(host: str, port: int) -> socket.socket:
 
 
 class Listener:
-    """TCP or unix. `accepted` gets each connection's socket, not blocking."""
+    """Accepts TCP or unix connections and passes each non-blocking socket to `accepted`."""
 
     def __init__(self, sock: socket.socket, accepted: Callable[[socket.socket], None]) -> None:
         self._sock = sock
@@ -54,7 +57,7 @@ class Listener:
         return int(self._sock.getsockname()[1])
 
     def close(self) -> None:
-        """Connections that the kernel has taken are handed out first: they would be reset."""
+        """Accept all queued connections, which the kernel would reset, and then close."""
         self._loop.remove_reader(self._sock)
         while self._accept_one():
             pass

@@ -1,4 +1,4 @@
-"""Two sockets made one connection: bytes both ways, with backpressure and half-close."""
+"""Copies bytes between two sockets in both directions, with backpressure and half-close."""
 
 from __future__ import annotations
 
@@ -10,11 +10,11 @@ from collections.abc import Callable
 from typing import cast
 
 WRITE_BUFFER_BYTES = 256 * 1024
-# Where a connection is silent for less than this, the next piece may be on the way: the request of
-# a new one, or the rest of an answer.
+# A connection counts as busy until it has been silent for this long, because a request or the rest
+# of a response may still arrive.
 PAUSE_S = 0.5
-# Whoever is gone without a word, as a laptop that was closed, does not answer the kernel's probes.
-# The one at the other end cannot notice it by its own: those are answered here.
+# TCP keepalive detects peers that vanish, such as a closed laptop. The other peer can't detect that
+# itself, because its probes only reach this proxy.
 _KEEPALIVE = (
     (socket.TCP_KEEPIDLE, 60),
     (socket.TCP_KEEPINTVL, 15),
@@ -23,7 +23,7 @@ _KEEPALIVE = (
 
 
 class _Side(asyncio.Protocol):
-    """One of the two; `other` gets what this one reads."""
+    """One socket of a relay. Everything it reads is written to `other`."""
 
     __slots__ = ("_early", "other", "relay", "transport")
 
@@ -31,7 +31,7 @@ class _Side(asyncio.Protocol):
         self.relay = relay
         self.other: _Side = self
         self.transport: asyncio.Transport | None = None
-        # What was read before there was anybody to pass it on to.
+        # This buffers data that arrives before the other side is connected.
         self._early = b""
 
     @property
@@ -39,7 +39,7 @@ class _Side(asyncio.Protocol):
         return self.transport is not None and not self.transport.is_closing()
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        # Not every event loop's is an instance of it.
+        # Some event loops' transports don't inherit from asyncio.Transport.
         self.transport = cast("asyncio.Transport", transport)
         self.transport.set_write_buffer_limits(high=WRITE_BUFFER_BYTES)
         if self.other.transport is None:
@@ -50,7 +50,7 @@ class _Side(asyncio.Protocol):
             self.other.start_forwarding()
 
     def start_forwarding(self) -> None:
-        """The other side is there now."""
+        """Flush buffered data and resume reading, now that the other side is connected."""
         early, self._early = self._early, b""
         self.other.write(early)
         self.resume_reading()
@@ -59,7 +59,7 @@ class _Side(asyncio.Protocol):
         self.relay.spoke_last = self
         self.relay.spoke_at = time.monotonic()
         if self.other.transport is None:
-            # Not every event loop heeds a pause from its first moment on.
+            # Some event loops deliver data even though reading was paused in connection_made().
             self._early += data
             self.pause_reading()
         else:
@@ -98,7 +98,8 @@ class _Side(asyncio.Protocol):
     def connection_lost(self, exc: Exception | None) -> None:
         transport = self.other.transport
         if transport is not None:
-            # What was read before the end is still delivered; a broken connection is broken on.
+            # After a clean close, buffered data is still delivered. After an error, the other side
+            # is aborted too.
             if exc is None:
                 transport.close()
             else:
@@ -107,7 +108,7 @@ class _Side(asyncio.Protocol):
 
 
 class Relay:
-    """A client's connection joined with a backend's. `on_end`: called once, when both are gone."""
+    """Connects a client to a backend, and calls `on_end` once both sockets are closed."""
 
     __slots__ = ("_lost", "_on_end", "backend", "client", "eofs", "spoke_at", "spoke_last")
 
@@ -122,7 +123,7 @@ class Relay:
         self._on_end = on_end
 
     async def join(self, client: socket.socket, backend: socket.socket) -> None:
-        """Takes over both connected sockets. Raises OSError when one is gone already."""
+        """Start relaying between two sockets. Raise OSError if one is already closed."""
         loop = asyncio.get_running_loop()
         try:
             _keep_alive(client)
@@ -136,15 +137,15 @@ class Relay:
 
     @property
     def is_busy(self) -> bool:
-        """A request is under way, or may be: see `awaits_answer`, and `PAUSE_S`."""
+        """Whether a request may be in progress on this connection."""
         return time.monotonic() - self.spoke_at < PAUSE_S or self.awaits_answer
 
     @property
     def awaits_answer(self) -> bool:
-        """The client spoke last, or bytes wait to be written.
+        """Whether the client sent data last, or data is still buffered.
 
-        Guessed without knowing the protocol: where the server speaks last and the client is
-        silent, as on an idle keep-alive connection, nothing is lost by closing.
+        This heuristic needs no knowledge of the protocol. If the server sent last, as on an idle
+        keep-alive connection, closing loses nothing.
         """
         return self.spoke_last is self.client or any(
             side.transport is not None and side.transport.get_write_buffer_size() > 0
@@ -152,7 +153,7 @@ class Relay:
         )
 
     def close(self) -> None:
-        """After what is buffered has been written."""
+        """Close both sockets after their buffers are flushed."""
         for side in (self.client, self.backend):
             if side.transport is not None:
                 side.transport.close()
@@ -184,7 +185,7 @@ def _keep_alive(sock: socket.socket) -> None:
 
 
 async def connect(host: str, port: int, timeout_s: float) -> socket.socket:
-    """A connected socket; OSError (a TimeoutError among them) otherwise."""
+    """Return a connected TCP socket. Raise OSError on failure or timeout."""
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     sock = socket.socket(family, socket.SOCK_STREAM)
     try:
@@ -198,7 +199,7 @@ async def connect(host: str, port: int, timeout_s: float) -> socket.socket:
 
 
 def reset(sock: socket.socket) -> None:
-    """Closes it so that the other end sees an error, not an empty answer."""
+    """Close a socket with a TCP reset, so that the peer sees an error and not an empty reply."""
     try:
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
     except OSError:

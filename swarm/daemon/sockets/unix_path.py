@@ -1,4 +1,4 @@
-"""A unix socket in the file system, which others find by its path."""
+"""Creates and checks unix sockets in the file system."""
 
 import grp
 import os
@@ -8,13 +8,15 @@ from pathlib import Path
 
 from swarm.daemon.sockets.listener import BACKLOG
 
-# sockaddr_un takes 104 bytes on macOS, 108 on Linux, with the zero at the end.
+# A socket path is limited to 104 bytes on macOS and 108 on Linux, including the final zero.
 PATH_BYTES_MAX = 100
 
 
 def check_path(path: Path, group: str = "", *, advice: str) -> None:
-    """OSError, in words that end with `advice`, when the path is another process's, or no
-    socket's, or nobody is in the group because there is none."""
+    """Raise OSError if the path is too long, in use or not a socket, or the group is unknown.
+
+    Messages about the path end with `advice`.
+    """
     if len(os.fsencode(path)) > PATH_BYTES_MAX:
         raise OSError(
             f"The path {path} is too long for a socket (at most {PATH_BYTES_MAX} bytes), so "
@@ -32,11 +34,13 @@ def check_path(path: Path, group: str = "", *, advice: str) -> None:
 
 
 def listen_at(path: Path, group: str = "", *, mode: int = 0o660) -> socket.socket:
-    """0660: `group` may use it, or whose group this process is in. What a killed process left there
-    is replaced. Not blocking. Raises OSError."""
+    """Return a non-blocking unix listening socket, replacing any stale socket file.
+
+    The file belongs to `group`, or by default to the group of this process.
+    """
     if not path.parent.exists():
         path.parent.mkdir(parents=True)
-        # Whatever root's umask is: the socket itself says who may come.
+        # Override the umask, because the socket's own mode controls access.
         path.parent.chmod(0o755)
     path.unlink(missing_ok=True)
     listening = socket.socket(socket.AF_UNIX)
@@ -55,20 +59,20 @@ def listen_at(path: Path, group: str = "", *, mode: int = 0o660) -> socket.socke
 
 
 def is_listening(path: Path) -> bool:
-    """Whether somebody listens there. Blocking, for a moment."""
+    """Return True if a process is listening on the unix socket."""
     with socket.socket(socket.AF_UNIX) as probe:
         probe.setblocking(False)
         try:
             probe.connect(str(path))
         except BlockingIOError:
-            return True  # its backlog is full
+            return True  # the listener's backlog is full
         except OSError:
             return False
         return True
 
 
 def _group_id(name: str) -> int:
-    """-1, which chown takes for "as it is", without a name."""
+    """Return a group's id. For an empty name return -1, which makes chown keep the group."""
     if not name:
         return -1
     try:

@@ -1,4 +1,4 @@
-"""Whoever is attached to a task that no node ever had."""
+"""Tests for attaching to a task that was never assigned to a node."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 
 class Broker:
-    """Looks for the task's agent, and takes a moment to give that up."""
+    """A fake broker that searches for the task's agent and is slow to cancel."""
 
     given_up = False
 

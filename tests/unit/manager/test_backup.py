@@ -1,4 +1,4 @@
-"""Backups: the whole store or one clear line, whatever happened to the file."""
+"""Tests that a backup is either restored completely or rejected with a clear error."""
 
 import random
 import re
@@ -16,7 +16,7 @@ PASSPHRASE = "correct horse battery"
 
 @pytest.fixture(autouse=True)
 def quick(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The cost is in the file; here it is the least that scrypt takes."""
+    """Use cheap scrypt parameters to keep the tests fast."""
     monkeypatch.setattr(backup, "_SCRYPT", (4, 1, 1))
 
 
@@ -69,7 +69,7 @@ def test_two_backups_share_no_key(store: Store) -> None:
 def test_each_wrong_byte_is_found(store: Store) -> None:
     data = written(store)
     rng = random.Random(5)
-    # Few: each is a password's key derived anew.
+    # Test only a few positions, because each one derives the key again.
     anywhere = (rng.randrange(len(data)) for _ in range(15))
     places = {*range(20), *range(20, 60, 5), len(data) - 1, *anywhere}
     for place in places:

@@ -1,4 +1,4 @@
-"""Many calls on one stream, and what a follower passes on that way: none suffers for another."""
+"""Tests that calls which share one stream to the leader don't affect each other."""
 
 import asyncio
 from collections import Counter
@@ -25,11 +25,11 @@ from swarm.manager.manager import Unavailable
 
 
 class Leader(ControlServicer):
-    """Answers all but what is called "never"."""
+    """A fake leader that answers every request except those for the name "never"."""
 
     def __init__(self) -> None:
         self.turn = 0
-        # How many calls began in each turn of the loop.
+        # Counts the calls that started in each iteration of the event loop.
         self.begun: Counter[int] = Counter()
         self.given_up = asyncio.Event()
 
@@ -47,7 +47,7 @@ class Leader(ControlServicer):
 
 
 class Ended(ControlServicer):
-    """Ends its streams with a status when they have brought something."""
+    """A fake manager that ends each stream with a given status after the first message."""
 
     def __init__(self, code: grpc.StatusCode) -> None:
         self._code = code
@@ -65,7 +65,7 @@ Serve = Callable[[object], Awaitable[str]]
 
 @pytest.fixture
 async def serve(tmp_path: Path) -> AsyncIterator[Serve]:
-    """Gives the address of a manager with this control API."""
+    """Yield a function that serves a control API and returns its address."""
     servers: list[grpc.aio.Server] = []
 
     async def start(servicer: object) -> str:
@@ -100,7 +100,7 @@ async def test_what_is_too_large_is_refused_without_its_neighbours(serve: Serve)
         calls = CallStream(channel)
         leader = ControlStub(calls)  # type: ignore[arg-type]
         asked: list[Awaitable[object]] = [leader.GetService(get()) for _ in range(20)]
-        # More than a manager takes, and more than it may answer.
+        # One request and one response exceed the message size limit.
         asked.append(leader.GetService(get("x" * (5 << 20))))
         asked.append(leader.GetImage(api.GetImageRequest()))
         asked += [leader.GetService(get()) for _ in range(20)]
@@ -112,7 +112,7 @@ async def test_what_is_too_large_is_refused_without_its_neighbours(serve: Serve)
 
 
 class AtOnce(ControlServicer):
-    """Answers when it has been asked so often, in one message."""
+    """A fake manager that waits for `count` calls and answers them all in one message."""
 
     def __init__(self, count: int) -> None:
         self._count = count
@@ -181,14 +181,14 @@ async def test_a_message_that_can_not_be_read_ends_the_stream(serve: Serve) -> N
 async def test_only_rejected_stream_passes_its_status_to_calls(
     serve: Serve, ended: grpc.StatusCode, said: grpc.StatusCode
 ) -> None:
-    """Of others it is not known whether they were done: they may be asked again."""
+    """If a broken stream leaves a call's outcome unknown, the call must be retryable."""
     async with grpc.aio.insecure_channel(await serve(Ended(ended))) as channel:
         leader = ControlStub(CallStream(channel))  # type: ignore[arg-type]
         assert await codes_of([leader.GetService(get()) for _ in range(3)]) == [said] * 3
 
 
 class Hung:
-    """A channel whose manager takes nothing until it is `awake`."""
+    """A fake channel that accepts no data until `awake` is set."""
 
     def __init__(self) -> None:
         self.is_asked = asyncio.Event()
@@ -208,8 +208,7 @@ class Hung:
         await asyncio.Event().wait()
         yield api.CallAnswerBatch()
 
-    def cancel(self) -> None:
-        """There is nothing to end."""
+    def cancel(self) -> None: ...
 
 
 async def test_abandoned_calls_are_not_sent_to_resumed_manager() -> None:
@@ -230,12 +229,12 @@ async def test_abandoned_calls_are_not_sent_to_resumed_manager() -> None:
 
 
 class Follower:
-    """What passing on takes of a manager, and the connections that it opened."""
+    """A fake follower that forwards requests and records the channels that it opens."""
 
     def __init__(self, leader: str) -> None:
         self.core = SimpleNamespace(is_leader_ready=False, leader=2, raft_id=1)
         self.is_open: dict[grpc.aio.Channel, bool] = {}
-        # Those it has passed a request on to; 2 leads from the first on.
+        # Records the leaders that got a request. Manager 2 takes over after the first request.
         self.leaders: asyncio.Queue[int] = asyncio.Queue()
         self.forwarding = Forwarding(cast("Any", self), self._open)
         self._address = leader
@@ -278,7 +277,7 @@ async def test_hung_leader_is_dropped_on_simultaneous_election(
     follower = Follower(await serve(ControlWithCalls(Leader(), check_nothing)))
     follower.core.leader = 3
     asking = asyncio.create_task(follower.ask("never"))
-    async with asyncio.timeout(4):  # less than a call may take
+    async with asyncio.timeout(4):  # shorter than the timeout of a forwarded call
         assert [await follower.leaders.get() for _ in range(2)] == [3, 2]
     asking.cancel()
     await asyncio.gather(asking, return_exceptions=True)

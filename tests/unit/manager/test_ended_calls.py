@@ -1,4 +1,4 @@
-"""Calls that end because their server does, or their caller is gone: no defect, and not logged."""
+"""Tests that calls ended by a shutdown or a disconnect aren't logged as errors."""
 
 import logging
 

@@ -1,4 +1,4 @@
-"""What a manager says when it ends because it must not go on."""
+"""Tests for the message with which a manager exits after a fatal error."""
 
 import asyncio
 from types import SimpleNamespace
@@ -12,7 +12,7 @@ from swarm.manager.manager import Manager
 
 
 async def test_log_of_newer_swarmd_is_not_an_internal_error() -> None:
-    """As where an update was taken back before a snapshot was saved."""
+    """This happens if swarmd is downgraded before a snapshot was saved."""
 
     def handle_all(*_: object) -> None:
         raise UnknownOperation("log entry 7: update swarmd on this node")

@@ -1,4 +1,4 @@
-"""What is asked of all nodes about their images."""
+"""Tests for the image requests that a manager sends to all nodes."""
 
 from __future__ import annotations
 

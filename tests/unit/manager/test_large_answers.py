@@ -1,4 +1,4 @@
-"""Answers about thousands of tasks, services or nodes leave Raft its turns."""
+"""Tests that listing thousands of objects doesn't block Raft's event loop."""
 
 from __future__ import annotations
 
@@ -72,7 +72,7 @@ async def test_service_list_yields_and_skips_removed_services(
 
 
 async def test_node_list_yields_and_omits_images(manager: Any) -> None:
-    """Of 10,000 nodes with 50 images each they would be more than a message takes."""
+    """With 10,000 nodes of 50 images each, the response would exceed the message size limit."""
     nodes = [api.Node(id=f"n{number}") for number in range(2000)]
     for node in nodes:
         node.description.hostname = node.id

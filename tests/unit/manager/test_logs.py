@@ -1,4 +1,4 @@
-"""Logs that come faster than anybody reads them."""
+"""Tests for log streaming with readers that are slower than the agents."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def broker_with(session: AgentSession) -> LogBroker:
 
 
 def lines_of(log: dict[str, int], asked: api.LogSubscription) -> list[api.LogLine]:
-    """As an agent reads them: `log` has so many lines of each task."""
+    """Return the lines that an agent would send. `log` maps task ids to line counts."""
     return [
         api.LogLine(task_id=task_id, timestamp_ns=number, data=bytes(1000))
         for task_id in asked.task_ids
@@ -48,7 +48,7 @@ async def test_slow_reader_gets_all_lines_with_bounded_buffer(
     most = 0
 
     async def agent() -> None:
-        """Sends as fast as it can, also for a moment after it was told to stop."""
+        """Send logs at full speed, and continue briefly after being unsubscribed."""
         nonlocal most
         while (message := await session.outgoing.get()) is not None:
             if message.HasField("log_subscription"):
@@ -115,7 +115,7 @@ async def _all_of(batches: AsyncIterator[api.LogBatch]) -> None:
 async def test_quiet_task_loses_no_lines_while_reader_lags(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Nothing of before was asked for; what came since is wanted, though none of it was sent."""
+    """With --tail 0, a paused subscription must still deliver the lines written since its start."""
     monkeypatch.setattr(logs, "_WAITING_BYTES_MAX", 5_000)
     session = AgentSession("s1", "n1", asyncio.Queue())
     broker = broker_with(session)
@@ -189,7 +189,7 @@ async def test_lagging_manager_catches_up_before_task_lookup() -> None:
 async def test_a_reader_who_goes_away_is_waited_for_by_nobody(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """More managers have lines for them than wait for their turn."""
+    """More managers have lines to deliver than the reader's queue can hold."""
     monkeypatch.setattr(logs, "_QUEUE_MAX", 2)
     manager = SimpleNamespace(
         core=SimpleNamespace(raft_id=0),

@@ -1,4 +1,4 @@
-"""An error that is longer than gRPC takes is said all the same."""
+"""Tests that an error message above gRPC's size limit still reaches the client."""
 
 from typing import Any
 
@@ -24,7 +24,7 @@ class Dispatcher(DispatcherServicer):
 @pytest.mark.parametrize("letter", ["a", "é", "%", "\N{SNOWMAN}"])
 async def test_the_beginning_of_a_long_error_is_said(letter: str) -> None:
     async def check(context: Any, method: str) -> None:
-        """All may call."""
+        """Allow every caller."""
 
     server = grpc.aio.server(interceptors=[Interceptor(check)])
     add_DispatcherServicer_to_server(Dispatcher(), server)

@@ -1,4 +1,4 @@
-"""What a manager that does not lead answers of nodes."""
+"""Tests for node queries on a manager that isn't the leader."""
 
 from __future__ import annotations
 
@@ -12,12 +12,12 @@ if TYPE_CHECKING:
     from swarm.manager.api.forwarding import Forwarding
     from swarm.manager.manager import Manager
 
-# By raft id: this manager, the leader, and a third; w1 is none.
+# Maps raft ids to node ids. m1 is the manager under test, and m2 is the leader.
 MANAGERS = {1: "m1", 2: "m2", 3: "m3"}
 
 
 class Leader:
-    """It gets what is passed on."""
+    """A fake leader that receives forwarded requests."""
 
     def __init__(self) -> None:
         self.asked: list[str] = []

@@ -1,4 +1,4 @@
-"""Who is shown as reachable, and counted where a manager is demoted."""
+"""Tests for which managers the leader reports as reachable."""
 
 import asyncio
 from types import SimpleNamespace
@@ -11,8 +11,7 @@ from swarm.manager.manager import Manager
 
 
 async def test_a_manager_that_was_heard_a_moment_ago_is_reachable() -> None:
-    """Of those that are to be asked again, Raft says that they are lost until they answer: that
-    takes several ticks where they are far away, or are asked at every third."""
+    """Raft marks peers as inactive at each quorum check, and replies can take several ticks."""
     ticked = asyncio.Event()
     consensus = SimpleNamespace(timing=Timing(heartbeat_ticks=2, election_ticks=3))
     core = SimpleNamespace(

@@ -1,4 +1,4 @@
-"""What becomes of a snapshot that a leader sends, on this manager's disk."""
+"""Tests for storing a snapshot that the leader sends."""
 
 import asyncio
 import threading
@@ -30,13 +30,13 @@ def caller(_: object) -> SimpleNamespace:
 
 
 def introduced(*_: object) -> None:
-    """Nobody is to be answered."""
+    """Ignore the address that a peer announces."""
 
 
 async def test_discarded_snapshot_closes_after_pending_write(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Its descriptor may be another file's a moment later, and that one the log's."""
+    """If the snapshot were closed during a write, the log could reuse its file descriptor."""
     disk = RaftDisk.open(tmp_path).disk
     writing, go_on, done = threading.Event(), threading.Event(), list[str]()
     discard = SnapshotWriter.discard

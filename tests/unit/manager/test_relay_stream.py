@@ -1,4 +1,4 @@
-"""What a follower tells the leader, where the leader is not there."""
+"""Tests for a follower's relay stream while the leader is unreachable."""
 
 import asyncio
 from collections.abc import AsyncIterator

@@ -1,4 +1,4 @@
-"""What many agents are told alike is serialised once, and goes through gRPC as it is."""
+"""Tests that already serialised messages pass through gRPC unchanged."""
 
 from collections.abc import AsyncIterator
 from typing import Any
@@ -28,7 +28,7 @@ class Dispatcher(DispatcherServicer):
 
 async def test_an_agent_reads_one_message_of_both_parts() -> None:
     async def check(context: Any, method: str) -> None:
-        """All may call."""
+        """Allow every caller."""
 
     server = grpc.aio.server(interceptors=[Interceptor(check)])
     add_DispatcherServicer_to_server(Dispatcher(), server)

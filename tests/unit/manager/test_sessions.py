@@ -1,4 +1,4 @@
-"""A manager's sessions with agents, without a core."""
+"""Tests for the manager's bookkeeping of agent sessions."""
 
 from types import SimpleNamespace
 from typing import Any, cast
@@ -9,7 +9,7 @@ from swarm.manager.manager import Manager
 
 
 class NodeId(str):
-    """Counts how often one is compared."""
+    """A node id that counts how often it is compared."""
 
     __slots__ = ()
     compared = 0

@@ -1,4 +1,4 @@
-"""Snapshots: whole and durable, or not there."""
+"""Tests that snapshots are written atomically and that damage is detected."""
 
 import errno
 import io
@@ -74,7 +74,7 @@ def test_the_newest_comes_first_and_old_ones_are_pruned(snapshots: Snapshots) ->
 def test_one_that_is_pruned_while_they_are_listed_is_none(
     tmp_path: Path, encrypter: Encrypter
 ) -> None:
-    """The log's thread lists them while another one saves the next."""
+    """The log's thread may list snapshots while another thread saves and prunes them."""
 
     def names(folder: Path) -> list[str]:
         found = [path.name for path in folder.iterdir()]
@@ -132,12 +132,12 @@ def test_what_is_not_committed_is_not_there(tmp_path: Path, encrypter: Encrypter
     snapshots = Snapshots(tmp_path, encrypter)
     with snapshots.open_writer(5, 1, GROUP) as writer:
         writer.write(b"abc")
-        # Two at once, at the same index, do not disturb each other.
+        # Two concurrent snapshots at the same index don't interfere with each other.
         snapshots.save(5, 1, GROUP, [b"whole"])
     assert content(snapshots, 5) == [b"whole"]
     with pytest.raises(ValueError, match="committed or discarded"):
         writer.write(b"more")
-    # A process that died in the middle leaves a file beside, which the next one removes.
+    # A crash leaves a temporary file, which the next start removes.
     abandoned = snapshots.open_writer(6, 1, GROUP)
     assert len(list(tmp_path.iterdir())) == 2
     newest = Snapshots(tmp_path, encrypter).find_newest()
@@ -152,7 +152,7 @@ def test_a_chunk_that_is_too_large_is_refused(snapshots: Snapshots) -> None:
         writer.write(bytes((4 << 20) + 1))
 
 
-# --- damage -------------------------------------------------------------------------------
+# Damaged snapshots
 
 
 def test_any_flipped_bit_is_found(snapshots: Snapshots) -> None:
@@ -162,7 +162,8 @@ def test_any_flipped_bit_is_found(snapshots: Snapshots) -> None:
         damaged = bytearray(whole)
         damaged[position] ^= 1 << position % 8
         path.write_bytes(damaged)
-        # A flipped bit in a key id looks like another key: nothing may be set aside then.
+        # A flipped bit in the key id looks like a wrong key, so the file must not be marked as
+        # broken.
         with pytest.raises((CorruptFileError, WrongKeyError)):
             snapshots.find_newest()
         assert path.exists()
@@ -200,7 +201,7 @@ def test_a_missing_or_exchanged_chunk_is_found(snapshots: Snapshots) -> None:
 
 
 def test_a_trailer_that_does_not_fit_is_found(snapshots: Snapshots) -> None:
-    """What a writer with a fault would leave: all sealed well, but not what was meant."""
+    """A buggy writer could produce correctly encrypted frames with the wrong content."""
     writer = snapshots.open_writer(9, 1, GROUP)
     writer.write(b"one")
     writer.checksum ^= 1
@@ -224,7 +225,7 @@ def test_a_chunk_of_another_snapshot_is_found(snapshots: Snapshots) -> None:
     new.write_bytes(new.read_bytes()[:16] + subject + chunk + trailer)
     with snapshots.open_reader(9) as reader, pytest.raises(CorruptFileError, match="moved"):
         list(reader)
-    # And under another name, a whole snapshot is none.
+    # An intact snapshot is rejected if it has another snapshot's file name.
     new.write_bytes(old.read_bytes())
     with pytest.raises(CorruptFileError):
         snapshots.open_reader(9)
@@ -242,7 +243,7 @@ def test_an_older_snapshot_stands_in_for_a_damaged_one(snapshots: Snapshots) -> 
     snapshots.set_aside()
     assert [info.index for info in snapshots.list()] == [8]
     assert path.with_suffix(".broken").exists()
-    # It is kept for whoever wants to look at it until there are two good ones again.
+    # The broken file is kept for inspection until there are two good snapshots again.
     snapshots.prune()
     assert path.with_suffix(".broken").exists()
     snapshots.save(10, 1, GROUP, [b"next"])
@@ -260,7 +261,7 @@ def test_another_key_is_named_and_nothing_is_set_aside(
     assert path.exists()
 
 
-# --- a failing disk -----------------------------------------------------------------------
+# Disk failures
 
 
 def test_a_full_disk_discards_the_snapshot_only(tmp_path: Path, encrypter: Encrypter) -> None:
@@ -307,7 +308,7 @@ def test_required_snapshot_survives_transient_read_error(
     state = Store().snapshot(0, 0, GROUP).serialised
     snapshots = Snapshots(tmp_path / "snapshots", encrypter)
     _, newest = (snapshots.save(index, 1, GROUP, state()) for index in (1, 2))
-    # As after a leader's snapshot: the log begins there.
+    # The log starts at the snapshot, as it does after the leader has sent one.
     log, _, _ = Wal.open(tmp_path / "wal", encrypter, snapshot_index=2, snapshot_term=1)
     log.close()
     with pytest.raises(CorruptFileError):
@@ -352,6 +353,6 @@ def test_a_snapshot_is_synced_before_it_has_its_name(tmp_path: Path, encrypter: 
         os.fsync(fd)
 
     snapshots = Snapshots(tmp_path, encrypter, disk=Disk(fsync=fsync))
-    seen.clear()  # what is there at the start is made durable first
+    seen.clear()  # ignore the folder sync at startup
     snapshots.save(1, 1, GROUP, [b"abc"])
     assert seen == [("file", 0), ("folder", 1)]

@@ -1,4 +1,4 @@
-"""`Stats`: whose usage a reference asks for as tasks come and go, and how nodes are asked."""
+"""Tests for how the Stats call selects tasks and polls their nodes."""
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Sequence
@@ -15,7 +15,7 @@ from swarm.manager.usage import Usages
 
 
 class Channel:
-    """To a node with one task."""
+    """A fake channel to a node that runs one task."""
 
     def __init__(self, address: str, node_id: str) -> None:
         pass
@@ -32,7 +32,7 @@ class Channel:
 
 
 async def test_thousands_of_nodes_are_asked_in_turns() -> None:
-    """To open a channel to each at once would hold Raft up."""
+    """Opening channels to all nodes at the same time would block Raft."""
     opened = 0
 
     def open_channel(address: str, node_id: str) -> Any:
@@ -66,7 +66,7 @@ class Running:
 async def test_a_replica_is_followed_while_the_next_task_takes_over(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """With --update-order start-first there are two of web.1 for a moment."""
+    """With --update-order start-first, two tasks are briefly named web.1."""
     store = Draft(Store())
 
     def run(task_id: str) -> None:

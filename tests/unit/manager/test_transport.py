@@ -1,4 +1,4 @@
-"""The connections between managers, over a socket."""
+"""Tests for the Raft transport between managers, over a real socket."""
 
 import asyncio
 from collections.abc import AsyncIterator, Iterator
@@ -15,7 +15,7 @@ from swarm.manager.transport import Outbox, Transport, next_pause_s
 
 
 class Peer(RaftServicer):
-    """Takes a snapshot once it `may_take` it."""
+    """A fake peer that accepts a snapshot once `may_take` is set."""
 
     def __init__(self) -> None:
         self.streams: asyncio.Queue[None] = asyncio.Queue()
@@ -54,7 +54,7 @@ async def peer(tmp_path: Path) -> AsyncIterator[tuple[Peer, str]]:
 
 @pytest.fixture
 async def transport(peer: tuple[Peer, str]) -> AsyncIterator[Transport]:
-    """To the peer, whose raft id is 2."""
+    """Yield a transport that is connected to the fake peer with raft id 2."""
     transport = Transport(
         1, "", lambda: 1, grpc.aio.insecure_channel, lambda _: None, lambda *_: None
     )
@@ -63,7 +63,7 @@ async def transport(peer: tuple[Peer, str]) -> AsyncIterator[Transport]:
     await transport.close()
 
 
-# Raft sends a follower nothing until it hears what became of the snapshot.
+# Raft stops replicating to a follower until the outcome of its snapshot is reported.
 
 
 async def test_a_snapshot_goes_on_when_the_certificate_is_renewed(
@@ -100,7 +100,7 @@ async def test_a_snapshot_that_is_refused_is_not_delivered(
 
 
 def test_backoff_resets_after_long_lived_stream() -> None:
-    """However often it was in vain before: a second's silence is an election."""
+    """Old failures must not slow a reconnect, because one second of silence starts an election."""
     pause_s, pauses = 0.0, list[float]()
     for lived_s in (0.01, 0.01, 0.01, 0.01, 0.01, 0.01, 3600, 0.01):
         pauses.append(pause_s := next_pause_s(pause_s, lived_s))
@@ -110,8 +110,10 @@ def test_backoff_resets_after_long_lived_stream() -> None:
 async def test_commit_batching_delay_starts_at_each_commit(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """And not from when an earlier one was, that had company: with a write every four
-    milliseconds each would go by itself, and be answered."""
+    """Each empty append gets its own batching delay.
+
+    If it reused an earlier timer, a write every 4 ms would cause many separate messages.
+    """
     timers = list[asyncio.TimerHandle]()
     loop = asyncio.get_running_loop()
     call_later = loop.call_later
@@ -131,7 +133,7 @@ async def test_commit_batching_delay_starts_at_each_commit(
 
 
 async def test_message_larger_than_the_outbox_goes_out() -> None:
-    """One that is dropped is sent again, dropped again, and no entry behind it ever commits."""
+    """If a large entry were always dropped, no later entry could ever be committed."""
     outbox = Outbox()
     assert outbox.put(api.Message(entries=[api.Entry(index=1, data=bytes(20 << 20))]))
     assert not outbox.put(api.Message(entries=[api.Entry(index=2)])), "too much waits"

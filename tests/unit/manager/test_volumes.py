@@ -1,4 +1,4 @@
-"""What a manager asks nodes to remove, once it has looked at what services name."""
+"""Tests that a manager removes only volumes that no service uses."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ NOTHING = cast("Any", None)
 
 
 class Nodes:
-    """One answers, and has two volumes."""
+    """Fake nodes, of which one answers and has two volumes."""
 
     def __init__(self) -> None:
         self.asked: list[Mapping[str, Sequence[str]]] = []
@@ -42,7 +42,7 @@ def nodes() -> Nodes:
 
 @pytest.fixture
 def methods(nodes: Nodes, monkeypatch: pytest.MonkeyPatch) -> VolumeMethods:
-    """Of a cluster with a service that names "rows", scaled to none."""
+    """Return the volume API of a cluster in which a service with 0 replicas mounts "rows"."""
     store = Draft(Store())
     for key in ("n1", "n2"):
         store.create(api.Node(id=key, description=api.NodeDescription(hostname=f"host-{key}")))
@@ -90,7 +90,7 @@ async def test_where_one_is_in_use_none_goes(methods: VolumeMethods, nodes: Node
 async def test_node_reached_late_is_not_asked_to_remove_volumes(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """By then a service may name what was free."""
+    """A delayed removal is skipped, because a service may have started to use the volume."""
 
     class Busy:
         def addresses(self) -> dict[str, str]:

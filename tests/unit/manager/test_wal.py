@@ -1,4 +1,4 @@
-"""The log: what is synced comes back, and what is replaced does not."""
+"""Tests that the write-ahead log returns synced entries and drops overwritten ones."""
 
 import os
 from collections.abc import Iterator
@@ -169,7 +169,7 @@ def test_overwriting_across_segments(opened: Wal, encrypter: Encrypter) -> None:
         entries(1, 29, size=1000) + entries(30, 31, term=2) + entries(32, 120, term=2, size=1000)
     )
     assert found == expected
-    # With a snapshot inside the overwritten part, and one at the border of a segment.
+    # Try snapshots inside the overwritten range and at a segment boundary.
     for index in (29, 31, 50, 110):
         wal, _, found = reopen(wal, encrypter, index, expected[index - 1].term)
         assert found == expected[index:]
@@ -181,7 +181,7 @@ def test_entries_up_to_the_snapshot_are_left_out(opened: Wal, encrypter: Encrypt
     opened.sync()
     wal, hard_state, found = reopen(opened, encrypter, 8, 1)
     assert found == entries(9, 10)
-    # Whatever a snapshot holds is committed.
+    # All entries in a snapshot count as committed.
     assert hard_state.commit == 8
     wal.close()
 
@@ -217,8 +217,7 @@ def test_segments_below_the_snapshot_are_not_read(opened: Wal, encrypter: Encryp
 
 
 def test_small_records_fill_a_segment_by_their_number(tmp_path: Path, encrypter: Encrypter) -> None:
-    """A start reads no more than so many records below the snapshot, and full segments take no
-    more of the disk than they hold."""
+    """The record limit bounds the startup time, and closed segments free their unused space."""
     wal, _, _ = Wal.open(tmp_path / "wal", encrypter, segment_bytes=SEGMENT, segment_records=10)
     for index in range(1, 31):
         wal.append(None, entries(index, index))
@@ -228,7 +227,7 @@ def test_small_records_fill_a_segment_by_their_number(tmp_path: Path, encrypter:
             wal, _, _ = Wal.open(
                 tmp_path / "wal", encrypter, segment_bytes=SEGMENT, segment_records=10
             )
-    # The first record of each says which segment it is.
+    # The first record of each segment is its header.
     assert [int(name[17:33], 16) for name in segments(wal)] == [1, 10, 19, 28]
     *full, last = sorted((tmp_path / "wal").glob("*.wal"))
     assert all(path.stat().st_size < 10 * 512 for path in full)
@@ -317,7 +316,7 @@ def test_nothing_is_readable_without_the_key(opened: Wal) -> None:
 def test_open_syncs_recovered_records_before_using_them(
     tmp_path: Path, encrypter: Encrypter
 ) -> None:
-    """A failed fsync leaves its pages in the kernel's cache, and clean: read, and never written."""
+    """After a failed fsync, pages stay readable in the cache but are never written to disk."""
     log, _, _ = Wal.open(tmp_path, encrypter)
     log.append(api.HardState(term=1, commit=1), [api.Entry(index=1, term=1, data=b"x" * 2000)])
     log.close()

@@ -1,4 +1,4 @@
-"""What disks and crashes do to the log, and what must hold then (raft-faults 4, 6 to 10)."""
+"""Tests for the write-ahead log under crashes, corruption and disk failures."""
 
 import errno
 import io
@@ -30,7 +30,7 @@ def entry(index: int, size: int = 40) -> api.Entry:
 
 
 def write_log(folder: Path, encrypter: Encrypter, sizes: list[int]) -> list[tuple[Path, int, int]]:
-    """A log with a record for each size; returns each record's file, start and end."""
+    """Write one record per size, and return the file, start and end of each."""
     wal, _, _ = Wal.open(folder, encrypter, segment_bytes=SEGMENT)
     places: list[tuple[Path, int, int]] = []
     for index, size in enumerate(sizes, 1):
@@ -46,14 +46,14 @@ def write_log(folder: Path, encrypter: Encrypter, sizes: list[int]) -> list[tupl
 
 
 def places_header_end(wal: Wal) -> int:
-    """Where the first batch of the newest segment begins."""
+    """Return the offset of the first batch in the newest segment."""
     data = wal._open.path.read_bytes()
     length = int.from_bytes(data[4:8], "little")
     return len(encode_record(1, 1, bytes(length)))
 
 
 def opens(folder: Path, encrypter: Encrypter) -> list[int]:
-    """The indexes found; then one more entry is written, and has to be found again."""
+    """Open the log, check that it accepts a new entry, and return the indexes it had."""
     wal, hard_state, found = Wal.open(folder, encrypter, segment_bytes=SEGMENT)
     assert hard_state.commit <= len(found)
     indexes = [each.index for each in found]
@@ -68,8 +68,10 @@ def opens(folder: Path, encrypter: Encrypter) -> list[int]:
 
 
 def cuts(start: int, end: int) -> list[int]:
-    """Every byte near the record's ends and at sectors' borders, and some in between: each is a
-    log of its own, opened twice with its fsyncs."""
+    """Return offsets at which to tear a record, mostly near its ends and sector boundaries.
+
+    Testing every offset would need too many fsyncs.
+    """
 
     def near(at: int) -> bool:
         return at - start < 48 or end - at < 48 or at % 512 in (0, 1, 511) or at % 13 == 0
@@ -77,7 +79,7 @@ def cuts(start: int, end: int) -> list[int]:
     return [at for at in range(start, end) if near(at)]
 
 
-# --- torn ends ----------------------------------------------------------------------------
+# Torn writes
 
 
 @pytest.mark.parametrize("size", [0, 40, 700])
@@ -107,7 +109,7 @@ def test_a_last_record_that_ends_in_zeros_at_any_byte_is_dropped(
             assert opens(tmp_path, encrypter) == [1, 2], f"cut at {cut - start}"
         except CorruptFileError:
             refused += 1
-    # A ciphertext that happens to end in a zero byte before the cut is all that may be refused.
+    # No torn record may be reported as corruption.
     assert refused == 0
 
 
@@ -141,7 +143,7 @@ def test_a_torn_end_is_cut_for_good(tmp_path: Path, encrypter: Encrypter) -> Non
 def test_a_replaced_entry_is_never_taken_for_the_committed_one(
     tmp_path: Path, encrypter: Encrypter, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """All of it is written at once, in several records, and a crash leaves the first."""
+    """One sync writes several records, and only the first survives the crash."""
     monkeypatch.setattr(wal_module, "_BATCH_BYTES", 1000)
     disk = FailingOnce(os.fdatasync)
     wal, _, _ = Wal.open(tmp_path, encrypter, segment_bytes=SEGMENT, disk=Disk(fdatasync=disk))
@@ -166,7 +168,7 @@ def test_a_replaced_entry_is_never_taken_for_the_committed_one(
     assert found[1] == newer[0]
 
 
-# --- damage -------------------------------------------------------------------------------
+# Corruption
 
 
 def test_a_flipped_bit_anywhere_is_refused(tmp_path: Path, encrypter: Encrypter) -> None:
@@ -241,7 +243,7 @@ def test_a_lost_end_of_committed_entries_is_refused(tmp_path: Path, encrypter: E
     wal, _, _ = Wal.open(tmp_path, encrypter, segment_bytes=SEGMENT)
     wal.append(None, [entry(1), entry(2)])
     wal.sync()
-    # As if an earlier swarmd had lost entries: nothing that append() accepts writes this.
+    # Simulate a log with lost entries, which append() would never write.
     wal._synced_index = wal.last_index = 9
     wal.append(api.HardState(term=1, commit=9), [])
     wal.close()
@@ -262,7 +264,7 @@ def test_a_newer_format_is_refused_by_name(tmp_path: Path, encrypter: Encrypter)
         Wal.open(tmp_path, encrypter, segment_bytes=SEGMENT)
 
 
-# --- a failing disk -----------------------------------------------------------------------
+# Disk failures
 
 
 class FailingOnce:
@@ -294,7 +296,7 @@ def test_a_failed_write_or_sync_is_never_tried_again(
     wal.append(None, [entry(2)])
     with pytest.raises(FatalDiskError, match="Input/output error"):
         wal.sync()
-    # The disk would do it now; the log must not.
+    # The log must keep refusing writes although the disk works again.
     for action in (
         wal.sync,
         wal.reserve_segment,
@@ -324,7 +326,7 @@ def test_a_failed_fsync_of_the_folder_is_fatal(tmp_path: Path, encrypter: Encryp
 def test_a_new_segment_is_synced_before_it_has_its_name(
     tmp_path: Path, encrypter: Encrypter
 ) -> None:
-    """fdatasync(header), rename, fsync(folder): in this order, by what each call can see."""
+    """A new segment's header is synced first, then it is renamed, then its folder is synced."""
     seen: list[tuple[str, int]] = []
 
     def named() -> int:
@@ -352,7 +354,7 @@ def test_a_new_segment_is_synced_before_it_has_its_name(
 
 
 def test_a_sector_that_cannot_be_read_has_a_way_out(tmp_path: Path, encrypter: Encrypter) -> None:
-    """Starting again does not bring it back."""
+    """A restart doesn't fix a bad sector, so the error must explain how to recover."""
 
     class BadSector(io.BytesIO):
         def read(self, size: int | None = -1, /) -> bytes:
@@ -363,12 +365,12 @@ def test_a_sector_that_cannot_be_read_has_a_way_out(tmp_path: Path, encrypter: E
         Wal.open(tmp_path, encrypter, disk=Disk(reader=lambda _: BadSector()))
 
 
-# --- a full disk --------------------------------------------------------------------------
+# Full disks
 
 
 @pytest.fixture
 def file_size_limit() -> Iterator[Callable[[int], None]]:
-    """Sets the size that files may grow to: a full disk that needs no root."""
+    """Yield a function that limits file sizes, to simulate a full disk without root."""
     _, hard = resource.getrlimit(resource.RLIMIT_FSIZE)
 
     def limit(size: int) -> None:
@@ -385,7 +387,7 @@ def test_a_full_disk_shows_before_an_append_fails(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     wal, _, _ = Wal.open(tmp_path, encrypter, segment_bytes=SEGMENT)
-    # What is allocated already can be written; a file of a segment's size can't be made.
+    # Existing segments stay writable, but a new one can't be allocated.
     file_size_limit(SEGMENT - 8)
     index = 0
     while wal.has_room:
@@ -432,7 +434,6 @@ def test_full_segment_without_spare_keeps_appended_entries(
 
 
 def test_a_disk_without_inodes_is_a_full_one(tmp_path: Path, encrypter: Encrypter) -> None:
-    """There is space, and no file can be made."""
     full = FailingOnce(os.open, errno.ENOSPC)
     disk = Disk(open=cast("Any", full))
     wal, _, _ = Wal.open(tmp_path, encrypter, segment_bytes=SEGMENT, disk=disk)

@@ -1,4 +1,4 @@
-"""The log against a model: random appends, crashes, snapshots and compactions, from a seed."""
+"""Compares the log with a model under random appends, crashes, snapshots and compactions."""
 
 import random
 import shutil
@@ -14,7 +14,7 @@ SEGMENT = 8 << 10
 
 
 class Model:
-    """What a log has to hold, and the moves a Raft node makes."""
+    """Performs random operations on a log and tracks what it should contain."""
 
     def __init__(self, seed: int, folder: Path) -> None:
         self.random = random.Random(seed)
@@ -23,7 +23,7 @@ class Model:
         self.term = 1
         self.snapshot = (0, 0)
         self.kept_snapshot = (0, 0)
-        # Entries after the snapshot that is kept besides the newest.
+        # The expected entries after the second newest snapshot.
         self.log: list[api.Entry] = []
         self.hard_state = api.HardState()
         self.synced: tuple[list[api.Entry], api.HardState] = ([], api.HardState())
@@ -99,7 +99,7 @@ class Model:
         self.wal.compact(index)
 
     def crash(self) -> None:
-        """Lose what was not synced, or a part of it: the record may be torn at any sector."""
+        """Simulate a crash that loses some or all sectors of the unsynced record."""
         path, synced_end = self.wal._open.path, self.wal._open.offset
         before = path.read_bytes()
         shutil.rmtree(self.folder.with_name("crashed"), ignore_errors=True)

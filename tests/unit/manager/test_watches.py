@@ -1,4 +1,4 @@
-"""Watchers that don't take what they are told."""
+"""Tests for watchers that fall behind the store."""
 
 from types import SimpleNamespace
 from typing import Any, cast

@@ -1,4 +1,4 @@
-"""HOST, HOST:PORT and interface names."""
+"""Tests for parsing and resolving listen and advertise addresses."""
 
 import os
 import resource
@@ -90,7 +90,7 @@ def test_a_machine_with_ipv6_alone_is_known_by_that(monkeypatch: pytest.MonkeyPa
 
 
 def test_address_stays_local_without_free_descriptors() -> None:
-    """Else a manager that many connect to at once would look for another address."""
+    """A manager that runs out of file descriptors must not think that it has lost its address."""
     assert is_local_address("127.0.0.1")
     assert not is_local_address("203.0.113.7")
     before = resource.getrlimit(resource.RLIMIT_NOFILE)
@@ -106,7 +106,7 @@ def test_address_stays_local_without_free_descriptors() -> None:
 @pytest.mark.skipif(os.geteuid() != 0 or shutil.which("ip") is None, reason="root and namespaces")
 @pytest.mark.parametrize(("port", "found"), [("task", "127.0.0.1"), ("wire", "172.30.0.1")])
 def test_a_bridge_of_containers_is_no_way_to_other_machines(port: str, found: str) -> None:
-    """It has an address also while the machine's network is not there yet, or out."""
+    """A container bridge has an address even while the machine's real network is down."""
     script = f"""
         mount -t sysfs sysfs /sys
         ip link set lo up; ip link add br9 type bridge; ip addr add 172.30.0.1/24 dev br9

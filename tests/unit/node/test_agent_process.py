@@ -1,4 +1,4 @@
-"""The agent's keeper, without an agent."""
+"""Tests for supervising the agent process, without a real agent."""
 
 import asyncio
 import errno
@@ -15,7 +15,7 @@ from swarm.node.agent_process import AgentProcess
 async def test_agent_that_fails_to_spawn_is_retried(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """It may just have been killed for want of memory."""
+    """Starting the agent can fail temporarily, for example if memory is short."""
     tries: asyncio.Queue[int] = asyncio.Queue()
 
     async def no_room(*_: object, **__: object) -> None:

@@ -1,4 +1,4 @@
-"""Addresses that are configured anew, for a node that is in a swarm already."""
+"""Tests for changing the addresses of a node that is already in a cluster."""
 
 import asyncio
 from dataclasses import replace
@@ -57,7 +57,7 @@ def test_worker_advertises_config_unless_join_overrides(
 async def test_address_copied_from_config_is_dropped(
     config: NodeConfig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It was written down as if it had been asked for."""
+    """Earlier versions stored the configured address as if the user had requested it."""
     NodeIdentity(config).folder.save(StoredState("c1", "n1", advertise_addr="127.0.0.2"))
     node = Node(config)
     monkeypatch.setattr(NodeIdentity, "load_bundle", lambda _: None)
@@ -73,9 +73,9 @@ async def test_address_copied_from_config_is_dropped(
     [
         ("203.0.113.1", "127.0.0.3:3000", ("127.0.0.3", 3000)),
         ("gone0", "lo", ("127.0.0.1", 2377)),
-        # Others know a manager by it.
+        # The stored address wins, because other nodes know the manager by it.
         ("127.0.0.4:4000", "127.0.0.3:3000", ("127.0.0.4", 4000)),
-        # Not to the whole world because a network comes late at boot.
+        # A network that comes up late must not make the node listen on all addresses.
         ("203.0.113.1", "0.0.0.0", ("203.0.113.1", 2377)),
         ("203.0.113.1", "203.0.113.2", ("203.0.113.1", 2377)),
     ],
@@ -89,7 +89,7 @@ def test_lost_listen_address_falls_back_to_config(
 
 
 def test_lost_address_error_asks_for_a_local_one(config: NodeConfig) -> None:
-    """All addresses (0.0.0.0) are not taken for the lost one, and led back to the same error."""
+    """The error must not suggest 0.0.0.0, which would fail in the same way."""
     NodeIdentity(config).folder.save(StoredState("c1", "n1", listen_addr="203.0.113.1"))
     with pytest.raises(ListenError, match="Choose one of its addresses with --listen-addr"):
         check_ports_free(NodeIdentity(config).resolve_addresses())
@@ -98,7 +98,7 @@ def test_lost_address_error_asks_for_a_local_one(config: NodeConfig) -> None:
 async def test_a_new_cluster_is_made_where_the_manager_listens_by_now(
     config: NodeConfig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Of the address that the machine lost, nothing could be made."""
+    """A new cluster can't be forced on an address that the machine has lost."""
     forced: list[str] = []
 
     async def force(listen: str, _: str, at: Addresses) -> None:
@@ -116,7 +116,7 @@ async def test_a_new_cluster_is_made_where_the_manager_listens_by_now(
 async def test_worker_remembers_the_address_it_joined(
     config: NodeConfig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It may be in another network by now than when it was made."""
+    """A manager may have moved to another network since the cluster was created."""
 
     async def join_cluster(*_: object) -> tuple[NodeBundle, api.JoinClusterResponse]:
         managers = [api.ManagerAddress(address="203.0.113.1:2378")]

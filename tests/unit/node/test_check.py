@@ -1,4 +1,4 @@
-"""What `swarmd check` makes of facts, and how it says so."""
+"""Tests for the findings and output of `swarmd check`."""
 
 from __future__ import annotations
 
@@ -68,7 +68,7 @@ def run_check(*flags: str) -> subprocess.CompletedProcess[str]:
 
 
 def test_port_in_use_is_reported_with_its_holder(tmp_path: Path) -> None:
-    # On an address of its own: the next port, which a manager needs too, may be a connection's.
+    # Use a separate loopback address, because a manager also needs the next port to be free.
     address = f"127.84.{os.getpid() % 250}.1"
     with socket.create_server((address, 0)) as taken:
         port = taken.getsockname()[1]

@@ -1,4 +1,4 @@
-"""What a user is told of a manager that could not be joined."""
+"""Tests for the error messages of a failed join or certificate renewal."""
 
 from __future__ import annotations
 
@@ -64,7 +64,7 @@ def test_a_slow_manager_is_told_from_one_that_is_none(
 async def test_manager_error_wins_over_connection_error(
     monkeypatch: pytest.MonkeyPatch, last: str
 ) -> None:
-    """Where a node joined may be a forwarded port, with no manager's other one beside it."""
+    """The join address may be a forwarded port whose neighbouring port leads nowhere."""
 
     def manager(address: str) -> SimpleNamespace:
         async def refuse(*_: object, **__: object) -> None:
@@ -88,7 +88,7 @@ async def test_manager_error_wins_over_connection_error(
 
 
 def test_a_second_address_that_is_mistyped_does_not_undo_a_join() -> None:
-    """The first has answered, and the managers know the node."""
+    """The node has already joined through the first address."""
     said = [api.ManagerAddress(address="10.0.0.5:2378")]
     found = addresses_of(said, ["vip:3000", "10.0..6", "10.0.0.7:x"])
     assert found == ("10.0.0.5:2378", "vip:3001")
@@ -97,7 +97,7 @@ def test_a_second_address_that_is_mistyped_does_not_undo_a_join() -> None:
 async def test_a_manager_whose_clock_is_wrong_is_in_no_renewals_way(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """A node that is promoted or demoted needs another certificate at once."""
+    """A promoted or demoted node needs its new certificate immediately."""
     now = datetime.now(UTC)
     root, keys = create_root("c1", now=now), create_request()
     ahead = {"m1": timedelta(days=1), "m2": timedelta()}
@@ -131,7 +131,7 @@ async def test_a_manager_whose_clock_is_wrong_is_in_no_renewals_way(
 
 
 class JoinListener(JoinServicer):
-    """Lets everybody in, and answers with what they say of being a manager."""
+    """A fake join service that accepts every node and echoes its `cannot_manage` field."""
 
     def __init__(self, root: KeyPair) -> None:
         self.root = root
@@ -161,7 +161,7 @@ class JoinListener(JoinServicer):
 async def test_machine_with_wrong_clock_joins_or_is_told(
     monkeypatch: pytest.MonkeyPatch, ahead: timedelta, outcome: str
 ) -> None:
-    """The manager's certificate is a month old, so that TLS takes no offence at three hours."""
+    """The manager's certificate is a month old, so TLS accepts it despite three hours of skew."""
     now = datetime.now(UTC)
     root, keys = create_root("c1", now=now - timedelta(days=99)), create_request()
     certificate = issue_node_certificate(

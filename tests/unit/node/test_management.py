@@ -1,4 +1,4 @@
-"""A node's part among the managers, without managers."""
+"""Tests for starting and stopping a node's manager, without real peers."""
 
 import asyncio
 from pathlib import Path
@@ -41,7 +41,7 @@ class Role:
 async def test_manager_removed_with_full_disk_rejoins(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It may have been let go for no other reason."""
+    """A full disk may be the very reason why the manager was removed."""
     node = Node(NodeConfig(tmp_path, tmp_path / "sock", listen_addr="127.0.0.1"))
     node.membership.set_identity(StoredState("c1", "n1", raft_id=1), cast("Any", SimpleNamespace()))
     role = node._lifecycle.role = cast("Any", Role())
@@ -103,7 +103,7 @@ async def test_interrupted_recreation_without_log_gives_hint(
     await node._lifecycle.resume_manager()
     assert node._lifecycle.is_barred
     assert "This manager's log is missing from" in node.membership.problem
-    # Demoted and promoted, it is no cluster of its own at its next start.
+    # After a demotion and promotion, the next start must not force a new cluster.
     node._lifecycle.forget_group()
     assert node.membership.state.new_raft_id == 0
 
@@ -111,7 +111,7 @@ async def test_interrupted_recreation_without_log_gives_hint(
 async def test_a_state_that_cannot_be_read_for_a_while_is_tried_again(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """As where a process has too many files open."""
+    """A manager can fail to start temporarily, for example with too many open files."""
     node = Node(NodeConfig(tmp_path, tmp_path / "sock", listen_addr="127.0.0.1"))
     node.membership.set_identity(StoredState("c1", "n1"), cast("Any", SimpleNamespace()))
     tries: list[str] = []
@@ -146,7 +146,7 @@ async def test_a_state_that_cannot_be_read_for_a_while_is_tried_again(
 async def test_agent_finds_own_manager_after_address_change(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, listen: str, advertise: str, own: list[str]
 ) -> None:
-    """A machine that DHCP has given another one may be the swarm's only manager."""
+    """The cluster's only manager may get a new address from DHCP."""
     given: list[list[str]] = []
 
     def agent(settings: dict[str, Any], _: object) -> Any:
@@ -166,7 +166,7 @@ async def test_agent_finds_own_manager_after_address_change(
     node._lifecycle.role = cast("Any", Members())
     node._start_agent()
     assert given == [[*own, *members]]
-    # It goes to another network while it runs.
+    # The machine moves to another network while swarmd is running.
     node._on_agent_event({"event": "no_session", "reason": "no manager can be reached"})
     with pytest.raises(TimeoutError):
         async with asyncio.timeout(0.1):
@@ -176,7 +176,7 @@ async def test_agent_finds_own_manager_after_address_change(
 
 
 async def test_a_manager_that_is_older_than_its_state_says_so(tmp_path: Path) -> None:
-    """Its update was taken back; it ended with a traceback."""
+    """A downgraded swarmd must report a clear error instead of a traceback."""
     node = Node(NodeConfig(tmp_path, tmp_path / "sock", listen_addr="127.0.0.1"))
     node.membership.set_identity(StoredState("c1", "n1", raft_id=1), cast("Any", SimpleNamespace()))
     raft = node.membership.folder.raft
@@ -192,7 +192,7 @@ async def test_a_manager_that_is_older_than_its_state_says_so(tmp_path: Path) ->
 async def test_manager_resumes_after_failed_recreation(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Whoever has a port for a moment is in the way of both."""
+    """A briefly occupied port blocks both the new cluster and the old manager's restart."""
     node = Node(NodeConfig(tmp_path, tmp_path / "sock", listen_addr="127.0.0.1"))
     state = StoredState("c1", "n1", raft_id=1)
     node.membership.set_identity(state, cast("Any", SimpleNamespace(to_texts=dict)))
@@ -227,8 +227,10 @@ async def test_manager_resumes_after_failed_recreation(
 async def test_interrupted_recreation_finishes_at_next_start(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Its log may be the new one already: under the old raft id it would have no leader, and
-    tell the old managers that they are superseded."""
+    """The log may already belong to the new cluster, so the old raft id must not return.
+
+    With it, the manager would have no leader and would tell its peers that they are superseded.
+    """
     node = Node(NodeConfig(tmp_path, tmp_path / "sock", listen_addr="127.0.0.1"))
     node.membership.set_identity(StoredState("c1", "n1", raft_id=1), cast("Any", SimpleNamespace()))
     began = asyncio.Event()
@@ -253,7 +255,7 @@ async def test_interrupted_recreation_finishes_at_next_start(
 async def test_interrupted_recreation_of_empty_log_is_dropped(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """This manager had joined, and no other had sent it anything: swarmd never started again."""
+    """swarmd must still start if the manager had joined but never received a log."""
     node = Node(NodeConfig(tmp_path, tmp_path / "sock", listen_addr="127.0.0.1"))
     state = StoredState("c1", "n1", raft_id=1, new_raft_id=3)
     node.membership.set_identity(state, cast("Any", SimpleNamespace(to_texts=dict)))

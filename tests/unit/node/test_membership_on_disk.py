@@ -1,4 +1,4 @@
-"""What an operator is told whose node can't go on as what it was."""
+"""Tests for starting a node from damaged or incomplete state."""
 
 import asyncio
 import shutil
@@ -29,7 +29,7 @@ from swarm.security.roles import Role
 
 @pytest.fixture
 def config(tmp_path: Path) -> NodeConfig:
-    """Of a worker."""
+    """Return the configuration of a worker that has joined a cluster."""
     now = datetime.now(UTC)
     root, keys = create_root("c1", now=now), create_request()
     node_id = node_id_of(keys.csr_pem)
@@ -57,7 +57,7 @@ def test_the_way_out_of_lost_certificates_leads_out(config: NodeConfig, lost: st
 def test_start_removes_plaintext_key_left_by_crash(
     config: NodeConfig,
 ) -> None:
-    """Once the sealed one is the current one, nobody would write it anew for months."""
+    """A leftover unencrypted key would otherwise stay on disk until the next renewal."""
     membership, unlock_key = NodeIdentity(config), generate_unlock_key()
     membership.set_identity(membership.state, membership.load_bundle())
     shutil.copytree(config.state_dir / "certificates" / "000001", config.state_dir / "before")
@@ -86,7 +86,7 @@ async def test_locked_manager_without_address_answers_info(
 async def test_demoted_worker_removes_its_old_log(
     config: NodeConfig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Its daemon was killed while it removed that."""
+    """swarmd may be killed while a demoted manager is deleting its Raft files."""
     node = Node(config)
     key = node.membership.folder.raft / "key"
     key.parent.mkdir()
@@ -100,7 +100,7 @@ async def test_demoted_worker_removes_its_old_log(
 async def test_stopping_daemon_rejects_leave(
     config: NodeConfig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Its agent has gone, and nobody would stop the tasks."""
+    """While swarmd is stopping, no agent is left to stop the tasks."""
     node = Node(config)
     monkeypatch.setattr(node, "_start_agent", lambda: None)
     await node.start()
@@ -114,7 +114,7 @@ async def test_stopping_daemon_rejects_leave(
 def test_a_leave_that_was_cut_off_is_brought_to_its_end(
     config: NodeConfig, monkeypatch: pytest.MonkeyPatch, ends_at: str
 ) -> None:
-    """The swarm's root key and secrets are in what it leaves."""
+    """Leftover Raft files contain the cluster's root key and secrets."""
 
     def rmtree(path: Path, **_: object) -> None:
         if path.name == ends_at:
@@ -139,7 +139,7 @@ def test_a_leave_that_was_cut_off_is_brought_to_its_end(
 async def test_a_node_with_many_images_lives_while_it_leaves(
     config: NodeConfig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """To remove them may take longer than systemd waits for a sign of life."""
+    """Deleting images may take longer than systemd's watchdog period."""
     lives = threading.Event()
     waited: list[bool] = []
     node = Node(config)

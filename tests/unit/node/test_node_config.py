@@ -1,4 +1,4 @@
-"""swarmd's settings: flags over environment over file over defaults."""
+"""Tests for loading swarmd's settings from flags, environment and file."""
 
 import subprocess
 import sys
@@ -51,8 +51,7 @@ def test_a_file_of_another_encoding_is_named(tmp_path: Path) -> None:
 
 
 def test_swarmd_says_in_a_line_what_is_in_its_state_folders_way() -> None:
-    """As it does when there is no room for another folder."""
-    # With a long name the socket would be elsewhere.
+    # Use a short path, because a long one would move the socket to a temporary folder.
     with tempfile.TemporaryDirectory() as folder:
         Path(folder, "socket").touch()
         words = ["--state-dir", folder, "--socket", f"{folder}/sock"]

@@ -1,4 +1,4 @@
-"""What a node is, read back from its folder."""
+"""Tests for saving and loading a node's state folder."""
 
 from dataclasses import replace
 from pathlib import Path
@@ -62,7 +62,7 @@ def test_what_is_left_of_a_log_goes_from_a_full_disk_too(
 
 
 def test_leave_keeps_volume_data(tmp_path: Path) -> None:
-    """A database is to be there again when the node has joined anew."""
+    """A database must still have its data after the node has rejoined."""
     folder = StateFolder(tmp_path)
     folder.save(STATE)
     runtime = OciRuntime(Identity("c", "n"), folder.worker / "runtime" / "oci")

@@ -1,4 +1,4 @@
-"""When a node asks for its next certificate, and what it makes of that."""
+"""Tests for certificate renewal and the role changes that follow it."""
 
 import asyncio
 from datetime import UTC, datetime, timedelta
@@ -52,7 +52,7 @@ def worker(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Node:
 
 
 async def renewed(node: Node, monkeypatch: pytest.MonkeyPatch, role: Role) -> None:
-    """Returns once the node has asked, and been given a certificate with this role."""
+    """Wait until the node has requested and received a certificate with this role."""
     asked = asyncio.Event()
 
     async def renew(*_: object) -> NodeBundle:
@@ -89,7 +89,7 @@ async def test_renewal_is_on_time_after_clock_jump(
 async def test_corrected_clock_clears_certificate_problem(
     worker: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """As on a machine without a clock of its own: `swarmctl info` had it in error for weeks."""
+    """A machine without a hardware clock must clear the error once its time is set."""
     membership = worker.membership
     membership.keys.save(membership.bundle, now=datetime.now(UTC))
 
@@ -111,7 +111,7 @@ async def test_corrected_clock_clears_certificate_problem(
 async def test_renewal_works_while_interface_has_no_address(
     worker: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    worker.membership.resolve_addresses()  # as its agent is started
+    worker.membership.resolve_addresses()  # starting the agent would do this
 
     def gone(*_: object) -> Addresses:
         raise AddressError("'eth1' is not an IP address, a network interface or a known host name")
@@ -126,7 +126,7 @@ async def test_renewal_works_while_interface_has_no_address(
 async def test_renewal_with_manager_role_starts_manager(
     worker: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Its agent finds the certificate as it should be then, and says nothing."""
+    """The agent reports no role change if a routine renewal has already brought the new role."""
     monkeypatch.setattr(module, "renewal_time", lambda *_: datetime.now(UTC))
     brought_up: list[bool] = []
     monkeypatch.setattr(worker._lifecycle, "start_manager", lambda: brought_up.append(True))
@@ -138,7 +138,7 @@ async def test_renewal_with_manager_role_starts_manager(
 async def test_blocked_manager_rejoins_after_quick_promotion(
     worker: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """As `swarmctl info` says to do where its log is gone."""
+    """`swarmctl info` recommends demoting and promoting a manager that has lost its log."""
     worker.membership.set_identity(
         StoredState("c1", node_id_of(KEYS.csr_pem), raft_id=7), bundle_of(Role.MANAGER)
     )
@@ -163,8 +163,7 @@ async def test_blocked_manager_rejoins_after_quick_promotion(
 async def test_late_network_gives_node_its_address(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """And so does another one, once the machine has lost that address: nobody would reach tasks at
-    it any more."""
+    """A node must also adopt a new address after losing its old one, to stay reachable."""
     outgoing = ["127.0.0.1"]
     lost: list[str] = []
     bridge = "172.17.0.1"
@@ -193,17 +192,17 @@ async def test_late_network_gives_node_its_address(
         outgoing.append("10.0.0.7")
         async with asyncio.timeout(5):
             assert await started.get() == "10.0.0.7"
-        outgoing.append("10.8.0.1")  # a VPN, say: its address is nobody else's business
+        outgoing.append("10.8.0.1")  # a VPN address must not be advertised
         await asyncio.sleep(0.02)
         assert started.empty()
         lost.append("10.0.0.7")
-        outgoing.append("127.0.0.1")  # its cable is out for a moment
+        outgoing.append("127.0.0.1")  # the cable is briefly unplugged
         await asyncio.sleep(0.02)
         assert started.empty()
-        outgoing.append(bridge)  # of containers: all that is left, and nobody else's business
+        outgoing.append(bridge)  # a container bridge must not be advertised
         await asyncio.sleep(0.02)
         assert started.empty()
-        outgoing.append("10.0.0.7")  # it comes back between two looks
+        outgoing.append("10.0.0.7")  # the old address returns between two checks
         await asyncio.sleep(0.02)
         assert started.empty()
         assert node.membership.known_addresses.advertise_host == "10.0.0.7"
@@ -217,7 +216,7 @@ async def test_late_network_gives_node_its_address(
 async def test_leave_waits_for_demoted_manager_to_stop(
     worker: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Else its ports would be taken when this machine joins again."""
+    """The manager must release its ports before the machine can join again."""
     worker.membership.set_identity(
         StoredState("c1", node_id_of(KEYS.csr_pem), raft_id=7), bundle_of(Role.MANAGER)
     )
@@ -302,7 +301,7 @@ class NoAgent:
 async def test_interrupted_demotion_needs_unlock_key_once(
     worker: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A worker is told by nobody what its managers are locked with."""
+    """Workers never receive the unlock key, so a demoted manager must remove its lock."""
     monkeypatch.setattr(module, "AgentProcess", NoAgent)
     key = generate_unlock_key()
     worker.membership.set_unlock_key(key)
@@ -316,7 +315,7 @@ async def test_interrupted_demotion_needs_unlock_key_once(
 
 
 async def test_a_manager_that_is_let_go_for_its_silence_stays_locked(worker: Node) -> None:
-    """Its certificate is a manager's still, and the others would tell whoever has it the rest."""
+    """The node still has a manager's certificate, which gives access to all cluster data."""
     membership = worker.membership
     membership.set_identity(membership.state, bundle_of(Role.MANAGER))
     membership.set_unlock_key(generate_unlock_key())

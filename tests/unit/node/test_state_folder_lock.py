@@ -1,4 +1,4 @@
-"""One daemon per state folder, and what is said to another."""
+"""Tests for the lock that allows only one swarmd per state folder."""
 
 import errno
 import fcntl
@@ -22,7 +22,7 @@ def test_a_second_daemon_is_refused(tmp_path: Path) -> None:
 def test_a_file_system_without_locks_is_named_as_such(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Nobody is to look for a daemon that is not there."""
+    """If the file system has no locks, the error must not blame another swarmd."""
 
     def flock(*_: object) -> None:
         raise OSError(errno.ENOLCK, os.strerror(errno.ENOLCK))

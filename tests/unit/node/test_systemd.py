@@ -1,4 +1,4 @@
-"""What systemd is told, on a socket as systemd has one; and what SIGHUP may change."""
+"""Tests for systemd notifications and for reloading settings after SIGHUP."""
 
 import asyncio
 import os
@@ -41,7 +41,7 @@ def is_silent(systemd: socket.socket) -> bool:
 async def test_ready_reloading_stopping(systemd: socket.socket) -> None:
     environment = environment_of(systemd)
     supervisor = Supervisor(environment)
-    assert environment == {"PATH": "/bin"}  # children are not to speak for this process
+    assert environment == {"PATH": "/bin"}  # child processes must not notify systemd
     with supervisor.reloading():
         pass
     assert is_silent(systemd), "a SIGHUP while it starts makes it no readier"
@@ -66,7 +66,7 @@ async def test_the_watchdog_is_fed_by_the_loop_once_it_is_ready(systemd: socket.
     assert (await heard(systemd))[0] == "READY=1"
     for _ in range(3):
         assert await heard(systemd) == ["WATCHDOG=1"]
-    # A loop that hangs for three periods says nothing in them.
+    # A blocked event loop must not send watchdog pings.
     while not is_silent(systemd):
         pass
     time.sleep(0.1)  # noqa: ASYNC251 - a loop that hangs is what is meant

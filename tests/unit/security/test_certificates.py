@@ -1,4 +1,4 @@
-"""The certificate authority: what it issues, and what it refuses."""
+"""Tests for issuing and verifying certificates."""
 
 from datetime import UTC, datetime, timedelta
 
@@ -171,7 +171,7 @@ def test_another_clusters_certificate_is_refused(root: KeyPair) -> None:
     other = certificates.create_root(CLUSTER, now=NOW)
     with pytest.raises(SecurityError, match="doesn't belong to this cluster"):
         certificates.verify_chain(node(other), root.certificate_pem, now=NOW)
-    # While a root is replaced both are trusted.
+    # During a root rotation, both the old and the new root are trusted.
     bundle = root.certificate_pem + other.certificate_pem
     for issuer in (root, other):
         certificates.verify_chain(node(issuer), bundle, now=NOW, name="swarm-manager")

@@ -1,4 +1,4 @@
-"""What a user is told when TLS fails because of a clock. The server and its handshake are real."""
+"""Tests for the error messages about clock skew, using real TLS handshakes."""
 
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -24,7 +24,7 @@ ROOT = create_root("c1", now=NOW - timedelta(days=400))
 
 @contextmanager
 def manager(issued_at: datetime = NOW) -> Iterator[tuple[str, KeyPair]]:
-    """A listener for managers' certificates, its address, and its own certificate."""
+    """Run a manager's TLS listener, and yield its address and certificate."""
     request = create_request()
     certificate = issue_node_certificate(
         ROOT,
@@ -46,7 +46,7 @@ def manager(issued_at: datetime = NOW) -> Iterator[tuple[str, KeyPair]]:
 
 
 def failure_at(target: str, pair: KeyPair) -> str:
-    """gRPC's words for a call that fails."""
+    """Return gRPC's error text for a failing call to the target."""
     credentials = grpc.ssl_channel_credentials(
         ROOT.certificate_pem, pair.key_pem, pair.certificate_pem
     )

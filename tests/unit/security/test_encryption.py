@@ -1,4 +1,4 @@
-"""Encryption at rest: what was sealed opens with its key and its place, and nowhere else."""
+"""Tests for encryption at rest."""
 
 from pathlib import Path
 
@@ -62,7 +62,7 @@ def test_no_salt_and_nonce_are_used_twice(monkeypatch: pytest.MonkeyPatch) -> No
     sealed += [encrypter.seal(b"text") for _ in range(95)]
     prefixes = [text[:33] for text in sealed]
     assert len(set(prefixes)) == len(prefixes)
-    # A process takes a new salt in time, not only at its start.
+    # A long-running process must change its salt regularly.
     assert len({text[:21] for text in sealed}) == 20 + 10
     assert all(encrypter.open(text) == b"text" for text in sealed)
 

@@ -1,4 +1,4 @@
-"""Whatever cuts a change of the lock off, one unlock key opens everything."""
+"""Tests that one unlock key opens all files, even after an interrupted autolock change."""
 
 from pathlib import Path
 
@@ -11,7 +11,7 @@ FIRST, SECOND = generate_unlock_key(), generate_unlock_key()
 
 
 class Files:
-    """Two secrets, each written anew by itself."""
+    """Two secret files that are rewritten one after the other."""
 
     def __init__(self, folder: Path) -> None:
         self._paths = [folder / "a", folder / "b"]
@@ -99,7 +99,7 @@ def test_taking_it_off_is_brought_to_its_end(tmp_path: Path, files: Files) -> No
 
 
 def test_taking_it_off_may_be_taken_back_half_way(tmp_path: Path, files: Files) -> None:
-    """As where a manager is demoted, its disk is full, and it is promoted again."""
+    """This happens if a manager with a full disk is demoted and then promoted again."""
     lock = KeyLock(tmp_path)
     lock.change_key(FIRST, lambda: files.rewrite(lock))
     files.fails_after = 1

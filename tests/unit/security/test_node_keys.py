@@ -1,4 +1,4 @@
-"""A node's keys on disk: a set that fits together, at every moment."""
+"""Tests that a node's key and certificates on disk always match each other."""
 
 import errno
 import os
@@ -47,13 +47,13 @@ def test_what_is_saved_is_loaded_and_replaced(tmp_path: Path, root: certificates
         assert NodeKeys(tmp_path / "state").load() == saved
     assert saved.identity.node_id == "n1"
     folder = tmp_path / "state" / "certificates"
-    # The names that people and other programs know.
+    # Users and other programs rely on these file names.
     assert (folder / "node.key").read_bytes() == saved.key_pem
     assert (folder / "node.crt").read_bytes() == saved.certificate_pem
     assert (folder / "root.crt").read_bytes() == root.certificate_pem
     assert (folder / "node.key").stat().st_mode & 0o777 == 0o600
     assert folder.stat().st_mode & 0o777 == 0o700
-    # No old key is left.
+    # The old key has been deleted.
     assert len(list(folder.rglob("*.key"))) == 2
     keys.remove()
     assert not keys.exists()
@@ -95,7 +95,7 @@ def test_what_does_not_fit_together_is_not_saved(
 def test_after_a_crash_at_any_step_a_whole_set_is_there(
     tmp_path: Path, root: certificates.KeyPair
 ) -> None:
-    """The disk stops working after 1, 2, 3 … calls; then the process starts again."""
+    """Fail the disk at each system call in turn, and then load the keys again."""
     old = bundle(root)
     outcomes: list[bool] = []
     for calls in range(40):
@@ -110,7 +110,7 @@ def test_after_a_crash_at_any_step_a_whole_set_is_there(
             outcomes.append(False)
         found = NodeKeys(folder).load()
         assert found in (old, new)
-        # And the next renewal works.
+        # The next renewal must succeed too.
         NodeKeys(folder).save(new, now=NOW)
         assert NodeKeys(folder).load() == new
         if outcomes[-1]:

@@ -1,4 +1,4 @@
-"""Who calls, and who may."""
+"""Tests for identifying and authorizing callers."""
 
 from datetime import UTC, datetime
 

@@ -1,4 +1,4 @@
-"""Who is let in with a ticket, and who is not."""
+"""Tests for issuing and verifying membership tickets."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Real handshakes on loopback: who gets in, who is refused, and what a joiner believes."""
+"""Tests for TLS authentication and root pinning, with real handshakes on loopback."""
 
 import asyncio
 import socket
@@ -22,7 +22,7 @@ NOW = datetime.now(UTC)
 
 
 class Service(join_pb2_grpc.JoinServicer):
-    """Answers with its root certificate, and remembers who asked."""
+    """A fake join service that returns its root certificate and records its callers."""
 
     def __init__(self, root_pem: bytes) -> None:
         self.root_pem = root_pem
@@ -107,7 +107,7 @@ async def test_nodes_and_administrators_get_in_with_their_names(
 async def test_a_proxy_for_what_is_outside_is_not_asked_for_nodes(
     root: certificates.KeyPair, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """As a node has it that pulls images by one. The agent's own channels have no options."""
+    """Channels between nodes must ignore an HTTP proxy that is set for pulling images."""
     for name in ("http_proxy", "https_proxy"):
         monkeypatch.setenv(name, "http://127.0.0.1:9")
     server = bundle(root, "m1")
@@ -131,7 +131,7 @@ async def test_who_has_no_certificate_of_the_cluster_is_refused(
         target = f"127.0.0.1:{port}"
         await refused(ask(tls.manager_channel(target, posing)))
         await refused(ask(tls.join_channel(target, root.certificate_pem)))
-        # A server's certificate is none to call with.
+        # A server-only certificate can't be used by a client.
         await refused(
             ask(
                 tls.manager_channel(
@@ -140,7 +140,7 @@ async def test_who_has_no_certificate_of_the_cluster_is_refused(
                 )
             )
         )
-        # And the caller refuses a server of another cluster.
+        # The client also rejects a server from another cluster.
         await refused(ask(tls.manager_channel(target, stranger)))
     assert service.callers == []
 
@@ -165,7 +165,7 @@ async def test_a_renewed_certificate_is_shown_to_the_next_client(
         current = bundle(root, "m1")
         shown = await _presented(port)
         assert shown.split() == current.certificate_pem.split()
-        # The connection of before lives on.
+        # The existing connection survives the renewal.
         await stub.GetRootCertificate(join_pb2.RootCertificateRequest(), timeout=10)
         await open_channel.close()
 
@@ -177,19 +177,22 @@ async def _presented(port: int) -> bytes:
 async def test_a_listener_keeps_its_certificate_until_there_is_another(
     root: certificates.KeyPair,
 ) -> None:
-    """Seen by a client that resumes its session: gRPC forgets sessions with the certificate that
-    they began with. Given a new one at each handshake, it died of two clients at once."""
+    """Replacing the certificate at every handshake crashes gRPC with concurrent clients.
+
+    A replacement also invalidates TLS sessions, so the test checks that a session can be resumed.
+    """
     current = bundle(root, "m1")
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE
-    context.maximum_version = ssl.TLSVersion.TLSv1_2  # where sessions come with the handshake
+    # TLS 1.2 creates the session during the handshake
+    context.maximum_version = ssl.TLSVersion.TLSv1_2
     context.set_alpn_protocols(["h2"])
 
     def connect(
         port: int, session: ssl.SSLSession | None = None
     ) -> tuple[ssl.SSLSession | None, bool | None]:
-        """The session, and whether it is the one that was given."""
+        """Connect, and return the TLS session and whether it was resumed."""
         with (
             socket.create_connection(("127.0.0.1", port), timeout=10) as connection,
             context.wrap_socket(connection, session=session) as secured,
@@ -223,7 +226,7 @@ async def test_a_joiner_pins_the_root_by_its_token(root: certificates.KeyPair) -
 
 
 async def test_somebody_in_the_middle_is_found_out(root: certificates.KeyPair) -> None:
-    """They relay the true root, but can show no certificate of it; or serve their own root."""
+    """The attacker either relays the real root without a matching certificate, or sends a fake."""
     theirs = certificates.create_root("c1", now=NOW)
     middle = bundle(theirs, "m1")
     worker = bundle(root, "w1", Role.WORKER)
@@ -236,7 +239,7 @@ async def test_somebody_in_the_middle_is_found_out(root: certificates.KeyPair) -
     service = Service(root.certificate_pem)
     async with serving(service, tls.join_server_credentials(lambda: middle)) as port:
         await refused(ask(tls.join_channel(f"127.0.0.1:{port}", root.certificate_pem)))
-        # The unverified channel trusts the certificate shown and no other.
+        # The unverified channel trusts only the certificate that it was given.
         other = worker.certificate_pem
         await refused(ask(tls.unverified_channel(f"127.0.0.1:{port}", other)))
 

@@ -1,4 +1,4 @@
-"""Join tokens are Docker's, byte for byte."""
+"""Tests that join tokens have exactly Docker's format."""
 
 import hashlib
 
@@ -22,7 +22,7 @@ def test_a_token_has_dockers_form() -> None:
 
 
 def test_a_token_printed_by_docker_is_understood() -> None:
-    # From the documentation of docker swarm join-token.
+    # This token comes from the documentation of `docker swarm join-token`.
     token = tokens.parse_token(
         "SWMTKN-1-3pu6hszjas19xyp7ghgosyx9k8atbfcr8p2is99znpy26u2lkl-1awxwuwd3z9j1z3puu7rcgdbx"
     )

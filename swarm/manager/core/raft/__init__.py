@@ -1,61 +1,43 @@
-"""Consensus as a state machine, in the shape of etcd/raft: no I/O, no clock, no randomness.
+"""Raft as a pure state machine, modelled on etcd/raft.
 
-A `RawNode` is one member of a group. It is fed with ticks, with messages from its peers, and
-with proposals, and it answers with a `Ready`: what to write, what to send, what to apply. Who
-performs that is the *driver*; the node itself touches nothing outside its memory. It is for one
-caller at a time.
+A `RawNode` is one member of a group. It takes ticks, messages and proposals, and returns a `Ready`
+that says what to write, send and apply. The caller, called the driver, does all I/O. A node isn't
+thread-safe.
 
 Starting
 --------
-A `Storage` says what the node knows: `MemoryStorage` is one to be filled from files. There is no
-bootstrap call. The first member starts from a snapshot that names it as the only voter::
+A node reads its log from a `Storage`. The first member starts from a snapshot that names it as the
+only voter::
 
     storage = MemoryStorage()
     storage.apply_snapshot(Snapshot(index=1, term=1, conf_state=ConfState(voters=[0x1])))
     node = RawNode(Config(id=0x1, storage=storage, rng=random.Random(seed)))
 
-One that joins starts with an empty storage; once a leader has added it, it is sent a snapshot and
-the entries after it. One that restarts fills its storage with its snapshot, entries and
-HardState, and gives `Config.applied`. Ids are never used twice: a node that lost its disk has
-forgotten its votes, and must come back as somebody else.
+A joining node starts with empty storage and gets a snapshot from the leader. A restarting node
+loads its snapshot, entries and HardState, and sets `Config.applied`. A node that has lost its disk
+has forgotten its votes, so it must rejoin under a new id.
 
-The election timeout is `election_tick + rng.randrange(election_tick)` ticks, drawn anew at every
-change of role or term: a test that needs an exact one gives an rng that answers so, or sets
-`node.raft.randomized_election_timeout`.
-
-Driving it, one step after the other
-------------------------------------
-::
+Handling a Ready
+----------------
+Call `tick`, `step` and `propose` as events arrive, and then::
 
     while node.has_ready():
         ready = node.ready()
-        save(ready.snapshot, ready.entries, ready.hard_state)     # fsync
+        save(ready.snapshot, ready.entries, ready.hard_state)
         send(ready.messages)
         restore(ready.snapshot)
         apply(ready.committed_entries)
         node.advance(ready)
 
-with `node.tick()`, `node.step(message)` and `node.propose(data)` called in between.
+- Save Readys in order, and their parts in the order shown. Sync if `must_sync` is set or there is a
+  snapshot.
+- Pass each ENTRY_CONF_CHANGE to `apply_conf_change`. An empty normal entry is a leader's first
+  entry or a rejected change, and counts as applied too.
+- Messages may be lost, duplicated or reordered, but a lost MSG_SNAP must be reported with
+  `report_snapshot`.
 
-The order of work in a Ready
-----------------------------
-1. `messages` go at any time with `Config.async_storage_writes`: a leader's appends so travel while
-   its own disk still writes (Raft dissertation, 10.2.1). Without it `messages` are all there are,
-   and go after the write.
-2. `snapshot`, `entries`, `hard_state` are written in this order, and Readys in theirs. `entries`
-   replace whatever the log holds from their first index on. The write must be durable where
-   `must_sync` says so, and whenever there is a snapshot; a new commit index alone may be lost.
-3. After that, and after all earlier Readys are durable, `messages_after_append` go, and
-   `persisted(ready)` is called. These messages are promises: a vote, "I have these entries". It
-   is also here that the node counts its own vote and its own log, and that a candidate may win.
-4. A `snapshot` or `committed_entries` are applied (a Ready has one of them at most), and
-   `applied(index)` is called with the last index. Nothing behind a snapshot comes out before.
-   Entries of type ENTRY_CONF_CHANGE hold a ConfChange for `apply_conf_change`; empty data is a
-   leader's first entry, or a change that was refused. Both kinds count as applied. A `ReadState`
-   is served once its index is applied.
-
-`advance(ready)` is 3 and 4 in one. With `Config.async_storage_writes` the two are independent, and
-a Ready goes two ways at once::
+With `Config.async_storage_writes`, a leader replicates while it writes to its own disk (Raft
+dissertation, 10.2.1), and several Readys can be in progress::
 
     while node.has_ready():
         ready = node.ready()
@@ -63,49 +45,26 @@ a Ready goes two ways at once::
         writes.put(ready)     # save, send(ready.messages_after_append), node.persisted(ready)
         applies.put(ready)    # restore, apply, node.applied(ready.last_applied_index())
 
-`ready` may be taken again while earlier ones are being written and applied, and `committed_entries`
-hold only what is durable here. A call of `persisted` acknowledges all Readys up to that one, so
-several share an fsync. Also a Ready that writes nothing is acknowledged: the node may be waiting
-for its own pre-vote. Without `async_storage_writes` there is one Ready at a time, and it may hold
-an entry together with its commit, so 2 comes before 4.
+`persisted` also acknowledges all earlier Readys, so they can share an fsync. Call it even for a
+Ready that writes nothing, because the node may be waiting for its own pre-vote.
 
-Entries and messages in a Ready are shared with the node and must not be changed. Messages may be
-lost, doubled, delayed and reordered. A lost MSG_SNAP must be told with `report_snapshot`, other
-losses may be with `report_unreachable`.
+Proposals and membership
+------------------------
+A proposal's outcome is unknown until its entry is committed or another entry takes its index.
+Proposers therefore retry, and the state machine must recognise duplicates.
 
-Proposals
----------
-`propose` raises ProposalDropped when nothing was done: no leader, a transfer under way, too much
-uncommitted. Otherwise the outcome is open until the entry comes out committed, with the term it
-was proposed in, or another entry takes its index. A proposal that was forwarded, or whose leader
-fell, may be committed later or never; the one who proposes repeats it, and applying it must
-recognise a repetition.
+Only one configuration change runs at a time, and it takes effect when it is applied. Changing
+several voters goes through a joint configuration (dissertation, 4.3), which is left automatically
+unless the transition is explicit. A removed node isn't notified.
 
-Reads
------
-`read_index(ctx)` asks the leader, from any node. The leader has a quorum confirm that it
-leads, one round of heartbeats for all requests that wait, and answers with its commit index. No
-answer comes when leadership is lost; ask again with a new ctx.
-
-Membership
-----------
-One change at a time. A ConfChange that moves one voter is simple; several, or one that asks for
-it, go through a joint configuration in which both majorities decide (dissertation, 4.3), left by
-itself unless its transition is explicit. A change is in force when it is applied, not when it is
-logged. An invalid one raises ValueError in `apply_conf_change` on every node alike and changes
-nothing. A removed node is not told: its peers stop talking to it.
-
-What holds it together
-----------------------
-One leader a term; logs that share an entry share all before it; a leader has all committed
-entries; nothing committed changes. A RaftCorrupt says that one of these would break, because
-something below lost or changed data: the process must end.
-
-Further than etcd/raft: a candidate leads only once its own vote is durable; late acknowledgements
-of overwritten entries are recognised exactly, not by term; a snapshot's configuration waits for
-the snapshot to be applied; a vote that is refused says what is committed, so that a voter who
-missed the end of a change isn't stuck; read requests are numbered by the leader; an invalid
-configuration change is refused when proposed.
+Differences from etcd/raft
+--------------------------
+- A candidate becomes leader only after its own vote is durable.
+- Late acknowledgements of overwritten entries are detected exactly, not by term.
+- A snapshot's configuration takes effect only after the snapshot is applied.
+- A vote rejection carries the commit index, for voters that missed the end of a change.
+- The leader numbers read requests.
+- An invalid configuration change is rejected when it is proposed.
 """
 
 from swarm.api.v1.raft_pb2 import (

@@ -1,4 +1,4 @@
-"""When an entry is committed, and what follows from it."""
+"""Advances the leader's commit index."""
 
 from __future__ import annotations
 
@@ -8,9 +8,10 @@ from swarm.manager.core.raft.replication import broadcast_append
 
 
 def advance_commit(raft: Raft) -> bool:
-    """Commit, as the leader, what a quorum holds by now, and tell everybody. False if nothing new.
+    """Commit the entries that a quorum has stored.
 
-    Only an entry of the own term is committed by counting; older ones are with it (Raft, 5.4.2).
+    Return True if the commit index advanced. Entries of older terms are committed only together
+    with one of the current term (Raft, 5.4.2).
     """
     if not raft.log.maybe_commit(raft.tracker.committed(), raft.term):
         return False

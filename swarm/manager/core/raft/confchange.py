@@ -1,8 +1,4 @@
-"""Changes of the configuration: from one to the next, or a reason why not.
-
-Raft dissertation, sections 4.1 to 4.3. Nothing here acts: a Changer computes the configuration
-and the progress map that would follow, on copies.
-"""
+"""Validates and computes configuration changes (Raft dissertation, sections 4.1 to 4.3)."""
 
 from __future__ import annotations
 
@@ -17,20 +13,19 @@ ConfigAndProgress = tuple[TrackerConfig, dict[int, Progress]]
 
 
 def leaves_joint(change: api.ConfChange) -> bool:
-    """Whether the change asks to leave a joint configuration."""
+    """Return True if the change leaves a joint configuration."""
     return change.transition == api.CONF_CHANGE_TRANSITION_AUTO and not change.changes
 
 
 def enters_joint(change: api.ConfChange) -> bool:
-    """Whether the change goes through a joint configuration: asked for, or several at once."""
+    """Return True if the change needs or requests a joint configuration."""
     return change.transition != api.CONF_CHANGE_TRANSITION_AUTO or len(change.changes) > 1
 
 
 class Changer:
-    """Computes what follows from the tracker's configuration.
+    """Computes a new configuration and progress map without modifying the tracker.
 
-    `last_index` is where probing of a new node starts. Each method returns the new configuration
-    and progress map; ValueError says why a change is refused, and nothing has changed then.
+    New nodes are probed from `last_index`. Methods raise ValueError for an invalid change.
     """
 
     def __init__(self, tracker: ProgressTracker, last_index: int) -> None:
@@ -38,7 +33,7 @@ class Changer:
         self.last_index = last_index
 
     def change(self, change: api.ConfChange) -> ConfigAndProgress:
-        """Do what the change asks for: leave a joint state, enter one, or change simply."""
+        """Apply a simple change, or enter or leave a joint configuration."""
         if leaves_joint(change):
             return self.leave_joint()
         if enters_joint(change):
@@ -47,7 +42,7 @@ class Changer:
         return self.simple(change.changes)
 
     def simple(self, changes: Iterable[api.ConfChangeSingle]) -> ConfigAndProgress:
-        """Apply changes that together move at most one voter in or out."""
+        """Apply changes that add or remove at most one voter in total."""
         draft = self._checked_copy()
         if draft.outgoing:
             raise ValueError("can't apply simple config change in joint config")
@@ -60,7 +55,7 @@ class Changer:
     def enter_joint(
         self, auto_leave: bool, changes: Iterable[api.ConfChangeSingle]
     ) -> ConfigAndProgress:
-        """Keep the voters as the outgoing half and apply the changes to the incoming one."""
+        """Enter a joint configuration of the current voters and the changed voters."""
         draft = self._checked_copy()
         if draft.outgoing:
             raise ValueError("config is already joint")
@@ -72,7 +67,7 @@ class Changer:
         return draft.checked_result()
 
     def leave_joint(self) -> ConfigAndProgress:
-        """Let the incoming half decide alone; staged learners become learners."""
+        """Leave the joint configuration, and turn demoted voters into learners."""
         draft = self._checked_copy()
         if not draft.outgoing:
             raise ValueError("can't leave a non-joint config")
@@ -86,7 +81,7 @@ class Changer:
 
 
 class _Draft:
-    """A configuration being changed: copies, so that a refusal leaves no trace."""
+    """A mutable copy of a configuration, so that a rejected change has no effect."""
 
     def __init__(self, tracker: ProgressTracker, last_index: int) -> None:
         config = tracker.config
@@ -102,7 +97,7 @@ class _Draft:
     def apply_changes(self, changes: Iterable[api.ConfChangeSingle]) -> None:
         for change in changes:
             if not change.node_id:
-                continue  # a change that was blanked out above Raft
+                continue  # the application cancelled this change by clearing its node id
             if change.type == api.CONF_CHANGE_ADD_NODE:
                 self._make_voter(change.node_id)
             elif change.type == api.CONF_CHANGE_ADD_LEARNER_NODE:
@@ -125,7 +120,7 @@ class _Draft:
         self.auto_leave = False
 
     def checked_result(self) -> ConfigAndProgress:
-        """The result, once it holds together."""
+        """Check the invariants and return the new configuration and progress map."""
         self._check_invariants()
         config = TrackerConfig(
             voters=JointConfig(self.incoming, self.outgoing),
@@ -171,7 +166,8 @@ class _Draft:
             del self.progress[node]
 
     def _add_progress(self, node: int, *, is_learner: bool) -> None:
-        # Active at first, or CheckQuorum could depose the leader before the node ever answered.
+        # A new node starts as active. Otherwise CheckQuorum could depose the leader before the node
+        # has answered.
         self.progress[node] = Progress(
             match=0,
             next=max(self._last_index, 1),
@@ -201,9 +197,9 @@ class _Draft:
 
 
 def restore(tracker: ProgressTracker, last_index: int, state: api.ConfState) -> ConfigAndProgress:
-    """The configuration that `state` describes; `tracker` must hold an empty one.
+    """Rebuild a configuration from a ConfState, starting with an empty tracker.
 
-    Raises ValueError for a state that no sequence of changes leads to.
+    Raise ValueError if no sequence of changes can produce that state.
     """
     work = ProgressTracker(
         config=tracker.config,
@@ -226,7 +222,7 @@ def restore(tracker: ProgressTracker, last_index: int, state: api.ConfState) -> 
 
 
 def _incoming_changes(state: api.ConfState) -> list[api.ConfChangeSingle]:
-    """From the outgoing voters to the joint state: all out, then everybody in their new place."""
+    """Return the changes that lead from the outgoing voters to the given joint state."""
     removed = [(api.CONF_CHANGE_REMOVE_NODE, node) for node in state.voters_outgoing]
     voters = [(api.CONF_CHANGE_ADD_NODE, node) for node in state.voters]
     learners = [
@@ -239,7 +235,7 @@ def _incoming_changes(state: api.ConfState) -> list[api.ConfChangeSingle]:
 
 
 def conf_state_after(state: api.ConfState, change: api.ConfChange) -> api.ConfState:
-    """The group after a change in the log, for who has no Raft node to apply it. ValueError."""
+    """Apply a change to a ConfState without a Raft node. Raise ValueError if it is invalid."""
     tracker = ProgressTracker()
     tracker.config, tracker.progress = restore(tracker, 0, state)
     config, _ = Changer(tracker, 0).change(change)

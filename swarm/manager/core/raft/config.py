@@ -1,4 +1,4 @@
-"""What a node is started with."""
+"""The settings of a Raft node."""
 
 from __future__ import annotations
 
@@ -10,10 +10,10 @@ from swarm.manager.core.raft.storage import Storage
 
 
 class Rng(Protocol):
-    """The randomness that the core is given; random.Random is one."""
+    """A source of randomness, such as random.Random."""
 
     def randrange(self, stop: int, /) -> int:
-        """A number from 0 to stop - 1."""
+        """Return a random integer from 0 to stop - 1."""
         ...
 
 
@@ -21,19 +21,22 @@ class ReadOnlyOption(enum.Enum):
     """How the leader makes sure that it still leads before it answers a read."""
 
     SAFE = "safe"
-    """A quorum confirms it after the read was asked for. The default."""
+    """A quorum confirms the leadership after each read request. This is the default."""
     LEASE_BASED = "lease-based"
-    """It trusts its clock: wrong reads when a clock stops or drifts. Needs check_quorum."""
+    """The leader relies on its lease, so clock drift can cause stale reads.
+
+    It requires check_quorum.
+    """
 
 
 @dataclass(slots=True, kw_only=True)
 class Config:
-    """Parameters of one node. Defaults are etcd/raft's; sizes are bytes, times are ticks.
+    """The settings of a Raft node, with etcd/raft's defaults.
 
-    A production group wants `check_quorum` and `pre_vote` on: without them a node that returns
-    from a partition deposes a healthy leader, and a leader without a quorum never notices.
+    Sizes are in bytes and times in ticks. Invalid values raise ValueError.
 
-    Raises ValueError for values that cannot work.
+    Enable `check_quorum` and `pre_vote` in production. Without them, a node that returns from a
+    partition deposes a healthy leader, and an isolated leader never steps down.
     """
 
     id: int
@@ -43,27 +46,26 @@ class Config:
     storage: Storage
     rng: Rng
     applied: int = 0
-    """On a restart: index that the state machine has applied already. The storage's initial
-    ConfState is the one in force there."""
+    """The last index applied before a restart. The storage's ConfState must match it."""
     async_storage_writes: bool = False
-    """Allow several Readys under way; committed entries then come only once written here."""
+    """Allow several Readys in progress. Entries are then applied only after the local write."""
     max_size_per_msg: int = 1 << 20
     max_committed_size_per_ready: int = 0
-    """What may be given out to apply at once; 0: max_size_per_msg."""
+    """The maximum size of the entries being applied at one time. 0 means max_size_per_msg."""
     max_uncommitted_size: int = 0
-    """Payload proposed and not applied yet, above which proposals are dropped; 0: no limit."""
+    """Proposals are dropped while this many bytes are still unapplied. 0 means no limit."""
     max_inflight_msgs: int = 256
     max_inflight_bytes: int = 0
-    """Entries on their way to one follower; 0: no limit."""
+    """The maximum size of unacknowledged entries per follower. 0 means no limit."""
     check_quorum: bool = False
     pre_vote: bool = False
     read_only: ReadOnlyOption = ReadOnlyOption.SAFE
     disable_proposal_forwarding: bool = False
     """A follower drops proposals instead of sending them to the leader."""
     disable_conf_change_validation: bool = False
-    """Log configuration changes unchecked; only for callers that serialise them themselves."""
+    """Skip the validation of configuration changes. The caller must then serialise them."""
     step_down_on_removal: bool = False
-    """A leader that was removed or demoted steps down at once."""
+    """A leader steps down immediately when it is removed or demoted."""
 
     def __post_init__(self) -> None:
         if not 0 < self.id < 2**64:

@@ -1,4 +1,4 @@
-"""Who leads: campaigns, votes and their outcome (Raft, 5.2 and 5.4.1; thesis, 4.2.3 and 9.6)."""
+"""Leader election (Raft, 5.2 and 5.4.1, and the dissertation, 4.2.3 and 9.6)."""
 
 from __future__ import annotations
 
@@ -11,13 +11,13 @@ from swarm.manager.core.raft.ready import Role
 from swarm.manager.core.raft.replication import append_entries, broadcast_append
 
 CAMPAIGN_TRANSFER = b"CampaignTransfer"
-"""Context of a vote request that the leader itself asked for: it goes past the lease."""
+"""Marks the vote requests of a leadership transfer, which override the leader's lease."""
 
 _RESPONSES = {api.MSG_VOTE: api.MSG_VOTE_RESP, api.MSG_PRE_VOTE: api.MSG_PRE_VOTE_RESP}
 
 
 class Campaign(enum.Enum):
-    """Why a node campaigns."""
+    """The kind of election that a node starts."""
 
     PRE_ELECTION = "pre-election"
     ELECTION = "election"
@@ -25,21 +25,20 @@ class Campaign(enum.Enum):
 
 
 def start_election(raft: Raft) -> None:
-    """Campaign because no leader was heard of, or because the caller wants it."""
+    """Start an election, with a pre-vote round if that is enabled."""
     start_campaign(raft, Campaign.PRE_ELECTION if raft.config.pre_vote else Campaign.ELECTION)
 
 
 def start_campaign(raft: Raft, kind: Campaign) -> None:
-    """Campaign unless this node leads, is no voter, or has not applied its configuration."""
+    """Request votes, unless this node leads, can't vote or has an unapplied config change."""
     if raft.role is not Role.LEADER and raft.promotable() and not _has_unapplied_change(raft):
         _request_votes(raft, kind)
 
 
 def _has_unapplied_change(raft: Raft) -> bool:
-    """Whether a committed configuration change waits to be applied: who votes is not sure then.
+    """Return True if a committed configuration change hasn't been applied yet.
 
-    A campaign with the configuration before it could elect a second leader
-    (etcd-io/etcd issue 7625).
+    Campaigning with the old configuration could elect a second leader (etcd-io/etcd issue 7625).
     """
     log = raft.log
     lo, hi = log.applied + 1, log.committed + 1
@@ -77,9 +76,9 @@ def _request_votes(raft: Raft, kind: Campaign) -> None:
 
 
 def handle_vote_request(raft: Raft, message: api.Message) -> None:
-    """Grant or reject a vote or a pre-vote.
+    """Grant or reject a vote or pre-vote.
 
-    Learners vote too: one may have been promoted without knowing it yet, and be needed.
+    Learners vote too, because they may have been promoted without knowing it yet.
     """
     pre_vote = message.type == api.MSG_PRE_VOTE
     may_vote = (
@@ -90,7 +89,7 @@ def handle_vote_request(raft: Raft, message: api.Message) -> None:
     if not may_vote or not raft.log.up_to_date(message.index, message.log_term):
         reject_vote(raft, message)
         return
-    # The term asked for, which a pre-candidate is not in yet, and this node may be behind of.
+    # Reply with the requested term, because in a pre-vote it differs from this node's term.
     raft.send(api.Message(type=_RESPONSES[message.type], to=message.from_, term=message.term))
     if not pre_vote:
         raft.election_elapsed = 0
@@ -98,11 +97,10 @@ def handle_vote_request(raft: Raft, message: api.Message) -> None:
 
 
 def reject_vote(raft: Raft, message: api.Message) -> None:
-    """Say no, and up to where this node knows the log to be committed.
+    """Reject a vote request, and include this node's commit index as raft-rs does.
 
-    A configuration is in force when it is applied. So a voter that missed only the news of a
-    commit may need the vote of a node that was removed or demoted by it, has the longer log, and
-    may not campaign itself: without this word the group would be stuck (raft-rs does the same).
+    A candidate may not know that a node's removal was committed, and still need that node's vote.
+    If the removed node has the longer log, no leader could be elected without this hint.
     """
     committed = raft.log.committed
     hint = (committed, raft.log.known_term(committed))
@@ -118,10 +116,10 @@ def reject_vote(raft: Raft, message: api.Message) -> None:
 
 
 def learn_commit(raft: Raft, rejection: api.Message) -> None:
-    """Take what a rejection says is committed, if the log holds that very entry.
+    """Adopt the commit index from a vote rejection if the log has the matching entry.
 
-    True of any term, so also of a late rejection. A candidate that learns of a change of the
-    configuration in this way gives up, and campaigns with the new one.
+    This is safe in any term. A candidate that discovers a configuration change steps back, and
+    later campaigns with the new configuration.
     """
     context = rejection.context
     if raft.role is Role.LEADER or len(context) != 16:
@@ -133,7 +131,7 @@ def learn_commit(raft: Raft, rejection: api.Message) -> None:
 
 
 def handle_vote_response(raft: Raft, message: api.Message) -> None:
-    """Count a vote as a candidate; a vote of the other kind is a stale one."""
+    """Count a vote or pre-vote, ignoring responses from the other phase of the election."""
     pre_candidate = raft.role is Role.PRE_CANDIDATE
     if message.type != (api.MSG_PRE_VOTE_RESP if pre_candidate else api.MSG_VOTE_RESP):
         return
@@ -146,17 +144,16 @@ def handle_vote_response(raft: Raft, message: api.Message) -> None:
             _request_votes(raft, Campaign.ELECTION)
         elif raft.id in raft.tracker.votes:
             _start_leading(raft)
-        # Else its own vote, and with it the term, is not durable. Leading now, it could append,
-        # crash, forget the term, and win the same term once more with another log.
+        # Otherwise the candidate waits until its own vote is durable. If it led now, it could
+        # crash, forget the term, and win the same term again with a different log.
 
 
 def _start_leading(raft: Raft) -> None:
     raft.become_leader()
-    # There may be a configuration change somewhere in the log that was inherited; looking for it
-    # could cost much. So the next one waits until all of that is applied. It need not wait for
-    # this term's own first entry (Ongaro, raft-dev 2015, asks for that): here a change is in force
-    # once applied, so nobody can win with one that isn't committed.
+    # The inherited log may contain a configuration change. Searching for it is expensive, so the
+    # next change waits until the whole log is applied. It needn't wait for this term's first entry
+    # (Ongaro, raft-dev 2015), because an uncommitted change never takes effect here.
     raft.pending_conf_index = raft.log.last_index()
-    # An entry of the own term: only with it can anything before it be committed (Raft, 8).
+    # A leader can commit older entries only together with an entry of its own term (Raft, 8).
     append_entries(raft, [api.Entry()])
     broadcast_append(raft)

@@ -1,22 +1,21 @@
-"""What the core refuses, and why. Names are etcd/raft's where it has one."""
+"""Raft's exceptions, named after their counterparts in etcd/raft."""
 
 from __future__ import annotations
 
 
 class RaftError(Exception):
-    """Base of everything that this package raises on purpose."""
+    """The base class of all Raft exceptions."""
 
 
 class ProposalDropped(RaftError):  # noqa: N818 - etcd's ErrProposalDropped
-    """A proposal did not enter the log here, and nothing was changed.
+    """A proposal was rejected and had no effect.
 
-    Only this call is answered by it: a proposal forwarded to a leader may still be dropped there
-    without a word, so a proposer repeats (with the same request id) until its deadline.
+    A forwarded proposal can also be dropped silently, so proposers retry with the same request id.
     """
 
 
 class StepLocalMessage(RaftError):  # noqa: N818 - etcd's ErrStepLocalMsg
-    """A message came that only a node itself may give to itself, or one without sender or term."""
+    """A peer sent a local-only message, or a message without a sender or term."""
 
 
 class StepPeerNotFound(RaftError):  # noqa: N818 - etcd's ErrStepPeerNotFound
@@ -24,22 +23,22 @@ class StepPeerNotFound(RaftError):  # noqa: N818 - etcd's ErrStepPeerNotFound
 
 
 class RaftCorrupt(RaftError):  # noqa: N818 - reads as what it says
-    """An invariant of the log is broken: data was lost or changed below the core.
+    """A log invariant is violated because stored data was lost or modified.
 
-    There is no safe way to go on. The process must stop, and the node rejoin under a new id.
+    The process must exit, and the node must rejoin under a new id.
     """
 
 
 class StorageError(RaftError):
-    """Base of what a Storage answers instead of a value."""
+    """The base class of the exceptions that a Storage raises."""
 
 
 class Compacted(StorageError):  # noqa: N818 - etcd's ErrCompacted
-    """The index is below the first one that is kept; a snapshot holds it."""
+    """The requested entry has been compacted into a snapshot."""
 
 
 class Unavailable(StorageError):  # noqa: N818 - etcd's ErrUnavailable
-    """The index is above the last one."""
+    """The requested index is beyond the end of the log."""
 
 
 class SnapshotOutOfDate(StorageError):  # noqa: N818 - etcd's ErrSnapOutOfDate
@@ -47,4 +46,4 @@ class SnapshotOutOfDate(StorageError):  # noqa: N818 - etcd's ErrSnapOutOfDate
 
 
 class SnapshotTemporarilyUnavailable(StorageError):  # noqa: N818 - etcd's name
-    """A snapshot is being made; the core asks again at the next heartbeat."""
+    """The snapshot isn't ready yet. Raft asks again at the next heartbeat."""

@@ -1,4 +1,4 @@
-"""How a node that does not lead takes what it is told (Raft, 5.3 and 7)."""
+"""Message handling for followers and candidates (Raft, 5.3 and 7)."""
 
 from __future__ import annotations
 
@@ -14,9 +14,9 @@ from swarm.manager.core.raft.ready import ReadState, Role
 
 
 def step_candidate(raft: Raft, message: api.Message) -> None:
-    """Handle a message of the own term as a candidate or pre-candidate. Raises ProposalDropped."""
+    """Handle a message of the current term as a candidate or pre-candidate."""
     if message.type in _FROM_LEADER:
-        # Somebody else won this term.
+        # Another node has won the election for this term.
         raft.become_follower(message.term, message.from_)
         _FROM_LEADER[message.type](raft, message)
     elif message.type in (api.MSG_VOTE_RESP, api.MSG_PRE_VOTE_RESP):
@@ -26,7 +26,7 @@ def step_candidate(raft: Raft, message: api.Message) -> None:
 
 
 def step_follower(raft: Raft, message: api.Message) -> None:
-    """Handle a message of the own term as a follower. Raises ProposalDropped."""
+    """Handle a message of the current term as a follower."""
     kind = message.type
     if kind in _FROM_LEADER:
         raft.election_elapsed = 0
@@ -43,24 +43,24 @@ def step_follower(raft: Raft, message: api.Message) -> None:
     elif kind == api.MSG_READ_INDEX_RESP:
         raft.read_states.append(ReadState(message.index, message.context))
     elif kind == api.MSG_TIMEOUT_NOW:
-        # No pre-vote: the leader itself asks for it.
+        # Skip the pre-vote, because the leader itself requested this election.
         start_campaign(raft, Campaign.TRANSFER)
 
 
 def forget_leader(raft: Raft) -> None:
-    """Follow nobody, in the same term and with the same vote, until a leader is heard of again.
+    """Forget the current leader, but keep the term and vote.
 
-    Not where reads are answered on a lease: the leader's lease is this node's word not to help
-    anybody else.
+    This does nothing with lease-based reads, which rely on followers not voting during the lease.
     """
     if raft.role is Role.FOLLOWER and raft.config.read_only is ReadOnlyOption.SAFE:
         raft.lead = NOBODY
 
 
 def _forward_to_leader(raft: Raft, message: api.Message) -> None:
-    """Pass a request on to the leader, in the name of who asked first.
+    """Forward a request to the leader, keeping its original sender.
 
-    Dropped when it is this node's own and came back: two nodes take each other for the leader.
+    A request that returns to its sender is dropped, because two nodes may each think that the other
+    leads.
     """
     if raft.lead == NOBODY or (message.to == raft.id and message.from_ == raft.id):
         return
@@ -74,14 +74,14 @@ def _forward_to_leader(raft: Raft, message: api.Message) -> None:
 def _handle_append(raft: Raft, message: api.Message) -> None:
     log = raft.log
     if message.index < log.committed:
-        # An old one: everything up to the commit index is known to match.
+        # This append is outdated. The logs are known to match up to the commit index.
         raft.send(api.Message(type=api.MSG_APP_RESP, to=message.from_, index=log.committed))
         return
     last_new = log.maybe_append(message.index, message.log_term, message.entries, message.commit)
     if last_new is not None:
         raft.send(api.Message(type=api.MSG_APP_RESP, to=message.from_, index=last_new))
         return
-    # The last entry that could be the leader's: no later than what it tried, of no higher term.
+    # Tell the leader the last index at which the two logs could match.
     hint, hint_term = log.find_conflict_by_term(
         min(message.index, log.last_index()), message.log_term
     )
@@ -109,15 +109,15 @@ def _handle_snapshot(raft: Raft, message: api.Message) -> None:
 
 
 def _restore_snapshot(raft: Raft, snapshot: api.Snapshot) -> bool:
-    """Replace the log by the snapshot. False when it brings nothing new.
+    """Replace the log with the snapshot.
 
-    This node need not be in its configuration: it may have been added after it, and the entries
-    that follow say so.
+    Return False if the snapshot has nothing new. The snapshot's configuration needn't include this
+    node, because later entries may add it.
     """
     if snapshot.index <= raft.log.committed:
         return False
     if raft.log.match_term(snapshot.index, snapshot.term):
-        # The entries are here already; only the commit index was behind.
+        # The log already has these entries, so only the commit index needs to advance.
         raft.log.commit_to(snapshot.index)
         return False
     begin_restore(raft, snapshot)

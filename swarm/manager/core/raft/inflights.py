@@ -1,4 +1,4 @@
-"""The window of appends that are on their way to one follower."""
+"""Flow control for the appends that are sent to one follower."""
 
 from __future__ import annotations
 
@@ -6,11 +6,10 @@ from collections import deque
 
 
 class Inflights:
-    """Limits what is sent before it is acknowledged, by messages and by bytes of entries.
+    """Limits the number and size of unacknowledged appends to one follower.
 
-    Messages are added in order of their last index, and an acknowledgement of an index frees all
-    up to it. `max_bytes` 0 means no limit; the message that crosses it still goes, so that one
-    large entry is never stuck.
+    A `max_bytes` of 0 means no limit. One message may exceed the limit, so that a large entry never
+    gets stuck.
     """
 
     __slots__ = ("_bytes", "_window", "max_bytes", "size")
@@ -34,26 +33,25 @@ class Inflights:
             self._bytes -= window.popleft()[1]
 
     def full(self) -> bool:
-        """Whether nothing more may be sent now."""
+        """Return True if no more appends may be sent until one is acknowledged."""
         return len(self._window) >= self.size or 0 < self.max_bytes <= self._bytes
 
     def count(self) -> int:
-        """How many messages are on their way."""
+        """Return the number of unacknowledged appends."""
         return len(self._window)
 
     def clone(self) -> Inflights:
-        """A copy that changes by itself."""
+        """Return an independent copy of the window."""
         copied = Inflights(self.size, self.max_bytes)
         copied._window.extend(self._window)
         copied._bytes = self._bytes
         return copied
 
     def reset(self) -> None:
-        """Forget everything."""
         self._window.clear()
         self._bytes = 0
 
 
 def default_inflights() -> Inflights:
-    """An empty window of etcd's default size."""
+    """Return an empty window of etcd's default size."""
     return Inflights(256)

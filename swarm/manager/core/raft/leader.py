@@ -1,4 +1,4 @@
-"""How a leader takes what it is told (Raft, 5.3; thesis, 3.10 and 10.2)."""
+"""Message handling for the leader (Raft, 5.3, and the dissertation, 3.10 and 10.2)."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from swarm.manager.core.raft.replication import send_append
 
 
 def step_leader(raft: Raft, message: api.Message) -> None:
-    """Handle a message of the leader's own term. Raises ProposalDropped."""
+    """Handle a message of the current term as the leader."""
     if message.type == api.MSG_PROP:
         handle_proposal(raft, message)
     elif message.type == api.MSG_READ_INDEX:
@@ -35,10 +35,10 @@ def _handle_append_response(raft: Raft, message: api.Message, progress: Progress
 
 
 def _handle_rejection(raft: Raft, message: api.Message, progress: Progress) -> None:
-    """The logs don't meet there: go back, past everything that cannot match.
+    """Retry a rejected append from an earlier index.
 
-    The follower names the last entry that it could share. Where the leader's terms are higher
-    than that entry's, its log cannot match either, so one probe per term is enough.
+    The follower reports the last entry that could match. The leader skips its own entries with a
+    higher term, so it needs only one probe per term.
     """
     next_probe = message.reject_hint
     if message.log_term:
@@ -59,7 +59,7 @@ def _handle_acknowledgement(raft: Raft, message: api.Message, progress: Progress
     elif progress.state is ProgressState.PROBE:
         progress.become_replicate()
     elif progress.match + 1 >= raft.log.first_index():
-        # Wherever it got a snapshot from: the log reaches it again.
+        # The follower has caught up with the start of our log, so it no longer needs a snapshot.
         progress.become_probe()
         progress.become_replicate()
     told = advance_commit(raft)
@@ -68,7 +68,7 @@ def _handle_acknowledgement(raft: Raft, message: api.Message, progress: Progress
     if not told and progress.can_bump_commit(raft.log.committed):
         send_append(raft, node, even_if_empty=True)
     while send_append(raft, node, even_if_empty=False):
-        pass  # the window has room again for several messages
+        pass  # keep sending until the follower's window is full
     if node == raft.lead_transferee and progress.match == raft.log.last_index():
         raft.send(api.Message(type=api.MSG_TIMEOUT_NOW, to=node))
 
@@ -84,9 +84,9 @@ def _handle_heartbeat_response(raft: Raft, message: api.Message, progress: Progr
 
 
 def _handle_transfer(raft: Raft, message: api.Message, progress: Progress) -> None:
-    """Hand leadership to the sender: first its log, then the word to campaign at once.
+    """Transfer leadership to the message's sender as soon as its log has caught up.
 
-    Handed to the leader itself, it is taken back from who was to have it.
+    A transfer to the leader itself cancels the one in progress.
     """
     transferee = message.from_
     if progress.is_learner or transferee == raft.lead_transferee:
@@ -94,7 +94,7 @@ def _handle_transfer(raft: Raft, message: api.Message, progress: Progress) -> No
     if transferee == raft.id:
         abandon_transfer(raft)
         return
-    raft.election_elapsed = 0  # it has one election timeout
+    raft.election_elapsed = 0  # the transfer must finish within one election timeout
     raft.lead_transferee = transferee
     if progress.match == raft.log.last_index():
         raft.send(api.Message(type=api.MSG_TIMEOUT_NOW, to=transferee))
@@ -103,7 +103,7 @@ def _handle_transfer(raft: Raft, message: api.Message, progress: Progress) -> No
 
 
 def abandon_transfer(raft: Raft) -> None:
-    """Lead on, and take proposals again; the first may be one that had to wait."""
+    """Cancel a leadership transfer and accept proposals again."""
     if raft.lead_transferee != NOBODY:
         raft.lead_transferee = NOBODY
         propose_leaving_joint(raft)
@@ -117,7 +117,7 @@ _FROM_MEMBERS: dict[int, Callable[[Raft, api.Message, Progress], None]] = {
 
 
 def check_quorum(raft: Raft) -> None:
-    """Step down when no quorum was heard of since the last check (thesis, 6.2)."""
+    """Step down if no quorum has responded since the last check (dissertation, 6.2)."""
     if not raft.tracker.quorum_active():
         raft.become_follower(raft.term, NOBODY)
     for node, progress in raft.tracker.progress.items():
@@ -125,14 +125,14 @@ def check_quorum(raft: Raft) -> None:
 
 
 def peer_unreachable(raft: Raft, peer: int) -> None:
-    """Messages to the peer were lost: stop pipelining and probe."""
+    """Switch a peer from pipelining to probing, because messages to it were lost."""
     progress = raft.tracker.progress.get(peer)
     if progress is not None and progress.state is ProgressState.REPLICATE:
         progress.become_probe()
 
 
 def snapshot_finished(raft: Raft, peer: int, *, delivered: bool) -> None:
-    """A snapshot arrived, or did not: probe, after the peer's next answer or a heartbeat."""
+    """Return a peer to probing after a snapshot was delivered or has failed."""
     progress = raft.tracker.progress.get(peer)
     if progress is None or progress.state is not ProgressState.SNAPSHOT:
         return

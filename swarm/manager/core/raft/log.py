@@ -1,4 +1,4 @@
-"""The log as consensus sees it: what the storage has, with the unstable end on top."""
+"""The Raft log, which combines stored entries with those that aren't durable yet."""
 
 from __future__ import annotations
 
@@ -13,11 +13,10 @@ from swarm.manager.core.raft.unstable import Unstable
 
 
 class RaftLog:
-    """Entries with the three indexes that move over them.
+    """The log and its indexes, with applied <= applying <= committed <= last index.
 
-    applied <= applying <= committed <= last index always: `committed` is what a quorum holds,
-    `applying` what was given to the driver to apply, `applied` what it said it has applied.
-    At most `max_applying_size` bytes are given out beyond `applied`, one batch at least.
+    Entries up to `applying` have been given to the driver, which has confirmed those up to
+    `applied`. At most `max_applying_size` bytes, or a single batch, lie between the two.
     """
 
     def __init__(self, storage: Storage, max_applying_size: int = NO_LIMIT) -> None:
@@ -30,27 +29,27 @@ class RaftLog:
         self._max_applying_size = max_applying_size
         self._applying_size = 0
         self._applying_paused = False
-        # Where a restored snapshot ends: nothing behind it is given out before it is applied.
+        # The index of the last restored snapshot. Later entries wait until that snapshot is
+        # applied.
         self._restored = start
-        # (last index, encoded bytes, payload bytes) of each batch given out and not applied.
+        # Holds (last index, encoded bytes, payload bytes) for each batch that is being applied.
         self._batches: deque[tuple[int, int, int]] = deque()
 
     def first_index(self) -> int:
-        """Index of the first entry that can be read."""
+        """Return the index of the first entry that hasn't been compacted."""
         snapshot = self.unstable.snapshot
         return snapshot.index + 1 if snapshot is not None else self.storage.first_index()
 
     def last_index(self) -> int:
-        """Index of the last entry, or of the snapshot when there is none after it."""
+        """Return the index of the last entry, or of the snapshot if no entry follows it."""
         index = self.unstable.last_index()
         return index if index is not None else self.storage.last_index()
 
     def last_term(self) -> int:
-        """Term of the last entry."""
         return self.term(self.last_index())
 
     def term(self, index: int) -> int:
-        """Term of the entry at `index`. Raises Compacted or Unavailable."""
+        """Return the term of the entry at `index`, or raise Compacted or Unavailable."""
         term = self.unstable.term(index)
         if term is not None:
             return term
@@ -61,26 +60,26 @@ class RaftLog:
         return self.storage.term(index)
 
     def known_term(self, index: int) -> int:
-        """Term of the entry at `index`, 0 where the log does not know it."""
+        """Return the term of the entry at `index`, or 0 if the log doesn't have it."""
         try:
             return self.term(index)
         except (Compacted, Unavailable):
             return 0
 
     def match_term(self, index: int, term: int) -> bool:
-        """Whether the log holds an entry of that index and term."""
+        """Return True if the log has an entry with this index and term."""
         try:
             return self.term(index) == term
         except (Compacted, Unavailable):
             return False
 
     def up_to_date(self, index: int, term: int) -> bool:
-        """Whether a log that ends so is at least as up to date as this one (Raft, 5.4.1)."""
+        """Return True if a log ending at (index, term) isn't behind this one (Raft, 5.4.1)."""
         last_term = self.last_term()
         return term > last_term or (term == last_term and index >= self.last_index())
 
     def slice(self, lo: int, hi: int, max_size: int = NO_LIMIT) -> list[api.Entry]:
-        """Entries of [lo, hi) that fit in `max_size`, one at least. Raises Compacted."""
+        """Return the entries in [lo, hi) that fit in `max_size` bytes, but at least one."""
         if lo >= hi:
             return []
         if lo < self.first_index():
@@ -97,7 +96,7 @@ class RaftLog:
         return combined[: count_fitting(combined, max_size)]
 
     def entries_from(self, index: int, max_size: int) -> list[api.Entry]:
-        """Entries from `index` on that fit in `max_size`. Raises Compacted."""
+        """Return the entries from `index` on that fit in `max_size`, or raise Compacted."""
         return self.slice(index, self.last_index() + 1, max_size)
 
     def append(self, entries: Sequence[api.Entry]) -> None:
@@ -111,10 +110,10 @@ class RaftLog:
     def maybe_append(
         self, index: int, term: int, entries: Sequence[api.Entry], committed: int
     ) -> int | None:
-        """Append what follows (index, term); the last index now known to match, None if it fails.
+        """Append entries after (index, term) and return the last index that now matches.
 
-        Entries that are there already are left alone, however old the message is: only a real
-        conflict of terms truncates (Raft, 5.3).
+        Return None if the log has no such entry. Existing entries are truncated only if their terms
+        conflict (Raft, 5.3).
         """
         if not self.match_term(index, term):
             return None
@@ -133,10 +132,10 @@ class RaftLog:
         return len(entries)
 
     def find_conflict_by_term(self, index: int, term: int) -> tuple[int, int]:
-        """Where this log may meet another one that has `term` at `index`.
+        """Return the last (index, term) in this log that exceeds neither argument.
 
-        The largest index at or below that has a term no larger than `term`, and that term; the
-        term is 0 where this log no longer or not yet knows it.
+        This is the last point at which the log could match a peer's. The term is 0 if it is
+        unknown.
         """
         while index > 0:
             try:
@@ -149,7 +148,7 @@ class RaftLog:
         return 0, 0
 
     def commit_to(self, index: int) -> None:
-        """Raise the commit index; it never falls. RaftCorrupt beyond the last entry."""
+        """Advance the commit index. Raise RaftCorrupt if `index` is beyond the log's end."""
         if index <= self.committed:
             return
         if index > self.last_index():
@@ -160,28 +159,28 @@ class RaftLog:
         self.committed = index
 
     def maybe_commit(self, index: int, term: int) -> bool:
-        """Commit up to `index` if its entry is of `term`: older ones count only with it (5.4.2)."""
+        """Commit up to `index` if that entry has the given term (Raft, 5.4.2)."""
         if term and index > self.committed and self.known_term(index) == term:
             self.commit_to(index)
             return True
         return False
 
     def restore(self, snapshot: api.Snapshot) -> None:
-        """Replace everything by a snapshot that is ahead of the commit index."""
+        """Replace the whole log with a snapshot that is ahead of the commit index."""
         self.committed = self._restored = snapshot.index
         self.unstable.restore(snapshot)
 
     def has_next_committed(self, *, allow_unstable: bool) -> bool:
-        """Whether `next_committed` has something."""
+        """Return True if committed entries are ready to be applied."""
         if self._applying_paused or self.applied < self._restored:
             return False
         return self.applying < self._appliable_index(allow_unstable=allow_unstable)
 
     def next_committed(self, *, allow_unstable: bool) -> list[api.Entry]:
-        """Committed entries not given out yet, as many as the limit allows.
+        """Return the next committed entries to apply, up to the size limit.
 
-        With `allow_unstable` also those whose own write here is not acknowledged yet. None until
-        a restored snapshot is applied: it comes first.
+        `allow_unstable` includes entries that aren't on the local disk yet. The result is empty
+        while a restored snapshot is waiting to be applied.
         """
         if not self.has_next_committed(allow_unstable=allow_unstable):
             return []
@@ -189,7 +188,7 @@ class RaftLog:
         return self.slice(self.applying + 1, hi, self._max_applying_size - self._applying_size)
 
     def accept_applying(self, entries: Sequence[api.Entry], *, allow_unstable: bool) -> None:
-        """The entries were given out. Pauses when the limit is reached or was cut into."""
+        """Record that the driver is applying these entries, and pause at the size limit."""
         size = sum([entry_size(entry) for entry in entries])
         self.applying = entries[-1].index
         self._applying_size += size
@@ -200,11 +199,11 @@ class RaftLog:
         )
 
     def accept_snapshot(self, index: int) -> None:
-        """A snapshot was given out: applying goes on behind it."""
+        """Record that the driver is applying a snapshot at this index."""
         self.applying = max(self.applying, index)
 
     def applied_to(self, index: int) -> int:
-        """The driver has applied up to `index`. Returns the payload bytes that this settles."""
+        """Mark the entries up to `index` as applied, and return their payload size in bytes."""
         if index > self.applying:
             raise RaftCorrupt(f"applied {index} was never given out (only up to {self.applying})")
         self.applied = max(self.applied, index)

@@ -1,4 +1,4 @@
-"""The configuration in force, and what a new one changes at once (thesis, chapter 4)."""
+"""Switches a node to a new configuration (Raft dissertation, chapter 4)."""
 
 from __future__ import annotations
 
@@ -14,16 +14,15 @@ from swarm.manager.core.raft.tracker import ProgressTracker
 
 
 def apply_conf_change(raft: Raft, change: api.ConfChange) -> api.ConfState:
-    """Put a committed change in force. ValueError says why not, and nothing has changed then."""
+    """Apply a committed configuration change. An invalid one raises ValueError."""
     return _switch_to_config(raft, Changer(raft.tracker, raft.log.last_index()).change(change))
 
 
 def begin_restore(raft: Raft, snapshot: api.Snapshot) -> None:
-    """A snapshot replaces the log; its configuration is put in force once it is applied.
+    """Replace the log with a snapshot, but defer its configuration until it is applied.
 
-    Not before: changes that came out before the snapshot may still be on their way to
-    `apply_conf_change`, and belong to the configuration that they were made for. Until then this
-    node does not campaign. Raises ValueError for a configuration that cannot be.
+    The driver may still be applying earlier changes, which need the old configuration. The node
+    doesn't campaign in the meantime. Raise ValueError if the configuration is invalid.
     """
     fresh = ProgressTracker(
         max_inflight=raft.tracker.max_inflight, max_inflight_bytes=raft.tracker.max_inflight_bytes
@@ -34,7 +33,7 @@ def begin_restore(raft: Raft, snapshot: api.Snapshot) -> None:
 
 
 def finish_restore(raft: Raft) -> None:
-    """The restored snapshot was applied, if one was: put its configuration in force."""
+    """Switch to a restored snapshot's configuration once the snapshot has been applied."""
     restoring = raft.restoring
     if restoring is not None and raft.log.applied >= restoring.index:
         raft.restoring = None
@@ -48,12 +47,12 @@ def _switch_to_config(raft: Raft, new: ConfigAndProgress) -> api.ConfState:
         return state
     own = raft.own_progress
     if own is None or own.is_learner:
-        # It leads on, without a voice, until it is told to or somebody else is elected.
+        # By default, a removed leader keeps leading without a vote until another node is elected.
         if raft.config.step_down_on_removal:
             raft.become_follower(raft.term, NOBODY)
         return state
     if not advance_commit(raft):
-        # New nodes need not wait for a heartbeat or a proposal.
+        # Probe new nodes now, instead of waiting for the next heartbeat or proposal.
         for node in raft.tracker.peer_ids(raft.id):
             send_append(raft, node, even_if_empty=False)
     answer_confirmed_reads(raft)

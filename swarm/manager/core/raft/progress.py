@@ -1,4 +1,4 @@
-"""What the leader knows of one follower's log, and how it sends to it."""
+"""The leader's view of each follower's replication progress."""
 
 from __future__ import annotations
 
@@ -10,23 +10,23 @@ from swarm.manager.core.raft.inflights import Inflights, default_inflights
 
 
 class ProgressState(enum.Enum):
-    """How the leader sends to a follower."""
+    """The mode in which the leader replicates to a follower."""
 
     PROBE = "probe"
-    """One message at a time, to find where the logs meet."""
+    """The leader sends one append at a time to find where the logs match."""
     REPLICATE = "replicate"
-    """Pipelined: the next entries go before the former are acknowledged."""
+    """The leader sends entries without waiting for acknowledgements."""
     SNAPSHOT = "snapshot"
-    """Nothing is sent until the snapshot on its way has arrived or failed."""
+    """The leader sends no entries until the pending snapshot has arrived or failed."""
 
 
 @dataclass(slots=True)
 class Progress:
-    """One follower in the leader's eyes.
+    """The replication state of one follower.
 
-    `match` is the highest index known to be durable there, `next` the one to send next
-    (match < next always). `sent_commit` is the commit index last told to it. `paused` stops the
-    flow until an answer comes: set after a probe, and when the window is full.
+    `match` is the highest index that the follower has stored, and `next` is the next index to send.
+    `sent_commit` is the last commit index sent. `paused` is set after a probe or when the window is
+    full, until the follower answers.
     """
 
     match: int = 0
@@ -40,19 +40,19 @@ class Progress:
     sent_commit: int = 0
 
     def become_probe(self) -> None:
-        """Go back to one message at a time, behind the snapshot if one was under way."""
+        """Switch to probing, starting after the pending snapshot if there is one."""
         after_snapshot = self.pending_snapshot if self.state is ProgressState.SNAPSHOT else 0
         self._reset_state(ProgressState.PROBE)
         self.next = max(self.match, after_snapshot) + 1
         self._cap_sent_commit()
 
     def become_replicate(self) -> None:
-        """The logs met: send as fast as the window allows."""
+        """Switch to pipelined replication, now that the logs are known to match."""
         self._reset_state(ProgressState.REPLICATE)
         self.next = self.match + 1
 
     def become_snapshot(self, index: int) -> None:
-        """A snapshot at `index` is on its way."""
+        """Pause replication while the snapshot at `index` is being sent."""
         self._reset_state(ProgressState.SNAPSHOT)
         self.pending_snapshot = index
         self.next = index + 1
@@ -69,11 +69,11 @@ class Progress:
             self.paused = True
 
     def can_bump_commit(self, commit: int) -> bool:
-        """Whether telling `commit` could advance the follower's commit index."""
+        """Return True if sending `commit` could advance the follower's commit index."""
         return commit > self.sent_commit and self.sent_commit < self.next - 1
 
     def maybe_update(self, index: int) -> bool:
-        """Take an acknowledgement up to `index`; False when it says nothing new."""
+        """Record an acknowledgement up to `index`. Return False if it is outdated."""
         if index <= self.match:
             return False
         self.match = index
@@ -83,11 +83,10 @@ class Progress:
         return True
 
     def maybe_decrease(self, rejected: int, match_hint: int) -> bool:
-        """Take a rejection of an append that followed `rejected`; False when it is a stale one.
+        """Move `next` back after a rejected append.
 
-        `match_hint` is the highest index at which the logs may meet. While replicating, only
-        rejections above `match` are believed, and all fall back to `match`, so several rejections
-        of pipelined appends end in the same place.
+        Return False if the rejection is stale. `match_hint` is the highest index at which the logs
+        may match. Rejections of pipelined appends all fall back to `match`.
         """
         if self.state is ProgressState.REPLICATE:
             if rejected <= self.match:
@@ -103,11 +102,11 @@ class Progress:
         return True
 
     def is_paused(self) -> bool:
-        """Whether nothing is to be sent until an answer comes."""
+        """Return True if the leader must wait for an answer before it sends more entries."""
         return self.paused or self.state is ProgressState.SNAPSHOT
 
     def clone(self) -> Progress:
-        """A copy whose own fields can change; the window stays shared."""
+        """Return a shallow copy that shares the window of unacknowledged appends."""
         return copy.copy(self)
 
     def _reset_state(self, state: ProgressState) -> None:

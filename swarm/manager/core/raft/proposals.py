@@ -1,4 +1,4 @@
-"""What enters the log through the leader."""
+"""Validates proposals and appends them to the leader's log."""
 
 from __future__ import annotations
 
@@ -15,10 +15,10 @@ from swarm.manager.core.raft.replication import append_entries, broadcast_append
 
 
 def handle_proposal(raft: Raft, message: api.Message) -> None:
-    """Append proposed entries as the leader and send them. Raises ProposalDropped.
+    """Append and replicate proposed entries, or raise ProposalDropped.
 
-    A configuration change that cannot be made now is logged as an empty entry, so that positions
-    in the log stay what the proposer expects.
+    A rejected configuration change becomes an empty entry, so that the other entries keep their
+    expected indexes.
     """
     if raft.own_progress is None:
         raise ProposalDropped("this leader was removed from the group")
@@ -60,10 +60,9 @@ def _vet_entry(raft: Raft, entry: api.Entry, index: int) -> api.Entry:
 
 
 def conf_change_obstacle(raft: Raft, change: api.ConfChange) -> str | None:
-    """Why this leader would not log the change now, None if nothing is in its way.
+    """Return the reason why the leader would reject a configuration change, or None.
 
-    Only one change is under way at a time (thesis, 4.1), and what could not be applied to the
-    configuration in force is not logged either.
+    The change must be valid, and no other may be in progress (dissertation, 4.1).
     """
     if raft.pending_conf_index > raft.log.applied:
         return (
@@ -83,10 +82,10 @@ def conf_change_obstacle(raft: Raft, change: api.ConfChange) -> str | None:
 
 
 def propose_leaving_joint(raft: Raft) -> None:
-    """Leave a joint configuration that is to be left by itself, once it is applied.
+    """Propose leaving an applied joint configuration that has `auto_leave` set.
 
-    Asked after each apply, so a successor goes on where a fallen leader stopped. While leadership
-    is being transferred nothing may be proposed; then it is asked again.
+    This runs after every apply and after a cancelled transfer, so a new leader finishes its
+    predecessor's change.
     """
     if (
         raft.role is Role.LEADER

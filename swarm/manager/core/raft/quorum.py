@@ -1,8 +1,4 @@
-"""Counting: what a majority, or both majorities of a joint configuration, have agreed on.
-
-Pure arithmetic on sets of ids (Raft dissertation, sections 3.3 and 4.3); it knows neither logs
-nor messages.
-"""
+"""Quorum arithmetic for simple and joint configurations (Raft dissertation, 3.3 and 4.3)."""
 
 from __future__ import annotations
 
@@ -11,10 +7,10 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import cast
 
 Acked = Mapping[int, int] | Callable[[int], int | None]
-"""What voters have acknowledged: a mapping, or a function that gives a voter's index or None."""
+"""A mapping or function from a voter's id to the index that it has acknowledged."""
 
 UNBOUNDED = 2**64 - 1
-"""The committed index of a configuration without voters: it holds nothing back."""
+"""The commit index of an empty configuration, so that it never limits a joint quorum."""
 
 
 def _as_function(acked: Acked) -> Callable[[int], int | None]:
@@ -24,7 +20,7 @@ def _as_function(acked: Acked) -> Callable[[int], int | None]:
 
 
 class VoteResult(enum.Enum):
-    """Where an election stands."""
+    """The current outcome of an election."""
 
     PENDING = "pending"
     LOST = "lost"
@@ -37,9 +33,9 @@ class MajorityConfig(frozenset[int]):
     __slots__ = ()
 
     def committed_index(self, acked: Acked) -> int:
-        """The largest index that a majority has acknowledged; who is missing in `acked` is at 0.
+        """Return the largest index that a majority has acknowledged.
 
-        UNBOUNDED without voters, so that the empty half of a joint configuration never decides.
+        Missing voters count as 0. An empty configuration returns UNBOUNDED.
         """
         if not self:
             return UNBOUNDED
@@ -48,7 +44,7 @@ class MajorityConfig(frozenset[int]):
         return indexes[len(indexes) // 2]
 
     def vote_result(self, votes: Mapping[int, bool]) -> VoteResult:
-        """The outcome given the votes so far (True: granted). Without voters every vote is won."""
+        """Return the outcome of the votes so far. An empty configuration always wins."""
         if not self:
             return VoteResult.WON
         granted = missing = 0
@@ -68,9 +64,9 @@ class MajorityConfig(frozenset[int]):
 
 
 class JointConfig:
-    """Two majorities that must both agree; with an empty `outgoing` a plain majority.
+    """The new (`incoming`) and old (`outgoing`) voters, which must each reach a majority.
 
-    Immutable. `incoming` is the configuration to come, `outgoing` the one being left.
+    `outgoing` is empty except during a joint configuration change. The object is immutable.
     """
 
     __slots__ = ("incoming", "outgoing")
@@ -81,20 +77,20 @@ class JointConfig:
 
     @property
     def joint(self) -> bool:
-        """Whether two halves decide."""
+        """Whether a joint configuration change is in progress."""
         return bool(self.outgoing)
 
     def ids(self) -> frozenset[int]:
-        """Everybody who votes in either half."""
+        """Return the ids of all old and new voters."""
         return self.incoming | self.outgoing if self.outgoing else self.incoming
 
     def committed_index(self, acked: Acked) -> int:
-        """The largest index that both halves have committed."""
+        """Return the largest index that both the old and the new majority have acknowledged."""
         committed = self.incoming.committed_index(acked)
         return min(committed, self.outgoing.committed_index(acked)) if self.outgoing else committed
 
     def vote_result(self, votes: Mapping[int, bool]) -> VoteResult:
-        """Won when both halves are won, lost as soon as one is lost."""
+        """Return WON if both majorities are won, LOST if either is lost, or else PENDING."""
         halves = {self.incoming.vote_result(votes), self.outgoing.vote_result(votes)}
         if VoteResult.LOST in halves:
             return VoteResult.LOST

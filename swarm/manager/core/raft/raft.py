@@ -1,7 +1,6 @@
-"""One node's state, and the few transitions that everything else is made of.
+"""A Raft node's state and its role transitions.
 
-The rules are in the modules beside this one, as functions on a `Raft`: election, replication,
-commit, proposals, leader, follower, reads, membership, and step, which leads messages to them.
+The protocol's rules are functions in the neighbouring modules, and `step` routes messages to them.
 """
 
 from __future__ import annotations
@@ -18,7 +17,7 @@ from swarm.manager.core.raft.ready import ReadState, Role, SoftState
 from swarm.manager.core.raft.tracker import ProgressTracker, TrackerConfig
 
 NOBODY = 0
-"""The id that no node has: no leader, no vote."""
+"""The node id that stands for no leader or no vote."""
 
 _WITH_OWN_TERM = frozenset(
     {api.MSG_VOTE, api.MSG_VOTE_RESP, api.MSG_PRE_VOTE, api.MSG_PRE_VOTE_RESP}
@@ -37,12 +36,11 @@ class Restoring:
 
 
 class Raft:
-    """The state of one node.
+    """The state of a Raft node.
 
-    `pending_conf_index` is at or above the index of the newest configuration change in the log:
-    the next one waits until that is applied. `uncommitted_size` estimates the payload proposed
-    here and not applied yet. `messages_after_append` promise something that must be durable
-    first; some are to this node itself: that is how it counts its own vote and its own log.
+    A new configuration change must wait until `pending_conf_index` is applied. `uncommitted_size`
+    estimates the bytes proposed but not yet applied. `messages_after_append` may be sent only after
+    the disk write. The node also addresses some of them to itself, to count its own vote and log.
     """
 
     def __init__(self, config: Config) -> None:
@@ -75,8 +73,8 @@ class Raft:
         hard_state, conf_state = self.config.storage.initial_state()
         self.term = hard_state.term
         self.vote = hard_state.vote
-        # The commit index is volatile in the paper. One that ran ahead of the log on the disk is
-        # lowered, and the leader tells it again; one that fell behind what was applied is raised.
+        # The stored commit index is only a hint, because the leader sends it again. Clamp it
+        # between the applied index and the end of the log.
         applied, last_index = self.config.applied, self.log.last_index()
         if applied > last_index:
             raise ValueError(
@@ -92,15 +90,14 @@ class Raft:
 
     @property
     def own_progress(self) -> Progress | None:
-        """This node in its own configuration, None when it is no member."""
+        """This node's own Progress, or None if it isn't in the configuration."""
         return self.tracker.progress.get(self.id)
 
     def soft_state(self) -> SoftState:
-        """Who leads and what this node is."""
         return SoftState(self.lead, self.role)
 
     def promotable(self) -> bool:
-        """Whether this node may campaign: a voter whose log is not being replaced."""
+        """Return True if this node may campaign: it is a voter and has no pending snapshot."""
         progress = self.own_progress
         return (
             progress is not None
@@ -110,7 +107,7 @@ class Raft:
         )
 
     def in_lease(self) -> bool:
-        """Whether a leader was heard of so lately that nobody else may be voted for."""
+        """Return True if the leader was active so recently that vote requests are ignored."""
         return (
             self.config.check_quorum
             and self.lead != NOBODY
@@ -118,10 +115,7 @@ class Raft:
         )
 
     def send(self, message: api.Message) -> None:
-        """Queue a message; what promises something durable waits for the write.
-
-        Requests that a follower passes on keep the sender that they came from.
-        """
+        """Queue a message. Votes and append responses wait for the disk write."""
         if not message.from_:
             message.from_ = self.id
         kind = message.type
@@ -136,7 +130,7 @@ class Raft:
             self.messages.append(message)
 
     def reset(self, term: int) -> None:
-        """Forget everything that belongs to a role or to an earlier term."""
+        """Enter `term` and clear all state that belongs to the previous role."""
         if self.term != term:
             self.term = term
             self.vote = NOBODY
@@ -161,27 +155,27 @@ class Raft:
             )
 
     def become_follower(self, term: int, lead: int) -> None:
-        """Follow `lead`, or wait for somebody to (NOBODY)."""
+        """Become a follower of `lead`, which is NOBODY if the leader is unknown."""
         self.reset(term)
         self.lead = lead
         self.role = Role.FOLLOWER
 
     def become_pre_candidate(self) -> None:
-        """Ask whether a campaign would succeed; term and vote stay as they are (thesis, 9.6)."""
+        """Start a pre-vote, which changes neither term nor vote (dissertation, 9.6)."""
         assert self.role is not Role.LEADER
         self.tracker.votes = {}
         self.lead = NOBODY
         self.role = Role.PRE_CANDIDATE
 
     def become_candidate(self) -> None:
-        """Campaign in a new term with the own vote."""
+        """Start a new term and vote for this node."""
         assert self.role is not Role.LEADER
         self.reset(self.term + 1)
         self.vote = self.id
         self.role = Role.CANDIDATE
 
     def become_leader(self) -> None:
-        """Lead this term. The caller appends the term's first entry and tells everybody."""
+        """Become the leader. The caller must append and broadcast the term's first entry."""
         assert self.role is not Role.FOLLOWER
         self.reset(self.term)
         self.lead = self.id

@@ -1,4 +1,4 @@
-"""The face of the core: one object a node, driven by ticks, messages and finished work."""
+"""The public interface of the Raft state machine."""
 
 from __future__ import annotations
 
@@ -38,63 +38,63 @@ _RESPONSES = frozenset(
 
 
 class RawNode:
-    """One node. Not for several threads; the package's documentation is the contract."""
+    """A member of a Raft group. The package's docstring explains how to drive it."""
 
     def __init__(self, config: Config) -> None:
-        """Start from what `config.storage` holds. Raises ValueError if that cannot be."""
+        """Load the state from `config.storage`. Raise ValueError if it is inconsistent."""
         self.raft = Raft(config)
         self._allow_unstable = not config.async_storage_writes
         self._number = 0
         self._soft_state = self.raft.soft_state()
         self._hard_state = self._current_hard_state()
-        # Readys that are not durable yet: number, promises to this node itself.
+        # For each Ready that isn't durable yet, this holds its number and the node's messages to
+        # itself.
         self._unwritten: deque[tuple[int, list[api.Message]]] = deque()
 
     def tick(self) -> None:
-        """One tick has passed."""
+        """Advance the election and heartbeat timers by one tick."""
         tick(self.raft)
 
     def campaign(self) -> None:
-        """Try to become the leader now. Nothing happens where this node may not."""
+        """Start an election now, if this node is eligible."""
         start_election(self.raft)
 
     def propose(self, data: bytes) -> int:
-        """Propose an entry. Returns its index here, 0 when it was forwarded to the leader.
+        """Propose an entry and return its index, or 0 if it was forwarded to the leader.
 
-        Raises ProposalDropped. An index is no promise: the entry is committed when it comes out
-        in `Ready.committed_entries` with the term that it was proposed in.
+        Raise ProposalDropped if it is rejected. The entry is committed only when it appears in
+        `Ready.committed_entries` with the same term.
         """
         return self._propose_entry(api.Entry(data=data))
 
     def propose_conf_change(self, change: api.ConfChange) -> int:
-        """Propose a configuration change, with the same result as `propose`.
+        """Propose a configuration change and return its index, like `propose`.
 
-        One that cannot be made now takes its place in the log as an empty normal entry; ask
-        `conf_change_obstacle` before, to know.
+        A rejected change is logged as an empty entry, so check `conf_change_obstacle` first.
         """
         return self._propose_entry(
             api.Entry(type=api.ENTRY_CONF_CHANGE, data=change.SerializeToString())
         )
 
     def conf_change_obstacle(self, change: api.ConfChange) -> str | None:
-        """Why this leader would refuse the change now; None if it would take it."""
+        """Return the reason why a configuration change would be rejected now, or None."""
         if self.raft.role is not Role.LEADER:
             return "this node does not lead"
         return conf_change_obstacle(self.raft, change)
 
     def apply_conf_change(self, change: api.ConfChange) -> api.ConfState:
-        """Put a committed change in force, on every node when it applies the entry.
+        """Apply a committed configuration change.
 
-        Raises ValueError if the change is invalid, on all nodes alike; nothing has changed then,
-        and the entry counts as applied.
+        Every node must call this for the entry. An invalid change raises ValueError on all nodes
+        and has no effect, but counts as applied.
         """
         return apply_conf_change(self.raft, change)
 
     def step(self, message: api.Message) -> None:
-        """Take a message from a peer.
+        """Handle a message from a peer.
 
-        Raises StepLocalMessage, StepPeerNotFound or ProposalDropped: the message had no effect.
-        RaftCorrupt means that this node's log was damaged, and must end the process.
+        StepLocalMessage, StepPeerNotFound and ProposalDropped mean that the message had no effect.
+        After RaftCorrupt, the process must exit.
         """
         if message.type in _LOCAL:
             raise StepLocalMessage(f"message type {message.type} must not come from a peer")
@@ -105,18 +105,18 @@ class RawNode:
         step(self.raft, message)
 
     def read_index(self, ctx: bytes) -> None:
-        """Ask up to which index a linearizable read must see; the answer is a ReadState.
+        """Request the index that a linearizable read must wait for.
 
-        `ctx` names the request and comes back; it must be unique. Without a leader, or when
-        the leader changes, no answer comes: the caller asks again after a while.
+        The answer is a ReadState with the same `ctx`, which must be unique. No answer comes if
+        there is no leader or it changes, so the caller must retry.
         """
         step(self.raft, api.Message(type=api.MSG_READ_INDEX, context=ctx))
 
     def transfer_leader(self, transferee: int) -> None:
-        """Hand leadership to a voter; on a follower, ask the leader to.
+        """Transfer leadership to a voter.
 
-        It takes an election timeout at most, or is given up; proposals are dropped meanwhile.
-        Handed to the leader itself, one that is under way is given up at once.
+        A follower forwards the request to the leader. Proposals are dropped during the transfer,
+        which is abandoned after one election timeout. Naming the current leader cancels it.
         """
         step(
             self.raft,
@@ -124,25 +124,25 @@ class RawNode:
         )
 
     def forget_leader(self) -> None:
-        """Take the leader for lost, though its lease still runs: vote for whoever asks next.
+        """Make a follower forget its leader, so that it can vote before the lease expires.
 
-        For a caller who knows better than the clock, say from a closed connection. Nothing happens
-        on a leader or a candidate, and with reads on a lease, where it would not be safe.
+        Use this if the leader is known to be gone, for example after a closed connection. It has no
+        effect with lease-based reads.
         """
         forget_leader(self.raft)
 
     def report_unreachable(self, peer: int) -> None:
-        """Messages to the peer were dropped."""
+        """Report that messages to the peer were lost."""
         if self.raft.role is Role.LEADER:
             peer_unreachable(self.raft, peer)
 
     def report_snapshot(self, peer: int, ok: bool) -> None:
-        """A MSG_SNAP was delivered to the peer, or given up. Until told, nothing is sent there."""
+        """Report whether a snapshot reached the peer, so that replication can resume."""
         if self.raft.role is Role.LEADER:
             snapshot_finished(self.raft, peer, delivered=ok)
 
     def has_ready(self) -> bool:
-        """Whether `ready` has something to do."""
+        """Return True if there is anything to write, send or apply."""
         raft = self.raft
         return bool(
             raft.messages
@@ -157,9 +157,9 @@ class RawNode:
         )
 
     def ready(self) -> Ready:
-        """Take all that is to be done now. It will not be given out again.
+        """Return the pending work, which is handed out only once.
 
-        Without async_storage_writes, the Ready before must have been acknowledged.
+        Without async_storage_writes, the previous Ready must be acknowledged first.
         """
         assert not self._allow_unstable or not self._unwritten, "the last Ready is under way"
         raft, unstable = self.raft, self.raft.log.unstable
@@ -185,9 +185,9 @@ class RawNode:
         return ready
 
     def persisted(self, ready: Ready) -> None:
-        """The Ready, and with it every earlier one, is durable.
+        """Report that this Ready and all earlier ones are durable.
 
-        Only now this node counts its own vote and its own log.
+        Only then does the node count its own vote and its own entries.
         """
         while self._unwritten and self._unwritten[0][0] <= ready.number:
             _, promises = self._unwritten.popleft()
@@ -196,10 +196,7 @@ class RawNode:
         self.raft.log.unstable.mark_durable(ready.number)
 
     def applied(self, index: int) -> None:
-        """The state machine has applied everything up to `index`.
-
-        For a snapshot this must be called, with its index, before anything after it comes out.
-        """
+        """Report that the state machine has applied all entries or a snapshot up to `index`."""
         raft = self.raft
         settled = raft.log.applied_to(index)
         finish_restore(raft)
@@ -207,18 +204,18 @@ class RawNode:
         propose_leaving_joint(raft)
 
     def advance(self, ready: Ready) -> None:
-        """The Ready is durable and applied: `persisted` and `applied` in one."""
+        """Report that a Ready has been both persisted and applied."""
         self.persisted(ready)
         index = ready.last_applied_index()
         if index:
             self.applied(index)
 
     def status(self) -> status.Status:
-        """What an observer may know."""
+        """Return the node's state, its configuration and its followers' progress."""
         return status.status(self.raft)
 
     def basic_status(self) -> status.BasicStatus:
-        """The same without configuration and progress."""
+        """Return the node's role, term and indexes, which is cheaper than `status`."""
         return status.basic_status(self.raft)
 
     def _has_sender_and_term(self, message: api.Message) -> bool:
@@ -249,7 +246,7 @@ class RawNode:
 
     def _fill_responses(self, ready: Ready) -> None:
         own: list[api.Message] = []
-        # One Ready at a time is written before anything is sent, so there one list is enough.
+        # With synchronous writes, all messages are sent after the write, so one list is enough.
         to_others = ready.messages if self._allow_unstable else ready.messages_after_append
         for message in self.raft.messages_after_append:
             (own if message.to == self.raft.id else to_others).append(message)

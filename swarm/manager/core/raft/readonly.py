@@ -1,4 +1,4 @@
-"""Reads that wait for a quorum to confirm who leads."""
+"""Tracks read requests until a quorum has confirmed the leadership."""
 
 from __future__ import annotations
 
@@ -10,38 +10,37 @@ _ROUND_BYTES = 8
 
 
 class ReadOnly:
-    """The queue of read requests of one leadership (Raft dissertation, section 6.4).
+    """A leader's queue of read requests (Raft dissertation, section 6.4).
 
-    Requests are numbered. A heartbeat carries the number of the newest one; its echo says that
-    the sender took us for the leader after all requests up to that number had come. So one round
-    confirms any number of requests, and a lost echo is made good by any later one.
+    Requests are numbered, and each heartbeat carries the newest number. A follower's reply confirms
+    all requests up to that number, so one round serves many reads and lost replies do no harm.
     """
 
     def __init__(self, option: ReadOnlyOption) -> None:
         self.option = option
-        # Requests that came before the first commit of the leader's own term.
+        # These requests wait until the leader has committed an entry in its own term.
         self.held: list[api.Message] = []
         self._unconfirmed: list[tuple[api.Message, int]] = []
         self._confirmed = 0
         self._acked: dict[int, int] = {}
 
     def add_request(self, request: api.Message, index: int, own_id: int) -> None:
-        """Queue a request that is to see everything up to `index`."""
+        """Queue a read request that must see all entries up to `index`."""
         self._unconfirmed.append((request, index))
         self._acked[own_id] = self._last_number()
 
     def heartbeat_context(self) -> bytes:
-        """What a heartbeat must carry to confirm all that waits, empty when nothing does."""
+        """Return the newest request number for a heartbeat, or b"" if no read is waiting."""
         return self._last_number().to_bytes(_ROUND_BYTES, "big") if self._unconfirmed else b""
 
     def record_ack(self, node: int, context: bytes) -> None:
-        """Take an echoed context."""
+        """Record the request number from a follower's heartbeat response."""
         if len(context) == _ROUND_BYTES:
             number = min(int.from_bytes(context, "big"), self._last_number())
             self._acked[node] = max(self._acked.get(node, 0), number)
 
     def pop_confirmed(self, voters: JointConfig) -> list[tuple[api.Message, int]]:
-        """Take out the requests that a quorum has confirmed, with their indexes."""
+        """Remove and return the requests that a quorum has confirmed, with their indexes."""
         count = min(voters.committed_index(self._acked), self._last_number()) - self._confirmed
         if count <= 0:
             return []

@@ -1,4 +1,4 @@
-"""Linearizable reads through an index of the log (Raft dissertation, section 6.4)."""
+"""Linearizable reads with the ReadIndex protocol (Raft dissertation, section 6.4)."""
 
 from __future__ import annotations
 
@@ -10,10 +10,10 @@ from swarm.manager.core.raft.replication import broadcast_heartbeat
 
 
 def request_read(raft: Raft, request: api.Message) -> None:
-    """Take a read request as the leader: answer, ask the quorum, or hold it.
+    """Handle a read request on the leader.
 
-    Until an entry of the own term is committed, the leader may not know the newest commit index
-    of its predecessors; requests wait for that.
+    The request waits until an entry of the current term is committed, because a new leader's commit
+    index may be outdated.
     """
     if not _may_answer(raft):
         raft.reads.held.append(request)
@@ -22,7 +22,7 @@ def request_read(raft: Raft, request: api.Message) -> None:
 
 
 def release_held_reads(raft: Raft) -> None:
-    """The own term has a commit: take the requests that waited for it, in one round."""
+    """Process the reads that were waiting for the leader's first commit."""
     if raft.reads.held and _may_answer(raft):
         held, raft.reads.held = raft.reads.held, []
         _confirm_reads(raft, held)

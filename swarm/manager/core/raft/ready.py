@@ -1,4 +1,4 @@
-"""What a node wants done: one value, to be worked off in a fixed order."""
+"""The work that a Raft node hands to its driver."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from swarm import api
 
 
 class Role(enum.Enum):
-    """What a node is at the moment."""
+    """A node's current role in the Raft protocol."""
 
     FOLLOWER = "follower"
     PRE_CANDIDATE = "pre-candidate"
@@ -19,7 +19,7 @@ class Role(enum.Enum):
 
 @dataclass(frozen=True, slots=True)
 class SoftState:
-    """Who leads and what this node is. Never stored."""
+    """The current leader and this node's role, which are never written to disk."""
 
     lead: int
     role: Role
@@ -27,7 +27,7 @@ class SoftState:
 
 @dataclass(frozen=True, slots=True)
 class ReadState:
-    """The answer to `read_index(request_ctx)`: serve the read once `index` is applied."""
+    """The answer to a read request, which may be served once `index` is applied."""
 
     index: int
     request_ctx: bytes
@@ -47,35 +47,33 @@ def _no_reads() -> list[ReadState]:
 
 @dataclass(slots=True)
 class Ready:
-    """The work of one round. The package's documentation tells the order.
+    """A batch of data to write, send and apply, in the order given in the package's docstring.
 
-    Entries and messages are shared with the node: read them, send them, never change them.
+    Entries and messages are shared with the node and must not be modified.
     """
 
     number: int
-    """1, 2, 3 ... for each node object."""
+    """Each RawNode numbers its Readys from 1."""
     soft_state: SoftState | None = None
-    """Set when it changed."""
+    """The leader and role, or None if they are unchanged."""
     read_states: list[ReadState] = field(default_factory=_no_reads)
     hard_state: api.HardState | None = None
-    """Set when it changed. To be written after the entries of the same Ready."""
+    """The term, vote and commit index if they have changed. Write them after the entries."""
     entries: list[api.Entry] = field(default_factory=_no_entries)
-    """To be appended to the log; they replace what is there from their first index on."""
+    """Entries to append. They replace any stored entries from their first index on."""
     snapshot: api.Snapshot | None = None
-    """To be saved and restored; it replaces log and state. It must be durable, must_sync or not."""
+    """A snapshot that replaces the log and state. Sync it even if `must_sync` is False."""
     committed_entries: list[api.Entry] = field(default_factory=_no_entries)
-    """To be applied, in order."""
+    """Entries to apply to the state machine, in order."""
     messages: list[api.Message] = field(default_factory=_no_messages)
-    """To be sent: with async_storage_writes at any time, before or beside the write; without it
-    everything is here, and goes after the write."""
+    """Messages to send after the write, or at any time with async_storage_writes."""
     messages_after_append: list[api.Message] = field(default_factory=_no_messages)
-    """To be sent once this Ready and all before it are durable: they promise what was written.
-    Empty without async_storage_writes."""
+    """With async_storage_writes, messages to send once all Readys up to this one are durable."""
     must_sync: bool = False
-    """Entries, term or vote are new: the write must reach the disk. A new commit alone need not."""
+    """True if the entries, term or vote have changed, so that the write needs an fsync."""
 
     def last_applied_index(self) -> int:
-        """What to tell `applied` once this Ready is applied, 0 if it holds nothing to apply."""
+        """Return the index to pass to `RawNode.applied`, or 0 if there is nothing to apply."""
         if self.committed_entries:
             return self.committed_entries[-1].index
         return self.snapshot.index if self.snapshot is not None else 0

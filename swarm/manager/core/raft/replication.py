@@ -1,4 +1,4 @@
-"""What a leader sends: entries, snapshots, heartbeats (Raft, 5.3 and 7)."""
+"""Sends entries, snapshots and heartbeats from the leader (Raft, 5.3 and 7)."""
 
 from __future__ import annotations
 
@@ -16,9 +16,10 @@ from swarm.manager.core.raft.raft import Raft
 
 
 def append_entries(raft: Raft, entries: Sequence[api.Entry]) -> bool:
-    """Append as the leader, giving terms and indexes. False when too much is uncommitted.
+    """Append entries to the leader's log.
 
-    Something of any size goes when nothing else is uncommitted, and empty entries always.
+    Return False if too much data is uncommitted. Empty entries are always accepted, and so is any
+    proposal if nothing else is uncommitted.
     """
     size = payload_size(entries)
     limit = raft.config.max_uncommitted_size
@@ -32,22 +33,23 @@ def append_entries(raft: Raft, entries: Sequence[api.Entry]) -> bool:
             for offset, entry in enumerate(entries)
         ]
     )
-    # Counts the own log once this message comes back, after the write.
+    # The leader acknowledges its own entries with this message, which is delivered after the disk
+    # write.
     raft.send(api.Message(type=api.MSG_APP_RESP, to=raft.id, index=last + len(entries)))
     return True
 
 
 def broadcast_append(raft: Raft) -> None:
-    """Send everybody what they lack, or the commit index if they lack nothing."""
+    """Send each follower its missing entries, or just the commit index if it has them all."""
     for node in raft.tracker.peer_ids(raft.id):
         send_append(raft, node, even_if_empty=True)
 
 
 def send_append(raft: Raft, to: int, *, even_if_empty: bool) -> bool:
-    """Send the next entries to one node, or a snapshot where the log doesn't reach back.
+    """Send a follower its next entries, or a snapshot if they have been compacted.
 
-    A node whose window is full still gets an empty append when asked for: were all appends on
-    their way lost, its answer to this one is what gets things going again.
+    With `even_if_empty`, a follower whose window is full still gets an empty append. Its answer
+    restarts replication if all earlier appends were lost.
     """
     progress = raft.tracker.progress[to]
     if progress.is_paused():
@@ -79,7 +81,7 @@ def send_append(raft: Raft, to: int, *, even_if_empty: bool) -> bool:
 
 
 def _send_snapshot(raft: Raft, to: int, progress: Progress) -> bool:
-    """Send the newest snapshot, unless the node is silent or none can be had now."""
+    """Send the newest snapshot, unless the follower is inactive or no snapshot is ready."""
     if not progress.recent_active:
         return False
     try:
@@ -93,11 +95,12 @@ def _send_snapshot(raft: Raft, to: int, progress: Progress) -> bool:
 
 
 def broadcast_heartbeat(raft: Raft) -> None:
-    """Tell everybody that the leader is here, with what confirms the reads that wait."""
+    """Send all followers a heartbeat, whose replies also confirm pending reads."""
     context = raft.reads.heartbeat_context()
     for node in raft.tracker.peer_ids(raft.id):
         progress = raft.tracker.progress[node]
-        # Never beyond what the node has: it might hold other entries there.
+        # Cap the commit index at `match`, because the follower may have conflicting entries after
+        # it.
         commit = min(progress.match, raft.log.committed)
         raft.send(api.Message(type=api.MSG_HEARTBEAT, to=node, commit=commit, context=context))
         progress.sent_commit = commit

@@ -1,4 +1,4 @@
-"""What an observer may know of a node."""
+"""Read-only views of a Raft node's state."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from swarm.manager.core.raft.ready import Role
 
 @dataclass(frozen=True, slots=True)
 class BasicStatus:
-    """A node's own state; cheap enough for every tick."""
+    """A node's role, term and indexes. This is cheap enough to read at every tick."""
 
     id: int
     role: Role
@@ -28,10 +28,10 @@ class BasicStatus:
 
 @dataclass(frozen=True, slots=True)
 class PeerStatus:
-    """A follower in the leader's eyes.
+    """A copy of a follower's replication progress.
 
-    `recent_active`: heard of within an election timeout. `pending_snapshot`: index of the snapshot
-    that is on its way there, 0 when none is. `inflights` is a copy of the window.
+    `recent_active` is True if it has responded within an election timeout. `pending_snapshot` is
+    the index of the snapshot being sent, or 0.
     """
 
     match: int
@@ -46,19 +46,18 @@ class PeerStatus:
 
 @dataclass(frozen=True, slots=True)
 class Status(BasicStatus):
-    """The same with the configuration in force and, on the leader, everybody's progress."""
+    """A node's state with its configuration and, on the leader, each member's progress."""
 
     conf_state: api.ConfState
     progress: dict[int, PeerStatus]
 
 
 def basic_status(raft: Raft) -> BasicStatus:
-    """The node's own state."""
     return BasicStatus(*_basic_fields(raft))
 
 
 def status(raft: Raft) -> Status:
-    """Everything; `progress` is empty on a node that does not lead."""
+    """Return the node's full status. `progress` is empty unless the node is the leader."""
     progress: dict[int, PeerStatus] = {}
     if raft.role is Role.LEADER:
         progress = {

@@ -1,4 +1,4 @@
-"""Where every message and every tick enters: the rules of terms, then the role's own."""
+"""The entry point for ticks and messages, which checks terms and dispatches by role."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ _WITHOUT_TERM = (api.MSG_PROP, api.MSG_READ_INDEX)
 
 
 def step(raft: Raft, message: api.Message) -> None:
-    """Take one message. Raises ProposalDropped for a proposal that could not be taken."""
+    """Handle one message. Raise ProposalDropped if it is a proposal that can't be accepted."""
     if message.type in _VOTE_RESPONSES and message.reject:
         learn_commit(raft, message)
     if message.type not in _WITHOUT_TERM:
@@ -44,30 +44,30 @@ def step(raft: Raft, message: api.Message) -> None:
 
 
 def _handle_higher_term(raft: Raft, message: api.Message) -> bool:
-    """Enter the message's term where it calls for that; False when it is to be ignored."""
+    """Move to a message's higher term if required. Return False to ignore the message."""
     kind = message.type
     if kind in _VOTE_REQUESTS and message.context != CAMPAIGN_TRANSFER and raft.in_lease():
         return False
     if kind == api.MSG_PRE_VOTE or (kind == api.MSG_PRE_VOTE_RESP and not message.reject):
-        return True  # these speak of a term that nobody has entered
+        return True  # a pre-vote refers to a future term and doesn't change ours
     raft.become_follower(message.term, message.from_ if kind in _FROM_LEADER else NOBODY)
     return True
 
 
 def _answer_lower_term(raft: Raft, message: api.Message) -> None:
-    """Tell a sender that is behind, where silence would leave somebody stuck."""
+    """Reply to a message from an older term if its sender would otherwise stay stuck."""
     if message.type == api.MSG_PRE_VOTE:
         reject_vote(raft, message)
     elif message.type in (api.MSG_APP, api.MSG_HEARTBEAT) and (
         raft.config.check_quorum or raft.config.pre_vote
     ):
-        # With leases or pre-votes, this node's higher term would never reach that leader through
-        # a vote request, and the two would ignore one another for ever.
+        # With leases or pre-votes, the old leader never learns our higher term from a vote request.
+        # Without this reply, both nodes would ignore each other forever.
         raft.send(api.Message(type=api.MSG_APP_RESP, to=message.from_))
 
 
 def tick(raft: Raft) -> None:
-    """One tick of the clock."""
+    """Advance the election and heartbeat timers by one tick."""
     raft.election_elapsed += 1
     if raft.role is Role.LEADER:
         _tick_leader(raft)
@@ -83,7 +83,7 @@ def _tick_leader(raft: Raft) -> None:
         if raft.config.check_quorum:
             check_quorum(raft)
         if raft.role is Role.LEADER:
-            abandon_transfer(raft)  # it had its time
+            abandon_transfer(raft)  # any leadership transfer has now timed out
     if raft.role is Role.LEADER and raft.heartbeat_elapsed >= raft.config.heartbeat_tick:
         raft.heartbeat_elapsed = 0
         broadcast_heartbeat(raft)

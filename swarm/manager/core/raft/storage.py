@@ -1,4 +1,4 @@
-"""Where the core reads the log from: the port, and an implementation in memory."""
+"""The interface through which Raft reads its log, and an in-memory implementation."""
 
 from __future__ import annotations
 
@@ -13,62 +13,57 @@ from swarm.manager.core.raft.errors import Compacted, RaftCorrupt, SnapshotOutOf
 
 
 class Storage(Protocol):
-    """The part of the log that was handed to the driver, as the core reads it.
+    """Read access to the log entries that the driver has stored.
 
-    Indexes up to `first_index() - 1` are in the snapshot. Returned entries are shared and must
-    not be changed by anybody.
+    Entries before `first_index()` are in the snapshot. Returned entries must not be modified.
     """
 
     def initial_state(self) -> tuple[api.HardState, api.ConfState]:
-        """What was saved when the node last ran; empty messages for a new node."""
+        """Return the saved hard state and configuration, which are empty for a new node."""
         ...
 
     def entries(self, lo: int, hi: int, max_size: int) -> list[api.Entry]:
-        """Entries of [lo, hi) that fit in `max_size` bytes, one at least.
+        """Return the entries in [lo, hi) that fit in `max_size` bytes, but at least one.
 
-        Raises Compacted or Unavailable when the range is not all there.
+        Raise Compacted or Unavailable if part of the range is missing.
         """
         ...
 
     def term(self, index: int) -> int:
-        """Term of the entry at `index`, which may be `first_index() - 1`.
+        """Return the term at an index from `first_index() - 1` to `last_index()`.
 
-        Raises Compacted or Unavailable.
+        Raise Compacted or Unavailable outside that range.
         """
         ...
 
     def first_index(self) -> int:
-        """Index of the first entry that is kept."""
+        """Return the index of the first entry that hasn't been compacted."""
         ...
 
     def last_index(self) -> int:
-        """Index of the last entry, `first_index() - 1` when there is none."""
+        """Return the index of the last entry, or `first_index() - 1` if the log is empty."""
         ...
 
     def snapshot(self) -> api.Snapshot:
-        """The newest snapshot. Raises SnapshotTemporarilyUnavailable while one is being made."""
+        """Return the newest snapshot, or raise SnapshotTemporarilyUnavailable."""
         ...
 
 
 class MemoryStorage:
-    """A Storage in memory, which a driver keeps beside its files and fills with the same calls.
-
-    The dictionary of what is durable is the driver's; this class only answers quickly.
-    """
+    """An in-memory copy of the log. The driver is responsible for also writing it to disk."""
 
     def __init__(self) -> None:
         self._hard_state = api.HardState()
         self._snapshot = api.Snapshot()
-        # The entry before the first one: its index and term are still asked for.
+        # The first element is a dummy that holds the index and term of the last compacted entry.
         self._entries: list[api.Entry] = [api.Entry()]
-        # Bytes of all entries that there ever were, up to and including each of `_entries`.
+        # The cumulative size of the log in bytes, for each element of `_entries`.
         self._size_up_to: list[int] = [0]
 
     def initial_state(self) -> tuple[api.HardState, api.ConfState]:
         return self._hard_state, self._snapshot.conf_state
 
     def set_hard_state(self, state: api.HardState) -> None:
-        """Remember what a Ready said."""
         self._hard_state = state
 
     def entries(self, lo: int, hi: int, max_size: int) -> list[api.Entry]:
@@ -95,12 +90,12 @@ class MemoryStorage:
         return self._entries[0].index + len(self._entries) - 1
 
     def size_between(self, after: int, to: int) -> int:
-        """Return the bytes of the entries that are kept above `after` and up to `to`."""
+        """Return the size in bytes of the stored entries in the index range (after, to]."""
         offset = self._entries[0].index
         return self._size_up_to[to - offset] - self._size_up_to[max(0, after - offset)]
 
     def tail_start(self, size: int, to: int) -> int:
-        """Return the lowest index above which the entries up to `to` have at most `size` bytes."""
+        """Return the lowest index i for which the entries in (i, to] fit in `size` bytes."""
         offset = self._entries[0].index
         least = self._size_up_to[to - offset] - size
         return offset + bisect_left(self._size_up_to, least, hi=to - offset)
@@ -109,9 +104,9 @@ class MemoryStorage:
         return self._snapshot
 
     def append(self, entries: Sequence[api.Entry]) -> None:
-        """Add entries; a tail that they overwrite goes, what is compacted already stays out.
+        """Append entries, replacing any overlapping tail and skipping compacted ones.
 
-        Raises RaftCorrupt when they leave a gap.
+        Raise RaftCorrupt if they leave a gap.
         """
         first = self.first_index()
         entries = [entry for entry in entries if entry.index >= first]
@@ -127,7 +122,7 @@ class MemoryStorage:
         self._size_up_to[position - 1 :] = sizes
 
     def apply_snapshot(self, snapshot: api.Snapshot) -> None:
-        """Replace the whole log by a snapshot. Raises SnapshotOutOfDate for an older one."""
+        """Replace the log with a snapshot. Raise SnapshotOutOfDate unless it is newer."""
         if snapshot.index <= self._snapshot.index:
             raise SnapshotOutOfDate(
                 f"snapshot at {snapshot.index} is not newer than the one at {self._snapshot.index}"
@@ -139,9 +134,10 @@ class MemoryStorage:
     def create_snapshot(
         self, index: int, conf_state: api.ConfState, data: bytes = b""
     ) -> api.Snapshot:
-        """Remember the state at `index` as the newest snapshot; the entries stay until compacted.
+        """Record a snapshot at `index` without compacting the log.
 
-        Raises SnapshotOutOfDate when there is one as new, Unavailable beyond the log.
+        Raise SnapshotOutOfDate unless it is the newest, and Unavailable if `index` is beyond the
+        log.
         """
         if index <= self._snapshot.index:
             raise SnapshotOutOfDate(
@@ -153,9 +149,9 @@ class MemoryStorage:
         return self._snapshot
 
     def compact(self, index: int) -> None:
-        """Drop entries up to and including `index`, which a snapshot must hold.
+        """Drop the entries up to and including `index`, which a snapshot must cover.
 
-        Raises Compacted when that has been done, Unavailable beyond the log.
+        Raise Compacted if they are already gone, and Unavailable if `index` is beyond the log.
         """
         offset = self._entries[0].index
         if index <= offset:

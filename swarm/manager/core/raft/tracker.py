@@ -1,4 +1,4 @@
-"""The configuration in force, and everybody's progress and votes in it."""
+"""Tracks the active configuration and each member's progress and vote."""
 
 from __future__ import annotations
 
@@ -12,10 +12,10 @@ from swarm.manager.core.raft.quorum import JointConfig, VoteResult
 
 @dataclass(frozen=True, slots=True)
 class TrackerConfig:
-    """Who votes and who learns.
+    """The voters and learners of a Raft group.
 
-    `learners_next` are voters of the outgoing half that become learners once the joint state is
-    left; until then they can't be both. `auto_leave`: the leader leaves the joint state by itself.
+    `learners_next` are outgoing voters that become learners when the joint configuration ends. With
+    `auto_leave`, the leader ends it automatically.
     """
 
     voters: JointConfig = field(default_factory=JointConfig)
@@ -24,7 +24,7 @@ class TrackerConfig:
     auto_leave: bool = False
 
     def conf_state(self) -> api.ConfState:
-        """The same as a message, ids in ascending order."""
+        """Return the configuration as a protobuf message, with sorted ids."""
         return api.ConfState(
             voters=sorted(self.voters.incoming),
             learners=sorted(self.learners),
@@ -58,10 +58,7 @@ def _no_votes() -> dict[int, bool]:
 
 @dataclass(slots=True)
 class ProgressTracker:
-    """What a leader or candidate keeps about the group.
-
-    `votes` holds one answer per node, the first: a repeated or late one changes nothing.
-    """
+    """The configuration, replication progress and election votes of a Raft group."""
 
     config: TrackerConfig = field(default_factory=TrackerConfig)
     progress: dict[int, Progress] = field(default_factory=_no_progress)
@@ -70,27 +67,27 @@ class ProgressTracker:
     max_inflight_bytes: int = 0
 
     def new_inflights(self) -> Inflights:
-        """An empty window of the size in force."""
+        """Return an empty flow control window with the configured limits."""
         return Inflights(self.max_inflight, self.max_inflight_bytes)
 
     def committed(self) -> int:
-        """The highest index that the configuration in force has acknowledged."""
+        """Return the highest index that a quorum has acknowledged."""
         matches = {node: progress.match for node, progress in self.progress.items()}
         return self.config.voters.committed_index(matches)
 
     def quorum_active(self) -> bool:
-        """Whether a quorum was heard of since the last check."""
+        """Return True if a quorum has responded since the last check."""
         votes = {node: progress.recent_active for node, progress in self.progress.items()}
         return self.config.voters.vote_result(votes) is VoteResult.WON
 
     def record_vote(self, node: int, granted: bool) -> None:
-        """Remember a node's first answer."""
+        """Record a node's vote, unless it has already voted in this election."""
         self.votes.setdefault(node, granted)
 
     def vote_result(self) -> VoteResult:
-        """Where the election stands; only voters' answers count."""
+        """Return the current outcome of the election, counting only voters."""
         return self.config.voters.vote_result(self.votes)
 
     def peer_ids(self, own: int) -> list[int]:
-        """Everybody tracked but `own`, in ascending order, so that runs repeat exactly."""
+        """Return the ids of all other members, sorted to keep runs deterministic."""
         return sorted([node for node in self.progress if node != own])

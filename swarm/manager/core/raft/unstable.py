@@ -9,7 +9,7 @@ from swarm import api
 
 
 class _Write:
-    """What one Ready handed out to be written."""
+    """The entries and snapshot that one Ready asked the driver to write."""
 
     __slots__ = ("last_index", "number", "snapshot_index")
 
@@ -20,13 +20,11 @@ class _Write:
 
 
 class Unstable:
-    """Entries from `offset` on, and a snapshot, until their write is acknowledged.
+    """Holds a snapshot and the entries from `offset` on until they are durable.
 
-    Several writes may be under way. Each remembers up to which index its acknowledgement still
-    says something about the log as it is now: replacing the tail lowers that for all of them.
-    A late acknowledgement of an overwritten tail therefore says nothing, even when a third
-    leader has brought the very same entries back (etcd-io/raft,
-    async_storage_writes_append_aba_race): their own write is still under way.
+    Several writes may be in progress, and truncating the log lowers the last index of each. A late
+    acknowledgement of overwritten entries is therefore ignored, even if another leader has brought
+    back the same entries (etcd-io/raft, async_storage_writes_append_aba_race).
     """
 
     __slots__ = (
@@ -42,19 +40,19 @@ class Unstable:
         self.offset = offset
         self.entries: list[api.Entry] = []
         self.snapshot: api.Snapshot | None = None
-        # Index after the last entry that was handed out to be written.
+        # The index of the first entry that the driver hasn't been asked to write yet.
         self.handed_out = offset
         self._snapshot_handed_out = False
         self._writes: deque[_Write] = deque()
 
     def last_index(self) -> int | None:
-        """The last index held here, None when nothing is."""
+        """Return the last index that isn't durable yet, or None if everything is."""
         if self.entries:
             return self.offset + len(self.entries) - 1
         return self.snapshot.index if self.snapshot is not None else None
 
     def term(self, index: int) -> int | None:
-        """The term at `index` if it is held here."""
+        """Return the term of an unstable entry or snapshot, or None if `index` is neither."""
         position = index - self.offset
         if position >= 0:
             return self.entries[position].term if position < len(self.entries) else None
@@ -62,19 +60,18 @@ class Unstable:
         return snapshot.term if snapshot is not None and snapshot.index == index else None
 
     def next_entries(self) -> list[api.Entry]:
-        """Entries that were not handed out yet."""
+        """Return the entries that the driver hasn't been asked to write yet."""
         return self.entries[self.handed_out - self.offset :]
 
     def has_next_entries(self) -> bool:
-        """Whether `next_entries` has something."""
         return self.handed_out - self.offset < len(self.entries)
 
     def next_snapshot(self) -> api.Snapshot | None:
-        """The snapshot, if it was not handed out yet."""
+        """Return the pending snapshot, unless the driver is already writing it."""
         return None if self._snapshot_handed_out else self.snapshot
 
     def hand_out(self, number: int) -> None:
-        """Everything held here is now being written, as part of the Ready with that number."""
+        """Mark all pending data as being written by the Ready with this number."""
         snapshot_index = 0
         if self.snapshot is not None and not self._snapshot_handed_out:
             snapshot_index = self.snapshot.index
@@ -87,7 +84,7 @@ class Unstable:
             self._writes.append(_Write(number, last_index, snapshot_index))
 
     def mark_durable(self, number: int) -> None:
-        """The writes of all Readys up to that number are durable."""
+        """Drop the data that the Readys up to this number have made durable."""
         last_index = 0
         while self._writes and self._writes[0].number <= number:
             write = self._writes.popleft()
@@ -100,7 +97,7 @@ class Unstable:
             self.offset = last_index + 1
 
     def append(self, entries: Sequence[api.Entry]) -> None:
-        """Add entries that follow on, or replace the tail from where they start."""
+        """Append entries, replacing any existing ones from their first index on."""
         first = entries[0].index
         assert first <= self.offset + len(self.entries), "entries leave a gap in the log"
         if first < self.offset + len(self.entries):
@@ -108,7 +105,7 @@ class Unstable:
         self.entries.extend(entries)
 
     def restore(self, snapshot: api.Snapshot) -> None:
-        """The log becomes the snapshot and nothing after it."""
+        """Replace all unstable entries with a snapshot."""
         self.offset = self.handed_out = snapshot.index + 1
         self.entries = []
         self.snapshot = snapshot

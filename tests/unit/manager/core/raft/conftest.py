@@ -1,4 +1,4 @@
-"""A group of nodes in memory, driven by hand: what the tests of the core share."""
+"""An in-memory Raft group that tests drive step by step."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from swarm.manager.core.raft import (
 
 
 class AppendingStorage(MemoryStorage):
-    """Offers the state of its node's state machine as the newest snapshot."""
+    """A storage that returns the state machine's current state as its snapshot."""
 
     latest: Snapshot | None = None
 
@@ -32,7 +32,7 @@ class AppendingStorage(MemoryStorage):
 
 
 class Member:
-    """A node with its storage and a state machine that appends what it is given."""
+    """A Raft node with its storage and a state machine that records applied entries."""
 
     def __init__(self, config: Config, storage: AppendingStorage) -> None:
         self.config = config
@@ -67,7 +67,7 @@ class Member:
         self.read_states += ready.read_states
 
     def work(self) -> list[Message]:
-        """One Ready, from start to end. Returns what is to be sent."""
+        """Save and apply one Ready, and return the messages to send."""
         ready = self.node.ready()
         self.save(ready)
         self.apply(ready)
@@ -79,7 +79,7 @@ class Member:
 
 
 class Group:
-    """Nodes and the messages between them. `cut` holds (from, to) pairs that lose everything."""
+    """Raft nodes and their pending messages. Links (from, to) in `cut` drop all messages."""
 
     def __init__(
         self,
@@ -99,7 +99,7 @@ class Group:
             self.add(id_, Snapshot(index=index, term=1, conf_state=state))
 
     def add(self, id_: int, snapshot: Snapshot | None = None, **options) -> Member:
-        """A further node; without a snapshot it knows nothing."""
+        """Add a node, which starts with an empty log unless a snapshot is given."""
         storage = AppendingStorage()
         if snapshot is not None:
             storage.apply_snapshot(snapshot)
@@ -145,7 +145,7 @@ class Group:
                     raise
 
     def settle(self) -> None:
-        """Work and deliver until nothing is left to do."""
+        """Process Readys and deliver messages until the group is idle."""
         self.work()
         while self.messages:
             self.deliver()
@@ -167,5 +167,5 @@ class Group:
 
 @pytest.fixture
 def make_group():
-    """Makes a Group: make_group([1, 2, 3], pre_vote=True)."""
+    """Return a factory for groups, used as make_group([1, 2, 3], pre_vote=True)."""
     return Group

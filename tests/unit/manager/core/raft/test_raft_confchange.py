@@ -1,4 +1,4 @@
-"""Changes of the configuration: known steps, refusals, and properties of any sequence."""
+"""Example-based and property tests for Raft configuration changes."""
 
 import random
 
@@ -30,7 +30,7 @@ KINDS = {
 
 
 def changes(words: str) -> list[ConfChangeSingle]:
-    """'v1 l2 r3 u4': voter 1, learner 2, remove 3, update 4."""
+    """Parse changes such as "v1 l2 r3 u4" (add voter 1, add learner 2, remove 3, update 4)."""
     return [ConfChangeSingle(type=KINDS[word[0]], node_id=int(word[1:])) for word in words.split()]
 
 
@@ -199,7 +199,7 @@ def test_an_empty_change_leaves_the_joint_state():
 
 @st.composite
 def conf_states(draw) -> ConfState:
-    """Any state that can be: learners_next are outgoing voters, learners are nobody's voters."""
+    """Generate an arbitrary valid ConfState."""
     ids = draw(st.permutations(range(1, 10)))
     rng = random.Random(draw(st.integers()))
     voters = ids[: rng.randint(1, 5)]
@@ -264,7 +264,6 @@ def test_any_sequence_keeps_the_rules(steps):
 @settings(max_examples=100)
 @given(WORDS, WORDS)
 def test_a_joint_change_comes_to_the_same_as_simple_ones(start, words):
-    """Entering and leaving with several changes equals making them one by one."""
     one_by_one, joint = Config("v1", "v2"), Config("v1", "v2")
     for word in start.split():
         try:

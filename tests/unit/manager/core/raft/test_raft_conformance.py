@@ -1,8 +1,7 @@
-"""The core driven as etcd/raft's own tests drive theirs, and judged by the outcome.
+"""Runs scenarios in the style of etcd/raft's tests.
 
-The driver here knows the shape that both share and nothing else: one Ready at a time, saved, then
-all its messages sent, then applied, then advanced. What is compared is what anybody can see: who
-leads, terms, votes, commit and applied indexes, configurations, logs, progress.
+Each Ready is saved, sent, applied and advanced before the next. The tests check only observable
+state, such as leaders, terms, indexes and logs.
 """
 
 from __future__ import annotations
@@ -49,7 +48,7 @@ class ShortestTimeout:
 
 
 class NewestSnapshotStorage(MemoryStorage):
-    """Gives out the state machine's newest state, whatever the log still holds."""
+    """A storage that returns the state machine's current state as its snapshot."""
 
     newest = Snapshot()
 
@@ -114,7 +113,7 @@ class Node:
 
 
 def words(state: ConfState) -> str:
-    """A configuration in short: voters & outgoing voters, learners, learners to be."""
+    """Format a configuration's voters, outgoing voters and learners as a short string."""
     text = "".join(map(str, state.voters))
     if state.voters_outgoing:
         text += "&" + "".join(map(str, state.voters_outgoing))
@@ -240,11 +239,11 @@ def test_a_joint_state_is_left_once_and_takes_nothing_else():
     net.change(1, "v2", EXPLICIT)
     net.add(1)
     net.settle()
-    net.change(1, "v3 v4 v5")  # refused, and logged as nothing
+    net.change(1, "v3 v4 v5")  # this change is rejected and logged as an empty entry
     net.change(1, "")
-    net.change(1, "")  # the first one isn't applied yet
+    net.change(1, "")  # rejected because the previous change isn't applied yet
     net.settle()
-    net.change(1, "")  # nothing to leave any more
+    net.change(1, "")  # rejected because the configuration is no longer joint
     net.settle()
     assert net.nodes[1].log == ["1/3 ", "1/4 change", "1/5 ", "1/6 change", "1/7 ", "1/8 "]
     for node in net.nodes.values():
@@ -280,7 +279,7 @@ def test_a_leader_that_removes_itself(steps_down):
     assert net.nodes[1].config == "23"
     assert net.nodes[1].hard_state == (1, 1, 5)
     net.settle(2)
-    net.settle(1)  # one of the two that are left is no majority
+    net.settle(1)  # one of the two remaining voters isn't a majority
     assert net.nodes[1].hard_state == (1, 1, 5)
     net.settle()
     assert net[1].status().commit == (5 if steps_down else 6)
@@ -322,7 +321,7 @@ def test_a_change_may_be_proposed_through_a_follower():
 
 
 def test_changes_one_by_one_while_entries_are_applied_one_by_one():
-    """Unchecked, a second change is logged though the first is not applied; both come to pass."""
+    """Without validation, a second change is accepted before the first is applied."""
     net = Network(
         1, voters=[1], max_committed_size_per_ready=1, disable_conf_change_validation=True
     )
@@ -361,7 +360,7 @@ def test_heartbeat_recovers_from_lost_full_window():
     assert (peers[2].match, peers[2].next, peers[2].paused) == (7, 8, False)
     assert (peers[3].match, peers[3].next, peers[3].paused) == (3, 7, True)
     assert (peers[3].inflights.count(), peers[3].inflights.full()) == (3, True)
-    peers[3].inflights.reset()  # a copy
+    peers[3].inflights.reset()  # changing the status must not affect the node
     assert net[1].status().progress[3].inflights.full()
     net.deliver(drop=(3,))
     net[1].tick()
@@ -430,10 +429,10 @@ def test_late_ack_resends_lost_commit():
     net.ready(3)
     late, net.messages = [m for m in net.messages if m.to == 1], net.messages[:-1]
     net.settle(1, 2)
-    net.deliver(drop=(3,))  # the commit
+    net.deliver(drop=(3,))  # node 3 misses the new commit index
     net[1].tick()
     net.ready(1)
-    net.deliver(3)  # a heartbeat, with no more than the leader knows node 3 to have
+    net.deliver(3)  # the heartbeat's commit index is capped at node 3's match index
     net.ready(3)
     net.deliver(drop=(1,))
     net.messages += late
@@ -445,7 +444,7 @@ def test_late_ack_resends_lost_commit():
 def test_a_leader_without_answers_steps_down_and_another_wins():
     net = Network(3, voters=[1, 2, 3], check_quorum=True)
     net.elect(1)
-    net.elect(2)  # node 1 leads and node 3 follows it: both keep silent
+    net.elect(2)  # nodes 1 and 3 ignore the request because of the lease
     assert net.roles()[1] == (Role.CANDIDATE, 2, 0)
     for _ in range(2 * ELECTION_TICK):
         net[1].tick()
@@ -538,12 +537,12 @@ class TestForgettingTheLeader:
 
 
 def test_a_new_leader_mends_every_kind_of_log():
-    """After figure 7 of the Raft paper: short, long and contradicting logs."""
+    """Followers have short, long and conflicting logs, as in figure 7 of the Raft paper."""
     net = Network(5, voters=[1, 2, 3, 4, 5])
     net.elect(1)
     net.propose(1, "a")
     net.settle()
-    # Term 2: node 5 leads and writes what nobody else gets.
+    # In term 2, node 5 leads and appends entries that reach no other node.
     net[5].campaign()
     net.settle(5)
     net.settle(2, 3)
@@ -551,7 +550,7 @@ def test_a_new_leader_mends_every_kind_of_log():
     net.propose(5, "lost", "lost", "lost")
     net.settle(5)
     net.deliver(drop=(1, 2, 3, 4, 5))
-    # Term 3: node 2 leads, and what it writes reaches node 1 alone.
+    # In term 3, node 2 leads and its entries reach only node 1.
     net[2].campaign()
     net.settle(2)
     net.settle(1, 3)

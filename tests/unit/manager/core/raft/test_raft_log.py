@@ -1,4 +1,4 @@
-"""The log: storage, the unstable end, and what is asked of both together."""
+"""Tests for MemoryStorage, Unstable and RaftLog."""
 
 import pytest
 
@@ -21,7 +21,7 @@ from swarm.manager.core.raft.unstable import Unstable
 
 
 def entries(*terms: int, start: int = 1, size: int = 0) -> list[Entry]:
-    """Entries of these terms from index `start` on."""
+    """Return entries with the given terms, starting at index `start`."""
     return [
         Entry(term=term, index=start + offset, data=b"x" * size)
         for offset, term in enumerate(terms)
@@ -124,7 +124,7 @@ class TestUnstable:
         assert unstable.offset == 8
 
     def test_a_late_write_of_a_replaced_tail_says_nothing(self):
-        """The very same entries are back, and their own write is still under way (ABA)."""
+        """The same entries return while their second write is in progress (the ABA problem)."""
         unstable = Unstable(5)
         unstable.append(entries(1, 1, start=5))
         unstable.hand_out(1)
@@ -235,7 +235,7 @@ class TestRaftLog:
         assert log.committed == 3
 
     def test_an_old_append_truncates_no_match(self):
-        """Delayed, doubled or reordered: entries after its own stay (Raft, 5.3)."""
+        """A delayed or duplicated append must not remove later entries (Raft, 5.3)."""
         log = self.log(1, 2, 3)
         assert log.maybe_append(0, 0, entries(1, 2), 0) == 2
         assert log.last_index() == 3

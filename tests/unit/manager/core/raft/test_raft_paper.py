@@ -1,4 +1,4 @@
-"""The rules of the Raft paper and dissertation, by section."""
+"""Tests for the rules of the Raft paper and dissertation, by section."""
 
 import random
 
@@ -29,7 +29,7 @@ HEARTBEAT = MessageType.MSG_HEARTBEAT
 def node_with(
     *terms: int, id_: int = 1, voters=(1, 2, 3), hard_state: HardState | None = None, **options
 ) -> RawNode:
-    """A node whose log holds entries of these terms."""
+    """Return a node whose log has entries with the given terms."""
     storage = MemoryStorage()
     storage.initial_state = lambda: (  # type: ignore[method-assign]
         hard_state or HardState(term=max(terms, default=0)),
@@ -40,7 +40,7 @@ def node_with(
 
 
 def drain(node: RawNode) -> list[Message]:
-    """Work off everything; what was sent."""
+    """Process all of the node's Readys and return the messages that it sent."""
     sent: list[Message] = []
     while node.has_ready():
         ready = node.ready()
@@ -51,7 +51,7 @@ def drain(node: RawNode) -> list[Message]:
 
 
 def lead(node: RawNode) -> list[Message]:
-    """Make it the leader of its next term. What it sent then."""
+    """Make the node win an election and return the messages that it sends as leader."""
     node.campaign()
     drain(node)
     term = node.raft.term
@@ -67,7 +67,7 @@ def log_of(node: RawNode) -> list[tuple[int, int]]:
 
 
 class TestTerms:
-    """5.1"""
+    """Tests for section 5.1 of the Raft paper."""
 
     @pytest.mark.parametrize("role", list(Role))
     def test_everybody_follows_a_leader_of_a_higher_term(self, role):
@@ -99,7 +99,7 @@ class TestTerms:
 
 
 class TestElections:
-    """5.2"""
+    """Tests for section 5.2 of the Raft paper."""
 
     def test_everybody_starts_as_a_follower(self):
         assert node_with().raft.role is Role.FOLLOWER
@@ -240,7 +240,7 @@ class TestElections:
     @pytest.mark.parametrize("kind", [APP, HEARTBEAT])
     @pytest.mark.parametrize("option", ["pre_vote", "check_quorum"])
     def test_a_leader_that_is_behind_is_told_the_term(self, kind, option):
-        """Else it would never hear of it: no vote of a higher term may be asked for."""
+        """With leases or pre-votes, a vote request can't tell the leader about the new term."""
         node = node_with(3, **{option: True})
         node.step(Message(type=kind, from_=2, to=1, term=2))
         (answer,) = drain(node)
@@ -286,7 +286,7 @@ class TestElections:
 
 
 class TestReplication:
-    """5.3"""
+    """Tests for section 5.3 of the Raft paper."""
 
     def test_a_proposal_is_appended_and_sent_with_what_precedes_it(self):
         node = node_with(1)
@@ -428,7 +428,7 @@ class TestReplication:
 
 
 class TestSafety:
-    """5.4"""
+    """Tests for section 5.4 of the Raft paper."""
 
     @pytest.mark.parametrize(
         ("terms", "last_term", "last_index", "rejected"),
@@ -457,7 +457,7 @@ class TestSafety:
 
 
 class TestPersistence:
-    """3.8 of the dissertation, and 10.2.1"""
+    """Tests for sections 3.8 and 10.2.1 of the Raft dissertation."""
 
     def test_the_leader_counts_its_own_log_only_when_it_is_durable(self):
         node = node_with(async_storage_writes=True)

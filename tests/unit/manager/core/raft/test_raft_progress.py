@@ -1,4 +1,4 @@
-"""A follower in the leader's eyes."""
+"""Tests for the leader's tracking of follower progress."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""Quorums against the slow, obvious definition."""
+"""Compares the quorum arithmetic with a brute-force implementation."""
 
 import itertools
 
@@ -24,7 +24,7 @@ def majorities(config: frozenset[int]) -> list[frozenset[int]]:
 
 
 def slow_committed(config: frozenset[int], acked: dict[int, int]) -> int:
-    """The best that some majority has as a whole; an index of 0 needs nobody."""
+    """Find the highest index that a majority has acknowledged, by brute force."""
     if not config:
         return UNBOUNDED
     return max(min(acked.get(node, 0) for node in majority) for majority in majorities(config))

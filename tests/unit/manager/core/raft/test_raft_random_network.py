@@ -1,6 +1,6 @@
-"""Five nodes, a network that loses, doubles and reorders, disks that finish late, crashes.
+"""Runs five Raft nodes with an unreliable network, slow disks and crashes.
 
-Small and fast; the simulator does the same to whole clusters. A failing seed replays exactly.
+Runs are deterministic, so a failing seed can be replayed.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ FIRST = Snapshot(index=1, term=1, conf_state=ConfState(voters=IDS))
 
 
 class Disk(MemoryStorage):
-    """What is durable. The state machine's newest snapshot is part of it."""
+    """A node's durable state, including its newest snapshot."""
 
     saved: Snapshot = FIRST
 
@@ -48,7 +48,7 @@ class Disk(MemoryStorage):
 
 
 class Machine:
-    """A node with a disk that lags behind and a state machine that lags behind the disk."""
+    """A Raft node that writes and applies its Readys after random delays."""
 
     def __init__(self, id_: int, disk: Disk, rng: random.Random) -> None:
         self.id, self.disk, self.rng = id_, disk, rng
@@ -83,7 +83,7 @@ class Machine:
         return ready.messages
 
     def write(self) -> list[Message]:
-        """One or several Readys become durable at once."""
+        """Make one or more pending Readys durable."""
         sent: list[Message] = []
         count = min(self.rng.randrange(1, 4), len(self.writes))
         if not count:
@@ -101,7 +101,7 @@ class Machine:
         return sent
 
     def apply(self, world: World) -> None:
-        # A snapshot is restored from the disk, so it is applied only once it is there.
+        # A snapshot can be applied only after it has been written to disk.
         if not self.applies or (self.applies[0].snapshot is not None and self._unwritten()):
             return
         ready = self.applies.popleft()
@@ -123,7 +123,7 @@ class Machine:
 
 
 class World:
-    """The machines, the network, and what must always hold."""
+    """The simulated machines and network, with checks of Raft's invariants."""
 
     def __init__(self, seed: int) -> None:
         self.rng = random.Random(seed)
@@ -144,7 +144,7 @@ class World:
         self.machines[id_] = Machine(id_, disk, random.Random(self.rng.randrange(2**32)))
 
     def saw_applied(self, id_: int, entry: Entry) -> None:
-        """State machine safety: the same entry at the same place everywhere (Raft, 5.4.3)."""
+        """Check that all nodes apply the same entry at each index (Raft, 5.4.3)."""
         known = self.committed.setdefault(entry.index, (entry.term, entry.data))
         assert known == (entry.term, entry.data), f"{id_} applied something else at {entry.index}"
         self.acknowledged.add(entry.data)
@@ -163,7 +163,7 @@ class World:
             machine.reads.clear()
 
     def check_leader_is_complete(self) -> None:
-        """Leader completeness: the newest leader has everything that was committed (5.4)."""
+        """Check that the newest leader has all committed entries (Raft, 5.4)."""
         newest = max(self.leaders, default=0)
         for machine in self.machines.values():
             raft = machine.node.raft
@@ -191,7 +191,7 @@ class World:
         elif dice < 0.98:
             self.read(machine)
         elif dice < 0.984:
-            self.start(machine.id, machine.disk)  # crash: what is not written is gone
+            self.start(machine.id, machine.disk)  # a crash loses unwritten data
         elif dice < 0.99:
             self.change(machine)
         elif dice < 0.993:
@@ -214,7 +214,7 @@ class World:
             self.network.insert(rng.randrange(len(self.network) + 1), message)
         if (message.from_, message.to) in self.cut or rng.random() < 0.03:
             return
-        # What is on the wire is bytes: nobody shares memory with anybody.
+        # Copy the message, so that nodes never share memory.
         copy = Message.FromString(message.SerializeToString())
         try:
             self.machines[message.to].node.step(copy)
@@ -245,7 +245,7 @@ class World:
             return
 
     def heal(self) -> int:
-        """No more faults: how many rounds until somebody leads and commits anew."""
+        """Stop all faults, and return the number of rounds until a leader commits again."""
         self.cut.clear()
         for machine in self.machines.values():
             for peer in IDS:

@@ -1,4 +1,4 @@
-"""What callers of a RawNode may rely on."""
+"""Tests for the public interface of RawNode."""
 
 import random
 
@@ -46,7 +46,7 @@ def bootstrapped(voters, **hard_state) -> MemoryStorage:
 
 
 def single(**options) -> tuple[RawNode, MemoryStorage]:
-    """The only voter, leading, all work done."""
+    """Return the idle leader of a single-node group, and its storage."""
     storage = bootstrapped([1])
     node = RawNode(Config(id=1, storage=storage, rng=random.Random(1), **options))
     node.campaign()
@@ -188,7 +188,7 @@ class TestProposals:
             group[2].node.propose(b"x")
 
     def test_what_comes_back_to_its_sender_is_not_sent_round_again(self, make_group):
-        """Two nodes may take each other for the leader."""
+        """Two nodes may each believe that the other is the leader."""
         group = make_group([1, 2, 3])
         group[1].raft.become_follower(1, 2)
         group[2].raft.become_follower(1, 1)
@@ -389,7 +389,7 @@ class TestMembership:
         assert gone == "removed all voters"
 
     def test_a_new_leader_waits_for_what_it_inherited(self, make_group):
-        """It may hold a change: one on top of an unapplied one could make two majorities."""
+        """The inherited log may hold a config change, and a second could split the majority."""
         group = make_group([1, 2, 3])
         group.elect(1)
         group[1].node.propose_conf_change(change((ADD, 4)))
@@ -485,7 +485,7 @@ class TestReads:
         group.deliver()
         group.work(2, 3)
         leader.node.read_index(b"r")
-        group.cut = {(2, 1), (3, 1)}  # what they answer from now on
+        group.cut = {(2, 1), (3, 1)}  # drop all further replies from the followers
         group.messages, acknowledged = [], group.messages
         for message in acknowledged:
             leader.node.step(message)
@@ -494,7 +494,7 @@ class TestReads:
         assert [read.request_ctx for read in leader.read_states] == [b"r"]
 
     def test_an_echo_confirms_no_read_that_was_asked_after_it(self, make_group):
-        """However large the number that it carries."""
+        """A heartbeat reply must not confirm future reads, even with an inflated number."""
         group = make_group([1, 2, 3])
         leader = group.elect(1)
         leader.node.read_index(b"first")
@@ -539,7 +539,7 @@ class TestReads:
         assert [read.request_ctx for read in leader.read_states] == [b"r"]
 
     def test_reelected_leader_drops_reads_of_earlier_term(self, make_group):
-        """It may have been asked after another had committed more."""
+        """Another leader may have committed more entries before the read was requested."""
         group = make_group([1, 2, 3])
         old = group.elect(1)
         group.isolate(1)
@@ -562,7 +562,7 @@ class TestReads:
         assert not group[1].node.has_ready()
 
     def test_a_single_voter_waits_for_its_own_commit_too(self):
-        """After a restart its commit index may be behind what it had acknowledged."""
+        """After a restart, the stored commit index may be behind acknowledged writes."""
         storage = bootstrapped([1], term=1, commit=1)
         storage.append([Entry(term=1, index=2, data=b"acknowledged")])
         node = RawNode(Config(id=1, storage=storage, rng=random.Random(1)))
@@ -686,7 +686,7 @@ class TestSnapshots:
         assert group[2].data()[-1] == b"x"
 
     def test_a_conflicting_tail_does_not_survive_one(self):
-        """hashicorp/raft#704: an entry at the snapshot's index that is not the snapshot's."""
+        """The log has a conflicting entry at the snapshot's index (hashicorp/raft#704)."""
         storage = bootstrapped([1, 2], term=2)
         storage.append([Entry(term=1, index=index) for index in range(2, 8)])
         node = RawNode(Config(id=2, storage=storage, rng=random.Random(1)))

@@ -125,7 +125,7 @@ def describe_ready(ready: Ready) -> list[str]:
         lines.append(f"restore {describe_snapshot(ready.snapshot)}")
     lines += [f"append {describe_entry(entry)}" for entry in ready.entries]
     lines += [f"apply {describe_entry(entry)}" for entry in ready.committed_entries]
-    # Without asynchronous writes both kinds are in one list, which goes after the write.
+    # With synchronous writes, `messages` also contains the votes and acknowledgements.
     messages = [*ready.messages, *ready.messages_after_append]
     lines += [f"{describe_kind(message)} {describe_message(message)}" for message in messages]
     return lines or ["nothing"]
@@ -136,7 +136,7 @@ def describe_kind(message: Message) -> str:
 
 
 class StoryStorage(MemoryStorage):
-    """Whoever asks for a snapshot gets the state machine's newest."""
+    """A storage that returns the state machine's current state as its snapshot."""
 
     newest: Snapshot | None = None
 
@@ -145,7 +145,7 @@ class StoryStorage(MemoryStorage):
 
 
 class Actor:
-    """A node, what of it is durable, and the Readys that wait to be written and applied."""
+    """A Raft node with its storage and the Readys that are waiting to be written or applied."""
 
     def __init__(self, options: dict, storage: StoryStorage) -> None:
         self.options = options
@@ -192,7 +192,7 @@ class Actor:
 
 
 class Story:
-    """The stage: executes commands and says what happened."""
+    """Executes a transcript's commands and describes their results."""
 
     def __init__(self) -> None:
         self.actors: dict[int, Actor] = {}
@@ -432,7 +432,7 @@ def _indented(lines: list[str]) -> list[str]:
 
 
 def tell(text: str) -> str:
-    """Run a story; the same text with what came of it."""
+    """Run a transcript and return its text with the actual output filled in."""
     story = Story()
     told: list[str] = []
     for block in text.strip().split("\n\n"):
