@@ -16,7 +16,7 @@ from benchmarks.report import Report, Row, finish, quantile
 from swarm import api
 from swarm.manager.core.reconciler import Budget
 from swarm.manager.core.scheduler.nodes import NodeSet
-from swarm.manager.core.scheduler.place import Rankings
+from swarm.manager.core.scheduler.ranking import Rankings
 from swarm.manager.core.store import Draft, Store
 
 _TASKS = 100_000

@@ -12,7 +12,8 @@ from typing import Any
 from zlib import crc32
 
 from swarm import api
-from swarm.manager.core.orchestrator import slot, update_status
+from swarm.manager.core.orchestrator import slot as slots
+from swarm.manager.core.orchestrator import update_status
 from swarm.manager.core.scheduler.scheduler import Scheduler
 from swarm.manager.core.store import Store, StoreChange
 from swarm.simulation.patching import Patch, Real
@@ -44,7 +45,7 @@ class Poison:
         return [
             Patch(assign, self._assign_task),
             Patch(update_status.start_update, self._start_update),
-            Patch(slot.restart_task, self._restart_task),
+            Patch(slots.restart_task, self._restart_task),
         ]
 
     def check_entry(self, changes: Sequence[StoreChange]) -> None:

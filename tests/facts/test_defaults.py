@@ -2,7 +2,8 @@
 
 from swarm import api
 from swarm.manager.core.allocator import ports
-from swarm.manager.core.orchestrator import node, slot, update_status
+from swarm.manager.core.orchestrator import node_rules, update_status
+from swarm.manager.core.orchestrator import slot as slots
 from swarm.manager.core.scheduler import nodes
 from swarm.manager.core.validate import files
 from swarm.manager.core.validate.cluster import spec_with_defaults
@@ -48,8 +49,8 @@ def test_certificates():
 def test_services():
     assert RESTART_DELAY_NS == 5 * SECOND
     assert STOP_GRACE_PERIOD_NS == 10 * SECOND
-    assert slot.STOP_WAIT_NS == 60 * SECOND
-    assert node.ORPHAN_AFTER_NS == 24 * 3600 * SECOND
+    assert slots.STOP_WAIT_NS == 60 * SECOND
+    assert node_rules.ORPHAN_AFTER_NS == 24 * 3600 * SECOND
     config = update_status.config_of(api.Service(), api.ServiceSpec())
     assert (config.parallelism, update_status.monitor_ns(config)) == (1, 5 * SECOND)
 

@@ -17,7 +17,7 @@ _CUT = (
     "/swarm.api.v1.Dispatcher/FindImage",
     "/swarm.api.v1.Managers/JoinRaft",
 )
-# Field limits for agent sessions are in `swarm.manager.core.dispatcher.intake`, so that the
+# Field limits for agent sessions are in `swarm.manager.core.state_machine`, so that the
 # simulator covers them.
 _FROM_AGENTS = "/swarm.api.v1.Dispatcher/"
 

@@ -9,7 +9,7 @@ from swarm.manager.api.requests import ControlRequests, cooperative_iter, index_
 from swarm.manager.api.views import service_view
 from swarm.manager.core.requests import RequestIds
 from swarm.manager.core.scheduler.demand import demand_of
-from swarm.manager.core.scheduler.fit import why_no_node
+from swarm.manager.core.scheduler.explain import why_no_node
 from swarm.manager.core.validate import registry_login, resolve, service
 from swarm.manager.core.validate.registry_login import without_login
 from swarm.manager.core.validate.service_spec import warnings_about

@@ -1,9 +1,9 @@
 """API views of stored objects, with computed fields added and secret fields removed."""
 
 from swarm import api
-from swarm.manager.core.orchestrator.dependencies import waited_for
+from swarm.manager.core.orchestrator.depends_on import waited_for
 from swarm.manager.core.scheduler.demand import demand_of
-from swarm.manager.core.scheduler.fit import why_unfit
+from swarm.manager.core.scheduler.explain import why_unfit
 from swarm.manager.core.state_machine import ManagerCore
 from swarm.manager.core.store import Store, View, is_desired_running, is_down
 from swarm.manager.core.validate.registry_login import without_login

@@ -125,7 +125,7 @@ class Consensus:
     _saving_snapshot: bool = field(init=False, default=False)
     _saved_conf_state: api.ConfState = field(init=False)
     _hung: bool = field(init=False, default=False)
-    _last_heir: int = field(init=False, default=0)
+    _last_transferee: int = field(init=False, default=0)
 
     def __post_init__(self) -> None:
         snapshot = self.storage.snapshot()
@@ -436,19 +436,19 @@ class Consensus:
         Among them, the previous transferee comes last, because it may be unable to lead.
         """
         status = self.node.status()
-        heirs = {
+        candidates = {
             raft_id: peer.match
             for raft_id, peer in status.progress.items()
             if raft_id != self.raft_id and peer.recent_active and not peer.is_learner
         }
-        if not heirs or status.lead_transferee:
+        if not candidates or status.lead_transferee:
             return False
-        near = max(heirs.values()) - self.timing.kept_entries
-        *_, self._last_heir = max(
-            (match >= near, raft_id != self._last_heir, match, raft_id)
-            for raft_id, match in heirs.items()
+        near = max(candidates.values()) - self.timing.kept_entries
+        *_, self._last_transferee = max(
+            (match >= near, raft_id != self._last_transferee, match, raft_id)
+            for raft_id, match in candidates.items()
         )
-        self.node.transfer_leader(self._last_heir)
+        self.node.transfer_leader(self._last_transferee)
         return True
 
 

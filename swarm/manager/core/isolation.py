@@ -12,8 +12,8 @@ from dataclasses import dataclass, field
 from itertools import islice
 
 from swarm import api
-from swarm.manager.core.orchestrator import node as nodes
-from swarm.manager.core.orchestrator.move import Drains
+from swarm.manager.core.orchestrator import node_rules
+from swarm.manager.core.orchestrator.drain import Drains
 from swarm.manager.core.orchestrator.update import Rollouts
 from swarm.manager.core.orchestrator.work_queue import WorkQueue
 from swarm.manager.core.quarantine import Failure, Quarantine, subject_of
@@ -34,7 +34,7 @@ class Isolation:
     work_queue: WorkQueue
     scheduler: Scheduler
     rollouts: Rollouts
-    moves: Drains
+    drains: Drains
     # Maps a suspect node's id to the quarantined services to retry once it is fixed or removed.
     _services_by_node: dict[str, dict[str, None]] = field(
         default_factory=dict[str, "dict[str, None]"]
@@ -45,7 +45,7 @@ class Isolation:
 
         Return the failures that should be logged.
         """
-        said: list[Failure] = []
+        reported: list[Failure] = []
         to_retry: list[str] = []
         while failures := self.quarantine.pop_failures():
             rows = dict.fromkeys(failure.row for failure in failures)
@@ -60,12 +60,12 @@ class Isolation:
                 if table == api.TABLE_SERVICE and self._blame_node(failure, draft.base, now_ns):
                     to_retry.append(key)
                 else:
-                    said.append(failure)
+                    reported.append(failure)
         for service_id in to_retry:
             self.quarantine.lift((api.TABLE_SERVICE, service_id))
             with self.quarantine.guard(api.TABLE_SERVICE, service_id):
                 self.release_service(service_id, draft.base)
-        return said
+        return reported
 
     def release_service(self, service_id: str, view: View) -> None:
         """Queue a service and its tasks again after its quarantine was lifted."""
@@ -85,7 +85,7 @@ class Isolation:
             for task in view.tasks_of_service(service_id):
                 self.work_queue.add_slot(slot_key(task))
         self.rollouts.forget_service(service_id)
-        self.moves.forget_service(service_id)
+        self.drains.forget_service(service_id)
         self.scheduler.exclude_service(service_id, view)
 
     def _blame_node(self, failure: Failure, view: View, now_ns: int) -> bool:
@@ -111,9 +111,9 @@ class Isolation:
         """Run the standard checks on a node and return the exception they raise, if any."""
         node, info = view.node(node_id), self.scheduler.nodes.get(node_id)
         try:
-            nodes.is_lost(node, now_ns)
-            nodes.keeps_tasks(node, NO_DEMAND)
-            nodes.is_rolling_drain(node)
+            node_rules.is_lost(node, now_ns)
+            node_rules.keeps_tasks(node, NO_DEMAND)
+            node_rules.is_rolling_drain(node)
             for constraint in demand.constraints:
                 value_of(constraint.key, node or api.Node())
             if info is not None:

@@ -14,7 +14,7 @@ from swarm.manager.core.consensus import AppliedEntry, Consensus, EntryTooLarge
 from swarm.manager.core.dispatcher.reports import supersedes
 from swarm.manager.core.effects import Effect, JoinAnswer, Notice, Yield
 from swarm.manager.core.events import JoinRaft
-from swarm.manager.core.membership.decide import ProposeConfChange
+from swarm.manager.core.membership.roles import ProposeConfChange
 from swarm.manager.core.proposer import NOBODY, Proposer
 from swarm.manager.core.quarantine import Failure, reason_of
 from swarm.manager.core.reconciler import Budget, Reconciler, ReconcilerOutput
@@ -47,7 +47,7 @@ class Leadership:
     term: int = field(init=False)
     _reconciler: Reconciler = field(init=False)
     _changes: list[StoreChange] = field(init=False, default_factory=list[StoreChange])
-    _pieces: deque[_Proposal] = field(init=False, default_factory=deque[_Proposal])
+    _proposals: deque[_Proposal] = field(init=False, default_factory=deque[_Proposal])
     # Maps the Raft id of each joining manager to the token of its pending request.
     _joining: dict[int, int] = field(init=False, default_factory=dict[int, int])
     _wake_at: float | None = field(init=False)
@@ -93,8 +93,8 @@ class Leadership:
     def apply_reports(self, batch: api.RelayBatch, now: float, proposer: Proposer) -> None:
         """Record the heartbeats in a batch and propose its new task statuses."""
         with self._catch_failure():
-            for heard in batch.nodes:
-                self._reconciler.record_heartbeat(heard, now)
+            for heartbeat in batch.nodes:
+                self._reconciler.record_heartbeat(heartbeat, now)
         if batch.nodes and self._reconciler.liveness.has_news:
             self._wake_at = now
         transaction = _status_transaction()
@@ -145,13 +145,13 @@ class Leadership:
 
     def on_applied(self, entry: AppliedEntry, out: list[Effect]) -> None:
         """Complete the proposal or join request that was waiting for an applied entry."""
-        if self._pieces and self._pieces[0].index == entry.index:
-            piece = self._pieces.popleft()
+        if self._proposals and self._proposals[0].index == entry.index:
+            proposal = self._proposals.popleft()
             with self._catch_failure():
                 self._reconciler.proposal_done(
-                    piece.transactions, entry.verdicts, self.consensus.store
+                    proposal.transactions, entry.verdicts, self.consensus.store
                 )
-            self._wake_at = self._wake_at if self._pieces else float("-inf")
+            self._wake_at = self._wake_at if self._proposals else float("-inf")
         if entry.conf_change is not None:
             self._reconciler.conf_change_done()
             for single in entry.conf_change.changes:
@@ -171,7 +171,7 @@ class Leadership:
         with self._catch_failure():
             output = self._reconciler.handle(changes, self.consensus.store, now, now_ns)
         self._wake_at = output.next_wakeup
-        self._pieces.extend(_Proposal(transactions) for transactions in output.proposals)
+        self._proposals.extend(_Proposal(transactions) for transactions in output.proposals)
         out.extend(Notice(text) for text in output.notices)
         out.extend(failure.to_notice(self.consensus.store) for failure in output.failures)
         self._change_membership(output, out)
@@ -183,10 +183,10 @@ class Leadership:
             out.append(Notice(f"{reason}: {reason_of(self._failure)}", self._failure))
             self._failure, self._restart_at = None, now + self._restart_after_s
             self._restart_after_s = min(2 * self._restart_after_s, _RESTART_MAX_S)
-            self._pieces = deque(piece for piece in self._pieces if piece.index)
+            self._proposals = deque(proposal for proposal in self._proposals if proposal.index)
         if self._restart_at is not None:
             self._changes.clear()
-            if now >= self._restart_at and not self._pieces:
+            if now >= self._restart_at and not self._proposals:
                 self._start_reconciler(now)
 
     def has_work(self, now: float) -> bool:
@@ -198,25 +198,25 @@ class Leadership:
     def propose_pending(self, now_ns: int, out: list[Effect]) -> bool:
         """Submit the reconciler's proposals to Raft. Return True if any was accepted."""
         proposed = False
-        for piece in list(self._pieces):
-            if piece.index:
+        for proposal in list(self._proposals):
+            if proposal.index:
                 continue
             payload = api.LogPayload(
-                proposed_at_ns=now_ns, only_in_term=self.term, transactions=piece.transactions
+                proposed_at_ns=now_ns, only_in_term=self.term, transactions=proposal.transactions
             )
             try:
                 index = self.consensus.propose(payload.SerializeToString())
             except EntryTooLarge as error:
                 # Drop the oversized proposal. A retry would produce an entry of the same size.
                 out.append(Notice(str(error)))
-                self._pieces.remove(piece)
-                done = [api.Verdict()] * len(piece.transactions)
-                self._reconciler.proposal_done(piece.transactions, done, self.consensus.store)
+                self._proposals.remove(proposal)
+                done = [api.Verdict()] * len(proposal.transactions)
+                self._reconciler.proposal_done(proposal.transactions, done, self.consensus.store)
                 self._wake_at = float("-inf")
                 continue
             if index is None:
                 break
-            piece.index = index
+            proposal.index = index
             proposed = True
         return proposed
 

@@ -58,8 +58,8 @@ def reason_of(error: Exception) -> str:
     """Format an exception as one short line."""
     text = " ".join(str(error)[: 2 * REASON_CHARS_MAX].split())
     text = text.encode(errors="replace").decode()  # Protobuf strings must be valid UTF-8.
-    said = f"{type(error).__name__}: {text}" if text else type(error).__name__
-    return said if len(said) <= REASON_CHARS_MAX else said[: REASON_CHARS_MAX - 3] + "..."
+    reason = f"{type(error).__name__}: {text}" if text else type(error).__name__
+    return reason if len(reason) <= REASON_CHARS_MAX else reason[: REASON_CHARS_MAX - 3] + "..."
 
 
 def subject_of(row: StoreObject) -> RowKey:
@@ -76,8 +76,7 @@ def subject_of(row: StoreObject) -> RowKey:
 
 def subject_of_change(change: StoreChange) -> RowKey:
     """Return the object to quarantine if processing this store change fails."""
-    row = change.new if change.new is not None else change.old
-    assert row is not None, "a change from nothing to nothing"
+    row = change.row
     return subject_of(row)
 
 
@@ -125,8 +124,7 @@ class Quarantine:
 
     def lift_if_changed(self, change: StoreChange) -> bool:
         """Release a quarantined object that was updated or removed. Return True if released."""
-        row = change.new if change.new is not None else change.old
-        assert row is not None, "a change from nothing to nothing"
+        row = change.row
         key = (change.table, row.id)
         if key not in self._reasons or not _is_changed(change.old, change.new):
             return False

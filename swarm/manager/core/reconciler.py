@@ -7,33 +7,44 @@ loop. The next pass starts only after the previous one's proposals are applied.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass, field
+from itertools import islice
 
 from swarm import api
 from swarm.manager.core.dispatcher.liveness import Liveness
 from swarm.manager.core.dispatcher.node_rows import NodeRows
 from swarm.manager.core.isolation import Isolation
-from swarm.manager.core.membership.decide import (
+from swarm.manager.core.membership.roles import (
     Membership,
+    ProposeConfChange,
+    TransferLeadership,
 )
-from swarm.manager.core.orchestrator import node as nodes
-from swarm.manager.core.orchestrator.dependencies import Dependents
+from swarm.manager.core.orchestrator import node_rules
+from swarm.manager.core.orchestrator.context import PassContext
+from swarm.manager.core.orchestrator.depends_on import Dependents
+from swarm.manager.core.orchestrator.drain import Drains
 from swarm.manager.core.orchestrator.global_ import slot_on
 from swarm.manager.core.orchestrator.image_placement import ImagePlacement
-from swarm.manager.core.orchestrator.move import Drains
 from swarm.manager.core.orchestrator.reaper import prune_revisions
 from swarm.manager.core.orchestrator.services import clear_slot, plan_service, reconcile_slot
 from swarm.manager.core.orchestrator.update import Rollouts
 from swarm.manager.core.orchestrator.update_status import in_progress, was_paused, was_resumed
-from swarm.manager.core.orchestrator.work import PassContext
 from swarm.manager.core.orchestrator.work_queue import Intent, WorkQueue
-from swarm.manager.core.passes import Budget, ReconcilerOutput
 from swarm.manager.core.quarantine import Failure, Quarantine, subject_of, subject_of_change
 from swarm.manager.core.raft import Status
 from swarm.manager.core.scheduler.scheduler import Scheduler
-from swarm.manager.core.store import Draft, Ids, SlotKey, StoreChange, View, is_terminal, slot_key
-from swarm.manager.core.takeover import Takeover
-from swarm.manager.core.touched import Row, touched_rows
+from swarm.manager.core.store import (
+    Draft,
+    Ids,
+    SlotKey,
+    StoreChange,
+    View,
+    is_down,
+    is_terminal,
+    slot_key,
+)
+from swarm.manager.core.store.grouping import BATCH_CHANGES_MAX
 from swarm.model.limits import DEREGISTRATIONS_PER_NODE, DESCRIPTIONS_PER_NODE
 from swarm.model.modes import is_per_node
 from swarm.model.rate_limit import RateLimit
@@ -42,6 +53,37 @@ from swarm.model.rate_limit import RateLimit
 CHECKS_PER_REPAIR = 10
 # Smaller differences between wall time and monotonic time count as drift, not as a clock jump.
 CLOCK_STEP_NS = 1_000_000_000
+
+
+@dataclass(frozen=True, slots=True)
+class Budget:
+    """Limits that keep one reconciler pass to about 10 ms."""
+
+    # A pass ends after about this many changes or reconciled slots.
+    changes: int = 150
+    slots: int = 150
+    # Failures are limited too, because quarantining an object scans every node.
+    failures: int = 20
+    # A new leader loads this many tasks into the scheduler per call.
+    counted: int = 2_000
+    # This limits the changes per log entry. A transaction is never split.
+    entry_changes: int = BATCH_CHANGES_MAX
+
+
+@dataclass(slots=True)
+class ReconcilerOutput:
+    """The actions that result from one call to the reconciler."""
+
+    # Each inner list becomes one log entry that is valid only in the current term. The caller must
+    # propose them in order and call `Reconciler.proposal_done` for each.
+    proposals: list[list[api.Transaction]] = field(default_factory=list[list[api.Transaction]])
+    membership: ProposeConfChange | TransferLeadership | None = None
+    # Messages for the manager's log.
+    notices: list[str] = field(default_factory=list[str])
+    # Objects that were put in quarantine.
+    failures: list[Failure] = field(default_factory=list[Failure])
+    # The monotonic time at which to call `handle` again, even if the store hasn't changed.
+    next_wakeup: float | None = None
 
 
 class Reconciler:
@@ -78,13 +120,13 @@ class Reconciler:
         self._membership = Membership(self._quarantine)
         self._node_rows = NodeRows(self._quarantine)
         self._descriptions = RateLimit(DESCRIPTIONS_PER_NODE)
-        self._goodbyes = RateLimit(DEREGISTRATIONS_PER_NODE)
+        self._deregistrations = RateLimit(DEREGISTRATIONS_PER_NODE)
         self._global_services: dict[str, None] = {}
         self._dependents = Dependents()
         self._prune: dict[str, None] = {}
         # The monotonic time of the next Raft membership check. -inf means immediately.
         self._members_at: float | None = None
-        self._orphans = nodes.OrphanTimers()
+        self._orphans = node_rules.OrphanTimers()
         self._takeover: Takeover | None = None
         # Wall time minus monotonic time at the last check, used to detect clock jumps.
         self._clock_ahead_ns: int | None = None
@@ -133,20 +175,20 @@ class Reconciler:
         if self._quarantine.retry_marked(service):
             self._work_queue.add_service(service.id)
 
-    def record_heartbeat(self, heard: api.NodeHeartbeat, now: float) -> None:
+    def record_heartbeat(self, heartbeat: api.NodeHeartbeat, now: float) -> None:
         """Record an agent's heartbeat in constant time.
 
         A node description that exceeds the rate limit is ignored. Its sender repeats it later.
         """
-        with self._quarantine.guard(api.TABLE_NODE, heard.node_id):
-            at = now - heard.age_ns / 1e9
-            describes = heard.HasField("description") or heard.address
-            if describes and self._descriptions.allows(heard.node_id, now):
-                self._node_rows.record_heartbeat(heard)
-            if heard.goodbye and self._goodbyes.allows(heard.node_id, now):
-                self.liveness.deregister_node(heard.node_id, at)
+        with self._quarantine.guard(api.TABLE_NODE, heartbeat.node_id):
+            at = now - heartbeat.age_ns / 1e9
+            describes = heartbeat.HasField("description") or heartbeat.address
+            if describes and self._descriptions.allows(heartbeat.node_id, now):
+                self._node_rows.record_heartbeat(heartbeat)
+            if heartbeat.goodbye and self._deregistrations.allows(heartbeat.node_id, now):
+                self.liveness.deregister_node(heartbeat.node_id, at)
             else:
-                self.liveness.record_heartbeat(heard.node_id, at)
+                self.liveness.record_heartbeat(heartbeat.node_id, at)
 
     def quarantine_objects(self, failures: Sequence[Failure]) -> None:
         """Quarantine objects that raised exceptions outside the reconciler."""
@@ -220,7 +262,7 @@ class Reconciler:
         self._clock_ahead_ns = ahead_ns
 
     def _ingest_change(self, change: StoreChange, view: View, now: float) -> None:
-        row = change.new if change.new is not None else change.old
+        row = change.row
         subject = subject_of_change(change)
         is_lifted = self._quarantine.lift_if_changed(change)
         with self._quarantine.guard(*subject) as attempt:
@@ -300,7 +342,7 @@ class Reconciler:
         demand = self._scheduler.nodes.demand(view, task.service_id, task.revision)
         node, info = view.node(task.node_id), self._scheduler.nodes.get(task.node_id)
         has_room = info is not None and not info.is_overcommitted
-        return not nodes.is_down(node) and nodes.keeps_tasks(node, demand) and has_room
+        return not is_down(node) and node_rules.keeps_tasks(node, demand) and has_room
 
     def _mark_prunable(self, task: api.Task, view: View) -> None:
         gone = view.service(task.service_id) is None
@@ -318,7 +360,7 @@ class Reconciler:
             self._orphans.forget_node(node_id)
             self._node_rows.forget_node(node_id)
             self._descriptions.forget_node(node_id)
-            self._goodbyes.forget_node(node_id)
+            self._deregistrations.forget_node(node_id)
         else:
             self._orphans.track_node(new)
         self._scheduler.node_changed(node_id, view)
@@ -409,63 +451,63 @@ class Reconciler:
 
     def _run_pass(self, view: View, now: float, now_ns: int, output: ReconcilerOutput) -> None:
         draft = Draft(view)
-        work = PassContext(
+        ctx = PassContext(
             draft, self._scheduler, self._work_queue, self._ids, now_ns, self._quarantine
         )
-        self._write_nodes(work, now, output)
-        self._decide_members(work, now, output)
+        self._write_nodes(ctx, now, output)
+        self._decide_members(ctx, now, output)
         self._image_placement.place_images(draft)
         for node_id in self._orphans.pop_due(now_ns):
             self._queue_node_slots(node_id, view)
         self._work_queue.fire_timers(now_ns)
-        self._run_orchestrators(work)
+        self._run_orchestrators(ctx)
         output.failures += self._isolation.isolate_failed(draft, now_ns)
         self._scheduler.run(draft, now_ns, self._budget.changes)
         self._scheduler.write_reasons(draft)
         for service_id in self._prune:
-            with work.guard_service(service_id):
-                prune_revisions(work, view, service_id)
+            with ctx.guard_service(service_id):
+                prune_revisions(ctx, view, service_id)
         self._prune.clear()
         output.failures += self._isolation.isolate_failed(draft, now_ns)
         self._quarantine.write_marks(draft, now_ns)
         output.proposals = draft.split(max_changes=self._budget.entry_changes)
         self._in_flight = len(output.proposals)
 
-    def _write_nodes(self, work: PassContext, now: float, output: ReconcilerOutput) -> None:
+    def _write_nodes(self, ctx: PassContext, now: float, output: ReconcilerOutput) -> None:
         """Write changed node states and descriptions to the draft."""
         report = self.liveness.due_transitions(now)
         output.notices += report.notices
-        written, failed = self._node_rows.write_rows(work.draft, report.transitions, work.now_ns)
+        written, failed = self._node_rows.write_rows(ctx.draft, report.transitions, ctx.now_ns)
         for node_id in failed:
             self.liveness.forget_node(node_id)
         for node_id in written:
             with self._quarantine.guard(api.TABLE_NODE, node_id):
-                self._scheduler.node_changed(node_id, work.draft)
-                self._queue_node_slots(node_id, work.draft)
+                self._scheduler.node_changed(node_id, ctx.draft)
+                self._queue_node_slots(node_id, ctx.draft)
 
-    def _decide_members(self, work: PassContext, now: float, output: ReconcilerOutput) -> None:
+    def _decide_members(self, ctx: PassContext, now: float, output: ReconcilerOutput) -> None:
         if self._members_at is None or now < self._members_at:
             return
-        decision = self._membership.decide(work.draft, self._raft_status(), now, work.now_ns)
+        decision = self._membership.decide(ctx.draft, self._raft_status(), now, ctx.now_ns)
         self._members_at = decision.again_at
         output.membership = decision.raft
         output.notices += decision.notices
         for change in decision.roles:
-            self._node_rows.set_role(work.draft, change.node_id, change.role)
+            self._node_rows.set_role(ctx.draft, change.node_id, change.role)
 
-    def _run_orchestrators(self, work: PassContext) -> None:
+    def _run_orchestrators(self, ctx: PassContext) -> None:
         self._tried.clear()
         looked_at = 0.0
-        while work.changes < self._budget.changes and looked_at < self._budget.slots:
+        while ctx.changes < self._budget.changes and looked_at < self._budget.slots:
             if self._quarantine.failure_count >= self._budget.failures:
                 return
             service_id = self._work_queue.pop_service()
             if service_id is not None:
                 if not self._quarantine.contains(api.TABLE_SERVICE, service_id):
-                    with work.guard_service(service_id):
-                        plan_service(work, self._rollouts, self._drains, service_id)
+                    with ctx.guard_service(service_id):
+                        plan_service(ctx, self._rollouts, self._drains, service_id)
                 continue
-            planned = self._work_queue.step_plan(work)
+            planned = self._work_queue.step_plan(ctx)
             if planned is not None:
                 looked_at += planned / CHECKS_PER_REPAIR
                 continue
@@ -476,15 +518,15 @@ class Reconciler:
                     # A later CHECK of the same slot must not overwrite the intent saved for a
                     # retry.
                     self._tried[key] = intent
-                with work.guard_service(key.service_id):
+                with ctx.guard_service(key.service_id):
                     if self._quarantine.contains(api.TABLE_SERVICE, key.service_id):
-                        clear_slot(work, key)
+                        clear_slot(ctx, key)
                     else:
-                        reconcile_slot(work, self._rollouts, self._drains, *slot)
+                        reconcile_slot(ctx, self._rollouts, self._drains, *slot)
                 looked_at += 1
                 continue
-            self._rollouts.queue_next_slots(work)
-            self._drains.queue_next_slots(work)
+            self._rollouts.queue_next_slots(ctx)
+            self._drains.queue_next_slots(ctx)
             if not self._work_queue.has_work:
                 return
 
@@ -502,3 +544,88 @@ class Reconciler:
         times = [now + (at - now_ns) / 1e9 for at in at_ns]
         times += [at for at in (self.liveness.next_deadline(), self._members_at) if at is not None]
         return max(now, min(times)) if times else None
+
+
+Row = api.Task | api.Node | api.Service | api.ServiceRevision | api.Image
+
+
+def touched_rows(transaction: api.Transaction) -> Iterator[Row]:
+    """Yield the rows that a transaction writes. Deleted rows contain only their key."""
+    for change in transaction.changes:
+        match change.WhichOneof("operation"):
+            case "create":
+                row = _row(change.create)
+            case "replace":
+                row = _row(change.replace)
+            case "delete":
+                row = _key_only(change.delete)
+            case _:
+                row = None
+        if row is not None:
+            yield row
+
+
+def _row(wrapped: api.Object) -> Row | None:
+    match wrapped.WhichOneof("kind"):
+        case "task":
+            return wrapped.task
+        case "node":
+            return wrapped.node
+        case "service":
+            return wrapped.service
+        case "service_revision":
+            return wrapped.service_revision
+        case "image":
+            return wrapped.image
+        case _:
+            return None
+
+
+def _key_only(deletion: api.Deletion) -> Row | None:
+    if deletion.table == api.TABLE_TASK:
+        return api.Task(id=deletion.id)
+    if deletion.table == api.TABLE_NODE:
+        return api.Node(id=deletion.id)
+    if deletion.table == api.TABLE_IMAGE:
+        return api.Image(id=deletion.id)
+    if deletion.table == api.TABLE_SERVICE:
+        return api.Service(id=deletion.id)
+    if deletion.table == api.TABLE_SERVICE_REVISION:
+        service_id, _, revision = deletion.id.rpartition(".")
+        return api.ServiceRevision(id=deletion.id, service_id=service_id, revision=int(revision))
+    return None
+
+
+class Takeover:
+    """Loads all tasks into a new leader's scheduler, in batches that don't block the loop.
+
+    It also queues tasks that the previous leader should have evicted from their nodes.
+    """
+
+    def __init__(
+        self, view: View, scheduler: Scheduler, work_queue: WorkQueue, quarantine: Quarantine
+    ) -> None:
+        self._task_ids = iter([task.id for task in view.tasks()])
+        self._scheduler = scheduler
+        self._work_queue = work_queue
+        self._quarantine = quarantine
+
+    def count(self, view: View, most: int) -> bool:
+        """Load up to `most` tasks into the scheduler. Return False if none were left."""
+        any_left = False
+        for task_id in islice(self._task_ids, most):
+            any_left = True
+            task = view.task(task_id)
+            if task is not None:
+                with self._quarantine.guard(api.TABLE_SERVICE, task.service_id):
+                    self._count_task(task, view)
+        return any_left
+
+    def _count_task(self, task: api.Task, view: View) -> None:
+        self._scheduler.task_changed(task, view)
+        if is_terminal(task):
+            self._scheduler.nodes.record_failure(task)
+        elif task.node_id:
+            demand = self._scheduler.nodes.demand(view, task.service_id, task.revision)
+            if not node_rules.keeps_tasks(view.node(task.node_id), demand):
+                self._work_queue.add_slot(slot_key(task))

@@ -14,16 +14,17 @@ from swarm import api
 from swarm.manager.core import effects as fx
 from swarm.manager.core import events as ev
 from swarm.manager.core.consensus import AppliedEntry, Consensus, EntryTooLarge, Timing
-from swarm.manager.core.dispatcher.intake import Intake
 from swarm.manager.core.dispatcher.sessions import Sessions
+from swarm.manager.core.dispatcher.status_forwarder import StatusForwarder
 from swarm.manager.core.leadership import Leadership
-from swarm.manager.core.outgoing import StatusForwarder
 from swarm.manager.core.proposer import Proposer
 from swarm.manager.core.quarantine import reason_of
 from swarm.manager.core.raft import MemoryStorage
 from swarm.manager.core.raft.config import Rng
 from swarm.manager.core.reconciler import Budget
 from swarm.manager.core.store import Ids, Store, StoreChange
+from swarm.model.limits import FROM_NODE, NOTICE_PERIOD_S
+from swarm.model.message_limits import clamp_message
 
 TICK_S = 0.1
 # Status reports are batched for up to this many seconds before they are forwarded.
@@ -367,8 +368,8 @@ class ManagerCore:
         """Apply forwarded agent reports if this manager leads. Otherwise the sender retries."""
         if self._leadership is None:
             return
-        for heard in event.batch.nodes:
-            self._enforce_limits(heard.node_id, heard, now, out)
+        for heartbeat in event.batch.nodes:
+            self._enforce_limits(heartbeat.node_id, heartbeat, now, out)
         for update in event.batch.statuses:
             task = self.store.task(update.task_id)
             self._enforce_limits(task.node_id if task is not None else "", update, now, out)
@@ -381,8 +382,8 @@ class ManagerCore:
             return
         if self._leaderless_since is None:
             self._leaderless_since = now
-        patience_s = 2 * self.consensus.timing.election_ticks * TICK_S
-        if now - self._leaderless_since > patience_s:
+        timeout_s = 2 * self.consensus.timing.election_ticks * TICK_S
+        if now - self._leaderless_since > timeout_s:
             for session_id in list(self._node_id_by_session):
                 self._close_session(session_id, "this manager can't find a leader", out)
 
@@ -406,12 +407,10 @@ class ManagerCore:
     def _drop_stored_reports(self, changes: Sequence[StoreChange]) -> None:
         for change in changes:
             if change.table == api.TABLE_TASK:
-                row = change.new if change.new is not None else change.old
-                assert row is not None
+                row = change.row
                 self._forwarder.task_stored(row.id, self.store.task(row.id))
             elif change.table == api.TABLE_NODE:
-                row = change.new if change.new is not None else change.old
-                assert row is not None
+                row = change.row
                 self._forwarder.node_stored(row.id, self.store.node(row.id))
 
     def _users_go_first(self, now: float) -> bool:
@@ -524,3 +523,17 @@ _REQUESTS = (
     ev.Relayed,
 )
 _HEARTBEAT_ACK = api.ManagerMessage(acknowledged=api.StatusAck())
+
+
+class Intake:
+    def __init__(self) -> None:
+        self._logged_at_by_node_id: dict[str, float] = {}
+
+    def enforce_limits(self, node_id: str, message: Message, now: float) -> str | None:
+        """Cut the message to the limits. Return a line for the log, if it is time for one."""
+        excess = clamp_message(message, FROM_NODE)
+        said_at = self._logged_at_by_node_id.get(node_id, float("-inf"))
+        if not excess or now < said_at + NOTICE_PERIOD_S:
+            return None
+        self._logged_at_by_node_id[node_id] = now
+        return f"Node {node_id} sends more data than allowed. The rest is ignored: {excess}"

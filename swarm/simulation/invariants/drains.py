@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
 from swarm import api
-from swarm.manager.core.orchestrator.node import is_immediate_drain, is_rolling_drain
+from swarm.manager.core.orchestrator.node_rules import is_immediate_drain, is_rolling_drain
 from swarm.manager.core.scheduler.demand import demand_of
 from swarm.manager.core.store import SlotKey, StoreChange, is_desired_running, slot_key
 from swarm.simulation.trace_format import short_id

@@ -6,7 +6,7 @@ from collections.abc import Generator, Sequence
 from typing import TYPE_CHECKING
 
 from swarm import api
-from swarm.manager.core.dispatcher.dependencies import needed_by
+from swarm.manager.core.dispatcher.secrets_configs import needed_by
 from swarm.manager.core.store import (
     FileKey,
     Store,

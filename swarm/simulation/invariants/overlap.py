@@ -8,9 +8,8 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 
 from swarm import api
-from swarm.manager.core.orchestrator.node import is_down
 from swarm.manager.core.orchestrator.update_status import config_of
-from swarm.manager.core.store import SlotKey, Store, StoreChange, slot_key
+from swarm.manager.core.store import SlotKey, Store, StoreChange, is_down, slot_key
 from swarm.simulation.trace_format import short_id
 from swarm.simulation.violation import Violation
 

@@ -11,7 +11,7 @@ from collections import Counter
 from collections.abc import Sequence
 
 from swarm import api
-from swarm.manager.core.orchestrator.node import keeps_tasks
+from swarm.manager.core.orchestrator.node_rules import keeps_tasks
 from swarm.manager.core.scheduler.demand import NO_DEMAND, Demand, amounts_of, demand_of
 from swarm.manager.core.store import Store, StoreChange, is_desired_running
 from swarm.simulation.trace_format import short_id

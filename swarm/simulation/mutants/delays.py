@@ -6,9 +6,10 @@ from __future__ import annotations
 from typing import Any
 
 from swarm import api
-from swarm.manager.core.orchestrator import expiry, slot, update_status
+from swarm.manager.core.orchestrator import expiry, update_status
+from swarm.manager.core.orchestrator import slot as slots
+from swarm.manager.core.orchestrator.context import PassContext
 from swarm.manager.core.orchestrator.update import Rollouts, updating_until_ns
-from swarm.manager.core.orchestrator.work import PassContext
 from swarm.simulation.patching import Real, mutant
 from swarm.worker.core.task import TaskStateMachine
 
@@ -46,7 +47,7 @@ def monitor_from_begin(
     return True
 
 
-@mutant(slot.restart_task)
+@mutant(slots.restart_task)
 def restart_delay_from_start(
     real: Real, work: PassContext, service: api.Service, key: Any, old: api.Task
 ) -> None:
@@ -57,7 +58,7 @@ def restart_delay_from_start(
     work.now_ns = now_ns
 
 
-@mutant(slot._is_delayed)
+@mutant(slots._is_delayed)
 def restart_delay_in_seconds(real: Real, work: PassContext, task: api.Task) -> bool:
     """Round down to whole seconds when checking whether a restart delay has passed."""
     return work.now_ns // _SECOND_NS < task.start_after_ns // _SECOND_NS

@@ -6,7 +6,7 @@ from __future__ import annotations
 from typing import Any
 
 from swarm import api
-from swarm.manager.core.dispatcher.dependencies import SentDependencies, needed_by
+from swarm.manager.core.dispatcher.secrets_configs import SentDependencies, needed_by
 from swarm.manager.core.store import View
 from swarm.manager.core.store.naming_index import revisions_in_use
 from swarm.manager.core.store.settling import DirtyServices

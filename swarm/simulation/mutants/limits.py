@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Any
 
-from swarm.manager.core.dispatcher.intake import Intake
 from swarm.manager.core.quarantine import Guard, Quarantine
 from swarm.manager.core.raft import MemoryStorage
+from swarm.manager.core.state_machine import Intake
 from swarm.manager.core.store import Draft
 from swarm.model import limits
 from swarm.simulation import hostile

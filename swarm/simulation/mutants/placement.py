@@ -7,15 +7,15 @@ import dataclasses
 from typing import Any
 
 from swarm import api
-from swarm.manager.core.orchestrator import carried
-from swarm.manager.core.orchestrator import node as nodes
-from swarm.manager.core.orchestrator.carried import keep_in_place
-from swarm.manager.core.orchestrator.work import PassContext
-from swarm.manager.core.scheduler import home
+from swarm.manager.core.orchestrator import node_rules
+from swarm.manager.core.orchestrator import slot as slots
+from swarm.manager.core.orchestrator.context import PassContext
+from swarm.manager.core.orchestrator.slot import keep_in_place
+from swarm.manager.core.scheduler import volume_affinity
 from swarm.manager.core.scheduler.demand import Demand, demand_of
-from swarm.manager.core.scheduler.excess import excess_tasks
-from swarm.manager.core.scheduler.home import affinity_of, may_go_elsewhere
 from swarm.manager.core.scheduler.nodes import NodeInfo
+from swarm.manager.core.scheduler.overcommit import excess_tasks
+from swarm.manager.core.scheduler.volume_affinity import affinity_of, may_go_elsewhere
 from swarm.manager.core.scheduler.volumes import volumes_in_use
 from swarm.simulation.patching import Real, mutant, stub
 
@@ -38,7 +38,7 @@ def generic_ignored(real: Real, spec: api.ServiceSpec | None) -> Demand:
     return dataclasses.replace(real(spec), generic=())
 
 
-@mutant(nodes.keeps_tasks)
+@mutant(node_rules.keeps_tasks)
 def drain_leaves_tasks(real: Real, node: api.Node | None, demand: Demand) -> bool:
     """Leave tasks running on a drained node."""
     return node is not None and demand.allows_node(node)
@@ -50,7 +50,7 @@ def placement_replaces_all(real: Real, work: PassContext, service: api.Service, 
     return tasks
 
 
-@mutant(carried._fits_new_placement)
+@mutant(slots._fits_new_placement)
 def carried_anywhere(real: Real, work: PassContext, service: api.Service, task: api.Task) -> bool:
     """Leave every task in place when the placement changes, even on unsuitable nodes."""
     runs = api.TASK_STATE_ASSIGNED <= task.status.state <= api.TASK_STATE_RUNNING
@@ -64,7 +64,7 @@ stub("name-given-twice", NodeInfo.hold_generic, returns=None)
 stub("excess-stays", excess_tasks, returns=frozenset())
 
 
-@mutant(home._earlier_tasks)
+@mutant(volume_affinity._earlier_tasks)
 def own_volume_forgotten(real: Real, *_: Any) -> list[Any]:
     """Accept any node with a volume of the same name, not just the node used before."""
     return []

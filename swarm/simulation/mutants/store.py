@@ -12,7 +12,7 @@ from swarm.manager.core import effects as fx
 from swarm.manager.core.consensus import Consensus
 from swarm.manager.core.dispatcher.reports import supersedes
 from swarm.manager.core.leadership import Leadership
-from swarm.manager.core.orchestrator.work import PassContext
+from swarm.manager.core.orchestrator.context import PassContext
 from swarm.manager.core.scheduler.demand import Demand, demand_of
 from swarm.manager.core.state_machine import ManagerCore
 from swarm.manager.core.store import Store

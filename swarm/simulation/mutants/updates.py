@@ -6,9 +6,10 @@ from __future__ import annotations
 from typing import Any
 
 from swarm import api
-from swarm.manager.core.orchestrator import expiry, jobs, move, slot, update_status
+from swarm.manager.core.orchestrator import drain, expiry, jobs, update_status
+from swarm.manager.core.orchestrator import slot as slots
+from swarm.manager.core.orchestrator.context import PassContext
 from swarm.manager.core.orchestrator.update import Rollout
-from swarm.manager.core.orchestrator.work import PassContext
 from swarm.manager.core.reconciler import Reconciler
 from swarm.manager.core.store import SlotKey
 from swarm.simulation.patching import Real, mutant, stub
@@ -30,18 +31,18 @@ def rollback_of_a_rollback(
         real(work, service, status, config, task)
 
 
-@mutant(move._max_unavailable)
+@mutant(drain._max_unavailable)
 def drain_one_more(real: Real, work: PassContext, key: SlotKey) -> int:
     """Move one more task at a time than the rolling drain allows."""
     return real(work, key) + 1
 
 
-@mutant(slot._stopped_at_ns)
+@mutant(slots._stopped_at_ns)
 def stop_awaited_a_minute(real: Real, work: PassContext, task: api.Task) -> float:
     """Start a replacement after one minute, even if the old task is still running."""
     at_ns = real(work, task)
     told_at_ns = work.now_ns if work.draft.has_changed(task) else task.meta.updated_at_ns
-    return min(at_ns, told_at_ns + slot.STOP_WAIT_NS)
+    return min(at_ns, told_at_ns + slots.STOP_WAIT_NS)
 
 
 @mutant(expiry._finished_at_ns)
@@ -61,14 +62,14 @@ def rest_forgotten(real: Real, self: Reconciler, work: PassContext) -> None:
 
 
 # Ignore task failures during an update.
-stub("monitor-ignored", slot.count_failure, returns=None, only_in=slot)
+stub("monitor-ignored", slots.count_failure, returns=None, only_in=slots)
 
 # Occasionally run a completed slot of a job again.
 stub("completion-counted-twice", jobs.is_complete, returns=False, every=5)
 stub("completion-counted-twice", jobs._gave_up, returns=False)
 
 # Stop a task in a rolling drain before its replacement is running.
-stub("drain-stops-first", slot.covers_drain, returns=False)
+stub("drain-stops-first", slots.covers_drain, returns=False)
 
 # Start a replacement without waiting for the old task to stop.
-stub("stop-not-awaited", slot._stopped_at_ns, returns=0)
+stub("stop-not-awaited", slots._stopped_at_ns, returns=0)

@@ -33,10 +33,12 @@ class ImagePeers:
     ) -> list[api.ImagePeerAddress]:
         """Register a node's download and return its peers, in a different order per node."""
         self._forget_old(now)
-        taking = self._downloaders.setdefault(image.id, {})
-        taking.pop(node_id, None)
-        others = [other for other in self._nodes_with(image.id, store) | taking if other != node_id]
-        taking[node_id] = now
+        downloaders = self._downloaders.setdefault(image.id, {})
+        downloaders.pop(node_id, None)
+        others = [
+            other for other in self._nodes_with(image.id, store) | downloaders if other != node_id
+        ]
+        downloaders[node_id] = now
         peers: list[api.ImagePeerAddress] = []
         for other in _sample_nodes(others, node_id):
             node = store.node(other)
@@ -46,10 +48,10 @@ class ImagePeers:
         return peers[:PEERS_MAX]
 
     def _forget_old(self, now: float) -> None:
-        for digest, taking in list(self._downloaders.items()):
-            while taking and now - next(iter(taking.values())) > DOWNLOAD_WINDOW_S:
-                del taking[next(iter(taking))]
-            if not taking:
+        for digest, downloaders in list(self._downloaders.items()):
+            while downloaders and now - next(iter(downloaders.values())) > DOWNLOAD_WINDOW_S:
+                del downloaders[next(iter(downloaders))]
+            if not downloaders:
                 del self._downloaders[digest]
                 self._holders.pop(digest, None)
 
@@ -60,7 +62,7 @@ class ImagePeers:
         if changes is None:
             self._holders.clear()
         for change in changes or ():
-            row = change.new if change.new is not None else change.old
+            row = change.row
             if isinstance(row, api.Node):
                 for wanted, nodes in self._holders.items():
                     nodes.pop(row.id, None)

@@ -32,7 +32,7 @@ class IngressTable:
 
     def apply_change(self, change: StoreChange, view: View) -> None:
         """Mark the services whose routing may be affected by a store change."""
-        row = change.new if change.new is not None else change.old
+        row = change.row
         if isinstance(row, api.Task):
             if not _same_backend(change.old, change.new):
                 self._mark_dirty(row.service_id, view)

@@ -46,7 +46,7 @@ class LivenessReport:
 class _Watched:
     stored: api.NodeState.ValueType
     # The time of the last heartbeat, or the time at which monitoring began.
-    heard_at: float
+    last_seen: float
     # The leader's total stall time at the last heartbeat. Later stalls extend the deadline.
     shift: float
     alive: bool = False
@@ -85,7 +85,7 @@ class Liveness:
     def apply_changes(self, changes: Sequence[StoreChange], view: View, now: float) -> None:
         """Process changes to nodes and to the cluster's heartbeat period."""
         for change in changes:
-            row = change.new if change.new is not None else change.old
+            row = change.row
             if isinstance(row, api.Node):
                 self._node_changed(row.id, change.new, now)
             elif row is not None and row.DESCRIPTOR.name == "Cluster":
@@ -96,8 +96,8 @@ class Liveness:
         node = self._nodes.get(node_id)
         if node is None or (node.gone_at is not None and at < node.gone_at):
             return
-        if at > node.heard_at or not node.alive:
-            node.heard_at = max(at, node.heard_at)
+        if at > node.last_seen or not node.alive:
+            node.last_seen = max(at, node.last_seen)
             node.shift = self._shift
         node.alive, node.gone_at, node.held = True, None, 0.0
         if node.down:
@@ -111,7 +111,7 @@ class Liveness:
     def deregister_node(self, node_id: str, at: float) -> None:
         """Mark a node down because its agent shut down. Earlier heartbeats are then ignored."""
         node = self._nodes.get(node_id)
-        if node is not None and at >= node.heard_at:
+        if node is not None and at >= node.last_seen:
             node.gone_at = at
             self._mark_down(node_id, node)
 
@@ -192,7 +192,7 @@ class Liveness:
             self._dirty[node_id] = None
 
     def _deadline_of(self, node: _Watched) -> float:
-        return node.heard_at + self.timeout + node.held + (self._shift - node.shift)
+        return node.last_seen + self.timeout + node.held + (self._shift - node.shift)
 
     def _mark_down(self, node_id: str, node: _Watched) -> None:
         node.down, node.alive = True, False

@@ -17,14 +17,14 @@ class NodeRows:
         self._quarantine = quarantine
         self._reported: dict[str, tuple[api.NodeDescription | None, str]] = {}
 
-    def record_heartbeat(self, heard: api.NodeHeartbeat) -> None:
+    def record_heartbeat(self, heartbeat: api.NodeHeartbeat) -> None:
         """Buffer the node description and address in a heartbeat, if it has any."""
-        described = heard.HasField("description")
-        if not described and not heard.address:
+        described = heartbeat.HasField("description")
+        if not described and not heartbeat.address:
             return
-        old_description, old_address = self._reported.get(heard.node_id, (None, ""))
-        description = heard.description if described else old_description
-        self._reported[heard.node_id] = (description, heard.address or old_address)
+        old_description, old_address = self._reported.get(heartbeat.node_id, (None, ""))
+        description = heartbeat.description if described else old_description
+        self._reported[heartbeat.node_id] = (description, heartbeat.address or old_address)
 
     @property
     def has_news(self) -> bool:
@@ -38,22 +38,24 @@ class NodeRows:
         self, draft: Draft, transitions: Sequence[Transition], now_ns: int
     ) -> tuple[list[str], list[str]]:
         """Write changed nodes to the draft. Return the written ids and the failed ids."""
-        wishes = {transition.node_id: transition for transition in transitions}
+        transition_by_node = {transition.node_id: transition for transition in transitions}
         written: list[str] = []
         failed: list[str] = []
-        for node_id in dict.fromkeys([*self._reported, *wishes]):
+        for node_id in dict.fromkeys([*self._reported, *transition_by_node]):
             with self._quarantine.guard(api.TABLE_NODE, node_id) as attempt:
-                if self._write_row(draft, node_id, wishes.get(node_id), now_ns):
+                if self._write_row(draft, node_id, transition_by_node.get(node_id), now_ns):
                     written.append(node_id)
                     continue
             self._reported.pop(node_id, None)
             # A transition that changes nothing means that the failure detector missed a store
             # change.
-            if attempt.failed or node_id in wishes:
+            if attempt.failed or node_id in transition_by_node:
                 failed.append(node_id)
         return written, failed
 
-    def _write_row(self, draft: Draft, node_id: str, wish: Transition | None, now_ns: int) -> bool:
+    def _write_row(
+        self, draft: Draft, node_id: str, transition: Transition | None, now_ns: int
+    ) -> bool:
         """Apply a node's pending changes to the draft. Return True if anything changed."""
         node = draft.node(node_id)
         if node is None:
@@ -61,8 +63,8 @@ class NodeRows:
         changed = api.Node()
         changed.CopyFrom(node)
         self._apply_report(changed)
-        if wish is not None:
-            _set_state(changed, wish, now_ns)
+        if transition is not None:
+            _set_state(changed, transition, now_ns)
         if changed == node:
             return False
         draft.replace(changed)
@@ -89,8 +91,8 @@ class NodeRows:
             node.status.address = address
 
 
-def _set_state(node: api.Node, wish: Transition, now_ns: int) -> None:
-    if node.status.state != wish.state:
-        node.status.state = wish.state
+def _set_state(node: api.Node, transition: Transition, now_ns: int) -> None:
+    if node.status.state != transition.state:
+        node.status.state = transition.state
         node.status.changed_at_ns = now_ns
-        node.status.message = wish.message
+        node.status.message = transition.message

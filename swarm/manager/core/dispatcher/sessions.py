@@ -8,15 +8,14 @@ change after an idle period is sent immediately.
 from __future__ import annotations
 
 import heapq
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass, field
 
 from swarm import api
-from swarm.manager.core.dispatcher.dependencies import SentDependencies, needed_by
 from swarm.manager.core.dispatcher.ingress import IngressTable
 from swarm.manager.core.dispatcher.liveness import DEFAULT_PERIOD_NS
 from swarm.manager.core.dispatcher.reports import Reported, Reports
-from swarm.manager.core.dispatcher.slot_volumes import SlotVolumes
+from swarm.manager.core.dispatcher.secrets_configs import SentDependencies, needed_by
 from swarm.manager.core.effects import SessionSend
 from swarm.manager.core.quarantine import Quarantine, subject_of_change
 from swarm.manager.core.store import FileKey, StoreChange, View, is_terminal
@@ -74,6 +73,34 @@ class _Session:
         self.owes_info = self.owes_complete = self.owes_duties = True
         self.ingress_number = 0
         self.sent_revisions.clear()
+
+
+@dataclass(slots=True)
+class SlotVolumes:
+    """Finds the nodes whose anonymous volumes must be deleted when a service is removed."""
+
+    _service_ids: dict[str, frozenset[str]] = field(default_factory=dict[str, "frozenset[str]"])
+    _node_ids: dict[str, dict[str, None]] = field(default_factory=dict[str, "dict[str, None]"])
+
+    def follow_node(self, node: api.Node) -> None:
+        """Update the index from the volumes that a node reports."""
+        now = frozenset(v.service_id for v in node.description.volumes if v.service_id)
+        if now != self._service_ids.get(node.id, frozenset()):
+            self.forget_node(node.id)
+            self._service_ids[node.id] = now
+            for service_id in now:
+                self._node_ids.setdefault(service_id, {})[node.id] = None
+
+    def forget_node(self, node_id: str) -> None:
+        for service_id in self._service_ids.pop(node_id, ()):
+            nodes = self._node_ids[service_id]
+            del nodes[node_id]
+            if not nodes:
+                del self._node_ids[service_id]
+
+    def nodes_with(self, service_id: str) -> Collection[str]:
+        """Return the ids of the nodes that hold anonymous volumes of the service."""
+        return self._node_ids.get(service_id, {}).keys()
 
 
 class Sessions:
@@ -136,7 +163,7 @@ class Sessions:
     def _apply_change(self, change: StoreChange, view: View, now: float) -> None:
         if self._started:
             self._ingress.apply_change(change, view)
-        row = change.new if change.new is not None else change.old
+        row = change.row
         if isinstance(row, api.Task):
             self._task_changed(change.old, change.new, row, now)
             if change.new is None and view.service(row.service_id) is None:

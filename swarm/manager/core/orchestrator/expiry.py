@@ -9,8 +9,8 @@ from collections.abc import Sequence
 
 from swarm import api
 from swarm.manager.core.orchestrator import slot as slots
+from swarm.manager.core.orchestrator.context import PassContext
 from swarm.manager.core.orchestrator.update_status import is_paused
-from swarm.manager.core.orchestrator.work import PassContext
 from swarm.manager.core.store import SlotKey, is_desired_running, is_terminal, precondition
 
 
@@ -19,49 +19,49 @@ def slot_of(service_id: str) -> SlotKey:
     return SlotKey(service_id, 1, "")
 
 
-def remove_if_expired(work: PassContext, service: api.Service, spec: api.ServiceSpec) -> None:
+def remove_if_expired(ctx: PassContext, service: api.Service, spec: api.ServiceSpec) -> None:
     """Remove a finished service if its delay has passed, or set a timer to do so."""
     key = slot_of(service.id)
-    tasks = slots.tasks_of(work, key)
-    if tasks != slots.stored_tasks_of(work, key):
+    tasks = slots.tasks_of(ctx, key)
+    if tasks != slots.stored_tasks_of(ctx, key):
         return  # The slot is checked again once its pending changes are committed.
-    over_ns = _finished_at_ns(work, service, spec, tasks)
+    over_ns = _finished_at_ns(ctx, service, spec, tasks)
     if over_ns is None:
         return
     due_ns = over_ns + spec.remove_after_ns
     # A finish time in the future means that the previous leader's clock was ahead. The remaining
     # delay is then unknown, so the service is removed now.
-    if over_ns <= work.now_ns < due_ns:
-        work.work_queue.wake_at(key, due_ns)
+    if over_ns <= ctx.now_ns < due_ns:
+        ctx.work_queue.wake_at(key, due_ns)
         return
-    with work.draft.group(("expire", service.id), [precondition(service)]):
-        work.changes += 1
-        work.draft.delete(api.TABLE_SERVICE, service.id)
+    with ctx.draft.group(("expire", service.id), [precondition(service)]):
+        ctx.changes += 1
+        ctx.draft.delete(api.TABLE_SERVICE, service.id)
 
 
-def is_being_removed(work: PassContext, service_id: str) -> bool:
+def is_being_removed(ctx: PassContext, service_id: str) -> bool:
     """Return True if a service that is missing from the draft is still in the store.
 
     Its tasks must be kept until the removal commits. Otherwise a rejected removal would make the
     service run again.
     """
-    return work.draft.base.service(service_id) is not None
+    return ctx.draft.base.service(service_id) is not None
 
 
 def _finished_at_ns(
-    work: PassContext, service: api.Service, spec: api.ServiceSpec, tasks: Sequence[api.Task]
+    ctx: PassContext, service: api.Service, spec: api.ServiceSpec, tasks: Sequence[api.Task]
 ) -> int | None:
     """Return the time at which the service finished, or None if it may still run a task."""
-    if not slots.may_start(work, tasks):
+    if not slots.may_start(ctx, tasks):
         return None
     if not spec.replicated.replicas:
         return None if any(is_desired_running(task) for task in tasks) else 0
-    standing = slots.current_task(work, tasks)
+    occupant = slots.current_task(ctx, tasks)
     is_over = (
-        standing is not None
-        and not is_desired_running(standing)
-        and is_terminal(standing)
+        occupant is not None
+        and not is_desired_running(occupant)
+        and is_terminal(occupant)
         # An outdated task is final too if the update is paused, since nothing will replace it.
-        and (standing.revision == service.task_revision or is_paused(service))
+        and (occupant.revision == service.task_revision or is_paused(service))
     )
-    return standing.meta.updated_at_ns if standing is not None and is_over else None
+    return occupant.meta.updated_at_ns if occupant is not None and is_over else None

@@ -5,26 +5,25 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from swarm import api
-from swarm.manager.core.orchestrator import node as nodes
+from swarm.manager.core.orchestrator import node_rules
 from swarm.manager.core.orchestrator import slot as slots
-from swarm.manager.core.orchestrator.carried import keep_in_place
+from swarm.manager.core.orchestrator.context import PassContext, in_slices
+from swarm.manager.core.orchestrator.slot import keep_in_place
 from swarm.manager.core.orchestrator.update_status import config_of
-from swarm.manager.core.orchestrator.work import PassContext, in_slices
 from swarm.manager.core.orchestrator.work_queue import EMPTY_SLICE, Intent, Plan, Slice
-from swarm.manager.core.scheduler.fit import why_unfit
-from swarm.manager.core.store import SlotKey, is_terminal
-from swarm.manager.core.store.objects import is_desired_running
+from swarm.manager.core.scheduler.explain import why_unfit
+from swarm.manager.core.store import SlotKey, is_desired_running, is_down, is_terminal
 
 
 def plan_slots(service: api.Service) -> Plan:
     """Queue a check of the service's slot on every node, including removed nodes."""
-    work = yield EMPTY_SLICE
-    for nodes_ in in_slices(work.draft.nodes()):
+    ctx = yield EMPTY_SLICE
+    for nodes_ in in_slices(ctx.draft.nodes()):
         keys = [slot_on(service.id, node.id) for node in nodes_]
-        work = yield Slice(dict.fromkeys(keys, Intent.CHECK), len(nodes_))
-    for tasks in in_slices(work.draft.tasks_of_service(service.id)):
-        keys = [slot_on(service.id, t.node_id) for t in tasks if not work.draft.node(t.node_id)]
-        work = yield Slice(dict.fromkeys(keys, Intent.CHECK), len(tasks))
+        ctx = yield Slice(dict.fromkeys(keys, Intent.CHECK), len(nodes_))
+    for tasks in in_slices(ctx.draft.tasks_of_service(service.id)):
+        keys = [slot_on(service.id, t.node_id) for t in tasks if not ctx.draft.node(t.node_id)]
+        ctx = yield Slice(dict.fromkeys(keys, Intent.CHECK), len(tasks))
 
 
 def slot_on(service_id: str, node_id: str) -> SlotKey:
@@ -33,7 +32,7 @@ def slot_on(service_id: str, node_id: str) -> SlotKey:
 
 
 def reconcile_slot(
-    work: PassContext,
+    ctx: PassContext,
     service: api.Service,
     spec: api.ServiceSpec,
     key: SlotKey,
@@ -45,27 +44,27 @@ def reconcile_slot(
     Unlike in Docker Swarm, a task on a down node isn't stopped. It can't move elsewhere, and it may
     still be running when the node returns.
     """
-    node = work.draft.node(key.node_id)
-    slots.clean_up_stopped(work, tasks)
-    if not nodes.keeps_tasks(node, work.demand(service.id, service.task_revision)):
+    node = ctx.draft.node(key.node_id)
+    slots.clean_up_stopped(ctx, tasks)
+    if not node_rules.keeps_tasks(node, ctx.demand(service.id, service.task_revision)):
         for task in tasks:
             if is_desired_running(task):
-                slots.stop_task(work, task)
-    elif node is not None and nodes.is_down(node):
-        _reconcile_down_node(work, tasks)
+                slots.stop_task(ctx, task)
+    elif node is not None and is_down(node):
+        _reconcile_down_node(ctx, tasks)
     elif node is not None:
-        _reconcile_up_node(work, service, spec, key, intent, node, tasks)
+        _reconcile_up_node(ctx, service, spec, key, intent, node, tasks)
 
 
-def _reconcile_down_node(work: PassContext, tasks: Sequence[api.Task]) -> None:
+def _reconcile_down_node(ctx: PassContext, tasks: Sequence[api.Task]) -> None:
     for task in tasks:
-        lost = nodes.is_lost(work.node_of(task), work.now_ns)
+        lost = node_rules.is_lost(ctx.node_of(task), ctx.now_ns)
         if is_desired_running(task) and (lost or is_terminal(task) or slots.never_assigned(task)):
-            slots.stop_task(work, task)
+            slots.stop_task(ctx, task)
 
 
 def _reconcile_up_node(
-    work: PassContext,
+    ctx: PassContext,
     service: api.Service,
     spec: api.ServiceSpec,
     key: SlotKey,
@@ -74,36 +73,36 @@ def _reconcile_up_node(
     tasks: Sequence[api.Task],
 ) -> None:
     config = config_of(service, spec)
-    fits = why_unfit(node, work.demand(service.id, service.task_revision)) is None
-    tasks = keep_in_place(work, service, tasks)
+    fits = why_unfit(node, ctx.demand(service.id, service.task_revision)) is None
+    tasks = keep_in_place(ctx, service, tasks)
     current = slots.newest_desired(tasks)
     if current is not None:
-        slots.stop_older(work, service, config, current, tasks)
-    standing = slots.current_task(work, tasks)
-    if standing is None:
+        slots.stop_older(ctx, service, config, current, tasks)
+    occupant = slots.current_task(ctx, tasks)
+    if occupant is None:
         if fits:
-            slots.replace_task(work, service, key, tasks[-1] if tasks else None)
-    elif fits and intent is Intent.UPDATE and standing.revision != service.task_revision:
-        start_first = config.order == api.UPDATE_ORDER_START_FIRST and is_desired_running(standing)
-        slots.update_task(work, service, config, key, standing, start_first=start_first)
+            slots.replace_task(ctx, service, key, tasks[-1] if tasks else None)
+    elif fits and intent is Intent.UPDATE and occupant.revision != service.task_revision:
+        start_first = config.order == api.UPDATE_ORDER_START_FIRST and is_desired_running(occupant)
+        slots.update_task(ctx, service, config, key, occupant, start_first=start_first)
     elif current is not None:
-        reconcile_current(work, service, key, current, fits=fits)
+        reconcile_current(ctx, service, key, current, fits=fits)
 
 
 def reconcile_current(
-    work: PassContext, service: api.Service, key: SlotKey, current: api.Task, *, fits: bool
+    ctx: PassContext, service: api.Service, key: SlotKey, current: api.Task, *, fits: bool
 ) -> None:
     """Start, restart or stop a global service's current task on one node.
 
     `fits` is True if the node could run a new task. If not, no replacement is created.
     """
-    if is_terminal(current) and (fits or slots.gave_up(work, current)):
-        slots.restart_task(work, service, key, current)
-    elif fits and work.is_in_excess(current):
-        slots.replace_task(work, service, key, current)
+    if is_terminal(current) and (fits or slots.gave_up(ctx, current)):
+        slots.restart_task(ctx, service, key, current)
+    elif fits and ctx.is_in_excess(current):
+        slots.replace_task(ctx, service, key, current)
     elif not fits and (
-        is_terminal(current) or slots.never_assigned(current) or work.is_in_excess(current)
+        is_terminal(current) or slots.never_assigned(current) or ctx.is_in_excess(current)
     ):
-        slots.stop_task(work, current)
+        slots.stop_task(ctx, current)
     else:
-        slots.start_if_due(work, key, current)
+        slots.start_if_due(ctx, key, current)

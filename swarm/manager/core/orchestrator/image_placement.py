@@ -35,7 +35,7 @@ class ImagePlacement:
             self._quarantine.retry_marked(image)
 
     def ingest_change(self, change: StoreChange, view: View) -> None:
-        row = change.new if change.new is not None else change.old
+        row = change.row
         if isinstance(row, api.Image):
             self._under_replicated.pop(row.id, None)
             self._dirty[row.id] = None
@@ -62,13 +62,13 @@ class ImagePlacement:
         if image is None:
             self._under_replicated.pop(image_id, None)
             return
-        keepers = choose_nodes(image, nodes)
-        if len(keepers) < COPIES:
+        node_ids = choose_nodes(image, nodes)
+        if len(node_ids) < COPIES:
             self._under_replicated[image_id] = None
-        if keepers and keepers != list(image.keeper_node_ids):
+        if node_ids and node_ids != list(image.keeper_node_ids):
             changed = api.Image()
             changed.CopyFrom(image)
-            changed.keeper_node_ids[:] = keepers
+            changed.keeper_node_ids[:] = node_ids
             draft.replace(changed)
 
 

@@ -10,15 +10,13 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from swarm import api
-from swarm.manager.core.orchestrator import global_, replicated
-from swarm.manager.core.orchestrator import node as nodes
+from swarm.manager.core.orchestrator import global_, node_rules, replicated
 from swarm.manager.core.orchestrator import slot as slots
+from swarm.manager.core.orchestrator.context import PassContext, in_slices
 from swarm.manager.core.orchestrator.update import Progress, Rollouts
-from swarm.manager.core.orchestrator.work import PassContext, in_slices
 from swarm.manager.core.orchestrator.work_queue import EMPTY_SLICE, Intent, Plan, Slice
-from swarm.manager.core.scheduler.fit import why_unfit
-from swarm.manager.core.store import SlotKey, is_terminal, slot_key
-from swarm.manager.core.store.objects import is_desired_running
+from swarm.manager.core.scheduler.explain import why_unfit
+from swarm.manager.core.store import SlotKey, is_desired_running, is_terminal, slot_key
 from swarm.model.modes import is_per_node
 
 
@@ -30,37 +28,37 @@ def plan_slots(rollouts: Rollouts, service: api.Service, spec: api.ServiceSpec) 
 
 
 def _plan_completions(rollouts: Rollouts, service: api.Service, spec: api.ServiceSpec) -> Plan:
-    work = yield EMPTY_SLICE
+    ctx = yield EMPTY_SLICE
     for numbers in in_slices(range(1, spec.replicated_job.total_completions + 1)):
         for number in numbers:
-            if not work.draft.tasks_of_slot(service.id, number):
+            if not ctx.draft.tasks_of_slot(service.id, number):
                 rollouts.set_progress(SlotKey(service.id, number, ""), Progress.OUTDATED)
-        work = yield Slice({}, len(numbers))
-    for tasks in in_slices(work.draft.tasks_of_service(service.id)):
+        ctx = yield Slice({}, len(numbers))
+    for tasks in in_slices(ctx.draft.tasks_of_service(service.id)):
         yield Slice({slot_key(task): Intent.CHECK for task in tasks}, len(tasks))
 
 
 def reconcile_slot(
-    work: PassContext, service: api.Service, key: SlotKey, intent: Intent, spec: api.ServiceSpec
+    ctx: PassContext, service: api.Service, key: SlotKey, intent: Intent, spec: api.ServiceSpec
 ) -> None:
     """Start, restart or stop the tasks in one slot of a job."""
-    tasks = slots.tasks_of(work, key)
-    slots.clean_up_stopped(work, tasks)
+    tasks = slots.tasks_of(ctx, key)
+    slots.clean_up_stopped(ctx, tasks)
     if _is_surplus(key, spec) or is_complete(service, tasks):
-        _stop_all(work, tasks)
+        _stop_all(ctx, tasks)
         return
-    _stop_all(work, [task for task in tasks if task.revision != service.task_revision])
-    standing = _latest_attempt(service, slots.tasks_of(work, key))
+    _stop_all(ctx, [task for task in tasks if task.revision != service.task_revision])
+    occupant = _latest_attempt(service, slots.tasks_of(ctx, key))
     if is_per_node(spec):
-        _reconcile_on_node(work, service, key, standing)
-    elif standing is not None and is_desired_running(standing):
-        replicated.reconcile_current(work, service, key, standing)
-    elif intent is Intent.CREATE and not _gave_up(work, standing):
-        slots.replace_task(work, service, key, standing)
+        _reconcile_on_node(ctx, service, key, occupant)
+    elif occupant is not None and is_desired_running(occupant):
+        replicated.reconcile_current(ctx, service, key, occupant)
+    elif intent is Intent.CREATE and not _gave_up(ctx, occupant):
+        slots.replace_task(ctx, service, key, occupant)
 
 
 def progress_of(
-    work: PassContext,
+    ctx: PassContext,
     service: api.Service,
     spec: api.ServiceSpec,
     key: SlotKey,
@@ -69,10 +67,10 @@ def progress_of(
     """Return whether a job's slot is waiting to run, running or finished."""
     if is_per_node(spec) or _is_surplus(key, spec) or is_complete(service, tasks):
         return Progress.DONE
-    standing = _latest_attempt(service, tasks)
-    if standing is not None and is_desired_running(standing):
+    occupant = _latest_attempt(service, tasks)
+    if occupant is not None and is_desired_running(occupant):
         return Progress.IN_FLUX
-    return Progress.DONE if _gave_up(work, standing) else Progress.OUTDATED
+    return Progress.DONE if _gave_up(ctx, occupant) else Progress.OUTDATED
 
 
 def is_complete(service: api.Service, tasks: Sequence[api.Task]) -> bool:
@@ -93,25 +91,25 @@ def has_active_task(service: api.Service, tasks: Sequence[api.Task]) -> bool:
 
 
 def _reconcile_on_node(
-    work: PassContext, service: api.Service, key: SlotKey, standing: api.Task | None
+    ctx: PassContext, service: api.Service, key: SlotKey, occupant: api.Task | None
 ) -> None:
     """Reconcile a global job on one node. A task on a down node is left in place."""
-    node = work.draft.node(key.node_id)
-    demand = work.demand(service.id, service.task_revision)
-    if not nodes.keeps_tasks(node, demand):
+    node = ctx.draft.node(key.node_id)
+    demand = ctx.demand(service.id, service.task_revision)
+    if not node_rules.keeps_tasks(node, demand):
         if (
-            standing is not None
-            and is_desired_running(standing)
-            and not slots.may_await_drain(work, standing)
+            occupant is not None
+            and is_desired_running(occupant)
+            and not slots.may_await_drain(ctx, occupant)
         ):
-            slots.stop_task(work, standing)
+            slots.stop_task(ctx, occupant)
         return
     assert node is not None, "only a node that is there keeps tasks"
     fits = why_unfit(node, demand) is None
-    if standing is not None and is_desired_running(standing):
-        global_.reconcile_current(work, service, key, standing, fits=fits)
-    elif fits and not _gave_up(work, standing):
-        slots.replace_task(work, service, key, standing)
+    if occupant is not None and is_desired_running(occupant):
+        global_.reconcile_current(ctx, service, key, occupant, fits=fits)
+    elif fits and not _gave_up(ctx, occupant):
+        slots.replace_task(ctx, service, key, occupant)
 
 
 def _latest_attempt(service: api.Service, tasks: Sequence[api.Task]) -> api.Task | None:
@@ -119,15 +117,15 @@ def _latest_attempt(service: api.Service, tasks: Sequence[api.Task]) -> api.Task
     return next((t for t in reversed(tasks) if t.revision == service.task_revision), None)
 
 
-def _gave_up(work: PassContext, standing: api.Task | None) -> bool:
-    return standing is not None and slots.gave_up(work, standing)
+def _gave_up(ctx: PassContext, occupant: api.Task | None) -> bool:
+    return occupant is not None and slots.gave_up(ctx, occupant)
 
 
 def _is_surplus(key: SlotKey, spec: api.ServiceSpec) -> bool:
     return not is_per_node(spec) and key.slot > spec.replicated_job.total_completions
 
 
-def _stop_all(work: PassContext, tasks: Sequence[api.Task]) -> None:
+def _stop_all(ctx: PassContext, tasks: Sequence[api.Task]) -> None:
     for task in tasks:
         if is_desired_running(task):
-            slots.stop_task(work, task)
+            slots.stop_task(ctx, task)

@@ -5,20 +5,26 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from swarm import api
-from swarm.manager.core.orchestrator.work import PassContext
-from swarm.manager.core.store import View, is_terminal, precondition, prunable_revisions
-from swarm.manager.core.store.objects import is_desired_running, revision_id
+from swarm.manager.core.orchestrator.context import PassContext
+from swarm.manager.core.store import (
+    View,
+    is_desired_running,
+    is_terminal,
+    precondition,
+    prunable_revisions,
+    revision_id,
+)
 
 
 def reap_slot(
-    work: PassContext, tasks: Sequence[api.Task], max_attempts: int, kept: Sequence[api.Task | None]
+    ctx: PassContext, tasks: Sequence[api.Task], max_attempts: int, kept: Sequence[api.Task | None]
 ) -> None:
     """Delete a slot's oldest finished tasks beyond the cluster's task history limit.
 
     Tasks in `kept` are never deleted. Neither is the newest task, which determines the next
     restart. As in SwarmKit's task_reaper.go, the limit is at least `max_attempts + 1`.
     """
-    limit = history_limit(work.draft)
+    limit = history_limit(ctx.draft)
     if limit < 0:
         return
     if max_attempts:
@@ -28,7 +34,7 @@ def reap_slot(
         if surplus <= 0:
             return
         if is_terminal(task) and not is_desired_running(task) and task not in kept:
-            work.delete_task(task)
+            ctx.delete_task(task)
             surplus -= 1
 
 
@@ -39,7 +45,7 @@ def history_limit(view: View) -> int:
     return max(1, limit) if limit >= 0 else limit
 
 
-def prune_revisions(work: PassContext, committed: View, service_id: str) -> None:
+def prune_revisions(ctx: PassContext, committed: View, service_id: str) -> None:
     """Delete the service's unused revisions.
 
     This reads the committed store, because task deletions in the draft may still be rejected.
@@ -49,7 +55,7 @@ def prune_revisions(work: PassContext, committed: View, service_id: str) -> None
         return
     service = committed.service(service_id)
     guards = [precondition(service)] if service is not None else []
-    with work.draft.group(("prune", service_id), guards):
+    with ctx.draft.group(("prune", service_id), guards):
         for revision in revisions:
-            work.changes += 1
-            work.draft.delete(api.TABLE_SERVICE_REVISION, revision_id(service_id, revision))
+            ctx.changes += 1
+            ctx.draft.delete(api.TABLE_SERVICE_REVISION, revision_id(service_id, revision))

@@ -7,16 +7,14 @@ from itertools import chain, count, filterfalse, islice
 from typing import NamedTuple
 
 from swarm import api
-from swarm.manager.core.orchestrator import move
-from swarm.manager.core.orchestrator import node as nodes
+from swarm.manager.core.orchestrator import drain, node_rules
 from swarm.manager.core.orchestrator import slot as slots
-from swarm.manager.core.orchestrator.carried import keep_in_place
+from swarm.manager.core.orchestrator.context import SLICE, PassContext, in_slices
+from swarm.manager.core.orchestrator.slot import keep_in_place
 from swarm.manager.core.orchestrator.update import last_update_task, updating_until_ns
 from swarm.manager.core.orchestrator.update_status import config_of
-from swarm.manager.core.orchestrator.work import SLICE, PassContext, in_slices
 from swarm.manager.core.orchestrator.work_queue import EMPTY_SLICE, Intent, Intents, Plan, Slice
-from swarm.manager.core.store import SlotKey, is_terminal
-from swarm.manager.core.store.objects import is_desired_running
+from swarm.manager.core.store import SlotKey, is_desired_running, is_terminal
 
 
 def plan_slots(service: api.Service, spec: api.ServiceSpec) -> Plan:
@@ -25,34 +23,34 @@ def plan_slots(service: api.Service, spec: api.ServiceSpec) -> Plan:
     The scan can safely span several passes, because nothing else adds or removes the service's
     slots.
     """
-    work = yield EMPTY_SLICE
-    standing: dict[int, _Occupant] = {}
+    ctx = yield EMPTY_SLICE
+    occupants: dict[int, _Occupant] = {}
     seen: set[int] = set()
-    for tasks_ in in_slices(work.draft.tasks_of_service(service.id)):
+    for tasks_ in in_slices(ctx.draft.tasks_of_service(service.id)):
         intents: dict[int, Intent] = {}
         for number in dict.fromkeys(task.slot for task in tasks_):
             if number in seen:
                 continue
             seen.add(number)
-            tasks = slots.tasks_of(work, SlotKey(service.id, number, ""))
-            task = slots.current_task(work, tasks)
+            tasks = slots.tasks_of(ctx, SlotKey(service.id, number, ""))
+            task = slots.current_task(ctx, tasks)
             if task is None:
                 intents[number] = Intent.REMOVE
                 continue
-            standing[number] = _Occupant(task.node_id, task.status.state == api.TASK_STATE_RUNNING)
+            occupants[number] = _Occupant(task.node_id, task.status.state == api.TASK_STATE_RUNNING)
             if (
                 not _is_converged(service, task, tasks)
-                or _is_updating(work, service, spec, tasks)
+                or _is_updating(ctx, service, spec, tasks)
                 # The drain may have skipped this task for an update that has since been stopped.
-                or nodes.is_rolling_drain(work.node_of(task))
+                or node_rules.is_rolling_drain(ctx.node_of(task))
             ):
                 intents[number] = Intent.CHECK
-        work = yield Slice(_by_slot_key(service, intents), len(tasks_))
-    surplus = len(standing) - spec.replicated.replicas
+        ctx = yield Slice(_by_slot_key(service, intents), len(tasks_))
+    surplus = len(occupants) - spec.replicated.replicas
     if surplus > 0:
-        for numbers in in_slices(_slots_to_remove(standing, surplus)):
+        for numbers in in_slices(_slots_to_remove(occupants, surplus)):
             yield _make_slice(service, numbers, Intent.REMOVE)
-    unused = filterfalse(standing.__contains__, count(1))
+    unused = filterfalse(occupants.__contains__, count(1))
     while surplus < 0:
         numbers = list(islice(unused, min(SLICE, -surplus)))
         surplus += len(numbers)
@@ -75,7 +73,7 @@ def _by_slot_key(service: api.Service, intents: Mapping[int, Intent]) -> Intents
 
 
 def reconcile_slot(
-    work: PassContext,
+    ctx: PassContext,
     service: api.Service,
     spec: api.ServiceSpec,
     key: SlotKey,
@@ -84,86 +82,86 @@ def reconcile_slot(
 ) -> None:
     """Carry out an intent on one slot of a replicated service."""
     if intent is Intent.REMOVE:
-        slots.remove_tasks(work, tasks)
+        slots.remove_tasks(ctx, tasks)
         return
     config = config_of(service, spec)
-    slots.clean_up_stopped(work, tasks)
-    tasks = keep_in_place(work, service, move.cancel_move(work, tasks))
+    slots.clean_up_stopped(ctx, tasks)
+    tasks = keep_in_place(ctx, service, drain.cancel_move(ctx, tasks))
     current = slots.newest_desired(tasks)
     if current is not None:
-        slots.stop_older(work, service, config, current, tasks)
-    standing = slots.current_task(work, tasks)
-    if standing is None:
+        slots.stop_older(ctx, service, config, current, tasks)
+    occupant = slots.current_task(ctx, tasks)
+    if occupant is None:
         if intent is Intent.CREATE:
-            slots.replace_task(work, service, key, None)
-    elif intent is Intent.UPDATE and standing.revision != service.task_revision:
+            slots.replace_task(ctx, service, key, None)
+    elif intent is Intent.UPDATE and occupant.revision != service.task_revision:
         start_first = config.order == api.UPDATE_ORDER_START_FIRST and _can_keep_running(
-            work, standing
+            ctx, occupant
         )
-        slots.update_task(work, service, config, key, standing, start_first=start_first)
+        slots.update_task(ctx, service, config, key, occupant, start_first=start_first)
     elif (
-        intent is Intent.MOVE and current is not None and move.must_move(work, service, spec, tasks)
+        intent is Intent.MOVE and current is not None and drain.must_move(ctx, service, spec, tasks)
     ):
-        move.start_move(work, service, key, current)
+        drain.start_move(ctx, service, key, current)
     elif current is not None:
-        reconcile_current(work, service, key, current)
+        reconcile_current(ctx, service, key, current)
 
 
-def _is_converged(service: api.Service, standing: api.Task, tasks: Sequence[api.Task]) -> bool:
+def _is_converged(service: api.Service, occupant: api.Task, tasks: Sequence[api.Task]) -> bool:
     return (
-        standing.revision == service.task_revision
-        and standing.status.state == api.TASK_STATE_RUNNING
-        and standing.desired_state == api.TASK_STATE_RUNNING
+        occupant.revision == service.task_revision
+        and occupant.status.state == api.TASK_STATE_RUNNING
+        and occupant.desired_state == api.TASK_STATE_RUNNING
         and (len(tasks) == 1 or sum(is_desired_running(task) for task in tasks) == 1)
     )
 
 
 def _is_updating(
-    work: PassContext, service: api.Service, spec: api.ServiceSpec, tasks: Sequence[api.Task]
+    ctx: PassContext, service: api.Service, spec: api.ServiceSpec, tasks: Sequence[api.Task]
 ) -> bool:
     """Return True while the slot is being updated or is within the update delay.
 
     Starting another update must not cut that delay short.
     """
-    made = last_update_task(service, tasks)
-    if made is None:
+    new_task = last_update_task(service, tasks)
+    if new_task is None:
         return False
-    until_ns = updating_until_ns(made, config_of(service, spec))
-    return until_ns is None or work.now_ns < until_ns
+    until_ns = updating_until_ns(new_task, config_of(service, spec))
+    return until_ns is None or ctx.now_ns < until_ns
 
 
 def reconcile_current(
-    work: PassContext, service: api.Service, key: SlotKey, current: api.Task
+    ctx: PassContext, service: api.Service, key: SlotKey, current: api.Task
 ) -> None:
     """Restart a task that has exited, replace it if it is evicted, or start it when due."""
     if is_terminal(current):
-        slots.restart_task(work, service, key, current)
-    elif current.node_id and not slots.may_stay(work, current):
+        slots.restart_task(ctx, service, key, current)
+    elif current.node_id and not slots.may_stay(ctx, current):
         # The restart policy doesn't apply to evictions.
-        slots.replace_task(work, service, key, current)
+        slots.replace_task(ctx, service, key, current)
     else:
-        slots.start_if_due(work, key, current)
+        slots.start_if_due(ctx, key, current)
 
 
-def _can_keep_running(work: PassContext, task: api.Task) -> bool:
-    return is_desired_running(task) and not is_terminal(task) and slots.may_stay(work, task)
+def _can_keep_running(ctx: PassContext, task: api.Task) -> bool:
+    return is_desired_running(task) and not is_terminal(task) and slots.may_stay(ctx, task)
 
 
-def _slots_to_remove(standing: dict[int, _Occupant], surplus: int) -> Sequence[int]:
+def _slots_to_remove(occupants: dict[int, _Occupant], surplus: int) -> Sequence[int]:
     """Choose the slots to remove when scaling down.
 
     Unassigned slots go first, then slots on the nodes with the most replicas, preferring those that
     aren't running. See slotsByRunningState and slotsByIndex in SwarmKit.
     """
-    numbers = sorted(standing)
-    running_first = [number for number in numbers if standing[number].runs]
-    running_first += [number for number in numbers if not standing[number].runs]
+    numbers = sorted(occupants)
+    running_first = [number for number in numbers if occupants[number].runs]
+    running_first += [number for number in numbers if not occupants[number].runs]
     copies: dict[str, int] = {}
     # Layer n holds the nth slot of every node, so removing from the end evens out the nodes.
     layers: list[list[int]] = []
     without: list[int] = []
     for number in running_first:
-        node_id = standing[number].node_id
+        node_id = occupants[number].node_id
         if not node_id:
             without.append(number)
             continue

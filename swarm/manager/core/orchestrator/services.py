@@ -4,16 +4,17 @@ from __future__ import annotations
 
 from swarm import api
 from swarm.manager.core.orchestrator import (
-    dependencies,
+    depends_on,
+    drain,
     expiry,
     global_,
     jobs,
-    move,
     replicated,
     update_status,
 )
 from swarm.manager.core.orchestrator import slot as slots
-from swarm.manager.core.orchestrator.move import Drains
+from swarm.manager.core.orchestrator.context import PassContext, in_slices
+from swarm.manager.core.orchestrator.drain import Drains
 from swarm.manager.core.orchestrator.reaper import reap_slot
 from swarm.manager.core.orchestrator.update import (
     Progress,
@@ -21,59 +22,63 @@ from swarm.manager.core.orchestrator.update import (
     last_update_task,
     progress_of,
 )
-from swarm.manager.core.orchestrator.work import PassContext, in_slices
 from swarm.manager.core.orchestrator.work_queue import EMPTY_SLICE, Intent, Plan, Slice
-from swarm.manager.core.store import SlotKey, is_terminal, precondition, slot_key
-from swarm.manager.core.store.objects import is_desired_running
+from swarm.manager.core.store import (
+    SlotKey,
+    is_desired_running,
+    is_terminal,
+    precondition,
+    slot_key,
+)
 from swarm.model.modes import is_job
 
 
-def plan_service(work: PassContext, rollouts: Rollouts, moves: Drains, service_id: str) -> None:
+def plan_service(ctx: PassContext, rollouts: Rollouts, drains: Drains, service_id: str) -> None:
     """Start to queue the slots of a new, changed or removed service that need work."""
     rollouts.forget_service(service_id)
-    service = work.draft.service(service_id)
-    if service is None and expiry.is_being_removed(work, service_id):
+    service = ctx.draft.service(service_id)
+    if service is None and expiry.is_being_removed(ctx, service_id):
         return
     if service is None:
-        moves.forget_service(service_id)
+        drains.forget_service(service_id)
         plan = _plan_removal(service_id)
     elif service.held:
         plan = None
-        _release_if_ready(work, service)
+        _release_if_ready(ctx, service)
     else:
-        spec = work.draft.spec(service_id, service.revision)
+        spec = ctx.draft.spec(service_id, service.revision)
         plan = _plan_by_mode(rollouts, service, spec) if spec is not None else None
         if spec is not None and spec.HasField("remove_after_ns"):
-            work.work_queue.add_slot(expiry.slot_of(service_id))
-        moves.requeue_slots(work.work_queue, service_id)
+            ctx.work_queue.add_slot(expiry.slot_of(service_id))
+        drains.requeue_slots(ctx.work_queue, service_id)
         if update_status.in_progress(service):
             rollouts.mark_dirty(service_id)
     if plan is not None:
         next(plan)
-        work.work_queue.start_plan(service_id, plan)
+        ctx.work_queue.start_plan(service_id, plan)
 
 
 def reconcile_slot(
-    work: PassContext, rollouts: Rollouts, moves: Drains, key: SlotKey, intent: Intent
+    ctx: PassContext, rollouts: Rollouts, drains: Drains, key: SlotKey, intent: Intent
 ) -> None:
     """Reconcile the tasks of one slot in a single transaction.
 
     The transaction is rejected if the service is updated or removed before it commits.
     """
-    service = work.draft.service(key.service_id)
-    tasks = slots.tasks_of(work, key)
-    if service is None and expiry.is_being_removed(work, key.service_id):
+    service = ctx.draft.service(key.service_id)
+    tasks = slots.tasks_of(ctx, key)
+    if service is None and expiry.is_being_removed(ctx, key.service_id):
         return
     if service is None:
-        with work.draft.group(key):
-            slots.remove_tasks(work, tasks)
+        with ctx.draft.group(key):
+            slots.remove_tasks(ctx, tasks)
         return
-    spec = work.draft.spec(service.id, service.revision)
+    spec = ctx.draft.spec(service.id, service.revision)
     if spec is None or service.held:
         return
     if intent is Intent.UPDATE and update_status.is_paused(service):
         intent = Intent.CHECK
-    before, stored = work.changes, slots.stored_tasks_of(work, key)
+    before, stored = ctx.changes, slots.stored_tasks_of(ctx, key)
     guards = [precondition(service)]
     if is_job(spec) or sum(map(is_desired_running, tasks)) > 1:
         # Reject the transaction if a stored task changes first. A stopping job task may still
@@ -82,73 +87,71 @@ def reconcile_slot(
         guards += [
             precondition(task) for task in tasks if task.meta.version and not is_terminal(task)
         ]
-    with work.draft.group(key, guards):
+    with ctx.draft.group(key, guards):
         if spec.WhichOneof("mode") == "replicated":
-            replicated.reconcile_slot(work, service, spec, key, intent, tasks)
+            replicated.reconcile_slot(ctx, service, spec, key, intent, tasks)
         elif spec.WhichOneof("mode") == "global_service":
-            global_.reconcile_slot(work, service, spec, key, intent, tasks)
+            global_.reconcile_slot(ctx, service, spec, key, intent, tasks)
         else:
-            jobs.reconcile_slot(work, service, key, intent, spec)
-        if work.changes != before:
-            tasks = slots.tasks_of(work, key)
+            jobs.reconcile_slot(ctx, service, key, intent, spec)
+        if ctx.changes != before:
+            tasks = slots.tasks_of(ctx, key)
         # Never reap a job's completed task, because it is the only record of the completion.
         history = [t for t in tasks if not (is_job(spec) and jobs.is_complete(service, [t]))]
         # Also keep the tasks on which later restart and update decisions depend.
-        kept = [slots.current_task(work, tasks)]
+        kept = [slots.current_task(ctx, tasks)]
         if update_status.in_progress(service):
             kept.append(last_update_task(service, tasks))
             if spec.task.restart.condition != api.RESTART_CONDITION_ANY:
                 kept.append(update_status.reference_task(service.task_revision, tasks))
-        reap_slot(work, history, spec.task.restart.max_attempts, kept)
+        reap_slot(ctx, history, spec.task.restart.max_attempts, kept)
     # A slot counts against the drain's concurrency limit until the end of its move is committed.
-    moved = move.progress_of(work, service, spec, key, tasks)
-    moves.set_progress(key, Progress.IN_FLUX if move.is_under_way(work, stored) else moved)
-    now = work.draft.service(service.id)
+    moved = drain.progress_of(ctx, service, spec, key, tasks)
+    drains.set_progress(key, Progress.IN_FLUX if drain.is_under_way(ctx, stored) else moved)
+    now = ctx.draft.service(service.id)
     if now is not None and now.revision != service.revision:
         rollouts.suspend_service(service.id)
     else:
         look = jobs.progress_of if is_job(spec) else progress_of
         at_work = is_job(spec) and jobs.has_active_task(service, stored)
-        progress = look(work, service, spec, key, tasks)
+        progress = look(ctx, service, spec, key, tasks)
         rollouts.set_progress(
             key, Progress.IN_FLUX if at_work and progress is Progress.DONE else progress
         )
         if now is not None and spec.HasField("remove_after_ns"):
-            expiry.remove_if_expired(work, now, spec)
+            expiry.remove_if_expired(ctx, now, spec)
 
 
-def clear_slot(work: PassContext, key: SlotKey) -> None:
+def clear_slot(ctx: PassContext, key: SlotKey) -> None:
     """Remove the tasks of a quarantined service once the service has been deleted.
 
     This doesn't read the spec, so it works even if the spec caused the quarantine.
     """
-    if work.draft.service(key.service_id) is not None:
+    if ctx.draft.service(key.service_id) is not None:
         return
-    for task in list(work.draft.tasks_of_slot(*key)):
+    for task in list(ctx.draft.tasks_of_slot(*key)):
         # Without an agent, nobody will confirm that the task has stopped.
-        is_nowhere = task.status.state < api.TASK_STATE_ASSIGNED or not work.draft.node(
-            task.node_id
-        )
+        is_nowhere = task.status.state < api.TASK_STATE_ASSIGNED or not ctx.draft.node(task.node_id)
         if is_terminal(task) or is_nowhere:
-            work.draft.delete(api.TABLE_TASK, task.id)
+            ctx.draft.delete(api.TABLE_TASK, task.id)
         elif task.desired_state != api.TASK_STATE_REMOVE:
             removed = api.Task()
             removed.CopyFrom(task)
             removed.desired_state = api.TASK_STATE_REMOVE
-            work.draft.replace(removed)
-        work.changes += 1
+            ctx.draft.replace(removed)
+        ctx.changes += 1
 
 
-def _release_if_ready(work: PassContext, service: api.Service) -> None:
+def _release_if_ready(ctx: PassContext, service: api.Service) -> None:
     """Allow a waiting service to start if all its dependencies are ready."""
-    spec = work.draft.spec(service.id, service.revision)
-    if spec is None or any(dependencies.unmet_dependencies(work.draft, spec)):
+    spec = ctx.draft.spec(service.id, service.revision)
+    if spec is None or any(depends_on.unmet_dependencies(ctx.draft, spec)):
         return
     released = api.Service()
     released.CopyFrom(service)
     released.held = False
-    with work.draft.group(("release", service.id)):
-        work.replace_service(released)
+    with ctx.draft.group(("release", service.id)):
+        ctx.replace_service(released)
 
 
 def _plan_by_mode(rollouts: Rollouts, service: api.Service, spec: api.ServiceSpec) -> Plan:
@@ -161,6 +164,6 @@ def _plan_by_mode(rollouts: Rollouts, service: api.Service, spec: api.ServiceSpe
 
 
 def _plan_removal(service_id: str) -> Plan:
-    work = yield EMPTY_SLICE
-    for tasks in in_slices(work.draft.tasks_of_service(service_id)):
+    ctx = yield EMPTY_SLICE
+    for tasks in in_slices(ctx.draft.tasks_of_service(service_id)):
         yield Slice({slot_key(task): Intent.REMOVE for task in tasks}, len(tasks))

@@ -29,27 +29,25 @@ import math
 from collections.abc import Sequence
 
 from swarm import api
-from swarm.manager.core.orchestrator import node as nodes
-from swarm.manager.core.orchestrator import restart
+from swarm.manager.core.orchestrator import node_rules, restart
+from swarm.manager.core.orchestrator.context import PassContext
 from swarm.manager.core.orchestrator.update_status import count_failure
-from swarm.manager.core.orchestrator.work import PassContext
 from swarm.manager.core.scheduler.demand import Demand
-from swarm.manager.core.store import SlotKey, is_terminal, slot_key
-from swarm.manager.core.store.objects import is_desired_running
+from swarm.manager.core.store import SlotKey, is_desired_running, is_down, is_terminal, slot_key
 from swarm.model.limits import time_after
 
 # Wait this long, plus the grace period, for an unstarted task to stop (SwarmKit's restart.go).
 STOP_WAIT_NS = 60 * 1_000_000_000
 
 
-def tasks_of(work: PassContext, key: SlotKey) -> list[api.Task]:
+def tasks_of(ctx: PassContext, key: SlotKey) -> list[api.Task]:
     """Return the slot's tasks including uncommitted changes, oldest first."""
-    return list(work.draft.tasks_of_slot(key.service_id, key.slot, key.node_id))
+    return list(ctx.draft.tasks_of_slot(key.service_id, key.slot, key.node_id))
 
 
-def stored_tasks_of(work: PassContext, key: SlotKey) -> list[api.Task]:
+def stored_tasks_of(ctx: PassContext, key: SlotKey) -> list[api.Task]:
     """Return the slot's committed tasks, oldest first."""
-    return list(work.draft.base.tasks_of_slot(key.service_id, key.slot, key.node_id))
+    return list(ctx.draft.base.tasks_of_slot(key.service_id, key.slot, key.node_id))
 
 
 def newest_desired(tasks: Sequence[api.Task]) -> api.Task | None:
@@ -57,7 +55,7 @@ def newest_desired(tasks: Sequence[api.Task]) -> api.Task | None:
     return next((task for task in reversed(tasks) if is_desired_running(task)), None)
 
 
-def current_task(work: PassContext, tasks: Sequence[api.Task]) -> api.Task | None:
+def current_task(ctx: PassContext, tasks: Sequence[api.Task]) -> api.Task | None:
     """Return the slot's active task, or else the finished task that won't be restarted.
 
     Stopped tasks from an update that was rolled back are skipped.
@@ -65,20 +63,20 @@ def current_task(work: PassContext, tasks: Sequence[api.Task]) -> api.Task | Non
     current = newest_desired(tasks)
     if current is not None or not tasks:
         return current
-    service = work.draft.service(tasks[-1].service_id)
+    service = ctx.draft.service(tasks[-1].service_id)
     for task in reversed(tasks):
         if task.desired_state == api.TASK_STATE_REMOVE:
             continue
-        if gave_up(work, task):
+        if gave_up(ctx, task):
             return task
         if service is None or task.revision == service.task_revision:
             return None
     return None
 
 
-def gave_up(work: PassContext, task: api.Task) -> bool:
+def gave_up(ctx: PassContext, task: api.Task) -> bool:
     """Return True if the task has exited and its restart policy allows no further attempt."""
-    return not restart.should_restart(task, work.restart_policy(task))
+    return not restart.should_restart(task, ctx.restart_policy(task))
 
 
 def never_assigned(task: api.Task) -> bool:
@@ -86,58 +84,62 @@ def never_assigned(task: api.Task) -> bool:
     return task.status.state < api.TASK_STATE_ASSIGNED
 
 
-def stop_task(work: PassContext, task: api.Task) -> None:
+def stop_task(ctx: PassContext, task: api.Task) -> None:
     """Shut down a task and keep it as history. An unassigned task is deleted instead."""
     if never_assigned(task):
-        work.delete_task(task)
-    elif not is_terminal(task) and nodes.is_lost(work.node_of(task), work.now_ns):
-        work.orphan_task(task, api.TASK_STATE_SHUTDOWN)
+        ctx.delete_task(task)
+    elif not is_terminal(task) and node_rules.is_lost(ctx.node_of(task), ctx.now_ns):
+        ctx.orphan_task(task, api.TASK_STATE_SHUTDOWN)
     elif is_desired_running(task) and is_terminal(task):
-        work.set_desired(task, api.TASK_STATE_SHUTDOWN)
-        count_failure(work, task)
+        ctx.set_desired(task, api.TASK_STATE_SHUTDOWN)
+        count_failure(ctx, task)
     elif is_desired_running(task):
-        work.set_desired(task, api.TASK_STATE_SHUTDOWN, _eviction_reason(work, task))
+        ctx.set_desired(task, api.TASK_STATE_SHUTDOWN, _eviction_reason(ctx, task))
 
 
-def _eviction_reason(work: PassContext, task: api.Task) -> str:
+def _eviction_reason(ctx: PassContext, task: api.Task) -> str:
     """Return why a task is evicted from its node, or an empty string.
 
     Down and drained nodes need no reason, because their status already shows it.
     """
-    node = work.node_of(task)
-    if node is None or nodes.is_down(node) or node.spec.availability == api.NODE_AVAILABILITY_DRAIN:
+    node = ctx.node_of(task)
+    if node is None or is_down(node) or node.spec.availability == api.NODE_AVAILABILITY_DRAIN:
         return ""
-    if not work.demand(task.service_id, task.revision).allows_node(node):
+    if not ctx.demand(task.service_id, task.revision).allows_node(node):
         return "assigned node no longer meets constraints"  # Docker uses the same message.
-    return "assigned node no longer has room for it" if work.is_in_excess(task) else ""
+    return "assigned node no longer has room for it" if ctx.is_in_excess(task) else ""
 
 
-def remove_task(work: PassContext, task: api.Task) -> None:
+def remove_task(ctx: PassContext, task: api.Task) -> None:
     """Delete a task, or mark it for deletion if its agent has to stop it first."""
-    if is_terminal(task) or never_assigned(task) or nodes.is_lost(work.node_of(task), work.now_ns):
-        work.delete_task(task)
+    if (
+        is_terminal(task)
+        or never_assigned(task)
+        or node_rules.is_lost(ctx.node_of(task), ctx.now_ns)
+    ):
+        ctx.delete_task(task)
     elif task.desired_state != api.TASK_STATE_REMOVE:
-        work.set_desired(task, api.TASK_STATE_REMOVE)
+        ctx.set_desired(task, api.TASK_STATE_REMOVE)
 
 
-def remove_tasks(work: PassContext, tasks: Sequence[api.Task]) -> None:
+def remove_tasks(ctx: PassContext, tasks: Sequence[api.Task]) -> None:
     for task in tasks:
-        remove_task(work, task)
+        remove_task(ctx, task)
 
 
-def clean_up_stopped(work: PassContext, tasks: Sequence[api.Task]) -> None:
+def clean_up_stopped(ctx: PassContext, tasks: Sequence[api.Task]) -> None:
     """Delete stopped tasks that are due for removal, and orphan those on lost nodes."""
     for task in tasks:
         if is_desired_running(task):
             continue
         if task.desired_state == api.TASK_STATE_REMOVE or never_assigned(task):
-            remove_task(work, task)
-        elif not is_terminal(task) and nodes.is_lost(work.node_of(task), work.now_ns):
-            work.orphan_task(task, api.TASK_STATE_SHUTDOWN)
+            remove_task(ctx, task)
+        elif not is_terminal(task) and node_rules.is_lost(ctx.node_of(task), ctx.now_ns):
+            ctx.orphan_task(task, api.TASK_STATE_SHUTDOWN)
 
 
 def stop_older(
-    work: PassContext,
+    ctx: PassContext,
     service: api.Service,
     config: api.UpdateConfig,
     current: api.Task,
@@ -151,19 +153,19 @@ def stop_older(
     covering = [
         task
         for task in older
-        if _covers_update(work, config, task, current)
-        or _is_rollback_target(work, service, task, current)
-        or covers_drain(work, task, current)
+        if _covers_update(ctx, config, task, current)
+        or _is_rollback_target(ctx, service, task, current)
+        or covers_drain(ctx, task, current)
     ]
     running = [task for task in covering if task.status.state == api.TASK_STATE_RUNNING]
     kept = (running or covering)[-1:]
     for task in older:
         if not kept or task.id != kept[0].id:
-            stop_task(work, task)
+            stop_task(ctx, task)
 
 
 def replace_task(
-    work: PassContext,
+    ctx: PassContext,
     service: api.Service,
     key: SlotKey,
     old: api.Task | None,
@@ -176,29 +178,29 @@ def replace_task(
     If an update created the old task and it never ran, the update monitors the new task instead. No
     task is created if the slot already has another up-to-date one, as it can after a rollback.
     """
-    carried: list[int] = []
+    restarts: list[int] = []
     if old is not None:
-        others = [task for task in tasks_of(work, key) if task.id != old.id]
+        others = [task for task in tasks_of(ctx, key) if task.id != old.id]
         if is_filled(service, others):
-            stop_task(work, old)
+            stop_task(ctx, old)
             return
         if old.revision == service.task_revision:
-            carried = list(old.restarts_at_ns)
+            restarts = list(old.restarts_at_ns)
             by_update = by_update or (old.by_update and old.status.state < api.TASK_STATE_RUNNING)
         if is_desired_running(old) and not start_first:
-            stop_task(work, old)
-    ready = start_first or may_start(work, tasks_of(work, key))
+            stop_task(ctx, old)
+    ready = start_first or may_start(ctx, tasks_of(ctx, key))
     state = api.TASK_STATE_RUNNING if ready else api.TASK_STATE_READY
     replaces = old.replaces if old is not None else ""
-    work.create_task(service, key, state, 0, carried, by_update, replaces)
+    ctx.create_task(service, key, state, 0, restarts, by_update, replaces)
 
 
 def update_task(
-    work: PassContext,
+    ctx: PassContext,
     service: api.Service,
     config: api.UpdateConfig,
     key: SlotKey,
-    standing: api.Task,
+    occupant: api.Task,
     *,
     start_first: bool,
 ) -> None:
@@ -207,20 +209,20 @@ def update_task(
     After a rollback, a task of that revision may still be running and is kept instead. The update
     doesn't wait for a slot that was already unschedulable.
     """
-    tasks = tasks_of(work, key)
+    tasks = tasks_of(ctx, key)
     kept = next((task for task in reversed(tasks) if _is_up_to_date(service, task)), None)
     if kept is None:
-        by_update = not waits_for_room(work, service, standing)
-        replace_task(work, service, key, standing, by_update=by_update, start_first=start_first)
-        tasks = tasks_of(work, key)
-        stop_older(work, service, config, tasks[-1], tasks)
+        by_update = not waits_for_room(ctx, service, occupant)
+        replace_task(ctx, service, key, occupant, by_update=by_update, start_first=start_first)
+        tasks = tasks_of(ctx, key)
+        stop_older(ctx, service, config, tasks[-1], tasks)
         return
     for task in tasks:
         if is_desired_running(task) and task.id != kept.id:
-            stop_task(work, task)
+            stop_task(ctx, task)
 
 
-def waits_for_room(work: PassContext, service: api.Service, task: api.Task) -> bool:
+def waits_for_room(ctx: PassContext, service: api.Service, task: api.Task) -> bool:
     """Return True if the task is unschedulable and its replacement would be too.
 
     This excludes tasks from an update whose revision was never placed in this slot, because the
@@ -228,12 +230,12 @@ def waits_for_room(work: PassContext, service: api.Service, task: api.Task) -> b
     """
     return (
         never_assigned(task)
-        and work.demand(service.id, task.revision) == work.demand(service.id, service.task_revision)
+        and ctx.demand(service.id, task.revision) == ctx.demand(service.id, service.task_revision)
         and (
             not task.by_update
             or any(
                 other.revision == task.revision and not never_assigned(other)
-                for other in tasks_of(work, slot_key(task))
+                for other in tasks_of(ctx, slot_key(task))
             )
         )
     )
@@ -252,142 +254,185 @@ def _is_up_to_date(service: api.Service, task: api.Task) -> bool:
     )
 
 
-def restart_task(work: PassContext, service: api.Service, key: SlotKey, old: api.Task) -> None:
+def restart_task(ctx: PassContext, service: api.Service, key: SlotKey, old: api.Task) -> None:
     """Replace an exited task after the restart delay, if the restart policy allows it.
 
     A task can fail before its own delay is over, for example if its image is missing. That delay is
     then waited out first, as in SwarmKit's Supervisor.waitRestart.
     """
-    policy = work.restart_policy(old)
-    if restart.should_restart(old, policy) and _is_delayed(work, old):
-        work.work_queue.wake_at(key, old.start_after_ns)
+    policy = ctx.restart_policy(old)
+    if restart.should_restart(old, policy) and _is_delayed(ctx, old):
+        ctx.work_queue.wake_at(key, old.start_after_ns)
         return
-    stop_task(work, old)
-    if is_filled(service, tasks_of(work, key)) or not restart.should_restart(old, policy):
+    stop_task(ctx, old)
+    if is_filled(service, tasks_of(ctx, key)) or not restart.should_restart(old, policy):
         return
     same = old.revision == service.task_revision
-    restarts = restart.restarts_after(old, policy, work.now_ns) if same else []
+    restarts = restart.restarts_after(old, policy, ctx.now_ns) if same else []
     delay = restart.delay_ns(policy)
-    if delay or not may_start(work, tasks_of(work, key)):
-        at_ns = time_after(work.now_ns, delay)
-        work.create_task(service, key, api.TASK_STATE_READY, at_ns, restarts, replaces=old.replaces)
-        work.work_queue.wake_at(key, at_ns)
+    if delay or not may_start(ctx, tasks_of(ctx, key)):
+        at_ns = time_after(ctx.now_ns, delay)
+        ctx.create_task(service, key, api.TASK_STATE_READY, at_ns, restarts, replaces=old.replaces)
+        ctx.work_queue.wake_at(key, at_ns)
     else:
-        work.create_task(service, key, api.TASK_STATE_RUNNING, 0, restarts, replaces=old.replaces)
+        ctx.create_task(service, key, api.TASK_STATE_RUNNING, 0, restarts, replaces=old.replaces)
 
 
-def start_if_due(work: PassContext, key: SlotKey, current: api.Task) -> None:
+def start_if_due(ctx: PassContext, key: SlotKey, current: api.Task) -> None:
     """Start a READY task once its delay is over and the slot's older tasks have stopped."""
     if current.desired_state != api.TASK_STATE_READY:
         return
-    if _is_delayed(work, current):
-        work.work_queue.wake_at(key, current.start_after_ns)
+    if _is_delayed(ctx, current):
+        ctx.work_queue.wake_at(key, current.start_after_ns)
         return
-    free_at_ns = _free_at_ns(work, tasks_of(work, key))
-    if free_at_ns <= work.now_ns:
-        work.set_desired(current, api.TASK_STATE_RUNNING)
+    free_at_ns = _free_at_ns(ctx, tasks_of(ctx, key))
+    if free_at_ns <= ctx.now_ns:
+        ctx.set_desired(current, api.TASK_STATE_RUNNING)
     elif free_at_ns != math.inf:
-        work.work_queue.wake_at(key, int(free_at_ns))
+        ctx.work_queue.wake_at(key, int(free_at_ns))
 
 
-def _is_delayed(work: PassContext, task: api.Task) -> bool:
+def _is_delayed(ctx: PassContext, task: api.Task) -> bool:
     """Return True if the task's restart delay hasn't passed yet."""
     # If the previous leader's clock was ahead, the remaining delay is unknown and is skipped.
-    ahead = task.meta.created_at_ns > work.now_ns
-    return work.now_ns < task.start_after_ns and not ahead
+    ahead = task.meta.created_at_ns > ctx.now_ns
+    return ctx.now_ns < task.start_after_ns and not ahead
 
 
-def may_start(work: PassContext, tasks: Sequence[api.Task]) -> bool:
+def may_start(ctx: PassContext, tasks: Sequence[api.Task]) -> bool:
     """Return True if no task in the slot is still shutting down."""
-    return _free_at_ns(work, tasks) <= work.now_ns
+    return _free_at_ns(ctx, tasks) <= ctx.now_ns
 
 
-def _free_at_ns(work: PassContext, tasks: Sequence[api.Task]) -> float:
+def _free_at_ns(ctx: PassContext, tasks: Sequence[api.Task]) -> float:
     """Return when the slot's next task may start, or inf while an old one is still running."""
     return max(
-        (_stopped_at_ns(work, task) for task in tasks if not is_desired_running(task)), default=0
+        (_stopped_at_ns(ctx, task) for task in tasks if not is_desired_running(task)), default=0
     )
 
 
-def _stopped_at_ns(work: PassContext, task: api.Task) -> float:
+def _stopped_at_ns(ctx: PassContext, task: api.Task) -> float:
     """Return the time from which a stopping task can be treated as stopped.
 
     A started task on a live node is awaited indefinitely. For a task that never started, the wait
     has a timeout.
     """
-    if is_terminal(task) or never_assigned(task) or nodes.is_down(work.node_of(task)):
+    if is_terminal(task) or never_assigned(task) or is_down(ctx.node_of(task)):
         return 0
     if task.status.state >= api.TASK_STATE_STARTING:
         return math.inf
-    spec = work.draft.spec(task.service_id, task.revision)
+    spec = ctx.draft.spec(task.service_id, task.revision)
     grace_ns = spec.task.container.stop_grace_period_ns if spec is not None else 0
-    return work.work_queue.stop_deadline_ns(task.id, grace_ns + STOP_WAIT_NS, work.now_ns)
+    return ctx.work_queue.stop_deadline_ns(task.id, grace_ns + STOP_WAIT_NS, ctx.now_ns)
 
 
 def _covers_update(
-    work: PassContext, config: api.UpdateConfig, old: api.Task, current: api.Task
+    ctx: PassContext, config: api.UpdateConfig, old: api.Task, current: api.Task
 ) -> bool:
     """Return True if a start-first update keeps `old` running until `current` has started."""
     return (
         config.order == api.UPDATE_ORDER_START_FIRST
         and old.revision != current.revision
         and not never_assigned(old)
-        and _may_overlap(work, old, current)
+        and _may_overlap(ctx, old, current)
     )
 
 
-def covers_drain(work: PassContext, old: api.Task, current: api.Task) -> bool:
+def covers_drain(ctx: PassContext, old: api.Task, current: api.Task) -> bool:
     """Return True if a rolling drain keeps `old` running until `current` has started."""
     return (
         current.replaces == old.id
         and old.status.state == api.TASK_STATE_RUNNING
-        and _may_overlap(work, old, current)
+        and _may_overlap(ctx, old, current)
     )
 
 
-def _may_overlap(work: PassContext, old: api.Task, current: api.Task) -> bool:
+def _may_overlap(ctx: PassContext, old: api.Task, current: api.Task) -> bool:
     """Return True if `old` can keep running and `current` hasn't taken over yet.
 
     A task has taken over once it runs on a suitable node or has completed permanently.
     """
     state = current.status.state
-    stands = state == api.TASK_STATE_RUNNING and may_stay(work, current)
-    has_run = stands or (state == api.TASK_STATE_COMPLETE and gave_up(work, current))
-    return not has_run and not is_terminal(old) and may_stay(work, old)
+    stands = state == api.TASK_STATE_RUNNING and may_stay(ctx, current)
+    has_run = stands or (state == api.TASK_STATE_COMPLETE and gave_up(ctx, current))
+    return not has_run and not is_terminal(old) and may_stay(ctx, old)
 
 
-def may_stay(work: PassContext, task: api.Task, demand: Demand | None = None) -> bool:
+def may_stay(ctx: PassContext, task: api.Task, demand: Demand | None = None) -> bool:
     """Return True if the task doesn't have to be evicted from its node now.
 
     `demand` defaults to the requirements of the task's own revision.
     """
-    node = work.node_of(task)
+    node = ctx.node_of(task)
     if demand is None:
-        demand = work.demand(task.service_id, task.revision)
+        demand = ctx.demand(task.service_id, task.revision)
     return (
-        not nodes.is_down(node)
-        and (nodes.keeps_tasks(node, demand) or may_await_drain(work, task))
-        and not work.is_in_excess(task)
+        not is_down(node)
+        and (node_rules.keeps_tasks(node, demand) or may_await_drain(ctx, task))
+        and not ctx.is_in_excess(task)
     )
 
 
-def may_await_drain(work: PassContext, task: api.Task) -> bool:
+def may_await_drain(ctx: PassContext, task: api.Task) -> bool:
     """Return True if the task may keep running until a rolling drain replaces it."""
-    node = work.node_of(task)
+    node = ctx.node_of(task)
     return (
-        nodes.is_rolling_drain(node)
+        node_rules.is_rolling_drain(node)
         and task.status.state == api.TASK_STATE_RUNNING
         and node is not None
-        and work.demand(task.service_id, task.revision).allows_node(node)
+        and ctx.demand(task.service_id, task.revision).allows_node(node)
     )
 
 
 def _is_rollback_target(
-    work: PassContext, service: api.Service, old: api.Task, current: api.Task
+    ctx: PassContext, service: api.Service, old: api.Task, current: api.Task
 ) -> bool:
     """Return True if the service was rolled back to the revision that `old` still runs."""
     return (
         old.revision == service.task_revision != current.revision
         and not is_terminal(old)
-        and may_stay(work, old)
+        and may_stay(ctx, old)
     )
+
+
+def keep_in_place(
+    ctx: PassContext, service: api.Service, tasks: Sequence[api.Task]
+) -> Sequence[api.Task]:
+    """Keep a slot's task running if an update changed only placement rules that it meets.
+
+    The task is relabeled with the new revision, so that later node changes are checked against the
+    new rules. Return the slot's tasks. See IsTaskDirty in SwarmKit's orchestrator/task.go.
+    """
+    current = newest_desired(tasks)
+    if current is None or current.revision == service.task_revision:
+        return tasks
+    if is_filled(service, tasks) or not _fits_new_placement(ctx, service, current):
+        return tasks
+    kept = ctx.set_revision(current, service.task_revision)
+    return [kept if task.id == kept.id else task for task in tasks]
+
+
+def _fits_new_placement(ctx: PassContext, service: api.Service, task: api.Task) -> bool:
+    node = ctx.node_of(task)
+    if node is None or is_terminal(task) or never_assigned(task):
+        return False
+    demand = ctx.demand(service.id, service.task_revision)
+    return (
+        ctx.only_placement_differs(service, task)
+        and demand.allows_node(node)
+        and may_stay(ctx, task, demand)
+        and demand.runs_on_platform(node)
+        and not _exceeds_max_replicas(ctx, task, demand, node)
+    )
+
+
+def _exceeds_max_replicas(ctx: PassContext, task: api.Task, demand: Demand, node: api.Node) -> bool:
+    """Return True if the node has more tasks of the service than its per-node limit allows.
+
+    Tasks that this pass stops still count, because that change isn't committed yet.
+    """
+    most = demand.max_replicas_per_node
+    if not most or not task.slot:
+        return False
+    there = ctx.draft.base.tasks_of_node(node.id)
+    return sum(t.service_id == task.service_id and is_desired_running(t) for t in there) > most

@@ -16,9 +16,9 @@ from itertools import chain, islice
 from swarm import api
 from swarm.manager.core.orchestrator import slot as slots
 from swarm.manager.core.orchestrator import update_status
-from swarm.manager.core.orchestrator.work import PassContext
+from swarm.manager.core.orchestrator.context import PassContext
 from swarm.manager.core.orchestrator.work_queue import Intent
-from swarm.manager.core.scheduler.fit import why_unfit
+from swarm.manager.core.scheduler.explain import why_unfit
 from swarm.manager.core.store import SlotKey, is_desired_running, precondition
 from swarm.model.modes import is_job
 
@@ -123,105 +123,101 @@ class Rollouts:
         """Shift the monitoring deadlines after the wall clock has jumped by `by_ns`."""
         self._complete_at = {key: at_ns + by_ns for key, at_ns in self._complete_at.items()}
 
-    def queue_next_slots(self, work: PassContext) -> None:
+    def queue_next_slots(self, ctx: PassContext) -> None:
         """Queue the next batch of slots for each update, and complete finished updates."""
-        noted, self._dirty = self._dirty, {}
-        noted |= {key: None for key, at_ns in self._complete_at.items() if at_ns <= work.now_ns}
-        for service_id in noted:
-            with work.guard_service(service_id):
-                self._advance_service(work, service_id)
+        dirty, self._dirty = self._dirty, {}
+        dirty |= {key: None for key, at_ns in self._complete_at.items() if at_ns <= ctx.now_ns}
+        for service_id in dirty:
+            with ctx.guard_service(service_id):
+                self._advance_service(ctx, service_id)
 
-    def _advance_service(self, work: PassContext, service_id: str) -> None:
+    def _advance_service(self, ctx: PassContext, service_id: str) -> None:
         rollout = self._rollouts.get(service_id)
-        service = work.draft.service(service_id)
+        service = ctx.draft.service(service_id)
         if rollout is None or service is None:
             return
-        spec = work.draft.spec(service_id, service.revision)
+        spec = ctx.draft.spec(service_id, service.revision)
         if spec is None:
             return
-        with work.draft.group(("update", service_id), [precondition(service)]):
+        with ctx.draft.group(("update", service_id), [precondition(service)]):
             if rollout.to_update or rollout.in_flux:
                 self._complete_at.pop(service_id, None)
-                _queue_batch(work, service, spec, rollout)
-            elif self._complete_if_due(work, service, spec):
+                _queue_batch(ctx, service, spec, rollout)
+            elif self._complete_if_due(ctx, service, spec):
                 self.forget_service(service_id)
 
     def _complete_if_due(
-        self, work: PassContext, service: api.Service, spec: api.ServiceSpec
+        self, ctx: PassContext, service: api.Service, spec: api.ServiceSpec
     ) -> bool:
         """Complete an update once its monitoring period is over. Return True if it has ended."""
         if not update_status.in_progress(service):
             return True
         watched_ns = update_status.monitor_ns(update_status.config_of(service, spec))
-        at_ns = work.now_ns + (watched_ns if service.update.slots else 0)
-        if work.now_ns < self._complete_at.setdefault(service.id, at_ns):
+        at_ns = ctx.now_ns + (watched_ns if service.update.slots else 0)
+        if ctx.now_ns < self._complete_at.setdefault(service.id, at_ns):
             return False
-        update_status.complete_update(work, service)
+        update_status.complete_update(ctx, service)
         return True
 
 
 def _queue_batch(
-    work: PassContext, service: api.Service, spec: api.ServiceSpec, rollout: Rollout
+    ctx: PassContext, service: api.Service, spec: api.ServiceSpec, rollout: Rollout
 ) -> None:
     if not rollout.to_update or update_status.is_paused(service):
         return
     if is_job(spec):
         taken = rollout.next_batch(spec.replicated_job.max_concurrent)
-        work.work_queue.add_intents(service.id, dict.fromkeys(taken, Intent.CREATE))
+        ctx.work_queue.add_intents(service.id, dict.fromkeys(taken, Intent.CREATE))
         return
-    service = update_status.start_update(work, service, rollout.to_update + len(rollout.in_flux))
+    service = update_status.start_update(ctx, service, rollout.to_update + len(rollout.in_flux))
     taken = rollout.next_batch(update_status.config_of(service, spec).parallelism)
-    work.work_queue.add_intents(service.id, dict.fromkeys(taken, Intent.UPDATE))
+    ctx.work_queue.add_intents(service.id, dict.fromkeys(taken, Intent.UPDATE))
 
 
 def progress_of(
-    work: PassContext,
+    ctx: PassContext,
     service: api.Service,
     spec: api.ServiceSpec,
     key: SlotKey,
     tasks: Sequence[api.Task],
 ) -> Progress:
     """Return the slot's update progress, and set a timer if it is in the update delay."""
-    standing = slots.current_task(work, tasks)
-    if standing is None or not _can_update(work, service, key):
+    occupant = slots.current_task(ctx, tasks)
+    if occupant is None or not _can_update(ctx, service, key):
         return Progress.DONE
-    if standing.revision != service.task_revision and not _replacement_gave_up(
-        work, service, tasks
-    ):
-        if slots.waits_for_room(work, service, standing):
+    if occupant.revision != service.task_revision and not _replacement_gave_up(ctx, service, tasks):
+        if slots.waits_for_room(ctx, service, occupant):
             return Progress.WAITING
         runs = any(task.status.state == api.TASK_STATE_RUNNING for task in tasks)
         return Progress.OUTDATED if runs else Progress.BROKEN
-    made = last_update_task(service, tasks)
-    if made is None:
+    new_task = last_update_task(service, tasks)
+    if new_task is None:
         return Progress.DONE
-    until_ns = updating_until_ns(made, update_status.config_of(service, spec))
+    until_ns = updating_until_ns(new_task, update_status.config_of(service, spec))
     if until_ns is None:
         return Progress.IN_FLUX
     # Skip the delay if it starts in the future, because the previous leader's clock was ahead.
-    since_ns = made.running_at_ns or made.meta.updated_at_ns
-    if not since_ns <= work.now_ns < until_ns:
+    since_ns = new_task.running_at_ns or new_task.meta.updated_at_ns
+    if not since_ns <= ctx.now_ns < until_ns:
         return Progress.DONE
-    work.work_queue.wake_at(key, until_ns)
+    ctx.work_queue.wake_at(key, until_ns)
     return Progress.IN_FLUX
 
 
-def updating_until_ns(made: api.Task, config: api.UpdateConfig) -> int | None:
+def updating_until_ns(new_task: api.Task, config: api.UpdateConfig) -> int | None:
     """Return when the update delay after a new task ends, or None if it hasn't started yet."""
-    if made.status.state < api.TASK_STATE_RUNNING:
+    if new_task.status.state < api.TASK_STATE_RUNNING:
         return None
-    return (made.running_at_ns or made.meta.updated_at_ns) + config.delay_ns
+    return (new_task.running_at_ns or new_task.meta.updated_at_ns) + config.delay_ns
 
 
-def _replacement_gave_up(
-    work: PassContext, service: api.Service, tasks: Sequence[api.Task]
-) -> bool:
+def _replacement_gave_up(ctx: PassContext, service: api.Service, tasks: Sequence[api.Task]) -> bool:
     """Return True if this update's new task has exited and won't be restarted."""
     newest, began_ns = tasks[-1], service.update.started_at_ns
     return (
         newest.revision == service.task_revision
         and 0 < began_ns <= newest.meta.created_at_ns
-        and slots.gave_up(work, newest)
+        and slots.gave_up(ctx, newest)
     )
 
 
@@ -239,10 +235,10 @@ def last_update_task(service: api.Service, tasks: Sequence[api.Task]) -> api.Tas
     )
 
 
-def _can_update(work: PassContext, service: api.Service, key: SlotKey) -> bool:
+def _can_update(ctx: PassContext, service: api.Service, key: SlotKey) -> bool:
     """Return False for a global service's slot whose node can't run the new spec."""
     if not key.node_id:
         return True
-    node = work.draft.node(key.node_id)
-    demand = work.demand(service.id, service.task_revision)
+    node = ctx.draft.node(key.node_id)
+    demand = ctx.demand(service.id, service.task_revision)
     return node is not None and why_unfit(node, demand) is None

@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from swarm import api
 from swarm.manager.core.allocator.ports import PortUnavailable
 from swarm.manager.core.allocator.revision import next_revision
-from swarm.manager.core.orchestrator.work import PassContext
+from swarm.manager.core.orchestrator.context import PassContext
 from swarm.model import defaults
 
 _SECOND_NS = 1_000_000_000
@@ -49,7 +49,7 @@ def monitor_ns(config: api.UpdateConfig) -> int:
     return config.delay_ns + _SECOND_NS if 0 < monitor <= config.delay_ns else monitor
 
 
-def start_update(work: PassContext, service: api.Service, outdated: int) -> api.Service:
+def start_update(ctx: PassContext, service: api.Service, outdated: int) -> api.Service:
     """Record the start of an update of `outdated` slots and return the changed service."""
     if in_progress(service) and service.update.slots:
         return service
@@ -59,30 +59,30 @@ def start_update(work: PassContext, service: api.Service, outdated: int) -> api.
     if status.state == api.UPDATE_STATE_NONE:
         status.state = api.UPDATE_STATE_UPDATING
         status.message = "update in progress"
-        status.started_at_ns = work.now_ns
-    return _write_status(work, service, status)
+        status.started_at_ns = ctx.now_ns
+    return _write_status(ctx, service, status)
 
 
-def complete_update(work: PassContext, service: api.Service) -> None:
+def complete_update(ctx: PassContext, service: api.Service) -> None:
     """Mark the service's update or rollback as completed."""
     back = service.update.state == api.UPDATE_STATE_ROLLBACK_STARTED
     status = api.UpdateStatus()
     status.CopyFrom(service.update)
     status.state = api.UPDATE_STATE_ROLLBACK_COMPLETED if back else api.UPDATE_STATE_COMPLETED
     status.message = "rollback completed" if back else "update completed"
-    status.completed_at_ns = work.now_ns
-    _write_status(work, service, status)
+    status.completed_at_ns = ctx.now_ns
+    _write_status(ctx, service, status)
 
 
-def count_failure(work: PassContext, task: api.Task) -> None:
+def count_failure(ctx: PassContext, task: api.Task) -> None:
     """Count a task's unexpected exit against the update that created it.
 
     Too many failures pause the update or roll it back. A failing rollback is paused. Call this in
     the transaction that stops the task, so that each failure counts once.
     """
-    service = work.draft.service(task.service_id)
-    spec = work.draft.spec(service.id, service.revision) if service is not None else None
-    if service is None or spec is None or not in_progress(service) or _is_expected_exit(work, task):
+    service = ctx.draft.service(task.service_id)
+    spec = ctx.draft.spec(service.id, service.revision) if service is not None else None
+    if service is None or spec is None or not in_progress(service) or _is_expected_exit(ctx, task):
         return
     config = config_of(service, spec)
     if config.failure_action == api.UPDATE_FAILURE_ACTION_CONTINUE or not _is_monitored(
@@ -95,12 +95,12 @@ def count_failure(work: PassContext, task: api.Task) -> None:
     # Round to the config field's 32-bit precision, so that 1 of 25 doesn't exceed 0.04.
     failed = api.UpdateConfig(max_failure_ratio=status.failures / max(1, status.slots))
     if failed.max_failure_ratio > config.max_failure_ratio:
-        _apply_failure_action(work, service, status, config, task)
+        _apply_failure_action(ctx, service, status, config, task)
     else:
-        _write_status(work, service, status)
+        _write_status(ctx, service, status)
 
 
-def _is_expected_exit(work: PassContext, task: api.Task) -> bool:
+def _is_expected_exit(ctx: PassContext, task: api.Task) -> bool:
     """Return True if a one-shot task exited successfully.
 
     A task that replaced a long-running one is expected to keep running, whatever its restart
@@ -108,10 +108,10 @@ def _is_expected_exit(work: PassContext, task: api.Task) -> bool:
     """
     if (
         task.status.state != api.TASK_STATE_COMPLETE
-        or work.restart_policy(task).condition == api.RESTART_CONDITION_ANY
+        or ctx.restart_policy(task).condition == api.RESTART_CONDITION_ANY
     ):
         return False
-    of_slot = work.draft.tasks_of_slot(task.service_id, task.slot, task.node_id)
+    of_slot = ctx.draft.tasks_of_slot(task.service_id, task.slot, task.node_id)
     before = reference_task(task.revision, list(of_slot))
     return before is not None and before.status.state in _ENDED_BY_ITSELF
 
@@ -123,13 +123,13 @@ def reference_task(revision: int, tasks: Sequence[api.Task]) -> api.Task | None:
     """
     before = [task for task in reversed(tasks) if task.revision != revision]
     failed = [task for task in before if task.status.state in _FAILED]
-    told = [
+    ran = [
         task
         for task in before
         if task.status.state == api.TASK_STATE_COMPLETE
         or (task.running_at_ns and task.status.state not in _FAILED)
     ]
-    return next(iter(told or failed), None)
+    return next(iter(ran or failed), None)
 
 
 def _is_monitored(service: api.Service, task: api.Task, config: api.UpdateConfig) -> bool:
@@ -140,7 +140,7 @@ def _is_monitored(service: api.Service, task: api.Task, config: api.UpdateConfig
 
 
 def _apply_failure_action(
-    work: PassContext,
+    ctx: PassContext,
     service: api.Service,
     status: api.UpdateStatus,
     config: api.UpdateConfig,
@@ -149,41 +149,41 @@ def _apply_failure_action(
     because = f"due to failure or early termination of task {task.id}"
     if service.update.state == api.UPDATE_STATE_ROLLBACK_STARTED:
         _pause_update(
-            work, service, status, api.UPDATE_STATE_ROLLBACK_PAUSED, f"rollback paused {because}"
+            ctx, service, status, api.UPDATE_STATE_ROLLBACK_PAUSED, f"rollback paused {because}"
         )
         return
     problem = ""
     if config.failure_action == api.UPDATE_FAILURE_ACTION_ROLLBACK:
-        problem = _roll_back(work, service, status, f"update rolled back {because}")
+        problem = _roll_back(ctx, service, status, f"update rolled back {because}")
         if not problem:
             return
     _pause_update(
-        work, service, status, api.UPDATE_STATE_PAUSED, f"update paused {because}{problem}"
+        ctx, service, status, api.UPDATE_STATE_PAUSED, f"update paused {because}{problem}"
     )
 
 
 def _roll_back(
-    work: PassContext, service: api.Service, status: api.UpdateStatus, message: str
+    ctx: PassContext, service: api.Service, status: api.UpdateStatus, message: str
 ) -> str:
     """Start a rollback. Return "" on success, or an explanation to append to the status."""
-    previous = work.draft.spec(service.id, service.previous_revision)
+    previous = ctx.draft.spec(service.id, service.previous_revision)
     if previous is None:
         return ". It can't be rolled back, because the service has no previous version"
     try:
-        restored, row = next_revision(work.draft, service, previous, "reconciler")
+        restored, row = next_revision(ctx.draft, service, previous, "reconciler")
     except PortUnavailable as error:
         return f". It can't be rolled back: {error}"
     restored.previous_revision = 0
     status.state = api.UPDATE_STATE_ROLLBACK_STARTED
     status.message = message
     status.slots = status.failures = 0
-    work.create_revision(row)
-    _write_status(work, restored, status)
+    ctx.create_revision(row)
+    _write_status(ctx, restored, status)
     return ""
 
 
 def _pause_update(
-    work: PassContext,
+    ctx: PassContext,
     service: api.Service,
     status: api.UpdateStatus,
     state: api.UpdateState.ValueType,
@@ -191,14 +191,14 @@ def _pause_update(
 ) -> None:
     status.state = state
     status.message = message
-    _write_status(work, service, status)
+    _write_status(ctx, service, status)
 
 
-def _write_status(work: PassContext, service: api.Service, status: api.UpdateStatus) -> api.Service:
+def _write_status(ctx: PassContext, service: api.Service, status: api.UpdateStatus) -> api.Service:
     changed = api.Service()
     changed.CopyFrom(service)
     changed.update.CopyFrom(status)
-    work.replace_service(changed)
+    ctx.replace_service(changed)
     return changed
 
 

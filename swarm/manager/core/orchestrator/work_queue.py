@@ -12,7 +12,7 @@ from swarm.manager.core.store import SlotKey, View, slot_key
 from swarm.model.limits import time_after
 
 if TYPE_CHECKING:
-    from swarm.manager.core.orchestrator.work import PassContext
+    from swarm.manager.core.orchestrator.context import PassContext
 
 
 class Intent(Enum):
@@ -96,14 +96,14 @@ class WorkQueue:
         self._planned.pop(service_id, None)
         self._plans[service_id] = plan
 
-    def step_plan(self, work: PassContext) -> int | None:
+    def step_plan(self, ctx: PassContext) -> int | None:
         """Run one step of the oldest plan. Return the items scanned, or None without a plan."""
         if not self._plans:
             return None
         service_id, plan = next(iter(self._plans.items()))
-        with work.guard_service(service_id):
+        with ctx.guard_service(service_id):
             try:
-                intents, looked_at = plan.send(work)
+                intents, looked_at = plan.send(ctx)
             except StopIteration:
                 del self._plans[service_id]
                 return 0
@@ -132,8 +132,8 @@ class WorkQueue:
 
     def wake_at(self, key: SlotKey, at_ns: int) -> None:
         """Schedule a check of the slot at Unix time `at_ns`, unless an earlier one is set."""
-        wish = self._timer_of.get(key)
-        if wish is None or at_ns < wish:
+        current_ns = self._timer_of.get(key)
+        if current_ns is None or at_ns < current_ns:
             self._timer_of[key] = at_ns
             heapq.heappush(self._timers, (at_ns, key))
 

@@ -10,14 +10,18 @@ from collections.abc import Iterable, Sequence
 
 from swarm import api
 from swarm.manager.core.orchestrator import restart
-from swarm.manager.core.orchestrator.dependencies import waited_for
-from swarm.manager.core.planning.waiting import count_nodes, hostname_of, waiting_groups
+from swarm.manager.core.orchestrator.depends_on import waited_for
 from swarm.manager.core.scheduler.demand import NO_DEMAND, Demand, amounts_of
-from swarm.manager.core.scheduler.explain import explain_rejection, format_reservations
-from swarm.manager.core.scheduler.home import affinity_of
+from swarm.manager.core.scheduler.explain import (
+    advice_for,
+    explain_for_task,
+    explain_rejection,
+    format_reservations,
+)
 from swarm.manager.core.scheduler.nodes import NodeInfo, NodeSet
-from swarm.manager.core.scheduler.place import Ranking
+from swarm.manager.core.scheduler.ranking import Ranking
 from swarm.manager.core.scheduler.scheduler import needs_node
+from swarm.manager.core.scheduler.volume_affinity import affinity_of
 from swarm.manager.core.scheduler.volumes import short_volume_name
 from swarm.manager.core.store import (
     SlotKey,
@@ -209,13 +213,13 @@ def _placement_reason(
     nodes.remove_task(task)
     refused = explain_rejection(own, task.service_id, demand)
     taking = [info for info in nodes if explain_rejection(info, task.service_id, demand) is None]
-    home = affinity_of(view, nodes, task)
+    affinity = affinity_of(view, nodes, task)
     today = _best_node(view, nodes, task, demand, now_ns)
     nodes.put_task(task, view)
     if refused is not None:
         return f"It would not start there today, because the node {refused}."
-    if home is not None and own.node.id in home.node_ids:
-        return f"Its volume {short_volume_name(next(iter(home.node_ids_by_volume)))} is there."
+    if affinity is not None and own.node.id in affinity.node_ids:
+        return f"Its volume {short_volume_name(next(iter(affinity.node_ids_by_volume)))} is there."
     if len(taking) == 1:
         return "No other node could run it."
     every = len(taking) == len(nodes)
@@ -359,3 +363,61 @@ def _in_order(tasks: Iterable[api.Task]) -> list[api.Task]:
 
 def _task_name(task: api.Task) -> str:
     return f"{task.service_name}.{task.slot or task.node_id}"
+
+
+_SLOTS_MAX = 20
+
+
+def count_nodes(view: View) -> NodeSet:
+    """Build the scheduler's view of all nodes and reservations, without quarantined nodes."""
+    nodes = NodeSet()
+    for node in view.nodes():
+        if node.HasField("quarantine"):
+            nodes.exclude_node(node)
+        else:
+            nodes.put_node(node, view.tasks_of_node(node.id), view)
+    return nodes
+
+
+def waiting_groups(
+    view: View, tasks: Sequence[api.Task], nodes: NodeSet | None = None
+) -> list[api.WaitingTasks]:
+    """Group pending tasks by service revision and required nodes, and explain each group."""
+    if not tasks:
+        return []
+    counted = nodes or count_nodes(view)
+    groups: dict[tuple[str, str, int, str, tuple[str, ...]], list[api.Task]] = {}
+    for task in tasks:
+        affinity = affinity_of(view, counted, task)
+        places = tuple(affinity.node_ids) if affinity is not None else ()
+        key = (task.service_name, task.service_id, task.revision, task.node_id, places)
+        groups.setdefault(key, []).append(task)
+    return [_waiting_group(view, groups[key], counted) for key in sorted(groups)]
+
+
+def hostname_of(node: api.Node) -> str:
+    return node.description.hostname or node.id
+
+
+def _waiting_group(view: View, tasks: Sequence[api.Task], nodes: NodeSet) -> api.WaitingTasks:
+    first = tasks[0]
+    slots = sorted(task.slot for task in tasks)[:_SLOTS_MAX]
+    return api.WaitingTasks(
+        service_id=first.service_id,
+        service_name=first.service_name,
+        tasks=len(tasks),
+        slots=slots,
+        refusals=_pending_rejections(view, first, nodes),
+        advice=advice_for(view, nodes, first),
+    )
+
+
+def _pending_rejections(view: View, task: api.Task, nodes: NodeSet) -> Iterable[api.NodeRefusal]:
+    own = nodes.get(task.node_id)
+    candidates: Iterable[NodeInfo] = nodes if own is None else (own,)
+    for info in candidates:
+        reason = explain_for_task(view, nodes, task, info)
+        if reason is not None:
+            yield api.NodeRefusal(
+                node_id=info.node.id, hostname=hostname_of(info.node), reason=reason
+            )

@@ -9,8 +9,8 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from swarm import api
-from swarm.manager.core.planning.rehearsal import Rehearsal
-from swarm.manager.core.planning.waiting import hostname_of, waiting_groups
+from swarm.manager.core.planning.dry_run import DryRun
+from swarm.manager.core.planning.explanation import hostname_of, waiting_groups
 from swarm.manager.core.scheduler.scheduler import needs_node
 from swarm.manager.core.store import (
     Ids,
@@ -60,17 +60,17 @@ def plan(
     index = store.store_version
     for change in changes:
         _check_version(store, change)
-    rehearsal = Rehearsal(store, ids, now_ns, is_awaited)
-    complete = rehearsal.run_until_idle()
+    dry_run = DryRun(store, ids, now_ns, is_awaited)
+    complete = dry_run.run_until_idle()
     before = {task.id: task for task in store.tasks() if _is_live(task)}
     waited = frozenset(task.id for task in store.tasks_unassigned())
-    rehearsal.record_placements()
+    dry_run.record_placements()
     objects = _Objects()
     for change in changes:
-        _apply_change(rehearsal, change, ids, objects)
-    complete = rehearsal.run_until_idle() and complete
+        _apply_change(dry_run, change, ids, objects)
+    complete = dry_run.run_until_idle() and complete
     stopped = [task for task in before.values() if not _still_lives(store.task(task.id))]
-    started = list(rehearsal.placed.values())
+    started = list(dry_run.placed.values())
     answer = api.PlanResponse(
         index=index,
         objects=_planned_objects(store, objects),
@@ -99,10 +99,8 @@ def _check_version(view: View, change: api.PlannedChange) -> None:
             pass
 
 
-def _apply_change(
-    rehearsal: Rehearsal, change: api.PlannedChange, ids: Ids, objects: _Objects
-) -> None:
-    store, now_ns = rehearsal.store, rehearsal.now_ns
+def _apply_change(dry_run: DryRun, change: api.PlannedChange, ids: Ids, objects: _Objects) -> None:
+    store, now_ns = dry_run.store, dry_run.now_ns
     service_id = node_id = ""
     match change.WhichOneof("kind"):
         case "create_service":
@@ -120,34 +118,34 @@ def _apply_change(
             spec = change.update_node.spec
             transaction = node.update(store, node_id, 0, spec, everybody, now_ns, _WHO)
         case "deploy_stack":
-            _deploy_stack(rehearsal, change.deploy_stack, ids, objects)
+            _deploy_stack(dry_run, change.deploy_stack, ids, objects)
             return
         case _:
             raise InvalidRequest("a change of a kind that this version can't plan")
     _record_old_spec(store, objects, service_id, node_id)
-    _commit_or_raise(rehearsal, transaction)
+    _commit_or_raise(dry_run, transaction)
     found = store.service(service_id)
     if found is not None:
         objects.names[service_id] = found.name
 
 
 def _deploy_stack(
-    rehearsal: Rehearsal, request: api.DeployStackRequest, ids: Ids, objects: _Objects
+    dry_run: DryRun, request: api.DeployStackRequest, ids: Ids, objects: _Objects
 ) -> None:
-    store = rehearsal.store
-    transaction, parts = stack.deploy(store, request, ids, rehearsal.now_ns, _WHO)
+    store = dry_run.store
+    transaction, parts = stack.deploy(store, request, ids, dry_run.now_ns, _WHO)
     for part in parts:
         if part.table == api.TABLE_SERVICE and part.action != api.STACK_ACTION_UNCHANGED:
             _record_old_spec(store, objects, part.id, "")
             objects.names[part.id] = part.name
-    _commit_or_raise(rehearsal, transaction)
+    _commit_or_raise(dry_run, transaction)
 
 
-def _commit_or_raise(rehearsal: Rehearsal, transaction: api.Transaction) -> None:
+def _commit_or_raise(dry_run: DryRun, transaction: api.Transaction) -> None:
     """Apply a transaction to the store copy. Raise InvalidRequest if it is rejected."""
-    if no_room := check_capacity(rehearsal.store, transaction):
+    if no_room := check_capacity(dry_run.store, transaction):
         raise InvalidRequest(no_room)
-    verdict = rehearsal.commit(transaction)
+    verdict = dry_run.commit(transaction)
     if verdict.code != api.VERDICT_OK:
         raise rejection_error(verdict)
 

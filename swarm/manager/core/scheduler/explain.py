@@ -6,19 +6,19 @@ The summaries use Docker's wording. See Explain in SwarmKit's manager/scheduler/
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 
 from swarm import api
 from swarm.manager.core.scheduler.constraint import Constraint, value_of
 from swarm.manager.core.scheduler.demand import Demand
 from swarm.manager.core.scheduler.filters import Reason, first_rejection
-from swarm.manager.core.scheduler.home import (
+from swarm.manager.core.scheduler.nodes import NodeInfo, NodeSet, is_available
+from swarm.manager.core.scheduler.volume_affinity import (
     VolumeAffinity,
     affinity_of,
     affinity_rejections,
     may_go_elsewhere,
 )
-from swarm.manager.core.scheduler.nodes import NodeInfo, NodeSet, is_available
 from swarm.manager.core.scheduler.volumes import short_volume_name
 from swarm.manager.core.store import View, is_desired_running, slot_key
 from swarm.model.units import bytes_size, format_cpus
@@ -81,20 +81,20 @@ def _reason_kinds(message: str) -> tuple[list[str], str]:
 
 def advice_for(view: View, nodes: NodeSet, task: api.Task) -> str:
     """Return a hint on how to get a pending task scheduled, or "" if there is none."""
-    home = affinity_of(view, nodes, task)
-    if home is not None and not may_go_elsewhere(nodes, task, home):
-        return _volume_advice(view, home)
+    affinity = affinity_of(view, nodes, task)
+    if affinity is not None and not may_go_elsewhere(nodes, task, affinity):
+        return _volume_advice(view, affinity)
     return _start_first_advice(view, nodes, task)
 
 
-def _volume_advice(view: View, home: VolumeAffinity) -> str:
+def _volume_advice(view: View, affinity: VolumeAffinity) -> str:
     """Describe where a pending task's volumes are and how to start it without them."""
     places = {
         short_volume_name(name): " or ".join(_describe_node(view, node_id) for node_id in node_ids)
-        for name, node_ids in home.node_ids_by_volume.items()
+        for name, node_ids in affinity.node_ids_by_volume.items()
     }
     where = ", and ".join(f"volume {name} is on {place}" for name, place in places.items())
-    if any(map(_takes_tasks, map(view.node, home.node_ids))):
+    if any(map(_takes_tasks, map(view.node, affinity.node_ids))):
         # The volume's node is available but full, so don't suggest abandoning the volume.
         return where
     first = next(iter(places))
@@ -136,12 +136,12 @@ def _start_first_advice(view: View, nodes: NodeSet, task: api.Task) -> str:
 
 def explain_for_task(view: View, nodes: NodeSet, task: api.Task, info: NodeInfo) -> str | None:
     """Return why a task can't run on a node, considering its volumes, or None if it can."""
-    home = affinity_of(view, nodes, task)
-    if home is not None and not may_go_elsewhere(nodes, task, home):
-        for name, node_ids in home.node_ids_by_volume.items():
+    affinity = affinity_of(view, nodes, task)
+    if affinity is not None and not may_go_elsewhere(nodes, task, affinity):
+        for name, node_ids in affinity.node_ids_by_volume.items():
             if info.node.id not in node_ids:
                 return f"doesn't have the task's volume {short_volume_name(name)}"
-        if info.node.id in affinity_rejections(view, nodes, task, home):
+        if info.node.id in affinity_rejections(view, nodes, task, affinity):
             demand = nodes.demand(view, task.service_id, task.revision)
             return explain_rejection(info, task.service_id, demand) or _STILL_STOPPING
     return explain_rejection(
@@ -226,3 +226,41 @@ def _explain_platform(node: api.Node, demand: Demand) -> str:
 
 def _protocol_name(number: int) -> str:
     return api.Protocol.Name(api.Protocol.ValueType(number)).removeprefix("PROTOCOL_").lower()
+
+
+def why_unfit(node: api.Node, demand: Demand) -> Reason | None:
+    """Return why the node couldn't run the task even if it were empty, or None if it could.
+
+    Global services skip such nodes.
+    """
+    empty = NodeInfo(api.Node(), 0)
+    empty.set_node(node)
+    return first_rejection(empty, "", demand)
+
+
+def why_no_node(nodes: Sequence[api.Node], demand: Demand) -> str:
+    """Explain why no node could run the task even if it were empty, or return "" if one can."""
+    reasons: list[Reason] = []
+    for node in nodes:
+        reason = why_unfit(node, demand)
+        if reason is None:
+            return ""
+        reasons.append(reason)
+    counts = count_reasons(reasons)
+    return ": ".join(
+        [explain_counts(counts), *filter(None, [_what_is_missing(nodes, demand, counts)])]
+    )
+
+
+def _what_is_missing(nodes: Sequence[api.Node], demand: Demand, counts: dict[Reason, int]) -> str:
+    parts: list[str] = []
+    if not any(map(demand.allows_node, nodes)):
+        held_nowhere = [c for c in demand.constraints if not any(map(c.matches, nodes))]
+        names = " and ".join(map(str, held_nowhere or demand.constraints))
+        parts.append(f"no node meets {names}")
+    if Reason.RESOURCES in counts:
+        parts.append(f"a task needs {format_reservations(demand)}")
+    if Reason.PLATFORM in counts:
+        platforms = ", ".join("/".join(filter(None, platform)) for platform in demand.platforms)
+        parts.append(f"the image is for {platforms}")
+    return "; ".join(parts)

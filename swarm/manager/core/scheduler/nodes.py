@@ -9,7 +9,7 @@ from typing import TypeVar
 
 from swarm import api
 from swarm.manager.core.quarantine import Quarantine
-from swarm.manager.core.scheduler.attributes import AttributeIndex
+from swarm.manager.core.scheduler.constraint import AttributeIndex
 from swarm.manager.core.scheduler.demand import (
     NO_DEMAND,
     Demand,

@@ -28,17 +28,16 @@ from swarm.manager.core.scheduler.filters import (
     first_rejection,
     rejections_by_node,
 )
-from swarm.manager.core.scheduler.home import (
+from swarm.manager.core.scheduler.nodes import NodeSet
+from swarm.manager.core.scheduler.ranking import Rankings
+from swarm.manager.core.scheduler.volume_affinity import (
     affinity_of,
     affinity_rejections,
     choose_node,
     is_bound_to_data,
     may_go_elsewhere,
 )
-from swarm.manager.core.scheduler.nodes import NodeSet
-from swarm.manager.core.scheduler.place import Rankings
-from swarm.manager.core.store import Draft, SlotKey, View, slot_key
-from swarm.manager.core.store.objects import is_desired_running
+from swarm.manager.core.store import Draft, SlotKey, View, is_desired_running, slot_key
 
 ASSIGNED_MESSAGE = "scheduler assigned task to node"
 
@@ -268,12 +267,12 @@ class Scheduler:
         if key.node_id:
             fits = self._reason_on(key.node_id, key.service_id, demand) is None
             return [key.node_id] if fits else []
-        home = affinity_of(draft, self.nodes, tasks[0]) if key.slot else None
-        if home is not None:
-            node_id = choose_node(draft, self.nodes, tasks[0], home, now_ns)
+        affinity = affinity_of(draft, self.nodes, tasks[0]) if key.slot else None
+        if affinity is not None:
+            node_id = choose_node(draft, self.nodes, tasks[0], affinity, now_ns)
             if node_id is not None:
                 return [node_id]
-            if not may_go_elsewhere(self.nodes, tasks[0], home):
+            if not may_go_elsewhere(self.nodes, tasks[0], affinity):
                 return []
         claim = self.nodes.claim_for(draft, key.service_id, key.revision, active=True)
         ranking = self._rankings.ranking_for((key.service_id, key.revision), demand, now_ns)
@@ -316,9 +315,13 @@ class Scheduler:
         `known` holds earlier rejections that are still valid, so those nodes aren't checked again.
         """
         first = draft.task(next(iter(tasks)))
-        home = affinity_of(draft, self.nodes, first) if key.slot and first is not None else None
-        if first is not None and home is not None and not may_go_elsewhere(self.nodes, first, home):
-            rejected = affinity_rejections(draft, self.nodes, first, home)
+        affinity = affinity_of(draft, self.nodes, first) if key.slot and first is not None else None
+        if (
+            first is not None
+            and affinity is not None
+            and not may_go_elsewhere(self.nodes, first, affinity)
+        ):
+            rejected = affinity_rejections(draft, self.nodes, first, affinity)
         else:
             rejected = self._group_rejections(draft, key, known)
         self._blocked[key] = _Blocked(tasks, rejected)

@@ -24,6 +24,13 @@ class StoreChange:
     # The leader's time when the entry was proposed. It is 0 in a draft.
     at_ns: int = 0
 
+    @property
+    def row(self) -> StoreObject:
+        """The row after the change, or its last version if it was deleted."""
+        row = self.new if self.new is not None else self.old
+        assert row is not None, "a change has an old or a new row"
+        return row
+
 
 @dataclass(frozen=True, slots=True)
 class Applied:

@@ -4,7 +4,7 @@ from collections.abc import Collection
 
 from swarm import api
 from swarm.manager.core.scheduler.demand import demand_of
-from swarm.manager.core.scheduler.home import volume_name
+from swarm.manager.core.scheduler.volume_affinity import volume_name
 from swarm.manager.core.scheduler.volumes import short_volume_name
 from swarm.manager.core.store import View, is_terminal, precondition
 from swarm.manager.core.validate.annotations import check_labels

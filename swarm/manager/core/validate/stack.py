@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from typing import TypeVar
 
 from swarm import api
-from swarm.manager.core.orchestrator.dependencies import find_cycle
+from swarm.manager.core.orchestrator.depends_on import find_cycle
 from swarm.manager.core.store import Draft, Ids, View, files_of_container, noun_of, table_of
 from swarm.manager.core.store.objects import unwrap
 from swarm.manager.core.store.service_index import PortKey, port_key

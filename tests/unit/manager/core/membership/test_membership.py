@@ -3,7 +3,7 @@
 import pytest
 
 from swarm import api
-from swarm.manager.core.membership.decide import (
+from swarm.manager.core.membership.roles import (
     Membership,
     ProposeConfChange,
     SetRole,

@@ -6,7 +6,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, precondition, rule
 
 from swarm import api
-from swarm.manager.core.orchestrator import replicated, work
+from swarm.manager.core.orchestrator import context, replicated
 from swarm.manager.core.store import SlotKey, is_desired_running, is_terminal, slot_key
 
 NAMES = st.sampled_from(["x", "y"])
@@ -201,9 +201,9 @@ def machine(new_cluster):
     return Chance
 
 
-@pytest.mark.parametrize("slice_", [work.SLICE, 2])
+@pytest.mark.parametrize("slice_", [context.SLICE, 2])
 def test_by_chance(new_cluster, monkeypatch, slice_):
-    for module in (work, replicated):
+    for module in (context, replicated):
         monkeypatch.setattr(module, "SLICE", slice_)
     chance = machine(new_cluster)
     chance.TestCase.settings = settings(

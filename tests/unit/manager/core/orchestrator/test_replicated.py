@@ -1,7 +1,7 @@
 """Tests for creating, spreading, scaling and removing replicated services."""
 
 from swarm import api
-from swarm.manager.core.orchestrator import replicated, work
+from swarm.manager.core.orchestrator import context, replicated
 from swarm.manager.core.orchestrator.work_queue import WorkQueue
 
 
@@ -90,7 +90,7 @@ def test_a_large_service_is_made_in_slices(new_cluster):
 
 def test_a_large_service_is_compared_with_its_spec_in_slices(cluster, monkeypatch):
     looked_at = []
-    monkeypatch.setattr(work, "SLICE", 10)
+    monkeypatch.setattr(context, "SLICE", 10)
     monkeypatch.setattr(replicated, "SLICE", 10)
     monkeypatch.setattr(WorkQueue, "step_plan", go_on_counted(looked_at))
     cluster.create_service("web", cluster.spec(replicas=30))

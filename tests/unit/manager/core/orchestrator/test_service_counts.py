@@ -7,7 +7,7 @@ from swarm.cli.service.wait import progress_of
 from swarm.manager.api.views import service_view, task_view
 from swarm.manager.core.planning.explanation import explain
 from swarm.manager.core.scheduler.demand import demand_of
-from swarm.manager.core.scheduler.fit import why_no_node
+from swarm.manager.core.scheduler.explain import why_no_node
 
 
 def shown(cluster, name):

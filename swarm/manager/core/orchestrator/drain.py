@@ -10,15 +10,13 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from swarm import api
-from swarm.manager.core.orchestrator import node as nodes
-from swarm.manager.core.orchestrator import restart
+from swarm.manager.core.orchestrator import node_rules, restart
 from swarm.manager.core.orchestrator import slot as slots
+from swarm.manager.core.orchestrator.context import PassContext
 from swarm.manager.core.orchestrator.update import Progress, Rollout
 from swarm.manager.core.orchestrator.update_status import in_progress
-from swarm.manager.core.orchestrator.work import PassContext
 from swarm.manager.core.orchestrator.work_queue import Intent, WorkQueue
-from swarm.manager.core.store import SlotKey, is_terminal
-from swarm.manager.core.store.objects import is_desired_running
+from swarm.manager.core.store import SlotKey, is_desired_running, is_down, is_terminal
 
 
 class Drains:
@@ -33,83 +31,79 @@ class Drains:
 
     def requeue_slots(self, work_queue: WorkQueue, service_id: str) -> None:
         """Requeue the slots that are moving, because replanning a service drops their intents."""
-        moves = self._by_service.get(service_id)
-        for key in moves.in_flux if moves is not None else ():
+        drains = self._by_service.get(service_id)
+        for key in drains.in_flux if drains is not None else ():
             work_queue.add_slot(key)
 
     def set_progress(self, key: SlotKey, progress: Progress) -> None:
         """Record how far a slot has moved off its draining node."""
-        moves = self._by_service.get(key.service_id)
-        if moves is None:
+        drains = self._by_service.get(key.service_id)
+        if drains is None:
             if progress is Progress.DONE:
                 return
-            moves = self._by_service[key.service_id] = Rollout()
-        moves.set_progress(key, progress)
+            drains = self._by_service[key.service_id] = Rollout()
+        drains.set_progress(key, progress)
         self._dirty[key.service_id] = None
 
     @property
     def has_work(self) -> bool:
         return bool(self._dirty)
 
-    def queue_next_slots(self, work: PassContext) -> None:
+    def queue_next_slots(self, ctx: PassContext) -> None:
         """Queue the next slots to move, as far as `max_unavailable` allows."""
-        noted, self._dirty = self._dirty, {}
-        for service_id in noted:
-            with work.guard_service(service_id):
-                self._advance_service(work, service_id)
+        dirty, self._dirty = self._dirty, {}
+        for service_id in dirty:
+            with ctx.guard_service(service_id):
+                self._advance_service(ctx, service_id)
 
-    def _advance_service(self, work: PassContext, service_id: str) -> None:
-        moves = self._by_service.get(service_id)
-        if moves is None:
+    def _advance_service(self, ctx: PassContext, service_id: str) -> None:
+        drains = self._by_service.get(service_id)
+        if drains is None:
             return
-        for key in list(moves.outdated):
-            if len(moves.in_flux) < _max_unavailable(work, key):
-                moves.set_progress(key, Progress.IN_FLUX)
-                work.work_queue.add_intents(service_id, {key: Intent.MOVE})
-        if not moves.outdated and not moves.in_flux:
+        for key in list(drains.outdated):
+            if len(drains.in_flux) < _max_unavailable(ctx, key):
+                drains.set_progress(key, Progress.IN_FLUX)
+                ctx.work_queue.add_intents(service_id, {key: Intent.MOVE})
+        if not drains.outdated and not drains.in_flux:
             del self._by_service[service_id]
 
 
-def _max_unavailable(work: PassContext, key: SlotKey) -> int:
+def _max_unavailable(ctx: PassContext, key: SlotKey) -> int:
     """Return the limit on concurrent moves that is set on the slot's node."""
-    current = slots.newest_desired(slots.tasks_of(work, key))
-    node = work.node_of(current) if current is not None else None
+    current = slots.newest_desired(slots.tasks_of(ctx, key))
+    node = ctx.node_of(current) if current is not None else None
     return node.spec.drain.max_unavailable if node is not None else 0
 
 
 def must_move(
-    work: PassContext, service: api.Service, spec: api.ServiceSpec, tasks: Sequence[api.Task]
+    ctx: PassContext, service: api.Service, spec: api.ServiceSpec, tasks: Sequence[api.Task]
 ) -> bool:
     """Return True if the slot's only task is running on a node with a rolling drain.
 
     Tasks that an ongoing update will replace anyway are excluded.
     """
     live = [task for task in tasks if is_desired_running(task)]
-    if (
-        len(live) != 1
-        or not slots.may_await_drain(work, live[0])
-        or nodes.is_down(work.node_of(live[0]))
-    ):
+    if len(live) != 1 or not slots.may_await_drain(ctx, live[0]) or is_down(ctx.node_of(live[0])):
         return False
     outdated = live[0].revision != service.task_revision
     return spec.HasField("replicated") and not (outdated and in_progress(service))
 
 
-def is_under_way(work: PassContext, tasks: Sequence[api.Task]) -> bool:
+def is_under_way(ctx: PassContext, tasks: Sequence[api.Task]) -> bool:
     """Return True if a task on a draining node is waiting for its replacement to start."""
     current = slots.newest_desired(tasks)
     return current is not None and any(
-        is_desired_running(task) and slots.covers_drain(work, task, current) for task in tasks
+        is_desired_running(task) and slots.covers_drain(ctx, task, current) for task in tasks
     )
 
 
-def start_move(work: PassContext, service: api.Service, key: SlotKey, old: api.Task) -> None:
+def start_move(ctx: PassContext, service: api.Service, key: SlotKey, old: api.Task) -> None:
     """Create a replacement for a task, leaving the old task running for now."""
-    carried = list(old.restarts_at_ns) if old.revision == service.task_revision else []
-    work.create_task(service, key, api.TASK_STATE_RUNNING, 0, carried, replaces=old.id)
+    restarts = list(old.restarts_at_ns) if old.revision == service.task_revision else []
+    ctx.create_task(service, key, api.TASK_STATE_RUNNING, 0, restarts, replaces=old.id)
 
 
-def cancel_move(work: PassContext, tasks: Sequence[api.Task]) -> Sequence[api.Task]:
+def cancel_move(ctx: PassContext, tasks: Sequence[api.Task]) -> Sequence[api.Task]:
     """Remove an unstarted replacement that is no longer needed, and return the other tasks.
 
     This happens if the drain was cancelled or the old task has exited permanently.
@@ -122,20 +116,20 @@ def cancel_move(work: PassContext, tasks: Sequence[api.Task]) -> Sequence[api.Ta
     )
     if old is None or old.revision != new.revision:
         return tasks
-    if not slots.gave_up(work, old) and not _is_drain_cancelled(work, old):
+    if not slots.gave_up(ctx, old) and not _is_drain_cancelled(ctx, old):
         return tasks
-    slots.remove_task(work, new)
+    slots.remove_task(ctx, new)
     return [task for task in tasks if task.id != new.id]
 
 
-def _is_drain_cancelled(work: PassContext, task: api.Task) -> bool:
-    demand = work.demand(task.service_id, task.revision)
-    keeps = nodes.keeps_tasks(work.node_of(task), demand)
-    return keeps and not is_terminal(task) and slots.may_stay(work, task)
+def _is_drain_cancelled(ctx: PassContext, task: api.Task) -> bool:
+    demand = ctx.demand(task.service_id, task.revision)
+    keeps = node_rules.keeps_tasks(ctx.node_of(task), demand)
+    return keeps and not is_terminal(task) and slots.may_stay(ctx, task)
 
 
 def progress_of(
-    work: PassContext,
+    ctx: PassContext,
     service: api.Service,
     spec: api.ServiceSpec,
     key: SlotKey,
@@ -146,13 +140,13 @@ def progress_of(
     If a replacement has failed, set a timer to retry after the service's restart delay.
     """
     current = slots.newest_desired(tasks)
-    if is_under_way(work, tasks):
+    if is_under_way(ctx, tasks):
         return Progress.IN_FLUX
-    if current is None or not must_move(work, service, spec, tasks):
+    if current is None or not must_move(ctx, service, spec, tasks):
         return Progress.DONE
     failed = [t.meta.updated_at_ns for t in tasks if t.replaces == current.id and is_terminal(t)]
-    again_ns = max(failed, default=0) + restart.delay_ns(work.restart_policy(current))
-    if failed and max(failed) <= work.now_ns < again_ns:
-        work.work_queue.wake_at(key, again_ns)
+    again_ns = max(failed, default=0) + restart.delay_ns(ctx.restart_policy(current))
+    if failed and max(failed) <= ctx.now_ns < again_ns:
+        ctx.work_queue.wake_at(key, again_ns)
         return Progress.DONE
     return Progress.OUTDATED

@@ -108,18 +108,18 @@ def _is_met(
     tasks = view.tasks_of_service(service.id)
     # Only tasks of the current revision count as completed.
     of_newest = [task for task in tasks if task.revision == service.task_revision]
-    come = _slots_in_state(of_newest, api.TASK_STATE_COMPLETE)
+    ready = _slots_in_state(of_newest, api.TASK_STATE_COMPLETE)
     if dependency.condition != api.DEPENDENCY_CONDITION_COMPLETED:
         # Running tasks of any revision count, since a service with a paused update still works.
-        come |= _slots_in_state(tasks, api.TASK_STATE_RUNNING)
+        ready |= _slots_in_state(tasks, api.TASK_STATE_RUNNING)
         if is_job(spec):
-            return bool(come)
+            return bool(ready)
     if is_per_node(spec):
         # A global service must be ready on every eligible node, and on at least one.
-        return bool(come) and all(
-            slot_key(task) in come for task in tasks if is_desired_running(task)
+        return bool(ready) and all(
+            slot_key(task) in ready for task in tasks if is_desired_running(task)
         )
-    return len(come) >= (spec.replicated.replicas or spec.replicated_job.total_completions)
+    return len(ready) >= (spec.replicated.replicas or spec.replicated_job.total_completions)
 
 
 def _slots_in_state(tasks: Iterable[api.Task], state: api.TaskState.ValueType) -> set[SlotKey]:

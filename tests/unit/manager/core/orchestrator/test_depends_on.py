@@ -5,7 +5,7 @@ import random
 import pytest
 
 from swarm import api
-from swarm.manager.core.orchestrator.dependencies import unmet_dependencies, waited_for
+from swarm.manager.core.orchestrator.depends_on import unmet_dependencies, waited_for
 from swarm.manager.core.planning.explanation import explain
 
 

@@ -11,7 +11,7 @@ from swarm.manager.core.allocator.revision import run_the_same
 from swarm.manager.core.orchestrator.work_queue import WorkQueue
 from swarm.manager.core.quarantine import Guard, Quarantine
 from swarm.manager.core.scheduler.demand import Demand
-from swarm.manager.core.scheduler.excess import excess_tasks
+from swarm.manager.core.scheduler.overcommit import excess_tasks
 from swarm.manager.core.scheduler.scheduler import Scheduler
 from swarm.manager.core.store import Draft, Ids, SlotKey
 from swarm.model.modes import is_job
@@ -45,7 +45,7 @@ class PassContext:
     # Caches, for each node id, the tasks that exceed the node's resources.
     _excess: dict[str, frozenset[str]] = field(default_factory=dict[str, "frozenset[str]"])
     # Caches whether two revisions of a service differ only in placement.
-    _placement_alone: dict[tuple[str, int, int], bool] = field(
+    _placement_only: dict[tuple[str, int, int], bool] = field(
         default_factory=dict[tuple[str, int, int], bool]
     )
 
@@ -150,13 +150,13 @@ class PassContext:
     def only_placement_differs(self, service: api.Service, task: api.Task) -> bool:
         """Return True if the task's spec differs from the service's only in placement."""
         key = (service.id, task.revision, service.task_revision)
-        if key not in self._placement_alone:
+        if key not in self._placement_only:
             of_task = self.draft.spec(service.id, task.revision)
             wanted = self.draft.spec(service.id, service.task_revision)
-            self._placement_alone[key] = (
+            self._placement_only[key] = (
                 of_task is not None and wanted is not None and run_the_same(of_task, wanted)
             )
-        return self._placement_alone[key]
+        return self._placement_only[key]
 
     def is_in_excess(self, task: api.Task) -> bool:
         """Return True if the task must be evicted because its node is overcommitted."""

@@ -8,12 +8,12 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from swarm import api
-from swarm.manager.core.scheduler import place
+from swarm.manager.core.scheduler import ranking
 from swarm.manager.core.scheduler.demand import demand_of, spread_value
 from swarm.manager.core.scheduler.explain import count_reasons, explain_counts, same_kinds
 from swarm.manager.core.scheduler.filters import Reason, first_rejection
 from swarm.manager.core.scheduler.nodes import NodeSet
-from swarm.manager.core.scheduler.place import Ranking, Rankings
+from swarm.manager.core.scheduler.ranking import Ranking, Rankings
 from swarm.model.generic_resources import parse_generic_resources
 
 CPU = 1_000_000_000
@@ -418,7 +418,7 @@ def test_placing_one_task_checks_only_changed_nodes(monkeypatch):
     ids = [f"t{number}" for number in range(1_000)]
     chosen = take(node_set, view, ids, rankings=rankings)
     looked_at = []
-    monkeypatch.setattr(place, "has_room", lambda info, *_: looked_at.append(info) or True)
+    monkeypatch.setattr(ranking, "has_room", lambda info, *_: looked_at.append(info) or True)
     node_set.remove_task(api.Task(id="t7", node_id=chosen[7]))
     assert take(node_set, view, ["again"], rankings=rankings) == [chosen[7]]
     # Only the changed node is checked, once before the placement and once after it.

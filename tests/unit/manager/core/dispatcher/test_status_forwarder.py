@@ -1,7 +1,7 @@
 """The latest agent reports are resent to the leader until they are stored."""
 
 from swarm import api
-from swarm.manager.core.outgoing import REPEAT_S, StatusForwarder
+from swarm.manager.core.dispatcher.status_forwarder import REPEAT_S, StatusForwarder
 
 
 def a_status(task: str, state: int) -> api.TaskStatusUpdate:

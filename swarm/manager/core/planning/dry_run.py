@@ -30,7 +30,7 @@ _STATUS_BATCH = 1_000
 _YEARS_NS = 10 * 365 * 24 * 3600 * _SECOND_NS
 
 
-class Rehearsal:
+class DryRun:
     """A dry run that modifies the given store. It stops if `is_awaited` returns False."""
 
     def __init__(
@@ -73,8 +73,8 @@ class Rehearsal:
                 return False
             changes, self._changes = self._changes, []
             output = self._reconciler.handle(changes, self.store, self._now, self.now_ns)
-            for piece in output.proposals:
-                self._reconciler.proposal_done(piece, self._apply_entry(piece), self.store)
+            for proposal in output.proposals:
+                self._reconciler.proposal_done(proposal, self._apply_entry(proposal), self.store)
             if self._changes or output.next_wakeup == self._now or self._run_workers():
                 idle = 0
                 continue

@@ -64,14 +64,14 @@ def is_bound_to_data(view: View, nodes: NodeSet, task: api.Task) -> bool:
 
 
 def choose_node(
-    view: View, nodes: NodeSet, task: api.Task, home: VolumeAffinity, now_ns: int
+    view: View, nodes: NodeSet, task: api.Task, affinity: VolumeAffinity, now_ns: int
 ) -> str | None:
     """Return the best node that has the task's volumes, or None if none can accept it now."""
     key = (task.service_id, task.revision)
     demand = nodes.demand(view, *key)
     fitting = [
         info
-        for node_id in home.node_ids
+        for node_id in affinity.node_ids
         if (info := nodes.get(node_id)) is not None
         and _rejection_on(view, task, info, demand) is None
     ]
@@ -84,11 +84,11 @@ def choose_node(
 
 
 def affinity_rejections(
-    view: View, nodes: NodeSet, task: api.Task, home: VolumeAffinity
+    view: View, nodes: NodeSet, task: api.Task, affinity: VolumeAffinity
 ) -> dict[str, Reason]:
     """Return why the nodes with the task's volumes can't take the task now."""
     demand = nodes.demand(view, task.service_id, task.revision)
-    infos = [info for node_id in home.node_ids if (info := nodes.get(node_id)) is not None]
+    infos = [info for node_id in affinity.node_ids if (info := nodes.get(node_id)) is not None]
     reasons = {info.node.id: _rejection_on(view, task, info, demand) for info in infos}
     return {node_id: reason for node_id, reason in reasons.items() if reason is not None}
 
@@ -100,15 +100,15 @@ def _rejection_on(view: View, task: api.Task, info: NodeInfo, demand: Demand) ->
     return reason
 
 
-def may_go_elsewhere(nodes: NodeSet, task: api.Task, home: VolumeAffinity) -> bool:
+def may_go_elsewhere(nodes: NodeSet, task: api.Task, affinity: VolumeAffinity) -> bool:
     """Return True if the task is a new replica and all nodes with its volumes already run one.
 
     Such a task may get a new volume on another node. Otherwise a service limited to one replica per
     node could never scale up.
     """
-    infos = [nodes.get(node_id) for node_id in home.node_ids]
+    infos = [nodes.get(node_id) for node_id in affinity.node_ids]
     return (
-        home.is_new_slot
+        affinity.is_new_slot
         and bool(infos)
         and all(info is not None and info.tasks_of.get(task.service_id, 0) > 0 for info in infos)
     )

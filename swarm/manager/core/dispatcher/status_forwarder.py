@@ -31,7 +31,7 @@ class _Description:
     description: api.NodeDescription
     address: str
     stored: bool
-    told_at: float = float("-inf")
+    sent_at: float = float("-inf")
 
     def is_stored_in(self, node: api.Node | None) -> bool:
         return (
@@ -43,18 +43,18 @@ class _Description:
 
 @dataclass(slots=True)
 class StatusForwarder:
-    _heard: dict[str, _Heartbeat] = field(default_factory=dict[str, _Heartbeat])
+    _heartbeats: dict[str, _Heartbeat] = field(default_factory=dict[str, _Heartbeat])
     _described: dict[str, _Description] = field(default_factory=dict[str, _Description])
     _statuses: dict[str, api.TaskStatusUpdate] = field(
         default_factory=dict[str, api.TaskStatusUpdate]
     )
-    _told: dict[str, tuple[api.TaskStatusUpdate, float]] = field(
+    _sent: dict[str, tuple[api.TaskStatusUpdate, float]] = field(
         default_factory=dict[str, tuple[api.TaskStatusUpdate, float]]
     )
     _descriptions: RateLimit = field(default_factory=lambda: RateLimit(DESCRIPTIONS_PER_NODE))
 
     def add_heartbeat(self, node_id: str, now: float, *, goodbye: bool = False) -> None:
-        self._heard[node_id] = _Heartbeat(now, goodbye)
+        self._heartbeats[node_id] = _Heartbeat(now, goodbye)
 
     def add_description(
         self, node_id: str, description: api.NodeDescription, address: str, stored: api.Node | None
@@ -80,56 +80,58 @@ class StatusForwarder:
     def add_statuses(self, updates: Iterable[api.TaskStatusUpdate]) -> None:
         for update in updates:
             self._statuses[update.task_id] = update
-            self._told.pop(update.task_id, None)
+            self._sent.pop(update.task_id, None)
 
     def task_stored(self, task_id: str, task: api.Task | None) -> None:
         """Drop a task's pending status if the store now has that status or a newer one."""
-        told = self._told.get(task_id)
-        update = self._statuses.get(task_id) or (told[0] if told is not None else None)
+        sent = self._sent.get(task_id)
+        update = self._statuses.get(task_id) or (sent[0] if sent is not None else None)
         if update is not None and (task is None or supersedes(task, update.status)):
             self._statuses.pop(task_id, None)
-            self._told.pop(task_id, None)
+            self._sent.pop(task_id, None)
 
     def store_replaced(self, view: View) -> None:
         """Recheck all pending reports after a snapshot has replaced the store."""
-        for task_id in [*self._statuses, *self._told]:
+        for task_id in [*self._statuses, *self._sent]:
             self.task_stored(task_id, view.task(task_id))
         for node_id in list(self._described):
             self.node_stored(node_id, view.node(node_id))
 
     def next_batch(self, now: float) -> api.RelayBatch | None:
         """Return the reports that are due to be sent to the leader, or None if there are none."""
-        for task_id, (update, at) in list(self._told.items()):
+        for task_id, (update, at) in list(self._sent.items()):
             if now - at < REPEAT_S:
                 break
-            del self._told[task_id]
+            del self._sent[task_id]
             self._statuses.setdefault(task_id, update)
-        if not self._heard and not self._statuses:
+        if not self._heartbeats and not self._statuses:
             return None
         batch = api.RelayBatch(statuses=self._statuses.values())
-        for node_id, heard in self._heard.items():
-            batch.nodes.append(self._build_heartbeat(node_id, heard, now))
-        self._told |= {task_id: (update, now) for task_id, update in self._statuses.items()}
+        for node_id, heartbeat in self._heartbeats.items():
+            batch.nodes.append(self._build_heartbeat(node_id, heartbeat, now))
+        self._sent |= {task_id: (update, now) for task_id, update in self._statuses.items()}
         self._statuses = {}
-        self._heard = {}
+        self._heartbeats = {}
         return batch
 
-    def _build_heartbeat(self, node_id: str, heard: _Heartbeat, now: float) -> api.NodeHeartbeat:
+    def _build_heartbeat(
+        self, node_id: str, heartbeat: _Heartbeat, now: float
+    ) -> api.NodeHeartbeat:
         """Build a heartbeat, including the node's description if it isn't stored yet.
 
         A description that exceeds the rate limit is sent with a later heartbeat.
         """
         node = api.NodeHeartbeat(
-            node_id=node_id, age_ns=int((now - heard.at) * 1e9), goodbye=heard.goodbye
+            node_id=node_id, age_ns=int((now - heartbeat.at) * 1e9), goodbye=heartbeat.goodbye
         )
         described = self._described.get(node_id)
         if (
             described is not None
             and not described.stored
-            and now - described.told_at >= REPEAT_S
+            and now - described.sent_at >= REPEAT_S
             and self._descriptions.allows(node_id, now)
         ):
-            described.told_at = now
+            described.sent_at = now
             node.description.CopyFrom(described.description)
             node.address = described.address
         return node
@@ -137,7 +139,7 @@ class StatusForwarder:
     def leader_changed(self) -> None:
         """Mark all pending reports as unsent, so that the new leader receives them."""
         for described in self._described.values():
-            described.told_at = float("-inf")
-        for task_id, (update, _) in self._told.items():
+            described.sent_at = float("-inf")
+        for task_id, (update, _) in self._sent.items():
             self._statuses.setdefault(task_id, update)
-        self._told.clear()
+        self._sent.clear()
