@@ -45,7 +45,7 @@ from swarm.cli.framework.session import Session
 from swarm.cli.image.builds import build_images
 from swarm.cli.output.names import hostnames, matches_name, natural_key
 from swarm.cli.output.tables import Column, print_list
-from swarm.cli.service.flags import wait_timeout_flag
+from swarm.cli.service.change_flags import wait_timeout_flag
 from swarm.cli.service.logs import log_flags, print_logs
 from swarm.cli.service.tasks import print_tasks
 from swarm.client import Client, SwarmError
@@ -220,7 +220,7 @@ for _verb in (restart, stop, start, scale, down, exec_, pull, port, version):
     help="Scale SERVICE to NUM instances. Overrides the `scale` setting in the Compose file if"
     " present.",
 )
-@wait_timeout_flag()
+@wait_timeout_flag
 @docker_bool_option(
     "--with-registry-auth", help="Send registry authentication details to swarm agents"
 )

@@ -36,12 +36,11 @@ from swarm.cli.framework.flags import (
 from swarm.cli.framework.session import Session
 from swarm.cli.output.names import natural_key
 from swarm.cli.output.tables import Column, print_list
-from swarm.cli.service.flags import wait_timeout_flag
+from swarm.cli.service.change_flags import check_format, plan_flags, wait_timeout_flag
 from swarm.cli.service.list import FILTERS as SERVICE_FILTERS
 from swarm.cli.service.list import print_services
 from swarm.cli.service.logs import log_flags, print_logs
 from swarm.cli.service.plan import EXIT_CHANGES, EXIT_NOTHING_TO_DO, show_plan
-from swarm.cli.service.plan_flag import check_format, plan_flags
 from swarm.cli.service.tasks import list_tasks, task_flags
 from swarm.cli.service.values import comma_separated
 from swarm.client import NotFoundError
@@ -84,7 +83,7 @@ def stack() -> None:
     help='Query the registry to resolve image digest and supported platforms ("always", '
     '"changed", "never")',
 )
-@wait_timeout_flag()
+@wait_timeout_flag
 @docker_bool_option(
     "--with-registry-auth", help="Send registry authentication details to Swarm agents"
 )

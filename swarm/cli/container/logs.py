@@ -12,9 +12,8 @@ import grpc
 from swarm import api
 from swarm.cli.container.list import IsServiceError, find_container, has_ended, watch_tasks
 from swarm.cli.framework.command import DockerCommand
-from swarm.cli.framework.flags import STRING, docker_bool_option
 from swarm.cli.framework.session import Session
-from swarm.cli.service.logs import LogWriter, print_logs
+from swarm.cli.service.logs import LogWriter, container_log_flags, print_logs
 from swarm.client import Client, SwarmError
 
 
@@ -25,27 +24,7 @@ from swarm.client import Client, SwarmError
     help="Fetch the logs of a container",
     unsupported=("--details",),
 )
-@docker_bool_option("--follow", "-f", help="Follow log output")
-@click.option(
-    "--since",
-    type=STRING,
-    help='Show logs since timestamp (e.g. "2013-01-02T13:23:37Z") or relative (e.g. "42m" for '
-    "42 minutes)",
-)
-@click.option(
-    "--until",
-    type=STRING,
-    help='Show logs before a timestamp (e.g. "2013-01-02T13:23:37Z") or relative (e.g. "42m" '
-    "for 42 minutes)",
-)
-@click.option(
-    "--tail",
-    "-n",
-    type=STRING,
-    default="all",
-    help="Number of lines to show from the end of the logs",
-)
-@docker_bool_option("--timestamps", "-t", help="Show timestamps")
+@container_log_flags
 @click.argument("reference", metavar="CONTAINER")
 @click.pass_obj
 def logs(session: Session, reference: str, follow: bool, timestamps: bool, **flags: Any) -> None:

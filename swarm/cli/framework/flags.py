@@ -205,3 +205,14 @@ def filter_choices(
         if value.lower() not in known:
             raise CliError(f"Invalid {key} filter: '{value}'")
     return [value.lower() for value in filters.get(key, ())]
+
+
+def option_group(*options: Decorator[Any]) -> Decorator[Any]:
+    """Combine several option decorators into one."""
+
+    def decorate(command: F) -> F:
+        for option in reversed(options):
+            command = option(command)
+        return command
+
+    return decorate

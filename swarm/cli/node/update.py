@@ -3,47 +3,41 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any
 
 import click
 
 from swarm import api
 from swarm.cli.framework.command import DockerCommand
 from swarm.cli.framework.errors import EXIT_USAGE, CliError
-from swarm.cli.framework.flags import LIST, STRING, UINT, docker_bool_option
+from swarm.cli.framework.flags import LIST, STRING, UINT, docker_bool_option, option_group
 from swarm.cli.framework.session import Session
 from swarm.cli.node.drain import wait_for_drain
-from swarm.cli.service.flags import WAITING_TIME, apply_all, flag, seconds
+from swarm.cli.service.change_flags import WAITING_TIME, check_format, plan_flags, seconds
 from swarm.cli.service.plan import show_plan
-from swarm.cli.service.plan_flag import check_format, plan_flags
 from swarm.cli.service.values import to_map
 from swarm.client import Client
 from swarm.client.connection import retry_on_conflict
 from swarm.model.docker.json_values import ApiError
 from swarm.model.docker.words import AVAILABILITY, NODE_ROLE
 
-
-def drain_flags(command: Callable[..., Any]) -> Callable[..., Any]:
-    """Add --max-unavailable and the flags that control waiting for the drain."""
-    return apply_all(
-        command,
-        flag(
-            "--max-unavailable",
-            kind=UINT,
-            about="Drain in steps: replace at most this many tasks of a service at a time",
-        ),
-        docker_bool_option(
-            "--detach",
-            "-d",
-            help="Exit immediately instead of waiting until the node is empty",
-        ),
-        docker_bool_option("--quiet", "-q", help="Suppress progress output"),
-        flag(
-            "--wait-timeout",
-            kind=WAITING_TIME,
-            about="Stop waiting after this time (default 5m in scripts, no limit in a terminal)",
-        ),
-    )
+drain_flags = option_group(
+    click.option(
+        "--max-unavailable",
+        type=UINT,
+        help="Drain in steps: replace at most this many tasks of a service at a time",
+    ),
+    docker_bool_option(
+        "--detach",
+        "-d",
+        help="Exit immediately instead of waiting until the node is empty",
+    ),
+    docker_bool_option("--quiet", "-q", help="Suppress progress output"),
+    click.option(
+        "--wait-timeout",
+        type=WAITING_TIME,
+        help="Stop waiting after this time (default 5m in scripts, no limit in a terminal)",
+    ),
+)
 
 
 @click.command("update", cls=DockerCommand, usage="[OPTIONS] NODE", help="Update a node")

@@ -1,13 +1,20 @@
-"""The flags of `service create` and `service update`, as docker/cli declares them."""
+"""The table of flags that set a spec in `service create`, `service update` and `run`.
+
+Command-line options, help texts and spec changes all follow from `FLAGS`. Names and help texts
+are those of docker/cli. See docs/contributing/add-a-flag.md.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from itertools import chain
 from typing import Any
 
 import click
 
 from swarm.cli.framework.flags import (
+    BOOL,
     BYTES,
     DECIMAL,
     DURATION,
@@ -16,348 +23,287 @@ from swarm.cli.framework.flags import (
     LIST,
     STRING,
     UINT,
+    Decorator,
     Value,
     docker_bool_option,
+    option_group,
 )
+from swarm.cli.service import merge, values
 from swarm.cli.service.file_flag import parse_config, parse_secret
-from swarm.cli.service.mount_flag import parse_mount
+from swarm.cli.service.mount_flag import parse_mount, parse_tmpfs, parse_volume
 from swarm.cli.service.port_flag import parse_publish
-from swarm.cli.service.values import (
-    parse_address,
-    parse_capability,
-    parse_command,
-    parse_domain,
-    parse_env,
-    parse_host,
-    parse_host_removal,
-    parse_label,
-    parse_spread,
-    parse_ulimit,
-)
+from swarm.model import defaults
+from swarm.model.docker.restart import parse_restart
+from swarm.model.docker.words import ENDPOINT_MODE, FAILURE_ACTION, RESTART_CONDITION, UPDATE_ORDER
 from swarm.model.generic_resources import parse_reservation
-from swarm.model.units import NS_PER_SECOND, parse_bytes, parse_duration
+from swarm.model.units import NS_PER_SECOND, format_duration
 
-Command = Callable[..., Any]
-Decorator = Callable[[Command], Command]
-
-
-def _positive_duration(text: str) -> int:
-    duration_ns = parse_duration(text)
-    if duration_ns < 0:
-        raise ValueError("duration cannot be negative")
-    return duration_ns
+# Each command is one bit, so that a flag can belong to several commands.
+CREATE, UPDATE, RUN = 1, 2, 4
+SERVICE = CREATE | UPDATE
+ALL = SERVICE | RUN
 
 
-def _waiting_time(text: str) -> int:
-    """A number alone is of seconds, as docker compose has it."""
-    return _positive_duration(f"{text}s" if text.isascii() and text.isdigit() else text)
+@dataclass(frozen=True)
+class Flag:
+    """A command-line flag and the spec field that it sets."""
+
+    names: str
+    # The field's path in ServiceSpec. It is empty if spec.py or the command handles the flag.
+    field: str
+    parser: Value
+    commands: int
+    help: str
+    # The default value that `service create --help` shows.
+    default: object = None
+    # Converts the parsed value to the field's value. Returning None clears the field.
+    convert: Callable[[Any], Any] = lambda value: value
+
+    @property
+    def key(self) -> str:
+        """The name under which click passes the flag's value to the command."""
+        return self.names.split()[0].removeprefix("--").replace("-", "_")
+
+    def click_options(self, command: int) -> Iterator[Decorator[Any]]:
+        text = self.help
+        if command == CREATE and self.default is not None:
+            text += f" (default {self.default})"
+        if self.parser is BOOL:
+            yield docker_bool_option(*self.names.split(), help=text, default=None)
+        else:
+            yield click.option(*self.names.split(), type=self.parser, help=text)
 
 
-def _parse_revision(text: str) -> int:
-    number = UINT.convert(text, None, None)
-    if not number:
-        raise ValueError("revisions are counted from 1")
-    return number
+@dataclass(frozen=True)
+class ListFlag(Flag):
+    """A repeatable flag. If it has a field, `service update` gets --NAME-add and --NAME-rm."""
+
+    # The help of --NAME-add and --NAME-rm names one entry as `item`, and removes it by `rm_by`.
+    item: str = ""
+    rm_by: str = ""
+    rm_parser: Value = LIST
+    # Computes the field's new entries from the current, added and removed entries.
+    update: Callable[[Any, Any, Any], Any] = merge.sorted_set
+
+    def click_options(self, command: int) -> Iterator[Decorator[Any]]:
+        names = self.names.split()
+        if command == UPDATE and self.field:
+            adds = f"Add or update {self.item}"
+            removes = f"Remove {self.item}" + (f" by its {self.rm_by}" if self.rm_by else "")
+            yield click.option(f"{names[0]}-add", type=self.parser, multiple=True, help=adds)
+            yield click.option(f"{names[0]}-rm", type=self.rm_parser, multiple=True, help=removes)
+        else:
+            yield click.option(*names, type=self.parser, multiple=True, help=self.help)
 
 
-POSITIVE_DURATION = Value("duration", _positive_duration)
-WAITING_TIME = Value("duration", _waiting_time)
-COMMAND = Value("command", parse_command)
-ENV = Value("list", parse_env)
-LABEL = Value("list", parse_label)
-MOUNT = Value("mount", parse_mount)
-PORT = Value("port", parse_publish)
-SPREAD = Value("pref", parse_spread)
-GENERIC = Value("list", parse_reservation)
-ULIMIT = Value("ulimit", parse_ulimit)
-HOST = Value("list", parse_host)
-HOST_REMOVAL = Value("list", parse_host_removal)
-ADDRESS = Value("list", parse_address)
-DOMAIN = Value("list", parse_domain)
-CONFIG = Value("config", parse_config)
-SECRET = Value("secret", parse_secret)
-REVISION = Value("uint", _parse_revision)
-CAPABILITY = Value("list", parse_capability)
-
-_DURATION_UNITS = "(ns|us|ms|s|m|h)"
-_CHECK_UNITS = "(ms|s|m|h)"
-_START_PERIOD = (
-    "Start period for the container to initialize before counting retries towards unstable"
-)
-
-UNSUPPORTED_IN_BOTH = (
-    "--credential-spec=value",
-    "--isolation=value",
-)
+def spec_flags(command: int) -> Decorator[Any]:
+    """Return a decorator that adds the flags of CREATE, UPDATE or RUN to a click command."""
+    flags = [flag for flag in FLAGS if flag.commands & command]
+    return option_group(*(option for flag in flags for option in flag.click_options(command)))
 
 
-def flag(*names: str, kind: Value, about: str) -> Decorator:
-    """A flag that is None unless it is typed."""
-    return click.option(*names, type=kind, help=about)
+ENV = Value("list", values.parse_env)
+_CAPABILITY = Value("list", values.parse_capability)
+_CHECK_TIME = Value("duration", values.parse_positive_duration)
+_COMMAND = Value("command", values.parse_command)
+_COUNT = values.int_between(0, 2**32 - 1)
+_HOST = Value("list", values.parse_host)
+_LABEL = Value("list", values.parse_label)
+_PORT = Value("port", parse_publish)
+_SPREAD = Value("pref", values.parse_spread)
+_UNITS = "(ns|us|ms|s|m|h)"
+
+UNSUPPORTED_IN_BOTH = ("--credential-spec=value", "--isolation=value")
 
 
-def list_flag(*names: str, kind: Value, about: str) -> Decorator:
-    """A flag that may be given again and again."""
-    return click.option(*names, type=kind, multiple=True, help=about)
-
-
-def switch(*names: str, about: str) -> Decorator:
-    """A bool that is None unless it is typed."""
-    return docker_bool_option(*names, help=about, default=None)
-
-
-def waiting_flags(command: Command) -> Command:
-    """--detach, --quiet and --wait-timeout."""
-    return apply_all(
-        command,
-        docker_bool_option(
-            "--detach",
-            "-d",
-            help="Exit immediately instead of waiting for the service to converge",
-        ),
-        docker_bool_option("--quiet", "-q", help="Suppress progress output"),
-        wait_timeout_flag(),
-    )
-
-
-def wait_timeout_flag() -> Decorator:
-    return flag(
-        "--wait-timeout",
-        kind=WAITING_TIME,
-        about="Stop waiting after this time (default 5m in scripts, no limit in a terminal)",
-    )
-
-
-def seconds(duration_ns: int | None) -> float | None:
-    """What --wait-timeout says, for those who wait."""
-    return None if duration_ns is None else duration_ns / NS_PER_SECOND
-
-
-def apply_all(command: Command, *decorators: Decorator) -> Command:
-    for decorate in decorators:
-        command = decorate(command)
-    return command
-
-
-def common_flags(defaults: bool) -> Decorator:
-    """Flags that `create` and `update` share. `defaults`: help names the values that a new
-    service gets."""
-
-    def with_default(about: str, default: str) -> str:
-        return f"{about} (default {default})" if defaults else about
-
-    def decorate(command: Command) -> Command:
-        command = apply_all(command, *_container_flags(with_default), *_health_flags())
-        command = apply_all(command, *_task_flags(with_default))
-        return apply_all(
-            command,
-            *_update_flags("update", "update", "updated", with_default),
-            *_update_flags("rollback", "rollback", "rolled back", with_default),
-        )
-
-    return decorate
-
-
-def _container_flags(with_default: Callable[[str, str], str]) -> tuple[Decorator, ...]:
+def _rollout_flags(name: str, verb: str, done: str, actions: str) -> tuple[Flag, ...]:
+    """Return the --update-* or --rollback-* flags, which differ only in their help texts."""
     return (
-        flag("--workdir", "-w", kind=STRING, about="Working directory inside the container"),
-        flag(
-            "--user", "-u", kind=STRING, about="Username or UID (format: <name|uid>[:<group|gid>])"
-        ),
-        flag("--hostname", kind=STRING, about="Container hostname"),
-        flag("--entrypoint", kind=COMMAND, about="Overwrite the default ENTRYPOINT of the image"),
-        list_flag("--cap-add", kind=CAPABILITY, about="Add Linux capabilities"),
-        list_flag("--cap-drop", kind=CAPABILITY, about="Drop Linux capabilities"),
-        switch(
-            "--init",
-            about="Use an init inside each service container to forward signals and reap processes",
-        ),
-        switch("--tty", "-t", about="Allocate a pseudo-TTY"),
-        switch("--read-only", about="Mount the container's root filesystem as read only"),
-        flag("--stop-signal", kind=STRING, about="Signal to stop the container"),
-        flag(
-            "--stop-grace-period",
-            kind=DURATION,
-            about=with_default(
-                f"Time to wait before force killing a container {_DURATION_UNITS}", "10s"
-            ),
-        ),
-        flag(
-            "--oom-score-adj", kind=OOM_SCORE, about="Tune host's OOM preferences (-1000 to 1000)"
-        ),
-    )
+        Flag(f"--{name}-parallelism", f"{name}.parallelism", UINT, SERVICE,
+             f"Maximum number of tasks {done} simultaneously (0 to {verb} all at once)",
+             default=defaults.UPDATE_PARALLELISM),
+        Flag(f"--{name}-delay", f"{name}.delay_ns", DURATION, SERVICE,
+             f"Delay between task {name}s {_UNITS}", default="0s"),
+        Flag(f"--{name}-monitor", f"{name}.monitor_ns", DURATION, SERVICE,
+             f"Duration after each task {name} to monitor for failure {_UNITS}",
+             default=format_duration(defaults.UPDATE_MONITOR_NS)),
+        Flag(f"--{name}-failure-action", f"{name}.failure_action", STRING, SERVICE,
+             f"Action on {name} failure ({actions})",
+             default='"pause"', convert=FAILURE_ACTION.value_of),
+        Flag(f"--{name}-max-failure-ratio", f"{name}.max_failure_ratio", FLOAT, SERVICE,
+             f"Failure rate to tolerate during the {name}", default=0),
+        Flag(f"--{name}-order", f"{name}.order", STRING, SERVICE,
+             f'{name.capitalize()} order ("start-first", "stop-first")',
+             default='"stop-first"', convert=UPDATE_ORDER.value_of),
+    )  # fmt: skip
 
 
-def health_flags(command: Command) -> Command:
-    """What `apply_health` reads."""
-    return apply_all(command, *_health_flags())
+FLAGS: tuple[Flag, ...] = (
+    # Flags for the service's name, mode and rollout.
+    Flag("--name", "annotations.name", STRING, CREATE, "Service name"),
+    ListFlag("--label -l", "annotations.labels", _LABEL, SERVICE, "Service labels",
+             item="a service label", rm_by="key", convert=values.to_map, update=merge.key_values),
+    Flag("--mode", "", STRING, CREATE,
+         'Service mode ("replicated", "global", "replicated-job", "global-job")',
+         default='"replicated"'),
+    Flag("--replicas", "", UINT, SERVICE, "Number of tasks"),
+    Flag("--max-concurrent", "", UINT, SERVICE,
+         "Number of job tasks to run concurrently (default equal to --replicas)"),
+    Flag("--force", "", BOOL, UPDATE, "Force update even if no changes require it"),
+    *_rollout_flags("update", "update", "updated", '"pause", "continue", "rollback"'),
+    *_rollout_flags("rollback", "roll back", "rolled back", '"pause", "continue"'),
 
+    # Flags for the container's image and process.
+    Flag("--image", "task.container.image", STRING, UPDATE, "Service image tag"),
+    Flag("--no-resolve-image", "", BOOL, SERVICE,
+         "Do not query the registry to resolve image digest and supported platforms"),
+    Flag("--with-registry-auth", "", BOOL, ALL,
+         "Send registry authentication details to swarm agents"),
+    Flag("--args", "task.container.args", _COMMAND, UPDATE, "Service command args"),
+    Flag("--entrypoint", "task.container.command", _COMMAND, SERVICE,
+         "Overwrite the default ENTRYPOINT of the image"),
+    ListFlag("--env -e", "task.container.env", ENV, ALL, "Set environment variables",
+             item="an environment variable", convert=values.merge_env, update=merge.variables),
+    ListFlag("--env-file", "", LIST, CREATE | RUN, "Read in a file of environment variables"),
+    ListFlag("--container-label", "task.container.labels", _LABEL, SERVICE, "Container labels",
+             item="a container label", rm_by="key", convert=values.to_map, update=merge.key_values),
+    Flag("--workdir -w", "task.container.dir", STRING, ALL,
+         "Working directory inside the container"),
+    Flag("--user -u", "task.container.user", STRING, ALL,
+         "Username or UID (format: <name|uid>[:<group|gid>])"),
+    ListFlag("--group", "task.container.groups", LIST, SERVICE,
+             "Set one or more supplementary user groups for the container",
+             item="a supplementary user group"),
+    ListFlag("--cap-add", "", _CAPABILITY, ALL, "Add Linux capabilities"),
+    ListFlag("--cap-drop", "", _CAPABILITY, ALL, "Drop Linux capabilities"),
+    Flag("--init", "task.container.init", BOOL, SERVICE,
+         "Use an init inside each service container to forward signals and reap processes"),
+    Flag("--tty -t", "task.container.tty", BOOL, ALL, "Allocate a pseudo-TTY"),
+    Flag("--stop-signal", "task.container.stop_signal", STRING, ALL,
+         "Signal to stop the container"),
+    Flag("--stop-grace-period", "task.container.stop_grace_period_ns", DURATION, SERVICE,
+         f"Time to wait before force killing a container {_UNITS}",
+         default=format_duration(defaults.STOP_GRACE_PERIOD_NS)),
+    ListFlag("--sysctl", "task.container.sysctls", LIST, ALL, "Sysctl options",
+             item="a Sysctl option", convert=values.to_map, update=merge.key_values),
+    Flag("--log-driver", "", STRING, SERVICE, "Logging driver for service"),
+    ListFlag("--log-opt", "", LIST, SERVICE, "Logging driver options"),
 
-def _health_flags() -> tuple[Decorator, ...]:
-    durations = (
-        ("interval", f"Time between running the check {_CHECK_UNITS}"),
-        ("timeout", f"Maximum time to allow one check to run {_CHECK_UNITS}"),
-        (
-            "start-period",
-            f"{_START_PERIOD} {_CHECK_UNITS}",
-        ),
-        (
-            "start-interval",
-            f"Time between running the check during the start period {_CHECK_UNITS}",
-        ),
-    )
-    return (
-        flag("--health-cmd", kind=STRING, about="Command to run to check health"),
-        flag(
-            "--health-retries",
-            kind=UINT_AS_INT,
-            about="Consecutive failures needed to report unhealthy",
-        ),
-        *(
-            flag(f"--health-{name}", kind=POSITIVE_DURATION, about=about)
-            for name, about in durations
-        ),
-        switch("--no-healthcheck", about="Disable any container-specified HEALTHCHECK"),
-    )
+    # Flags for the container's filesystem.
+    Flag("--read-only", "task.container.read_only", BOOL, ALL,
+         "Mount the container's root filesystem as read only"),
+    ListFlag("--volume -v", "task.container.mounts", LIST, RUN, "Bind mount a volume",
+             convert=lambda texts: map(parse_volume, texts)),
+    ListFlag("--mount", "task.container.mounts", Value("mount", parse_mount), ALL,
+             "Attach a filesystem mount to the container",
+             item="a mount", rm_by="target path", update=merge.mounts),
+    ListFlag("--tmpfs", "task.container.mounts", Value("list", parse_tmpfs), RUN,
+             "Mount a tmpfs directory"),
+    Flag("--shm-size", "", BYTES, RUN, "Size of /dev/shm"),
+    ListFlag("--secret", "task.container.secrets", Value("secret", parse_secret), SERVICE,
+             "Specify secrets to expose to the service", item="a secret", update=merge.references),
+    ListFlag("--config", "task.container.configs", Value("config", parse_config), SERVICE,
+             "Specify configurations to expose to the service",
+             item="a configuration file", update=merge.references),
 
+    # Flags for ports, hostnames and DNS.
+    ListFlag("--publish -p", "endpoint.ports", _PORT, ALL, "Publish a port as a node port",
+             item="a published port", rm_by="target port", rm_parser=_PORT,
+             convert=chain[Any].from_iterable, update=merge.ports),
+    Flag("--endpoint-mode", "endpoint.mode", STRING, SERVICE, "Endpoint mode (vip or dnsrr)",
+         default='"vip"', convert=lambda text: ENDPOINT_MODE.value_of(text.lower())),
+    Flag("--hostname", "task.container.hostname", STRING, SERVICE, "Container hostname"),
+    ListFlag("--host", "task.container.hosts", _HOST, SERVICE,
+             "Set one or more custom host-to-IP mappings (host:ip)",
+             item='a custom host-to-IP mapping ("host:ip")',
+             rm_parser=Value("list", values.parse_host_removal), update=merge.hosts),
+    ListFlag("--dns", "task.container.dns.nameservers", Value("list", values.parse_address), ALL,
+             "Set custom DNS servers", item="a custom DNS server"),
+    ListFlag("--dns-option", "task.container.dns.options", LIST, ALL, "Set DNS options",
+             item="a DNS option"),
+    ListFlag("--dns-search", "task.container.dns.search", Value("list", values.parse_domain), ALL,
+             "Set custom DNS search domains", item="a custom DNS search domain"),
 
-def _parse_swap(text: str) -> int:
-    return -1 if text == "-1" else parse_bytes(text)
+    # Flags for health checks and restarts.
+    Flag("--health-cmd", "task.container.health_check.test", STRING, ALL,
+         "Command to run to check health",
+         convert=lambda text: ["CMD-SHELL", text] if text else None),
+    Flag("--health-retries", "task.container.health_check.retries", _COUNT, ALL,
+         "Consecutive failures needed to report unhealthy"),
+    Flag("--health-interval", "task.container.health_check.interval_ns", _CHECK_TIME, ALL,
+         "Time between running the check (ms|s|m|h)"),
+    Flag("--health-timeout", "task.container.health_check.timeout_ns", _CHECK_TIME, ALL,
+         "Maximum time to allow one check to run (ms|s|m|h)"),
+    Flag("--health-start-period", "task.container.health_check.start_period_ns", _CHECK_TIME, ALL,
+         "Start period for the container to initialize before counting retries towards unstable "
+         "(ms|s|m|h)"),
+    Flag("--health-start-interval", "task.container.health_check.start_interval_ns", _CHECK_TIME,
+         ALL, "Time between running the check during the start period (ms|s|m|h)"),
+    Flag("--no-healthcheck", "", BOOL, ALL, "Disable any container-specified HEALTHCHECK"),
+    Flag("--restart-condition", "task.restart.condition", STRING, SERVICE,
+         'Restart when condition is met ("none", "on-failure", "any")',
+         default='"any"', convert=RESTART_CONDITION.value_of),
+    Flag("--restart-delay", "task.restart.delay_ns", DURATION, SERVICE,
+         f"Delay between restart attempts {_UNITS}",
+         default=format_duration(defaults.RESTART_DELAY_NS)),
+    Flag("--restart-max-attempts", "task.restart.max_attempts", UINT, SERVICE,
+         "Maximum number of restarts before giving up"),
+    Flag("--restart-window", "task.restart.window_ns", DURATION, SERVICE,
+         f"Window used to evaluate the restart policy {_UNITS}"),
 
+    # Flags for resources and placement.
+    Flag("--limit-cpu", "task.resources.limits.nano_cpus", DECIMAL, SERVICE, "Limit CPUs"),
+    Flag("--limit-memory", "task.resources.limits.memory_bytes", BYTES, SERVICE, "Limit Memory"),
+    Flag("--limit-pids", "task.resources.pids_limit", INT, SERVICE,
+         "Limit maximum number of processes (default 0 = unlimited)"),
+    Flag("--memory-swap", "task.resources.swap_bytes", Value("bytes", values.parse_swap), SERVICE,
+         "Swap Bytes (-1 for unlimited)"),
+    Flag("--memory-swappiness", "task.resources.memory_swappiness", INT, SERVICE,
+         "Tune memory swappiness (0-100), -1 to reset to default",
+         convert=lambda number: None if number == -1 else number),
+    Flag("--oom-score-adj", "task.container.oom_score_adj", values.int_between(-1000, 1000),
+         SERVICE, "Tune host's OOM preferences (-1000 to 1000)"),
+    ListFlag("--ulimit", "task.container.ulimits", Value("ulimit", values.parse_ulimit), ALL,
+             "Ulimit options", item="a ulimit option", update=merge.ulimits,
+             convert=lambda ulimits: {ulimit.name: ulimit for ulimit in ulimits}.values()),
+    Flag("--reserve-cpu", "task.resources.reservations.nano_cpus", DECIMAL, SERVICE,
+         "Reserve CPUs"),
+    Flag("--reserve-memory", "task.resources.reservations.memory_bytes", BYTES, SERVICE,
+         "Reserve Memory"),
+    ListFlag("--generic-resource", "task.resources.reservations.generic",
+             Value("list", parse_reservation), SERVICE, "User defined resources",
+             item="a Generic resource", update=merge.generic_resources,
+             convert=lambda added: merge.generic_resources((), added, ())),
+    ListFlag("--constraint", "task.placement.constraints", LIST, SERVICE, "Placement constraints",
+             item="a placement constraint"),
+    ListFlag("--placement-pref", "task.placement.preferences", _SPREAD, SERVICE,
+             "Add a placement preference", item="a placement preference", rm_parser=_SPREAD,
+             convert=lambda added: merge.preferences((), added, ()), update=merge.preferences),
+    Flag("--replicas-max-per-node", "task.placement.max_replicas_per_node", UINT, SERVICE,
+         "Maximum number of tasks per node (default 0 = unlimited)"),
 
-SWAP = Value("bytes", _parse_swap)
-
-
-def _small_count(text: str) -> int:
-    number = INT.convert(text, None, None)
-    if not 0 <= number < 2**32:
-        raise ValueError("must be between 0 and 4294967295")
-    return number
-
-
-UINT_AS_INT = Value("int", _small_count)
-
-
-def _oom_score(text: str) -> int:
-    number = INT.convert(text, None, None)
-    if not -1000 <= number <= 1000:
-        raise ValueError("must be between -1000 and 1000")
-    return number
-
-
-OOM_SCORE = Value("int", _oom_score)
-
-
-def _task_flags(with_default: Callable[[str, str], str]) -> tuple[Decorator, ...]:
-    return (
-        flag("--replicas", kind=UINT, about="Number of tasks"),
-        flag(
-            "--max-concurrent",
-            kind=UINT,
-            about="Number of job tasks to run concurrently (default equal to --replicas)",
-        ),
-        flag(
-            "--replicas-max-per-node",
-            kind=UINT,
-            about="Maximum number of tasks per node (default 0 = unlimited)",
-        ),
-        flag("--limit-cpu", kind=DECIMAL, about="Limit CPUs"),
-        flag("--limit-memory", kind=BYTES, about="Limit Memory"),
-        flag(
-            "--limit-pids",
-            kind=INT,
-            about="Limit maximum number of processes (default 0 = unlimited)",
-        ),
-        flag("--memory-swap", kind=SWAP, about="Swap Bytes (-1 for unlimited)"),
-        flag(
-            "--memory-swappiness",
-            kind=INT,
-            about="Tune memory swappiness (0-100), -1 to reset to default",
-        ),
-        flag("--reserve-cpu", kind=DECIMAL, about="Reserve CPUs"),
-        flag("--reserve-memory", kind=BYTES, about="Reserve Memory"),
-        flag(
-            "--restart-condition",
-            kind=STRING,
-            about=with_default(
-                'Restart when condition is met ("none", "on-failure", "any")', '"any"'
-            ),
-        ),
-        flag(
-            "--restart-delay",
-            kind=DURATION,
-            about=with_default(f"Delay between restart attempts {_DURATION_UNITS}", "5s"),
-        ),
-        flag(
-            "--restart-max-attempts",
-            kind=UINT,
-            about="Maximum number of restarts before giving up",
-        ),
-        flag(
-            "--restart-window",
-            kind=DURATION,
-            about=f"Window used to evaluate the restart policy {_DURATION_UNITS}",
-        ),
-        flag(
-            "--endpoint-mode",
-            kind=STRING,
-            about=with_default("Endpoint mode (vip or dnsrr)", '"vip"'),
-        ),
-        flag("--log-driver", kind=STRING, about="Logging driver for service"),
-        list_flag("--log-opt", kind=LIST, about="Logging driver options"),
-        docker_bool_option(
-            "--no-resolve-image",
-            help="Do not query the registry to resolve image digest and supported platforms",
-        ),
-        docker_bool_option(
-            "--with-registry-auth", help="Send registry authentication details to swarm agents"
-        ),
-    )
-
-
-def _update_flags(
-    which: str, noun: str, done: str, with_default: Callable[[str, str], str]
-) -> tuple[Decorator, ...]:
-    rolls_back = which == "rollback"
-    actions = '("pause", "continue")' if rolls_back else '("pause", "continue", "rollback")'
-    plural = "task rollbacks" if rolls_back else "updates"
-    during = "a rollback" if rolls_back else "an update"
-    verb = "roll back" if rolls_back else "update"
-    return (
-        flag(
-            f"--{which}-parallelism",
-            kind=UINT,
-            about=with_default(
-                f"Maximum number of tasks {done} simultaneously (0 to {verb} all at once)", "1"
-            ),
-        ),
-        flag(
-            f"--{which}-delay",
-            kind=DURATION,
-            about=with_default(f"Delay between {plural} {_DURATION_UNITS}", "0s"),
-        ),
-        flag(
-            f"--{which}-monitor",
-            kind=DURATION,
-            about=with_default(
-                f"Duration after each task {noun} to monitor for failure {_DURATION_UNITS}", "5s"
-            ),
-        ),
-        flag(
-            f"--{which}-failure-action",
-            kind=STRING,
-            about=with_default(f"Action on {noun} failure {actions}", '"pause"'),
-        ),
-        flag(
-            f"--{which}-max-failure-ratio",
-            kind=FLOAT,
-            about=with_default(f"Failure rate to tolerate during {during}", "0"),
-        ),
-        flag(
-            f"--{which}-order",
-            kind=STRING,
-            about=with_default(
-                f'{noun.capitalize()} order ("start-first", "stop-first")', '"stop-first"'
-            ),
-        ),
-    )
+    # `docker run` names or parses these flags differently from `docker service`.
+    Flag("--name", "annotations.name", STRING, RUN, "Assign a name to the container"),
+    Flag("--entrypoint", "task.container.command", STRING, RUN,
+         "Overwrite the default ENTRYPOINT of the image",
+         convert=lambda text: [text] if text else None),
+    Flag("--interactive -i", "task.container.open_stdin", BOOL, RUN,
+         "Keep STDIN open even if not attached"),
+    Flag("--init", "task.container.init", BOOL, RUN,
+         "Run an init inside the container that forwards signals and reaps processes",
+         convert=lambda enabled: enabled or None),
+    ListFlag("--label -l", "task.container.labels", LIST, RUN, "Set meta data on a container",
+             convert=values.to_map),
+    ListFlag("--group-add", "task.container.groups", LIST, RUN, "Add additional groups to join"),
+    Flag("--hostname -h", "task.container.hostname", STRING, RUN, "Container host name"),
+    ListFlag("--add-host", "task.container.hosts", _HOST, RUN,
+             "Add a custom host-to-IP mapping (host:ip)"),
+    Flag("--cpus", "task.resources.limits.nano_cpus", DECIMAL, RUN, "Number of CPUs"),
+    Flag("--memory -m", "task.resources.limits.memory_bytes", BYTES, RUN, "Memory limit"),
+    Flag("--pids-limit", "task.resources.pids_limit", INT, RUN,
+         "Tune container pids limit (set -1 for unlimited)", convert=lambda limit: max(limit, 0)),
+    Flag("--restart", "task.restart", Value("string", parse_restart), RUN,
+         'Restart policy to apply when a container exits (default "no")'),
+    Flag("--stop-timeout", "task.container.stop_grace_period_ns", _COUNT, RUN,
+         "Timeout (in seconds) to stop a container", convert=lambda s: s * NS_PER_SECOND),
+)  # fmt: skip

@@ -14,7 +14,7 @@ import click
 from swarm import api
 from swarm.cli.framework.command import DockerCommand
 from swarm.cli.framework.errors import CliError
-from swarm.cli.framework.flags import STRING, docker_bool_option, no_trunc_option
+from swarm.cli.framework.flags import STRING, docker_bool_option, no_trunc_option, option_group
 from swarm.cli.framework.session import Session
 from swarm.cli.output.moment import fixed_nano, parse_time
 from swarm.cli.output.names import hostnames
@@ -36,13 +36,8 @@ class _PrefixOptions:
     no_resolve: bool
 
 
-_FLAGS = (
-    docker_bool_option("--details", help="Show extra details provided to logs"),
+container_log_flags = option_group(
     docker_bool_option("--follow", "-f", help="Follow log output"),
-    docker_bool_option("--no-resolve", help="Do not map IDs to Names in output"),
-    docker_bool_option("--no-task-ids", help="Do not include task IDs in output"),
-    no_trunc_option(),
-    docker_bool_option("--raw", help="Do not neatly format logs"),
     click.option(
         "--since",
         type=STRING,
@@ -64,13 +59,14 @@ _FLAGS = (
     ),
     docker_bool_option("--timestamps", "-t", help="Show timestamps"),
 )
-
-
-def log_flags(command: Callable[..., Any]) -> Callable[..., Any]:
-    """Add the flags of `service logs` to a command."""
-    for flag in reversed(_FLAGS):
-        command = flag(command)
-    return command
+log_flags = option_group(
+    container_log_flags,
+    docker_bool_option("--details", help="Show extra details provided to logs"),
+    docker_bool_option("--no-resolve", help="Do not map IDs to Names in output"),
+    docker_bool_option("--no-task-ids", help="Do not include task IDs in output"),
+    no_trunc_option(),
+    docker_bool_option("--raw", help="Do not neatly format logs"),
+)
 
 
 @click.command(

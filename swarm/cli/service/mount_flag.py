@@ -5,10 +5,11 @@ Syntax and error messages follow opts/mount.go in docker/cli.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+import os
 from pathlib import Path
 
 from swarm import api
+from swarm.cli.framework.errors import EXIT_USAGE, CliError
 from swarm.cli.framework.flags import parse_bool
 from swarm.cli.service.values import comma_separated
 from swarm.model.docker.json_values import ApiError
@@ -25,6 +26,9 @@ _UNSUPPORTED_KEYS = (
 _BOOL_KEYS = ("readonly", "ro", "volume-nocopy")
 # A tmpfs mount always has these options, so naming them changes nothing.
 _TMPFS_DEFAULTS = ("rw", "noexec", "nosuid", "nodev")
+# "cached", "consistent" and "delegated" only have an effect on Docker Desktop.
+_VOLUME_OPTIONS = {"ro", "rw", "cached", "consistent", "delegated"}
+_PROPAGATIONS = {"private", "rprivate", "shared", "rshared", "slave", "rslave"}
 _MODE_MAX = 0o7777
 _PREFIXES = {
     "bind-": api.MOUNT_TYPE_BIND,
@@ -45,15 +49,14 @@ def parse_mount(text: str) -> api.Mount:
             if key not in _BOOL_KEYS:
                 raise ValueError(f"invalid field '{field}' must be a key=value pair")
             value = "true"
-        setter = _SETTERS.get(key)
-        if setter is None:
-            raise ValueError(f"unexpected key '{key}' in '{field}'")
         try:
-            setter(mount, value)
+            is_known = _set_option(mount, key, value)
         except ApiError as error:
             raise ValueError(str(error)) from None
         except ValueError:
             raise ValueError(f"invalid value for {key}: {value}") from None
+        if not is_known:
+            raise ValueError(f"unexpected key '{key}' in '{field}'")
         prefixes += [prefix for prefix in _PREFIXES if key.startswith(prefix)]
     _check_mount(mount, prefixes)
     return mount
@@ -69,12 +72,33 @@ def parse_tmpfs(text: str) -> api.Mount:
             mount.read_only = True
         elif key in ("size", "mode"):
             try:
-                _SETTERS[f"tmpfs-{key}"](mount, value)
+                _set_option(mount, f"tmpfs-{key}", value)
             except ValueError:
                 raise ValueError(f"invalid value for {key}: {value}") from None
         elif option not in _TMPFS_DEFAULTS:
             raise ValueError(f"the option {option} is not supported yet")
     return mount
+
+
+def parse_volume(text: str) -> api.Mount:
+    """Parse the [SOURCE:]TARGET[:ro] value of --volume, or raise CliError."""
+    parts = text.split(":")
+    source, target = ("", parts[0]) if len(parts) == 1 else (parts[0], parts[1])
+    options = set(parts[2].split(",") if len(parts) > 2 else ())
+    if source.startswith("."):
+        source = os.path.abspath(source)  # noqa: PTH100 - a Path keeps its ".."
+    is_bind = source.startswith("/")
+    known = _VOLUME_OPTIONS | (_PROPAGATIONS if is_bind else {"nocopy"})
+    if len(parts) > 3 or not target.startswith("/") or options - known:
+        raise CliError(f"invalid volume specification: '{text}': SOURCE:TARGET[:ro]", EXIT_USAGE)
+    return api.Mount(
+        type=api.MOUNT_TYPE_BIND if is_bind else api.MOUNT_TYPE_VOLUME,
+        source=source,
+        target=target,
+        read_only="ro" in options,
+        bind_propagation=next(iter(options & _PROPAGATIONS), ""),
+        volume_no_copy="nocopy" in options,
+    )
 
 
 def _check_mount(mount: api.Mount, prefixes: list[str]) -> None:
@@ -86,80 +110,39 @@ def _check_mount(mount: api.Mount, prefixes: list[str]) -> None:
             raise ValueError(f"cannot mix '{prefix}*' options with mount type '{kind}'")
 
 
-def _set_type(mount: api.Mount, value: str) -> None:
-    word = value.lower()
-    if word in ("npipe", "cluster", "image"):
-        raise ApiError(f"mount type {word} is not supported yet")
-    mount.type = MOUNT_TYPE.value_of(word)
-
-
-def _set_source(mount: api.Mount, value: str) -> None:
-    is_relative = value == "." or value.startswith("./")
-    mount.source = str(Path(value).absolute()) if is_relative else value
-
-
-def _set_target(mount: api.Mount, value: str) -> None:
-    mount.target = value
-
-
-def _set_read_only(mount: api.Mount, value: str) -> None:
-    mount.read_only = parse_bool(value)
-
-
-def _set_propagation(mount: api.Mount, value: str) -> None:
-    mount.bind_propagation = value.lower()
-
-
-def _set_no_copy(mount: api.Mount, value: str) -> None:
-    mount.volume_no_copy = parse_bool(value)
-
-
-def _add_volume_label(mount: api.Mount, value: str) -> None:
-    key, _, text = value.partition("=")
-    if key:
-        mount.volume_labels[key] = text
-
-
-def _set_volume_driver(mount: api.Mount, value: str) -> None:
-    mount.volume_driver = value
-
-
-def _add_volume_option(mount: api.Mount, value: str) -> None:
-    key, _, text = value.partition("=")
-    if key:
-        mount.volume_options[key] = text
-
-
-def _set_tmpfs_size(mount: api.Mount, value: str) -> None:
-    mount.tmpfs_size_bytes = parse_bytes(value)
-
-
-def _set_tmpfs_mode(mount: api.Mount, value: str) -> None:
-    mode = int(value, 8)
-    if not 0 <= mode <= _MODE_MAX:
-        raise ValueError(value)
-    mount.tmpfs_mode = mode
-
-
-def _ignore(mount: api.Mount, value: str) -> None:
-    """`consistency` means something on Docker Desktop only."""
-
-
-_SETTERS: dict[str, Callable[[api.Mount, str], None]] = {
-    "type": _set_type,
-    "source": _set_source,
-    "src": _set_source,
-    "target": _set_target,
-    "dst": _set_target,
-    "destination": _set_target,
-    "readonly": _set_read_only,
-    "ro": _set_read_only,
-    "consistency": _ignore,
-    "bind-propagation": _set_propagation,
-    "volume-nocopy": _set_no_copy,
-    "volume-label": _add_volume_label,
-    "volume-driver": _set_volume_driver,
-    "volume-opt": _add_volume_option,
-    "tmpfs-size": _set_tmpfs_size,
-    "tmpfs-mode": _set_tmpfs_mode,
-}
+def _set_option(mount: api.Mount, key: str, value: str) -> bool:
+    """Apply one KEY=VALUE option to a mount. Return False if the key is unknown."""
+    match key:
+        case "type":
+            if value.lower() in ("npipe", "cluster", "image"):
+                raise ApiError(f"mount type {value.lower()} is not supported yet")
+            mount.type = MOUNT_TYPE.value_of(value.lower())
+        case "source" | "src":
+            is_relative = value == "." or value.startswith("./")
+            mount.source = str(Path(value).absolute()) if is_relative else value
+        case "target" | "dst" | "destination":
+            mount.target = value
+        case "readonly" | "ro":
+            mount.read_only = parse_bool(value)
+        case "consistency":
+            pass  # This option only has an effect on Docker Desktop.
+        case "bind-propagation":
+            mount.bind_propagation = value.lower()
+        case "volume-nocopy":
+            mount.volume_no_copy = parse_bool(value)
+        case "volume-driver":
+            mount.volume_driver = value
+        case "volume-label" | "volume-opt":
+            entries = mount.volume_labels if key == "volume-label" else mount.volume_options
+            name, _, text = value.partition("=")
+            if name:
+                entries[name] = text
+        case "tmpfs-size":
+            mount.tmpfs_size_bytes = parse_bytes(value)
+        case "tmpfs-mode":
+            mount.tmpfs_mode = int(value, 8)
+            if mount.tmpfs_mode > _MODE_MAX:
+                raise ValueError(value)
+        case _:
+            return False
+    return True

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
 from swarm import api
@@ -13,6 +13,7 @@ from swarm.cli.framework.flags import (
     filter_option,
     format_option,
     no_trunc_option,
+    option_group,
     parse_filters,
     quiet_option,
 )
@@ -23,7 +24,7 @@ from swarm.model.docker.task import desired_state, error_of, host_ports
 from swarm.model.docker.words import PROTOCOL, TASK_STATE
 from swarm.model.units import ellipsis, human_duration, truncate_id
 
-_FLAGS = (
+task_flags = option_group(
     filter_option(),
     format_option(),
     docker_bool_option("--no-resolve", help="Do not map IDs to Names"),
@@ -51,13 +52,6 @@ COLUMNS = (
     Column("Error", "ERROR", _shorten_error),
     Column("Ports", "PORTS"),
 )
-
-
-def task_flags(command: Callable[..., Any]) -> Callable[..., Any]:
-    """Add the flags that `list_tasks` expects to a command."""
-    for flag in reversed(_FLAGS):
-        command = flag(command)
-    return command
 
 
 def list_tasks(

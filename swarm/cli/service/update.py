@@ -11,38 +11,19 @@ import click
 from swarm import api
 from swarm.cli.framework.command import DockerCommand, was_given
 from swarm.cli.framework.errors import CliError, act_on_each
-from swarm.cli.framework.flags import LIST, STRING, UINT, docker_bool_option
+from swarm.cli.framework.flags import UINT, Value, docker_bool_option
 from swarm.cli.framework.session import Session
-from swarm.cli.service.flags import (
-    ADDRESS,
-    COMMAND,
-    CONFIG,
-    DOMAIN,
-    ENV,
-    GENERIC,
-    HOST,
-    HOST_REMOVAL,
-    LABEL,
-    MOUNT,
-    PORT,
-    REVISION,
-    SECRET,
-    SPREAD,
-    ULIMIT,
-    UNSUPPORTED_IN_BOTH,
-    Command,
-    apply_all,
-    common_flags,
-    flag,
-    list_flag,
+from swarm.cli.service.change_flags import (
+    check_format,
+    detach_flag,
+    plan_flags,
     seconds,
     wait_timeout_flag,
     waiting_flags,
 )
+from swarm.cli.service.flags import UNSUPPORTED_IN_BOTH, UPDATE, spec_flags
 from swarm.cli.service.plan import show_plan
-from swarm.cli.service.plan_flag import check_format, plan_flags
-from swarm.cli.service.spec import SpecError
-from swarm.cli.service.spec_update import removals_without_effect, update_spec, with_replicas
+from swarm.cli.service.spec import removals_without_effect, update_spec, with_replicas
 from swarm.cli.service.values import resolve_env
 from swarm.cli.service.wait import wait_for_service
 from swarm.client import Client, SwarmError
@@ -104,98 +85,11 @@ def _plan_change(
     return api.PlannedChange(update_service=request)
 
 
-def _update_only_flags(command: Command) -> Command:
-    return apply_all(
-        command,
-        flag("--image", kind=STRING, about="Service image tag"),
-        flag("--args", kind=COMMAND, about="Service command args"),
-        docker_bool_option("--force", help="Force update even if no changes require it"),
-        docker_bool_option("--rollback", help="Rollback to previous specification"),
-        *_pair(
-            "config",
-            CONFIG,
-            LIST,
-            "Add or update a config file on a service",
-            "a configuration file",
-        ),
-        *_pair("constraint", LIST, LIST, "Add or update a placement constraint", "a constraint"),
-        *_pair(
-            "container-label",
-            LABEL,
-            LIST,
-            "Add or update a container label",
-            "a container label by its key",
-        ),
-        *_pair("dns", ADDRESS, LIST, "Add or update a custom DNS server", "a custom DNS server"),
-        *_pair("dns-option", LIST, LIST, "Add or update a DNS option", "a DNS option"),
-        *_pair(
-            "dns-search",
-            DOMAIN,
-            LIST,
-            "Add or update a custom DNS search domain",
-            "a DNS search domain",
-        ),
-        *_pair(
-            "env",
-            ENV,
-            LIST,
-            "Add or update an environment variable",
-            "an environment variable",
-        ),
-        *_pair(
-            "generic-resource",
-            GENERIC,
-            LIST,
-            "Add a Generic resource",
-            "a Generic resource",
-        ),
-        *_pair(
-            "group",
-            LIST,
-            LIST,
-            "Add an additional supplementary user group to the container",
-            "a previously added supplementary user group from the container",
-        ),
-        *_pair(
-            "host",
-            HOST,
-            HOST_REMOVAL,
-            'Add a custom host-to-IP mapping ("host:ip")',
-            'a custom host-to-IP mapping ("host:ip")',
-        ),
-        *_pair("label", LABEL, LIST, "Add or update a service label", "a label by its key"),
-        *_pair(
-            "mount",
-            MOUNT,
-            LIST,
-            "Add or update a mount on a service",
-            "a mount by its target path",
-        ),
-        *_pair(
-            "placement-pref",
-            SPREAD,
-            SPREAD,
-            "Add a placement preference",
-            "a placement preference",
-        ),
-        *_pair(
-            "publish",
-            PORT,
-            PORT,
-            "Add or update a published port",
-            "a published port by its target port",
-        ),
-        *_pair("secret", SECRET, LIST, "Add or update a secret on a service", "a secret"),
-        *_pair("sysctl", LIST, LIST, "Add or update a Sysctl option", "a Sysctl option"),
-        *_pair("ulimit", ULIMIT, LIST, "Add or update a ulimit option", "a ulimit option"),
-    )
-
-
-def _pair(name: str, added: Any, removed: Any, adds: str, removes: str) -> tuple[Any, Any]:
-    return (
-        list_flag(f"--{name}-add", kind=added, about=adds),
-        list_flag(f"--{name}-rm", kind=removed, about=f"Remove {removes}"),
-    )
+def _parse_revision(text: str) -> int:
+    number = UINT.convert(text, None, None)
+    if not number:
+        raise ValueError("revisions are counted from 1")
+    return number
 
 
 @click.command(
@@ -203,14 +97,10 @@ def _pair(name: str, added: Any, removed: Any, adds: str, removes: str) -> tuple
     cls=DockerCommand,
     usage="[OPTIONS] SERVICE",
     help="Update a service",
-    unsupported=(
-        *UNSUPPORTED_IN_BOTH,
-        "--network-add=value",
-        "--network-rm=value",
-    ),
+    unsupported=(*UNSUPPORTED_IN_BOTH, "--network-add=value", "--network-rm=value"),
 )
-@_update_only_flags
-@common_flags(defaults=False)
+@spec_flags(UPDATE)
+@docker_bool_option("--rollback", help="Rollback to previous specification")
 @waiting_flags
 @plan_flags
 @click.argument("service")
@@ -224,10 +114,7 @@ def update(session: Session, service: str, **flags: Any) -> int | None:
     without_effect: list[str] = []
 
     def change(spec: api.ServiceSpec) -> api.ServiceSpec:
-        try:
-            new = update_spec(spec, flags)
-        except SpecError as error:
-            raise CliError(str(error)) from error
+        new = update_spec(spec, flags)
         without_effect[:] = removals_without_effect(spec, flags)
         return new
 
@@ -308,10 +195,10 @@ def _roll_back(
     usage="[OPTIONS] SERVICE",
     help="Revert changes to a service's configuration",
 )
-@flag(
+@click.option(
     "--to",
-    kind=REVISION,
-    about="Return to this revision, listed by `swarmctl history service`",
+    type=Value("uint", _parse_revision),
+    help="Return to this revision, listed by `swarmctl history service`",
 )
 @waiting_flags
 @plan_flags
@@ -328,10 +215,8 @@ def rollback(session: Session, service: str, to: int | None, **flags: Any) -> in
     usage="[OPTIONS] SERVICE=REPLICAS [SERVICE=REPLICAS...]",
     help="Scale one or multiple replicated services",
 )
-@docker_bool_option(
-    "--detach", "-d", help="Exit immediately instead of waiting for the service to converge"
-)
-@wait_timeout_flag()
+@detach_flag
+@wait_timeout_flag
 @plan_flags
 @click.argument("services", nargs=-1, required=True)
 @click.pass_obj
@@ -404,7 +289,7 @@ def scale_to(replicas: int, refusal: str = _NOT_SCALABLE) -> Change:
     def change(spec: api.ServiceSpec) -> api.ServiceSpec:
         try:
             return with_replicas(spec, replicas)
-        except SpecError as error:
+        except CliError as error:
             raise CliError(refusal.format(spec.annotations.name)) from error
 
     return change

@@ -12,6 +12,8 @@ import shlex
 from collections.abc import Iterable, Mapping
 
 from swarm import api
+from swarm.cli.framework.flags import INT, Value
+from swarm.model.units import parse_bytes, parse_duration
 
 _ULIMITS = frozenset(
     [
@@ -199,3 +201,27 @@ def _is_address(text: str) -> bool:
     except ValueError:
         return False
     return True
+
+
+def parse_positive_duration(text: str) -> int:
+    duration_ns = parse_duration(text)
+    if duration_ns < 0:
+        raise ValueError("duration cannot be negative")
+    return duration_ns
+
+
+def parse_swap(text: str) -> int:
+    """Parse a size in bytes, or -1 for unlimited swap."""
+    return -1 if text == "-1" else parse_bytes(text)
+
+
+def int_between(low: int, high: int) -> Value:
+    """Return a flag type that accepts integers from `low` to `high`, inclusive."""
+
+    def parse(text: str) -> int:
+        number = INT.convert(text, None, None)
+        if not low <= number <= high:
+            raise ValueError(f"must be between {low} and {high}")
+        return number
+
+    return Value("int", parse)

@@ -9,11 +9,11 @@ import pytest
 
 from swarm import api
 from swarm.cli.container.list import RUN_LABEL, _print_pending_reason, _status_text
-from swarm.cli.container.run import _mount, _spec
+from swarm.cli.container.run import _build_spec
 from swarm.cli.container.stop import _RunningTasks
 from swarm.cli.framework.errors import CliError
 from swarm.cli.output.names import natural_key
-from swarm.cli.service.mount_flag import parse_mount, parse_tmpfs
+from swarm.cli.service.mount_flag import parse_mount, parse_tmpfs, parse_volume
 from swarm.cli.service.port_flag import parse_publish
 from swarm.cli.service.values import parse_host, parse_ulimit
 from swarm.client import Client
@@ -36,7 +36,7 @@ FLAGS = {
 
 
 def test_one_task_that_is_not_restarted() -> None:
-    spec = _spec("web:1", ["-c", "true"], FLAGS)
+    spec = _build_spec("web:1", ["-c", "true"], FLAGS)
     container = spec.task.container
     assert spec.annotations.name == "one"
     assert RUN_LABEL in spec.annotations.labels
@@ -66,18 +66,21 @@ def test_one_task_that_is_not_restarted() -> None:
 
 
 def test_volumes_as_docker_run_takes_them() -> None:
-    bind = _mount("/etc:/host:ro")
+    bind = parse_volume("/etc:/host:ro")
     assert (bind.type, bind.source, bind.target, bind.read_only) == (
         api.MOUNT_TYPE_BIND, "/etc", "/host", True,
     )  # fmt: skip
-    assert _mount("./a/../b:/b").source == str(Path.cwd() / "b")
-    assert (_mount("data:/data").type, _mount("/data").source) == (api.MOUNT_TYPE_VOLUME, "")
-    cached = _mount("/a:/b:cached,ro,rslave")
+    assert parse_volume("./a/../b:/b").source == str(Path.cwd() / "b")
+    assert (parse_volume("data:/data").type, parse_volume("/data").source) == (
+        api.MOUNT_TYPE_VOLUME,
+        "",
+    )
+    cached = parse_volume("/a:/b:cached,ro,rslave")
     assert (cached.read_only, cached.bind_propagation) == (True, "rslave")
-    assert _mount("data:/data:nocopy").volume_no_copy
+    assert parse_volume("data:/data:nocopy").volume_no_copy
     for wrong in ("data:data", "data:/data:rslave", "/a:/b:what", "a:/b:ro:x", "relative"):
         with pytest.raises(CliError, match="invalid volume specification"):
-            _mount(wrong)
+            parse_volume(wrong)
 
 
 def test_stop_waits_for_the_last_task_that_runs() -> None:

@@ -1,6 +1,7 @@
 """Tests for turning the flags of `service create` and `service update` into specs."""
 
 import json
+from operator import attrgetter
 from pathlib import Path
 from typing import Any
 
@@ -8,12 +9,13 @@ import click
 import pytest
 
 from swarm import api
+from swarm.cli.framework.errors import CliError
 from swarm.cli.output.ports import display_ports
 from swarm.cli.service.create import create
+from swarm.cli.service.flags import FLAGS
 from swarm.cli.service.mount_flag import parse_mount, parse_tmpfs
 from swarm.cli.service.port_flag import parse_publish
-from swarm.cli.service.spec import SpecError, create_spec
-from swarm.cli.service.spec_update import removals_without_effect, update_spec
+from swarm.cli.service.spec import create_spec, removals_without_effect, update_spec
 from swarm.cli.service.update import update
 from swarm.cli.service.values import (
     effective_capabilities,
@@ -242,7 +244,7 @@ def test_every_flag_reaches_the_spec_that_docker_makes() -> None:
     ],
 )
 def test_words_that_are_none(words: tuple[str, ...], message: str) -> None:
-    with pytest.raises(SpecError) as error:
+    with pytest.raises(CliError) as error:
         created(*words)
     assert str(error.value) == message
 
@@ -264,7 +266,7 @@ def test_generic_resources_are_changed_by_their_kind() -> None:
     )
     found = [(g.kind, g.count) for g in spec.task.resources.reservations.generic]
     assert found == [("gpu", 3)]
-    with pytest.raises(SpecError, match="the service doesn't reserve a generic resource"):
+    with pytest.raises(CliError, match="the service doesn't reserve a generic resource"):
         changed("--generic-resource gpu=1", "--generic-resource-rm", "fpga")
 
 
@@ -304,7 +306,7 @@ def test_update_of_mounts_replaces_by_target() -> None:
         *("--mount-add", "src=c,dst=/a", "--mount-rm", "/b"),
     )
     assert [(mount.source, mount.target) for mount in spec.task.container.mounts] == [("c", "/a")]
-    with pytest.raises(SpecError, match="duplicate mount target"):
+    with pytest.raises(CliError, match="duplicate mount target"):
         changed("", "--mount-add", "src=a,dst=/a", "--mount-add", "src=b,dst=/a")
 
 
@@ -438,7 +440,7 @@ def test_a_health_check_takes_the_place_of_none() -> None:
 
 def test_a_global_service_has_no_replicas() -> None:
     with pytest.raises(
-        SpecError, match="replicas can only be used with replicated or replicated-job mode"
+        CliError, match="replicas can only be used with replicated or replicated-job mode"
     ):
         changed("--mode global", "--replicas", "2")
 
@@ -456,3 +458,15 @@ def test_a_global_service_has_no_replicas() -> None:
 )
 def test_ports_of_a_list(texts: list[str], shown: str) -> None:
     assert display_ports([port for text in texts for port in parse_publish(text)]) == shown
+
+
+def test_every_flag_names_a_field_of_the_spec() -> None:
+    for flag in FLAGS:
+        if flag.field:
+            attrgetter(flag.field)(api.ServiceSpec())
+
+
+def test_unmatched_removal_is_reported_along_with_args() -> None:
+    spec = create_spec(flags_of(create, "demo:1"), "demo:1", ["old"])
+    flags = flags_of(update, "--args", "new", "--env-rm", "A", "web")
+    assert removals_without_effect(spec, flags) == ["--env-rm A"]

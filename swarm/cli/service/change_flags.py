@@ -1,0 +1,62 @@
+"""The flags that preview a change (`--plan`) or wait for it (`--detach`, `--wait-timeout`)."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import click
+
+from swarm.cli.framework.errors import EXIT_USAGE, CliError
+from swarm.cli.framework.flags import (
+    STRING,
+    UINT,
+    Decorator,
+    Value,
+    docker_bool_option,
+    option_group,
+    quiet_option,
+)
+from swarm.cli.service.values import parse_positive_duration
+from swarm.model.units import NS_PER_SECOND
+
+
+def _parse_timeout(text: str) -> int:
+    """Parse a duration. As in Docker Compose, a number without a unit means seconds."""
+    return parse_positive_duration(f"{text}s" if text.isascii() and text.isdigit() else text)
+
+
+WAITING_TIME = Value("duration", _parse_timeout)
+
+detach_flag: Decorator[Any] = docker_bool_option(
+    "--detach", "-d", help="Exit immediately instead of waiting for the service to converge"
+)
+wait_timeout_flag: Decorator[Any] = click.option(
+    "--wait-timeout",
+    type=WAITING_TIME,
+    help="Stop waiting after this time (default 5m in scripts, no limit in a terminal)",
+)
+waiting_flags = option_group(
+    detach_flag, quiet_option("Suppress progress output"), wait_timeout_flag
+)
+plan_flags = option_group(
+    docker_bool_option(
+        "--plan", help="Show what would change, without changing it (exit code 2: changes)"
+    ),
+    click.option(
+        "--check-index", type=UINT, help="Fail if anything changed since --plan printed this index"
+    ),
+    click.option("--format", type=STRING, help='Set the format of --plan ("json")'),
+)
+
+
+def seconds(duration_ns: int | None) -> float | None:
+    """Convert the optional value of --wait-timeout to seconds."""
+    return None if duration_ns is None else duration_ns / NS_PER_SECOND
+
+
+def check_format(plan: bool, format: str | None) -> None:  # noqa: A002 - the flag's name
+    """Raise CliError if --format is given without --plan or isn't "json"."""
+    if format is not None and not plan:
+        raise CliError("--format goes with --plan", EXIT_USAGE)
+    if format not in (None, "json"):
+        raise CliError(f'invalid argument "{format}" for "--format" flag: must be json', EXIT_USAGE)
