@@ -29,17 +29,17 @@ SHOWN: dict[str, tuple[str, ...]] = {
     "cluster: join": ("test_join", "test_a_node_joins_with_the_role_of_its_token_once"),
     "cluster: leave": ("test_leave", "test_a_manager_leaves_by_force_only"),
     "raft: check quorum": ("test_a_leader_without_answers_steps_down_and_another_wins",),
-    "raft: snapshots": ("test_a_snapshot_is_saved_every_so_many_entries_as_the_cluster_says",),
+    "raft: snapshots": ("test_snapshots_follow_the_cluster_interval",),
     "raft: size limits": ("test_a_request_that_is_too_large_is_refused_in_a_line",),
     "raft: followers ask the leader": ("test_a_follower_asks_the_leader_for_as_long_as_is_left",),
     "raft: wedge guard": ("test_a_frozen_leader_and_a_frozen_worker",),
     "raft: ids never come back": (
         "test_who_was_removed_or_is_another_is_told_so",
-        "test_a_manager_that_lost_its_log_stays_out_until_it_has_a_new_id",
+        "test_manager_without_log_needs_new_raft_id",
     ),
     "managers: address change": (
         "test_the_others_find_it_again",
-        "test_a_manager_that_is_lost_is_looked_for_where_it_says_if_it_answers_there",
+        "test_lost_manager_gets_new_address_if_reachable",
     ),
     "managers: promote and demote": (
         "test_promotion_role_first_vote_when_caught_up",
@@ -49,12 +49,10 @@ SHOWN: dict[str, tuple[str, ...]] = {
         "test_the_leader_hands_over_before_it_goes",
     ),
     "managers: lost quorum": (
-        "test_a_manager_that_lost_its_quorum_goes_on_alone_and_others_join_again",
+        "test_force_new_cluster_recovers_from_lost_quorum",
         "test_without_a_quorum_it_says_so_and_tasks_go_on",
     ),
-    "managers: backup and restore": (
-        "test_a_backup_is_restored_as_a_new_cluster_and_old_nodes_come_back",
-    ),
+    "managers: backup and restore": ("test_restore_creates_cluster_that_old_nodes_rejoin",),
     "managers: encrypted at rest": (
         "test_what_is_sealed_opens",
         "test_another_key_is_told_from_damage",
@@ -112,18 +110,18 @@ SHOWN: dict[str, tuple[str, ...]] = {
     "tasks: removed once the agent confirms": ("test_removed_tasks_go_once_their_agent_confirms",),
     "tasks: history": (
         "test_five_tasks_are_kept_per_slot_the_live_one_included",
-        "test_a_lower_limit_works_at_once_and_a_negative_one_keeps_all",
+        "test_lower_limit_applies_now_and_negative_keeps_all",
         "test_attempts_that_are_counted_are_kept",
     ),
     # Services
-    "services: replicated": ("test_a_new_service_gets_its_tasks_made_and_placed_in_one_proposal",),
+    "services: replicated": ("test_tasks_are_created_and_placed_in_one_proposal",),
     "services: global": ("test_every_node_gets_a_task_and_so_does_one_that_joins",),
     "services: replicated job": (
         "test_so_many_at_a_time_until_all_are_complete",
         "test_an_update_runs_the_job_anew",
         "test_what_is_complete_is_not_run_again_under_restart_any",
     ),
-    "services: global job": ("test_a_global_job_runs_once_on_every_node_and_on_those_that_come",),
+    "services: global job": ("test_global_job_runs_once_on_current_and_new_nodes",),
     "services: mode and name stay": ("test_what_an_update_can_not_change",),
     "services: restart": (
         "test_the_condition_decides",
@@ -178,7 +176,7 @@ SHOWN: dict[str, tuple[str, ...]] = {
         "test_every_field_of_a_container_spec_reaches_the_container",
     ),
     "services: generic resources": (
-        "test_named_generic_resources_are_given_one_by_one_and_taken_back",
+        "test_named_generic_resources_are_assigned_and_released",
         "test_what_a_node_has",
         "test_a_service_reserves_a_count",
         "test_a_task_is_told_its_generic_resources",
@@ -189,7 +187,7 @@ SHOWN: dict[str, tuple[str, ...]] = {
     ),
     "services: stop signal and grace": (
         "test_stop_with_a_signal_and_kill",
-        "test_the_grace_period_is_ten_seconds_unless_set_even_to_nothing",
+        "test_grace_period_defaults_to_ten_seconds_only_if_unset",
     ),
     "services: caps, ulimits, sysctls, user, group, read-only, init, oom": (
         "test_every_field_of_a_container_spec_reaches_the_container",
@@ -229,9 +227,7 @@ SHOWN: dict[str, tuple[str, ...]] = {
         "test_a_task_that_makes_room_but_is_not_stopped_after_all",
     ),
     "scheduler: rank": ("test_fewer_tasks_in_all_decide_between_equals",),
-    "scheduler: failing nodes last": (
-        "test_a_node_where_the_revision_keeps_failing_goes_last_for_five_minutes",
-    ),
+    "scheduler: failing nodes last": ("test_failing_node_ranks_last_for_five_minutes",),
     "scheduler: platforms": ("test_platforms",),
     "scheduler: host ports": ("test_a_host_port_is_waited_for_node_by_node",),
     # Ports, secrets, configs, stacks

@@ -172,7 +172,7 @@ async def test_socket_watch_ends_when_node_stops_managing(
     manager: OneManager,
 ) -> None:
     context = SimpleNamespace(time_remaining=lambda: None)
-    on_socket = ControlOnSocket(cast("Node", SimpleNamespace(manager_role=manager.role)))
+    on_socket = ControlOnSocket(cast("Node", SimpleNamespace(manager_server=manager.role)))
     news = on_socket.Watch(api.WatchRequest(tables=[api.TABLE_SERVICE]), context)
     assert (await anext(news)).current
     waiting = asyncio.ensure_future(anext(news))

@@ -30,13 +30,17 @@ class Patch(importlib.abc.MetaPathFinder):
         from swarm.manager.core.orchestrator import slot as slots, update_status
         from swarm.manager.core.scheduler.scheduler import Scheduler
         plant(Scheduler, "_assign", lambda _, draft, task, *rest: task.service_name)
-        plant(update_status, "begin", lambda work, service, slots: service.name)
-        plant(slot, "follow_ended", lambda work, service, key, old: service.name)
+        plant(update_status, "start_update", lambda work, service, slots: service.name)
+        plant(slots, "restart_task", lambda work, service, key, old: service.name)
         return None
 
 sys.meta_path.insert(0, Patch())
 """
-BAD = {"scheduler": "bad-assign", "updater": "bad-begin", "restart policy": "bad-follow_ended"}
+BAD = {
+    "scheduler": "bad-assign",
+    "updater": "bad-start_update",
+    "restart policy": "bad-restart_task",
+}
 OTHERS = [f"web{number}" for number in range(20)]
 
 
