@@ -12,7 +12,7 @@ from swarm.cli.framework.command import DockerGroup
 from swarm.cli.framework.session import Session
 from swarm.cli.service.plan import waiting_lines
 from swarm.client import Client, SwarmError
-from swarm.model.docker.words import AVAILABILITY, NODE_STATE, TASK_STATE
+from swarm.model.docker.enum_names import AVAILABILITY, NODE_STATE, TASK_STATE
 from swarm.model.units import (
     NS_PER_SECOND,
     bytes_size,

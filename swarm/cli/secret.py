@@ -12,7 +12,7 @@ from swarm.cli.framework.command import DockerGroup
 from swarm.cli.output.pretty import secret_text
 from swarm.cli.output.tables import Column
 from swarm.client import Client
-from swarm.model.docker.file import secret_to_json
+from swarm.model.docker.secrets_configs import secret_to_json
 
 _COLUMNS = (
     Column("ID", "ID"),

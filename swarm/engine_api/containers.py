@@ -12,10 +12,10 @@ from swarm.cli.container.stop import grace_of, send_signal
 from swarm.cli.output.names import display_image, hostnames, matches_name, passes_filters
 from swarm.client import Client, NotFoundError
 from swarm.engine_api.asked import Filters, Request, Response, Route
-from swarm.model.docker.engine import engine_json
+from swarm.model.docker.container import engine_json
+from swarm.model.docker.enum_names import PROTOCOL
 from swarm.model.docker.json_values import Json, map_to_json, rfc3339_nano
 from swarm.model.docker.task import host_ports
-from swarm.model.docker.words import PROTOCOL
 from swarm.model.units import NS_PER_SECOND, human_duration
 
 _NEVER = "0001-01-01T00:00:00Z"

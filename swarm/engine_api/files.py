@@ -10,15 +10,16 @@ from swarm.cli.config import CONFIG
 from swarm.cli.file_commands import FILTERS, FileNoun, matches_filters
 from swarm.cli.secret import SECRET
 from swarm.engine_api.asked import Request, Response, Route
-from swarm.model.docker.file import config_spec_from_json, secret_spec_from_json
+from swarm.model.docker import codec
 from swarm.model.docker.json_values import Json
+from swarm.model.docker.secrets_configs import config_spec_from_json, secret_spec_from_json
 
 
 def _update_secret(asked: Request) -> None:
     asked.client.secrets.update(
         SECRET.get(asked.client, asked.path["id"]).id,
         asked.get_int("version"),
-        secret_spec_from_json(asked.body),
+        codec.from_json(api.SecretSpec, asked.body),
     )
 
 
@@ -26,7 +27,7 @@ def _update_config(asked: Request) -> None:
     asked.client.configs.update(
         CONFIG.get(asked.client, asked.path["id"]).id,
         asked.get_int("version"),
-        config_spec_from_json(asked.body),
+        codec.from_json(api.ConfigSpec, asked.body),
     )
 
 

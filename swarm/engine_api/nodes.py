@@ -7,9 +7,10 @@ from typing import Any
 from swarm import api
 from swarm.cli.node.group import FILTERS, matches_filters, root_certificate
 from swarm.engine_api.asked import Request, Route
-from swarm.model.docker.node import node_spec_from_json, node_to_json
-from swarm.model.docker.tls import tls_info_to_json
-from swarm.model.docker.unsaid import preserve_node_fields
+from swarm.model.docker import codec
+from swarm.model.docker.cluster import tls_info_to_json
+from swarm.model.docker.node import node_to_json
+from swarm.model.docker.preserve_fields import preserve_node_fields
 
 
 def _list_nodes(asked: Request) -> list[Any]:
@@ -26,7 +27,7 @@ def _inspect_node(asked: Request) -> Any:
 
 def _update_node(asked: Request) -> None:
     node = asked.client.nodes.get(asked.path["id"]).node
-    spec = node_spec_from_json(asked.body)
+    spec = codec.from_json(api.NodeSpec, asked.body)
     preserve_node_fields(spec, node.spec)
     request = api.UpdateNodeRequest(
         node_id=node.id,

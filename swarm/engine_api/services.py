@@ -8,8 +8,8 @@ from swarm.cli.service.list import FILTERS, matches_filters
 from swarm.engine_api.asked import Request, Response, Route
 from swarm.engine_api.networks import has_networks, without_networks
 from swarm.model.docker.json_values import ApiError, Json
+from swarm.model.docker.preserve_fields import preserve_service_fields
 from swarm.model.docker.service import service_spec_from_json, service_to_json
-from swarm.model.docker.unsaid import preserve_service_fields
 
 _LOGIN = "X-Registry-Auth"
 

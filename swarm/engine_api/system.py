@@ -5,13 +5,14 @@ from __future__ import annotations
 import platform
 from typing import Any
 
+from swarm import api
 from swarm.cli.cluster.system import program_version, system_info
 from swarm.client import NotFoundError
 from swarm.engine_api.asked import Request, Route, UnsupportedError
-from swarm.model.docker.cluster import cluster_spec_from_json, cluster_to_json
+from swarm.model.docker import codec
+from swarm.model.docker.cluster import cluster_to_json, tls_info_to_json
 from swarm.model.docker.json_values import Json
-from swarm.model.docker.tls import tls_info_to_json
-from swarm.model.docker.unsaid import preserve_cluster_fields
+from swarm.model.docker.preserve_fields import preserve_cluster_fields
 
 # These are the API versions of Docker 25, which both older and newer clients accept.
 API_VERSION, MIN_API_VERSION = "1.44", "1.24"
@@ -81,7 +82,9 @@ def _inspect_swarm(asked: Request) -> Json:
 def _update_swarm(asked: Request) -> None:
     client, version = asked.client, asked.get_int("version")
     current = client.cluster.get()
-    spec = cluster_spec_from_json(preserve_cluster_fields(asked.body, current.cluster.spec))
+    spec = codec.from_json(
+        api.ClusterSpec, preserve_cluster_fields(asked.body, current.cluster.spec)
+    )
     worker, manager = asked.get_bool("rotateWorkerToken"), asked.get_bool("rotateManagerToken")
     if worker or manager:
         client.cluster.join_tokens(rotate_worker=worker, rotate_manager=manager)

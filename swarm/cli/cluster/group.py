@@ -15,8 +15,8 @@ from swarm.cli.framework.flags import DURATION, INT, STRING, UINT, Value, docker
 from swarm.cli.framework.session import Session
 from swarm.client import Client
 from swarm.client.connection import retry_on_conflict
+from swarm.model.docker.enum_names import AVAILABILITY
 from swarm.model.docker.json_values import ApiError
-from swarm.model.docker.words import AVAILABILITY
 from swarm.model.units import NS_PER_SECOND
 
 _HEARTBEAT_NS = NS_PER_SECOND

@@ -16,7 +16,7 @@ from swarm.cli.framework.flags import inspect_format_option
 from swarm.cli.framework.session import Session
 from swarm.cli.output.inspect import print_inspect
 from swarm.client import SwarmError
-from swarm.model.docker.omitted import ZERO_VALUES
+from swarm.model.docker.template_types import ZERO_VALUES
 from swarm.model.units import NANO_CPUS, NS_PER_SECOND, bytes_size, format_duration, human_duration
 
 if TYPE_CHECKING:
@@ -99,8 +99,7 @@ def _with_cluster(
 
     If the managers don't answer, set the "Error" field and return None for the machine.
     """
-    from swarm.model.docker.cluster import info_to_json
-    from swarm.model.docker.tls import tls_info_to_json
+    from swarm.model.docker.cluster import info_to_json, tls_info_to_json
 
     try:
         cluster = client.cluster.get(deadline_s=_TIMEOUT_S)

@@ -11,7 +11,7 @@ from swarm.cli.framework.errors import CliError
 from swarm.cli.framework.flags import STRING, docker_bool_option
 from swarm.cli.image.group import pull_image
 from swarm.client import SwarmError
-from swarm.model.docker.engine import published_ports
+from swarm.model.docker.container import published_ports
 
 if TYPE_CHECKING:
     from swarm.cli.compose.group import ComposeOptions

@@ -28,8 +28,8 @@ from swarm.cli.output.names import display_image, hostnames, matches_name, passe
 from swarm.cli.output.tables import Column, print_list
 from swarm.cli.service.update import change_service, scale_to
 from swarm.client import Client, NotFoundError, SwarmError
+from swarm.model.docker.enum_names import PROTOCOL
 from swarm.model.docker.json_values import map_to_json
-from swarm.model.docker.words import PROTOCOL
 from swarm.model.units import NS_PER_SECOND, ellipsis, human_duration, quote, truncate_id
 
 RUN_LABEL = "swarm.run"

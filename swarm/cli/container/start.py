@@ -17,7 +17,7 @@ from swarm.cli.framework.errors import CliError, act_on_each
 from swarm.cli.framework.session import Session
 from swarm.cli.service.update import change_service
 from swarm.client import Client, SwarmError
-from swarm.model.docker.engine import published_ports
+from swarm.model.docker.container import published_ports
 
 
 @click.command(

@@ -15,11 +15,12 @@ from swarm.cli.framework.session import Session
 from swarm.cli.node.group import node_json
 from swarm.cli.output.inspect import print_inspect
 from swarm.client import AmbiguousError, Client, NotFoundError
-from swarm.model.docker.engine import engine_json
-from swarm.model.docker.file import config_to_json, secret_to_json
+from swarm.model.docker import codec
+from swarm.model.docker.container import engine_json
 from swarm.model.docker.image import image_to_json
 from swarm.model.docker.json_values import Json
-from swarm.model.docker.service import service_to_json, task_spec_to_json
+from swarm.model.docker.secrets_configs import config_to_json, secret_to_json
+from swarm.model.docker.service import service_to_json
 from swarm.model.docker.task import task_to_json
 from swarm.model.reference import InvalidReference, parse
 
@@ -116,7 +117,7 @@ def _container_json(client: Client, reference: str) -> Json:
     if task is None:
         return {
             "ID": view.service.id,
-            "Spec": task_spec_to_json(view.spec.task),
+            "Spec": codec.to_json(view.spec.task),
             "ServiceID": view.service.id,
         } | shown
     status = task.task.status

@@ -28,10 +28,10 @@ from swarm.cli.output.pretty import node_text
 from swarm.cli.output.tables import Column, print_list
 from swarm.cli.service.tasks import list_tasks, task_flags
 from swarm.client import Client, SwarmError
+from swarm.model.docker.cluster import tls_info_to_json
+from swarm.model.docker.enum_names import AVAILABILITY, NODE_ROLE, NODE_STATE, REACHABILITY
 from swarm.model.docker.json_values import Json
 from swarm.model.docker.node import node_to_json
-from swarm.model.docker.tls import tls_info_to_json
-from swarm.model.docker.words import AVAILABILITY, NODE_ROLE, NODE_STATE, REACHABILITY
 
 FILTERS = ("id", "label", "membership", "name", "node.label", "role")
 _TABLE = (

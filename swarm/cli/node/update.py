@@ -17,8 +17,8 @@ from swarm.cli.service.plan import show_plan
 from swarm.cli.service.values import to_map
 from swarm.client import Client
 from swarm.client.connection import retry_on_conflict
+from swarm.model.docker.enum_names import AVAILABILITY, NODE_ROLE
 from swarm.model.docker.json_values import ApiError
-from swarm.model.docker.words import AVAILABILITY, NODE_ROLE
 
 drain_flags = option_group(
     click.option(

@@ -7,8 +7,7 @@ from collections.abc import Mapping, Sequence
 
 from swarm.cli.framework.errors import EXIT_TEMPLATE, CliError
 from swarm.gotemplate import Template, TemplateError, to_json
-from swarm.model.docker.omitted import ZERO_VALUES
-from swarm.model.docker.typed import with_go_types
+from swarm.model.docker.template_types import ZERO_VALUES, with_go_types
 
 _JSON = "json"
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from swarm import api
-from swarm.model.docker.words import PROTOCOL
+from swarm.model.docker.enum_names import PROTOCOL
 
 
 def display_ports(ports: Iterable[api.PortConfig]) -> str:

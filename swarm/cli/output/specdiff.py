@@ -8,21 +8,12 @@ from dataclasses import dataclass
 from typing import Any, cast
 
 from swarm.model.docker.json_values import Json
+from swarm.model.docker.template_types import DURATION_KEYS
 from swarm.model.units import bytes_size, format_cpus, format_duration
 
 _ABSENT = object()
-_DURATIONS = (
-    "Delay",
-    "Interval",
-    "Monitor",
-    "StartInterval",
-    "StartPeriod",
-    "StopGracePeriod",
-    "Timeout",
-    "Window",
-)
 _FORMATTERS: Mapping[str, Callable[[int], str]] = {
-    **dict.fromkeys(_DURATIONS, format_duration),
+    **dict.fromkeys(DURATION_KEYS, format_duration),
     "MemoryBytes": bytes_size,
     "NanoCPUs": format_cpus,
 }

@@ -33,8 +33,13 @@ from swarm.cli.service.file_flag import parse_config, parse_secret
 from swarm.cli.service.mount_flag import parse_mount, parse_tmpfs, parse_volume
 from swarm.cli.service.port_flag import parse_publish
 from swarm.model import defaults
+from swarm.model.docker.enum_names import (
+    ENDPOINT_MODE,
+    FAILURE_ACTION,
+    RESTART_CONDITION,
+    UPDATE_ORDER,
+)
 from swarm.model.docker.restart import parse_restart
-from swarm.model.docker.words import ENDPOINT_MODE, FAILURE_ACTION, RESTART_CONDITION, UPDATE_ORDER
 from swarm.model.generic_resources import parse_reservation
 from swarm.model.units import NS_PER_SECOND, format_duration
 

@@ -12,8 +12,8 @@ from swarm import api
 from swarm.cli.framework.errors import EXIT_USAGE, CliError
 from swarm.cli.framework.flags import parse_bool
 from swarm.cli.service.values import comma_separated
+from swarm.model.docker.enum_names import MOUNT_TYPE
 from swarm.model.docker.json_values import ApiError
-from swarm.model.docker.words import MOUNT_TYPE
 from swarm.model.units import parse_bytes
 
 _UNSUPPORTED_KEYS = (

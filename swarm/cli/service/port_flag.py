@@ -9,8 +9,8 @@ import re
 
 from swarm import api
 from swarm.cli.service.values import comma_separated
+from swarm.model.docker.enum_names import PROTOCOL, PUBLISH_MODE
 from swarm.model.docker.json_values import ApiError
-from swarm.model.docker.words import PROTOCOL, PUBLISH_MODE
 
 _PORT_MAX = 65_535
 _LONG_SYNTAX = re.compile(r"\w+=\w+(,\w+=\w+)*")

@@ -16,8 +16,8 @@ from swarm.cli.framework.errors import CliError
 from swarm.cli.service.flags import CREATE, FLAGS, UPDATE, Flag, ListFlag
 from swarm.cli.service.values import effective_capabilities, to_map, updated_capabilities
 from swarm.model import defaults
+from swarm.model.docker.enum_names import PROTOCOL
 from swarm.model.docker.json_values import ApiError
-from swarm.model.docker.words import PROTOCOL
 
 Flags = Mapping[str, Any]
 

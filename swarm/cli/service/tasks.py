@@ -20,8 +20,8 @@ from swarm.cli.framework.flags import (
 from swarm.cli.output.names import display_image, has_label, hostnames, natural_key
 from swarm.cli.output.tables import Column, print_list
 from swarm.client import Client
+from swarm.model.docker.enum_names import PROTOCOL, TASK_STATE
 from swarm.model.docker.task import desired_state, error_of, host_ports
-from swarm.model.docker.words import PROTOCOL, TASK_STATE
 from swarm.model.units import ellipsis, human_duration, truncate_id
 
 task_flags = option_group(

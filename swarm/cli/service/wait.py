@@ -24,7 +24,7 @@ from swarm.cli.framework.errors import CliError
 from swarm.cli.output.progress import ServiceProgress, ServiceView, SlotView
 from swarm.client import Client, NotFoundError, SwarmError
 from swarm.manager.core.orchestrator.restart import furthest_per_slot, should_restart
-from swarm.model.docker.words import TASK_STATE
+from swarm.model.docker.enum_names import TASK_STATE
 from swarm.model.modes import desired_tasks, is_job
 from swarm.model.units import NS_PER_SECOND, format_duration, truncate_id
 

@@ -1,22 +1,17 @@
-"""The cluster: Swarm, its spec, and Info's part about it."""
+"""The cluster, its root certificate and `docker info` in Docker's JSON."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
 
 from swarm import api
+from swarm.model.docker.codec import to_json
+from swarm.model.docker.enum_names import LOCAL_NODE_STATE
 from swarm.model.docker.json_values import (
     Json,
-    get_bool,
-    get_int,
-    get_map,
-    get_object,
-    get_text,
-    map_to_json,
     meta_to_json,
-    reject_keys,
+    to_base64,
 )
-from swarm.model.docker.words import LOCAL_NODE_STATE
 
 
 def cluster_to_json(cluster: api.Cluster, tls_info: Json | None = None) -> Json:
@@ -30,41 +25,9 @@ def cluster_to_json(cluster: api.Cluster, tls_info: Json | None = None) -> Json:
 
 
 def cluster_spec_to_json(spec: api.ClusterSpec) -> Json:
-    return {
-        "Name": spec.annotations.name,
-        "Labels": map_to_json(spec.annotations.labels),
-        "Orchestration": {"TaskHistoryRetentionLimit": spec.task_history_limit},
-        "Raft": {
-            "SnapshotInterval": spec.snapshot_interval,
-            "KeepOldSnapshots": spec.max_snapshots,
-        },
-        "Dispatcher": {"HeartbeatPeriod": spec.heartbeat_period_ns},
-        "CAConfig": {"NodeCertExpiry": spec.certificate_expiry_ns},
-        "TaskDefaults": {},
-        "EncryptionConfig": {"AutoLockManagers": spec.auto_lock},
-    }
-
-
-def cluster_spec_from_json(source: Json) -> api.ClusterSpec:
-    """Raises ApiError."""
-    orchestration = get_object(source, "Orchestration") or {}
-    raft = get_object(source, "Raft") or {}
-    dispatcher = get_object(source, "Dispatcher") or {}
-    ca = get_object(source, "CAConfig") or {}
-    reject_keys(ca, ("ExternalCAs", "SigningCACert", "SigningCAKey", "ForceRotate"))
-    reject_keys(get_object(source, "TaskDefaults") or {}, ("LogDriver",))
-    encryption = get_object(source, "EncryptionConfig") or {}
-    return api.ClusterSpec(
-        annotations=api.Annotations(
-            name=get_text(source, "Name"), labels=get_map(source, "Labels")
-        ),
-        task_history_limit=get_int(orchestration, "TaskHistoryRetentionLimit", low=-(2**63)),
-        heartbeat_period_ns=get_int(dispatcher, "HeartbeatPeriod"),
-        certificate_expiry_ns=get_int(ca, "NodeCertExpiry"),
-        snapshot_interval=get_int(raft, "SnapshotInterval"),
-        max_snapshots=get_int(raft, "KeepOldSnapshots"),
-        auto_lock=get_bool(encryption, "AutoLockManagers"),
-    )
+    shown = to_json(spec)
+    encryption = shown.pop("EncryptionConfig")
+    return shown | {"TaskDefaults": {}, "EncryptionConfig": encryption}
 
 
 def info_to_json(
@@ -92,3 +55,23 @@ def info_to_json(
         shown |= {"Nodes": view.nodes, "Managers": view.managers}
         shown["Cluster"] = cluster_to_json(view.cluster, tls_info)
     return shown
+
+
+def tls_info_to_json(root_pem: bytes) -> Json:
+    """Return Docker's TLSInfo for a root certificate, or {} if there is none.
+
+    Raise ValueError if `root_pem` is not a certificate.
+    """
+    if not root_pem:
+        return {}
+    # The cryptography package is slow to import, and most commands don't need it.
+    from cryptography import x509
+    from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
+
+    root = x509.load_pem_x509_certificate(root_pem)
+    key = root.public_key().public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)
+    return {
+        "TrustRoot": root_pem.decode(),
+        "CertIssuerSubject": to_base64(root.subject.public_bytes()),
+        "CertIssuerPublicKey": to_base64(key),
+    }

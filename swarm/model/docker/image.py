@@ -1,4 +1,4 @@
-"""Images as Docker Engine's `GET /images/{name}/json` gives them."""
+"""Images in Docker's JSON."""
 
 from __future__ import annotations
 

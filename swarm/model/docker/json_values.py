@@ -6,16 +6,16 @@ empty value.
 
 from __future__ import annotations
 
+import base64
 import struct
 from collections.abc import Mapping
 from datetime import UTC, datetime
 from typing import Any, cast
 
 from swarm import api
+from swarm.model.units import NS_PER_SECOND
 
 Json = dict[str, Any]
-
-_NS_PER_SECOND = 1_000_000_000
 
 
 class ApiError(ValueError):
@@ -24,7 +24,7 @@ class ApiError(ValueError):
 
 def rfc3339_nano(unix_ns: int) -> str:
     """Format a time like Go's RFC3339Nano, in UTC and without trailing zeros."""
-    seconds, ns = divmod(unix_ns, _NS_PER_SECOND)
+    seconds, ns = divmod(unix_ns, NS_PER_SECOND)
     text = datetime.fromtimestamp(seconds, UTC).strftime("%Y-%m-%dT%H:%M:%S")
     fraction = f".{ns:09d}".rstrip("0") if ns else ""
     return f"{text}{fraction}Z"
@@ -32,13 +32,7 @@ def rfc3339_nano(unix_ns: int) -> str:
 
 def without_empty(fields: Mapping[str, Any]) -> Json:
     """Drop None and zero values like Go's `omitempty`, but keep empty objects."""
-    return {key: value for key, value in fields.items() if _is_kept(value)}
-
-
-def _is_kept(value: object) -> bool:
-    if isinstance(value, dict):
-        return True
-    return bool(value)
+    return {key: value for key, value in fields.items() if value or value == {}}
 
 
 def map_to_json(texts: Mapping[str, str]) -> dict[str, str]:
@@ -63,44 +57,65 @@ def float32(value: float) -> float | int:
     return value
 
 
-def get_object(source: Mapping[str, Any], key: str) -> Json | None:
-    """Return the object at `key`, or None if it is missing or null."""
-    value = source.get(key)
-    if value is None:
-        return None
-    if not isinstance(value, dict):
-        raise ApiError(f"{key} must be an object")
-    return cast("Json", value)
+def to_base64(data: bytes) -> str:
+    return base64.b64encode(data).decode()
 
 
-def get_text(source: Mapping[str, Any], key: str) -> str:
-    value = source.get(key)
-    if value is None:
-        return ""
-    if not isinstance(value, str):
-        raise ApiError(f"{key} must be a string")
+def match_key(source: Mapping[str, Any], key: str) -> str:
+    """Return the spelling of `key` that `source` uses, since Go reads keys in any case."""
+    if key in source:
+        return key
+    return next((other for other in source if other.lower() == key.lower()), key)
+
+
+def get_value(source: Mapping[str, Any], key: str) -> Any:
+    return source.get(match_key(source, key))
+
+
+def _get_typed(source: Mapping[str, Any], key: str, expected: str, *types: type) -> Any:
+    value = get_value(source, key)
+    if value is not None and type(value) not in types:
+        raise ApiError(f"{key} must be {expected}")
     return value
 
 
-def get_int(source: Mapping[str, Any], key: str, low: int = 0) -> int:
-    """Return the integer at `key`. Raise ApiError if it is below `low` or too large."""
-    value = source.get(key)
-    if value is None:
-        return 0
-    if isinstance(value, bool) or not isinstance(value, int):
-        raise ApiError(f"{key} must be a whole number")
-    if not low <= value < 2**63:
+def get_object(source: Mapping[str, Any], key: str) -> Json | None:
+    """Return the object at `key`, or None if it is missing or null."""
+    return _get_typed(source, key, "an object", dict)
+
+
+def get_text(source: Mapping[str, Any], key: str) -> str:
+    return _get_typed(source, key, "a string", str) or ""
+
+
+def get_bytes(source: Mapping[str, Any], key: str) -> bytes:
+    try:
+        return base64.b64decode(get_text(source, key), validate=True)
+    except ValueError:
+        raise ApiError(f"{key} must be base64") from None
+
+
+def get_int(source: Mapping[str, Any], key: str, low: int = 0, bits: int = 63) -> int:
+    value = _get_typed(source, key, "a whole number", int) or 0
+    if not low <= value < 2**bits:
         raise ApiError(f"{key} is out of range: {value}")
     return value
 
 
+def get_quoted_int(source: Mapping[str, Any], key: str) -> int:
+    """Return an unsigned 32-bit integer that is written as a string, such as a UID."""
+    text = get_text(source, key) or "0"
+    if not (text.isascii() and text.isdigit()) or int(text[:11]) >= 2**32:
+        raise ApiError(f"{key} must be a number in text")
+    return int(text)
+
+
+def get_float(source: Mapping[str, Any], key: str) -> float:
+    return _get_typed(source, key, "a number", int, float) or 0
+
+
 def get_bool(source: Mapping[str, Any], key: str) -> bool:
-    value = source.get(key)
-    if value is None:
-        return False
-    if not isinstance(value, bool):
-        raise ApiError(f"{key} must be true or false")
-    return value
+    return _get_typed(source, key, "true or false", bool) or False
 
 
 def get_texts(source: Mapping[str, Any], key: str) -> list[str]:
@@ -111,12 +126,7 @@ def get_texts(source: Mapping[str, Any], key: str) -> list[str]:
 
 
 def get_list(source: Mapping[str, Any], key: str) -> list[Any]:
-    value = source.get(key)
-    if value is None:
-        return []
-    if not isinstance(value, list):
-        raise ApiError(f"{key} must be a list")
-    return cast("list[Any]", value)
+    return _get_typed(source, key, "a list", list) or []
 
 
 def get_objects(source: Mapping[str, Any], key: str) -> list[Json]:
@@ -136,5 +146,7 @@ def get_map(source: Mapping[str, Any], key: str) -> dict[str, str]:
 def reject_keys(source: Mapping[str, Any], keys: tuple[str, ...]) -> None:
     """Raise ApiError if any of these unsupported fields is set."""
     for key in keys:
-        if source.get(key):
+        value = get_value(source, key)
+        # Clients also send objects in which every field is empty.
+        if any(cast("Json", value).values()) if isinstance(value, dict) else value:
             raise ApiError(f"{key} is not supported yet")

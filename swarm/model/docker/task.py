@@ -1,23 +1,19 @@
-"""Task."""
+"""Tasks in Docker's JSON."""
 
 from __future__ import annotations
 
 from swarm import api
+from swarm.model.docker.codec import generic_to_json, to_json
+from swarm.model.docker.enum_names import TASK_STATE
 from swarm.model.docker.json_values import Json, meta_to_json, rfc3339_nano, without_empty
-from swarm.model.docker.service import (
-    generic_to_json,
-    job_iteration,
-    ports_to_json,
-    task_spec_to_json,
-)
-from swarm.model.docker.words import TASK_STATE
+from swarm.model.docker.service import job_iteration, ports_to_json
 from swarm.model.modes import is_job
 
 
 def task_to_json(view: api.TaskView) -> Json:
     task = view.task
     shown: Json = {"ID": task.id} | meta_to_json(task.meta) | {"Labels": {}}
-    shown["Spec"] = task_spec_to_json(view.spec.task)
+    shown["Spec"] = to_json(view.spec.task)
     shown |= without_empty(
         {"ServiceID": task.service_id, "Slot": task.slot, "NodeID": task.node_id}
     )

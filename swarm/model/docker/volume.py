@@ -1,4 +1,4 @@
-"""Volume: Docker's, with the node that it is on."""
+"""Volumes in Docker's JSON, extended with the node that holds each one."""
 
 from __future__ import annotations
 

@@ -6,15 +6,12 @@ from swarm import api
 from swarm.cli.output.pretty import config_text, secret_text
 from swarm.cli.service.file_flag import parse_config, parse_secret
 from swarm.gotemplate import Template
-from swarm.model.docker.file import (
-    config_reference_from_json,
-    config_reference_to_json,
+from swarm.model.docker import codec
+from swarm.model.docker.secrets_configs import (
     config_to_json,
-    secret_reference_from_json,
-    secret_reference_to_json,
     secret_to_json,
 )
-from swarm.model.docker.typed import with_go_types
+from swarm.model.docker.template_types import with_go_types
 
 
 def test_short_form() -> None:
@@ -52,15 +49,15 @@ def test_bad_flags(text: str, error: str) -> None:
 def test_references_as_docker_writes_them() -> None:
     secret = parse_secret("source=key,target=k,uid=5,mode=0400")
     secret.secret_id = "id1"
-    shown = secret_reference_to_json(secret)
+    shown = codec.to_json(secret)
     assert shown == {
         "File": {"Name": "k", "UID": "5", "GID": "0", "Mode": 256},
         "SecretID": "id1",
         "SecretName": "key",
     }
-    assert secret_reference_from_json(shown) == secret
+    assert codec.from_json(api.SecretReference, shown) == secret
     config = parse_config("conf")
-    assert config_reference_from_json(config_reference_to_json(config)) == config
+    assert codec.from_json(api.ConfigReference, codec.to_json(config)) == config
 
 
 def test_objects_as_docker_shows_them() -> None:

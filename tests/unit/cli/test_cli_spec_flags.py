@@ -227,7 +227,7 @@ def test_every_flag_reaches_the_spec_that_docker_makes() -> None:
         --cap-drop ALL --sysctl net.x=1 --ulimit nofile=10:20 --log-driver json-file
         --log-opt max-size=1m --endpoint-mode vip
     """
-    captured = Path(__file__).parents[1] / "dockerapi" / "engine" / "service_full.json"
+    captured = Path(__file__).parents[1] / "model" / "docker" / "engine" / "service_full.json"
     expected = json.loads(captured.read_text())["Spec"]
     assert created(*words.split(), "--entrypoint", "sh -c") == expected
 

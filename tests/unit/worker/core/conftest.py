@@ -102,8 +102,8 @@ class World:
         self.open_ports.clear()
         self.manager.session = None
 
-    def give(self, *events: events.Event) -> None:
-        for event in events:
+    def give(self, *batch: events.Event) -> None:
+        for event in batch:
             for effect in self.core.handle(event, self.now, self.now_ns):
                 self._take(effect)
 

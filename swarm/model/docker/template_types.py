@@ -12,14 +12,19 @@ from collections.abc import Mapping
 from types import MappingProxyType
 from typing import Any, cast
 
+from google.protobuf.descriptor import FieldDescriptor
+
 from swarm.gotemplate.values import Stringer, TextMap
+from swarm.model.docker.codec import is_map, walk_fields
 from swarm.model.docker.time_layout import format_time, unix_seconds
 from swarm.model.units import NS_PER_SECOND, format_duration
 
-_DURATIONS = (
-    "Delay", "HeartbeatPeriod", "Interval", "Monitor", "NodeCertExpiry", "StartInterval",
-    "StartPeriod", "StopGracePeriod", "Timeout", "Window",
-)  # fmt: skip
+_SPEC_FIELDS = [
+    (field.key.rpartition(".")[2], field)
+    for message_name in ("ServiceSpec", "ClusterSpec")
+    for field in walk_fields(message_name)
+]
+DURATION_KEYS = frozenset(key for key, field in _SPEC_FIELDS if field.options.name.endswith("_ns"))
 _TIMES = ("CompletedAt", "CreatedAt", "LastExecution", "StartedAt", "Timestamp", "UpdatedAt")
 # These fields hold bytes, which JSON encodes in base64.
 _BYTES = ("Data",)
@@ -60,10 +65,46 @@ def with_go_types(value: object, name: str = "") -> object:
         return {key: with_go_types(item, key) for key, item in fields.items()}
     if isinstance(value, list):
         return [with_go_types(item) for item in cast("list[object]", value)]
-    if isinstance(value, int) and name in _DURATIONS:
+    if isinstance(value, int) and name in DURATION_KEYS:
         return Duration(value)
     if isinstance(value, str) and name in _TIMES:
         return Time(value)
     if isinstance(value, str) and name in _BYTES:
         return base64.b64decode(value)
     return value
+
+
+def _zero_value(field: FieldDescriptor) -> object:
+    if field.is_repeated:
+        return TextMap() if is_map(field) else list[object]()
+    if field.has_presence:
+        return None
+    return Duration(0) if field.name.endswith("_ns") else field.default_value
+
+
+# Maps a JSON key to the value that templates see if the key is missing. Spec fields are derived
+# from their descriptors. The keys listed by hand belong to other objects or differ in Go.
+ZERO_VALUES: Mapping[str, object] = {
+    **{key: _zero_value(field.descriptor) for key, field in _SPEC_FIELDS if not field.always},
+    **dict.fromkeys((
+        "BindOptions", "Cluster", "CompletedAt", "ContainerStatus", "JobIteration", "JobStatus",
+        "ManagerStatus", "MaxAttempts", "PreviousSpec", "Privileges", "Replicas", "ServiceStatus",
+        "StartedAt", "TmpfsOptions", "UpdateStatus", "VolumeOptions", "Window",
+    ), None),
+    **dict.fromkeys((
+        "Addr", "Condition", "EngineVersion", "Err", "FailureAction", "Isolation", "Message",
+        "Mode", "NodeID", "Order", "Protocol", "PublishMode", "Reachability", "Runtime",
+        "ServiceID", "State", "Type", "WorkingDir",
+    ), ""),
+    **dict.fromkeys((
+        "ExitCode", "ForceUpdate", "Managers", "MaxFailureRatio", "Nodes", "OomScoreAdj", "PID",
+        "Parallelism", "Slot",
+    ), 0),
+    **{key: list[object]() for key in (
+        "Cmd", "Entrypoint", "Networks", "NetworksAttachments", "OnBuild", "Options", "Plugins",
+        "Shell", "VirtualIPs", "Volumes",
+    )},
+    "ExposedPorts": TextMap(),
+    "Leader": False,
+    "Monitor": Duration(0),
+}  # fmt: skip

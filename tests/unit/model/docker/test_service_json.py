@@ -304,3 +304,19 @@ def test_a_mode_may_be_written_in_small_letters() -> None:
     spec = service_spec_from_json({"Mode": {"replicated": {"Replicas": 3}}})
     assert spec.replicated.replicas == 3
     assert service_spec_from_json({"Mode": {"global": {}}}).WhichOneof("mode") == "global_service"
+
+
+def test_keys_match_in_any_case_but_labels_keep_theirs() -> None:
+    container = {"IMAGE": "nginx", "labels": {"Tier": "a", "tier": "b"}}
+    spec = service_spec_from_json({"tasktemplate": {"containerSpec": container}})
+    assert spec.task.container == api.ContainerSpec(image="nginx", labels=container["labels"])
+
+
+def test_unsupported_key_is_rejected_in_any_case() -> None:
+    with pytest.raises(ApiError, match="PluginSpec is not supported"):
+        service_spec_from_json({"tasktemplate": {"pluginspec": {"Name": "x"}}})
+
+
+def test_number_too_large_for_its_field_is_rejected() -> None:
+    with pytest.raises(ApiError, match="TargetPort is out of range"):
+        service_spec_from_json({"EndpointSpec": {"Ports": [{"TargetPort": 2**32}]}})

@@ -6,11 +6,13 @@ service scale` would erase every field that its JSON lacks.
 
 from __future__ import annotations
 
+from typing import cast
+
 from google.protobuf.message import Message
 
 from swarm import api
 from swarm.model.docker.cluster import cluster_spec_to_json
-from swarm.model.docker.json_values import Json
+from swarm.model.docker.json_values import Json, match_key
 
 # These fields belong to newer Engine API versions, so only some clients send them.
 _NEWER_RESOURCE_FIELDS = ("swap_bytes", "memory_swappiness")
@@ -42,9 +44,11 @@ def preserve_node_fields(spec: api.NodeSpec, current: api.NodeSpec) -> None:
 def preserve_cluster_fields(changes: Json, current: api.ClusterSpec) -> Json:
     """Merge a client's partial cluster spec into the JSON of the current spec."""
     whole = cluster_spec_to_json(current)
-    for name, value in changes.items():
+    for key, value in changes.items():
+        name = match_key(whole, key)
         if name != "Labels" and isinstance(value, dict) and isinstance(whole.get(name), dict):
-            whole[name] |= value
+            section = cast("Json", value)
+            whole[name] |= {match_key(whole[name], k): v for k, v in section.items()}
         elif value is not None:
             whole[name] = value
     return whole

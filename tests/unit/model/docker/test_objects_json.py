@@ -5,11 +5,15 @@ from datetime import UTC, datetime
 import pytest
 
 from swarm import api
-from swarm.model.docker.cluster import cluster_spec_from_json, cluster_to_json, info_to_json
+from swarm.model.docker import codec
+from swarm.model.docker.cluster import (
+    cluster_to_json,
+    info_to_json,
+    tls_info_to_json,
+)
 from swarm.model.docker.json_values import ApiError
-from swarm.model.docker.node import node_spec_from_json, node_spec_to_json, node_to_json
+from swarm.model.docker.node import node_spec_to_json, node_to_json
 from swarm.model.docker.task import task_to_json
-from swarm.model.docker.tls import tls_info_to_json
 from swarm.security.certificates import create_root
 
 AT_NS = 1795472471593916809
@@ -76,12 +80,12 @@ def test_a_nodes_spec_survives_json(
         role=role,
         availability=availability,
     )
-    assert node_spec_from_json(node_spec_to_json(spec)) == spec
+    assert codec.from_json(api.NodeSpec, node_spec_to_json(spec)) == spec
 
 
 def test_a_role_that_is_none() -> None:
     with pytest.raises(ApiError, match='invalid role: "king": use worker, manager'):
-        node_spec_from_json({"Role": "king"})
+        codec.from_json(api.NodeSpec, {"Role": "king"})
 
 
 def test_a_failed_task() -> None:
@@ -162,7 +166,7 @@ def test_the_cluster_without_its_secrets() -> None:
     assert shown["Spec"]["Dispatcher"] == {"HeartbeatPeriod": 1000000000}
     assert shown["Spec"]["CAConfig"] == {"NodeCertExpiry": 7776000000000000}
     assert shown["Spec"]["Raft"] == {"SnapshotInterval": 10000, "KeepOldSnapshots": 3}
-    assert cluster_spec_from_json(shown["Spec"]) == cluster().spec
+    assert codec.from_json(api.ClusterSpec, shown["Spec"]) == cluster().spec
 
 
 def test_info_of_a_node_outside_of_any_cluster() -> None:

@@ -5,15 +5,15 @@ from google.protobuf.descriptor import FieldDescriptor
 from google.protobuf.message import Message
 
 from swarm import api
-from swarm.model.docker.cluster import cluster_spec_from_json
+from swarm.model.docker import codec
 from swarm.model.docker.json_values import Json
-from swarm.model.docker.node import node_spec_from_json, node_spec_to_json
-from swarm.model.docker.service import service_spec_from_json, service_spec_to_json
-from swarm.model.docker.unsaid import (
+from swarm.model.docker.node import node_spec_to_json
+from swarm.model.docker.preserve_fields import (
     preserve_cluster_fields,
     preserve_node_fields,
     preserve_service_fields,
 )
+from swarm.model.docker.service import service_spec_from_json, service_spec_to_json
 
 _VALUES = {
     FieldDescriptor.TYPE_STRING: "text",
@@ -90,10 +90,10 @@ def test_rolling_drain_is_preserved_while_node_is_drained() -> None:
     current = api.NodeSpec(
         availability=api.NODE_AVAILABILITY_DRAIN, drain=api.DrainInTurn(max_unavailable=2)
     )
-    spec = node_spec_from_json(node_spec_to_json(current))
+    spec = codec.from_json(api.NodeSpec, node_spec_to_json(current))
     preserve_node_fields(spec, current)
     assert spec.drain == current.drain
-    spec = node_spec_from_json(node_spec_to_json(current) | {"Availability": "active"})
+    spec = codec.from_json(api.NodeSpec, node_spec_to_json(current) | {"Availability": "active"})
     preserve_node_fields(spec, current)
     assert not spec.HasField("drain")
 
@@ -102,7 +102,7 @@ def test_what_is_not_said_of_a_cluster_stays() -> None:
     current = api.ClusterSpec()
     _fill(current)
     said = {"Name": "text", "Labels": {}, "Orchestration": {"TaskHistoryRetentionLimit": 7}}
-    spec = cluster_spec_from_json(preserve_cluster_fields(said | {"Raft": None}, current))
+    spec = codec.from_json(api.ClusterSpec, preserve_cluster_fields(said | {"Raft": None}, current))
     current.task_history_limit = 7
     current.annotations.labels.clear()
     assert spec == current

@@ -1,0 +1,211 @@
+"""Conversion of a protobuf message to Docker's JSON and back, driven by its descriptor.
+
+`schema.py` has the naming rule and its exceptions. As in Docker's Go types, the name and labels in
+`annotations` appear directly in the enclosing object.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator
+from dataclasses import dataclass
+from functools import cache, partial
+from typing import Any, NamedTuple, TypeVar
+
+from google.protobuf.descriptor import FieldDescriptor
+from google.protobuf.message import Message
+
+from swarm import api
+from swarm.model.docker import json_values as values
+from swarm.model.docker import schema
+from swarm.model.docker.enum_names import EnumNames
+from swarm.model.docker.json_values import ApiError, Json
+
+M = TypeVar("M", bound=Message)
+
+_INTEGER_BITS = {FieldDescriptor.CPPTYPE_INT32: 31, FieldDescriptor.CPPTYPE_UINT32: 32}
+
+
+class _Converter(NamedTuple):
+    encode: Callable[[Any], Any]
+    decode: Callable[[Json, str], Any]
+
+
+@dataclass(frozen=True, slots=True)
+class JsonField:
+    """A protobuf field together with its JSON key and conversion functions."""
+
+    descriptor: FieldDescriptor
+    options: schema.Field
+    key: str
+    always: bool
+    converter: _Converter
+
+
+def to_json(message: Any) -> Json:
+    """Return a protobuf message as the Docker Engine API would write it."""
+    result = to_json(message.annotations) if hasattr(message, "annotations") else {}
+    present = {descriptor.name for descriptor, _ in message.ListFields()}
+    for field in _resolve_layout(message.DESCRIPTOR.name):
+        if isinstance(field, schema.Constant):
+            _set_nested(result, field.key, field.value)
+        elif (name := field.options.name) in present or field.always:
+            value = getattr(message, name)
+            if name not in present and field.descriptor.has_presence:
+                value = field.options.default or value
+            _set_nested(result, field.key, field.converter.encode(value))
+    return result
+
+
+def from_json(message_type: type[M], source: Json) -> M:
+    """Build a protobuf message from Docker's JSON, or raise ApiError.
+
+    As in Go, keys match in any case and unknown keys are ignored.
+    """
+    for path in schema.UNSUPPORTED_KEYS.get(message_type, ()):
+        parent, key = _find_parent(source, path)
+        values.reject_keys(parent, (key,))
+    fields: dict[str, Any] = {}
+    if "annotations" in message_type.DESCRIPTOR.fields_by_name:
+        fields["annotations"] = from_json(api.Annotations, source)
+    for field in _resolve_layout(message_type.DESCRIPTOR.name):
+        parent, key = _find_parent(source, field.key)
+        if isinstance(field, schema.Constant):
+            if (text := values.get_text(parent, key)) not in ("", field.value):
+                raise ApiError(f"{key} {text} is not supported yet")
+            continue
+        is_required = field.always and field.descriptor.message_type is not None
+        if is_required or values.get_value(parent, key) is not None:
+            fields[field.options.name] = field.converter.decode(parent, key)
+        elif field.options.default and not field.descriptor.has_presence:
+            fields[field.options.name] = field.options.default
+    return message_type(**fields)
+
+
+def walk_fields(message_name: str) -> Iterator[JsonField]:
+    """Yield the JSON fields of a message type and of all the types nested in it."""
+    for field in _resolve_layout(message_name):
+        if isinstance(field, JsonField):
+            yield field
+            nested = field.descriptor.message_type
+            if nested and not is_map(field.descriptor) and nested.name != "GenericResource":
+                yield from walk_fields(nested.name)
+
+
+def is_map(field: FieldDescriptor) -> bool:
+    entry = field.message_type
+    return entry is not None and set(entry.fields_by_name) == {"key", "value"}
+
+
+def _set_nested(target: Json, path: str, value: object) -> None:
+    *parents, key = path.split(".")
+    for parent in parents:
+        target = target.setdefault(parent, {})
+    target[key] = value
+
+
+def _find_parent(source: Json, path: str) -> tuple[Json, str]:
+    """Follow a dotted path, and return the innermost object and the last key."""
+    *parents, key = path.split(".")
+    for parent in parents:
+        source = values.get_object(source, parent) or {}
+    return source, key
+
+
+@cache
+def _resolve_layout(message_name: str) -> list[JsonField | schema.Constant]:
+    """Combine a message's descriptor with its entries in the schema, in output order."""
+    message_type = getattr(api, message_name)
+    unlisted = {field.name: field for field in message_type.DESCRIPTOR.fields}
+    layout: list[JsonField | schema.Constant] = []
+    for entry in schema.LAYOUTS.get(message_type, ()):
+        if isinstance(entry, schema.Constant):
+            layout.append(entry)
+        else:
+            options = schema.Field(entry) if isinstance(entry, str) else entry
+            layout.append(_bind_field(unlisted.pop(options.name), options))
+    skipped = ("annotations", *schema.HIDDEN_FIELDS.get(message_type, ()))
+    return layout + [
+        _bind_field(field, schema.Field(name))
+        for name, field in unlisted.items()
+        if name not in skipped
+    ]
+
+
+def _bind_field(field: FieldDescriptor, options: schema.Field) -> JsonField:
+    key = "".join(schema.SPELLINGS.get(word, word.title()) for word in field.name.split("_"))
+    # An enum's zero value has a name too, so Docker never omits it.
+    always = options.always or (field.enum_type is not None and not field.is_repeated)
+    convert = _repeated_converter if field.is_repeated else _single_converter
+    return JsonField(field, options, options.key or key, always, convert(field, options))
+
+
+def _repeated_converter(field: FieldDescriptor, options: schema.Field) -> _Converter:
+    if is_map(field):
+        return _Converter(values.map_to_json, values.get_map)
+    if field.type == field.TYPE_STRING:
+        return _Converter(list[str], values.get_texts)
+    if field.message_type is api.GenericResource.DESCRIPTOR:
+        return _Converter(generic_to_json, _get_generic)
+    encode, decode = _single_converter(field, options)
+    get_items = values.get_objects if field.message_type else values.get_list
+    return _Converter(
+        lambda items: [encode(item) for item in items],
+        lambda source, key: [decode({key: item}, key) for item in get_items(source, key)],
+    )
+
+
+def _single_converter(field: FieldDescriptor, options: schema.Field) -> _Converter:
+    if field.message_type is not None:
+        nested: type[Message] = getattr(api, field.message_type.name)
+        return _Converter(
+            to_json, lambda source, key: from_json(nested, values.get_object(source, key) or {})
+        )
+    if field.enum_type is not None:
+        names = EnumNames[int](getattr(api, field.enum_type.name))
+        default = names.name_of(options.default)
+        return _Converter(
+            names.name_of,
+            lambda source, key: names.value_of(values.get_text(source, key) or default),
+        )
+    if options.quoted:
+        return _Converter(str, values.get_quoted_int)
+    bits = _INTEGER_BITS.get(field.cpp_type, 63)
+    integer = _Converter(int, partial(values.get_int, low=options.minimum, bits=bits))
+    return {
+        field.TYPE_STRING: _Converter(str, values.get_text),
+        field.TYPE_BOOL: _Converter(bool, values.get_bool),
+        field.TYPE_FLOAT: _Converter(values.float32, values.get_float),
+        field.TYPE_DOUBLE: _Converter(float, values.get_float),
+        field.TYPE_BYTES: _Converter(values.to_base64, values.get_bytes),
+    }.get(field.type, integer)
+
+
+def generic_to_json(resources: Iterable[api.GenericResource]) -> list[Json]:
+    """Return Docker's GenericResources, with one entry for each count and each name."""
+    shown: list[Json] = []
+    for resource in resources:
+        if resource.names:
+            shown += [
+                {"NamedResourceSpec": {"Kind": resource.kind, "Value": name}}
+                for name in resource.names
+            ]
+        else:
+            spec = {"Kind": resource.kind, "Value": resource.count}
+            shown.append({"DiscreteResourceSpec": spec})
+    return shown
+
+
+def _get_generic(source: Json, key: str) -> list[api.GenericResource]:
+    counted: list[api.GenericResource] = []
+    named: dict[str, api.GenericResource] = {}
+    for item in values.get_objects(source, key):
+        discrete = values.get_object(item, "DiscreteResourceSpec")
+        name = values.get_object(item, "NamedResourceSpec")
+        if discrete is not None:
+            kind, count = values.get_text(discrete, "Kind"), values.get_int(discrete, "Value")
+            counted.append(api.GenericResource(kind=kind, count=count))
+        elif name is not None:
+            kind = values.get_text(name, "Kind")
+            named.setdefault(kind, api.GenericResource(kind=kind))
+            named[kind].names.append(values.get_text(name, "Value"))
+    return [*named.values(), *counted]

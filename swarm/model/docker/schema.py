@@ -1,0 +1,167 @@
+"""The places in which Docker's JSON differs from our protobuf messages.
+
+Most fields need no entry here. By default, `stop_grace_period_ns` gets the key "StopGracePeriod"
+and is omitted when it is unset or empty. `codec.py` applies these rules in both directions.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+
+from google.protobuf.message import Message
+
+from swarm import api
+from swarm.model import defaults
+
+# Maps each word of a field name that Docker doesn't simply capitalise to Docker's spelling.
+SPELLINGS = {
+    "address": "Addr",
+    "cpus": "CPUs",
+    "ns": "",
+    **{word: word.upper() for word in ("gid", "id", "os", "pid", "tty", "uid")},
+}
+
+
+@dataclass(frozen=True, slots=True)
+class Field:
+    """The JSON options of one protobuf field, comparable to a struct tag in Go."""
+
+    name: str
+    key: str = ""  # Dots in the JSON key create nested objects.
+    always: bool = False  # If True, the field is written even when it is empty.
+    default: int = 0  # This value stands in for a missing key or an unset optional field.
+    minimum: int = 0
+    quoted: bool = False  # If True, the number is written as a string.
+
+
+@dataclass(frozen=True, slots=True)
+class Constant:
+    """A JSON key that has no protobuf field, because only one value is supported."""
+
+    key: str
+    value: str
+
+
+# The listed fields are written first and in this order, which is Docker's. All others follow.
+LAYOUTS: Mapping[type[Message], tuple[str | Field | Constant, ...]] = {
+    api.Annotations: (Field("name", always=True), Field("labels", always=True)),
+    api.ServiceSpec: (
+        Field("task", "TaskTemplate", always=True),
+        Constant("TaskTemplate.Runtime", "container"),
+        Field("replicated", "Mode.Replicated"),
+        Field("global_service", "Mode.Global"),
+        Field("replicated_job", "Mode.ReplicatedJob"),
+        Field("global_job", "Mode.GlobalJob"),
+        Field("update", "UpdateConfig"),
+        Field("rollback", "RollbackConfig"),
+        Field("endpoint", "EndpointSpec"),
+    ),
+    api.ReplicatedService: (Field("replicas", always=True, default=defaults.REPLICAS),),
+    api.ReplicatedJob: (
+        Field("max_concurrent", always=True), Field("total_completions", always=True),
+    ),
+    api.UpdateConfig: (
+        Field("parallelism", always=True),
+        "delay_ns", "failure_action", "monitor_ns",
+        Field("max_failure_ratio", always=True),
+    ),
+    api.TaskSpec: (
+        Field("container", "ContainerSpec", always=True),
+        "resources",
+        Field("restart", "RestartPolicy"),
+        "placement", "log_driver",
+        Field("force_update", always=True),
+    ),
+    api.ResourceRequirements: (
+        "limits",
+        Field("pids_limit", "Limits.Pids"),
+        "reservations",
+        Field("swap_bytes", minimum=-1),
+    ),
+    api.Resources: ("nano_cpus", "memory_bytes", Field("generic", "GenericResources")),
+    api.RestartPolicy: ("condition", "delay_ns", Field("max_attempts", always=True)),
+    api.Placement: ("constraints", "preferences", Field("max_replicas_per_node", "MaxReplicas")),
+    api.PlacementPreference: (Field("spread_descriptor", "Spread.SpreadDescriptor", always=True),),
+    api.ContainerSpec: (
+        "image", "labels", "command", "args", "hostname", "env", "dir", "user", "groups", "init",
+        "stop_signal", "tty", "open_stdin", "read_only", "mounts", "stop_grace_period_ns",
+        Field("health_check", "Healthcheck"),
+        "hosts",
+        Field("dns", "DNSConfig"),
+        "secrets", "configs",
+        Constant("Isolation", "default"),
+        "sysctls", "capability_add", "capability_drop", "ulimits",
+        Field("oom_score_adj", minimum=-1000),
+    ),
+    api.Mount: (
+        Field("type", default=api.MOUNT_TYPE_VOLUME),
+        "source", "target", "read_only",
+        Field("bind_propagation", "BindOptions.Propagation"),
+        Field("volume_no_copy", "VolumeOptions.NoCopy"),
+        Field("volume_labels", "VolumeOptions.Labels"),
+        Field("volume_driver", "VolumeOptions.DriverConfig.Name"),
+        Field("volume_options", "VolumeOptions.DriverConfig.Options"),
+        Field("tmpfs_size_bytes", "TmpfsOptions.SizeBytes"),
+        Field("tmpfs_mode", "TmpfsOptions.Mode"),
+    ),
+    api.HealthCheck: ("test", "interval_ns", "timeout_ns", "start_period_ns", "start_interval_ns"),
+    api.Ulimit: (
+        Field("name", always=True),
+        Field("hard", always=True, minimum=-1),
+        Field("soft", always=True, minimum=-1),
+    ),
+    api.SecretReference: tuple(Field(n, always=True) for n in ("file", "secret_id", "secret_name")),
+    api.ConfigReference: tuple(Field(n, always=True) for n in ("file", "config_id", "config_name")),
+    api.FileTarget: (
+        Field("name", always=True),
+        Field("uid", always=True, quoted=True),
+        Field("gid", always=True, quoted=True),
+        Field("mode", always=True, default=defaults.FILE_MODE),
+    ),
+    api.SecretSpec: (Field("template_driver", "Templating.Name"),),
+    api.ConfigSpec: (Field("template_driver", "Templating.Name"), Field("data", always=True)),
+    api.ClusterSpec: (
+        Field(
+            "task_history_limit", "Orchestration.TaskHistoryRetentionLimit",
+            always=True, minimum=-(2**63),
+        ),
+        Field("snapshot_interval", "Raft.SnapshotInterval", always=True),
+        Field("max_snapshots", "Raft.KeepOldSnapshots", always=True),
+        Field("heartbeat_period_ns", "Dispatcher.HeartbeatPeriod", always=True),
+        Field("certificate_expiry_ns", "CAConfig.NodeCertExpiry", always=True),
+        Field("auto_lock", "EncryptionConfig.AutoLockManagers", always=True),
+    ),
+    api.NodeDescription: (
+        "hostname", *(Field(name, always=True) for name in ("platform", "resources", "engine")),
+    ),
+}  # fmt: skip
+
+# Docker has no equivalent of these fields, so the codec neither writes nor reads them.
+HIDDEN_FIELDS: Mapping[type[Message], tuple[str, ...]] = {
+    api.ServiceSpec: ("depends_on", "aliases", "remove_after_ns"),
+    api.ContainerSpec: ("attach_first",),
+    api.NodeSpec: ("drain",),
+    api.NodeDescription: ("images", "volumes"),
+    api.EngineDescription: ("runtime", "runtime_reason"),
+    api.NodeStatus: ("changed_at_ns",),
+    api.ManagerView: ("learner",),
+}
+
+# Ignoring these keys would change what runs, so a request that sets one is rejected.
+UNSUPPORTED_KEYS: Mapping[type[Message], tuple[str, ...]] = {
+    api.ServiceSpec: ("Networks",),
+    api.TaskSpec: ("Networks", "PluginSpec", "NetworkAttachmentSpec"),
+    api.ContainerSpec: ("Privileges",),
+    api.Mount: (
+        "ClusterOptions", "ImageOptions", "VolumeOptions.Subpath", "TmpfsOptions.Options",
+        "BindOptions.NonRecursive", "BindOptions.ReadOnlyNonRecursive",
+        "BindOptions.ReadOnlyForceRecursive",
+    ),
+    api.ConfigReference: ("Runtime",),
+    api.SecretSpec: ("Driver",),
+    api.ClusterSpec: (
+        "CAConfig.ExternalCAs", "CAConfig.SigningCACert", "CAConfig.SigningCAKey",
+        "CAConfig.ForceRotate", "TaskDefaults.LogDriver",
+    ),
+}  # fmt: skip
