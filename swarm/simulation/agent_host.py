@@ -7,9 +7,9 @@ from typing import TYPE_CHECKING
 
 from swarm import api
 from swarm.simulation.containers import Containers
-from swarm.simulation.endpoints import PORT_TAKEN
 from swarm.simulation.files import check_row
 from swarm.simulation.invariants.files import check_given, check_held
+from swarm.simulation.loop import Restartable
 from swarm.simulation.violation import Violation
 from swarm.worker.core import effects as do
 from swarm.worker.core import events as happened
@@ -19,6 +19,9 @@ if TYPE_CHECKING:
     from swarm.simulation.cluster import Cluster
     from swarm.simulation.machine import Machine
     from swarm.simulation.manager_host import ManagerHost
+
+# The probability that another process takes a task's port while the agent restarts.
+PORT_TAKEN = 0.3
 
 
 class AgentStream:
@@ -30,24 +33,20 @@ class AgentStream:
         self._agent = agent
         self._agent_epoch = agent.epoch
         self._session = session
-        self._manager = manager
+        self.manager = manager
         self._manager_epoch = manager.epoch
         self._session_id = session_id
         self._loop = agent.cluster.loop
         self._network = agent.cluster.network
         self.broken = False
 
-    @property
-    def manager(self) -> ManagerHost:
-        return self._manager
-
     def open(self) -> None:
         self._from_agent(
-            lambda: self._manager.open_session(self, self._session_id, self._agent.name)
+            lambda: self.manager.open_session(self, self._session_id, self._agent.name)
         )
 
     def to_manager(self, message: api.AgentMessage) -> None:
-        self._from_agent(lambda: self._manager.session_message(self._session_id, message))
+        self._from_agent(lambda: self.manager.session_message(self._session_id, message))
 
     def to_agent(self, message: api.ManagerMessage) -> None:
         self._from_manager(lambda: self._tell_agent(happened.Received(self._session, message)))
@@ -79,19 +78,19 @@ class AgentStream:
             return
 
         def deliver() -> None:
-            if self._manager.epoch == self._manager_epoch:
+            if self.manager.epoch == self._manager_epoch:
                 arrive()
             elif not self.broken:
                 self.broken = True
                 self._close_at_agent(0.002)
 
-        if not self._network.send_segment(self._agent.name, self._manager.name, deliver):
+        if not self._network.send_segment(self._agent.name, self.manager.name, deliver):
             self._break_stream()
 
     def _from_manager(self, arrive: Callable[[], None]) -> None:
         if self.broken:
             return
-        if not self._network.send_segment(self._manager.name, self._agent.name, arrive):
+        if not self._network.send_segment(self.manager.name, self._agent.name, arrive):
             self._break_stream()
 
     def _break_stream(self) -> None:
@@ -102,8 +101,8 @@ class AgentStream:
         self._close_at_agent(rng.uniform(0.1, 6.0))
 
     def _close_at_manager(self) -> None:
-        if self._manager.epoch == self._manager_epoch:
-            self._manager.session_closed(self._session_id)
+        if self.manager.epoch == self._manager_epoch:
+            self.manager.session_closed(self._session_id)
 
     def _close_at_agent(self, delay: float) -> None:
         self._loop.after(
@@ -117,17 +116,17 @@ class AgentStream:
             self._agent.submit(event)
 
 
-class AgentHost:
+class AgentHost(Restartable):
     """The agent of one machine. Its database survives restarts of the agent process."""
 
     def __init__(self, cluster: Cluster, machine: Machine, containers: Containers) -> None:
+        super().__init__(cluster.loop)
         self.cluster = cluster
         self.machine = machine
         self.name = machine.name
         self.containers = containers
         self.rows: dict[tuple[str, str], bytes] = {}
         self.core: AgentCore | None = None
-        self.epoch = 0
         # The proxy's routing table by service ID, and its listening ports by task ID.
         self.ingress: dict[str, api.IngressService] = {}
         self.listening: dict[str, list[api.PortEndpoint]] = {}
@@ -210,7 +209,7 @@ class AgentHost:
     def resume(self) -> None:
         if not self._paused:
             return
-        self.cluster.note(self.name, "agent goes on")
+        self.cluster.note(self.name, "agent resumes")
         self._paused = False
         self._resumed_at = self.machine.clock.monotonic(self.cluster.loop.now)
         backlog, self._backlog = self._backlog, []
@@ -265,17 +264,13 @@ class AgentHost:
             self.submit(happened.Wake())
 
     def _submit_after(self, delay: float, event: happened.Event) -> None:
-        self.cluster.loop.after(delay, self._submit_in_epoch, self.epoch, event)
-
-    def _submit_in_epoch(self, epoch: int, event: happened.Event) -> None:
-        if epoch == self.epoch:
-            self.submit(event)
+        self.call_later(delay, self.submit, event)
 
     def _perform_effect(self, effect: do.Effect) -> None:
         containers = self.containers
         match effect:
             case do.Save():
-                self._save_rows(effect)
+                self.call_later(self._rng.uniform(0.001, 0.01), self._save_rows, effect)
             case do.Connect(session, address):
                 self._open_stream(session, address)
             case do.Send(session, message):
@@ -287,8 +282,9 @@ class AgentHost:
                 if stream is not None:
                     stream.agent_gone()
             case do.ListRuntime():
-                self.cluster.loop.after(
-                    self._rng.uniform(0.001, 0.1), self._list_containers, self.epoch
+                self.call_later(
+                    self._rng.uniform(0.001, 0.1),
+                    lambda: self.submit(happened.RuntimeListed(containers.list_containers())),
                 )
             case do.Prepare(run):
                 self._submit_after(*containers.prepare(run))
@@ -296,13 +292,7 @@ class AgentHost:
                 now_ns = self.machine.clock.unix_ns(self.cluster.loop.now)
                 self._submit_after(*containers.start(task_id, now_ns))
             case do.Wait(task_id):
-                epoch = self.epoch
-                containers.wait(
-                    task_id,
-                    lambda event: self.cluster.loop.after(
-                        0.001, self._submit_in_epoch, epoch, event
-                    ),
-                )
+                containers.wait(task_id, lambda event: self._submit_after(0.001, event))
             case do.WatchHealth(task_id):
                 report = containers.health_report(task_id)
                 if report is not None:
@@ -344,12 +334,12 @@ class AgentHost:
             case _:
                 pass
 
-    def _pick_port(self, wish: do.TaskPort) -> int:
+    def _pick_port(self, port: do.TaskPort) -> int:
         """Choose a listening port, reusing the task's previous port if it is still free."""
         is_free = self._ports_rng.random() >= PORT_TAKEN
         return (
-            wish.host_port
-            or (wish.preferred if is_free else 0)
+            port.host_port
+            or (port.preferred if is_free else 0)
             or self._ports_rng.randrange(40_000, 60_000)
         )
 
@@ -370,28 +360,17 @@ class AgentHost:
             )
 
     def _save_rows(self, save: do.Save) -> None:
-        epoch = self.epoch
-
-        def durable() -> None:
-            if epoch != self.epoch:
-                return
-            for kind, key, value in save.puts:
-                check_row(self.name, kind, value)
-                self.rows[kind, key] = value
-            for place in save.deletes:
-                self.rows.pop(place, None)
-            self.submit(happened.Saved(save.ticket))
-
-        self.cluster.loop.after(self._rng.uniform(0.001, 0.01), durable)
-
-    def _list_containers(self, epoch: int) -> None:
-        if epoch == self.epoch:
-            self.submit(happened.RuntimeListed(self.containers.list_containers()))
+        for kind, key, value in save.puts:
+            check_row(self.name, kind, value)
+            self.rows[kind, key] = value
+        for place in save.deletes:
+            self.rows.pop(place, None)
+        self.submit(happened.Saved(save.ticket))
 
     def _finish_stop(self, epoch: int, task_id: str) -> None:
         """Stop a container that was signalled, even if the agent has crashed since."""
         self.containers.end_container(task_id, 143)
-        self._submit_in_epoch(epoch, happened.Stopped(task_id))
+        self.call_in_epoch(epoch, self.submit, happened.Stopped(task_id))
 
     def _open_stream(self, session: int, address: str) -> None:
         cluster = self.cluster

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import random
 from collections.abc import Sequence
 
 from swarm import api
@@ -9,19 +10,16 @@ from swarm.manager.core.consensus import Timing
 from swarm.manager.core.recovery import NewCluster
 from swarm.manager.core.store import Store
 from swarm.manager.core.validate import cluster as bootstrap
-from swarm.manager.core.validate.node import new_node
-from swarm.simulation.clock import EPOCH_NS, Clock
 from swarm.simulation.containers import Behaviour
 from swarm.simulation.disk import Disk
 from swarm.simulation.invariants import Invariants
-from swarm.simulation.loop import Loop
+from swarm.simulation.loop import EPOCH_NS, Clock, Loop
 from swarm.simulation.machine import Machine
 from swarm.simulation.manager_host import ManagerHost
 from swarm.simulation.network import Network
-from swarm.simulation.placement import first_zone
 from swarm.simulation.poison import Poison
-from swarm.simulation.scenario import POISON, Scenario
-from swarm.simulation.streams import Streams
+from swarm.simulation.scenario import POISON, Scenario, Streams
+from swarm.simulation.specs import first_zone
 from swarm.simulation.trace import Trace
 
 # The fraction of service revisions on which each injected exception is raised.
@@ -82,9 +80,7 @@ class Cluster:
             offset_s=rng.uniform(0, 1000),
             skew_s=self.scenario.clock_skew_s * rng.uniform(-1, 1),
         )
-        machine = Machine(
-            self, name, role, clock, self.scenario.nano_cpus, self.scenario.memory_bytes
-        )
+        machine = Machine(self, name, role, clock)
         self.machines[name] = machine
         return machine
 
@@ -93,14 +89,7 @@ class Cluster:
         workers = [self.new_machine(api.NODE_ROLE_WORKER) for _ in range(self.scenario.workers)]
         raft_ids = [self.new_raft_id() for _ in managers]
         members = [
-            api.Member(
-                id=str(raft_id),
-                raft_id=raft_id,
-                node_id=machine.name,
-                address=machine.address,
-                join_address=machine.address,
-            )
-            for raft_id, machine in zip(raft_ids, managers, strict=True)
+            machine.as_member(raft_id) for raft_id, machine in zip(raft_ids, managers, strict=True)
         ]
         beginning = self._initial_state(managers, workers, members, api.ConfState(voters=raft_ids))
         addresses = [machine.address for machine in managers]
@@ -138,14 +127,7 @@ class Cluster:
             now_ns=EPOCH_NS,
         )
         for number, machine in enumerate((*managers[1:], *workers)):
-            node = new_node(
-                machine.name,
-                machine.role,
-                machine.description,
-                api.NODE_AVAILABILITY_ACTIVE,
-                machine.name,
-                EPOCH_NS,
-            )
+            node = machine.as_node(machine.role, EPOCH_NS)
             first_zone(number, node.spec)
             transaction.changes.append(api.Change(create=api.Object(node=node)))
         for member in members[1:]:
@@ -164,6 +146,11 @@ class Cluster:
             if machine.manager is not None and machine.manager.running
         ]
 
+    def pick_manager(self, rng: random.Random) -> ManagerHost | None:
+        """Return a random manager that is running and not paused, if there is one."""
+        running = [host for host in self.managers() if host.responsive]
+        return rng.choice(running) if running else None
+
     def manager_names(self) -> list[str]:
         """Return the names of all manager machines, including those that are down."""
         names = [name for name, m in self.machines.items() if m.manager is not None]
@@ -172,9 +159,4 @@ class Cluster:
     def leader(self) -> ManagerHost | None:
         """Return the leader with the highest term, or None if there is no leader."""
         leaders = [host for host in self.managers() if host.leads]
-        return max(leaders, key=_term_of, default=None)
-
-
-def _term_of(host: ManagerHost) -> int:
-    assert host.core is not None, "it runs"
-    return host.core.consensus.term
+        return max(leaders, key=lambda host: host.live_core.consensus.term, default=None)

@@ -45,7 +45,6 @@ class Behaviour:
     exits: float = 0.0
     exits_within_s: float = 10.0
     never_healthy: float = 0.0
-    slow: float = 1.0
     # If set, containers ignore the stop signal and run until their grace period ends.
     ignore_signals: bool = False
 
@@ -113,7 +112,7 @@ class Containers:
 
     def prepare(self, run: TaskRun) -> tuple[float, happened.Event]:
         check_task_files(run.task_id, run.files)
-        delay = self.behaviour.slow * self.rng.uniform(0.01, 0.3)
+        delay = self.rng.uniform(0.01, 0.3)
         if self.rng.random() < self.behaviour.prepare_fails:
             refused = self.rng.random() < 0.3
             return delay, happened.PrepareFailed(run.task_id, "no such image", refused)
@@ -126,10 +125,10 @@ class Containers:
         return delay, happened.Prepared(run.task_id, mounted)
 
     def start(self, task_id: str, now_ns: int) -> tuple[float, happened.Event]:
-        delay = self.behaviour.slow * self.rng.uniform(0.01, 0.2)
+        delay = self.rng.uniform(0.01, 0.2)
         container = self.by_task.get(task_id)
         if task_id in self._known_ended:
-            raise Violation("what has ended is not started again", f"task {task_id} on {self.name}")
+            raise Violation("a finished task is never restarted", f"task {task_id} on {self.name}")
         if container is None:
             return delay, happened.StartFailed(task_id, "no such container")
         if container.started is not None:

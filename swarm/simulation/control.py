@@ -8,7 +8,7 @@ from __future__ import annotations
 import random
 from collections.abc import Callable, Generator
 from dataclasses import dataclass
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from swarm import api
 from swarm.manager.core import events as ev
@@ -16,8 +16,11 @@ from swarm.manager.core import requests
 from swarm.manager.core.requests import LEADER_POLL_S, ForwardToLeader, HandleLocally, Route
 from swarm.manager.core.store import Ids, View
 from swarm.manager.core.validate import ErrorCode, InvalidRequest
-from swarm.simulation.loop import Loop, Signal, Wait, first_of
+from swarm.simulation.loop import Signal, Wait, first_of
 from swarm.simulation.manager_host import ManagerHost
+
+if TYPE_CHECKING:
+    from swarm.simulation.cluster import Cluster
 
 # The same deadline that the real API applies when the caller sets none.
 DEADLINE_S = 15.0
@@ -83,10 +86,9 @@ def serve_write(host: ManagerHost, request: Change, *, forwarded: bool) -> Steps
     route = Route(forwarded, loop.now + DEADLINE_S)
     while True:
         try:
-            assert host.core is not None, "its processes end with it"
             step = route.next_step(
-                leads=host.core.is_leader_ready,
-                leader=host.core.leader,
+                leads=host.live_core.is_leader_ready,
+                leader=host.live_core.leader,
                 myself=host.raft_id,
                 now=loop.now,
             )
@@ -143,11 +145,12 @@ def _forward_to_leader(host: ManagerHost, request: Change, leader: ForwardToLead
         raise Unavailable("no leader")
     loop = host.cluster.loop
     deadline = loop.now + leader.timeout_s
-    answer = call(host, name, lambda other: serve_write(other, request, forwarded=True))
+    answer = call_from(
+        host.cluster, host.name, name, lambda other: serve_write(other, request, forwarded=True)
+    )
     while not answer.is_set and loop.now < deadline:
         yield Wait(first_of(loop, answer, host.role_change), deadline - loop.now)
-        assert host.core is not None, "its processes end with it"
-        if requests.is_leader_replaced(leader.raft_id, host.core.leader):
+        if requests.is_leader_replaced(leader.raft_id, host.live_core.leader):
             break
     outcome = answer.value
     if outcome is None or isinstance(outcome, NotKnown):
@@ -155,20 +158,15 @@ def _forward_to_leader(host: ManagerHost, request: Change, leader: ForwardToLead
     return outcome
 
 
-def call(host: ManagerHost, target: str, method: Callable[[ManagerHost], Steps]) -> Signal:
-    return call_from(host.cluster, host.name, target, method)
-
-
 def call_from(
-    cluster: Any, source: str, target: str, method: Callable[[ManagerHost], Steps]
+    cluster: Cluster, source: str, target: str, method: Callable[[ManagerHost], Steps]
 ) -> Signal:
     """Call the manager on another machine and return a signal for the reply.
 
     The signal is never set if the request or the reply is lost.
     """
-    loop: Loop = cluster.loop
     network = cluster.network
-    answered = Signal(loop)
+    answered = Signal(cluster.loop)
 
     def arrive() -> None:
         manager = cluster.machines[target].manager
@@ -185,23 +183,29 @@ def call_from(
     return answered
 
 
-def call_any_manager(
-    cluster: Any,
-    source: str,
-    rng: random.Random,
-    method: Callable[[ManagerHost], Steps],
-    timeout_s: float,
-) -> Steps:
-    """Try random managers until one gives a definite answer or the timeout expires."""
-    loop: Loop = cluster.loop
-    deadline = loop.now + timeout_s
-    while loop.now < deadline:
-        names = cluster.manager_names()
-        target = names[rng.randrange(len(names))]
-        outcome = yield Wait(
-            call_from(cluster, source, target, method), min(6.0, deadline - loop.now)
-        )
-        if outcome is not None and not isinstance(outcome, NotKnown):
-            return outcome
-        yield rng.uniform(0.05, 0.3)
-    return NotKnown("timed out")
+@dataclass(frozen=True, slots=True)
+class Caller:
+    """Tries random managers until one gives a definite answer or the timeout expires."""
+
+    cluster: Cluster
+    source: str
+    rng: random.Random
+    timeout_s: float
+
+    def read(self, query: Query) -> Steps:
+        return self._call_any(lambda host: serve_read(host, query))
+
+    def write(self, request: Change) -> Steps:
+        return self._call_any(lambda host: serve_write(host, request, forwarded=False))
+
+    def _call_any(self, method: Callable[[ManagerHost], Steps]) -> Steps:
+        loop = self.cluster.loop
+        deadline = loop.now + self.timeout_s
+        while loop.now < deadline:
+            target = self.rng.choice(self.cluster.manager_names())
+            reply = call_from(self.cluster, self.source, target, method)
+            outcome = yield Wait(reply, min(6.0, deadline - loop.now))
+            if outcome is not None and not isinstance(outcome, NotKnown):
+                return outcome
+            yield self.rng.uniform(0.05, 0.3)
+        return NotKnown("timed out")

@@ -2,22 +2,21 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
 from swarm import api
-from swarm.manager.core.orchestrator.update_status import is_paused
+from swarm.manager.core.orchestrator.jobs import is_complete
+from swarm.manager.core.orchestrator.update_status import in_progress, is_paused
 from swarm.manager.core.raft.entries import NO_LIMIT
 from swarm.manager.core.scheduler.constraint import matches, parse_all
 from swarm.manager.core.scheduler.demand import amounts_of, demand_of, names_of
-from swarm.manager.core.store import Store, is_terminal
-from swarm.manager.core.store.objects import is_desired_running
+from swarm.manager.core.store import SlotKey, Store, View, is_desired_running, is_terminal, slot_key
 from swarm.model.modes import is_job
 from swarm.simulation.containers import JOB_IMAGE
-from swarm.simulation.invariants import files, ingress, statuses
-from swarm.simulation.jobs import job_problem, open_nodes
-from swarm.simulation.runs import should_expire, start_first_failed
-from swarm.simulation.trace_format import short_id, state
-from swarm.simulation.updates import update_problem
+from swarm.simulation.invariants import files, ingress
+from swarm.simulation.invariants.tasks import status_problem
+from swarm.simulation.trace import short_id, state
 
 if TYPE_CHECKING:
     from swarm.simulation.cluster import Cluster
@@ -38,16 +37,14 @@ def why_not_converged(cluster: Cluster) -> str | None:
 
 
 def _managers_problem(cluster: Cluster, leader: ManagerHost) -> str | None:
-    assert leader.core is not None, "it leads"
-    applied = leader.core.consensus.applied_index
+    applied = leader.live_core.consensus.applied_index
     store = leader.store
     for host in cluster.managers():
-        assert host.core is not None, "it runs"
-        if host.core.leader != leader.raft_id:
-            return f"{host.name} takes {host.core.leader} for the leader"
-        if host.core.consensus.applied_index != applied:
-            return f"{host.name} has applied {host.core.consensus.applied_index} of {applied}"
-        storage = host.core.consensus.storage
+        if host.live_core.leader != leader.raft_id:
+            return f"{host.name} takes {host.live_core.leader} for the leader"
+        if host.live_core.consensus.applied_index != applied:
+            return f"{host.name} has applied {host.live_core.consensus.applied_index} of {applied}"
+        storage = host.live_core.consensus.storage
         kept = storage.entries(storage.first_index(), applied + 1, NO_LIMIT)
         size = sum(entry.ByteSize() for entry in kept)
         if size > _LOG_SNAPSHOTS_MAX * cluster.timing.snapshot_bytes:
@@ -57,7 +54,7 @@ def _managers_problem(cluster: Cluster, leader: ManagerHost) -> str | None:
         if node.status.state != api.NODE_STATE_READY:
             return f"node {node.id} is not ready"
         if node.role != node.spec.role:
-            return f"node {node.id} has not the role it shall have"
+            return f"node {node.id} does not have the role it should have"
         if node.description != cluster.machines[node.id].full_description():
             return f"node {node.id} is not described as it is"
         member, machine = members.get(node.id), cluster.machines[node.id]
@@ -103,14 +100,14 @@ def _about_to_end(service: api.Service, store: Store) -> str | None:
 
 
 def _service_problem(service: api.Service, spec: api.ServiceSpec, store: Store) -> str | None:
-    if problem := update_problem(service, spec):
+    if problem := _update_problem(service, spec):
         return f"service {service.name} {problem}"
     if is_job(spec):
-        problem = job_problem(service, spec, store)
+        problem = _job_problem(service, spec, store)
         return f"job {service.name} {problem}" if problem else None
     tasks = store.tasks_of_service(service.id)
-    keeps_old = is_paused(service) or start_first_failed(service, spec, tasks)
-    if should_expire(spec) and not (keeps_old and any(map(is_desired_running, tasks))):
+    keeps_old = is_paused(service) or _start_first_failed(service, spec, tasks)
+    if _should_expire(spec) and not (keeps_old and any(map(is_desired_running, tasks))):
         return f"service {service.name} is not gone by itself"
     running: dict[tuple[int, str], api.Task] = {}
     for task in filter(is_desired_running, tasks):
@@ -132,7 +129,7 @@ def _service_problem(service: api.Service, spec: api.ServiceSpec, store: Store) 
             return f"{name} shares its slot"
         running[slot] = task
     is_global = spec.WhichOneof("mode") == "global_service"
-    expected = len(open_nodes(store)) if is_global else spec.replicated.replicas
+    expected = len(_open_nodes(store)) if is_global else spec.replicated.replicas
     if len(running) != expected:
         return f"service {service.name} has {len(running)} of {expected} tasks"
     return None
@@ -167,12 +164,12 @@ def _machines_problem(cluster: Cluster, store: Store) -> str | None:
     """Report a machine whose containers or agent state don't match the store."""
     is_hostile = "hostile_worker" in cluster.scenario.faults
     for name, machine in cluster.machines.items():
-        shall = sorted(
+        expected = sorted(
             t.id for t in store.tasks_of_node(name) if t.status.state == api.TASK_STATE_RUNNING
         )
         running = sorted(machine.containers.running_ids())
-        if running != shall:
-            return f"{name} runs {list(map(short_id, running))}, shall run {list(map(short_id, shall))}"
+        if running != expected:
+            return f"{name} runs {[*map(short_id, running)]}, not {[*map(short_id, expected)]}"
         assert machine.agent.core is not None, "it was started"
         if not machine.agent.connected:
             return f"the agent on {name} has no session"
@@ -184,9 +181,75 @@ def _machines_problem(cluster: Cluster, store: Store) -> str | None:
         problem = (
             files.holdings_problem(name, machine.agent.core, store)
             # A hostile worker forges statuses, so the store may differ from the real agent.
-            or (not is_hostile and statuses.status_problem(name, machine.agent.core, store))
+            or (not is_hostile and status_problem(name, machine.agent.core, store))
             or ingress.table_problem(cluster, name, store)
         )
         if problem:
             return problem
+    return None
+
+
+def _job_problem(service: api.Service, spec: api.ServiceSpec, view: View) -> str | None:
+    """Return the reason why the job is not finished, or None if it is."""
+    tasks = list(view.tasks_of_service(service.id))
+    if any(is_desired_running(task) for task in tasks):
+        return "still has something to run"
+    slots: dict[SlotKey, list[api.Task]] = {}
+    for task in tasks:
+        slots.setdefault(slot_key(task), []).append(task)
+    complete = sum(
+        is_complete(service, mine)
+        for slot, mine in slots.items()
+        if slot.slot <= spec.replicated_job.total_completions
+        and (slot.slot or slot.node_id in _open_nodes(view))
+    )
+    expected = spec.replicated_job.total_completions
+    if spec.HasField("global_job"):
+        expected = len(_open_nodes(view))
+    if complete != expected:
+        return f"is complete in {complete} of {expected} slots"
+    return None
+
+
+def _open_nodes(view: View) -> list[str]:
+    """Return the IDs of the nodes whose availability is active."""
+    return [n.id for n in view.nodes() if n.spec.availability == api.NODE_AVAILABILITY_ACTIVE]
+
+
+def _should_expire(spec: api.ServiceSpec) -> bool:
+    """Return True if the service should have removed itself by the end of the simulation."""
+    return spec.HasField("remove_after_ns") and (
+        spec.task.container.image == JOB_IMAGE or not spec.replicated.replicas
+    )
+
+
+def _start_first_failed(
+    service: api.Service, spec: api.ServiceSpec, tasks: Iterable[api.Task]
+) -> bool:
+    """Return True if the service's newest task failed and won't be restarted.
+
+    After a start-first update, this leaves the old task running.
+    """
+    newest = [*tasks][-1:]
+    return spec.task.restart.condition == api.RESTART_CONDITION_NONE and any(
+        task.revision == service.task_revision
+        and task.status.state in (api.TASK_STATE_FAILED, api.TASK_STATE_REJECTED)
+        for task in newest
+    )
+
+
+def _update_problem(service: api.Service, spec: api.ServiceSpec) -> str | None:
+    """Report an update that is unfinished, or paused contrary to its failure action."""
+    state, action = service.update.state, spec.update.failure_action
+    if in_progress(service):
+        return f"is still being updated: {service.update.message}"
+    paused = state == api.UPDATE_STATE_PAUSED
+    helpless = "can't be rolled back" in service.update.message
+    if paused and action != api.UPDATE_FAILURE_ACTION_PAUSE and not helpless:
+        return f"is paused, though it should not be: {service.update.message}"
+    if (
+        state == api.UPDATE_STATE_ROLLBACK_PAUSED
+        and spec.rollback.failure_action == api.UPDATE_FAILURE_ACTION_CONTINUE
+    ):
+        return f"is paused while rolling back, though it should not be: {service.update.message}"
     return None

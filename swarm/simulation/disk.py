@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable, Sequence
+from copy import deepcopy
 from pathlib import Path
 
 from swarm import api
@@ -20,7 +21,7 @@ from swarm.manager.raft_files import DISK_SPACE_RETRY_S, RaftFiles, WriteBatcher
 from swarm.manager.wal_records import Scan, scan
 from swarm.security.encryption import Encrypter
 from swarm.simulation.filesystem import FileSystem, PowerCut
-from swarm.simulation.loop import Loop, Signal
+from swarm.simulation.loop import Loop, Restartable, Signal
 
 _SEGMENT_BYTES = 16 << 10
 _FOLDER = Path("/raft")
@@ -29,7 +30,7 @@ _CALLS_OF_A_WRITE = 4
 _CALLS_OF_A_SNAPSHOT = 8
 
 
-class Disk:
+class Disk(Restartable):
     """The simulated disk of one manager.
 
     No sync completes while `hung` is set, and `slow` multiplies the duration of a sync. The manager
@@ -37,13 +38,12 @@ class Disk:
     """
 
     def __init__(self, loop: Loop, rng: random.Random) -> None:
+        super().__init__(loop)
         self.hung = False
         self.slow = 1.0
-        self.syncs = 0
         self.system = FileSystem(rng)
         self._port = self.system.as_disk()
         self._encrypter = Encrypter(rng.randbytes(32), random_bytes=rng.randbytes)
-        self._loop = loop
         self._rng = rng
         self._files: RaftFiles | None = None
         self._held = WriteBatcher()
@@ -51,7 +51,6 @@ class Disk:
         self._waiting: list[Persist | int] = []
         self._syncing = 0
         self._saving: Callable[[], None] | None = None
-        self._epoch = 0
         self._appended: Signal | None = None
         self._had_room = True
         self.on_persisted: Callable[[int], None] = lambda _: None
@@ -81,9 +80,12 @@ class Disk:
             check_mutation=check_mutation,
         )
         self._files, self._had_room = opened.files, True
-        hard_state = api.HardState()
-        hard_state.CopyFrom(opened.storage.initial_state()[0])
-        return opened.storage, opened.store, hard_state
+        return opened.storage, opened.store, deepcopy(opened.storage.initial_state()[0])
+
+    @property
+    def _open_files(self) -> RaftFiles:
+        assert self._files is not None, "the log is not open"
+        return self._files
 
     @property
     def is_syncing(self) -> bool:
@@ -98,8 +100,7 @@ class Disk:
     @property
     def durable_index(self) -> int:
         """The index of the last log entry that has been synced."""
-        assert self._files is not None, "it is open"
-        return self._files.log.synced_index
+        return self._open_files.log.synced_index
 
     @property
     def has_log(self) -> bool:
@@ -109,7 +110,7 @@ class Disk:
 
     def crash(self) -> None:
         """Interrupt the writes in progress, usually with a power cut that loses unsynced data."""
-        self._epoch += 1
+        self.epoch += 1
         rng, files = self._rng, self._files
         if files is not None:
             if self._saving is not None and rng.random() < 0.5:
@@ -145,8 +146,7 @@ class Disk:
 
     def restart_log(self, beginning: NewCluster) -> None:
         """Replace the log with the initial state of a forced new cluster."""
-        assert self._files is not None, "it is open"
-        self._files.recreate_log(beginning)
+        self._open_files.recreate_log(beginning)
         self.close_files()
 
     def close_files(self) -> None:
@@ -155,7 +155,7 @@ class Disk:
 
     def wipe(self) -> None:
         """Erase everything on the disk."""
-        self._epoch += 1
+        self.epoch += 1
         self.system.erase()
         self._reset_state()
 
@@ -186,10 +186,6 @@ class Disk:
             self._appended = Signal(self._loop)
         return self._appended
 
-    def report_early(self, number: int) -> None:
-        """Report a write as durable before it is synced. Only planted bugs call this."""
-        self._loop.after(0.0001, self._report_persisted, self._epoch, number)
-
     def clear_faults(self) -> None:
         """Stop injecting I/O errors and full-disk errors."""
         self.system.full = self.system.sync_fails = self.system.write_fails = False
@@ -198,7 +194,7 @@ class Disk:
         """Let a hung disk complete its syncs again."""
         self.hung = False
         if self._syncing:
-            self._loop.after(self._sync_s(), self._end_sync, self._epoch)
+            self.call_later(self._sync_s(), self._end_sync)
 
     def _begin_sync(self) -> None:
         """Start one sync for all queued writes, unless a sync is already in progress."""
@@ -206,37 +202,35 @@ class Disk:
             return
         self._syncing = len(self._waiting)
         if not self.hung:
-            self._loop.after(self._sync_s(), self._end_sync, self._epoch)
+            self.call_later(self._sync_s(), self._end_sync)
 
-    def _end_sync(self, epoch: int) -> None:
-        if epoch != self._epoch or self.hung or not self._syncing:
+    def _end_sync(self) -> None:
+        if self.hung or not self._syncing:
             return
-        self.syncs += 1
+        epoch = self.epoch
         done, self._waiting = self._waiting[: self._syncing], self._waiting[self._syncing :]
         self._syncing = 0
-        assert self._files is not None, "it is open"
         try:
-            number = self._files.write(done)
+            number = self._open_files.write(done)
             self._check_space()
         except (FatalDiskError, NoSpaceError) as error:
             self.on_fatal(str(error))
             return
         if number:
             self.on_persisted(number)
-        if epoch == self._epoch and self._waiting:
+        if epoch == self.epoch and self._waiting:
             self._begin_sync()
 
     def _check_space(self) -> None:
-        assert self._files is not None, "it is open"
-        enough = self._files.log.reserve_segment()
+        enough = self._open_files.log.reserve_segment()
         if enough != self._had_room:
             self._had_room = enough
             self.on_room(enough)
             if not enough:
-                self._loop.after(DISK_SPACE_RETRY_S, self._recheck_space, self._epoch)
+                self.call_later(DISK_SPACE_RETRY_S, self._recheck_space)
 
-    def _recheck_space(self, epoch: int) -> None:
-        if epoch != self._epoch or self._had_room:
+    def _recheck_space(self) -> None:
+        if self._had_room:
             return
         try:
             if not self._syncing:
@@ -245,20 +239,15 @@ class Disk:
             self.on_fatal(str(error))
             return
         if not self._had_room:
-            self._loop.after(DISK_SPACE_RETRY_S, self._recheck_space, epoch)
-
-    def _report_persisted(self, epoch: int, number: int) -> None:
-        if epoch == self._epoch:
-            self.on_persisted(number)
+            self.call_later(DISK_SPACE_RETRY_S, self._recheck_space)
 
     def _sync_s(self) -> float:
         return self.slow * self._rng.uniform(0.0005, 0.004)
 
     def read_snapshot(self, index: int) -> list[bytes] | None:
         """Return the chunks of the snapshot at `index`, or None if it has been deleted."""
-        assert self._files is not None, "it is open"
         try:
-            return list(self._files.read_snapshot(index))
+            return list(self._open_files.read_snapshot(index))
         except FileNotFoundError:
             return None
 
@@ -275,8 +264,7 @@ class Disk:
         Calls `done(True)` once it is durable, or `done(False)` if the disk is full. If the manager
         crashes first, `done` is never called.
         """
-        files = self._files
-        assert files is not None, "it is open"
+        files = self._open_files
         self._on_snapshot_thread(lambda: files.save_snapshot(index, term, conf_state, pieces), done)
 
     def receive_snapshot(
@@ -287,8 +275,7 @@ class Disk:
         done: Callable[[Store], None],
     ) -> None:
         """Save a snapshot from the leader and pass the restored store to `done`."""
-        files = self._files
-        assert files is not None, "it is open"
+        files = self._open_files
         received: list[Store] = []
 
         def receive() -> None:
@@ -303,14 +290,11 @@ class Disk:
         self._on_snapshot_thread(receive, lambda saved: done(received[0]) if saved else None)
 
     def _on_snapshot_thread(self, work: Callable[[], None], done: Callable[[bool], None]) -> None:
-        epoch = self._epoch
         self._saving = work
 
         def end() -> None:
-            if epoch != self._epoch:
-                return
             if self.hung:
-                self._loop.after(0.5, end)
+                self.call_later(0.5, end)
                 return
             if self._saving is work:
                 self._saving = None
@@ -323,7 +307,7 @@ class Disk:
             else:
                 done(True)
 
-        self._loop.after(self.slow * self._rng.uniform(0.002, 0.05), end)
+        self.call_later(self.slow * self._rng.uniform(0.002, 0.05), end)
 
     def damage_log(self) -> bool:
         """Flip one bit in the newest log segment, before its last record.

@@ -38,14 +38,14 @@ class DiskFaults:
         # Set during a membership change, so that a log is never lost in the middle of one.
         self.members_change = False
         self.faults: dict[str, tuple[float, Callable[[], control.Steps]]] = {
-            "slow_disk": (4.0, self._slow_disk),
-            "hung_disk": (5.0, self._hung_disk),
+            "slow_disk": (4.0, lambda: self._on_any_manager(self._slow_disk)),
+            "hung_disk": (5.0, lambda: self._on_any_manager(self._hung_disk)),
             "leader_disk_stall": (5.0, self._leader_disk_stall),
-            "disk_full": (5.0, self._disk_full),
-            "failed_write": (4.0, self._failed_write),
-            "failed_sync": (4.0, self._failed_sync),
-            "damaged_log": (6.0, self._damaged_log),
-            "lost_disk": (6.0, self._lost_disk),
+            "disk_full": (5.0, lambda: self._on_any_manager(self._disk_full)),
+            "failed_write": (4.0, lambda: self._on_any_manager(self._failed_write)),
+            "failed_sync": (4.0, lambda: self._on_any_manager(self._failed_sync)),
+            "damaged_log": (6.0, lambda: self._lose_log(wipe=False)),
+            "lost_disk": (6.0, lambda: self._lose_log(wipe=True)),
         }
 
     def repair_disks(self) -> None:
@@ -57,23 +57,17 @@ class DiskFaults:
                 disk.clear_faults()
                 disk.resume_syncs()
 
-    def _pick_manager(self) -> ManagerHost | None:
-        running = [host for host in self._cluster.managers() if host.responsive]
-        return self._rng.choice(running) if running else None
+    def _on_any_manager(self, fault: Callable[[ManagerHost], control.Steps]) -> control.Steps:
+        host = self._cluster.pick_manager(self._rng)
+        return host is not None and (yield from fault(host))
 
-    def _slow_disk(self) -> control.Steps:
-        host = self._pick_manager()
-        if host is None:
-            return False
+    def _slow_disk(self, host: ManagerHost) -> control.Steps:
         host.disk.slow = self._rng.choice((10.0, 60.0, 200.0))
         yield self._rng.uniform(0.5, 4.0)
         host.disk.slow = 1.0
         return True
 
-    def _hung_disk(self) -> control.Steps:
-        host = self._pick_manager()
-        if host is None:
-            return False
+    def _hung_disk(self, host: ManagerHost) -> control.Steps:
         self._cluster.note(host.name, "disk hangs")
         host.disk.hung = True
         yield self._rng.uniform(0.3, 4.0)
@@ -93,62 +87,42 @@ class DiskFaults:
         term, voters = host.core.consensus.term, len(host.core.consensus.conf_state.voters)
         host.disk.hung = True
         yield 0.1 * cluster.timing.election_ticks * _STALL_TIMEOUTS
-        stuck = host.disk.is_syncing and self._term_of(host) == term
+        stuck = host.disk.is_syncing and host.running and host.live_core.consensus.term == term
         calm = cluster.scenario.faults == frozenset({"leader_disk_stall"})
         if calm and voters > 1 and stuck and host.leads:
             raise Violation("a leader whose disk stalls loses the leadership", host.name)
         host.disk.resume_syncs()
         return True
 
-    def _term_of(self, host: ManagerHost) -> int:
-        return host.core.consensus.term if host.core is not None else 0
-
-    def _disk_full(self) -> control.Steps:
-        host = self._pick_manager()
-        if host is None:
-            return False
+    def _disk_full(self, host: ManagerHost) -> control.Steps:
         self._cluster.note(host.name, "disk is full")
         host.disk.system.full = True
         yield self._rng.uniform(0.5, 5.0)
         host.disk.system.full = False
         return True
 
-    def _failed_write(self) -> control.Steps:
+    def _failed_write(self, host: ManagerHost) -> control.Steps:
         """Make one write fail halfway with ENOSPC."""
-        host = self._pick_manager()
-        if host is None:
-            return False
         host.disk.system.write_fails = True
         yield self._rng.uniform(0.5, 2.0)
         return True
 
-    def _failed_sync(self) -> control.Steps:
+    def _failed_sync(self, host: ManagerHost) -> control.Steps:
         """Make one sync fail with EIO and lose the unsynced data."""
-        host = self._pick_manager()
-        if host is None:
-            return False
         host.disk.system.sync_fails = True
         yield self._rng.uniform(0.5, 2.0)
         return True
 
-    def _damaged_log(self) -> control.Steps:
-        return (yield from self._lose_log(lambda host: host.disk.damage_log()))
-
-    def _lost_disk(self) -> control.Steps:
-        def wipe(host: ManagerHost) -> bool:
-            host.disk.wipe()
-            return True
-
-        return (yield from self._lose_log(wipe))
-
-    def _lose_log(self, damage: Callable[[ManagerHost], bool]) -> control.Steps:
+    def _lose_log(self, *, wipe: bool) -> control.Steps:
         host = self._pick_expendable()
         if host is None:
             yield 0.5
             return False
         self.members_change = True
         host.crash()
-        if damage(host):
+        if wipe:
+            host.disk.wipe()
+        if wipe or host.disk.damage_log():
             self._cluster.note(host.name, "log is lost or damaged")
             host.log_is_damaged = True
             host.machine.start_manager()

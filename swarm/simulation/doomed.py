@@ -6,14 +6,10 @@ The API never builds such transactions. They test that the store applies any tra
 from __future__ import annotations
 
 import random
-from typing import TypeVar
-
-from google.protobuf.message import Message
+from copy import deepcopy
 
 from swarm import api
 from swarm.manager.core.store import Ids, View
-
-_Row = TypeVar("_Row", bound=Message)
 
 
 def draw_doomed(rng: random.Random, view: View, ids: Ids) -> api.Transaction:
@@ -31,9 +27,9 @@ def draw_doomed(rng: random.Random, view: View, ids: Ids) -> api.Transaction:
 
 
 def _recreate_service(old: api.Service, ids: Ids) -> list[api.Change]:
-    changed = _copy(old)
+    changed = deepcopy(old)
     changed.registry_auth = "another"
-    namesake = _copy(old)
+    namesake = deepcopy(old)
     namesake.id = ids.new()
     return [
         api.Change(replace=api.Object(service=changed), expected_version=old.meta.version),
@@ -44,16 +40,10 @@ def _recreate_service(old: api.Service, ids: Ids) -> list[api.Change]:
 
 def _recreate_secret(old: api.Secret, ids: Ids) -> list[api.Change]:
     """Return changes that delete and recreate a secret. They are rejected if a service uses it."""
-    namesake = _copy(old)
+    namesake = deepcopy(old)
     namesake.id = ids.new()
     return [_delete_row(api.TABLE_SECRET, old.id), api.Change(create=api.Object(secret=namesake))]
 
 
 def _delete_row(table: api.Table.ValueType, key: str) -> api.Change:
     return api.Change(delete=api.Deletion(table=table, id=key))
-
-
-def _copy(row: _Row) -> _Row:
-    copy = type(row)()
-    copy.CopyFrom(row)
-    return copy

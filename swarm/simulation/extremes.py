@@ -12,7 +12,6 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 from google.protobuf.descriptor import FieldDescriptor
-from google.protobuf.message import Message
 
 # Maps a field name to values that exist in the cluster, such as IDs, names and versions.
 Known = Mapping[str, Sequence[Any]]
@@ -156,10 +155,3 @@ def _small_value(field: FieldDescriptor, rng: random.Random) -> Any:
 
 def _is_map(field: FieldDescriptor) -> bool:
     return field.message_type is not None and field.message_type.GetOptions().map_entry
-
-
-def copy_of(message: Message) -> Any:
-    """Return a deep copy of a protobuf message."""
-    other = type(message)()
-    other.CopyFrom(message)
-    return other

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import heapq
 from collections.abc import Callable, Generator
+from dataclasses import dataclass
 from typing import Any
 
 from swarm.simulation.violation import Violation
@@ -17,6 +18,9 @@ _STEPS_A_SECOND_MAX = 50_000
 
 # A process yields either a number of seconds to sleep or a `Wait` for a signal.
 Process = Generator["float | Wait", Any, Any]
+
+# The Unix time at which every simulation starts.
+EPOCH_NS = 1_800_000_000_000_000_000
 
 
 class Loop:
@@ -48,7 +52,7 @@ class Loop:
             if int(self.now) != self._second:
                 self._second, self._steps_before = int(self.now), self.steps
             elif self.steps - self._steps_before > _STEPS_A_SECOND_MAX:
-                raise Violation("nobody goes round in circles", f"at {self.now:.3f} s")
+                raise Violation("there is no livelock", f"at {self.now:.3f} s")
             callback(*args)
         self.now = end
 
@@ -88,17 +92,15 @@ def first_of(loop: Loop, *signals: Signal) -> Signal:
     return first
 
 
+@dataclass(slots=True)
 class Wait:
     """Suspends a process until a signal is set.
 
     The process resumes with the signal's value, or with None after `timeout_s` seconds.
     """
 
-    __slots__ = ("signal", "timeout_s")
-
-    def __init__(self, signal: Signal, timeout_s: float | None = None) -> None:
-        self.signal = signal
-        self.timeout_s = timeout_s
+    signal: Signal
+    timeout_s: float | None = None
 
 
 class Running:
@@ -121,20 +123,62 @@ class Running:
             self._process.close()
             return
         try:
-            wish = self._process.send(value)
+            awaited = self._process.send(value)
         except StopIteration as end:
             self.done.set(end.value)
             return
         turn = self._turn
-        if isinstance(wish, Wait):
-            signal = wish.signal
+        if isinstance(awaited, Wait):
+            signal = awaited.signal
             signal.when_set(lambda: self._run_step(turn, signal.value))
-            if wish.timeout_s is not None:
-                self._loop.after(wish.timeout_s, self._run_step, turn, None)
+            if awaited.timeout_s is not None:
+                self._loop.after(awaited.timeout_s, self._run_step, turn, None)
         else:
-            self._loop.after(wish, self._run_step, turn, None)
+            self._loop.after(awaited, self._run_step, turn, None)
 
 
 def spawn(loop: Loop, process: Process, alive: Callable[[], bool] = lambda: True) -> Running:
     """Start a process that runs until it returns or `alive()` becomes false."""
     return Running(loop, process, alive)
+
+
+class Restartable:
+    """A component whose pending timers are cancelled when it crashes or restarts.
+
+    Subclasses increment `epoch` on each crash or restart.
+    """
+
+    def __init__(self, loop: Loop) -> None:
+        self.epoch: int = 0
+        self._loop = loop
+
+    def call_later(self, delay: float, callback: Callable[..., None], *args: Any) -> None:
+        """Schedule a callback that runs only if the epoch hasn't changed by then."""
+        self._loop.after(delay, self.call_in_epoch, self.epoch, callback, *args)
+
+    def call_in_epoch(self, epoch: int, callback: Callable[..., None], *args: Any) -> None:
+        if epoch == self.epoch:
+            callback(*args)
+
+
+class Clock:
+    """A node's monotonic and wall clocks, derived from the true simulation time.
+
+    Both run at `rate` times the true speed. The monotonic clock starts at `offset_s`, and the wall
+    clock is off by `skew_s`.
+    """
+
+    def __init__(self, rate: float = 1.0, offset_s: float = 0.0, skew_s: float = 0.0) -> None:
+        self.rate = rate
+        self.offset_s = offset_s
+        self.skew_s = skew_s
+
+    def monotonic(self, true: float) -> float:
+        return self.offset_s + true * self.rate
+
+    def unix_ns(self, true: float) -> int:
+        return EPOCH_NS + int((self.skew_s + true * self.rate) * 1e9)
+
+    def true_time(self, monotonic: float) -> float:
+        """Convert a reading of this node's monotonic clock to simulation time."""
+        return (monotonic - self.offset_s) / self.rate

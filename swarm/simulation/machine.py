@@ -7,20 +7,21 @@ manager.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from copy import deepcopy
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from swarm import api
 from swarm.manager.core import events as ev
 from swarm.manager.core.store import View
+from swarm.manager.core.validate.node import new_node
 from swarm.simulation import control
 from swarm.simulation.agent_host import AgentHost
-from swarm.simulation.clock import Clock
 from swarm.simulation.containers import Containers
 from swarm.simulation.disk import Disk
-from swarm.simulation.loop import Wait, spawn
+from swarm.simulation.loop import Clock, Wait, spawn
 from swarm.simulation.manager_host import ManagerHost
-from swarm.simulation.placement import gpus_of
+from swarm.simulation.specs import gpus_of
 from swarm.worker.core import events as happened
 
 if TYPE_CHECKING:
@@ -38,13 +39,7 @@ class Machine:
     """A simulated node. `name` serves as its node ID, hostname and address."""
 
     def __init__(
-        self,
-        cluster: Cluster,
-        name: str,
-        role: api.NodeRole.ValueType,
-        clock: Clock,
-        nano_cpus: int,
-        memory_bytes: int,
+        self, cluster: Cluster, name: str, role: api.NodeRole.ValueType, clock: Clock
     ) -> None:
         self.cluster = cluster
         self.name = name
@@ -54,8 +49,8 @@ class Machine:
         self.known_managers: Sequence[str] = ()
         self.manager: ManagerHost | None = None
         self.whole = api.Resources(
-            nano_cpus=nano_cpus,
-            memory_bytes=memory_bytes,
+            nano_cpus=cluster.scenario.nano_cpus,
+            memory_bytes=cluster.scenario.memory_bytes,
             generic=gpus_of(len(cluster.machines)),
         )
         # The resources that the agent will detect the next time it starts.
@@ -81,6 +76,19 @@ class Machine:
     def address(self) -> str:
         return f"{self.name}:2378"
 
+    def as_member(self, raft_id: int) -> api.Member:
+        return api.Member(
+            id=str(raft_id),
+            raft_id=raft_id,
+            node_id=self.name,
+            address=self.address,
+            join_address=self.address,
+        )
+
+    def as_node(self, role: api.NodeRole.ValueType, now_ns: int) -> api.Node:
+        active = api.NODE_AVAILABILITY_ACTIVE
+        return new_node(self.name, role, self.description, active, self.name, now_ns)
+
     def begin_manager(self, raft_id: int, disk: Disk, known: Sequence[api.Member] = ()) -> None:
         self.manager = ManagerHost(self.cluster, self, raft_id, disk)
         self.manager.start(known)
@@ -90,8 +98,7 @@ class Machine:
     def start_agent(self) -> None:
         """Start the agent with a new engine version, so that the node's description changes."""
         if self.powered and self.agent.core is None:
-            description = api.NodeDescription()
-            description.CopyFrom(self.description)
+            description = deepcopy(self.description)
             description.engine.engine_version = f"1.{self.agent.epoch}"
             description.resources.CopyFrom(self.resources)
             self.description = description
@@ -99,8 +106,7 @@ class Machine:
 
     def full_description(self) -> api.NodeDescription:
         """Return the machine's node description, including its volumes."""
-        description = api.NodeDescription()
-        description.CopyFrom(self.description)
+        description = deepcopy(self.description)
         description.volumes.extend(self.containers.volumes_on_disk())
         return description
 
@@ -154,14 +160,9 @@ class Machine:
     def _renew_certificate(self) -> control.Steps:
         """Fetch the node's current role, then start or stop the local manager to match."""
         rng = self.cluster.streams.of(f"renew/{self.name}/{self.cluster.new_number()}")
+        caller = control.Caller(self.cluster, self.name, rng, timeout_s=5.0)
         while True:
-            outcome = yield from control.call_any_manager(
-                self.cluster,
-                self.name,
-                rng,
-                lambda host: control.serve_read(host, self._stored_role),
-                5.0,
-            )
+            outcome = yield from caller.read(self._stored_role)
             if isinstance(outcome, control.Done):
                 break
             yield _RETRY_S
@@ -198,8 +199,7 @@ class Machine:
 
     def _serve_join(self, host: ManagerHost, raft_id: int) -> control.Steps:
         """Handle this node's JoinRaft request on the manager `host`."""
-        assert host.core is not None, "its processes end with it"
-        if not host.core.is_leader_ready:
+        if not host.live_core.is_leader_ready:
             return control.NotKnown("not the leader")
         promise = host.submit_request(
             lambda token: ev.JoinRaft(token, self.name, self.address, self.address, raft_id)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import functools
 import zlib
 from collections.abc import Callable, Sequence
+from copy import deepcopy
 from typing import TYPE_CHECKING
 
 from swarm import api
@@ -17,7 +18,7 @@ from swarm.manager.core.raft import MemoryStorage
 from swarm.manager.core.state_machine import TICK_S, ManagerCore
 from swarm.manager.core.store import RandomIds, Store
 from swarm.simulation.disk import Disk
-from swarm.simulation.loop import Process, Running, Signal, spawn
+from swarm.simulation.loop import Process, Restartable, Running, Signal, spawn
 from swarm.simulation.violation import Violation
 
 if TYPE_CHECKING:
@@ -42,18 +43,17 @@ class ObservedCore(ManagerCore):
         super()._on_applied(entry, now, out)
 
 
-class ManagerHost:
+class ManagerHost(Restartable):
     """The manager of one machine. Its disk and Raft ID survive restarts of the process."""
 
     def __init__(self, cluster: Cluster, machine: Machine, raft_id: int, disk: Disk) -> None:
+        super().__init__(cluster.loop)
         self.cluster = cluster
         self.machine = machine
         self.name = machine.name
         self.raft_id = raft_id
         self.disk = disk
         self.core: ObservedCore | None = None
-        self.epoch = 0
-        self.ended = False
         # Set when a fault corrupts or erases the log, in which case the manager must refuse to
         # start.
         self.log_is_damaged = False
@@ -68,7 +68,7 @@ class ManagerHost:
         self._turn_rng = cluster.streams.of(f"turns/{machine.name}/{raft_id}")
         self._token = 0
         self._promises: dict[int, Signal] = {}
-        self._role_changed = Signal(cluster.loop)
+        self.role_change = Signal(cluster.loop)
         self._sessions: dict[str, AgentStream] = {}
         self._unreachable_at: dict[int, float] = {}
 
@@ -82,7 +82,7 @@ class ManagerHost:
         storage, store, hard_state = opened
         if self.was_told_nothing(storage):
             reason = "nothing was promised under its id"
-            cluster.loop.after(0.0, self._leave_raft, self.epoch, reason)
+            self.call_later(0.0, self.machine.on_removed_from_raft, reason)
             return
         incarnation = f"{self.name}/{self.raft_id}/{self.epoch}"
         self.core = ObservedCore(
@@ -95,12 +95,12 @@ class ManagerHost:
             timing=cluster.timing,
             budget=cluster.scenario.budget,
         )
-        self.core.observer = self._observe_entry
+        self.core.observer = functools.partial(cluster.invariants.on_applied, self)
         cluster.invariants.on_start(self, hard_state)
         self._introduced.clear()
         self._set_members([*self._known, *store.members()])
         cluster.note(self.name, "manager starts", f"as {self.raft_id} at {storage.last_index()}")
-        self._on_tick(self.epoch)
+        self._on_tick()
 
     def was_told_nothing(self, storage: MemoryStorage) -> bool:
         """Return True if the manager restarted before receiving anything from the leader."""
@@ -120,7 +120,7 @@ class ManagerHost:
         except CorruptFileError as error:
             if not self.log_is_damaged:
                 raise Violation(
-                    "a log that only crashes have touched is accepted", f"{self.name}: {error}"
+                    "the log is readable after a crash", f"{self.name}: {error}"
                 ) from error
             self.cluster.note(self.name, "manager does not start:", str(error))
             return None
@@ -141,7 +141,6 @@ class ManagerHost:
         self.cluster.note(self.name, "manager ends", reason)
         self._end_process()
         self.disk.wipe()
-        self.ended = True
 
     def _end_process(self) -> None:
         self.cluster.invariants.on_stop(self)
@@ -150,8 +149,8 @@ class ManagerHost:
         self._paused = self._turning = False
         self._events.clear()
         self._promises.clear()
-        self._role_changed.set()
-        self._role_changed = Signal(self.cluster.loop)
+        self.role_change.set()
+        self.role_change = Signal(self.cluster.loop)
         for stream in list(self._sessions.values()):
             stream.manager_gone()
         self._sessions.clear()
@@ -165,9 +164,13 @@ class ManagerHost:
         return self.core is not None and not self._paused
 
     @property
+    def live_core(self) -> ManagerCore:
+        assert self.core is not None, "the manager is not running"
+        return self.core
+
+    @property
     def store(self) -> Store:
-        assert self.core is not None, "asked only while it runs"
-        return self.core.store
+        return self.live_core.store
 
     @property
     def leads(self) -> bool:
@@ -183,7 +186,7 @@ class ManagerHost:
         """Unfreeze the process, which handles the queued events and then a single tick."""
         if not self._paused:
             return
-        self.cluster.note(self.name, "manager goes on")
+        self.cluster.note(self.name, "manager resumes")
         self._paused = False
         self.submit(ev.Tick())
 
@@ -197,20 +200,18 @@ class ManagerHost:
         turn_s = self.cluster.scenario.turn_s
         if turn_s:
             self._turning = True
-            self.cluster.loop.after(self._turn_rng.uniform(0.0, turn_s), self._run_turn, self.epoch)
+            self.call_later(self._turn_rng.uniform(0.0, turn_s), self._run_turn)
         else:
             self._handle_waiting()
 
-    def _run_turn(self, epoch: int) -> None:
-        if epoch == self.epoch:
-            self._turning = False
-            if not self._paused:
-                self._handle_waiting()
+    def _run_turn(self) -> None:
+        self._turning = False
+        if not self._paused:
+            self._handle_waiting()
 
     def _handle_waiting(self) -> None:
         """Pass the queued events to the core, check invariants, and perform the effects."""
-        core, cluster = self.core, self.cluster
-        assert core is not None, "its turns end with it"
+        core, cluster = self.live_core, self.cluster
         events, self._events = self._events, []
         loop, clock = cluster.loop, self.machine.clock
         for event in events:
@@ -226,17 +227,13 @@ class ManagerHost:
             cluster.note(self.name, "  <", effect)
             self._perform_effect(effect)
 
-    def _observe_entry(self, entry: AppliedEntry) -> None:
-        self.cluster.invariants.on_applied(self, entry)
-
-    def _on_tick(self, epoch: int) -> None:
-        if epoch != self.epoch:
-            return
+    def _on_tick(self) -> None:
+        epoch = self.epoch
         if not self._paused:
             self.submit(ev.Tick())
         if epoch == self.epoch:
             tick_s = TICK_S + self.cluster.scenario.tick_late_s
-            self.cluster.loop.after(tick_s / self.machine.clock.rate, self._on_tick, epoch)
+            self.call_later(tick_s / self.machine.clock.rate, self._on_tick)
 
     def _perform_effect(self, effect: fx.Effect) -> None:
         match effect:
@@ -257,8 +254,8 @@ class ManagerHost:
             case fx.Relay(raft_id, batch):
                 self._to_peer(raft_id, lambda host: host.submit(ev.Relayed(batch)))
             case fx.RoleChanged():
-                self._role_changed.set()
-                self._role_changed = Signal(self.cluster.loop)
+                self.role_change.set()
+                self.role_change = Signal(self.cluster.loop)
             case fx.MembersChanged(members):
                 self._set_members(members)
             case fx.SendSnapshot(message):
@@ -268,28 +265,20 @@ class ManagerHost:
             case fx.CompactLog(index):
                 self.disk.compact(index)
             case fx.Yield():
-                self.cluster.loop.after(0.0001, self._again, self.epoch)
+                self.call_later(0.0001, self.submit, ev.Resume())
             case fx.Stop(reason):
-                self.cluster.loop.after(0.0, self._leave_raft, self.epoch, reason)
+                self.call_later(0.0, self.machine.on_removed_from_raft, reason)
             case _:
                 pass
-
-    def _again(self, epoch: int) -> None:
-        if epoch == self.epoch:
-            self.submit(ev.Resume())
-
-    def _leave_raft(self, epoch: int, reason: str) -> None:
-        if epoch == self.epoch:
-            self.machine.on_removed_from_raft(reason)
 
     def _disk_failed(self, reason: str) -> None:
         """Crash after a fatal disk error and schedule a restart, as systemd would."""
         self.cluster.note(self.name, "disk fails:", reason)
         self.crash()
-        self.cluster.loop.after(_SUPERVISOR_S, self._start_again, self.epoch)
+        self.call_later(_SUPERVISOR_S, self._start_again)
 
-    def _start_again(self, epoch: int) -> None:
-        if epoch == self.epoch and self.machine.manager is self:
+    def _start_again(self) -> None:
+        if self.machine.manager is self:
             self.machine.start_manager()
 
     def _set_members(self, members: Sequence[api.Member]) -> None:
@@ -346,7 +335,7 @@ class ManagerHost:
     def on_rejected(self, epoch: int, reason: str) -> None:
         """Leave the Raft group after a peer's rejection, unless the process has since restarted."""
         if epoch == self.epoch and self.machine.manager is self and not self._paused:
-            self._leave_raft(epoch, f"refused: {reason}")
+            self.machine.on_removed_from_raft(f"refused: {reason}")
 
     def _to_peer(self, raft_id: int, arrive: Callable[[ManagerHost], None]) -> None:
         """Deliver a message to whichever manager is running at the peer's address."""
@@ -368,16 +357,7 @@ class ManagerHost:
         now = self.cluster.loop.now
         if now - self._unreachable_at.get(raft_id, -1.0) >= _UNREACHABLE_S:
             self._unreachable_at[raft_id] = now
-            self._submit_after(0.002, ev.PeerUnreachable(raft_id))
-
-    def _submit_after(self, delay: float, event: ev.Event) -> None:
-        epoch = self.epoch
-
-        def hand_in() -> None:
-            if epoch == self.epoch:
-                self.submit(event)
-
-        self.cluster.loop.after(delay, hand_in)
+            self.call_later(0.002, self.submit, ev.PeerUnreachable(raft_id))
 
     def _save_snapshot(self, effect: fx.SaveSnapshot) -> None:
         def saved(ok: bool) -> None:
@@ -392,7 +372,7 @@ class ManagerHost:
         name = self.peers.get(message.to)
         chunks = self.disk.read_snapshot(message.snapshot.index)
         if name is None or chunks is None:
-            self._submit_after(0.001, ev.SnapshotSent(message.to, False))
+            self.call_later(0.001, self.submit, ev.SnapshotSent(message.to, False))
             return
         outcome = Signal(self.cluster.loop)
         epoch, target = self.epoch, self.cluster.machines[name]
@@ -428,9 +408,7 @@ class ManagerHost:
         """Save a received snapshot to disk, then pass it to the core."""
 
         def durable(store: Store) -> None:
-            copy = api.Message()
-            copy.CopyFrom(message)
-            self.submit(ev.SnapshotReceived(copy, store))
+            self.submit(ev.SnapshotReceived(deepcopy(message), store))
             done()
 
         self.disk.receive_snapshot(message.snapshot, chunks, checksum, durable)
@@ -460,10 +438,6 @@ class ManagerHost:
         promise = self._promises[self._token] = Signal(self.cluster.loop)
         self.submit(make_event(self._token))
         return promise
-
-    @property
-    def role_change(self) -> Signal:
-        return self._role_changed
 
     def run(self, process: Process) -> Running:
         """Start a simulated process that is cancelled when this manager stops."""

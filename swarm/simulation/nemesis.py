@@ -17,7 +17,7 @@ from swarm.simulation.machine import Machine
 from swarm.simulation.manager_host import ManagerHost
 from swarm.simulation.network import NetworkFaults
 from swarm.simulation.new_cluster import force_new_cluster
-from swarm.simulation.placement import leave_zone, quarter_of
+from swarm.simulation.specs import leave_zone, quarter_of
 from swarm.simulation.violation import Violation
 from swarm.simulation.workload import Client
 from swarm.worker.core import events as happened
@@ -45,8 +45,8 @@ class Nemesis:
         self._under_way = 0
         self._faults: dict[str, tuple[float, _Fault]] = {
             # Each fault has a mean interval in seconds and a function that injects it.
-            "manager_crash": (4.0, self._manager_crash),
-            "leader_kill": (5.0, self._leader_kill),
+            "manager_crash": (4.0, lambda: self._crash_manager(cluster.pick_manager(self._rng))),
+            "leader_kill": (5.0, lambda: self._crash_manager(cluster.leader())),
             "election_crash": (5.0, self._election_crash),
             "all_managers_crash": (9.0, self._all_managers_crash),
             "worker_crash": (5.0, self._worker_crash),
@@ -57,8 +57,8 @@ class Nemesis:
             "deaf_leader": (5.0, self._deaf_leader),
             "clock_jump": (3.0, self._clock_jump),
             "pause": (4.0, self._pause_process),
-            "join_manager": (6.0, self._join_manager),
-            "join_worker": (7.0, self._join_worker),
+            "join_manager": (6.0, lambda: self._join_node(api.NODE_ROLE_MANAGER)),
+            "join_worker": (7.0, lambda: self._join_node(api.NODE_ROLE_WORKER)),
             "promote_demote": (4.0, self._promote_demote),
             "resign": (5.0, self._resign_leader),
             **self._disks.faults,
@@ -105,7 +105,7 @@ class Nemesis:
                 machine.manager.resume()
             machine.agent.resume()
             machine.power_on()
-        cluster.note("storm", "is over")
+        cluster.note("fault", "all repaired")
 
     def make_satisfiable(self, others_ask: Callable[[], bool]) -> control.Steps:
         """Adjust nodes and services so that the desired state can be reached.
@@ -158,21 +158,10 @@ class Nemesis:
             self._under_way -= 1
             if struck is not False:
                 self.counts[name] = self.counts.get(name, 0) + 1
-                self._cluster.note("storm", f"{name} since {before:.3f} is over")
-
-    def _pick_manager(self) -> ManagerHost | None:
-        running = [host for host in self._cluster.managers() if host.responsive]
-        return self._rng.choice(running) if running else None
+                self._cluster.note("fault", f"{name} since {before:.3f} is over")
 
     def _pick_machine(self) -> Machine:
         return self._rng.choice(list(self._cluster.machines.values()))
-
-    def _manager_crash(self) -> control.Steps:
-        host = self._pick_manager()
-        return (yield from self._crash_manager(host))
-
-    def _leader_kill(self) -> control.Steps:
-        return (yield from self._crash_manager(self._cluster.leader()))
 
     def _crash_manager(self, host: ManagerHost | None) -> control.Steps:
         if host is None:
@@ -268,7 +257,7 @@ class Nemesis:
                 if other not in side:
                     self._cluster.network.cut_link(one, other)
                     self._cluster.network.cut_link(other, one)
-        self._cluster.note("storm", "partition", " ".join(side))
+        self._cluster.note("fault", "partition", " ".join(side))
         yield self._rng.uniform(0.5, 5.0)
         self._cluster.network.heal_links()
         return True
@@ -281,7 +270,7 @@ class Nemesis:
                 return False
             one, other = self._rng.sample(names, 2)
             self._cluster.network.cut_link(one, other)
-            self._cluster.note("storm", "one way partition", one, other)
+            self._cluster.note("fault", "one way partition", one, other)
         yield self._rng.uniform(0.5, 5.0)
         self._cluster.network.heal_links()
         return True
@@ -298,7 +287,7 @@ class Nemesis:
             for j, other in enumerate(names):
                 if i != j and (abs(i - j) > 1 if is_chain else 0 not in (i, j)):
                     cluster.network.cut_link(one, other)
-        cluster.note("storm", "chain" if is_chain else "bridge", " ".join(names))
+        cluster.note("fault", "chain" if is_chain else "bridge", " ".join(names))
         election_s = 0.2 * cluster.timing.election_ticks
         yield 4 * election_s
         before = cluster.invariants.raft.elections
@@ -340,12 +329,6 @@ class Nemesis:
         yield 0.0
         return True
 
-    def _join_manager(self) -> control.Steps:
-        return (yield from self._join_node(api.NODE_ROLE_MANAGER))
-
-    def _join_worker(self) -> control.Steps:
-        return (yield from self._join_node(api.NODE_ROLE_WORKER))
-
     def _join_node(self, role: api.NodeRole.ValueType) -> control.Steps:
         cluster = self._cluster
         while role == api.NODE_ROLE_MANAGER and self._disks.members_change:
@@ -372,16 +355,9 @@ class Nemesis:
                 now_ns,
             ),
         )
-        while True:
-            outcome = yield from control.call_any_manager(
-                cluster,
-                machine.name,
-                self._rng,
-                lambda host: control.serve_write(host, request, forwarded=False),
-                10.0,
-            )
-            if isinstance(outcome, control.Done):
-                break
+        caller = control.Caller(cluster, machine.name, self._rng, timeout_s=10.0)
+        while not isinstance((yield from caller.write(request)), control.Done):
+            pass
         machine.start_agent()
         if role == api.NODE_ROLE_MANAGER:
             machine.join_group()

@@ -37,10 +37,6 @@ class Network:
     def heal_links(self) -> None:
         self._cut.clear()
 
-    @property
-    def is_whole(self) -> bool:
-        return not self._cut
-
     def is_cut(self, source: str, target: str) -> bool:
         return (source, target) in self._cut
 

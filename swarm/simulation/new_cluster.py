@@ -17,7 +17,6 @@ from typing import TYPE_CHECKING
 from swarm import api
 from swarm.manager.core import recovery
 from swarm.manager.core.raft import MemoryStorage
-from swarm.manager.core.validate.node import new_node
 from swarm.simulation import control
 from swarm.simulation.loop import spawn
 from swarm.simulation.manager_host import ManagerHost
@@ -89,21 +88,8 @@ def _recreate_cluster(cluster: Cluster, survivor: ManagerHost) -> None:
         store,
         index=last,
         term=max(hard_state.term, storage.term(last)),
-        member=api.Member(
-            id=str(raft_id),
-            raft_id=raft_id,
-            node_id=machine.name,
-            address=machine.address,
-            join_address=machine.address,
-        ),
-        node=new_node(
-            machine.name,
-            api.NODE_ROLE_MANAGER,
-            machine.description,
-            api.NODE_AVAILABILITY_ACTIVE,
-            machine.name,
-            now_ns,
-        ),
+        member=machine.as_member(raft_id),
+        node=machine.as_node(api.NODE_ROLE_MANAGER, now_ns),
         now_ns=now_ns,
     )
     survivor.disk.restart_log(beginning)

@@ -63,7 +63,7 @@ class Poison:
             is_placed = old.status.state < api.TASK_STATE_ASSIGNED <= new.status.state
             if is_placed and self.fails_on(SCHEDULER, new.service_name, new.revision):
                 raise Violation(
-                    "what was decided before an exception is taken back",
+                    "changes made before an exception are undone",
                     f"task {new.id} of {new.service_name} was placed on {new.node_id}",
                 )
 
@@ -74,7 +74,7 @@ class Poison:
         places = (SCHEDULER, UPDATER, RESTART_POLICY)
         if any(self.fails_on(place, service.name, r) for place in places for r in revisions):
             return None
-        return "is in quarantine still, though it was changed"
+        return "is still quarantined after an update"
 
     def _maybe_fail(self, place: str, service_name: str, revision: int) -> None:
         if self.fails_on(place, service_name, revision):

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import sys
+from collections import Counter
 from collections.abc import Generator, Iterable, Sequence
 from concurrent.futures import Future, ProcessPoolExecutor
 from concurrent.futures.process import BrokenProcessPool
@@ -151,8 +152,8 @@ class _Summary:
         self._events = 0
         self._cpu_s: list[float] = []
         self._states: set[int] = set()
-        self._operations: dict[str, int] = {}
-        self._faults: dict[str, int] = {}
+        self._operations: Counter[str] = Counter()
+        self._faults: Counter[str] = Counter()
 
     def add(self, result: Result) -> None:
         self.seeds += 1
@@ -162,12 +163,8 @@ class _Summary:
         self._events += result.events
         self._cpu_s.append(result.cpu_s)
         self._states |= result.states
-        for counts, more in (
-            (self._operations, result.operations),
-            (self._faults, result.faults),
-        ):
-            for name, count in more.items():
-                counts[name] = counts.get(name, 0) + count
+        self._operations.update(result.operations)
+        self._faults.update(result.faults)
 
     def to_json(self) -> dict[str, object]:
         cpu = sorted(self._cpu_s)

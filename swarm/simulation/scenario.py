@@ -8,7 +8,6 @@ from dataclasses import dataclass, field
 
 from swarm.manager.core.reconciler import Budget
 from swarm.model.limits import LOG_BYTES_PER_SNAPSHOT
-from swarm.simulation.streams import Streams
 
 GIB = 1 << 30
 CPU = 1_000_000_000
@@ -68,7 +67,7 @@ class Scenario:
     workers: int = 2
     faults: frozenset[str] = frozenset()
     # How long faults are injected, in virtual seconds.
-    stormy_s: float = 15.0
+    fault_period_s: float = 15.0
     clients: int = 2
     election_ticks: int = 7
     snapshot_interval: int = 40
@@ -108,7 +107,7 @@ def draw_scenario(seed: int, allowed: Iterable[str] = EVERY_FAULT) -> Scenario:
         faults |= {POISON}
     hostile = _draw_hostile(Streams(seed).of("hostile"), allowed)
     skewed = "clock_skew" in faults
-    stormy_s, clients = rng.uniform(8.0, 20.0), rng.randint(1, 3)
+    fault_period_s, clients = rng.uniform(8.0, 20.0), rng.randint(1, 3)
     election_ticks = rng.choice((5, 7, 7, 10))
     snapshot_interval = rng.choice((15, 40, 40, 200))
     return Scenario(
@@ -116,7 +115,7 @@ def draw_scenario(seed: int, allowed: Iterable[str] = EVERY_FAULT) -> Scenario:
         managers=managers,
         workers=workers,
         faults=faults | hostile,
-        stormy_s=stormy_s,
+        fault_period_s=fault_period_s,
         clients=clients,
         election_ticks=election_ticks,
         snapshot_interval=_NEVER if hostile else snapshot_interval,
@@ -153,3 +152,15 @@ def _draw_budget(rng: random.Random) -> Budget:
         counted=rng.randint(1, 10),
         entry_changes=rng.randint(1, 4),
     )
+
+
+class Streams:
+    def __init__(self, seed: int) -> None:
+        self.seed = seed
+
+    def of(self, concern: str) -> random.Random:
+        """Return a new random generator determined by the seed and `concern`.
+
+        Separate generators keep an extra draw in one component from affecting the others.
+        """
+        return random.Random(f"{self.seed}/{concern}")

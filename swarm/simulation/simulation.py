@@ -56,10 +56,10 @@ def simulate(
     result = Result(seed)
     began = time.process_time()
     cluster = Cluster(draw_scenario(seed, allowed), trace)
-    storm = Nemesis(cluster)
+    nemesis = Nemesis(cluster)
     try:
-        with patched(cluster.poison.patches()), _garbage_left_until_the_end():
-            _run_scenario(cluster, storm)
+        with patched(cluster.poison.patches()), _deferred_gc():
+            _run_scenario(cluster, nemesis)
     except Violation as violation:
         result.invariant, result.detail = violation.invariant, violation.detail
         result.trace = trace.last_lines(_TRACE_LINES)
@@ -67,7 +67,7 @@ def simulate(
             result.trace += traceback.format_exception(violation.__cause__)[-4:]
     result.virtual_s = cluster.loop.now
     result.events = cluster.invariants.checked
-    result.faults = storm.counts
+    result.faults = nemesis.counts
     result.operations = cluster.invariants.history.counts
     result.states = cluster.invariants.states.seen
     result.cpu_s = time.process_time() - began
@@ -75,7 +75,7 @@ def simulate(
 
 
 @contextmanager
-def _garbage_left_until_the_end() -> Generator[None]:
+def _deferred_gc() -> Generator[None]:
     """Defer garbage collection to the end of the block, which saves a sixth of the run time."""
     gc.disable()
     try:
@@ -85,19 +85,19 @@ def _garbage_left_until_the_end() -> Generator[None]:
         gc.collect()
 
 
-def _run_scenario(cluster: Cluster, storm: Nemesis) -> None:
+def _run_scenario(cluster: Cluster, nemesis: Nemesis) -> None:
     scenario: Scenario = cluster.scenario
     loop = cluster.loop
     cluster.start_machines()
     clients = [Client(cluster, number + 1) for number in range(scenario.clients)]
     for client in clients:
-        spawn(loop, client.run(scenario.stormy_s))
+        spawn(loop, client.run(scenario.fault_period_s))
     spawn(loop, ingress.watch_backends(cluster))
     spawn(loop, files.watch_usage(cluster))
-    storm.start_faults()
-    loop.run_until(scenario.stormy_s)
-    storm.stop_faults()
-    settled = spawn(loop, storm.make_satisfiable(lambda: any(c.busy for c in clients)))
+    nemesis.start_faults()
+    loop.run_until(scenario.fault_period_s)
+    nemesis.stop_faults()
+    settled = spawn(loop, nemesis.make_satisfiable(lambda: any(c.busy for c in clients)))
     _await_convergence(cluster, lambda: settled.done.is_set)
     _stay_quiet(cluster)
     _remove_poisoned(cluster)
@@ -109,14 +109,14 @@ def _run_scenario(cluster: Cluster, storm: Nemesis) -> None:
 def _await_convergence(cluster: Cluster, asked: Callable[[], bool]) -> None:
     loop = cluster.loop
     deadline = loop.now + CONVERGE_WITHIN_S
-    problem: str | None = "requests are under way"
+    problem: str | None = "requests are still pending"
     while loop.now < deadline:
         loop.run_until(loop.now + _POLL_S)
-        problem = why_not_converged(cluster) if asked() else "requests are under way"
+        problem = why_not_converged(cluster) if asked() else "requests are still pending"
         if problem is None:
             return
     raise Violation(
-        "the cluster comes to rest", f"{problem}, {CONVERGE_WITHIN_S:g} s after the storm"
+        "the cluster converges", f"{problem}, {CONVERGE_WITHIN_S:g} s after the last fault"
     )
 
 
@@ -144,4 +144,4 @@ def _stay_quiet(cluster: Cluster) -> None:
             f"entry {log.last_working_index} came after rest at {before}",
         )
     if problem := why_not_converged(cluster):
-        raise Violation("the cluster stays at rest", problem)
+        raise Violation("the cluster stays converged", problem)

@@ -4,29 +4,18 @@ from __future__ import annotations
 
 import random
 from collections.abc import Iterable, Sequence
+from copy import deepcopy
 from typing import TYPE_CHECKING
 
 from swarm import api
 from swarm.manager.core.store import Ids, View
 from swarm.manager.core.validate import abandoned_volumes, node, service
 from swarm.model.modes import is_job, is_per_node
-from swarm.simulation import control
+from swarm.simulation import control, specs
 from swarm.simulation.doomed import draw_doomed
-from swarm.simulation.endpoints import draw_endpoint
 from swarm.simulation.files import ClientFiles
 from swarm.simulation.invariants.history import WRITER, IntendedWrite, writer_of
-from swarm.simulation.jobs import change_job, draw_job
-from swarm.simulation.placement import (
-    draw_demand,
-    draw_placement,
-    draw_zone,
-    has_reservations,
-    relax_max_replicas,
-)
-from swarm.simulation.runs import draw_run
 from swarm.simulation.scenario import CPU, GIB
-from swarm.simulation.updates import draw_image, draw_updates, fix_image, stuck_updates
-from swarm.simulation.volumes import draw_abandoned, draw_volume, fit_on_one_node, volumes_on
 
 if TYPE_CHECKING:
     from swarm.simulation.cluster import Cluster
@@ -60,7 +49,8 @@ class Client:
         self._stops_rng = cluster.streams.of(f"stops/{number}")
         self._extras_rng = cluster.streams.of(f"extras/{number}")
         # Client 0 is the operator, who always gets the longest timeout.
-        self._timeout_s = self._rng.choice(_TIMEOUTS_S) if number else max(_TIMEOUTS_S)
+        timeout_s = self._rng.choice(_TIMEOUTS_S) if number else max(_TIMEOUTS_S)
+        self._caller = control.Caller(cluster, self.name, self._rng, timeout_s)
         self._busy = False
         # A request that timed out may still take effect until this time.
         self._late_until = 0.0
@@ -119,7 +109,7 @@ class Client:
         """Return (ID, version, spec) for every service, or None if the read times out."""
         history = self._cluster.invariants.history
         operation = history.begin_operation(self.name, "lists")
-        found = yield from self._ask_read(_read_services)
+        found = yield from self._caller.read(_read_services)
         self._trace_step("lists", found)
         if not isinstance(found, control.Done):
             return None
@@ -132,15 +122,6 @@ class Client:
         )
         return [(row[0], row[1], row[2]) for row in rows]
 
-    def _ask_read(self, look: control.Query) -> control.Steps:
-        return control.call_any_manager(
-            self._cluster,
-            self.name,
-            self._rng,
-            lambda host: control.serve_read(host, look),
-            self._timeout_s,
-        )
-
     def _create_random(self) -> control.Steps:
         name = f"web-{self.name}-{self._requests}"
         if self._extras_rng.random() < 0.3:
@@ -148,31 +129,30 @@ class Client:
         yield from self.create_service(self._new_spec(name))
 
     def create_service(self, spec: api.ServiceSpec) -> control.Steps:
-        wish = self._sign_spec(spec)
+        intent = self._sign_spec(spec)
         yield from self._write(
             "creates",
             lambda view, ids, now_ns: service.create(view, spec, ids, now_ns, self.name),
-            wish,
+            intent,
         )
 
     def _update_service(self, service_id: str, version: int, old: api.ServiceSpec) -> control.Steps:
         rng = self._rng
-        spec = api.ServiceSpec()
-        spec.CopyFrom(old)
+        spec = deepcopy(old)
         draw = rng.random()
         if is_job(spec):
-            change_job(rng, spec)
+            specs.change_job(rng, spec)
         elif draw < 0.45 and spec.HasField("replicated"):
             spec.replicated.replicas = rng.randint(0, _REPLICAS_MAX)
         elif self._placement_rng.random() < 0.15:
-            draw_placement(self._placement_rng, spec)
+            specs.draw_placement(self._placement_rng, spec)
         elif draw < 0.9:
-            spec.task.container.image = draw_image(rng)
+            spec.task.container.image = specs.draw_image(rng)
             self._files.draw_references(spec)
-            draw_updates(rng, spec)
-            draw_endpoint(self._extras_rng, spec)
+            specs.draw_updates(rng, spec)
+            specs.draw_endpoint(self._extras_rng, spec)
             if self._placement_rng.random() < 0.3:
-                draw_demand(self._placement_rng, spec)
+                specs.draw_demand(self._placement_rng, spec)
         elif draw < 0.95:
             pass  # Submitting the same spec again resumes a paused update.
         else:
@@ -181,25 +161,25 @@ class Client:
 
     def _replace_spec(self, service_id: str, version: int, spec: api.ServiceSpec) -> control.Steps:
         """Update the service to `spec`, which must be a modified copy of its current spec."""
-        fit_on_one_node(spec)
-        wish = self._sign_spec(spec)
+        specs.fit_on_one_node(spec)
+        intent = self._sign_spec(spec)
         yield from self._write(
             "updates",
             lambda view, _, now_ns: service.update(
                 view, service_id, version, spec, now_ns, self.name
             ),
-            wish,
+            intent,
         )
 
     def _roll_back(self, service_id: str) -> control.Steps:
-        found = yield from self._ask_read(lambda view: _read_rollback(view, service_id))
+        found = yield from self._caller.read(lambda view: _read_rollback(view, service_id))
         if not isinstance(found, control.Done) or found.answer is None:
             return
-        version, wish = found.answer
+        version, intent = found.answer
         yield from self._write(
             "rolls back",
             lambda view, _, now_ns: service.rollback(view, service_id, version, now_ns, self.name),
-            wish,
+            intent,
         )
 
     def _remove_service(self, service_id: str, name: str) -> control.Steps:
@@ -214,7 +194,7 @@ class Client:
 
     def remove_named(self, name: str) -> control.Steps:
         """Remove the named service if it exists. The caller should retry on NotKnown."""
-        found = yield from self._ask_read(lambda view: view.service_by_name(name))
+        found = yield from self._caller.read(lambda view: view.service_by_name(name))
         if not isinstance(found, control.Done) or found.answer is None:
             return found
         return (yield from self._remove_service(found.answer.id, name))
@@ -245,19 +225,19 @@ class Client:
             if availability == api.NODE_AVAILABILITY_DRAIN and most:
                 spec.drain.max_unavailable = most
             if self._placement_rng.random() < 0.5:
-                draw_zone(self._placement_rng, spec)
+                specs.draw_zone(self._placement_rng, spec)
 
         names = list(self._cluster.machines)
         yield from self.change_node(self._rng.choice(names), change)
 
     def _abandon_some_volume(self) -> control.Steps:
-        name, undo = draw_abandoned(self._volumes_rng)
+        name, undo = specs.draw_abandoned(self._volumes_rng)
         yield from self._abandon_volume(name, (), undo=undo)
 
     def abandon_volumes_on(self, machine: str) -> control.Steps:
         """Abandon a drained node's volumes so that its tasks can start elsewhere."""
         while True:
-            found = yield from self._ask_read(lambda view: volumes_on(view, machine))
+            found = yield from self._caller.read(lambda view: specs.volumes_on(view, machine))
             if not isinstance(found, control.Done):
                 continue
             if not found.answer:
@@ -278,7 +258,7 @@ class Client:
         return (yield from self.change_node(name, change))
 
     def change_node(self, name: str, change: control.ChangeSpec) -> control.Steps:
-        found = yield from self._ask_read(lambda view: _read_node(view, name))
+        found = yield from self._caller.read(lambda view: _read_node(view, name))
         if not isinstance(found, control.Done) or found.answer is None:
             return found
         version, spec = found.answer
@@ -304,22 +284,21 @@ class Client:
             reserving = 0
             surplus: list[tuple[str, int, api.ServiceSpec, bool]] = []
             for service_id, version, old in services:
-                reserving += has_reservations(old)
-                spec = api.ServiceSpec()
-                spec.CopyFrom(old)
+                reserving += specs.has_reservations(old)
+                spec = deepcopy(old)
                 # Assign only when needed, because setting `replicas` would change a global
                 # service's mode.
                 if spec.replicated.replicas > _REPLICAS_AT_REST:
                     spec.replicated.replicas = _REPLICAS_AT_REST
-                fix_image(spec)
-                relax_max_replicas(spec)
-                fit_on_one_node(spec)
-                everywhere = has_reservations(old) and is_per_node(old)
+                specs.fix_image(spec)
+                specs.relax_max_replicas(spec)
+                specs.fit_on_one_node(spec)
+                everywhere = specs.has_reservations(old) and is_per_node(old)
                 if reserving > _RESERVING_MAX or (everywhere and not on_every_node):
                     surplus.append((service_id, version, old, True))
                 elif spec != old:
                     surplus.append((service_id, version, spec, False))
-            stuck = yield from self._ask_read(stuck_updates)
+            stuck = yield from self._caller.read(specs.stuck_updates)
             if not isinstance(stuck, control.Done):
                 continue
             if not surplus:
@@ -336,7 +315,7 @@ class Client:
         self,
         what: str,
         build: control.Build,
-        wish: IntendedWrite | None = None,
+        intent: IntendedWrite | None = None,
         *,
         removes: bool = False,
     ) -> control.Steps:
@@ -344,11 +323,11 @@ class Client:
         request_id = f"{self.name}.{self._requests}"
         request = control.Change(request_id, build, removes)
         history = self._cluster.invariants.history
-        operation = history.begin_operation(self.name, what, wish)
+        operation = history.begin_operation(self.name, what, intent)
         self._trace_step(what, request_id)
-        outcome = yield from self._ask_for(request)
+        outcome = yield from self._caller.write(request)
         self._trace_step(what, request_id, outcome)
-        history.end_write(operation, request_id, outcome, wish)
+        history.end_write(operation, request_id, outcome, intent)
         if isinstance(outcome, control.NotKnown):
             self._late_until = self._cluster.loop.now + control.DEADLINE_S
             return outcome
@@ -357,18 +336,9 @@ class Client:
         if self._extras_rng.random() < 0.15:
             # Send the request again to simulate a delayed duplicate.
             yield self._extras_rng.choice((0.0, 0.5, 3.0))
-            again = yield from self._ask_for(request)
+            again = yield from self._caller.write(request)
             refusals.check_repeat(request_id, outcome, again)
         return outcome
-
-    def _ask_for(self, request: control.Change) -> control.Steps:
-        return control.call_any_manager(
-            self._cluster,
-            self.name,
-            self._rng,
-            lambda host: control.serve_write(host, request, forwarded=False),
-            self._timeout_s,
-        )
 
     def _trace_step(self, *what: object) -> None:
         self._cluster.note(self.name, "client", *what)
@@ -395,13 +365,13 @@ class Client:
             task.container.health_check.test.extend(("CMD", "true"))
         self._files.draw_references(spec)
         if rng.random() < 0.2:
-            draw_job(rng, spec)
+            specs.draw_job(rng, spec)
         else:
-            draw_updates(rng, spec)
-            draw_endpoint(self._extras_rng, spec)
-        draw_demand(self._placement_rng, spec)
-        draw_run(self._runs_rng, spec)
-        draw_volume(self._volumes_rng, spec)
+            specs.draw_updates(rng, spec)
+            specs.draw_endpoint(self._extras_rng, spec)
+        specs.draw_demand(self._placement_rng, spec)
+        specs.draw_run(self._runs_rng, spec)
+        specs.draw_volume(self._volumes_rng, spec)
         return spec
 
 
@@ -429,8 +399,7 @@ def _read_node(view: View, name: str) -> tuple[int, api.NodeSpec] | None:
     found = view.node(name)
     if found is None:
         return None
-    spec = api.NodeSpec()
-    spec.CopyFrom(found.spec)
+    spec = deepcopy(found.spec)
     return found.meta.version, spec
 
 

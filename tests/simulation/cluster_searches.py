@@ -6,26 +6,26 @@ from simulation.search import Search
 
 from swarm.simulation.scenario import FAULTS
 
-REST = "the cluster comes to rest"
+REST = "the cluster converges"
 NO_TRACES = (
     "a refused transaction leaves no traces",
-    "indexes and digests are those of the rows",
+    "indexes and digests match the rows",
     "core does not fail",
 )
 REFUSED = (
     "a refusal is in the log before a client is told",
-    "asked again, a request gets the answer that it had",
+    "a repeated request gets the same answer",
     "a refused request has no effect",
 )
 STARTED = (
     "a task's container is started once",
-    "what has ended is not started again",
+    "a finished task is never restarted",
     "a job's completions are counted once",
 )
 FORWARDED = ("nothing is sent to a task that has ended or is lost", REST)
 IN_USE = (
     "a secret is in use while a service may need it",
-    "what is removed is not in use",
+    "a secret in use is never removed",
 )
 HELD = (
     "a node holds what its tasks need",
@@ -33,7 +33,7 @@ HELD = (
     REST,
 )
 ACKNOWLEDGED = ("an acknowledged status is committed", REST)
-UPDATED = ("an update takes no more than its parallelism down at once", REST)
+UPDATED = ("an update respects its parallelism", REST)
 
 CLUSTER_SEARCHES = {
     "deleted-then-refused": Search((), 20, NO_TRACES, at=1),
@@ -48,14 +48,12 @@ CLUSTER_SEARCHES = {
     "grace-from-start": Search((), 10, ("a task has its whole grace period",)),
     "monitor-from-begin": Search((), 10, ("an update is watched after its last task runs",)),
     "restart-delay-from-start": Search(
-        ("task_failures",), 20, ("a restart delay begins at the end of the task before",)
+        ("task_failures",), 20, ("a restart delay starts when the old task ends",)
     ),
     "restart-delay-in-seconds": Search(
         ("task_failures",), 20, ("a task starts when its restart delay is over",)
     ),
-    "run-goes-by-creation": Search(
-        (), 40, ("a run stays for as long as it is told after its end",), at=3
-    ),
+    "run-goes-by-creation": Search((), 40, ("a finished service does not expire early",), at=3),
     "update-delay-by-worker": Search(("clock_skew",), 20, UPDATED),
     "update-delay-from-creation": Search((), 20, UPDATED, at=2),
     "assigned-anew": Search(("manager_crash", "task_failures"), 40, STARTED, at=31),

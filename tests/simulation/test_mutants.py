@@ -28,13 +28,13 @@ LOST = (
     "state machine safety",
     "operations are linearizable",
     "log matching",
-    "what was acknowledged survives a restart",
+    "acknowledged entries survive a restart",
     "term survives a restart",
     "vote survives a restart",
-    "one vote a term",
+    "one vote per term",
 )
 OVERLAP = "no two tasks of a slot run at once when the order is stop-first"
-STUCK = ("nobody goes round in circles", "core does not fail", "the cluster comes to rest")
+STUCK = ("there is no livelock", "core does not fail", "the cluster converges")
 
 SEARCHES = {
     "vote-without-fsync": Search(("election_crash",), 60, LOST, at=1),
@@ -47,16 +47,16 @@ SEARCHES = {
     "drain-one-more": Search(
         ("leader_kill", "partition"),
         25,
-        ("a drain in turn moves no more of a service at once than it says",),
+        ("a rolling drain respects max-unavailable",),
         at=7,
     ),
     "drain-stops-first": Search(
         ("leader_kill", "partition"),
         25,
         (
-            "a drain in turn stops what runs once another runs",
+            "a rolling drain starts the replacement first",
             # This bug also makes the drain miscount the tasks that are being moved.
-            "a drain in turn moves no more of a service at once than it says",
+            "a rolling drain respects max-unavailable",
         ),
         at=7,
     ),
@@ -71,16 +71,14 @@ SEARCHES = {
         ("a vote stands for its term", "core does not fail", *LOST),
     ),
     "config-on-append": Search(MEMBERS, 20, ("equal members at an equal index", *LOST)),
-    "double-slot": Search(
-        ("join_worker",), 5, ("one task per slot and revision is wanted running",)
-    ),
+    "double-slot": Search(("join_worker",), 5, ("one task per slot and revision is active",)),
     "request-twice": Search(
         ("leader_kill", "pause", "drop"),
         30,
         (
             "a request takes effect once",
             "a refused request has no effect",
-            "asked again, a request gets the answer that it had",
+            "a repeated request gets the same answer",
         ),
     ),
     "restore-merges": Search(
@@ -95,14 +93,14 @@ SEARCHES = {
     ),
     # This bug either overcommits a node or makes the scheduler place and evict a task forever.
     "reservation-ignored": Search(
-        ("join_worker",), 40, ("no node above its reservations", "the cluster comes to rest"), at=31
+        ("join_worker",), 40, ("no node is overcommitted", "the cluster converges"), at=31
     ),
     "request-forgotten-in-snapshot": Search(MEMBERS, 20, ("equal tables at an equal index",)),
     "dropped-snapshot-chunk": Search(MEMBERS, 20, ("equal tables at an equal index",)),
     "fsync-retried": Search(
         ("failed_sync", "manager_crash", "leader_kill"),
         20,
-        ("a log that only crashes have touched is accepted", *LOST),
+        ("the log is readable after a crash", *LOST),
     ),
     "damage-cut-off": Search(("damaged_log",), 20, ("a lost or damaged log is refused", *LOST)),
     "lost-disk-comes-back": Search(("lost_disk",), 20, ("a lost or damaged log is refused", *LOST)),
@@ -117,16 +115,14 @@ SEARCHES = {
         ("equal tables at an equal index",),
         at=5,
     ),
-    "monitor-ignored": Search(
-        FAULTS, 60, ("a failure that an update watches for is counted",), at=19
-    ),
+    "monitor-ignored": Search(FAULTS, 60, ("an update counts its failed tasks",), at=19),
     "parallelism-off-by-one": Search(
         FAULTS,
         30,
         (
-            "an update takes no more than its parallelism down at once",
+            "an update respects its parallelism",
             # Jobs use the same code to limit their concurrency.
-            "a job runs no more than it may at once",
+            "a job respects max-concurrent",
         ),
     ),
     "rollback-of-a-rollback": Search(
@@ -134,7 +130,7 @@ SEARCHES = {
     ),
     "rest-forgotten": Search((), 20, STUCK, at=6),
     "run-goes-early": Search(
-        ("leader_kill", "partition"), 5, ("a service goes by itself only when it has run",)
+        ("leader_kill", "partition"), 5, ("a service expires only after it has run",)
     ),
     "stop-not-awaited": Search(FAULTS, 10, (OVERLAP,)),
     # Only one seed in ten has tasks that take over a minute to stop.
@@ -143,21 +139,21 @@ SEARCHES = {
     "constraints-ignored": Search(
         FAULTS, 20, ("constraints hold, and no task goes to a drained node",)
     ),
-    "carried-anywhere": Search(FAULTS, 20, ("what an update leaves as it is is what it wants",)),
+    "carried-anywhere": Search(FAULTS, 20, ("a task kept in place matches the new spec",)),
     "placement-replaces-all": Search(
-        FAULTS, 20, ("a change of placement alone leaves what may stay where it is",)
+        FAULTS, 20, ("a placement update keeps tasks on suitable nodes",)
     ),
-    "drain-leaves-tasks": Search(FAULTS, 20, ("the cluster comes to rest",), at=3),
-    "excess-stays": Search(FAULTS, 40, ("the cluster comes to rest",), at=3),
+    "drain-leaves-tasks": Search(FAULTS, 20, ("the cluster converges",), at=3),
+    "excess-stays": Search(FAULTS, 40, ("the cluster converges",), at=3),
     "generic-ignored": Search(
-        FAULTS, 40, ("no node above its reservations", "the cluster comes to rest"), at=21
+        FAULTS, 40, ("no node is overcommitted", "the cluster converges"), at=21
     ),
-    "max-replicas-ignored": Search(FAULTS, 20, ("no more replicas on a node than may be",)),
-    "name-given-twice": Search(FAULTS, 20, ("a named resource is one task's",)),
+    "max-replicas-ignored": Search(FAULTS, 20, ("replicas-max-per-node is respected",)),
+    "name-given-twice": Search(FAULTS, 20, ("a named resource belongs to one task",)),
     "volumes-ignored": Search(FAULTS, 20, ("a task goes back to its volume",), at=1),
     "own-volume-forgotten": Search(FAULTS, 20, ("a task goes back to its volume",), at=1),
     "volume-left-when-full": Search(FAULTS, 20, ("a task goes back to its volume",), at=1),
-    "abandoned-volume-binds": Search(FAULTS, 60, ("the cluster comes to rest",), at=30),
+    "abandoned-volume-binds": Search(FAULTS, 60, ("the cluster converges",), at=30),
     "node-says-anything": Search(
         ("hostile_worker", "hostile_client"), 5, ("an entry is small enough for every manager",)
     ),
@@ -167,10 +163,8 @@ SEARCHES = {
         ("core does not fail", "decisions do not fail"),
         at=4,
     ),
-    "log-counted-in-entries": Search(("hostile_worker",), 10, ("the cluster comes to rest",)),
-    "half-decided": Search(
-        POISONED, 10, ("what was decided before an exception is taken back",), at=2
-    ),
+    "log-counted-in-entries": Search(("hostile_worker",), 10, ("the cluster converges",)),
+    "half-decided": Search(POISONED, 10, ("changes made before an exception are undone",), at=2),
     "one-stops-all": Search(POISONED, 10, STUCK, at=1),
     "quarantine-for-good": Search(POISONED, 10, STUCK, at=1),
     "secret-kept": Search(FAULTS, 20, ("a node holds what its tasks need",)),

@@ -10,22 +10,19 @@ from swarm.manager.core import effects as fx
 from swarm.manager.core.consensus import AppliedEntry
 from swarm.manager.core.recovery import NewCluster
 from swarm.manager.core.store import Store
-from swarm.simulation.invariants.carried import KeepInPlaceInvariants
 from swarm.simulation.invariants.delays import DelayInvariants
 from swarm.simulation.invariants.drains import DrainInvariants
-from swarm.simulation.invariants.expiry import ExpiryInvariants
 from swarm.simulation.invariants.files import FileInvariants
 from swarm.simulation.invariants.history import History
-from swarm.simulation.invariants.jobs import JobInvariants
-from swarm.simulation.invariants.limits import check_entries
-from swarm.simulation.invariants.log import CommittedLog, TookEffect
+from swarm.simulation.invariants.jobs import ExpiryInvariants, JobInvariants
+from swarm.simulation.invariants.log import CommittedLog, TookEffect, check_entries
+from swarm.simulation.invariants.mirror import Mirror
 from swarm.simulation.invariants.overlap import OverlapInvariants
-from swarm.simulation.invariants.placement import PlacementInvariants
+from swarm.simulation.invariants.placement import KeepInPlaceInvariants, PlacementInvariants
 from swarm.simulation.invariants.raft import RaftInvariants
 from swarm.simulation.invariants.refusals import RejectionInvariants
 from swarm.simulation.invariants.states import States
-from swarm.simulation.invariants.statuses import StatusInvariants
-from swarm.simulation.invariants.tasks import TaskInvariants
+from swarm.simulation.invariants.tasks import StatusInvariants, TaskInvariants
 from swarm.simulation.invariants.updates import UpdateInvariants
 from swarm.simulation.invariants.volumes import VolumeInvariants
 
@@ -38,35 +35,34 @@ class Invariants:
     """Receives events from the simulated managers and raises Violation if a check fails."""
 
     def __init__(self, cluster: Cluster) -> None:
+        self.mirror = mirror = Mirror()
         self.log = CommittedLog()
         self.raft = RaftInvariants(self.log)
         self.tasks = TaskInvariants()
         self.poison = cluster.poison
-        self.placement = PlacementInvariants()
-        self.carried = KeepInPlaceInvariants()
-        self.volumes = VolumeInvariants()
+        self.placement = PlacementInvariants(mirror)
+        self.carried = KeepInPlaceInvariants(mirror)
+        self.volumes = VolumeInvariants(mirror)
         self.files = FileInvariants()
-        self.updates = UpdateInvariants()
-        self.jobs = JobInvariants()
-        self.drains = DrainInvariants()
-        self.expiry = ExpiryInvariants()
+        self.updates = UpdateInvariants(mirror)
+        self.jobs = JobInvariants(mirror)
+        self.drains = DrainInvariants(mirror)
+        self.expiry = ExpiryInvariants(mirror)
         self.overlap = OverlapInvariants(
-            lambda node_id, task_id: cluster.machines[node_id].containers.is_running(task_id)
+            mirror,
+            lambda node_id, task_id: cluster.machines[node_id].containers.is_running(task_id),
         )
         self.refusals = RejectionInvariants(self.log.refused_requests)
         self.statuses = StatusInvariants()
-        self.delays = DelayInvariants(cluster.loop)
-        self.history = History(cluster.loop)
+        self.delays = DelayInvariants(mirror, cluster.loop)
+        self.history = History(mirror, cluster.loop)
         self.states = States()
         self.checked = 0
 
     def begin(self, store: Store) -> None:
         """Record the initial state that all managers share at log index 1."""
         self.log.begin(store.store_version)
-        self.placement.begin(store)
-        self.carried.begin(store)
-        self.volumes.begin(store)
-        self.overlap.begin(store)
+        self.mirror.nodes = {node.id: [node] for node in store.nodes()}
         self.refusals.begin(store.snapshot(0, 0, ConfState()).rows, store.store_version)
 
     def on_recovered(
@@ -101,28 +97,24 @@ class Invariants:
         self._took_effect(self.log.on_applied(host, entry), entry)
 
     def _took_effect(self, effects: TookEffect | None, entry: AppliedEntry) -> None:
-        if effects is not None:
-            self.history.took_effect(effects)
-            self.tasks.check_entry(entry.changes)
-            for node in self.log.refused_nodes:
-                self.placement.refused(node)
-                self.drains.refused(node)
-                self.volumes.refused(node)
-                self.overlap.refused(node)
-            self.poison.check_entry(entry.changes)
-            self.placement.check_entry(entry.changes)
-            self.carried.check_entry(entry.changes)
-            self.volumes.check_entry(entry.changes)
-            self.files.check_entry(entry.changes)
-            self.updates.check_entry(entry.changes)
-            self.jobs.check_entry(entry.changes)
-            self.drains.check_entry(entry.changes)
-            self.overlap.check_entry(entry.changes)
-            self.expiry.check_entry(entry.changes, {revision for _, revision in effects})
-            self.history.check_entry(entry.changes)
-            self.refusals.on_applied(entry)
-            self.statuses.check_entry(entry.changes)
-            self.delays.check_entry(entry.changes)
+        if effects is None:
+            return
+        changes = entry.changes
+        self.history.took_effect(effects)
+        for node in self.log.refused_nodes:
+            self.mirror.record_rejected(node)
+        for check in (self.carried, self.updates, self.drains):
+            check.before_entry(changes)
+        for change in changes:
+            self.mirror.apply_change(change)
+        for check in (self.tasks, self.poison, self.placement, self.carried, self.volumes):
+            check.check_entry(changes)
+        self.drains.check_entry()
+        self.expiry.check_entry(changes, {revision for _, revision in effects})
+        for check in (self.files, self.updates, self.jobs, self.overlap, self.history, self.delays):
+            check.check_entry(changes)
+        self.statuses.check_entry(changes)
+        self.refusals.on_applied(entry)
 
     def on_turn(self, host: ManagerHost, events: int, effects: Sequence[fx.Effect]) -> None:
         """Check a manager's state and effects after it has handled a batch of events."""

@@ -7,16 +7,19 @@ future, because that came from another leader and the remaining time is unknown.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from itertools import groupby
 
 from swarm import api
 from swarm.manager.core.orchestrator.update_status import config_of, monitor_ns
 from swarm.manager.core.store import SlotKey, StoreChange, is_desired_running, slot_key
+from swarm.simulation.invariants.mirror import (
+    EXITED_STATES,
+    Mirror,
+    split_transactions,
+)
 from swarm.simulation.loop import Loop
-from swarm.simulation.trace_format import short_id
+from swarm.simulation.trace import short_id
 from swarm.simulation.violation import Violation
 
-_ENDED_BY_ITSELF = (api.TASK_STATE_COMPLETE, api.TASK_STATE_FAILED, api.TASK_STATE_REJECTED)
 _COMPLETED = (api.UPDATE_STATE_COMPLETED, api.UPDATE_STATE_ROLLBACK_COMPLETED)
 _DEFAULT_RESTART_DELAY_NS = 5_000_000_000
 # This margin allows for simulated clocks that run up to 2% fast.
@@ -26,30 +29,28 @@ _DRIFT_MARGIN = 0.95
 class DelayInvariants:
     """Checks that no restart delay or monitoring period ends early."""
 
-    def __init__(self, loop: Loop) -> None:
+    def __init__(self, mirror: Mirror, loop: Loop) -> None:
+        self._mirror = mirror
         self._loop = loop
-        self._specs: dict[tuple[str, int], api.ServiceSpec] = {}
         self._services: dict[str, api.Service] = {}
         # The simulation time at which an updated task last started running, by service ID.
         self._ran_at: dict[str, float] = {}
 
     def check_entry(self, changes: Sequence[StoreChange]) -> None:
-        for _, transaction in groupby(changes, lambda change: change.revision):
-            self._check_transaction(list(transaction))
+        for transaction in split_transactions(changes):
+            self._check_transaction(transaction)
 
     def _check_transaction(self, changes: Sequence[StoreChange]) -> None:
         ended: dict[SlotKey, api.Task] = {}
         for change in changes:
             old, new = change.old, change.new
-            if isinstance(new, api.ServiceRevision):
-                self._specs[new.service_id, new.revision] = new.spec
-            elif isinstance(new, api.Service):
+            if isinstance(new, api.Service):
                 self._check_service(old if isinstance(old, api.Service) else None, new)
             elif isinstance(new, api.Task) and isinstance(old, api.Task):
                 if (
                     is_desired_running(old)
                     and not is_desired_running(new)
-                    and old.status.state in _ENDED_BY_ITSELF
+                    and old.status.state in EXITED_STATES
                 ):
                     ended[slot_key(old)] = old
                 self._check_task(old, new, change.at_ns)
@@ -80,14 +81,14 @@ class DelayInvariants:
     def _check_restart(self, before: api.Task, task: api.Task, at_ns: int) -> None:
         if task.by_update or task.revision != before.revision:
             return
-        policy = self._specs[task.service_id, task.revision].task.restart
+        policy = self._mirror.spec_of(task).task.restart
         delay_ns = _DEFAULT_RESTART_DELAY_NS
         if policy.HasField("delay_ns"):
             delay_ns = policy.delay_ns
         since_ns = min(before.meta.updated_at_ns, at_ns)
         if delay_ns and task.start_after_ns < since_ns + delay_ns:
             raise Violation(
-                "a restart delay begins at the end of the task before",
+                "a restart delay starts when the old task ends",
                 f"task {short_id(task.id)} of {task.service_name} is to start "
                 f"{(task.start_after_ns - since_ns) / 1e9:g} s after the end of "
                 f"{short_id(before.id)}, not {delay_ns / 1e9:g} s",
@@ -103,7 +104,7 @@ class DelayInvariants:
             return
         if not old.update.slots:
             return  # The update had no tasks to replace.
-        config = config_of(old, self._specs[new.id, new.revision])
+        config = config_of(old, self._mirror.spec_of(new))
         watched_s = monitor_ns(config) / 1e9
         if ran_at is not None and self._loop.now - ran_at < _DRIFT_MARGIN * watched_s:
             raise Violation(

@@ -15,7 +15,7 @@ from swarm.manager.core.store import (
     is_desired_running,
     is_terminal,
 )
-from swarm.simulation.trace_format import short_id
+from swarm.simulation.trace import short_id
 from swarm.simulation.violation import Violation
 from swarm.worker.core.state_machine import AgentCore
 from swarm.worker.core.task import Phase
@@ -31,7 +31,7 @@ class FileInvariants:
     """Checks that specs refer only to existing secrets and configs, and none is removed in use."""
 
     def __init__(self) -> None:
-        self._there: dict[FileKey, None] = {}
+        self._existing: dict[FileKey, None] = {}
         self._named: dict[tuple[str, int], frozenset[FileKey]] = {}
         self._services: dict[str, api.Service] = {}
         # The number of tasks that should be running, by (service ID, revision).
@@ -40,33 +40,23 @@ class FileInvariants:
     def check_entry(self, changes: Sequence[StoreChange]) -> None:
         for change in changes:
             old, new = change.old, change.new
-            if isinstance(old, api.Service) or isinstance(new, api.Service):
-                self._track_service(old, new)
+            if isinstance(new, api.Service):
+                self._services[new.id] = new
+            elif isinstance(old, api.Service):
+                del self._services[old.id]
             elif isinstance(new, api.ServiceRevision):
                 named = frozenset(files_of_container(new.spec.task.container))
                 self._named[new.service_id, new.revision] = named
-                for key in named - self._there.keys():
-                    raise Violation("a spec names files that are there", f"{new.id}: {key[1]}")
+                for key in named - self._existing.keys():
+                    raise Violation("a spec's secrets and configs exist", f"{new.id}: {key[1]}")
             elif isinstance(old, api.Task) or isinstance(new, api.Task):
                 self._count_task(old, -1)
                 self._count_task(new, +1)
-            elif isinstance(old, api.Secret | api.Config) or isinstance(
-                new, api.Secret | api.Config
-            ):
-                row = new if new is not None else old
-                assert row is not None
-                key = (change.table, row.id)
-                if new is not None:
-                    self._there[key] = None
-                else:
-                    del self._there[key]
-                    self._check_unused(key)
-
-    def _track_service(self, old: object, new: object) -> None:
-        if isinstance(new, api.Service):
-            self._services[new.id] = new
-        elif isinstance(old, api.Service):
-            del self._services[old.id]
+            elif isinstance(new, api.Secret | api.Config):
+                self._existing[change.table, new.id] = None
+            elif isinstance(old, api.Secret | api.Config):
+                del self._existing[change.table, old.id]
+                self._check_unused((change.table, old.id))
 
     def _count_task(self, task: object, sign: int) -> None:
         if isinstance(task, api.Task) and is_desired_running(task):
@@ -80,7 +70,7 @@ class FileInvariants:
                 continue
             if revision in _may_run(service) or self._wanted.get((service_id, revision), 0):
                 raise Violation(
-                    "what is removed is not in use",
+                    "a secret in use is never removed",
                     f"{key[1]} is named in {short_id(service_id)} r{revision}",
                 )
 
@@ -118,7 +108,9 @@ def _usage_problem(store: Store) -> str | None:
         for row in rows:
             found = store.services_using(table, row.id)
             if found != sorted(users.get((table, row.id), ())):
-                return f"{row.spec.annotations.name} is taken for used by {found or 'nobody'}"
+                return (
+                    f"{row.spec.annotations.name} is wrongly listed as used by {found or 'nobody'}"
+                )
     return None
 
 

@@ -13,14 +13,16 @@ This check trusts the reported versions, so the history also goes through the in
 
 from __future__ import annotations
 
-from bisect import bisect_right
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 
 from swarm import api
-from swarm.manager.core.store import StoreChange, revision_id
+from swarm.manager.core.store import StoreChange
 from swarm.simulation.control import Done, Outcome, Refused
 from swarm.simulation.invariants.log import TookEffect
+from swarm.simulation.invariants.mirror import (
+    Mirror,
+)
 from swarm.simulation.linearizability import Op, Result, Value, check
 from swarm.simulation.linearizability import Operation as Recorded
 from swarm.simulation.loop import Loop
@@ -62,25 +64,15 @@ def writer_of(spec: api.ServiceSpec) -> str | None:
     return spec.annotations.labels.get(WRITER)
 
 
-@dataclass(slots=True)
-class _Versions:
-    """The history of one service.
-
-    From store version `at[i]` on, the service has revision `spec[i]`, or 0 if it was removed.
-    """
-
-    at: list[int] = field(default_factory=list[int])
-    spec: list[int] = field(default_factory=list[int])
-
-
 class History:
-    def __init__(self, loop: Loop) -> None:
+    def __init__(self, mirror: Mirror, loop: Loop) -> None:
+        self._mirror = mirror
         self._loop = loop
         self._floor = 0
         self._effects: dict[str, int] = {}
         self._refused: dict[str, str] = {}
-        self._services: dict[str, _Versions] = {}
-        self._written: dict[str, api.ServiceRevision] = {}
+        # The (store version, revision) pairs of each service. Revision 0 marks its removal.
+        self._services: dict[str, list[tuple[int, int]]] = {}
         self._recorded: list[Recorded] = []
         # The names of all services that clients have tried to write.
         self._named: dict[str, None] = {}
@@ -104,40 +96,35 @@ class History:
 
     def check_entry(self, changes: Sequence[StoreChange]) -> None:
         for change in changes:
-            if isinstance(change.new, api.ServiceRevision):
-                self._written[change.new.id] = change.new
-        for change in changes:
-            row = change.new if change.new is not None else change.old
+            row = change.row
             if isinstance(change.old, api.Service) and isinstance(change.new, api.Service):
                 self._rolled_back(change.old, change.new)
             if isinstance(change.old, api.Service) and change.new is None:
                 self._record_expiry(change.old)
             if isinstance(row, api.Service):
-                versions = self._services.setdefault(row.id, _Versions())
-                versions.at.append(change.revision)
-                versions.spec.append(row.revision if change.new is not None else 0)
+                revision = row.revision if change.new is not None else 0
+                self._services.setdefault(row.id, []).append((change.revision, revision))
 
     def _rolled_back(self, old: api.Service, new: api.Service) -> None:
         """Record an automatic rollback as a write that could have happened at any earlier time."""
-        row = self._written.get(revision_id(new.id, new.revision))
-        if row is None or row.who != "reconciler" or old.revision == new.revision:
+        row = self._mirror.revisions[new.id, new.revision]
+        if row.who != "reconciler" or old.revision == new.revision:
             return
-        before = writer_of(self._written[revision_id(old.id, old.revision)].spec)
+        before = writer_of(self._mirror.spec_of(old))
         asked = Operation("reconciler", "rolls back", 0.0, 0)
         self._record_op(asked, Op.CAS, new.name, writer_of(row.spec), Result.OK, before)
 
     def _record_expiry(self, service: api.Service) -> None:
         """Record a service's expiry as a removal that could have happened at any earlier time."""
-        row = self._written[revision_id(service.id, service.revision)]
-        if row.spec.HasField("remove_after_ns"):
+        if self._mirror.spec_of(service).HasField("remove_after_ns"):
             asked = Operation("reconciler", "removes", 0.0, 0)
             self._record_op(asked, Op.WRITE, service.name, None)
 
     def begin_operation(
-        self, client: str, what: str, wish: IntendedWrite | None = None
+        self, client: str, what: str, intent: IntendedWrite | None = None
     ) -> Operation:
-        if wish is not None:
-            self._named.setdefault(wish.service)
+        if intent is not None:
+            self._named.setdefault(intent.service)
         return Operation(client, what, self._loop.now, self._floor)
 
     def end_write(
@@ -145,10 +132,10 @@ class History:
         operation: Operation,
         request_id: str,
         outcome: Outcome,
-        wish: IntendedWrite | None = None,
+        intent: IntendedWrite | None = None,
     ) -> None:
-        if wish is not None:
-            self._record_write(operation, outcome, wish)
+        if intent is not None:
+            self._record_write(operation, outcome, intent)
         if isinstance(outcome, Refused):
             self.counts["refused"] += 1
             if request_id in self._effects:
@@ -200,14 +187,14 @@ class History:
         if anomaly is not None:
             raise Violation("the history is linearizable", str(anomaly))
 
-    def _record_write(self, operation: Operation, outcome: Outcome, wish: IntendedWrite) -> None:
+    def _record_write(self, operation: Operation, outcome: Outcome, intent: IntendedWrite) -> None:
         result = Result.OK
         if isinstance(outcome, Refused):
             result = Result.FAIL
         elif not isinstance(outcome, Done):
             result = Result.UNKNOWN
-        op = Op.WRITE if wish.written is None else Op.CAS
-        self._record_op(operation, op, wish.service, wish.written, result, wish.replaces)
+        op = Op.WRITE if intent.written is None else Op.CAS
+        self._record_op(operation, op, intent.service, intent.written, result, intent.replaces)
 
     def _record_op(
         self,
@@ -233,8 +220,5 @@ class History:
         self._floor = max(self._floor, revision)
 
     def _spec_at(self, service_id: str, revision: int) -> int:
-        versions = self._services.get(service_id)
-        if versions is None:
-            return 0
-        position = bisect_right(versions.at, revision)
-        return versions.spec[position - 1] if position else 0
+        versions = reversed(self._services.get(service_id, []))
+        return next((spec for since, spec in versions if since <= revision), 0)

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 from swarm import api
 from swarm.manager.core.store import Store
 from swarm.model.stacks import stack_of
-from swarm.simulation.trace_format import short_id
+from swarm.simulation.trace import short_id
 from swarm.simulation.violation import Violation
 
 if TYPE_CHECKING:

@@ -1,46 +1,47 @@
-"""Invariants for jobs, checked after each committed transaction."""
+"""Invariants for services that run to completion: jobs and one-off services (`run --rm`)."""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from itertools import groupby
+from collections.abc import Collection, Sequence
 
 from swarm import api
-from swarm.manager.core.store import SlotKey, StoreChange, is_desired_running, slot_key
+from swarm.manager.core.orchestrator.update_status import is_paused
+from swarm.manager.core.store import SlotKey, StoreChange, is_desired_running, is_terminal, slot_key
 from swarm.model.modes import is_job
-from swarm.simulation.trace_format import short_id
+from swarm.simulation.invariants.mirror import (
+    EXITED_STATES,
+    Mirror,
+    split_transactions,
+)
+from swarm.simulation.trace import short_id
 from swarm.simulation.violation import Violation
+
+_RULE = "a service expires only after it has run"
 
 
 class JobInvariants:
     """Checks that a job never reruns a completed slot or exceeds `max_concurrent`."""
 
-    def __init__(self) -> None:
+    def __init__(self, mirror: Mirror) -> None:
+        self._mirror = mirror
         self._services: dict[str, api.Service] = {}
-        self._specs: dict[tuple[str, int], api.ServiceSpec] = {}
         self._complete: dict[tuple[SlotKey, int], str] = {}
         # Maps (service ID, revision) to the active tasks and their slots.
         self._at_work: dict[tuple[str, int], dict[str, SlotKey]] = {}
 
     def check_entry(self, changes: Sequence[StoreChange]) -> None:
-        for change in changes:
-            new = change.new
-            if isinstance(new, api.ServiceRevision) and is_job(new.spec):
-                self._specs[new.service_id, new.revision] = new.spec
-        for _, transaction in groupby(changes, lambda change: change.revision):
-            self._check_transaction(list(transaction))
+        for transaction in split_transactions(changes):
+            self._check_transaction(transaction)
 
     def _check_transaction(self, changes: Sequence[StoreChange]) -> None:
         begun: dict[tuple[str, int], set[SlotKey]] = {}
         for change in changes:
-            task = change.new if change.new is not None else change.old
+            task = change.row
             if isinstance(change.new, api.Service):
                 self._services[change.new.id] = change.new
-            if not isinstance(task, api.Task):
+            if not isinstance(task, api.Task) or not is_job(self._mirror.spec_of(task)):
                 continue
             key = (task.service_id, task.revision)
-            if key not in self._specs:
-                continue
             at_work = self._at_work.setdefault(key, {})
             begun.setdefault(key, set(at_work.values()))
             if change.old is None:
@@ -64,16 +65,76 @@ class JobInvariants:
             )
 
     def _check_concurrency(self, key: tuple[str, int], earlier: set[SlotKey]) -> None:
-        spec, slots = self._specs[key], set(self._at_work[key].values())
+        spec, slots = self._mirror.revisions[key].spec, set(self._at_work[key].values())
         service = self._services.get(key[0])
         limit = spec.replicated_job.max_concurrent
         current = service is not None and service.task_revision == key[1]
         if current and spec.HasField("replicated_job") and slots - earlier and len(slots) > limit:
             raise Violation(
-                "a job runs no more than it may at once",
-                f"{len(slots)} of {short_id(key[0])} r{key[1]}, {limit} may be",
+                "a job respects max-concurrent",
+                f"{len(slots)} of {short_id(key[0])} r{key[1]}, {limit} allowed",
             )
 
 
 def _is_active(task: api.Task) -> bool:
     return is_desired_running(task) and task.status.state <= api.TASK_STATE_RUNNING
+
+
+class ExpiryInvariants:
+    """Checks that a service expires only if it is set to, and only after its task has exited."""
+
+    def __init__(self, mirror: Mirror) -> None:
+        self._mirror = mirror
+        # Tasks by service ID, kept in log order because the leaders' clocks may disagree.
+        self._tasks: dict[str, dict[str, api.Task]] = {}
+
+    def check_entry(self, changes: Sequence[StoreChange], asked_for: Collection[int]) -> None:
+        """Check service removals, except at the store versions that clients wrote (`asked_for`)."""
+        for change in changes:
+            row = change.row
+            if isinstance(row, api.Task):
+                tasks = self._tasks.setdefault(row.service_id, {})
+                if change.new is not None:
+                    tasks[row.id] = row
+                else:
+                    tasks.pop(row.id, None)
+            elif (
+                isinstance(change.old, api.Service)
+                and change.new is None
+                and change.revision not in asked_for
+            ):
+                self._check_removal(change.old, change.at_ns)
+
+    def _check_removal(self, service: api.Service, at_ns: int) -> None:
+        spec = self._mirror.spec_of(service)
+        if not spec.HasField("remove_after_ns"):
+            raise Violation(_RULE, f"{service.name} was not set to expire")
+        tasks = list(self._tasks.get(service.id, {}).values())
+        for task in tasks:
+            if is_desired_running(task) and not is_terminal(task):
+                raise Violation(
+                    _RULE, f"task {short_id(task.id)} of {service.name} is still wanted"
+                )
+        # Ignore tasks left over from a rolled-back update or a cancelled drain.
+        newest = [
+            task
+            for task in tasks
+            if task.revision == service.task_revision
+            and task.desired_state != api.TASK_STATE_REMOVE
+        ][-1:]
+        has_run = any(map(_has_run, newest))
+        # A paused update creates no more tasks, and its own may be gone from the task history.
+        gave_up = is_paused(service) and any(map(_has_run, tasks))
+        if spec.replicated.replicas and not has_run and not gave_up:
+            raise Violation(_RULE, f"{service.name} r{service.task_revision} is yet to run")
+        ended_at_ns = [task.meta.updated_at_ns for task in tasks if _has_run(task)]
+        # A timestamp in the future came from another leader's clock, so no wait is required.
+        if ended_at_ns and all(at <= at_ns < at + spec.remove_after_ns for at in ended_at_ns):
+            raise Violation(
+                "a finished service does not expire early",
+                f"{service.name} went {(at_ns - min(ended_at_ns)) / 1e9:g} s after its end",
+            )
+
+
+def _has_run(task: api.Task) -> bool:
+    return task.status.state in EXITED_STATES

@@ -5,14 +5,17 @@ All managers must apply the same entry at each index and end up with identical t
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from swarm import api
+from swarm.manager.core import effects as fx
 from swarm.manager.core.consensus import AppliedEntry
 from swarm.manager.core.raft.tracker import TrackerConfig
 from swarm.manager.core.recovery import NewCluster
 from swarm.manager.core.store import Store
 from swarm.manager.core.store.objects import TABLES
+from swarm.model.limits import NODE_DESCRIPTION_BYTES_MAX
 from swarm.simulation.violation import Violation
 
 if TYPE_CHECKING:
@@ -20,6 +23,9 @@ if TYPE_CHECKING:
 
 # A (request ID, resulting store version) pair for each request that took effect.
 TookEffect = list[tuple[str, int]]
+
+# A log entry may hold two node descriptions plus some smaller changes.
+_ENTRY_BYTES_MAX = 2 * NODE_DESCRIPTION_BYTES_MAX + (128 << 10)
 
 
 class CommittedLog:
@@ -65,8 +71,7 @@ class CommittedLog:
 
         Return None if the entry has been applied before.
         """
-        core = host.core
-        assert core is not None, "it applies"
+        core = host.live_core
         index = applied.index
         entry = core.consensus.storage.entries(index, index + 1, 1 << 60)[0]
         return self._record_entry(host.name, entry, applied, core.consensus.node.raft.term)
@@ -83,12 +88,7 @@ class CommittedLog:
                 "a new cluster has all that was committed",
                 f"it was made of the log up to {store.applied_index}, of {index} entries",
             )
-        known = self._state_at.setdefault(index, state_of(store))
-        if known != state_of(store):
-            raise Violation(
-                "equal tables at an equal index",
-                f"the survivor at {index}: {state_of(store)} instead of {known}",
-            )
+        self._compare_tables("the survivor", index, store)
 
     def on_new_cluster(self, beginning: NewCluster) -> None:
         """Pad the log with empty entries up to the new cluster's initial snapshot."""
@@ -156,8 +156,7 @@ class CommittedLog:
 
     def compare_state(self, host: ManagerHost) -> None:
         """Check that this manager's tables and membership match the others' at the same index."""
-        core = host.core
-        assert core is not None, "it has just handled an event"
+        core = host.live_core
         index = core.consensus.applied_index
         config = core.consensus.node.raft.tracker.config
         compared = self._compared.get(host.raft_id)
@@ -170,15 +169,25 @@ class CommittedLog:
                 "equal members at an equal index",
                 f"{host.name} at {index}: {config} instead of {in_force}",
             )
-        state = state_of(core.store)
+        self._compare_tables(host.name, index, core.store)
+
+    def _compare_tables(self, who: str, index: int, store: Store) -> None:
+        state = (store.store_version, store.remembered_requests, *map(store.digest, TABLES))
         known = self._state_at.setdefault(index, state)
         if known != state:
             raise Violation(
                 "equal tables at an equal index",
-                f"{host.name} at {index}: {state} instead of {known}",
+                f"{who} at {index}: {state} instead of {known}",
             )
 
 
-def state_of(store: Store) -> tuple[int, ...]:
-    digests = [store.digest(table) for table in TABLES]
-    return (store.store_version, store.remembered_requests, *digests)
+def check_entries(name: str, effects: Sequence[fx.Effect]) -> None:
+    """Check that the manager called `name` appends no oversized log entry."""
+    for effect in effects:
+        if isinstance(effect, fx.Persist):
+            for entry in effect.entries:
+                if entry.ByteSize() > _ENTRY_BYTES_MAX:
+                    raise Violation(
+                        "an entry is small enough for every manager",
+                        f"{name} appends entry {entry.index} of {entry.ByteSize()} bytes",
+                    )

@@ -11,29 +11,30 @@ from collections import Counter
 from collections.abc import Sequence
 
 from swarm import api
+from swarm.manager.core.allocator.revision import run_the_same
 from swarm.manager.core.orchestrator.node_rules import keeps_tasks
 from swarm.manager.core.scheduler.demand import NO_DEMAND, Demand, amounts_of, demand_of
-from swarm.manager.core.store import Store, StoreChange, is_desired_running
-from swarm.simulation.trace_format import short_id
+from swarm.manager.core.store import StoreChange, is_desired_running
+from swarm.simulation.invariants.mirror import (
+    Mirror,
+    created_tasks,
+    task_updates,
+)
+from swarm.simulation.trace import short_id
 from swarm.simulation.violation import Violation
 
 
 class PlacementInvariants:
     """Checks that placements respect constraints, replica limits and node resources."""
 
-    def __init__(self) -> None:
+    def __init__(self, mirror: Mirror) -> None:
+        self._mirror = mirror
         self._demands: dict[tuple[str, int], Demand] = {}
-        # The newest row of each node, and the one before it.
-        self._nodes: dict[str, list[api.Node]] = {}
         self._on: dict[str, dict[str, api.Task]] = {}
         # One reconciler pass can span several log entries. They are grouped by their shared
         # timestamp.
         self._decided_at_ns = 0
         self._together: list[api.Task] = []
-
-    def begin(self, store: Store) -> None:
-        for node in store.nodes():
-            self._nodes[node.id] = [node]
 
     def check_entry(self, changes: Sequence[StoreChange]) -> None:
         placed: list[api.Task] = []
@@ -43,8 +44,6 @@ class PlacementInvariants:
             old, new = change.old, change.new
             if isinstance(new, api.ServiceRevision):
                 self._demands[new.service_id, new.revision] = demand_of(new.spec)
-            elif isinstance(new, api.Node):
-                self._nodes[new.id] = [new, *self._nodes.get(new.id, ())][:2]
             elif isinstance(old, api.Task) or isinstance(new, api.Task):
                 before = old if isinstance(old, api.Task) and _holds_resources(old) else None
                 after = new if isinstance(new, api.Task) and _holds_resources(new) else None
@@ -64,16 +63,11 @@ class PlacementInvariants:
             self._together += [*placed, *carried]
             self._check_replicas(self._together)
 
-    def refused(self, node: api.Node) -> None:
-        """What a leader had heard of the node, and could not write down as somebody changed the row
-        before. It has placed tasks by it."""
-        self._nodes[node.id] = [*self._nodes.get(node.id, ())[:1], node]
-
     def _demand_of(self, task: api.Task) -> Demand:
         return self._demands.get((task.service_id, task.revision), NO_DEMAND)
 
     def _check_placed(self, task: api.Task) -> None:
-        rows = self._nodes.get(task.node_id, [])
+        rows = self._mirror.nodes.get(task.node_id, [])
         demand = self._demand_of(task)
         if not any(keeps_tasks(row, demand) for row in rows):
             raise Violation(
@@ -82,9 +76,10 @@ class PlacementInvariants:
             )
         if rows and not any(self._has_room(row, task) for row in rows):
             raise Violation(
-                "no node above its reservations",
-                f"task {short_id(task.id)} of {task.service_name} went to {task.node_id}, which has "
-                f"{rows[0].description.resources}, to {len(self._on[task.node_id])} tasks",
+                "no node is overcommitted",
+                f"task {short_id(task.id)} of {task.service_name} went to {task.node_id}, "
+                f"which has {rows[0].description.resources}, "
+                f"with {len(self._on[task.node_id])} tasks",
             )
         if rows:
             self._check_names(task.node_id)
@@ -104,10 +99,10 @@ class PlacementInvariants:
                 count += is_desired_running(task)
                 if count > self._limit_of(task):
                     raise Violation(
-                        "no more replicas on a node than may be",
+                        "replicas-max-per-node is respected",
                         f"{len(there)} of {task.service_name} r{task.revision} on {node_id}: "
                         f"{', '.join(f'{t.slot} r{t.revision}' for t in there)}; "
-                        f"{self._limit_of(task)} may be",
+                        f"{self._limit_of(task)} allowed",
                     )
 
     def _limit_of(self, task: api.Task) -> float:
@@ -137,9 +132,73 @@ class PlacementInvariants:
         twice = [name for name, count in given.items() if count > 1]
         if twice:
             raise Violation(
-                "a named resource is one task's", f"{twice[0]} on {node_id} was given twice"
+                "a named resource belongs to one task", f"{twice[0]} on {node_id} was given twice"
             )
 
 
 def _holds_resources(task: api.Task) -> bool:
     return api.TASK_STATE_ASSIGNED <= task.status.state <= api.TASK_STATE_RUNNING
+
+
+class KeepInPlaceInvariants:
+    """Checks that a placement update replaces exactly the tasks on unsuitable nodes."""
+
+    def __init__(self, mirror: Mirror) -> None:
+        self._mirror = mirror
+        # The last two committed versions of each node that has changed, newest first.
+        self._nodes: dict[str, list[api.Node]] = {}
+        self._replaced: list[tuple[api.Task, api.Task]] = []
+
+    def before_entry(self, changes: Sequence[StoreChange]) -> None:
+        """Pair each task that an update creates with the task that it replaces."""
+        self._replaced = [
+            (next(reversed(slot.values())), new)
+            for new in created_tasks(changes)
+            if new.by_update and (slot := self._mirror.desired_in_slot(new))
+        ]
+
+    def check_entry(self, changes: Sequence[StoreChange]) -> None:
+        for change in changes:
+            if isinstance(change.old, api.Node) and isinstance(change.new, api.Node):
+                self._nodes[change.new.id] = [change.new, change.old]
+        for old, new in task_updates(changes):
+            if old.revision != new.revision:
+                self._check_kept(old, new)
+        for old, new in self._replaced:
+            self._check_replaced(old, new)
+
+    def _node_versions(self, node_id: str) -> list[api.Node]:
+        return self._nodes.get(node_id) or self._mirror.nodes.get(node_id, [])[:1]
+
+    def _check_kept(self, old: api.Task, new: api.Task) -> None:
+        spec = self._mirror.spec_of(new)
+        demand = demand_of(spec)
+        suits = any(demand.allows_node(row) for row in self._node_versions(new.node_id))
+        if not suits or not run_the_same(self._mirror.spec_of(old), spec):
+            raise Violation(
+                "a task kept in place matches the new spec",
+                f"task {short_id(new.id)} of {new.service_name} on {new.node_id}, "
+                f"r{old.revision} to r{new.revision}",
+            )
+
+    def _check_replaced(self, old: api.Task, new: api.Task) -> None:
+        if old.status.state != api.TASK_STATE_RUNNING or old.revision == new.revision:
+            return
+        spec = self._mirror.spec_of(new)
+        if not run_the_same(self._mirror.spec_of(old), spec):
+            return
+        demand = demand_of(spec)
+        rows = self._node_versions(old.node_id)
+        stays = all(
+            row.spec.availability != api.NODE_AVAILABILITY_DRAIN and demand.allows_node(row)
+            for row in rows
+        )
+        # The leader stores a node's state no later than decisions based on it, so only the newest
+        # row matters.
+        ready = bool(rows) and rows[0].status.state == api.NODE_STATE_READY
+        if ready and stays and not demand.max_replicas_per_node:
+            raise Violation(
+                "a placement update keeps tasks on suitable nodes",
+                f"task {short_id(old.id)} of {old.service_name} on {old.node_id}, "
+                f"r{old.revision}, is replaced by r{new.revision}",
+            )

@@ -67,11 +67,10 @@ class RaftInvariants:
                 f"{host.name} starts at commit {hard_state.commit}, and had synced "
                 f"{seen.durable_commit}",
             )
-        assert host.core is not None, "it starts"
-        last_index = host.core.consensus.storage.last_index()
+        last_index = host.live_core.consensus.storage.last_index()
         if last_index < seen.promised_index:
             raise Violation(
-                "what was acknowledged survives a restart",
+                "acknowledged entries survive a restart",
                 f"{host.name} starts with {last_index} entries, and had acknowledged "
                 f"{seen.promised_index}",
             )
@@ -93,8 +92,7 @@ class RaftInvariants:
         seen.commit, seen.role = 0, Role.FOLLOWER
 
     def on_turn(self, host: ManagerHost, effects: Sequence[fx.Effect]) -> None:
-        assert host.core is not None, "it has just handled an event"
-        raft = host.core.consensus.node.raft
+        raft = host.live_core.consensus.node.raft
         seen = self._seen[host.raft_id]
         if raft.term < seen.term or raft.log.committed < seen.commit:
             raise Violation(
@@ -128,8 +126,7 @@ class RaftInvariants:
 
         If the membership has just changed, a quorum of either configuration is enough.
         """
-        assert host.core is not None, "it leads"
-        now = host.core.consensus.node.raft.tracker.config
+        now = host.live_core.consensus.node.raft.tracker.config
         if self._has_quorum(host, commit, before) or self._has_quorum(host, commit, now):
             return
         voters = now.voters.ids()
@@ -161,9 +158,8 @@ class RaftInvariants:
             raise Violation(
                 "election safety", f"{other} and {host.raft_id} both lead in term {term}"
             )
-        assert host.core is not None, "it leads"
         committed = self._log.committed_before(term)
-        log = host.core.consensus.node.raft.log
+        log = host.live_core.consensus.node.raft.log
         if committed is None or log.first_index() > committed.index + 1:
             return
         if not log.match_term(committed.index, committed.term):
@@ -178,9 +174,8 @@ class RaftInvariants:
             return
         # Acknowledged entries no longer have to survive once a newer leader overwrites them.
         seen.promised_index = min(seen.promised_index, persist.entries[0].index - 1)
-        assert host.core is not None, "it appends"
         first = persist.entries[0]
-        before = host.core.consensus.node.raft.log.known_term(first.index - 1)
+        before = host.live_core.consensus.node.raft.log.known_term(first.index - 1)
         for entry in persist.entries:
             self._check_matching(host, entry, before)
             before = entry.term
@@ -208,7 +203,7 @@ class RaftInvariants:
             candidate = self._votes.setdefault((message.from_, message.term), message.to)
             if candidate != message.to:
                 raise Violation(
-                    "one vote a term",
+                    "one vote per term",
                     f"{message.from_} votes for {message.to} in term {message.term}, "
                     f"and had voted for {candidate}",
                 )
@@ -220,8 +215,7 @@ class RaftInvariants:
 
 def _check_commit(host: ManagerHost, entry_term: int) -> None:
     """Check that a leader commits only entries from its own term (Raft paper, 5.4.2)."""
-    assert host.core is not None, "it leads"
-    raft = host.core.consensus.node.raft
+    raft = host.live_core.consensus.node.raft
     if entry_term != raft.term:
         raise Violation(
             "a leader commits by entries of its own term",

@@ -46,8 +46,7 @@ class RejectionInvariants:
     def on_applied(self, entry: AppliedEntry) -> None:
         """Apply a newly committed entry to the copy of the tables."""
         for change in entry.changes:
-            row = change.new if change.new is not None else change.old
-            assert row is not None, "a change from nothing to nothing"
+            row = change.row
             if change.new is not None:
                 self._rows[change.table][row.id] = change.new
             else:
@@ -98,7 +97,7 @@ class RejectionInvariants:
             same = isinstance(again, Refused)
         if not same and isinstance(again, Done | Refused):
             raise Violation(
-                "asked again, a request gets the answer that it had",
+                "a repeated request gets the same answer",
                 f"{request_id}: {first}, then {again}",
             )
 
@@ -108,7 +107,7 @@ def check_indexes(store: Store) -> None:
     try:
         store.check()
     except AssertionError as error:
-        raise Violation("indexes and digests are those of the rows", str(error)) from error
+        raise Violation("indexes and digests match the rows", str(error)) from error
 
 
 def _by_id(rows: Iterable[Sequence[StoreObject]]) -> _Rows:
@@ -124,6 +123,5 @@ def _describe_diff(
 
 
 def _change_key(change: StoreChange) -> tuple[int, int, str]:
-    row = change.new if change.new is not None else change.old
-    assert row is not None, "a change from nothing to nothing"
+    row = change.row
     return change.revision, change.table, row.id

@@ -47,8 +47,7 @@ class States:
 
 
 def _raft_state(host: ManagerHost) -> _RaftState:
-    assert host.core is not None, "it has just handled an event"
-    consensus = host.core.consensus
+    consensus = host.live_core.consensus
     raft, conf = consensus.node.raft, consensus.conf_state
     log = raft.log
     return (

@@ -6,14 +6,15 @@ from collections.abc import Sequence
 
 from swarm import api
 from swarm.manager.core.store import (
-    SlotKey,
-    Store,
     StoreChange,
     is_desired_running,
     is_terminal,
     slot_key,
 )
-from swarm.simulation.trace_format import short_id
+from swarm.simulation.invariants.mirror import (
+    Mirror,
+)
+from swarm.simulation.trace import short_id
 from swarm.simulation.violation import Violation
 
 
@@ -24,48 +25,29 @@ class VolumeInvariants:
     the current and the previous version of the node list it.
     """
 
-    def __init__(self) -> None:
-        self._sources: dict[tuple[str, int], list[str]] = {}
-        self._rows: dict[str, list[api.Node]] = {}
-        self._slots: dict[SlotKey, dict[str, api.Task]] = {}
-
-    def begin(self, store: Store) -> None:
-        for node in store.nodes():
-            self._rows[node.id] = [node]
-
-    def refused(self, node: api.Node) -> None:
-        """Take a row that a leader knew, and could not store."""
-        self._rows[node.id] = [*self._rows.get(node.id, ())[:1], node]
+    def __init__(self, mirror: Mirror) -> None:
+        self._mirror = mirror
 
     def check_entry(self, changes: Sequence[StoreChange]) -> None:
-        placed: list[api.Task] = []
         for change in changes:
-            old, new = change.old, change.new
-            if isinstance(new, api.ServiceRevision):
-                mounts = new.spec.task.container.mounts
-                sources = [m.source for m in mounts if m.type == api.MOUNT_TYPE_VOLUME]
-                self._sources[new.service_id, new.revision] = sources
-            elif isinstance(new, api.Node):
-                self._rows[new.id] = [new, *self._rows.get(new.id, ())][:2]
-            elif isinstance(old, api.Node):
-                self._rows.pop(old.id, None)
-            elif isinstance(new, api.Task):
-                self._slots.setdefault(slot_key(new), {})[new.id] = new
-                if new.status.state >= api.TASK_STATE_ASSIGNED and not _had_node(old):
-                    placed.append(new)
-            elif isinstance(old, api.Task):
-                self._slots[slot_key(old)].pop(old.id, None)
-        for task in placed:
-            self._check_placed(task)
+            new = change.new
+            if (
+                isinstance(new, api.Task)
+                and new.status.state >= api.TASK_STATE_ASSIGNED
+                and not _had_node(change.old)
+            ):
+                self._check_placed(new)
 
     def _check_placed(self, task: api.Task) -> None:
         if not task.slot:
             return
         for name in self._volumes_of(task):
-            known = {node_id for node_id, rows in self._rows.items() if _all_have(rows, name)}
+            known = {
+                node_id for node_id, rows in self._mirror.nodes.items() if _all_have(rows, name)
+            }
             earlier = [
                 other
-                for other in self._slots[slot_key(task)].values()
+                for other in self._mirror.tasks[slot_key(task)].values()
                 if other.id != task.id and _had_node(other)
             ]
             own = {other.node_id for other in earlier} & known
@@ -73,8 +55,8 @@ class VolumeInvariants:
             if own and not (is_back and self._any_has(task.node_id, name)):
                 raise Violation(
                     "a task goes back to its volume",
-                    f"task {short_id(task.id)} of {task.service_name} went to {task.node_id}, and its "
-                    f"volume {name} is on {', '.join(sorted(own))}",
+                    f"task {short_id(task.id)} of {task.service_name} went to {task.node_id}, "
+                    f"and its volume {name} is on {', '.join(sorted(own))}",
                 )
             if known and not self._may_find(task, name, known, earlier):
                 raise Violation(
@@ -92,7 +74,7 @@ class VolumeInvariants:
             return True
         others = [
             other
-            for tasks in self._slots.values()
+            for tasks in self._mirror.tasks.values()
             for other in tasks.values()
             if other.id != task.id and _had_node(other) and not is_terminal(other)
         ]
@@ -108,15 +90,16 @@ class VolumeInvariants:
         return not earlier and known <= siblings
 
     def _any_has(self, node_id: str, name: str) -> bool:
-        return any(_has_volume(row, name) for row in self._rows.get(node_id, ()))
+        return any(_has_volume(row, name) for row in self._mirror.nodes.get(node_id, ()))
 
     def _volumes_of(self, task: api.Task) -> set[str]:
         """Return the names of the task's named volumes and known anonymous volumes."""
-        sources = self._sources.get((task.service_id, task.revision), ())
+        mounts = self._mirror.spec_of(task).task.container.mounts
+        sources = [mount.source for mount in mounts if mount.type == api.MOUNT_TYPE_VOLUME]
         named = {source.replace("{{.Task.Slot}}", str(task.slot)) for source in sources if source}
         anonymous = {
             volume.name
-            for rows in self._rows.values()
+            for rows in self._mirror.nodes.values()
             for volume in rows[0].description.volumes
             if (volume.service_id, volume.slot) == (task.service_id, task.slot)
         }

@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from copy import deepcopy
 from typing import Any
 
 from swarm import api
@@ -31,8 +32,7 @@ def start_not_saved(real: Real, self: TaskStateMachine) -> bytes:
     """Skip recording in the agent's database that a task is about to start."""
     if self.status.state != api.TASK_STATE_STARTING:
         return real(self)
-    task = api.Task()
-    task.CopyFrom(self.task)
+    task = deepcopy(self.task)
     task.status.state = api.TASK_STATE_READY
     return task.SerializeToString()
 
@@ -67,10 +67,10 @@ def assigned_anew(
 
 @mutant(Reports.ingest_statuses)
 def acknowledged_on_receipt(
-    real: Real, self: Reports, updates: Iterable[api.TaskStatusUpdate], view: View
+    real: Real, self: Reports, updates: Iterable[api.TaskStatusUpdate], view: View, **options: bool
 ) -> Reported:
     """Acknowledge a task status as soon as a manager receives it, before it is committed."""
-    reported = real(self, updates, view)
+    reported = real(self, updates, view, **options)
     self.acks.extend(reported.relay)
     return reported
 

@@ -23,7 +23,7 @@ def vote_without_fsync(real: Real, self: Disk, record: fx.Persist) -> None:
     """Report the term and vote as durable before they are synced to disk."""
     real(self, record)
     if not record.entries and record.snapshot is None:
-        self.report_early(record.number)
+        self.call_later(0.0001, self.on_persisted, record.number)
 
 
 @mutant(Disk.persist)
@@ -31,7 +31,7 @@ def ack_before_fsync(real: Real, self: Disk, record: fx.Persist) -> None:
     """Report log entries as durable before they are synced to disk."""
     real(self, record)
     if record.entries:
-        self.report_early(record.number)
+        self.call_later(0.0001, self.on_persisted, record.number)
 
 
 @mutant(RaftLog.maybe_commit)

@@ -3,6 +3,7 @@
 # pyright: reportPrivateUsage=false
 from __future__ import annotations
 
+from copy import deepcopy
 from typing import Any
 
 from swarm import api
@@ -46,8 +47,7 @@ def secrets_of_newest_spec(real: Real, task: api.Task | None, view: View) -> Any
     service = view.service(task.service_id) if task is not None else None
     if task is None or service is None:
         return real(task, view)
-    newest = api.Task()
-    newest.CopyFrom(task)
+    newest = deepcopy(task)
     newest.revision = service.task_revision
     return real(newest, view)
 

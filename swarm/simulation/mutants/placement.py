@@ -61,7 +61,7 @@ def carried_anywhere(real: Real, work: PassContext, service: api.Service, task: 
 stub("name-given-twice", NodeInfo.hold_generic, returns=None)
 
 # Never evict tasks from a node that has fewer resources than they reserve.
-stub("excess-stays", excess_tasks, returns=frozenset())
+stub("excess-stays", excess_tasks, returns=frozenset[str]())
 
 
 @mutant(volume_affinity._earlier_tasks)

@@ -19,8 +19,7 @@ from swarm.simulation.patching import Real, mutant
 def undo_forwards(real: Real, self: Store, done: list[StoreChange]) -> None:
     """Undo a transaction's changes in their original order instead of in reverse."""
     for change in done:
-        row = change.new or change.old
-        assert row is not None
+        row = change.row
         current = self._rows[change.table].get(row.id)
         if current is not change.old:
             self._swap_row(change.table, row.id, current, change.old)

@@ -1,0 +1,78 @@
+"""The invariants' own view of the cluster, built from the log independently of the store."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Sequence
+from itertools import groupby
+
+from swarm import api
+from swarm.manager.core.store import SlotKey, StoreChange, is_desired_running, slot_key
+
+# The final states of a task that ended without being told to stop.
+EXITED_STATES = (api.TASK_STATE_COMPLETE, api.TASK_STATE_FAILED, api.TASK_STATE_REJECTED)
+
+
+class Mirror:
+    """The committed services, nodes and tasks, and every revision that has ever existed."""
+
+    def __init__(self) -> None:
+        self.services: dict[str, api.Service] = {}
+        self.revisions: dict[tuple[str, int], api.ServiceRevision] = {}
+        # The current and previous version of each node. The leader may have acted on either.
+        self.nodes: dict[str, list[api.Node]] = {}
+        self.tasks: dict[SlotKey, dict[str, api.Task]] = defaultdict(dict)
+        # The tasks that should be running, oldest first, by service ID and slot.
+        self.desired: dict[str, dict[SlotKey, dict[str, api.Task]]] = defaultdict(dict)
+
+    def spec_of(self, row: api.Task | api.Service) -> api.ServiceSpec:
+        service_id = row.service_id if isinstance(row, api.Task) else row.id
+        return self.revisions[service_id, row.revision].spec
+
+    def desired_in_slot(self, task: api.Task) -> dict[str, api.Task]:
+        """Return the tasks that should be running in the same slot as `task`, by ID."""
+        return self.desired[task.service_id].setdefault(slot_key(task), {})
+
+    def record_rejected(self, node: api.Node) -> None:
+        """Record a version of a node that the leader acted on but failed to commit."""
+        self.nodes[node.id] = [*self.nodes.get(node.id, ())[:1], node]
+
+    def apply_change(self, change: StoreChange) -> None:
+        match change.old, change.new:
+            case _, api.Task() as task:
+                self.tasks[slot_key(task)][task.id] = task
+                if is_desired_running(task):
+                    self.desired_in_slot(task)[task.id] = task
+                else:
+                    self.desired_in_slot(task).pop(task.id, None)
+            case api.Task() as task, None:
+                self.tasks[slot_key(task)].pop(task.id, None)
+                self.desired_in_slot(task).pop(task.id, None)
+            case _, api.ServiceRevision() as row:
+                self.revisions[row.service_id, row.revision] = row
+            case _, api.Service() as service:
+                self.services[service.id] = service
+            case api.Service() as service, None:
+                del self.services[service.id]
+            case _, api.Node() as node:
+                self.nodes[node.id] = [node, *self.nodes.get(node.id, ())][:2]
+            case api.Node() as node, None:
+                del self.nodes[node.id]
+            case _:
+                pass
+
+
+def task_updates(changes: Iterable[StoreChange]) -> Iterator[tuple[api.Task, api.Task]]:
+    """Yield the old and new version of each task that was modified."""
+    for change in changes:
+        if isinstance(change.old, api.Task) and isinstance(change.new, api.Task):
+            yield change.old, change.new
+
+
+def created_tasks(changes: Iterable[StoreChange]) -> list[api.Task]:
+    return [c.new for c in changes if c.old is None and isinstance(c.new, api.Task)]
+
+
+def split_transactions(changes: Sequence[StoreChange]) -> list[list[StoreChange]]:
+    """Group the changes of a log entry by the transaction that made them."""
+    return [list(group) for _, group in groupby(changes, lambda change: change.revision)]

@@ -1,0 +1,209 @@
+"""Random service and node specs for the workload, and the fixes that make them satisfiable."""
+
+from __future__ import annotations
+
+import random
+from copy import deepcopy
+
+from swarm import api
+from swarm.manager.core.orchestrator.update_status import is_paused
+from swarm.manager.core.scheduler.volumes import volumes_in_use
+from swarm.manager.core.store import View, is_desired_running
+from swarm.model.modes import is_job
+from swarm.model.stacks import STACK_LABEL
+from swarm.simulation.containers import BROKEN_IMAGE, JOB_IMAGE
+
+_SECOND_NS = 1_000_000_000
+
+_ZONE = "zone"
+_ZONES = ("a", "b")
+# Each node has enough GPUs for the services that remain at the end of a run.
+_GPUS = ("g0", "g1", "g2", "g3")
+_REPLICAS_PER_NODE_AT_REST = 2
+
+
+_COMPLETIONS_MAX = 6
+
+
+# There are few names, so that services often share a volume. The empty name is an anonymous volume.
+VOLUME_NAMES = ("data", "shared", "own-{{.Task.Slot}}", "")
+
+
+def draw_image(rng: random.Random) -> str:
+    return BROKEN_IMAGE if rng.random() < 0.25 else f"image:{rng.randrange(3)}"
+
+
+def draw_updates(rng: random.Random, spec: api.ServiceSpec) -> None:
+    """Give the spec random update and rollback settings."""
+    for config in (spec.update, spec.rollback):
+        config.parallelism = rng.choice((0, 1, 2))
+        config.delay_ns = rng.choice((0, _SECOND_NS // 10))
+        config.monitor_ns = rng.choice((_SECOND_NS // 5, _SECOND_NS, 3 * _SECOND_NS))
+        config.max_failure_ratio = rng.choice((0.0, 0.0, 0.3))
+        config.order = rng.choice((api.UPDATE_ORDER_STOP_FIRST, api.UPDATE_ORDER_START_FIRST))
+        config.failure_action = rng.choice(
+            (api.UPDATE_FAILURE_ACTION_PAUSE, api.UPDATE_FAILURE_ACTION_CONTINUE)
+        )
+    if rng.random() < 0.4:
+        spec.update.failure_action = api.UPDATE_FAILURE_ACTION_ROLLBACK
+
+
+def stuck_updates(view: View) -> list[tuple[str, int, api.ServiceSpec]]:
+    """Return (ID, version, spec) for each service whose paused update left broken tasks."""
+    stuck: list[tuple[str, int, api.ServiceSpec]] = []
+    for service in view.services():
+        spec = view.spec(service.id, service.revision)
+        if spec is None or not is_paused(service):
+            continue
+        revisions = {t.revision for t in view.tasks_of_service(service.id) if is_desired_running(t)}
+        specs = [view.spec(service.id, revision) for revision in revisions]
+        if any(s is not None and s.task.container.image == BROKEN_IMAGE for s in specs):
+            again = deepcopy(spec)
+            stuck.append((service.id, service.meta.version, again))
+    return stuck
+
+
+def fix_image(spec: api.ServiceSpec) -> None:
+    """Replace the image that never starts with a working one."""
+    if spec.task.container.image == BROKEN_IMAGE:
+        spec.task.container.image = "image:0"
+
+
+def gpus_of(number: int) -> list[api.GenericResource]:
+    """Return a node's GPUs, as named resources on even nodes and as a count on odd nodes."""
+    if number % 2:
+        return [api.GenericResource(kind="gpu", count=len(_GPUS))]
+    return [api.GenericResource(kind="gpu", names=_GPUS)]
+
+
+def quarter_of(whole: api.Resources) -> api.Resources:
+    """Return a quarter of the given resources."""
+    left = api.Resources(nano_cpus=whole.nano_cpus // 4, memory_bytes=whole.memory_bytes // 4)
+    for generic in whole.generic:
+        kept = generic.names[: len(generic.names) // 4]
+        left.generic.add(kind=generic.kind, count=generic.count // 4, names=kept)
+    return left
+
+
+def draw_demand(rng: random.Random, spec: api.ServiceSpec) -> None:
+    """Give the spec a random placement and sometimes a GPU reservation."""
+    draw_placement(rng, spec)
+    del spec.task.resources.reservations.generic[:]
+    if rng.random() < 0.3:
+        spec.task.resources.reservations.generic.add(kind="gpu", count=1)
+
+
+def draw_placement(rng: random.Random, spec: api.ServiceSpec) -> None:
+    """Give the spec random constraints, spread preferences and a limit on replicas per node."""
+    placement = spec.task.placement
+    placement.Clear()
+    if rng.random() < 0.3:
+        placement.constraints.append(f"node.labels.{_ZONE}!={rng.choice(_ZONES)}")
+    if rng.random() < 0.3:
+        spread = api.PlacementPreference(spread_descriptor=f"node.labels.{_ZONE}")
+        placement.preferences.append(spread)
+    many = spec.HasField("replicated") or spec.HasField("replicated_job")
+    if many and rng.random() < 0.3:
+        placement.max_replicas_per_node = rng.choice((1, 2))
+
+
+def first_zone(number: int, spec: api.NodeSpec) -> None:
+    """Assign a node its initial zone, round-robin."""
+    spec.annotations.labels[_ZONE] = _ZONES[number % len(_ZONES)]
+
+
+def draw_zone(rng: random.Random, spec: api.NodeSpec) -> None:
+    """Move the node to a random zone, or remove its zone label."""
+    spec.annotations.labels.pop(_ZONE, None)
+    zone = rng.choice((*_ZONES, ""))
+    if zone:
+        spec.annotations.labels[_ZONE] = zone
+
+
+def leave_zone(spec: api.NodeSpec) -> None:
+    """Remove the node's zone label, so that it satisfies every generated constraint."""
+    spec.annotations.labels.pop(_ZONE, None)
+
+
+def has_reservations(spec: api.ServiceSpec) -> bool:
+    reserved = spec.task.resources.reservations
+    return reserved.nano_cpus > 0 or len(reserved.generic) > 0
+
+
+def relax_max_replicas(spec: api.ServiceSpec) -> None:
+    """Raise the limit on replicas per node to leave room for a start-first update."""
+    placement = spec.task.placement
+    if 0 < placement.max_replicas_per_node < _REPLICAS_PER_NODE_AT_REST:
+        placement.max_replicas_per_node = _REPLICAS_PER_NODE_AT_REST
+
+
+def draw_endpoint(rng: random.Random, spec: api.ServiceSpec) -> None:
+    """Randomly change the service's published port and whether it belongs to a stack."""
+    if rng.random() < 0.3:
+        del spec.endpoint.ports[:]
+        if rng.random() < 0.6:
+            spec.endpoint.ports.append(api.PortConfig(target_port=rng.choice((80, 81))))
+    if rng.random() < 0.2:
+        spec.annotations.labels.pop(STACK_LABEL, None)
+        if rng.random() < 0.7:
+            spec.annotations.labels[STACK_LABEL] = "shop"
+
+
+def draw_job(rng: random.Random, spec: api.ServiceSpec) -> None:
+    """Turn the spec into a random replicated or global job."""
+    spec.task.container.image = JOB_IMAGE
+    spec.task.restart.condition = api.RESTART_CONDITION_ON_FAILURE
+    spec.task.container.ClearField("health_check")
+    spec.ClearField("endpoint")
+    if rng.random() < 0.2:
+        spec.global_job.SetInParent()
+        return
+    spec.replicated_job.total_completions = rng.randint(1, _COMPLETIONS_MAX)
+    spec.replicated_job.max_concurrent = rng.randint(1, 3)
+
+
+def change_job(rng: random.Random, spec: api.ServiceSpec) -> None:
+    """Randomly resize a job, or leave it unchanged so that it simply runs again."""
+    if spec.HasField("replicated_job") and rng.random() < 0.7:
+        spec.replicated_job.total_completions = rng.randint(0, _COMPLETIONS_MAX)
+        spec.replicated_job.max_concurrent = rng.randint(1, 3)
+
+
+def draw_run(rng: random.Random, spec: api.ServiceSpec) -> None:
+    """Occasionally turn the spec into a one-off service, as created by `run --rm`."""
+    if rng.random() >= 0.12 or is_job(spec):
+        return
+    spec.replicated.replicas = 1
+    spec.task.restart.condition = api.RESTART_CONDITION_NONE
+    spec.remove_after_ns = rng.choice((0, _SECOND_NS // 2, 3 * _SECOND_NS))
+    if rng.random() < 0.8:
+        spec.task.container.image = JOB_IMAGE
+        spec.task.container.ClearField("health_check")
+
+
+def draw_volume(rng: random.Random, spec: api.ServiceSpec) -> None:
+    """Sometimes add a volume mount to the spec."""
+    if is_job(spec) or rng.random() >= 0.3:
+        return
+    spec.task.container.mounts.add(
+        type=api.MOUNT_TYPE_VOLUME, source=rng.choice(VOLUME_NAMES), target="/data"
+    )
+    fit_on_one_node(spec)
+
+
+def draw_abandoned(rng: random.Random) -> tuple[str, bool]:
+    """Return a random volume to abandon, and whether to undo its abandonment instead."""
+    return rng.choice(("data", "shared", "own-1")), rng.random() < 0.3
+
+
+def volumes_on(view: View, node_id: str) -> list[str]:
+    """Return the names of the volumes that tie tasks to this node."""
+    node = view.node(node_id)
+    return sorted(volumes_in_use(node)) if node is not None else []
+
+
+def fit_on_one_node(spec: api.ServiceSpec) -> None:
+    """If the service has a volume, drop limits that could keep its tasks off the volume's node."""
+    if spec.task.container.mounts:
+        spec.task.resources.Clear()
+        spec.task.placement.max_replicas_per_node = 0
