@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import os
 import random
 import secrets
 import shutil
@@ -16,7 +15,7 @@ import time
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, TypeVar
 
 import grpc
 import grpc.aio
@@ -26,7 +25,10 @@ from benchmarks.network import Network
 from swarm import api
 from swarm.api.v1.control_pb2_grpc import ControlStub
 from swarm.api.v1.daemon_pb2_grpc import DaemonStub
+from swarm.worker.runtime.oci.root import unmount_below
 from swarm.worker.runtime.powercut import kill_node
+
+T = TypeVar("T")
 
 DEMO = "swarm/demo:latest"
 _START_TIMEOUT_S = 30.0
@@ -52,14 +54,15 @@ def channel_to(path: Path) -> grpc.aio.Channel:
 
 
 async def wait_until(
-    condition: Callable[[], Awaitable[bool]], timeout_s: float, every_s: float
-) -> None:
-    """Poll `condition` until it is true, or raise TimeoutError."""
+    condition: Callable[[], Awaitable[T | None]], timeout_s: float, every_s: float
+) -> T:
+    """Poll `condition` and return its first true result, or raise TimeoutError."""
     deadline = time.monotonic() + timeout_s
-    while not await condition():
+    while not (result := await condition()):
         if time.monotonic() > deadline:
             raise TimeoutError
         await asyncio.sleep(every_s)
+    return result
 
 
 def sleeping_service(name: str, replicas: int) -> api.ServiceSpec:
@@ -72,6 +75,24 @@ def sleeping_service(name: str, replicas: int) -> api.ServiceSpec:
     spec.task.restart.delay_ns = 0
     spec.replicated.replicas = replicas
     return spec
+
+
+def create_request(name: str) -> api.CreateServiceRequest:
+    """Return a request that creates a service without tasks, the benchmarks' standard write."""
+    return api.CreateServiceRequest(
+        request_id=secrets.token_hex(16), spec=sleeping_service(name, 0)
+    )
+
+
+async def create_with_retry(
+    stub: ControlAsyncStub, request: api.CreateServiceRequest, timeout_s: float
+) -> None:
+    """Create a service, retrying with the same request ID across leader changes."""
+    while True:
+        with contextlib.suppress(grpc.aio.AioRpcError):
+            await stub.CreateService(request, timeout=timeout_s)
+            return
+        await asyncio.sleep(0.01)
 
 
 @dataclass(slots=True)
@@ -183,11 +204,7 @@ class Cluster:
             with contextlib.suppress(grpc.aio.AioRpcError):
                 await node.daemon.Info(api.InfoRequest(), timeout=1)
                 return
-            if (
-                node.process is None
-                or node.process.poll() is not None
-                or time.monotonic() > deadline
-            ):
+            if not node.running or time.monotonic() > deadline:
                 raise RuntimeError(f"{node.name}: {processes.last_lines(node.log)}")
             await asyncio.sleep(0.05)
 
@@ -231,15 +248,7 @@ class Cluster:
                             return node
             return None
 
-        found: list[NodeProcess] = []
-
-        async def look() -> bool:
-            node = await leading()
-            found.extend([node] if node is not None else [])
-            return bool(found)
-
-        await wait_until(look, 30, 0.02)
-        return found[-1]
+        return await wait_until(leading, 30, 0.02)
 
     def other_managers(self, node: NodeProcess) -> list[NodeProcess]:
         return [n for n in self.nodes[: self.managers] if n is not node]
@@ -329,7 +338,7 @@ class Cluster:
             if node.process is not None:
                 await asyncio.to_thread(processes.stop_process, node.process)
             kill_node(node.folder / "state" / "worker" / "runtime")
-        _unmount_below(self.folder)
+        unmount_below(self.folder)
         shutil.rmtree(self.folder, ignore_errors=True)
 
     async def _leave_cluster(self, node: NodeProcess) -> None:
@@ -349,12 +358,3 @@ def _free_block() -> str:
         with contextlib.suppress(OSError), socket.socket() as probe:
             probe.bind((f"{block}.1", 2377))
             return block
-
-
-def _unmount_below(folder: Path) -> None:
-    """Unmount everything that killed nodes left mounted under `folder`."""
-    with contextlib.suppress(OSError):
-        mounts = [line.split()[4] for line in Path("/proc/self/mountinfo").read_text().splitlines()]
-        for point in sorted(mounts, reverse=True):
-            if point.startswith(f"{folder}{os.sep}"):
-                subprocess.run(["umount", "-l", point], check=False, capture_output=True)

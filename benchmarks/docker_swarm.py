@@ -5,20 +5,20 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import secrets
-import threading
 import time
 from collections.abc import Callable, Generator
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Any
 
+from benchmarks.closed_loop import CREATIONS, UPDATES, Workload
 from benchmarks.cluster import DEMO
 from benchmarks.docker_api import EngineApi, EngineError
 from benchmarks.engines import Engine
 from benchmarks.network import Network
-from benchmarks.report import Report
-from benchmarks.writes import CREATIONS, SWARM, UPDATES, CpuMeter, row_of
+from benchmarks.report import SWARM
 
-_READY_TIMEOUT_S = 60.0
 _RECOVERY_TIMEOUT_S = 180.0
 
 
@@ -47,11 +47,7 @@ def three_managers() -> Generator[list[Engine], None, None]:
                 "JoinToken": token,
             }
             engines[number - 1].api.call("POST", "/swarm/join", join)
-        deadline = time.monotonic() + _READY_TIMEOUT_S
-        while _count_reachable(first) < len(engines):
-            if time.monotonic() > deadline:
-                raise TimeoutError("Docker Swarm's managers do not reach each other")
-            time.sleep(0.1)
+        _wait_until(lambda: _count_reachable(first) == len(engines))
         yield engines
 
 
@@ -100,7 +96,7 @@ def _service_updater(client: int) -> _Write:
     return update
 
 
-def _closed_loop(
+async def _closed_loop(
     engine: Engine, kind: str, clients: int, seconds: float
 ) -> tuple[list[float], float]:
     """Run clients that write back to back, each with its own thread and connection."""
@@ -117,23 +113,19 @@ def _closed_loop(
             count += 1
         api.close()
 
-    threads = [threading.Thread(target=client, args=(number,)) for number in range(clients)]
-    for thread in threads:
-        thread.start()
-    for thread in threads:
-        thread.join()
+    with ThreadPoolExecutor(clients) as threads:
+        list(threads.map(client, range(clients)))
     return latencies, time.perf_counter() - started
 
 
-async def measure_writes(counts: list[int], seconds: float, rounds: int, report: Report) -> None:
+async def measure_writes(workload: Workload) -> None:
     with three_managers() as engines:
         await asyncio.sleep(1)
         pids = [pid for engine in engines for pid in engine.pids()]
-        for clients in counts:
+        for clients in workload.client_counts:
             for kind in (CREATIONS, UPDATES):
-                used = CpuMeter(pids)
-                runs = [_closed_loop(engines[0], kind, clients, seconds) for _ in range(rounds)]
-                report.add(row_of(kind, clients, SWARM, runs, used))
+                write = partial(_closed_loop, engines[0], kind)
+                await workload.measure(kind, clients, SWARM, pids, write)
 
 
 @dataclass(slots=True)
@@ -193,4 +185,4 @@ def _wait_until(condition: Callable[[], bool]) -> None:
             if condition():
                 return
         time.sleep(0.02)
-    raise TimeoutError("Docker Swarm has not recovered")
+    raise TimeoutError("Docker Swarm did not become ready in time")

@@ -9,15 +9,18 @@ import socket
 import subprocess
 import tempfile
 import time
+from functools import partial
 from pathlib import Path
+from typing import Any
 
 import grpc
 import grpc.aio
+from google.protobuf.empty_pb2 import Empty
+from google.protobuf.unknown_fields import UnknownFieldSet
 
 from benchmarks import processes
-from benchmarks.closed_loop import Act, closed_loop
-from benchmarks.report import Report
-from benchmarks.writes import CREATIONS, ETCD, UPDATES, CpuMeter, row_of
+from benchmarks.closed_loop import CREATIONS, UPDATES, Act, Workload, closed_loop
+from benchmarks.report import ETCD
 
 _VALUE = b"v" * 256
 
@@ -29,8 +32,8 @@ class Etcd:
         self._peers = [_free_port() for _ in range(members)]
         self.processes: list[subprocess.Popen[bytes]] = []
 
-    async def start(self) -> None:
-        """Start the etcd members. Raise RuntimeError if they don't elect a leader in time."""
+    async def start(self) -> str:
+        """Start the members and return the leader's address. Raise RuntimeError on timeout."""
         group = ",".join(f"e{n}=http://127.0.0.1:{port}" for n, port in enumerate(self._peers))
         for number, (client, peer) in enumerate(zip(self._clients, self._peers, strict=True)):
             urls = {"client": f"http://127.0.0.1:{client}", "peer": f"http://127.0.0.1:{peer}"}
@@ -49,14 +52,10 @@ class Etcd:
                 )
             )
         deadline = time.monotonic() + 30
-        while not await self._leader_address():
+        while not (address := await self._leader_address()):
             if time.monotonic() > deadline:
                 raise RuntimeError(f"etcd: {processes.last_lines(self.folder / 'log0')}")
             await asyncio.sleep(0.1)
-
-    async def leader_address(self) -> str:
-        address = await self._leader_address()
-        assert address
         return address
 
     async def _leader_address(self) -> str:
@@ -97,29 +96,8 @@ def put_request(key: bytes, value: bytes) -> bytes:
 
 def decode_fields(message: bytes) -> dict[int, int | bytes]:
     """Decode a protobuf message into a dict from field number to the field's last value."""
-    found: dict[int, int | bytes] = {}
-    position = 0
-
-    def read_varint() -> int:
-        nonlocal position
-        value = shift = 0
-        while True:
-            byte = message[position]
-            position += 1
-            value |= (byte & 0x7F) << shift
-            shift += 7
-            if byte < 0x80:
-                return value
-
-    while position < len(message):
-        tag = read_varint()
-        size_or_value = read_varint()
-        if tag & 7 == 2:
-            found[tag >> 3] = message[position : position + size_or_value]
-            position += size_or_value
-        else:
-            found[tag >> 3] = size_or_value
-    return found
+    fields: Any = UnknownFieldSet(Empty.FromString(message))
+    return {field.field_number: field.data for field in fields}
 
 
 def _encode_varint(number: int) -> bytes:
@@ -148,21 +126,18 @@ def _put_action(channels: list[grpc.aio.Channel], kind: str) -> Act:
     return put
 
 
-async def measure_writes(counts: list[int], seconds: float, rounds: int, report: Report) -> None:
+async def measure_writes(workload: Workload) -> None:
     etcd = Etcd()
     try:
-        await etcd.start()
-        address = await etcd.leader_address()
-        for clients in counts:
+        address = await etcd.start()
+        for clients in workload.client_counts:
             channels = [
                 grpc.aio.insecure_channel(address, options=(("grpc.use_local_subchannel_pool", 1),))
                 for _ in range(clients)
             ]
             for kind in (CREATIONS, UPDATES):
-                used = CpuMeter([process.pid for process in etcd.processes])
-                put = _put_action(channels, kind)
-                runs = [await closed_loop(clients, seconds, put) for _ in range(rounds)]
-                report.add(row_of(kind, clients, ETCD, runs, used))
+                put = partial(closed_loop, act=_put_action(channels, kind))
+                await workload.measure(kind, clients, ETCD, [p.pid for p in etcd.processes], put)
             for channel in channels:
                 await channel.close()
     finally:

@@ -16,20 +16,25 @@ import secrets
 import time
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from pathlib import Path
 
 import grpc
 import grpc.aio
 
-from benchmarks import processes
-from benchmarks.cluster import Cluster, NodeProcess, channel_to, sleeping_service, wait_until
+from benchmarks import docker_swarm
+from benchmarks.cluster import (
+    Cluster,
+    NodeProcess,
+    channel_to,
+    create_request,
+    create_with_retry,
+    sleeping_service,
+    wait_until,
+)
 from benchmarks.network import Network
-from benchmarks.report import Report, Row, finish
+from benchmarks.report import OURS, SWARM, Report, Row, run_benchmark
 from swarm import api
 from swarm.api.v1.control_pb2_grpc import ControlStub
 
-OURS = "ours"
-DOCKER_SWARM = "Docker Swarm"
 FIRST_WRITE = "first write accepted"
 REPLACED = "its tasks run elsewhere"
 _REPLICAS = 10
@@ -63,9 +68,7 @@ class Writers:
         turn = number
         while not self._stopping:
             name = f"w-{secrets.token_hex(8)}"
-            request = api.CreateServiceRequest(
-                request_id=secrets.token_hex(16), spec=sleeping_service(name, 0)
-            )
+            request = create_request(name)
             started = time.perf_counter()
             while True:
                 try:
@@ -89,18 +92,10 @@ class Writers:
 
 async def write_accepted(node: NodeProcess) -> float:
     """Retry a write on one manager, and return the time at which it succeeded."""
-    channel = channel_to(node.socket)
-    request = api.CreateServiceRequest(
-        request_id=secrets.token_hex(16), spec=sleeping_service(f"p-{secrets.token_hex(8)}", 0)
-    )
-    while True:
-        with contextlib.suppress(grpc.aio.AioRpcError):
-            await ControlStub(channel).CreateService(request, timeout=_ATTEMPT_S)
-            break
-        await asyncio.sleep(0.01)
-    accepted = time.perf_counter()
-    await channel.close()
-    return accepted
+    async with channel_to(node.socket) as channel:
+        request = create_request(f"p-{secrets.token_hex(8)}")
+        await create_with_retry(ControlStub(channel), request, _ATTEMPT_S)
+        return time.perf_counter()
 
 
 async def is_down(node: NodeProcess, lost: NodeProcess) -> bool:
@@ -220,16 +215,14 @@ async def measure(arguments: argparse.Namespace, report: Report) -> None:
 
 
 async def _measure_docker_swarm(count: int, report: Report) -> None:
-    from benchmarks import docker_swarm
-
     times = await docker_swarm.lose_leaders(count, _REPLICAS)
     for name, values in (
         (FIRST_WRITE, times.first_write),
         (REPLACED, times.replaced),
     ):
         what = f"leader lost, SIGKILL: {name}"
-        report.add(Row(what, DOCKER_SWARM, "s", values))
-        report.compare(what, OURS, DOCKER_SWARM)
+        report.add(Row(what, SWARM, "s", values))
+        report.compare(what, OURS, SWARM)
 
 
 def main() -> None:
@@ -241,11 +234,7 @@ def main() -> None:
         "--swarm", type=int, default=0, metavar="N", help="leaders of Docker Swarm lost, as root"
     )
     parser.add_argument("--silent", action="store_true", help="drop packets instead; needs root")
-    parser.add_argument("--json", type=Path, metavar="FILE")
-    arguments = parser.parse_args()
-    report = Report("A node lost, with writers at work")
-    processes.run(measure(arguments, report))
-    finish(report, arguments.json)
+    run_benchmark("A node lost, with writers at work", parser, measure)
 
 
 if __name__ == "__main__":

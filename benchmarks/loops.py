@@ -8,16 +8,14 @@ from __future__ import annotations
 
 import argparse
 import random
-from pathlib import Path
 
 from benchmarks.control_loop import ControlLoop
-from benchmarks.report import Report, Row, finish, quantile
+from benchmarks.report import OURS, Report, Row, quantile, run_benchmark
 from benchmarks.scheduler import constrained_spec, plain_spec
 from swarm import api
 from swarm.manager.core.store import is_desired_running
 
 _FAILURES = 300
-_OURS = "ours"
 # Smaller clusters get no constraints, because some services would match no node.
 _CONSTRAINED_FROM = 100
 
@@ -55,9 +53,16 @@ def measure_repair(nodes: int, tasks: int, services: int) -> Row:
             raise SystemExit(f"the slot of task {task.id} was not repaired")
     spent = spent[len(firsts) :]
     what = f"{nodes:,} nodes, {tasks:,} tasks, {services} services"
-    row = Row(what, _OURS, "ms CPU", spent)
+    row = Row(what, OURS, "ms CPU", spent)
     row.extra = {"p90": round(quantile(spent, 0.9), 2), "p99": round(quantile(spent, 0.99), 2)}
     return row
+
+
+def measure(arguments: argparse.Namespace, report: Report) -> None:
+    for services in arguments.services:
+        for nodes in arguments.nodes:
+            for tasks in arguments.tasks:
+                report.add(measure_repair(nodes, tasks, services))
 
 
 def main() -> None:
@@ -65,14 +70,7 @@ def main() -> None:
     parser.add_argument("--nodes", type=int, nargs="+", default=[10, 1_000, 10_000])
     parser.add_argument("--tasks", type=int, nargs="+", default=[1_000, 100_000])
     parser.add_argument("--services", type=int, nargs="+", default=[1, 100])
-    parser.add_argument("--json", type=Path)
-    arguments = parser.parse_args()
-    report = Report("One task's failure repaired in the store")
-    for services in arguments.services:
-        for nodes in arguments.nodes:
-            for tasks in arguments.tasks:
-                report.add(measure_repair(nodes, tasks, services))
-    finish(report, arguments.json)
+    run_benchmark("One task's failure repaired in the store", parser, measure)
 
 
 if __name__ == "__main__":

@@ -12,24 +12,18 @@ import asyncio
 import contextlib
 import time
 from collections.abc import Awaitable, Callable
-from pathlib import Path
 
-from benchmarks import engines, processes
+from benchmarks import engines
 from benchmarks.cluster import DEMO, Cluster, sleeping_service
 from benchmarks.engines import Engine
-from benchmarks.report import Report, Row, finish
+from benchmarks.report import SWARM, Report, Row, run_benchmark
 
-SWARM = "Docker Swarm"
 _TIMEOUT_S = 180.0
 _POLL_S = 0.02
 _REST_S = 0.5
 
 # Starts the given number of replicas, removes them, and returns the startup time in seconds.
 Measure = Callable[[int], Awaitable[float]]
-
-
-async def docker_swarm(engine: Engine, replicas: int) -> float:
-    return await asyncio.to_thread(_docker_swarm, engine, replicas)
 
 
 def _docker_swarm(engine: Engine, replicas: int) -> float:
@@ -75,8 +69,10 @@ async def measure(arguments: argparse.Namespace, report: Report) -> None:
     async with contextlib.AsyncExitStack() as stack:
         systems: dict[str, Measure] = {}
         if "docker" in arguments.on:
+            if why := engines.why_unavailable():
+                raise SystemExit(f"--on docker: {why}")
             engine = await _engine_in_swarm_mode(stack)
-            systems[SWARM] = lambda n: docker_swarm(engine, n)
+            systems[SWARM] = lambda n: asyncio.to_thread(_docker_swarm, engine, n)
             environment = {"DOCKER_HOST": f"unix://{engine.socket}"}
         else:
             environment = {}
@@ -85,7 +81,8 @@ async def measure(arguments: argparse.Namespace, report: Report) -> None:
                 Cluster(managers=1, runtime=runtime, environment=environment)
             )
             systems[f"ours on {runtime}"] = lambda n, cluster=cluster: time_ours(cluster, n)
-        await _warm_up(systems)
+        for run in systems.values():
+            await run(1)  # This warm-up round is not reported.
         for replicas in arguments.replicas:
             await _take_turns(systems, replicas, arguments.rounds, report)
 
@@ -97,11 +94,6 @@ async def _engine_in_swarm_mode(stack: contextlib.AsyncExitStack) -> Engine:
     await engine.load_demo_image()
     engine.docker("swarm", "init", "--advertise-addr", "127.0.0.1", "--listen-addr", "127.0.0.1")
     return engine
-
-
-async def _warm_up(systems: dict[str, Measure]) -> None:
-    for run in systems.values():
-        await run(1)
 
 
 async def _take_turns(
@@ -130,15 +122,9 @@ def main() -> None:
         nargs="+",
         choices=("docker", "oci", "process"),
         default=["docker", "oci", "process"],
-        help="runtimes; docker brings Docker Swarm beside it; docker and oci need root",
+        help="runtimes to measure (docker adds Docker Swarm, docker and oci need root)",
     )
-    parser.add_argument("--json", type=Path, metavar="FILE")
-    arguments = parser.parse_args()
-    if "docker" in arguments.on and (why := engines.why_unavailable()):
-        parser.error(f"--on docker: {why}")
-    report = Report("From create to all replicas running, one node")
-    processes.run(measure(arguments, report))
-    finish(report, arguments.json)
+    run_benchmark("From create to all replicas running, one node", parser, measure)
 
 
 if __name__ == "__main__":

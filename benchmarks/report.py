@@ -2,18 +2,23 @@
 
 from __future__ import annotations
 
+import argparse
 import json
 import os
 import platform
 import statistics
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Coroutine, Sequence
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from typing import Any
 
 from rich.console import Console
 from rich.table import Table
+
+from benchmarks import processes
+
+OURS, SWARM, ETCD = "ours", "Docker Swarm", "etcd"
 
 
 def quantile(values: Sequence[float], part: float) -> float:
@@ -103,10 +108,19 @@ class Report:
         path.write_text(json.dumps(content, indent=2, ensure_ascii=False) + "\n")
 
 
-def finish(report: Report, json_file: Path | None) -> None:
+def run_benchmark(
+    title: str,
+    parser: argparse.ArgumentParser,
+    measure: Callable[[argparse.Namespace, Report], Coroutine[None, None, None] | None],
+) -> None:
+    """Parse the command line, run `measure`, which may be async, and output the results."""
+    parser.add_argument("--json", type=Path, metavar="FILE", help="also save the results as JSON")
+    arguments, report = parser.parse_args(), Report(title)
+    if coroutine := measure(arguments, report):
+        processes.run(coroutine)
     report.print_table()
-    if json_file is not None:
-        report.write_json(json_file)
+    if arguments.json is not None:
+        report.write_json(arguments.json)
 
 
 def _format_value(value: float | int | str) -> str:

@@ -18,20 +18,20 @@ import shutil
 import signal
 import time
 from collections.abc import Iterator
+from itertools import islice
 from pathlib import Path
 
 import grpc.aio
 
 from benchmarks import processes
 from benchmarks.cluster import Cluster, NodeProcess, sleeping_service
-from benchmarks.report import Report, Row, finish
+from benchmarks.report import OURS, Report, Row, run_benchmark
 from benchmarks.stopped_manager import stopped_manager, write_entries
 from swarm import api
 from swarm.manager.core.store import RandomIds, View, revision_id
 from swarm.manager.core.validate import service
 from swarm.manager.wal_segments import list_segments
 
-OURS = "ours"
 _BATCH = 200
 _SINGLE = 10_000
 _SERVICES = 1_000
@@ -80,7 +80,7 @@ async def fill_log(node: NodeProcess, entries: int, report: Report) -> int:
         rest = last - consensus.applied_index
         single = min(_SINGLE, rest)
         payloads = create_payloads(manager.store, rest)
-        await write_entries(manager, _first(payloads, rest - single), _BATCH)
+        await write_entries(manager, islice(payloads, rest - single), _BATCH)
         await write_entries(manager, payloads, 1)
         last = consensus.applied_index
         took, used = time.perf_counter() - started, time.process_time() - cpu
@@ -88,11 +88,6 @@ async def fill_log(node: NodeProcess, entries: int, report: Report) -> int:
         report.add(row)
         row.extra |= {"entries": last, "CPU µs/entry": round(1e6 * used / rest)}
     return last
-
-
-def _first(payloads: Iterator[api.LogPayload], count: int) -> Iterator[api.LogPayload]:
-    for _ in range(count):
-        yield next(payloads)
 
 
 def on_disk(node: NodeProcess) -> dict[str, float | int | str]:
@@ -178,11 +173,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m benchmarks.restart", description=__doc__)
     parser.add_argument("--entries", type=int, default=1_000_000)
     parser.add_argument("--rounds", type=int, default=5)
-    parser.add_argument("--json", type=Path, metavar="FILE")
-    arguments = parser.parse_args()
-    report = Report("A manager's start after many log entries")
-    processes.run(measure(arguments, report))
-    finish(report, arguments.json)
+    run_benchmark("A manager's start after many log entries", parser, measure)
 
 
 if __name__ == "__main__":

@@ -9,10 +9,9 @@ from __future__ import annotations
 import argparse
 import gc
 import time
-from pathlib import Path
 
 from benchmarks.control_loop import ControlLoop, node_of
-from benchmarks.report import Report, Row, finish, quantile
+from benchmarks.report import OURS, Report, Row, quantile, run_benchmark
 from swarm import api
 from swarm.manager.core.reconciler import Budget
 from swarm.manager.core.scheduler.nodes import NodeSet
@@ -20,7 +19,6 @@ from swarm.manager.core.scheduler.ranking import Rankings
 from swarm.manager.core.store import Draft, Store
 
 _TASKS = 100_000
-_OURS = "ours"
 
 
 def constrained_spec(number: int, replicas: int) -> api.ServiceSpec:
@@ -109,7 +107,7 @@ def measure_pipeline(nodes: int, specs: list[api.ServiceSpec]) -> Row:
     reconciled, applied = sum(loop.reconciled), sum(loop.applied)
     return Row(
         "",
-        _OURS,
+        OURS,
         "tasks/s",
         [_TASKS / (reconciled + applied)],
         extra={
@@ -122,14 +120,14 @@ def measure_pipeline(nodes: int, specs: list[api.ServiceSpec]) -> Row:
     )
 
 
-def measure(report: Report, nodes: list[int], rounds: int, *, whole: bool) -> None:
-    for count in nodes:
+def measure(arguments: argparse.Namespace, report: Report) -> None:
+    for count in arguments.nodes:
         for name, specs in workloads().items():
             what = f"{_TASKS:,} tasks, {count:,} nodes, {name}"
             for how, together in (("a group at once", _TASKS), ("in slices", Budget().changes)):
-                rates = [placed_per_second(count, specs, together) for _ in range(rounds)]
-                report.add(Row(f"placed: {what}, {how}", _OURS, "tasks/s", rates))
-            if whole:
+                rates = [placed_per_second(count, specs, together) for _ in range(arguments.rounds)]
+                report.add(Row(f"placed: {what}, {how}", OURS, "tasks/s", rates))
+            if not arguments.placement_only:
                 row = measure_pipeline(count, specs)
                 row.what = f"made, placed and committed: {what}"
                 report.add(row)
@@ -139,12 +137,10 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--nodes", type=int, nargs="+", default=[1_000, 5_000])
     parser.add_argument("--rounds", type=int, default=3)
-    parser.add_argument("--placement-only", action="store_true", help="not through the store")
-    parser.add_argument("--json", type=Path)
-    arguments = parser.parse_args()
-    report = Report("Scheduler, in CPU time")
-    measure(report, arguments.nodes, arguments.rounds, whole=not arguments.placement_only)
-    finish(report, arguments.json)
+    parser.add_argument(
+        "--placement-only", action="store_true", help="skip the reconciler and store"
+    )
+    run_benchmark("Scheduler, in CPU time", parser, measure)
 
 
 if __name__ == "__main__":

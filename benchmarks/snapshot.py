@@ -17,24 +17,27 @@ import time
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import grpc
 import grpc.aio
 
 from benchmarks import processes
-from benchmarks.cluster import Cluster, NodeProcess, channel_to, sleeping_service, wait_until
-from benchmarks.report import Report, Row, finish, quantile
+from benchmarks.cluster import (
+    Cluster,
+    NodeProcess,
+    channel_to,
+    create_request,
+    create_with_retry,
+    sleeping_service,
+    wait_until,
+)
+from benchmarks.report import OURS, Report, Row, quantile, run_benchmark
 from benchmarks.restart import time_restarts
 from benchmarks.simulated_workers import SimulatedWorkers
 from swarm import api
 from swarm.api.v1.control_pb2_grpc import ControlStub
 from swarm.api.v1.daemon_pb2_grpc import DaemonStub
 
-if TYPE_CHECKING:
-    from swarm.api.v1.control_pb2_grpc import ControlAsyncStub
-
-OURS = "ours"
 _RUNNING_S = 1800.0
 _JOINED_S = 300.0
 _PING_S = 0.01
@@ -71,10 +74,9 @@ class Writers:
         async with channel_to(self.socket) as channel:
             stub = ControlStub(channel)
             while not self._stopping:
-                spec = sleeping_service(f"w-{secrets.token_hex(8)}", 0)
-                request = api.CreateServiceRequest(request_id=secrets.token_hex(16), spec=spec)
+                request = create_request(f"w-{secrets.token_hex(8)}")
                 begun = time.perf_counter()
-                await _create_with_retry(stub, request)
+                await create_with_retry(stub, request, 60)
                 self.begun.append(begun)
                 self.took.append(time.perf_counter() - begun)
 
@@ -94,16 +96,6 @@ class Writers:
             for begun, took in zip(self.begun, self.took, strict=True)
             if begun < end and begun + took > start
         ]
-
-
-async def _create_with_retry(stub: ControlAsyncStub, request: api.CreateServiceRequest) -> None:
-    """Create a service, retrying across leader changes. Retries count towards the latency."""
-    while True:
-        try:
-            await stub.CreateService(request, timeout=60)
-            return
-        except grpc.aio.AioRpcError:
-            await asyncio.sleep(0.01)
 
 
 def row_of(what: str, latencies: Sequence[float], seconds: float) -> Row:
@@ -207,10 +199,7 @@ async def measure_join(
     request = api.JoinRequest(token=cluster.manager_token, remote_addresses=[cluster.join_address])
     newcomer.node_id = (await newcomer.daemon.Join(request, timeout=_JOINED_S)).node_id
 
-    async def has_joined() -> bool:
-        return await is_voter(leader, newcomer.node_id)
-
-    await wait_until(has_joined, _JOINED_S, 0.1)
+    await wait_until(lambda: is_voter(leader, newcomer.node_id), _JOINED_S, 0.1)
     done = time.perf_counter()
     pings_with = writers.pings
     await writers.stop()
@@ -284,11 +273,7 @@ def main() -> None:
     parser.add_argument("--clients", type=int, nargs="+", default=[1, 16])
     parser.add_argument("--seconds", type=float, default=10.0, help="without a manager that joins")
     parser.add_argument("--rounds", type=int, default=3, help="starts of a follower")
-    parser.add_argument("--json", type=Path, metavar="FILE")
-    arguments = parser.parse_args()
-    report = Report("100,000 tasks, and a manager that joins")
-    processes.run(measure(arguments, report))
-    finish(report, arguments.json)
+    run_benchmark("100,000 tasks, and a manager that joins", parser, measure)
 
 
 if __name__ == "__main__":

@@ -15,17 +15,23 @@ import json
 import secrets
 import sys
 import tempfile
-import time
-from dataclasses import dataclass, field
+from collections.abc import AsyncGenerator
+from contextlib import AsyncExitStack, asynccontextmanager
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, cast
 
 import grpc.aio
 
-from benchmarks import processes
-from benchmarks.closed_loop import Act, closed_loop
-from benchmarks.cluster import Cluster, NodeProcess, channel_to, sleeping_service
-from benchmarks.report import Report, Row, finish, quantile
+from benchmarks import docker_swarm, etcd, processes
+from benchmarks.closed_loop import CREATIONS, UPDATES, Act, Workload, closed_loop, row_title
+from benchmarks.cluster import (
+    Cluster,
+    NodeProcess,
+    channel_to,
+    create_request,
+)
+from benchmarks.report import ETCD, OURS, SWARM, Report, Row, run_benchmark
 from swarm import api
 from swarm.api.v1.control_pb2_grpc import ControlStub
 from swarm.manager.api.calls import CallStream
@@ -34,80 +40,36 @@ from swarm.node.main import GRPC_SETTINGS
 if TYPE_CHECKING:
     from swarm.api.v1.control_pb2_grpc import ControlAsyncStub
 
-OURS, SWARM, ETCD = "ours", "Docker Swarm", "etcd"
-CREATIONS, UPDATES, PROPOSALS = "creations", "updates", "raw proposals"
+PROPOSALS = "raw proposals"
 EMPTY = "empty calls"
 
 _IDLE_S = 3.0
 
-Runs = list[tuple[list[float], float]]
 
-
-def row_title(kind: str, clients: int) -> str:
-    return f"{kind}, {clients} client{'s' if clients > 1 else ''}"
-
-
-@dataclass(slots=True)
-class CpuMeter:
-    """Measures the CPU time that the servers and this process use after its creation."""
-
-    pids: list[int]
-    _servers_s: float = field(init=False)
-    _own_s: float = field(init=False)
-
-    def __post_init__(self) -> None:
-        self._servers_s = processes.cpu_seconds(self.pids)
-        self._own_s = time.process_time()
-
-    def servers_s(self) -> float:
-        return processes.cpu_seconds(self.pids) - self._servers_s
-
-    def own_s(self) -> float:
-        return time.process_time() - self._own_s
-
-
-def row_of(kind: str, clients: int, system: str, runs: Runs, used: CpuMeter) -> Row:
-    latencies = [latency for run, _ in runs for latency in run]
-    return Row(
-        row_title(kind, clients),
-        system,
-        "/s",
-        [len(run) / took for run, took in runs],
-        {
-            "p50 ms": round(1e3 * quantile(latencies, 0.5), 2),
-            "p99 ms": round(1e3 * quantile(latencies, 0.99), 2),
-            "writes": len(latencies),
-            "servers CPU ms/write": round(1e3 * used.servers_s() / len(latencies), 2),
-            "client CPU ms/write": round(1e3 * used.own_s() / len(latencies), 2),
-        },
-    )
-
-
-async def measure_ours(counts: list[int], seconds: float, rounds: int, report: Report) -> None:
+async def measure_ours(workload: Workload) -> None:
     async with Cluster(
         managers=3, leader_program="benchmarks.proposing_daemon", environment=GRPC_SETTINGS
     ) as cluster:
         leader = await cluster.leader()
-        await _measure_idle(cluster, leader, report)
+        await _measure_idle(cluster, leader, workload.report)
         pids = [pid for node in cluster.nodes for pid in node.pids()]
-        for clients in counts:
-            channels = [channel_to(leader.socket) for _ in range(clients)]
-            for channel in channels:
-                await channel.channel_ready()
-            for system, stubs in _stubs_by_transport(channels).items():
-                create = [_create_action(stubs) for _ in range(rounds)]
-                used = CpuMeter(pids)
-                runs = [await closed_loop(clients, seconds, act) for act in create]
-                report.add(row_of(CREATIONS, clients, system, runs, used))
-                update = await _update_action(stubs)
-                used = CpuMeter(pids)
-                runs = [await closed_loop(clients, seconds, update) for _ in range(rounds)]
-                report.add(row_of(UPDATES, clients, system, runs, used))
-            for channel in channels:
-                await channel.close()
-            used = CpuMeter(pids)
-            runs = [await _run_proposals(leader, clients, seconds) for _ in range(rounds)]
-            report.add(row_of(PROPOSALS, clients, OURS, runs, used))
+        for clients in workload.client_counts:
+            async with _open_channels(leader.socket, clients) as channels:
+                for system, stubs in _stubs_by_transport(channels).items():
+                    create = partial(_run_creations, stubs)
+                    await workload.measure(CREATIONS, clients, system, pids, create)
+                    update = partial(closed_loop, act=await _update_action(stubs))
+                    await workload.measure(UPDATES, clients, system, pids, update)
+            await workload.measure(PROPOSALS, clients, OURS, pids, partial(_run_proposals, leader))
+
+
+@asynccontextmanager
+async def _open_channels(socket: Path, count: int) -> AsyncGenerator[list[grpc.aio.Channel]]:
+    async with AsyncExitStack() as stack:
+        channels = [await stack.enter_async_context(channel_to(socket)) for _ in range(count)]
+        for channel in channels:
+            await channel.channel_ready()
+        yield channels
 
 
 def _stubs_by_transport(channels: list[grpc.aio.Channel]) -> dict[str, list[ControlAsyncStub]]:
@@ -124,40 +86,34 @@ def _stream_stub(calls: CallStream) -> ControlAsyncStub:
     return ControlStub(cast("grpc.aio.Channel", calls))
 
 
-async def empty_calls(counts: list[int], seconds: float, rounds: int, report: Report) -> None:
+async def empty_calls(workload: Workload) -> None:
     """Measure empty gRPC calls, which give a lower bound for the cost of a write."""
     with tempfile.TemporaryDirectory(prefix="swarm-bench-") as folder:
         socket = Path(folder) / "sock"
         command = [sys.executable, "-m", "benchmarks.empty_calls", socket]
         server = processes.start(command, Path(folder) / "log")
         try:
-            for clients in counts:
-                channels = [channel_to(socket) for _ in range(clients)]
-                for channel in channels:
-                    await channel.channel_ready()
-                create = _create_action([ControlStub(channel) for channel in channels])
-                used = CpuMeter([server.pid])
-                runs = [await closed_loop(clients, seconds, create) for _ in range(rounds)]
-                report.add(row_of(EMPTY, clients, OURS, runs, used))
-                for channel in channels:
-                    await channel.close()
+            for clients in workload.client_counts:
+                async with _open_channels(socket, clients) as channels:
+                    create = partial(_run_creations, [ControlStub(channel) for channel in channels])
+                    await workload.measure(EMPTY, clients, OURS, [server.pid], create)
         finally:
             processes.stop_process(server)
 
 
-def _create_action(stubs: list[ControlAsyncStub]) -> Act:
+async def _run_creations(
+    stubs: list[ControlAsyncStub], clients: int, seconds: float
+) -> tuple[list[float], float]:
     run = secrets.token_hex(4)
 
     async def create(client: int, number: int) -> None:
         await _create_service(stubs[client], f"{run}-{client}-{number}")
 
-    return create
+    return await closed_loop(clients, seconds, create)
 
 
 async def _create_service(stub: ControlAsyncStub, name: str) -> api.ServiceView:
-    request = api.CreateServiceRequest(
-        request_id=secrets.token_hex(16), spec=sleeping_service(name, 0)
-    )
+    request = create_request(name)
     return (await stub.CreateService(request, timeout=30)).service
 
 
@@ -196,7 +152,7 @@ async def _run_proposals(
 
 async def _measure_idle(cluster: Cluster, leader: NodeProcess, report: Report) -> None:
     for node in cluster.nodes:
-        used = CpuMeter(node.pids())
+        before_s = processes.cpu_seconds(node.pids())
         await asyncio.sleep(_IDLE_S)
         daemon, *agents = node.pids()
         report.add(
@@ -204,7 +160,7 @@ async def _measure_idle(cluster: Cluster, leader: NodeProcess, report: Report) -
                 f"idle, {'leader' if node is leader else 'follower'}",
                 OURS,
                 "% CPU",
-                [100 * used.servers_s() / _IDLE_S],
+                [100 * (processes.cpu_seconds(node.pids()) - before_s) / _IDLE_S],
                 {
                     "daemon MiB": round(processes.resident_mib(daemon)),
                     "agent MiB": round(sum(map(processes.resident_mib, agents))),
@@ -214,18 +170,13 @@ async def _measure_idle(cluster: Cluster, leader: NodeProcess, report: Report) -
 
 
 async def measure(arguments: argparse.Namespace, report: Report) -> None:
+    workload = Workload(arguments.clients, arguments.seconds, arguments.rounds, report)
     if arguments.etcd:
-        from benchmarks import etcd
-
-        await etcd.measure_writes(arguments.clients, arguments.seconds, arguments.rounds, report)
+        await etcd.measure_writes(workload)
     if arguments.swarm:
-        from benchmarks import docker_swarm
-
-        await docker_swarm.measure_writes(
-            arguments.clients, arguments.seconds, arguments.rounds, report
-        )
-    await empty_calls(arguments.clients, arguments.seconds, arguments.rounds, report)
-    await measure_ours(arguments.clients, arguments.seconds, arguments.rounds, report)
+        await docker_swarm.measure_writes(workload)
+    await empty_calls(workload)
+    await measure_ours(workload)
     for clients in arguments.clients:
         for kind in (CREATIONS, UPDATES):
             for peer in (SWARM, ETCD):
@@ -235,15 +186,11 @@ async def measure(arguments: argparse.Namespace, report: Report) -> None:
 def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m benchmarks.writes", description=__doc__)
     parser.add_argument("--clients", type=int, nargs="+", default=[1, 16, 64, 256])
-    parser.add_argument("--seconds", type=float, default=5.0, help="of each round")
+    parser.add_argument("--seconds", type=float, default=5.0, help="duration of each round")
     parser.add_argument("--rounds", type=int, default=3)
-    parser.add_argument("--etcd", action="store_true", help="etcd beside it")
-    parser.add_argument("--swarm", action="store_true", help="Docker Swarm beside it; needs root")
-    parser.add_argument("--json", type=Path, metavar="FILE")
-    arguments = parser.parse_args()
-    report = Report("Writes through three managers")
-    processes.run(measure(arguments, report))
-    finish(report, arguments.json)
+    parser.add_argument("--etcd", action="store_true", help="also measure etcd")
+    parser.add_argument("--swarm", action="store_true", help="also measure Docker Swarm (as root)")
+    run_benchmark("Writes through three managers", parser, measure)
 
 
 if __name__ == "__main__":

@@ -65,16 +65,15 @@ class Environment:
         self.stamp = folder / "swarm-stamp"
 
     def make(self, *, dev: bool) -> None:
-        packages = hash_files([ROOT / name for name in requirements(dev)])
+        packages = hash_files([requirements(dev)])
         source = "checkout" if dev else hash_files(source_files())
         if self.is_current(packages, source):
             return
         if not self.is_usable():
             self.create()
         self.stamp.unlink(missing_ok=True)
-        names = [word for name in requirements(dev) for word in ("-r", str(ROOT / name))]
-        print(f"Installing the packages of {requirements(dev)[-1]} into {self.folder}", flush=True)
-        self.pip_install("--require-hashes", "--only-binary=:all:", *names)
+        print(f"Installing the packages of {requirements(dev).name} into {self.folder}", flush=True)
+        self.pip_install("--require-hashes", "--only-binary=:all:", "-r", str(requirements(dev)))
         editable = ["--editable"] if dev else []
         self.pip_install(
             "--no-deps", "--no-build-isolation", "--force-reinstall", *editable, str(ROOT)
@@ -86,7 +85,7 @@ class Environment:
         if not self.stamp.exists() or not self.is_usable():
             return False
         found_packages, found_source = self.stamp.read_text().split()
-        dev_packages = hash_files([ROOT / name for name in requirements(dev=True)])
+        dev_packages = hash_files([requirements(dev=True)])
         if (found_packages, found_source) == (dev_packages, "checkout"):
             return True
         return (found_packages, found_source) == (packages, source)
@@ -135,8 +134,8 @@ class Environment:
                     path.write_bytes(there + content.removeprefix(here))
 
 
-def requirements(dev: bool) -> list[str]:
-    return ["requirements-dev.txt" if dev else "requirements.txt"]
+def requirements(dev: bool) -> Path:
+    return ROOT / ("requirements-dev.txt" if dev else "requirements.txt")
 
 
 def source_files() -> list[Path]:

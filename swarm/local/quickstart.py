@@ -8,7 +8,9 @@ from __future__ import annotations
 import argparse
 import os
 import shlex
+import shutil
 import signal
+import subprocess
 import sys
 import time
 from pathlib import Path
@@ -17,7 +19,7 @@ from typing import NoReturn
 
 from swarm.client import SwarmError
 from swarm.local import cluster as clusters
-from swarm.local import members, packages
+from swarm.local import members
 from swarm.local.errors import LocalError
 from swarm.local.record import LocalCluster
 from swarm.local.stage import Stage, port_flag
@@ -25,6 +27,8 @@ from swarm.worker.runtime.demo import DEMO_NAME, has_static_busybox
 from swarm.worker.runtime.port import RuntimeFailed
 
 SERVICE = "web"
+BUSYBOX = "busybox-static"
+_APT = ("apt-get", "-y", "-qq", "-o", "Dpkg::Use-Pty=0")
 _REPLICAS = 3
 _MANAGERS, _WORKERS = 3, 2
 
@@ -64,18 +68,51 @@ def _run_quickstart(folder: Path, runtime: str) -> None:
 
 def _best_runtime(folder: Path) -> str:
     """Choose the runtime for the demo, first installing missing packages if possible."""
-    missing = packages.missing_for_containers()
+    missing = _missing_for_containers()
     if missing and clusters.runtime_works(folder, "docker"):
-        missing = [name for name in missing if name == packages.BUSYBOX]
+        missing = [name for name in missing if name == BUSYBOX]
     if missing:
-        packages.install(missing, _say)
+        _install_packages(missing)
     if not has_static_busybox():
         _say(
             "Containers can't run the demo image without a static busybox. Install "
-            f"{packages.BUSYBOX} to use them."
+            f"{BUSYBOX} to use them."
         )
         return "process"
     return "auto"
+
+
+def _missing_for_containers() -> list[str]:
+    """Return the missing packages that the OCI runtime needs to run the demo image."""
+    missing: list[str] = []
+    if not (shutil.which("runc") or shutil.which("crun")):
+        missing.append("runc")
+    if shutil.which("ip") is None:
+        missing.append("iproute2")
+    if not has_static_busybox():
+        missing.append(BUSYBOX)
+    return missing
+
+
+def _install_packages(packages: list[str]) -> None:
+    """Install packages if running as root on a system with apt-get. None starts a daemon."""
+    if os.geteuid() != 0 or shutil.which("apt-get") is None:
+        return
+    _say(f"Installing with apt-get: {', '.join(packages)}")
+    wanted = ("install", "--no-install-recommends", *packages)
+    if not (_run_apt(*wanted) or (_run_apt("update") and _run_apt(*wanted))):
+        _say("The installation failed. Continuing without these packages.")
+
+
+def _run_apt(*words: str) -> bool:
+    done = subprocess.run(
+        [*_APT, *words],
+        env={**os.environ, "DEBIAN_FRONTEND": "noninteractive"},
+        stdin=subprocess.DEVNULL,
+        capture_output=True,
+        check=False,
+    )
+    return done.returncode == 0
 
 
 def _run_demo(stage: Stage) -> str:

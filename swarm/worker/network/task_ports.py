@@ -58,6 +58,15 @@ class _Task:
     def is_busy(self) -> bool:
         return self.connecting > 0 or any(relay.is_busy for relay in self.relays)
 
+    async def connect(self, endpoint: Endpoint | None, timeout_s: float) -> socket.socket:
+        if endpoint is None or self.leaving:
+            raise ConnectionRefusedError(errno.ECONNREFUSED, "the task is not in the rotation")
+        self.connecting += 1
+        try:
+            return await connect(*endpoint, timeout_s)
+        finally:
+            self.connecting -= 1
+
     def close_datagrams(self) -> None:
         for relay in self.datagrams:
             relay.close()
@@ -103,25 +112,12 @@ class TaskPorts:
     async def connect(self, task_id: str, target_port: int, timeout_s: float) -> socket.socket:
         """Connect to a local task. Raise OSError if it is unreachable or being drained."""
         task = self._tasks[task_id]
-        endpoint = task.endpoints.get(target_port)
-        if endpoint is None or task.leaving:
-            raise ConnectionRefusedError(errno.ECONNREFUSED, "the task is not in the rotation")
-        task.connecting += 1
-        try:
-            return await connect(*endpoint, timeout_s)
-        finally:
-            task.connecting -= 1
+        return await task.connect(task.endpoints.get(target_port), timeout_s)
 
     async def connect_any(self, task_id: str, port: int, timeout_s: float) -> socket.socket:
         """Connect to any port of a local task, whether or not it is published."""
         task = self._tasks[task_id]
-        if not task.address or task.leaving:
-            raise ConnectionRefusedError(errno.ECONNREFUSED, "the task is not in the rotation")
-        task.connecting += 1
-        try:
-            return await connect(task.address, port, timeout_s)
-        finally:
-            task.connecting -= 1
+        return await task.connect(Endpoint(task.address, port) if task.address else None, timeout_s)
 
     def is_here(self, task_id: str) -> bool:
         return task_id in self._tasks
