@@ -57,7 +57,7 @@ class ControlLoop:
             self.create_rows([node_of(n) for n in range(start, min(nodes, start + _BATCH))])
         ids = RandomIds(self._draws.getrandbits)
         self._reconciler = Reconciler(ids, _raft_status)
-        self._reconciler.start(self.store, _TERM, self._now)
+        self._reconciler.start(self.store, self._now)
         for node in self.store.nodes():
             self._reconciler.record_heartbeat(api.NodeHeartbeat(node_id=node.id), self._now)
         self.run_until_idle([])

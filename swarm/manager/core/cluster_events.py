@@ -32,8 +32,8 @@ def events_of(changes: Iterable[StoreChange], view: View) -> Iterator[api.Cluste
 
 
 def _event_of(change: StoreChange, view: View) -> api.ClusterEvent | None:
-    old, new = change.old, change.new
-    match new if new is not None else old:
+    old = change.old
+    match change.row:
         case api.Service() as row:
             before = old if isinstance(old, api.Service) else None
             return _object_event(
@@ -100,22 +100,22 @@ def _node_diff(old: api.Node | None, new: api.Node) -> Attributes:
     if old is None or old is new:
         return {}
     found: Attributes = {}
-    availability = [
-        api.NodeAvailability.Name(row.spec.availability).removeprefix("NODE_AVAILABILITY_").lower()
-        for row in (old, new)
-    ]
-    roles = [api.NodeRole.Name(row.role).removeprefix("NODE_ROLE_").lower() for row in (old, new)]
-    states = [
-        api.NodeState.Name(row.status.state).removeprefix("NODE_STATE_").lower()
-        for row in (old, new)
-    ]
-    _add_diff(found, "availability", *availability)
-    _add_diff(found, "role", *roles)
-    _add_diff(found, "state", *states)
+    before, after = _node_attributes(old), _node_attributes(new)
+    for name in before:
+        _add_diff(found, name, before[name], after[name])
     _add_diff(found, "quarantine", old.quarantine.reason, new.quarantine.reason)
     if not found and old.spec != new.spec:
         found[""] = ""
     return found
+
+
+def _node_attributes(node: api.Node) -> Attributes:
+    names = {
+        "availability": api.NodeAvailability.Name(node.spec.availability),
+        "role": api.NodeRole.Name(node.role),
+        "state": api.NodeState.Name(node.status.state),
+    }
+    return {key: name.lower().removeprefix(f"node_{key}_") for key, name in names.items()}
 
 
 def _add_diff(found: Attributes, name: str, old: str, new: str) -> None:

@@ -58,7 +58,7 @@ _SNAPSHOT_INTERVAL = 10_000
 _KEPT_INTERVALS_MAX = 2
 
 
-class EntryTooLarge(Exception):  # noqa: N818 - as its neighbours in Raft
+class EntryTooLarge(Exception):  # noqa: N818  # named like Raft's errors
     def __init__(self, size: int) -> None:
         super().__init__(
             f"The change is too large ({size / (1 << 20):.1f} MiB). At most "
@@ -310,15 +310,10 @@ class Consensus:
             self.storage.append(ready.entries)
         if ready.hard_state is not None:
             self.storage.set_hard_state(ready.hard_state)
-        anything = ready.entries or ready.hard_state is not None or ready.snapshot is not None
-        if anything:
+        if ready.entries or ready.hard_state is not None or ready.snapshot is not None:
             out.append(
                 Persist(
-                    ready.number,
-                    ready.snapshot,
-                    ready.entries,
-                    ready.hard_state,
-                    ready.must_sync,
+                    ready.number, ready.snapshot, ready.entries, ready.hard_state, ready.must_sync
                 )
             )
         if not ready.must_sync and not self._unpersisted:

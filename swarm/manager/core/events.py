@@ -137,7 +137,10 @@ class Relayed:
     batch: api.RelayBatch
 
 
-Event = (
+# Users and other nodes cause these events, so an exception in one must not stop the manager.
+Request = Propose | SessionMessage | Relayed | SessionOpened | SessionClosed | JoinRaft
+# An exception in one of these ends the process, because Raft's state can't be trusted afterwards.
+RaftEvent = (
     Tick
     | Resume
     | Received
@@ -147,13 +150,8 @@ Event = (
     | SnapshotReceived
     | SnapshotSent
     | PeerUnreachable
-    | Propose
     | Read
-    | JoinRaft
     | Resign
     | DiskSpace
-    | SessionOpened
-    | SessionMessage
-    | SessionClosed
-    | Relayed
 )
+Event = Request | RaftEvent

@@ -67,7 +67,7 @@ class Leadership:
         self._reconciler = Reconciler(self.ids, self.consensus.node.status, self.budget)
         self._restart_at, self._wake_at = None, now
         with self._catch_failure():
-            self._reconciler.start(self.consensus.store, self.term, now)
+            self._reconciler.start(self.consensus.store, now)
 
     @contextmanager
     def _catch_failure(self) -> Generator[None]:

@@ -7,7 +7,7 @@ clients retry them with the same request id.
 
 from collections import deque
 from collections.abc import Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 
 from swarm import api
 from swarm.manager.core.effects import Answer
@@ -28,14 +28,12 @@ class _InFlight:
     tokens: list[int]
 
 
-@dataclass(slots=True)
 class Proposer:
-    _waiting: deque[tuple[int, api.Transaction]] = field(
-        default_factory=deque[tuple[int, api.Transaction]]
-    )
-    _in_flight: deque[_InFlight] = field(default_factory=deque[_InFlight])
-    # The number of transactions for which a client is waiting.
-    _awaited: int = 0
+    def __init__(self) -> None:
+        self._waiting: deque[tuple[int, api.Transaction]] = deque()
+        self._in_flight: deque[_InFlight] = deque()
+        # The number of transactions for which a client is waiting.
+        self._awaited = 0
 
     def add(self, token: int, transaction: api.Transaction) -> bool:
         """Queue a transaction, or return False if the queue is full.
@@ -84,15 +82,17 @@ class Proposer:
     def reject_batch(self, tokens: Sequence[int], why: str) -> list[Answer]:
         """Return rejections for a batch of transactions that can never be proposed."""
         verdict = api.Verdict(code=api.VERDICT_PRECONDITION, message=why, refused=True)
-        answers = [Answer(token, verdict) for token in tokens if token != NOBODY]
-        self._awaited -= len(answers)
-        return answers
+        return self._answer_clients(tokens, [verdict] * len(tokens))
 
     def on_applied(self, index: int, verdicts: Sequence[api.Verdict]) -> list[Answer]:
         """Return the replies for an applied entry, if this proposer created it."""
         if not self._in_flight or self._in_flight[0].index != index:
             return []
-        tokens = self._in_flight.popleft().tokens
+        return self._answer_clients(self._in_flight.popleft().tokens, verdicts)
+
+    def _answer_clients(
+        self, tokens: Sequence[int], verdicts: Sequence[api.Verdict]
+    ) -> list[Answer]:
         answers = [
             Answer(token, verdict)
             for token, verdict in zip(tokens, verdicts, strict=True)

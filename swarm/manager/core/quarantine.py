@@ -17,6 +17,7 @@ from types import TracebackType
 from swarm import api
 from swarm.manager.core.effects import Notice
 from swarm.manager.core.store import Draft, StoreChange, StoreObject, View, noun_of, table_of
+from swarm.model.messages import copy_with
 
 RowKey = tuple[api.Table.ValueType, str]
 
@@ -74,12 +75,6 @@ def subject_of(row: StoreObject) -> RowKey:
     return table_of(row), row.id
 
 
-def subject_of_change(change: StoreChange) -> RowKey:
-    """Return the object to quarantine if processing this store change fails."""
-    row = change.row
-    return subject_of(row)
-
-
 class Quarantine:
     def __init__(self) -> None:
         self._reasons: dict[RowKey, str] = {}
@@ -124,8 +119,7 @@ class Quarantine:
 
     def lift_if_changed(self, change: StoreChange) -> bool:
         """Release a quarantined object that was updated or removed. Return True if released."""
-        row = change.row
-        key = (change.table, row.id)
+        key = (change.table, change.row.id)
         if key not in self._reasons or not _is_changed(change.old, change.new):
             return False
         self.lift(key)
@@ -158,8 +152,7 @@ class Quarantine:
             reason = _MESSAGES[key[0]].format(self._reasons[key]) if key in self._reasons else ""
             if row is None or row.quarantine.reason == reason:
                 continue
-            changed = type(row)()
-            changed.CopyFrom(row)  # type: ignore[arg-type]  # same type by construction
+            changed = copy_with(row)
             changed.ClearField("quarantine")
             if reason:
                 changed.quarantine.reason, changed.quarantine.since_ns = reason, now_ns

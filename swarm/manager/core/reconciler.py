@@ -15,14 +15,9 @@ from swarm import api
 from swarm.manager.core.dispatcher.liveness import Liveness
 from swarm.manager.core.dispatcher.node_rows import NodeRows
 from swarm.manager.core.isolation import Isolation
-from swarm.manager.core.membership.roles import (
-    Membership,
-    ProposeConfChange,
-    TransferLeadership,
-)
+from swarm.manager.core.membership.roles import Membership, ProposeConfChange, TransferLeadership
 from swarm.manager.core.orchestrator import node_rules
 from swarm.manager.core.orchestrator.context import PassContext
-from swarm.manager.core.orchestrator.depends_on import Dependents
 from swarm.manager.core.orchestrator.drain import Drains
 from swarm.manager.core.orchestrator.global_ import slot_on
 from swarm.manager.core.orchestrator.image_placement import ImagePlacement
@@ -31,28 +26,32 @@ from swarm.manager.core.orchestrator.services import clear_slot, plan_service, r
 from swarm.manager.core.orchestrator.update import Rollouts
 from swarm.manager.core.orchestrator.update_status import in_progress, was_paused, was_resumed
 from swarm.manager.core.orchestrator.work_queue import Intent, WorkQueue
-from swarm.manager.core.quarantine import Failure, Quarantine, subject_of, subject_of_change
+from swarm.manager.core.quarantine import Failure, Quarantine, subject_of
 from swarm.manager.core.raft import Status
+from swarm.manager.core.reverse_index import ReverseIndex
 from swarm.manager.core.scheduler.scheduler import Scheduler
 from swarm.manager.core.store import (
     Draft,
     Ids,
     SlotKey,
     StoreChange,
+    StoreObject,
     View,
     is_down,
     is_terminal,
     slot_key,
 )
 from swarm.manager.core.store.grouping import BATCH_CHANGES_MAX
+from swarm.manager.core.store.objects import unwrap
 from swarm.model.limits import DEREGISTRATIONS_PER_NODE, DESCRIPTIONS_PER_NODE
 from swarm.model.modes import is_per_node
 from swarm.model.rate_limit import RateLimit
+from swarm.model.units import NS_PER_SECOND
 
 # Checking a slot costs about a tenth of repairing one.
 CHECKS_PER_REPAIR = 10
 # Smaller differences between wall time and monotonic time count as drift, not as a clock jump.
-CLOCK_STEP_NS = 1_000_000_000
+CLOCK_STEP_NS = NS_PER_SECOND
 
 
 @dataclass(frozen=True, slots=True)
@@ -96,17 +95,11 @@ class Reconciler:
     """
 
     def __init__(
-        self,
-        ids: Ids,
-        raft_status: Callable[[], Status],
-        budget: Budget | None = None,
+        self, ids: Ids, raft_status: Callable[[], Status], budget: Budget | None = None
     ) -> None:
         self._ids = ids
         self._raft_status = raft_status
         self._budget = budget or Budget()
-        self._reset_state()
-
-    def _reset_state(self) -> None:
         self._quarantine = Quarantine()
         self.liveness = Liveness(self._quarantine)
         self._scheduler = Scheduler(self._quarantine)
@@ -122,34 +115,33 @@ class Reconciler:
         self._descriptions = RateLimit(DESCRIPTIONS_PER_NODE)
         self._deregistrations = RateLimit(DEREGISTRATIONS_PER_NODE)
         self._global_services: dict[str, None] = {}
-        self._dependents = Dependents()
+        # Maps each service that is held back by `depends_on` to the names that it waits for.
+        self._dependents = ReverseIndex[str]()
         self._prune: dict[str, None] = {}
         # The monotonic time of the next Raft membership check. -inf means immediately.
         self._members_at: float | None = None
         self._orphans = node_rules.OrphanTimers()
-        self._takeover: Takeover | None = None
+        # The ids of the tasks that a new leader still has to load into its scheduler.
+        self._unloaded: Iterator[str] | None = None
         # Wall time minus monotonic time at the last check, used to detect clock jumps.
         self._clock_ahead_ns: int | None = None
         self._in_flight = 0
         # The slot intents of the pass in flight. They are requeued if its proposal is rejected.
         self._tried: dict[SlotKey, Intent] = {}
-        self.term = 0
 
     # Events
 
-    def start(self, view: View, term: int, now: float) -> None:
-        """Rebuild the reconciler's state from the store at the start of a term.
+    def start(self, view: View, now: float) -> None:
+        """Build the reconciler's state from the store at the start of a term.
 
         Pending work comes from the store's indexes. Resource usage is counted in batches during the
         first calls to `handle`.
         """
-        self._reset_state()
-        self.term = term
         self.liveness.start(view, now)
-        self._membership.start(view.nodes())
         self._image_placement.start(view)
         self._members_at = float("-inf")
         for node in view.nodes():
+            self._membership.node_changed(node.id, node)
             with self._quarantine.guard(api.TABLE_NODE, node.id):
                 self._scheduler.nodes.put_node(node, (), view)
                 self._orphans.track_node(node)
@@ -158,12 +150,12 @@ class Reconciler:
             with self._quarantine.guard(api.TABLE_SERVICE, service.id):
                 self._start_service(service, view)
         self._work_queue.add_dirty(view)
-        for service_id in self._dependents.held_services():
+        for service_id in self._dependents.values_by_id:
             self._work_queue.add_service(service_id)
         for node in view.nodes_not_ready():
             self._queue_node_slots(node.id, view)
         self._prune = dict.fromkeys(view.services_to_prune())
-        self._takeover = Takeover(view, self._scheduler, self._work_queue, self._quarantine)
+        self._unloaded = iter([task.id for task in view.tasks()])
 
     def _start_service(self, service: api.Service, view: View) -> None:
         self._index_service(service.id, view)
@@ -213,7 +205,7 @@ class Reconciler:
         self._in_flight -= 1
         for number, transaction in enumerate(transactions):
             if verdicts is None or verdicts[number].code != api.VERDICT_OK:
-                for row in touched_rows(transaction):
+                for row in _touched_rows(transaction):
                     with self._quarantine.guard(*subject_of(row)):
                         self._requeue_row(row, view)
 
@@ -230,7 +222,7 @@ class Reconciler:
         for change in changes:
             self._ingest_change(change, view, now)
         output = ReconcilerOutput()
-        if self._takeover is not None and self._count_tasks(view):
+        if self._unloaded is not None and self._load_tasks(self._unloaded, view):
             output.next_wakeup = now
             return output
         if view.cluster() is None:
@@ -240,11 +232,6 @@ class Reconciler:
         output.failures += self._isolation.isolate_failed(Draft(view), now_ns)
         output.next_wakeup = self._next_wakeup(now, now_ns)
         return output
-
-    def rejection_counts(self, service_id: str) -> dict[str, int]:
-        """Return how many nodes each scheduler filter rejects for a service's pending tasks."""
-        counts = self._scheduler.rejection_counts(service_id)
-        return {reason.name.lower(): count for reason, count in counts.items()}
 
     # Processing store changes
 
@@ -263,7 +250,7 @@ class Reconciler:
 
     def _ingest_change(self, change: StoreChange, view: View, now: float) -> None:
         row = change.row
-        subject = subject_of_change(change)
+        subject = subject_of(change.row)
         is_lifted = self._quarantine.lift_if_changed(change)
         with self._quarantine.guard(*subject) as attempt:
             self.liveness.apply_changes((change,), view, now)
@@ -282,40 +269,31 @@ class Reconciler:
             self._queue_node_slots(subject[1], view)
 
     def _dispatch_change(self, change: StoreChange, view: View) -> None:
-        old, new = change.old, change.new
-        row = new if new is not None else old
+        old, row, removed = change.old, change.row, change.new is None
         self._image_placement.ingest_change(change, view)
-        if isinstance(row, api.Task):
-            self._task_changed(
-                old if isinstance(old, api.Task) else None,
-                new if isinstance(new, api.Task) else None,
-                view,
-            )
+        if isinstance(row, api.Task) and removed:
+            self._task_removed(row, view)
+        elif isinstance(row, api.Task):
+            self._task_changed(old if isinstance(old, api.Task) else None, row, view)
         elif isinstance(row, api.Node):
-            self._node_changed(
-                old if isinstance(old, api.Node) else None,
-                new if isinstance(new, api.Node) else None,
-                view,
-            )
+            self._node_changed(row.id, None if removed else row, view)
         elif isinstance(row, api.Service):
-            before = old if isinstance(old, api.Service) else None
-            after = new if isinstance(new, api.Service) else None
-            self._service_changed(before, after, view)
+            before = old if isinstance(old, api.Service) and not removed else None
+            self._service_changed(before, row, view)
         elif isinstance(row, api.Member):
             self.conf_change_done()
         elif isinstance(row, api.Cluster):
             for key in view.slots_over_history():
                 self._work_queue.add_slot(key)
 
-    def _task_changed(self, old: api.Task | None, new: api.Task | None, view: View) -> None:
-        if new is None:
-            assert old is not None, "a change from nothing to nothing"
-            self._scheduler.task_removed(old)
-            self._work_queue.cancel_wait(old.id)
-            self._work_queue.add_slot(slot_key(old))
-            self._mark_prunable(old, view)
-            self._queue_dependents(old.service_name)
-            return
+    def _task_removed(self, task: api.Task, view: View) -> None:
+        self._scheduler.task_removed(task)
+        self._work_queue.cancel_wait(task.id)
+        self._work_queue.add_slot(slot_key(task))
+        self._mark_prunable(task, view)
+        self._queue_dependents(task.service_name)
+
+    def _task_changed(self, old: api.Task | None, new: api.Task, view: View) -> None:
         self._scheduler.task_changed(new, view)
         if old is not None and old.revision != new.revision:
             self._mark_prunable(old, view)
@@ -352,8 +330,7 @@ class Reconciler:
         elif gone:
             self._prune[task.service_id] = None
 
-    def _node_changed(self, old: api.Node | None, new: api.Node | None, view: View) -> None:
-        node_id = (new or old or api.Node()).id
+    def _node_changed(self, node_id: str, new: api.Node | None, view: View) -> None:
         if self._membership.node_changed(node_id, new):
             self._members_at = float("-inf")
         if new is None:
@@ -366,15 +343,13 @@ class Reconciler:
         self._scheduler.node_changed(node_id, view)
         self._queue_node_slots(node_id, view)
 
-    def _service_changed(
-        self, old: api.Service | None, new: api.Service | None, view: View
-    ) -> None:
-        service_id = (new or old or api.Service()).id
+    def _service_changed(self, old: api.Service | None, new: api.Service, view: View) -> None:
+        """Queue the work for a service change. `old` is None if it was created or removed."""
+        service_id = new.id
         self._index_service(service_id, view)
-        self._queue_dependents((new or old or api.Service()).name)
+        self._queue_dependents(new.name)
         if (
             old is None
-            or new is None
             or old.revision != new.revision
             or old.held != new.held
             or was_resumed(old, new)
@@ -392,14 +367,17 @@ class Reconciler:
     def _index_service(self, service_id: str, view: View) -> None:
         service = view.service(service_id)
         spec = view.spec(service_id, service.revision) if service is not None else None
-        self._dependents.index_service(service_id, service, spec)
+        if service is not None and spec is not None and service.held:
+            self._dependents.set_values(service_id, (d.service_name for d in spec.depends_on))
+        else:
+            self._dependents.remove_id(service_id)
         if spec is not None and is_per_node(spec):
             self._global_services[service_id] = None
         else:
             self._global_services.pop(service_id, None)
 
     def _queue_dependents(self, service_name: str) -> None:
-        for service_id in self._dependents.waiting_for(service_name):
+        for service_id in self._dependents.ids_with(service_name):
             self._work_queue.add_service(service_id)
 
     def _queue_node_slots(self, node_id: str, view: View) -> None:
@@ -409,19 +387,32 @@ class Reconciler:
         for service_id in self._global_services:
             self._work_queue.add_slot(slot_on(service_id, node_id))
 
-    def _count_tasks(self, view: View) -> bool:
+    def _load_tasks(self, task_ids: Iterator[str], view: View) -> bool:
         """Load the next batch of tasks after an election. Return False when all are loaded."""
-        assert self._takeover is not None, "only during a takeover"
-        if self._takeover.count(view, self._budget.counted):
+        batch = list(islice(task_ids, self._budget.counted))
+        for task in filter(None, map(view.task, batch)):
+            with self._quarantine.guard(api.TABLE_SERVICE, task.service_id):
+                self._load_task(task, view)
+        if batch:
             return True
-        self._takeover = None
+        self._unloaded = None
         for info in self._scheduler.nodes:
             with self._quarantine.guard(api.TABLE_NODE, info.node.id):
                 if info.is_overcommitted:
                     self._queue_node_slots(info.node.id, view)
         return False
 
-    def _requeue_row(self, row: Row, view: View) -> None:
+    def _load_task(self, task: api.Task, view: View) -> None:
+        self._scheduler.task_changed(task, view)
+        if is_terminal(task):
+            self._scheduler.nodes.record_failure(task)
+        elif task.node_id:
+            # The previous leader may have died before it could evict the task.
+            demand = self._scheduler.nodes.demand(view, task.service_id, task.revision)
+            if not node_rules.keeps_tasks(view.node(task.node_id), demand):
+                self._work_queue.add_slot(slot_key(task))
+
+    def _requeue_row(self, row: StoreObject, view: View) -> None:
         if isinstance(row, api.Task):
             stored = view.task(row.id)
             self._work_queue.cancel_wait(row.id)
@@ -443,6 +434,7 @@ class Reconciler:
         elif isinstance(row, api.Image):
             self._image_placement.requeue_image(row.id)
         else:
+            assert isinstance(row, api.ServiceRevision), "the reconciler writes no other rows"
             self._prune[row.service_id] = None
             return
         self._quarantine.check_mark(row)
@@ -546,86 +538,15 @@ class Reconciler:
         return max(now, min(times)) if times else None
 
 
-Row = api.Task | api.Node | api.Service | api.ServiceRevision | api.Image
-
-
-def touched_rows(transaction: api.Transaction) -> Iterator[Row]:
-    """Yield the rows that a transaction writes. Deleted rows contain only their key."""
+def _touched_rows(transaction: api.Transaction) -> Iterator[StoreObject]:
+    """Yield the rows that one of the reconciler's transactions writes or deletes."""
     for change in transaction.changes:
-        match change.WhichOneof("operation"):
-            case "create":
-                row = _row(change.create)
-            case "replace":
-                row = _row(change.replace)
-            case "delete":
-                row = _key_only(change.delete)
-            case _:
-                row = None
-        if row is not None:
-            yield row
-
-
-def _row(wrapped: api.Object) -> Row | None:
-    match wrapped.WhichOneof("kind"):
-        case "task":
-            return wrapped.task
-        case "node":
-            return wrapped.node
-        case "service":
-            return wrapped.service
-        case "service_revision":
-            return wrapped.service_revision
-        case "image":
-            return wrapped.image
-        case _:
-            return None
-
-
-def _key_only(deletion: api.Deletion) -> Row | None:
-    if deletion.table == api.TABLE_TASK:
-        return api.Task(id=deletion.id)
-    if deletion.table == api.TABLE_NODE:
-        return api.Node(id=deletion.id)
-    if deletion.table == api.TABLE_IMAGE:
-        return api.Image(id=deletion.id)
-    if deletion.table == api.TABLE_SERVICE:
-        return api.Service(id=deletion.id)
-    if deletion.table == api.TABLE_SERVICE_REVISION:
-        service_id, _, revision = deletion.id.rpartition(".")
-        return api.ServiceRevision(id=deletion.id, service_id=service_id, revision=int(revision))
-    return None
-
-
-class Takeover:
-    """Loads all tasks into a new leader's scheduler, in batches that don't block the loop.
-
-    It also queues tasks that the previous leader should have evicted from their nodes.
-    """
-
-    def __init__(
-        self, view: View, scheduler: Scheduler, work_queue: WorkQueue, quarantine: Quarantine
-    ) -> None:
-        self._task_ids = iter([task.id for task in view.tasks()])
-        self._scheduler = scheduler
-        self._work_queue = work_queue
-        self._quarantine = quarantine
-
-    def count(self, view: View, most: int) -> bool:
-        """Load up to `most` tasks into the scheduler. Return False if none were left."""
-        any_left = False
-        for task_id in islice(self._task_ids, most):
-            any_left = True
-            task = view.task(task_id)
-            if task is not None:
-                with self._quarantine.guard(api.TABLE_SERVICE, task.service_id):
-                    self._count_task(task, view)
-        return any_left
-
-    def _count_task(self, task: api.Task, view: View) -> None:
-        self._scheduler.task_changed(task, view)
-        if is_terminal(task):
-            self._scheduler.nodes.record_failure(task)
-        elif task.node_id:
-            demand = self._scheduler.nodes.demand(view, task.service_id, task.revision)
-            if not node_rules.keeps_tasks(view.node(task.node_id), demand):
-                self._work_queue.add_slot(slot_key(task))
+        table, key = change.delete.table, change.delete.id
+        if change.HasField("create") or change.HasField("replace"):
+            yield unwrap(change.create if change.HasField("create") else change.replace)[1]
+        elif table == api.TABLE_TASK:
+            yield api.Task(id=key)
+        elif table == api.TABLE_SERVICE:
+            yield api.Service(id=key)
+        elif table == api.TABLE_SERVICE_REVISION:
+            yield api.ServiceRevision(id=key, service_id=key.rpartition(".")[0])

@@ -12,11 +12,11 @@ from swarm import api
 from swarm.manager.core.consensus import AppliedEntry
 from swarm.manager.core.raft.confchange import conf_state_after
 from swarm.manager.core.store import Applied, Store, StoreImage
+from swarm.model.messages import copy_with
+from swarm.model.units import NS_PER_SECOND
 
-_NS_PER_SECOND = 1_000_000_000
 
-
-class NothingToRecover(Exception):  # noqa: N818 - says what is found
+class NothingToRecover(Exception):  # noqa: N818  # an expected outcome
     """The log or backup doesn't contain a cluster."""
 
 
@@ -70,18 +70,13 @@ def new_cluster(
     if cluster is None:
         raise NothingToRecover("it contains no cluster")
     transaction = api.Transaction(who=f"node {node.id}")
-    transaction.changes.append(
-        api.Change(
-            replace=api.Object(cluster=_next_incarnation(cluster, now_ns)),
-            expected_version=cluster.meta.version,
-        )
-    )
+    raised = api.Object(cluster=_next_incarnation(cluster, now_ns))
+    transaction.changes.add(replace=raised, expected_version=cluster.meta.version)
     known = store.node(node.id)
     if known is None:
         transaction.changes.append(api.Change(create=api.Object(node=node)))
     else:
-        manager = api.Node()
-        manager.CopyFrom(known)
+        manager = copy_with(known)
         manager.role = manager.spec.role = api.NODE_ROLE_MANAGER
         transaction.changes.append(
             api.Change(replace=api.Object(node=manager), expected_version=known.meta.version)
@@ -102,7 +97,4 @@ def _next_incarnation(cluster: api.Cluster, now_ns: int) -> api.Cluster:
 
     The number is based on the time, so that it also increases if the same backup is restored twice.
     """
-    raised = api.Cluster()
-    raised.CopyFrom(cluster)
-    raised.incarnation = max(cluster.incarnation + 1, now_ns // _NS_PER_SECOND)
-    return raised
+    return copy_with(cluster, incarnation=max(cluster.incarnation + 1, now_ns // NS_PER_SECOND))

@@ -5,8 +5,7 @@ call handles the event, processes Raft's output, reacts to applied entries and s
 proposals. The real manager and the simulator both run this code.
 """
 
-from collections.abc import Callable, Sequence
-from typing import Any
+from collections.abc import Sequence
 
 from google.protobuf.message import Message
 
@@ -36,6 +35,7 @@ _USERS_FIRST_S = 0.005
 _DISK_FULL_TRANSFER_RETRY_S = 60.0
 # One call alternates between applying and proposing entries at most this many times.
 _ROUNDS_MAX = 4
+_HEARTBEAT_ACK = api.ManagerMessage(acknowledged=api.StatusAck())
 
 
 class ManagerCore:
@@ -59,7 +59,7 @@ class ManagerCore:
         self.raft_id = raft_id
         self.consensus = Consensus(raft_id, storage, store, rng, nonce, timing or Timing())
         self.sessions = Sessions()
-        self._intake = Intake()
+        self._limit_warned_at: dict[str, float] = {}
         self._known_store = store
         # This includes sessions whose agent hasn't sent its hello message yet.
         self._node_id_by_session: dict[str, str] = {}
@@ -80,26 +80,6 @@ class ManagerCore:
         self._resigning = False
         self._logged_superseded = False
         self._known_leader = (0, 0)
-        self._handlers: dict[type[Any], Callable[[Any, float, int, list[fx.Effect]], None]] = {
-            ev.Tick: self._on_tick,
-            ev.Resume: self._resume,
-            ev.Received: self._received,
-            ev.Persisted: self._persisted,
-            ev.SnapshotSaved: self._snapshot_saved,
-            ev.SnapshotFailed: self._snapshot_failed,
-            ev.SnapshotReceived: self._snapshot_received,
-            ev.SnapshotSent: self._snapshot_sent,
-            ev.PeerUnreachable: self._peer_unreachable,
-            ev.Propose: self._on_propose,
-            ev.Read: self._read,
-            ev.JoinRaft: self._join_raft,
-            ev.Resign: self._resign,
-            ev.DiskSpace: self._on_disk_space,
-            ev.SessionOpened: self._session_opened,
-            ev.SessionMessage: self._on_agent_message,
-            ev.SessionClosed: self._session_closed,
-            ev.Relayed: self._on_relayed,
-        }
 
     @property
     def store(self) -> Store:
@@ -142,10 +122,13 @@ class ManagerCore:
         """Handle several events as a batch that shares one log append and one send per peer."""
         out: list[fx.Effect] = []
         for event in events:
-            if type(event) in _REQUESTS:
-                self._handle_request(event, now, now_ns, out)
+            if isinstance(event, ev.Request):
+                try:
+                    self._handle_request(event, now, now_ns, out)
+                except Exception as error:
+                    self._fail_request(event, error, out)
             else:
-                self._handlers[type(event)](event, now, now_ns, out)
+                self._handle_raft_event(event, now, out)
         users_first = self._users_go_first(now)
         for _ in range(_ROUNDS_MAX):
             entries = self.consensus.process_readys(now, out)
@@ -157,37 +140,78 @@ class ManagerCore:
                 self._on_applied(entry, now, out)
             self._forward_reports(now, out)
             self._update_leadership(now, now_ns, out, users_first)
-            if not self._propose_pending(now, now_ns, out):
+            if not self._propose_pending(now_ns, out):
                 break
         more = self._flush_sessions(now, out)
         if self._reconciler_wants_turn(now) or more:
             out.append(fx.Yield())
         return out
 
+    def _handle_raft_event(self, event: ev.RaftEvent, now: float, out: list[fx.Effect]) -> None:
+        # The most frequent events are matched first.
+        match event:
+            case ev.Received():
+                self.consensus.step_messages(event.messages)
+            case ev.Persisted():
+                self.consensus.on_persisted(event.number, out)
+            case ev.Read():
+                self.consensus.request_read(event.token)
+            case ev.Resume():
+                pass
+            case ev.Tick():
+                self._on_tick(now, out)
+            case ev.SnapshotSaved():
+                self.consensus.on_snapshot_saved(event.index, out)
+            case ev.SnapshotFailed():
+                out.append(fx.Notice(event.reason))
+                self.consensus.on_snapshot_failed()
+            case ev.SnapshotReceived():
+                self.consensus.step_snapshot(event.message, event.store)
+            case ev.SnapshotSent():
+                self.consensus.node.report_snapshot(event.raft_id, event.ok)
+            case ev.PeerUnreachable():
+                self.consensus.node.report_unreachable(event.raft_id)
+            case ev.Resign():
+                self._resigning = True
+                if self.leading:
+                    self.consensus.transfer_leadership()
+            case ev.DiskSpace():
+                self._on_disk_space(event, now, out)
+
     def _handle_request(
-        self, event: ev.Event, now: float, now_ns: int, out: list[fx.Effect]
+        self, event: ev.Request, now: float, now_ns: int, out: list[fx.Effect]
     ) -> None:
-        """Handle an event from a user or an agent. An exception fails only that request."""
-        try:
-            self._handlers[type(event)](event, now, now_ns, out)
-        except Exception as error:
-            reason = reason_of(error)
-            out.append(fx.Notice(f"{type(event).__name__} failed: {reason}", error))
-            match event:
-                case ev.Propose(token):
-                    out.append(fx.Answer(token, None, f"internal error: {reason}"))
-                case ev.JoinRaft(token):
-                    out.append(fx.JoinAnswer(token, 0, f"internal error: {reason}"))
-                case ev.SessionMessage(session_id):
-                    self._close_session(
-                        session_id, f"the manager failed to handle its message: {reason}", out
-                    )
-                case _:
-                    pass
+        match event:
+            case ev.Propose():
+                self._on_propose(event, out)
+            case ev.SessionMessage():
+                self._on_agent_message(event, now, out)
+            case ev.Relayed():
+                self._on_relayed(event, now, out)
+            case ev.SessionOpened():
+                self._node_id_by_session[event.session_id] = event.node_id
+            case ev.SessionClosed():
+                self._node_id_by_session.pop(event.session_id, None)
+                self.sessions.close_session(event.session_id)
+            case ev.JoinRaft() if self._leadership is not None:
+                self._leadership.add_learner(event, now_ns, out)
+            case ev.JoinRaft():
+                out.append(fx.JoinAnswer(event.token, 0, "this manager is not the leader"))
+
+    def _fail_request(self, event: ev.Request, error: Exception, out: list[fx.Effect]) -> None:
+        reason = reason_of(error)
+        out.append(fx.Notice(f"{type(event).__name__} failed: {reason}", error))
+        if isinstance(event, ev.Propose):
+            out.append(fx.Answer(event.token, None, f"internal error: {reason}"))
+        elif isinstance(event, ev.JoinRaft):
+            out.append(fx.JoinAnswer(event.token, 0, f"internal error: {reason}"))
+        elif isinstance(event, ev.SessionMessage):
+            reason = f"the manager failed to handle its message: {reason}"
+            self._close_session(event.session_id, reason, out)
 
     # Raft
 
-    def _on_tick(self, event: ev.Tick, now: float, now_ns: int, out: list[fx.Effect]) -> None:
+    def _on_tick(self, now: float, out: list[fx.Effect]) -> None:
         self.consensus.tick(now, TICK_S)
         if self._leadership is not None and self._ticked_at is not None:
             late_s = now - self._ticked_at - TICK_S
@@ -201,51 +225,7 @@ class ManagerCore:
             self.consensus.transfer_leadership()
         self._transfer_if_disk_full(now)
 
-    def _resume(self, event: ev.Resume, now: float, now_ns: int, out: list[fx.Effect]) -> None:
-        """Nothing of its own: the turn goes on with what waits."""
-
-    def _received(self, event: ev.Received, now: float, now_ns: int, out: list[fx.Effect]) -> None:
-        self.consensus.step_messages(event.messages)
-
-    def _persisted(
-        self, event: ev.Persisted, now: float, now_ns: int, out: list[fx.Effect]
-    ) -> None:
-        self.consensus.on_persisted(event.number, out)
-
-    def _snapshot_saved(
-        self, event: ev.SnapshotSaved, now: float, now_ns: int, out: list[fx.Effect]
-    ) -> None:
-        self.consensus.on_snapshot_saved(event.index, out)
-
-    def _snapshot_failed(
-        self, event: ev.SnapshotFailed, now: float, now_ns: int, out: list[fx.Effect]
-    ) -> None:
-        out.append(fx.Notice(event.reason))
-        self.consensus.on_snapshot_failed()
-
-    def _snapshot_received(
-        self, event: ev.SnapshotReceived, now: float, now_ns: int, out: list[fx.Effect]
-    ) -> None:
-        self.consensus.step_snapshot(event.message, event.store)
-
-    def _snapshot_sent(
-        self, event: ev.SnapshotSent, now: float, now_ns: int, out: list[fx.Effect]
-    ) -> None:
-        self.consensus.node.report_snapshot(event.raft_id, event.ok)
-
-    def _peer_unreachable(
-        self, event: ev.PeerUnreachable, now: float, now_ns: int, out: list[fx.Effect]
-    ) -> None:
-        self.consensus.node.report_unreachable(event.raft_id)
-
-    def _resign(self, event: ev.Resign, now: float, now_ns: int, out: list[fx.Effect]) -> None:
-        self._resigning = True
-        if self.leading:
-            self.consensus.transfer_leadership()
-
-    def _on_disk_space(
-        self, event: ev.DiskSpace, now: float, now_ns: int, out: list[fx.Effect]
-    ) -> None:
+    def _on_disk_space(self, event: ev.DiskSpace, now: float, out: list[fx.Effect]) -> None:
         """Record whether the disk is full. A full leader rejects writes and steps down."""
         self._has_disk_space = event.enough
         if not event.enough:
@@ -265,7 +245,7 @@ class ManagerCore:
 
     # Users
 
-    def _on_propose(self, event: ev.Propose, now: float, now_ns: int, out: list[fx.Effect]) -> None:
+    def _on_propose(self, event: ev.Propose, out: list[fx.Effect]) -> None:
         refused = ""
         if not self.is_leader_ready:
             refused = "this manager is not the leader"
@@ -276,25 +256,9 @@ class ManagerCore:
         if refused:
             out.append(fx.Answer(event.token, None, refused))
 
-    def _read(self, event: ev.Read, now: float, now_ns: int, out: list[fx.Effect]) -> None:
-        self.consensus.request_read(event.token)
-
-    def _join_raft(self, event: ev.JoinRaft, now: float, now_ns: int, out: list[fx.Effect]) -> None:
-        if self._leadership is None:
-            out.append(fx.JoinAnswer(event.token, 0, "this manager is not the leader"))
-        else:
-            self._leadership.add_learner(event, now_ns, out)
-
     # Agents
 
-    def _session_opened(
-        self, event: ev.SessionOpened, now: float, now_ns: int, out: list[fx.Effect]
-    ) -> None:
-        self._node_id_by_session[event.session_id] = event.node_id
-
-    def _on_agent_message(
-        self, event: ev.SessionMessage, now: float, now_ns: int, out: list[fx.Effect]
-    ) -> None:
+    def _on_agent_message(self, event: ev.SessionMessage, now: float, out: list[fx.Effect]) -> None:
         node_id = self._node_id_by_session.get(event.session_id)
         if node_id is None:
             return
@@ -326,8 +290,8 @@ class ManagerCore:
             case "statuses":
                 self._forwarder.add_heartbeat(node_id, now)
                 updates = message.statuses.updates
-                reported = self.sessions.ingest_statuses(event.session_id, updates, self.store, now)
-                self._forwarder.add_statuses(reported.relay)
+                unstored = self.sessions.ingest_statuses(event.session_id, updates, self.store, now)
+                self._forwarder.add_statuses(unstored)
             case _:
                 pass
 
@@ -335,9 +299,11 @@ class ManagerCore:
         self, node_id: str, message: Message, now: float, out: list[fx.Effect]
     ) -> None:
         """Truncate a node's message to the size limits, with a rate-limited log warning."""
-        notice = self._intake.enforce_limits(node_id, message, now)
-        if notice is not None:
-            out.append(fx.Notice(notice))
+        excess = clamp_message(message, FROM_NODE)
+        if excess and now >= self._limit_warned_at.get(node_id, float("-inf")) + NOTICE_PERIOD_S:
+            self._limit_warned_at[node_id] = now
+            text = f"Node {node_id} sends more data than allowed. The rest is ignored: {excess}"
+            out.append(fx.Notice(text))
 
     def _is_superseded(self, hello: api.SessionHello, out: list[fx.Effect]) -> bool:
         """Return True if the agent has seen a newer incarnation of the cluster.
@@ -358,13 +324,7 @@ class ManagerCore:
             )
         return True
 
-    def _session_closed(
-        self, event: ev.SessionClosed, now: float, now_ns: int, out: list[fx.Effect]
-    ) -> None:
-        self._node_id_by_session.pop(event.session_id, None)
-        self.sessions.close_session(event.session_id)
-
-    def _on_relayed(self, event: ev.Relayed, now: float, now_ns: int, out: list[fx.Effect]) -> None:
+    def _on_relayed(self, event: ev.Relayed, now: float, out: list[fx.Effect]) -> None:
         """Apply forwarded agent reports if this manager leads. Otherwise the sender retries."""
         if self._leadership is None:
             return
@@ -407,11 +367,9 @@ class ManagerCore:
     def _drop_stored_reports(self, changes: Sequence[StoreChange]) -> None:
         for change in changes:
             if change.table == api.TABLE_TASK:
-                row = change.row
-                self._forwarder.task_stored(row.id, self.store.task(row.id))
+                self._forwarder.task_stored(change.row.id, self.store.task(change.row.id))
             elif change.table == api.TABLE_NODE:
-                row = change.row
-                self._forwarder.node_stored(row.id, self.store.node(row.id))
+                self._forwarder.node_stored(change.row.id, self.store.node(change.row.id))
 
     def _users_go_first(self, now: float) -> bool:
         """Return True if the reconciler should be delayed in favor of pending user writes."""
@@ -461,7 +419,7 @@ class ManagerCore:
             if not self.leading and self._leadership is None:
                 out.extend(self._proposer.lost_leadership())
 
-    def _propose_pending(self, now: float, now_ns: int, out: list[fx.Effect]) -> bool:
+    def _propose_pending(self, now_ns: int, out: list[fx.Effect]) -> bool:
         """Submit waiting transactions to Raft. Return True if any entry was proposed."""
         proposed = False
         if not self.is_leader_ready:
@@ -510,30 +468,3 @@ class ManagerCore:
             if batch is not None:
                 out.append(fx.Relay(self.leader, batch))
                 self._flush_at = now + _FLUSH_S
-
-
-# Exceptions are caught only for these events. An exception in a Raft event ends the process,
-# because the manager's state can no longer be trusted.
-_REQUESTS = (
-    ev.Propose,
-    ev.JoinRaft,
-    ev.SessionOpened,
-    ev.SessionMessage,
-    ev.SessionClosed,
-    ev.Relayed,
-)
-_HEARTBEAT_ACK = api.ManagerMessage(acknowledged=api.StatusAck())
-
-
-class Intake:
-    def __init__(self) -> None:
-        self._logged_at_by_node_id: dict[str, float] = {}
-
-    def enforce_limits(self, node_id: str, message: Message, now: float) -> str | None:
-        """Cut the message to the limits. Return a line for the log, if it is time for one."""
-        excess = clamp_message(message, FROM_NODE)
-        said_at = self._logged_at_by_node_id.get(node_id, float("-inf"))
-        if not excess or now < said_at + NOTICE_PERIOD_S:
-            return None
-        self._logged_at_by_node_id[node_id] = now
-        return f"Node {node_id} sends more data than allowed. The rest is ignored: {excess}"

@@ -8,7 +8,7 @@ from copy import deepcopy
 from typing import Any
 
 from swarm import api
-from swarm.manager.core.dispatcher.reports import Reported, Reports, supersedes
+from swarm.manager.core.dispatcher.reports import Reports, supersedes
 from swarm.manager.core.dispatcher.sessions import Sessions
 from swarm.manager.core.store import View
 from swarm.simulation.patching import Real, mutant
@@ -68,10 +68,10 @@ def assigned_anew(
 @mutant(Reports.ingest_statuses)
 def acknowledged_on_receipt(
     real: Real, self: Reports, updates: Iterable[api.TaskStatusUpdate], view: View, **options: bool
-) -> Reported:
+) -> list[api.TaskStatusUpdate]:
     """Acknowledge a task status as soon as a manager receives it, before it is committed."""
     reported = real(self, updates, view, **options)
-    self.acks.extend(reported.relay)
+    self.acks.extend(reported)
     return reported
 
 

@@ -55,11 +55,13 @@ def secrets_of_newest_spec(real: Real, task: api.Task | None, view: View) -> Any
 @mutant(SentDependencies.set_needs)
 def secret_goes_with_first(real: Real, self: SentDependencies, task_id: str, needed: Any) -> None:
     """Withdraw a shared secret from a node as soon as one of its tasks stops needing it."""
-    gone = set(self._needs.get(task_id, ())) - set(needed)
+    gone = set(self._needs.values_by_id.get(task_id, ())) - set(needed)
     real(self, task_id, needed)
     for key in gone:
-        for user in self._users.pop(key, {}):
-            self._needs[user] = tuple(k for k in self._needs[user] if k != key)
+        for user in self._needs.ids_by_value.pop(key, {}):
+            self._needs.values_by_id[user] = tuple(
+                k for k in self._needs.values_by_id[user] if k != key
+            )
 
 
 # Treat the secrets of an old revision as unused while its tasks are still running.

@@ -29,11 +29,10 @@ def ingress_of_removed(real: Real, self: IngressTable, view: View) -> None:
     self._dirty.clear()
 
 
-@mutant(ingress._same_backend)
-def ingress_of_first_endpoints(real: Real, old: Any, new: Any) -> bool:
+@mutant(ingress._backend_endpoints)
+def ingress_of_first_endpoints(real: Real, task: Any) -> list[Any] | None:
     """Ignore changes to the endpoints of a running task."""
-    before, after = (task is not None and ingress._is_backend(task) for task in (old, new))
-    return before == after
+    return None if real(task) is None else []
 
 
 @mutant(Sessions.store_restored)

@@ -1,12 +1,13 @@
 """Planted bugs in size limits and quarantine, which protect managers from bad input."""
 
+# pyright: reportPrivateUsage=false
 from __future__ import annotations
 
 from typing import Any
 
 from swarm.manager.core.quarantine import Guard, Quarantine
 from swarm.manager.core.raft import MemoryStorage
-from swarm.manager.core.state_machine import Intake
+from swarm.manager.core.state_machine import ManagerCore
 from swarm.manager.core.store import Draft
 from swarm.model import limits
 from swarm.simulation import hostile
@@ -25,7 +26,7 @@ def add_without_limit(real: Real, at_ns: int, by_ns: int) -> int:
 
 
 # Accept messages from nodes without enforcing any limits.
-stub("node-says-anything", Intake.enforce_limits, returns=None)
+stub("node-says-anything", ManagerCore._enforce_limits, returns=None)
 
 # Trigger snapshots only by the number of log entries, ignoring their size.
 stub("log-counted-in-entries", MemoryStorage.size_between, returns=0)

@@ -14,6 +14,7 @@ from swarm.manager.core.store.service_index import (
     port_key,
     port_taken,
 )
+from swarm.model.messages import copy_with
 
 FIRST = 30_000
 LAST = 32_767
@@ -48,8 +49,7 @@ def allocate_ports(
     picked_before = _picked_before(current, taken)
     ports: list[api.PortConfig] = []
     for port in wanted:
-        filled = api.PortConfig()
-        filled.CopyFrom(port)
+        filled = copy_with(port)
         if port.publish_mode == api.PUBLISH_MODE_INGRESS and not port.published_port:
             number = picked_before.pop((port.protocol, port.target_port), 0)
             filled.published_port = number or _pick_port(view, port.protocol, start, taken)

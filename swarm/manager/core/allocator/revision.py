@@ -12,6 +12,7 @@ from swarm.manager.core.store import (
     prunable_revisions,
     revision_id,
 )
+from swarm.model.messages import copy_with
 from swarm.model.modes import is_job
 
 
@@ -57,8 +58,7 @@ def _runs_everywhere(view: View, service: api.Service) -> bool:
 
 def with_ports(view: View, current: api.Service, spec: api.ServiceSpec) -> api.Service:
     """Return a copy of the service with ports allocated for `spec`, or raise PortUnavailable."""
-    service = api.Service()
-    service.CopyFrom(current)
+    service = copy_with(current)
     service.ClearField("quarantine")
     start = int(service.id, 36) if service.id.isalnum() else 0
     filled = ports.allocate_ports(view, spec.endpoint.ports, start, current)
@@ -101,8 +101,7 @@ def run_the_same(one: api.ServiceSpec, other: api.ServiceSpec) -> bool:
 
 
 def _without_placement(spec: api.ServiceSpec) -> api.ServiceSpec:
-    copy = api.ServiceSpec()
-    copy.CopyFrom(spec)
+    copy = copy_with(spec)
     copy.task.ClearField("placement")
     return copy
 
@@ -112,8 +111,7 @@ def _run_the_same(one: api.ServiceSpec, other: api.ServiceSpec) -> bool:
 
     Published ingress port numbers are ignored, because they can change without a restart.
     """
-    ordered = api.ServiceSpec()
-    ordered.CopyFrom(other)
+    ordered = copy_with(other)
     keep_entry_order(ordered, one)
     return (
         one.task == ordered.task

@@ -10,6 +10,7 @@ import hashlib
 from collections.abc import Sequence
 
 from swarm import api
+from swarm.manager.core.orchestrator.image_placement import serves_images
 from swarm.manager.core.store import Store
 
 DOWNLOAD_WINDOW_S = 30.0
@@ -42,7 +43,7 @@ class ImagePeers:
         peers: list[api.ImagePeerAddress] = []
         for other in _sample_nodes(others, node_id):
             node = store.node(other)
-            if node is not None and _serves_images(node):
+            if node is not None and serves_images(node):
                 address = node.description.images.address
                 peers.append(api.ImagePeerAddress(node_id=other, address=address))
         return peers[:PEERS_MAX]
@@ -73,10 +74,6 @@ class ImagePeers:
                 node.id: None for node in store.nodes() if digest in node.description.images.digests
             }
         return self._holders[digest]
-
-
-def _serves_images(node: api.Node) -> bool:
-    return node.status.state == api.NODE_STATE_READY and bool(node.description.images.address)
 
 
 def _sample_nodes(nodes: Sequence[str], asker: str) -> list[str]:

@@ -34,7 +34,7 @@ class IngressTable:
         """Mark the services whose routing may be affected by a store change."""
         row = change.row
         if isinstance(row, api.Task):
-            if not _same_backend(change.old, change.new):
+            if _backend_endpoints(change.old) != _backend_endpoints(change.new):
                 self._mark_dirty(row.service_id, view)
         elif isinstance(row, api.Service):
             self._mark_dirty(row.id, view)
@@ -110,9 +110,7 @@ def _is_routable(service: api.Service | None, view: View) -> bool:
     )
 
 
-def _ingress_ports(service: api.Service | None) -> list[api.PortConfig]:
-    if service is None:
-        return []
+def _ingress_ports(service: api.Service) -> list[api.PortConfig]:
     return [port for port in service.ports if port.publish_mode == api.PUBLISH_MODE_INGRESS]
 
 
@@ -120,15 +118,9 @@ def _is_backend(task: api.Task) -> bool:
     return task.status.state == api.TASK_STATE_RUNNING == task.desired_state
 
 
-def _same_backend(old: object, new: object) -> bool:
-    """Return True if a change to a task doesn't affect how traffic is routed to it."""
-    before = isinstance(old, api.Task) and _is_backend(old)
-    after = isinstance(new, api.Task) and _is_backend(new)
-    if before and after:
-        assert isinstance(old, api.Task), "it served"
-        assert isinstance(new, api.Task), "it serves"
-        return list(old.status.endpoints) == list(new.status.endpoints)
-    return before == after
+def _backend_endpoints(task: object) -> list[api.PortEndpoint] | None:
+    """Return the endpoints at which a task receives traffic, or None if it gets none."""
+    return list(task.status.endpoints) if isinstance(task, api.Task) and _is_backend(task) else None
 
 
 def _is_down(node: object) -> bool:

@@ -13,8 +13,9 @@ from dataclasses import dataclass, field
 from swarm import api
 from swarm.manager.core.quarantine import Quarantine
 from swarm.manager.core.store import StoreChange, View
+from swarm.model.units import NS_PER_SECOND
 
-DEFAULT_PERIOD_NS = 1_000_000_000
+DEFAULT_PERIOD_NS = NS_PER_SECOND
 # A node is marked down after this many heartbeat periods of silence. The goal is five periods,
 # which leaves half a period to notice the timeout and commit the change.
 PERIODS = 4.5
@@ -88,7 +89,7 @@ class Liveness:
             row = change.row
             if isinstance(row, api.Node):
                 self._node_changed(row.id, change.new, now)
-            elif row is not None and row.DESCRIPTOR.name == "Cluster":
+            elif isinstance(row, api.Cluster):
                 self._set_period(view)
 
     def record_heartbeat(self, node_id: str, at: float) -> None:

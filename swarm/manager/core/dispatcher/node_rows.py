@@ -8,6 +8,7 @@ from swarm import api
 from swarm.manager.core.dispatcher.liveness import Transition
 from swarm.manager.core.quarantine import Quarantine
 from swarm.manager.core.store import Draft
+from swarm.model.messages import copy_with
 
 
 class NodeRows:
@@ -18,10 +19,8 @@ class NodeRows:
         self._reported: dict[str, tuple[api.NodeDescription | None, str]] = {}
 
     def record_heartbeat(self, heartbeat: api.NodeHeartbeat) -> None:
-        """Buffer the node description and address in a heartbeat, if it has any."""
+        """Buffer the node description and address in a heartbeat."""
         described = heartbeat.HasField("description")
-        if not described and not heartbeat.address:
-            return
         old_description, old_address = self._reported.get(heartbeat.node_id, (None, ""))
         description = heartbeat.description if described else old_description
         self._reported[heartbeat.node_id] = (description, heartbeat.address or old_address)
@@ -60,8 +59,7 @@ class NodeRows:
         node = draft.node(node_id)
         if node is None:
             return False
-        changed = api.Node()
-        changed.CopyFrom(node)
+        changed = copy_with(node)
         self._apply_report(changed)
         if transition is not None:
             _set_state(changed, transition, now_ns)
@@ -74,10 +72,7 @@ class NodeRows:
         """Set the role for which the node's next certificate will be issued."""
         node = draft.node(node_id)
         if node is not None and node.role != role:
-            changed = api.Node()
-            changed.CopyFrom(node)
-            changed.role = role
-            draft.replace(changed)
+            draft.replace(copy_with(node, role=role))
 
     def _apply_report(self, node: api.Node) -> None:
         description, address = self._reported.get(node.id, (None, ""))
@@ -85,8 +80,7 @@ class NodeRows:
             node.description.CopyFrom(description)
             there = {volume.name for volume in description.volumes}
             abandoned = [name for name in node.abandoned_volumes if name in there]
-            node.ClearField("abandoned_volumes")
-            node.abandoned_volumes.extend(abandoned)
+            node.abandoned_volumes[:] = abandoned
         if address:
             node.status.address = address
 

@@ -10,16 +10,6 @@ from swarm.manager.core.store import View
 
 
 @dataclass(slots=True)
-class Reported:
-    """What became of a report."""
-
-    # What the store lacks, for the leader.
-    relay: list[api.TaskStatusUpdate] = field(default_factory=list[api.TaskStatusUpdate])
-    # Ids of tasks that are on another node: a node can speak for itself alone.
-    refused: list[str] = field(default_factory=list[str])
-
-
-@dataclass(slots=True)
 class Reports:
     """The latest unacknowledged status of each task in one agent session."""
 
@@ -32,25 +22,24 @@ class Reports:
 
     def ingest_statuses(
         self, updates: Iterable[api.TaskStatusUpdate], view: View, *, is_behind: bool = False
-    ) -> Reported:
+    ) -> list[api.TaskStatusUpdate]:
         """Return the statuses to forward to the leader, and acknowledge the others.
 
         Statuses for another node's tasks are ignored. If the local store `is_behind` the agent,
         statuses for unknown tasks are kept, because those tasks may still appear.
         """
-        reported = Reported()
+        unstored: list[api.TaskStatusUpdate] = []
         for update in updates:
             task = view.task(update.task_id)
             if task is not None and task.node_id != self.node_id:
-                reported.refused.append(update.task_id)
                 self.acks.append(update)
             elif not is_behind if task is None else supersedes(task, update.status):
                 self.waiting.pop(update.task_id, None)
                 self.acks.append(update)
             else:
                 self.waiting[update.task_id] = update
-                reported.relay.append(update)
-        return reported
+                unstored.append(update)
+        return unstored
 
     def caught_up(self, view: View) -> None:
         """Recheck all pending statuses once the local store has caught up with the agent."""

@@ -10,12 +10,12 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 
 from swarm import api
+from swarm.manager.core.reverse_index import ReverseIndex
+from swarm.manager.core.scheduler.nodes import is_active
 from swarm.manager.core.store import (
     FileKey,
     View,
     files_of_container,
-    is_desired_running,
-    is_terminal,
 )
 
 # Larger payloads are split into several messages, so that they don't block the stream.
@@ -24,12 +24,7 @@ MESSAGE_BYTES = 1 << 20
 
 def needed_by(task: api.Task | None, view: View) -> tuple[FileKey, ...]:
     """Return the keys of the secrets, configs and registry login that a task needs."""
-    if (
-        task is None
-        or task.status.state < api.TASK_STATE_ASSIGNED
-        or is_terminal(task)
-        or not is_desired_running(task)
-    ):
+    if task is None or not is_active(task):
         return ()
     spec = view.spec(task.service_id, task.revision)
     if spec is None:
@@ -40,37 +35,32 @@ def needed_by(task: api.Task | None, view: View) -> tuple[FileKey, ...]:
 
 class SentDependencies:
     def __init__(self) -> None:
-        self._needs: dict[str, tuple[FileKey, ...]] = {}
-        self._users: dict[FileKey, dict[str, None]] = {}
+        self._needs: ReverseIndex[FileKey] = ReverseIndex()
         # The value is the login that was sent, or "" for secrets and configs, which are immutable.
         self._sent: dict[FileKey, str] = {}
 
     def has_needs(self, task_id: str) -> bool:
         """Return True if the task uses any secret, config or registry login."""
-        return task_id in self._needs
+        return task_id in self._needs.values_by_id
 
     def start_over(self) -> None:
         """Forget what was sent, so that the agent receives everything again."""
-        self._needs.clear()
-        self._users.clear()
+        self._needs = ReverseIndex()
         self._sent.clear()
 
     def set_needs(self, task_id: str, needed: tuple[FileKey, ...]) -> None:
         """Replace the set of secrets, configs and logins that a task needs."""
-        for key in self._needs.pop(task_id, ()):
-            users = self._users[key]
-            del users[task_id]
-            if not users:
-                del self._users[key]
         if needed:
-            self._needs[task_id] = needed
-        for key in needed:
-            self._users.setdefault(key, {})[task_id] = None
+            self._needs.set_values(task_id, needed)
+        else:
+            self._needs.remove_id(task_id)
 
     def unsent_messages(self, view: View) -> Iterator[api.Dependencies]:
         """Yield messages with the secrets, configs and logins that the agent still lacks."""
         message = api.Dependencies()
-        for key in [key for key in self._users if self._sent.get(key) != _login_of(key, view)]:
+        for key in self._needs.ids_by_value:
+            if self._sent.get(key) == _login_of(key, view):
+                continue
             if not _add_dependency(message, key, view):
                 continue  # The object was deleted, so the agent will reject the task.
             self._sent[key] = _login_of(key, view)
@@ -82,7 +72,7 @@ class SentDependencies:
 
     def withdraw_unused(self) -> tuple[list[str], list[str], list[str]]:
         """Forget the secrets, configs and logins that no task needs, and return their ids."""
-        gone = [key for key in self._sent if key not in self._users]
+        gone = [key for key in self._sent if key not in self._needs.ids_by_value]
         for key in gone:
             del self._sent[key]
         return (

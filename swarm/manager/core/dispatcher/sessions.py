@@ -8,16 +8,17 @@ change after an idle period is sent immediately.
 from __future__ import annotations
 
 import heapq
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 
 from swarm import api
 from swarm.manager.core.dispatcher.ingress import IngressTable
 from swarm.manager.core.dispatcher.liveness import DEFAULT_PERIOD_NS
-from swarm.manager.core.dispatcher.reports import Reported, Reports
+from swarm.manager.core.dispatcher.reports import Reports
 from swarm.manager.core.dispatcher.secrets_configs import SentDependencies, needed_by
 from swarm.manager.core.effects import SessionSend
-from swarm.manager.core.quarantine import Quarantine, subject_of_change
+from swarm.manager.core.quarantine import Quarantine, subject_of
+from swarm.manager.core.reverse_index import ReverseIndex
 from swarm.manager.core.store import FileKey, StoreChange, View, is_terminal
 
 # Changes for an agent are batched for this many seconds, as in SwarmKit's dispatcher.go.
@@ -75,34 +76,6 @@ class _Session:
         self.sent_revisions.clear()
 
 
-@dataclass(slots=True)
-class SlotVolumes:
-    """Finds the nodes whose anonymous volumes must be deleted when a service is removed."""
-
-    _service_ids: dict[str, frozenset[str]] = field(default_factory=dict[str, "frozenset[str]"])
-    _node_ids: dict[str, dict[str, None]] = field(default_factory=dict[str, "dict[str, None]"])
-
-    def follow_node(self, node: api.Node) -> None:
-        """Update the index from the volumes that a node reports."""
-        now = frozenset(v.service_id for v in node.description.volumes if v.service_id)
-        if now != self._service_ids.get(node.id, frozenset()):
-            self.forget_node(node.id)
-            self._service_ids[node.id] = now
-            for service_id in now:
-                self._node_ids.setdefault(service_id, {})[node.id] = None
-
-    def forget_node(self, node_id: str) -> None:
-        for service_id in self._service_ids.pop(node_id, ()):
-            nodes = self._node_ids[service_id]
-            del nodes[node_id]
-            if not nodes:
-                del self._node_ids[service_id]
-
-    def nodes_with(self, service_id: str) -> Collection[str]:
-        """Return the ids of the nodes that hold anonymous volumes of the service."""
-        return self._node_ids.get(service_id, {}).keys()
-
-
 class Sessions:
     """The agent sessions of one manager.
 
@@ -125,7 +98,8 @@ class Sessions:
         # The ids of sessions whose agent has seen a newer state than this manager has.
         self._behind: dict[str, None] = {}
         self._managers: Sequence[api.ManagerAddress] | None = None
-        self._slot_volumes = SlotVolumes()
+        # Maps each connected node to the services that have anonymous volumes on it.
+        self._slot_volumes = ReverseIndex[str]()
 
     # Events
 
@@ -147,13 +121,13 @@ class Sessions:
             self._behind.pop(session_id, None)
             if self._session_by_node.get(session.node_id) is session:
                 del self._session_by_node[session.node_id]
-                self._slot_volumes.forget_node(session.node_id)
+                self._slot_volumes.remove_id(session.node_id)
 
     def apply_changes(self, changes: Sequence[StoreChange], view: View, now: float) -> None:
         """Schedule messages for the agents that are affected by store changes."""
         for change in changes:
             self.quarantine.lift_if_changed(change)
-            with self.quarantine.guard(*subject_of_change(change)):
+            with self.quarantine.guard(*subject_of(change.row)):
                 self._apply_change(change, view, now)
         if self._ingress.is_dirty and self._ingress_due is None:
             self._ingress_due = max(now, self._ingress_done + BATCH_S)
@@ -186,45 +160,24 @@ class Sessions:
         self._started = False
         for session in self._sessions.values():
             session.start_over()
-            if not _is_behind(session, _incarnation_of(view), view.store_version):
+            if not _is_behind(session, view):
                 session.reports.caught_up(view)
             self._schedule_flush(session, now)
 
     def ingest_statuses(
         self, session_id: str, updates: Iterable[api.TaskStatusUpdate], view: View, now: float
-    ) -> Reported:
+    ) -> list[api.TaskStatusUpdate]:
         """Accept task statuses from an agent and return those to forward to the leader."""
         session = self._sessions.get(session_id)
         if session is None:
-            return Reported()
-        is_behind = _is_behind(session, _incarnation_of(view), view.store_version)
+            return []
+        is_behind = _is_behind(session, view)
         reported = session.reports.ingest_statuses(updates, view, is_behind=is_behind)
         if session.reports.acks:
             self._schedule_flush(session, now)
         return reported
 
-    def outstanding(self) -> list[api.TaskStatusUpdate]:
-        """Statuses that the store lacks still: for a new leader, or after a lost relay."""
-        return [
-            update
-            for session in self._sessions.values()
-            for update in session.reports.waiting.values()
-        ]
-
-    def node_of(self, session_id: str) -> str | None:
-        session = self._sessions.get(session_id)
-        return session.node_id if session is not None else None
-
-    def session_of(self, node_id: str) -> str | None:
-        session = self._session_by_node.get(node_id)
-        return session.id if session is not None else None
-
     # Flushing
-
-    def next_flush(self) -> float | None:
-        """When `flush` has something next."""
-        times = [at for at in (self._next_session(), self._ingress_due) if at is not None]
-        return min(times) if times else None
 
     def _next_session(self) -> float | None:
         while self._due:
@@ -259,8 +212,7 @@ class Sessions:
     def _flush_session(self, session: _Session, view: View, now: float, flush: Flush) -> int:
         """Add one session's messages to `flush`. Return the bytes of ingress data added."""
         node = view.node(session.node_id)
-        incarnation = _incarnation_of(view)
-        if _is_behind(session, incarnation, view.store_version):
+        if _is_behind(session, view):
             self._behind[session.id] = None
             return 0
         if self._behind.pop(session.id, "") is None:
@@ -269,7 +221,7 @@ class Sessions:
             flush.close.append(session.id)
             return 0
         if session.owes_complete:
-            self._slot_volumes.follow_node(node)
+            self._index_slot_volumes(node)
         messages: list[SessionSend] = []
 
         def send(message: api.ManagerMessage, shared: bytes = b"") -> None:
@@ -278,7 +230,7 @@ class Sessions:
         if session.owes_info:
             send(api.ManagerMessage(info=self._session_info(session, node, view)))
         ingress = self._ingress_delta(session)
-        assignments = self._build_assignments(session, incarnation, view, more=bool(ingress))
+        assignments = self._build_assignments(session, view, more=bool(ingress))
         if assignments is not None:
             for unsent in session.dependencies.unsent_messages(view):
                 send(api.ManagerMessage(dependencies=unsent))
@@ -298,8 +250,6 @@ class Sessions:
     # Processing store changes
 
     def _task_changed(self, old: object, new: object, row: api.Task, now: float) -> None:
-        if not row.node_id:
-            return
         session = self._session_by_node.get(row.node_id)
         if session is None:
             return
@@ -323,7 +273,7 @@ class Sessions:
         if not isinstance(old, api.Node) or not isinstance(new, api.Node):
             self._schedule_flush(session, now)
             return
-        self._slot_volumes.follow_node(new)
+        self._index_slot_volumes(new)
         if old.role != new.role or old.spec != new.spec:
             session.owes_info = True
             self._schedule_flush(session, now)
@@ -331,12 +281,16 @@ class Sessions:
             session.owes_duties = True
             self._schedule_flush(session, now)
 
+    def _index_slot_volumes(self, node: api.Node) -> None:
+        volumes = node.description.volumes
+        self._slot_volumes.set_values(node.id, (v.service_id for v in volumes if v.service_id))
+
     def _remove_slot_volumes(self, service_id: str, now: float) -> None:
         """Tell nodes to delete the anonymous volumes of a removed service.
 
         This is repeated as its tasks are deleted, because they may have created more volumes.
         """
-        for node_id in self._slot_volumes.nodes_with(service_id):
+        for node_id in self._slot_volumes.ids_with(service_id):
             session = self._session_by_node[node_id]
             session.removed_services[service_id] = None
             self._schedule_flush(session, now)
@@ -435,7 +389,7 @@ class Sessions:
         return lacking
 
     def _build_assignments(
-        self, session: _Session, incarnation: int, view: View, *, more: bool
+        self, session: _Session, view: View, *, more: bool
     ) -> api.Assignments | None:
         """Build a session's assignments without the ingress table, or None if unchanged.
 
@@ -444,10 +398,9 @@ class Sessions:
         complete = session.owes_complete
         if complete:
             ids: Iterable[str] = [task.id for task in view.tasks_of_node(session.node_id)]
+            session.dependencies.start_over()
         else:
             ids = session.tasks
-        if complete:
-            session.dependencies.start_over()
         tasks: list[api.Task] = []
         removed: list[str] = []
         for task_id in ids:
@@ -469,7 +422,7 @@ class Sessions:
         if not complete and not any(news):
             return None
         return api.Assignments(
-            incarnation=incarnation,
+            incarnation=_incarnation_of(view),
             revision=view.store_version,
             complete=complete,
             tasks=tasks,
@@ -496,11 +449,10 @@ def _unsent_revisions(
     return rows
 
 
-def _is_behind(session: _Session, incarnation: int, revision: int) -> bool:
+def _is_behind(session: _Session, view: View) -> bool:
     """Return True if the agent has seen a newer cluster state than this manager has."""
-    if session.seen_incarnation != incarnation:
-        return session.seen_incarnation > incarnation
-    return session.seen_revision > revision
+    seen = (session.seen_incarnation, session.seen_revision)
+    return seen > (_incarnation_of(view), view.store_version)
 
 
 def _is_assigned(task: api.Task) -> bool:

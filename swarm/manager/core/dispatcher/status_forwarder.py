@@ -5,7 +5,7 @@ store. Only the latest status of each task is kept.
 """
 
 from collections.abc import Iterable
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 
 from swarm import api
 from swarm.manager.core.dispatcher.reports import supersedes
@@ -41,17 +41,13 @@ class _Description:
         )
 
 
-@dataclass(slots=True)
 class StatusForwarder:
-    _heartbeats: dict[str, _Heartbeat] = field(default_factory=dict[str, _Heartbeat])
-    _described: dict[str, _Description] = field(default_factory=dict[str, _Description])
-    _statuses: dict[str, api.TaskStatusUpdate] = field(
-        default_factory=dict[str, api.TaskStatusUpdate]
-    )
-    _sent: dict[str, tuple[api.TaskStatusUpdate, float]] = field(
-        default_factory=dict[str, tuple[api.TaskStatusUpdate, float]]
-    )
-    _descriptions: RateLimit = field(default_factory=lambda: RateLimit(DESCRIPTIONS_PER_NODE))
+    def __init__(self) -> None:
+        self._heartbeats: dict[str, _Heartbeat] = {}
+        self._described: dict[str, _Description] = {}
+        self._statuses: dict[str, api.TaskStatusUpdate] = {}
+        self._sent: dict[str, tuple[api.TaskStatusUpdate, float]] = {}
+        self._descriptions = RateLimit(DESCRIPTIONS_PER_NODE)
 
     def add_heartbeat(self, node_id: str, now: float, *, goodbye: bool = False) -> None:
         self._heartbeats[node_id] = _Heartbeat(now, goodbye)

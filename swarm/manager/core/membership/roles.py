@@ -6,13 +6,14 @@ role. See SwarmKit's role_manager.go and design/raft.md.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 
 from swarm import api
 from swarm.manager.core.quarantine import Guard, Quarantine
 from swarm.manager.core.raft import Status
 from swarm.manager.core.store import View
+from swarm.model.messages import copy_with
 
 # A learner is promoted to voter once it is at most this many entries behind.
 CAUGHT_UP_ENTRIES = 100
@@ -62,6 +63,18 @@ class Decision:
     again_at: float | None = None
 
 
+@dataclass(frozen=True, slots=True)
+class _Check:
+    """The inputs of one membership check, and the decision that it fills in."""
+
+    view: View
+    members: Sequence[api.Member]
+    status: Status
+    now: float
+    now_ns: int
+    decision: Decision
+
+
 class Membership:
     """Decides on Raft membership changes. It runs on the leader and is reset every term."""
 
@@ -73,12 +86,6 @@ class Membership:
         # No new membership change is proposed before this time while one is in flight.
         self._waits_until: float | None = None
         self._held_since: dict[int, float] = {}
-
-    def start(self, nodes: Iterable[api.Node]) -> None:
-        """Reset the state and find the managers among the nodes."""
-        self.__init__(self._quarantine)
-        for node in nodes:
-            self.node_changed(node.id, node)
 
     def node_changed(self, node_id: str, node: api.Node | None) -> bool:
         """Record a node change. Return True if it may affect Raft membership."""
@@ -104,8 +111,9 @@ class Membership:
             decision.again_at = self._waits_until
             return decision
         if not status.conf_state.voters_outgoing:
+            check = _Check(view, members, status, now, now_ns, decision)
             for act in (self._remove_stale, self._promote_learner, self._remove_demoted):
-                unsettled = act(view, members, status, now, now_ns, decision) or unsettled
+                unsettled = act(check) or unsettled
                 if decision.raft is not None:
                     is_transfer = isinstance(decision.raft, TransferLeadership)
                     self._waits_until = now + (TRANSFER_S if is_transfer else REPEAT_S)
@@ -134,125 +142,90 @@ class Membership:
         }
         return bool(learners)
 
-    def _remove_stale(
-        self,
-        view: View,
-        members: Sequence[api.Member],
-        status: Status,
-        now: float,
-        now_ns: int,
-        decision: Decision,
-    ) -> bool:
+    def _remove_stale(self, check: _Check) -> bool:
         """Remove a member whose node was deleted or has rejoined, or a silent learner."""
-        newest = {member.node_id: member.raft_id for member in members}
-        for member in members:
-            if member.raft_id == status.id:
+        newest = {member.node_id: member.raft_id for member in check.members}
+        for member in check.members:
+            if member.raft_id == check.status.id:
                 continue
             with self._guard_member(member):
                 reason = ""
-                if view.node(member.node_id) is None:
+                if check.view.node(member.node_id) is None:
                     reason = "its node was removed"
                 elif newest[member.node_id] != member.raft_id:
                     reason = "its node has joined again with a new id"
-                elif member.learner and now >= self._active_at[member.raft_id] + LEARNER_TIMEOUT_S:
+                elif (
+                    member.learner
+                    and check.now >= self._active_at[member.raft_id] + LEARNER_TIMEOUT_S
+                ):
                     reason = f"it didn't answer for {LEARNER_TIMEOUT_S:g} s before it could vote"
-                if reason and self._try_remove(member, reason, status, now, now_ns, decision):
+                if reason and self._try_remove(member, reason, check):
                     return True
         return False
 
-    def _promote_learner(
-        self,
-        view: View,
-        members: Sequence[api.Member],
-        status: Status,
-        now: float,  # noqa: ARG002  # one signature for all steps
-        now_ns: int,
-        decision: Decision,
-    ) -> bool:
+    def _promote_learner(self, check: _Check) -> bool:
         """Promote a learner to voter if it has caught up and its node should be a manager."""
-        for member in members:
-            node = view.node(member.node_id)
+        for member in check.members:
+            node = check.view.node(member.node_id)
             if not member.learner or node is None or node.spec.role != api.NODE_ROLE_MANAGER:
                 continue
             with self._guard_member(member):
-                voters = [*status.conf_state.voters, member.raft_id]
-                if _caught_up(status, member.raft_id) and _has_quorum(status, voters):
-                    voter = api.Member()
-                    voter.CopyFrom(member)
-                    voter.learner = False
-                    decision.raft = _conf_change(
-                        api.CONF_CHANGE_ADD_NODE, voter, "it has caught up and can vote", now_ns
+                voters = [*check.status.conf_state.voters, member.raft_id]
+                if _caught_up(check.status, member.raft_id) and _has_quorum(check.status, voters):
+                    voter = copy_with(member, learner=False)
+                    check.decision.raft = _conf_change(
+                        api.CONF_CHANGE_ADD_NODE,
+                        voter,
+                        "it has caught up and can vote",
+                        check.now_ns,
                     )
                     return True
         return False
 
-    def _remove_demoted(
-        self,
-        view: View,
-        members: Sequence[api.Member],
-        status: Status,
-        now: float,
-        now_ns: int,
-        decision: Decision,
-    ) -> bool:
+    def _remove_demoted(self, check: _Check) -> bool:
         """Remove a demoted member, the leader last. Return True if any is still in the group."""
         waits = False
-        for member in sorted(members, key=lambda member: member.raft_id == status.id):
-            node = view.node(member.node_id)
+        for member in sorted(check.members, key=lambda member: member.raft_id == check.status.id):
+            node = check.view.node(member.node_id)
             if node is None or node.spec.role == api.NODE_ROLE_MANAGER:
                 continue
             waits = True
             with self._guard_member(member):
-                if self._try_remove(member, "its node was demoted", status, now, now_ns, decision):
+                if self._try_remove(member, "its node was demoted", check):
                     break
         return waits
 
     def _guard_member(self, member: api.Member) -> Guard:
         return self._quarantine.guard(api.TABLE_NODE, member.node_id)
 
-    def _try_remove(
-        self,
-        member: api.Member,
-        reason: str,
-        status: Status,
-        now: float,
-        now_ns: int,
-        decision: Decision,
-    ) -> bool:
+    def _try_remove(self, member: api.Member, reason: str, check: _Check) -> bool:
         """Decide to remove a member if the others still have a quorum. Return True if so."""
-        rest = [voter for voter in status.conf_state.voters if voter != member.raft_id]
-        if not member.learner and not _has_quorum(status, rest):
-            self._postpone_removal(member, rest, status, now, decision)
+        rest = [voter for voter in check.status.conf_state.voters if voter != member.raft_id]
+        if not member.learner and not _has_quorum(check.status, rest):
+            self._postpone_removal(member, rest, check)
             return False
         self._held_since.pop(member.raft_id, None)
-        if member.raft_id != status.id:
-            gone = api.Member()
-            gone.CopyFrom(member)
-            gone.removed = True
-            decision.raft = _conf_change(api.CONF_CHANGE_REMOVE_NODE, gone, reason, now_ns)
+        if member.raft_id != check.status.id:
+            gone = copy_with(member, removed=True)
+            check.decision.raft = _conf_change(
+                api.CONF_CHANGE_REMOVE_NODE, gone, reason, check.now_ns
+            )
             return True
         transferee = max(
-            (voter for voter in rest if _is_active(status, voter)),
-            key=lambda voter: (status.progress[voter].match, -voter),
+            (voter for voter in rest if _is_active(check.status, voter)),
+            key=lambda voter: (check.status.progress[voter].match, -voter),
         )
-        decision.raft = TransferLeadership(transferee, reason)
+        check.decision.raft = TransferLeadership(transferee, reason)
         return True
 
-    def _postpone_removal(
-        self,
-        member: api.Member,
-        rest: Sequence[int],
-        status: Status,
-        now: float,
-        decision: Decision,
-    ) -> None:
-        since = self._held_since.setdefault(member.raft_id, now)
-        if now < since + HELD_BACK_NOTICE_S:
+    def _postpone_removal(self, member: api.Member, rest: Sequence[int], check: _Check) -> None:
+        since = self._held_since.setdefault(member.raft_id, check.now)
+        if check.now < since + HELD_BACK_NOTICE_S:
             return
         # Infinity ensures that the warning is logged only once.
         self._held_since[member.raft_id] = float("inf")
-        reachable = sum(_is_active(status, voter) for voter in rest)
-        decision.notices.append(
+        reachable = sum(_is_active(check.status, voter) for voter in rest)
+        check.decision.notices.append(
             f"Manager {member.node_id} can't be removed yet, because only {reachable} of the "
             f"other {len(rest)} managers can be reached. Start another manager, or promote a "
             "node."

@@ -14,6 +14,7 @@ from swarm.manager.core.scheduler.demand import Demand
 from swarm.manager.core.scheduler.overcommit import excess_tasks
 from swarm.manager.core.scheduler.scheduler import Scheduler
 from swarm.manager.core.store import Draft, Ids, SlotKey
+from swarm.model.messages import copy_with
 from swarm.model.modes import is_job
 
 PENDING_MESSAGE = "pending task scheduling"
@@ -93,17 +94,11 @@ class PassContext:
         self, task: api.Task, state: api.TaskState.ValueType, evicted: str = ""
     ) -> None:
         """Set a task's desired state. `evicted` is the reason for an eviction, if any."""
-        changed = api.Task()
-        changed.CopyFrom(task)
-        changed.desired_state = state
-        changed.evicted = evicted
-        self._replace_task(changed)
+        self._replace_task(copy_with(task, desired_state=state, evicted=evicted))
 
-    def orphan_task(self, task: api.Task, desired: api.TaskState.ValueType) -> None:
+    def orphan_task(self, task: api.Task) -> None:
         """Mark a task as ORPHANED, because its node will never report a final state."""
-        changed = api.Task()
-        changed.CopyFrom(task)
-        changed.desired_state = desired
+        changed = copy_with(task, desired_state=api.TASK_STATE_SHUTDOWN)
         changed.status.state = api.TASK_STATE_ORPHANED
         changed.status.timestamp_ns = self.now_ns
         changed.status.message = ORPHANED_MESSAGE
@@ -111,9 +106,7 @@ class PassContext:
 
     def set_revision(self, task: api.Task, revision: int) -> api.Task:
         """Relabel a task with an equivalent revision, without restarting it."""
-        changed = api.Task()
-        changed.CopyFrom(task)
-        changed.revision = revision
+        changed = copy_with(task, revision=revision)
         self._replace_task(changed)
         return changed
 
@@ -138,9 +131,7 @@ class PassContext:
         policy = spec.task.restart
         if is_job(spec) and policy.condition == api.RESTART_CONDITION_ANY:
             # A job never restarts a completed task (SwarmKit's restart.go).
-            policy = api.RestartPolicy()
-            policy.CopyFrom(spec.task.restart)
-            policy.condition = api.RESTART_CONDITION_ON_FAILURE
+            return copy_with(policy, condition=api.RESTART_CONDITION_ON_FAILURE)
         return policy
 
     def demand(self, service_id: str, revision: int) -> Demand:

@@ -13,38 +13,6 @@ from swarm.manager.core.store import SlotKey, View, is_desired_running, slot_key
 from swarm.model.modes import is_job, is_per_node
 
 
-class Dependents:
-    """An index from a service's name to the services that are waiting for it to be ready."""
-
-    def __init__(self) -> None:
-        self._ids_by_dependency: dict[str, dict[str, None]] = {}
-        self._dependencies_by_id: dict[str, tuple[str, ...]] = {}
-
-    def index_service(
-        self, service_id: str, service: api.Service | None, spec: api.ServiceSpec | None
-    ) -> None:
-        """Update the index after a service was created, changed or removed."""
-        for name in self._dependencies_by_id.pop(service_id, ()):
-            waiting = self._ids_by_dependency[name]
-            del waiting[service_id]
-            if not waiting:
-                del self._ids_by_dependency[name]
-        if service is None or spec is None or not service.held:
-            return
-        names = tuple(dict.fromkeys(d.service_name for d in spec.depends_on))
-        self._dependencies_by_id[service_id] = names
-        for name in names:
-            self._ids_by_dependency.setdefault(name, {})[service_id] = None
-
-    def waiting_for(self, service_name: str) -> Iterable[str]:
-        """Return the ids of the services that are waiting for the named service."""
-        return list(self._ids_by_dependency.get(service_name, ()))
-
-    def held_services(self) -> Iterable[str]:
-        """Return the ids of all services that are waiting for a dependency."""
-        return list(self._dependencies_by_id)
-
-
 def unmet_dependencies(view: View, spec: api.ServiceSpec) -> Iterator[api.ServiceDependency]:
     """Yield the dependencies that aren't ready yet. Removed services are skipped."""
     for dependency in spec.depends_on:
@@ -59,18 +27,14 @@ def unmet_dependencies(view: View, spec: api.ServiceSpec) -> Iterator[api.Servic
 def waited_for(view: View, service: api.Service) -> list[str]:
     """Describe each unmet dependency of a service, for example "db to be healthy"."""
     spec = view.spec(service.id, service.revision) if service.held else None
-    return (
-        [_describe_wait(dependency) for dependency in unmet_dependencies(view, spec)]
-        if spec is not None
-        else []
-    )
+    return [] if spec is None else [_describe_wait(d) for d in unmet_dependencies(view, spec)]
 
 
 def _describe_wait(dependency: api.ServiceDependency) -> str:
     match dependency.condition:
-        case x if x == api.DEPENDENCY_CONDITION_COMPLETED:
+        case api.DEPENDENCY_CONDITION_COMPLETED:
             return f"{dependency.service_name} to complete"
-        case x if x == api.DEPENDENCY_CONDITION_HEALTHY:
+        case api.DEPENDENCY_CONDITION_HEALTHY:
             return f"{dependency.service_name} to be healthy"
         case _:
             return f"{dependency.service_name} to run"

@@ -47,9 +47,7 @@ def reconcile_slot(
     node = ctx.draft.node(key.node_id)
     slots.clean_up_stopped(ctx, tasks)
     if not node_rules.keeps_tasks(node, ctx.demand(service.id, service.task_revision)):
-        for task in tasks:
-            if is_desired_running(task):
-                slots.stop_task(ctx, task)
+        slots.stop_tasks(ctx, tasks)
     elif node is not None and is_down(node):
         _reconcile_down_node(ctx, tasks)
     elif node is not None:

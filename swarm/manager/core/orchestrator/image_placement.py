@@ -12,6 +12,7 @@ from collections.abc import Mapping
 from swarm import api
 from swarm.manager.core.quarantine import Quarantine
 from swarm.manager.core.store import Draft, StoreChange, View
+from swarm.model.messages import copy_with
 
 COPIES = 2
 
@@ -39,7 +40,7 @@ class ImagePlacement:
         if isinstance(row, api.Image):
             self._under_replicated.pop(row.id, None)
             self._dirty[row.id] = None
-        elif isinstance(row, api.Node) and _serves_images(change.old) != _serves_images(change.new):
+        elif isinstance(row, api.Node) and serves_images(change.old) != serves_images(change.new):
             self._dirty.update(dict.fromkeys(view.images_kept_by(row.id)))
             self._dirty.update(self._under_replicated)
 
@@ -50,7 +51,7 @@ class ImagePlacement:
     def place_images(self, draft: Draft) -> None:
         if not self._dirty:
             return
-        nodes = {node.id: node for node in draft.nodes() if _serves_images(node)}
+        nodes = {node.id: node for node in draft.nodes() if serves_images(node)}
         for image_id in self._dirty:
             if not self._quarantine.contains(api.TABLE_IMAGE, image_id):
                 with self._quarantine.guard(api.TABLE_IMAGE, image_id):
@@ -66,8 +67,7 @@ class ImagePlacement:
         if len(node_ids) < COPIES:
             self._under_replicated[image_id] = None
         if node_ids and node_ids != list(image.keeper_node_ids):
-            changed = api.Image()
-            changed.CopyFrom(image)
+            changed = copy_with(image)
             changed.keeper_node_ids[:] = node_ids
             draft.replace(changed)
 
@@ -86,7 +86,8 @@ def choose_nodes(image: api.Image, nodes: Mapping[str, api.Node]) -> list[str]:
     return [*kept, *(node.id for node in others)][:COPIES]
 
 
-def _serves_images(row: object) -> bool:
+def serves_images(row: object) -> bool:
+    """Return True if the row is a ready node from which others can download images."""
     return (
         isinstance(row, api.Node)
         and row.status.state == api.NODE_STATE_READY

@@ -21,13 +21,7 @@ from swarm.model.modes import is_per_node
 
 
 def plan_slots(rollouts: Rollouts, service: api.Service, spec: api.ServiceSpec) -> Plan:
-    """Queue checks for a job's existing slots, and line up its empty slots to run in order."""
-    if is_per_node(spec):
-        return global_.plan_slots(service)
-    return _plan_completions(rollouts, service, spec)
-
-
-def _plan_completions(rollouts: Rollouts, service: api.Service, spec: api.ServiceSpec) -> Plan:
+    """Queue checks for a replicated job's slots, and line up the empty ones to run in order."""
     ctx = yield EMPTY_SLICE
     for numbers in in_slices(range(1, spec.replicated_job.total_completions + 1)):
         for number in numbers:
@@ -45,9 +39,9 @@ def reconcile_slot(
     tasks = slots.tasks_of(ctx, key)
     slots.clean_up_stopped(ctx, tasks)
     if _is_surplus(key, spec) or is_complete(service, tasks):
-        _stop_all(ctx, tasks)
+        slots.stop_tasks(ctx, tasks)
         return
-    _stop_all(ctx, [task for task in tasks if task.revision != service.task_revision])
+    slots.stop_tasks(ctx, [task for task in tasks if task.revision != service.task_revision])
     occupant = _latest_attempt(service, slots.tasks_of(ctx, key))
     if is_per_node(spec):
         _reconcile_on_node(ctx, service, key, occupant)
@@ -123,9 +117,3 @@ def _gave_up(ctx: PassContext, occupant: api.Task | None) -> bool:
 
 def _is_surplus(key: SlotKey, spec: api.ServiceSpec) -> bool:
     return not is_per_node(spec) and key.slot > spec.replicated_job.total_completions
-
-
-def _stop_all(ctx: PassContext, tasks: Sequence[api.Task]) -> None:
-    for task in tasks:
-        if is_desired_running(task):
-            slots.stop_task(ctx, task)

@@ -5,9 +5,10 @@ from __future__ import annotations
 from swarm import api
 from swarm.manager.core.scheduler.demand import Demand
 from swarm.manager.core.store import is_down
+from swarm.model.units import NS_PER_SECOND
 
 # Tasks are marked ORPHANED once their node has been down this long (SwarmKit's dispatcher.go).
-ORPHAN_AFTER_NS = 24 * 3600 * 1_000_000_000
+ORPHAN_AFTER_NS = 24 * 3600 * NS_PER_SECOND
 
 
 def is_lost(node: api.Node | None, now_ns: int) -> bool:
@@ -45,14 +46,6 @@ class OrphanTimers:
 
     def next_timer_ns(self) -> int | None:
         return min(self._at_ns.values(), default=None)
-
-
-def takes_tasks(node: api.Node) -> bool:
-    """May a task start there?"""
-    return (
-        node.status.state == api.NODE_STATE_READY
-        and node.spec.availability == api.NODE_AVAILABILITY_ACTIVE
-    )
 
 
 def is_rolling_drain(node: api.Node | None) -> bool:

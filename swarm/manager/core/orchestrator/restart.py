@@ -8,9 +8,9 @@ from swarm import api
 from swarm.manager.core.store import SlotKey, is_terminal, slot_key
 from swarm.model import defaults
 from swarm.model.modes import is_job
+from swarm.model.units import NS_PER_SECOND
 
-_SECOND_NS = 1_000_000_000
-_START_NS = _SECOND_NS  # Scheduling and starting a task takes about this long.
+_START_NS = NS_PER_SECOND  # Scheduling and starting a task takes about this long.
 
 
 def should_restart(task: api.Task, policy: api.RestartPolicy) -> bool:

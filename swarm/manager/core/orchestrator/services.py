@@ -16,12 +16,7 @@ from swarm.manager.core.orchestrator import slot as slots
 from swarm.manager.core.orchestrator.context import PassContext, in_slices
 from swarm.manager.core.orchestrator.drain import Drains
 from swarm.manager.core.orchestrator.reaper import reap_slot
-from swarm.manager.core.orchestrator.update import (
-    Progress,
-    Rollouts,
-    last_update_task,
-    progress_of,
-)
+from swarm.manager.core.orchestrator.update import Progress, Rollouts, last_update_task, progress_of
 from swarm.manager.core.orchestrator.work_queue import EMPTY_SLICE, Intent, Plan, Slice
 from swarm.manager.core.store import (
     SlotKey,
@@ -30,7 +25,8 @@ from swarm.manager.core.store import (
     precondition,
     slot_key,
 )
-from swarm.model.modes import is_job
+from swarm.model.messages import copy_with
+from swarm.model.modes import is_job, is_per_node
 
 
 def plan_service(ctx: PassContext, rollouts: Rollouts, drains: Drains, service_id: str) -> None:
@@ -131,14 +127,11 @@ def clear_slot(ctx: PassContext, key: SlotKey) -> None:
         return
     for task in list(ctx.draft.tasks_of_slot(*key)):
         # Without an agent, nobody will confirm that the task has stopped.
-        is_nowhere = task.status.state < api.TASK_STATE_ASSIGNED or not ctx.draft.node(task.node_id)
+        is_nowhere = slots.never_assigned(task) or not ctx.draft.node(task.node_id)
         if is_terminal(task) or is_nowhere:
             ctx.draft.delete(api.TABLE_TASK, task.id)
         elif task.desired_state != api.TASK_STATE_REMOVE:
-            removed = api.Task()
-            removed.CopyFrom(task)
-            removed.desired_state = api.TASK_STATE_REMOVE
-            ctx.draft.replace(removed)
+            ctx.draft.replace(copy_with(task, desired_state=api.TASK_STATE_REMOVE))
         ctx.changes += 1
 
 
@@ -147,19 +140,16 @@ def _release_if_ready(ctx: PassContext, service: api.Service) -> None:
     spec = ctx.draft.spec(service.id, service.revision)
     if spec is None or any(depends_on.unmet_dependencies(ctx.draft, spec)):
         return
-    released = api.Service()
-    released.CopyFrom(service)
-    released.held = False
+    released = copy_with(service, held=False)
     with ctx.draft.group(("release", service.id)):
         ctx.replace_service(released)
 
 
 def _plan_by_mode(rollouts: Rollouts, service: api.Service, spec: api.ServiceSpec) -> Plan:
-    mode = spec.WhichOneof("mode")
-    if mode == "replicated":
-        return replicated.plan_slots(service, spec)
-    if mode == "global_service":
+    if is_per_node(spec):
         return global_.plan_slots(service)
+    if spec.HasField("replicated"):
+        return replicated.plan_slots(service, spec)
     return jobs.plan_slots(rollouts, service, spec)
 
 

@@ -35,9 +35,10 @@ from swarm.manager.core.orchestrator.update_status import count_failure
 from swarm.manager.core.scheduler.demand import Demand
 from swarm.manager.core.store import SlotKey, is_desired_running, is_down, is_terminal, slot_key
 from swarm.model.limits import time_after
+from swarm.model.units import NS_PER_SECOND
 
 # Wait this long, plus the grace period, for an unstarted task to stop (SwarmKit's restart.go).
-STOP_WAIT_NS = 60 * 1_000_000_000
+STOP_WAIT_NS = 60 * NS_PER_SECOND
 
 
 def tasks_of(ctx: PassContext, key: SlotKey) -> list[api.Task]:
@@ -89,12 +90,18 @@ def stop_task(ctx: PassContext, task: api.Task) -> None:
     if never_assigned(task):
         ctx.delete_task(task)
     elif not is_terminal(task) and node_rules.is_lost(ctx.node_of(task), ctx.now_ns):
-        ctx.orphan_task(task, api.TASK_STATE_SHUTDOWN)
+        ctx.orphan_task(task)
     elif is_desired_running(task) and is_terminal(task):
         ctx.set_desired(task, api.TASK_STATE_SHUTDOWN)
         count_failure(ctx, task)
     elif is_desired_running(task):
         ctx.set_desired(task, api.TASK_STATE_SHUTDOWN, _eviction_reason(ctx, task))
+
+
+def stop_tasks(ctx: PassContext, tasks: Sequence[api.Task]) -> None:
+    """Stop each of the tasks that isn't already stopping."""
+    for task in filter(is_desired_running, tasks):
+        stop_task(ctx, task)
 
 
 def _eviction_reason(ctx: PassContext, task: api.Task) -> str:
@@ -135,7 +142,7 @@ def clean_up_stopped(ctx: PassContext, tasks: Sequence[api.Task]) -> None:
         if task.desired_state == api.TASK_STATE_REMOVE or never_assigned(task):
             remove_task(ctx, task)
         elif not is_terminal(task) and node_rules.is_lost(ctx.node_of(task), ctx.now_ns):
-            ctx.orphan_task(task, api.TASK_STATE_SHUTDOWN)
+            ctx.orphan_task(task)
 
 
 def stop_older(
@@ -216,10 +223,8 @@ def update_task(
         replace_task(ctx, service, key, occupant, by_update=by_update, start_first=start_first)
         tasks = tasks_of(ctx, key)
         stop_older(ctx, service, config, tasks[-1], tasks)
-        return
-    for task in tasks:
-        if is_desired_running(task) and task.id != kept.id:
-            stop_task(ctx, task)
+    else:
+        stop_tasks(ctx, [task for task in tasks if task.id != kept.id])
 
 
 def waits_for_room(ctx: PassContext, service: api.Service, task: api.Task) -> bool:

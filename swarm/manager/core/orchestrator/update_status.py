@@ -13,8 +13,9 @@ from swarm.manager.core.allocator.ports import PortUnavailable
 from swarm.manager.core.allocator.revision import next_revision
 from swarm.manager.core.orchestrator.context import PassContext
 from swarm.model import defaults
+from swarm.model.messages import copy_with
+from swarm.model.units import NS_PER_SECOND
 
-_SECOND_NS = 1_000_000_000
 _ROLLBACK_STATES = (
     api.UPDATE_STATE_ROLLBACK_STARTED,
     api.UPDATE_STATE_ROLLBACK_PAUSED,
@@ -46,16 +47,14 @@ def config_of(service: api.Service, spec: api.ServiceSpec) -> api.UpdateConfig:
 def monitor_ns(config: api.UpdateConfig) -> int:
     """Return how long a new task is monitored for failure, extended past the update delay."""
     monitor = config.monitor_ns if config.HasField("monitor_ns") else defaults.UPDATE_MONITOR_NS
-    return config.delay_ns + _SECOND_NS if 0 < monitor <= config.delay_ns else monitor
+    return config.delay_ns + NS_PER_SECOND if 0 < monitor <= config.delay_ns else monitor
 
 
 def start_update(ctx: PassContext, service: api.Service, outdated: int) -> api.Service:
     """Record the start of an update of `outdated` slots and return the changed service."""
     if in_progress(service) and service.update.slots:
         return service
-    status = api.UpdateStatus()
-    status.CopyFrom(service.update)
-    status.slots = outdated
+    status = copy_with(service.update, slots=outdated)
     if status.state == api.UPDATE_STATE_NONE:
         status.state = api.UPDATE_STATE_UPDATING
         status.message = "update in progress"
@@ -66,8 +65,7 @@ def start_update(ctx: PassContext, service: api.Service, outdated: int) -> api.S
 def complete_update(ctx: PassContext, service: api.Service) -> None:
     """Mark the service's update or rollback as completed."""
     back = service.update.state == api.UPDATE_STATE_ROLLBACK_STARTED
-    status = api.UpdateStatus()
-    status.CopyFrom(service.update)
+    status = copy_with(service.update)
     status.state = api.UPDATE_STATE_ROLLBACK_COMPLETED if back else api.UPDATE_STATE_COMPLETED
     status.message = "rollback completed" if back else "update completed"
     status.completed_at_ns = ctx.now_ns
@@ -89,8 +87,7 @@ def count_failure(ctx: PassContext, task: api.Task) -> None:
         service, task, config
     ):
         return
-    status = api.UpdateStatus()
-    status.CopyFrom(service.update)
+    status = copy_with(service.update)
     status.failures += 1
     # Round to the config field's 32-bit precision, so that 1 of 25 doesn't exceed 0.04.
     failed = api.UpdateConfig(max_failure_ratio=status.failures / max(1, status.slots))
@@ -147,19 +144,16 @@ def _apply_failure_action(
     task: api.Task,
 ) -> None:
     because = f"due to failure or early termination of task {task.id}"
+    status.state, status.message = api.UPDATE_STATE_PAUSED, f"update paused {because}"
     if service.update.state == api.UPDATE_STATE_ROLLBACK_STARTED:
-        _pause_update(
-            ctx, service, status, api.UPDATE_STATE_ROLLBACK_PAUSED, f"rollback paused {because}"
-        )
-        return
-    problem = ""
-    if config.failure_action == api.UPDATE_FAILURE_ACTION_ROLLBACK:
+        status.state = api.UPDATE_STATE_ROLLBACK_PAUSED
+        status.message = f"rollback paused {because}"
+    elif config.failure_action == api.UPDATE_FAILURE_ACTION_ROLLBACK:
         problem = _roll_back(ctx, service, status, f"update rolled back {because}")
         if not problem:
             return
-    _pause_update(
-        ctx, service, status, api.UPDATE_STATE_PAUSED, f"update paused {because}{problem}"
-    )
+        status.message += problem
+    _write_status(ctx, service, status)
 
 
 def _roll_back(
@@ -182,21 +176,8 @@ def _roll_back(
     return ""
 
 
-def _pause_update(
-    ctx: PassContext,
-    service: api.Service,
-    status: api.UpdateStatus,
-    state: api.UpdateState.ValueType,
-    message: str,
-) -> None:
-    status.state = state
-    status.message = message
-    _write_status(ctx, service, status)
-
-
 def _write_status(ctx: PassContext, service: api.Service, status: api.UpdateStatus) -> api.Service:
-    changed = api.Service()
-    changed.CopyFrom(service)
+    changed = copy_with(service)
     changed.update.CopyFrom(status)
     ctx.replace_service(changed)
     return changed

@@ -13,10 +13,11 @@ from swarm.manager.core.raft import Role, Status
 from swarm.manager.core.reconciler import Reconciler
 from swarm.manager.core.store import Ids, Store, StoreChange, is_terminal
 from swarm.model.limits import PLANNED_CHANGES_MAX
+from swarm.model.messages import copy_with
 from swarm.model.modes import is_job
+from swarm.model.units import NS_PER_SECOND
 
 _TERM = 1
-_SECOND_NS = 1_000_000_000
 # A dry run is cut off after this many reconciler passes.
 _TURNS_MAX = 5_000
 # Rolling updates are compressed into this many batches to stay within the pass limit.
@@ -27,7 +28,7 @@ _HORIZON_S = 24 * 3600.0
 _IDLE_MAX = 20
 _STATUS_BATCH = 1_000
 # Heartbeats are dated this far into the future, so that no node times out in a dry run.
-_YEARS_NS = 10 * 365 * 24 * 3600 * _SECOND_NS
+_YEARS_NS = 10 * 365 * 24 * 3600 * NS_PER_SECOND
 
 
 class DryRun:
@@ -44,7 +45,7 @@ class DryRun:
         self._recording = False
         self._now, self._began_ns = 0.0, now_ns
         self._reconciler = Reconciler(ids, self._raft_status)
-        self._reconciler.start(store, _TERM, self._now)
+        self._reconciler.start(store, self._now)
         for node in store.nodes():
             if node.status.state == api.NODE_STATE_READY:
                 self._reconciler.record_heartbeat(
@@ -55,7 +56,7 @@ class DryRun:
 
     @property
     def now_ns(self) -> int:
-        return self._began_ns + int(self._now * _SECOND_NS)
+        return self._began_ns + int(self._now * NS_PER_SECOND)
 
     def record_placements(self) -> None:
         """Start collecting newly assigned tasks in `placed`."""
@@ -152,8 +153,7 @@ def _gets_node(change: StoreChange) -> bool:
 
 def _speed_up_updates(transaction: api.Transaction) -> api.Transaction:
     """Return a copy of the transaction with higher update parallelism, to plan faster."""
-    quick = api.Transaction()
-    quick.CopyFrom(transaction)
+    quick = copy_with(transaction)
     for change in quick.changes:
         if not change.create.HasField("service_revision"):
             continue

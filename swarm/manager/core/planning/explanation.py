@@ -18,7 +18,7 @@ from swarm.manager.core.scheduler.explain import (
     explain_rejection,
     format_reservations,
 )
-from swarm.manager.core.scheduler.nodes import NodeInfo, NodeSet
+from swarm.manager.core.scheduler.nodes import NodeInfo, NodeSet, is_active
 from swarm.manager.core.scheduler.ranking import Ranking
 from swarm.manager.core.scheduler.scheduler import needs_node
 from swarm.manager.core.scheduler.volume_affinity import affinity_of
@@ -34,12 +34,14 @@ from swarm.manager.core.store import (
 )
 from swarm.manager.core.validate import InvalidRequest, resolve
 from swarm.model.modes import desired_tasks, is_per_node
+from swarm.model.units import NS_PER_SECOND
 
 _PLACED_MAX = 100
 _FAILING_MAX = 20
 _ATTEMPTS_MAX = 5
+_SLOTS_MAX = 20
 # A running slot is no longer listed as failing this long after its last failure.
-_STEADY_NS = 5 * 60 * 1_000_000_000
+_STEADY_NS = 5 * 60 * NS_PER_SECOND
 
 
 def explain(view: Store, request: api.ExplainRequest, now_ns: int) -> api.ExplainResponse:
@@ -95,7 +97,7 @@ def _explain_tasks(
     nodes = count_nodes(view)
     live = [task for task in tasks if is_desired_running(task)]
     known = [task for task in live if not task.node_id or not is_down(view.node(task.node_id))]
-    placed = [task for task in live if _has_node(task)][:_PLACED_MAX]
+    placed = [task for task in live if is_active(task)][:_PLACED_MAX]
     return api.ExplainResponse(
         index=view.store_version,
         name=name,
@@ -103,7 +105,7 @@ def _explain_tasks(
         wanted=len(known),
         waiting=waiting_groups(view, [task for task in live if needs_node(task)], nodes),
         failing=_failing_slots(view, tasks, now_ns)[:_FAILING_MAX],
-        placed=[_placed_task(view, nodes, task, now_ns) for task in _in_order(placed)],
+        placed=[_placed_task(view, nodes, task, now_ns) for task in sort_tasks(placed)],
     )
 
 
@@ -121,7 +123,7 @@ def _skipped_nodes(
         if is_desired_running(t) or t.status.state == api.TASK_STATE_COMPLETE
     }
     refusals = [
-        api.NodeRefusal(node_id=info.node.id, hostname=hostname_of(info.node), reason=reason)
+        _rejection_by(info, reason)
         for info in nodes
         if info.node.id not in served and (reason := explain_rejection(info, service.id, demand))
     ]
@@ -146,9 +148,7 @@ def _explain_node(view: View, node: api.Node) -> api.ExplainResponse:
     nodes = count_nodes(view)
     info = nodes.get(node.id)
     assert info is not None, "every node of the store is counted"
-    live = [
-        task for task in view.tasks_of_node(node.id) if is_desired_running(task) and _has_node(task)
-    ]
+    live = [task for task in view.tasks_of_node(node.id) if is_active(task)]
     waiting = waiting_groups(view, list(view.tasks_unassigned()), nodes)
     return api.ExplainResponse(
         index=view.store_version,
@@ -160,7 +160,7 @@ def _explain_node(view: View, node: api.Node) -> api.ExplainResponse:
             api.PlacedTask(
                 task=task, hostname=hostname_of(node), reason=_reserved_text(nodes, task, view)
             )
-            for task in _in_order(live)[:_PLACED_MAX]
+            for task in sort_tasks(live)[:_PLACED_MAX]
         ],
         node=api.NodeUse(
             node=node,
@@ -185,17 +185,11 @@ def _filter_by_node(groups: Iterable[api.WaitingTasks], node_id: str) -> list[ap
 
 
 def _placed_task(view: View, nodes: NodeSet, task: api.Task, now_ns: int) -> api.PlacedTask:
-    spec = view.spec(task.service_id, task.revision)
-    node = view.node(task.node_id)
-    hostname = hostname_of(node) if node is not None else task.node_id
-    return api.PlacedTask(
-        task=task, hostname=hostname, reason=_placement_reason(view, nodes, task, spec, now_ns)
-    )
+    reason = _placement_reason(view, nodes, task, now_ns)
+    return api.PlacedTask(task=task, hostname=node_name(view, task.node_id), reason=reason)
 
 
-def _placement_reason(
-    view: View, nodes: NodeSet, task: api.Task, spec: api.ServiceSpec | None, now_ns: int
-) -> str:
+def _placement_reason(view: View, nodes: NodeSet, task: api.Task, now_ns: int) -> str:
     own = nodes.get(task.node_id)
     if own is None:
         return "Its node was removed."
@@ -206,6 +200,7 @@ def _placement_reason(
         return (
             f"It starts when the previous task has stopped on {hostname_of(where or api.Node())}."
         )
+    spec = view.spec(task.service_id, task.revision)
     if spec is not None and is_per_node(spec):
         return "The service runs on every node that can run it."
     demand = nodes.demand(view, task.service_id, task.revision)
@@ -261,9 +256,7 @@ def _node_rejections(nodes: NodeSet, task: api.Task, demand: Demand) -> Iterable
     for info in nodes:
         reason = explain_rejection(info, task.service_id, demand)
         if reason is not None and info.node.id != task.node_id:
-            yield api.NodeRefusal(
-                node_id=info.node.id, hostname=hostname_of(info.node), reason=reason
-            )
+            yield _rejection_by(info, reason)
 
 
 # Explaining failures
@@ -296,18 +289,15 @@ def _failing_slot(
         service_name=last.service_name,
         slot=key.slot,
         node_id=key.node_id,
-        attempts=[_task_attempt(view, task) for task in reversed(failed[-_ATTEMPTS_MAX:])],
+        attempts=[
+            api.TaskAttempt(task_id=t.id, hostname=node_name(view, t.node_id), status=t.status)
+            for t in reversed(failed[-_ATTEMPTS_MAX:])
+        ],
         outlook=_restart_outlook(current, last, policy),
     )
     if current is not None and _is_delayed(current, now_ns):
         slot.next_attempt_at_ns = current.start_after_ns
     return slot
-
-
-def _task_attempt(view: View, task: api.Task) -> api.TaskAttempt:
-    node = view.node(task.node_id)
-    hostname = hostname_of(node) if node is not None else task.node_id
-    return api.TaskAttempt(task_id=task.id, hostname=hostname, status=task.status)
 
 
 def _restart_outlook(current: api.Task | None, last: api.Task, policy: api.RestartPolicy) -> str:
@@ -353,11 +343,7 @@ def _reserved_text(nodes: NodeSet, task: api.Task, view: View) -> str:
     return f"reserves {reserved}" if reserved else "reserves nothing"
 
 
-def _has_node(task: api.Task) -> bool:
-    return not is_terminal(task) and task.status.state >= api.TASK_STATE_ASSIGNED
-
-
-def _in_order(tasks: Iterable[api.Task]) -> list[api.Task]:
+def sort_tasks(tasks: Iterable[api.Task]) -> list[api.Task]:
     return sorted(tasks, key=lambda task: (task.service_name, task.slot, task.node_id))
 
 
@@ -365,7 +351,7 @@ def _task_name(task: api.Task) -> str:
     return f"{task.service_name}.{task.slot or task.node_id}"
 
 
-_SLOTS_MAX = 20
+# Explaining pending tasks
 
 
 def count_nodes(view: View) -> NodeSet:
@@ -395,6 +381,15 @@ def waiting_groups(
     return [_waiting_group(view, groups[key], counted) for key in sorted(groups)]
 
 
+def _rejection_by(info: NodeInfo, reason: str) -> api.NodeRefusal:
+    return api.NodeRefusal(node_id=info.node.id, hostname=hostname_of(info.node), reason=reason)
+
+
+def node_name(view: View, node_id: str) -> str:
+    """Return a node's hostname, or its id if the node was removed."""
+    return hostname_of(view.node(node_id) or api.Node(id=node_id))
+
+
 def hostname_of(node: api.Node) -> str:
     return node.description.hostname or node.id
 
@@ -418,6 +413,4 @@ def _pending_rejections(view: View, task: api.Task, nodes: NodeSet) -> Iterable[
     for info in candidates:
         reason = explain_for_task(view, nodes, task, info)
         if reason is not None:
-            yield api.NodeRefusal(
-                node_id=info.node.id, hostname=hostname_of(info.node), reason=reason
-            )
+            yield _rejection_by(info, reason)

@@ -10,15 +10,18 @@ from dataclasses import dataclass, field
 
 from swarm import api
 from swarm.manager.core.planning.dry_run import DryRun
-from swarm.manager.core.planning.explanation import hostname_of, waiting_groups
+from swarm.manager.core.planning.explanation import (
+    node_name,
+    sort_tasks,
+    waiting_groups,
+)
+from swarm.manager.core.scheduler.nodes import is_active
 from swarm.manager.core.scheduler.scheduler import needs_node
 from swarm.manager.core.store import (
     Ids,
     Store,
     View,
     check_capacity,
-    is_desired_running,
-    is_terminal,
 )
 from swarm.manager.core.validate import (
     InvalidRequest,
@@ -62,14 +65,14 @@ def plan(
         _check_version(store, change)
     dry_run = DryRun(store, ids, now_ns, is_awaited)
     complete = dry_run.run_until_idle()
-    before = {task.id: task for task in store.tasks() if _is_live(task)}
+    before = [task for task in store.tasks() if is_active(task)]
     waited = frozenset(task.id for task in store.tasks_unassigned())
     dry_run.record_placements()
     objects = _Objects()
     for change in changes:
         _apply_change(dry_run, change, ids, objects)
     complete = dry_run.run_until_idle() and complete
-    stopped = [task for task in before.values() if not _still_lives(store.task(task.id))]
+    stopped = [task for task in before if not is_active(store.task(task.id) or api.Task())]
     started = list(dry_run.placed.values())
     answer = api.PlanResponse(
         index=index,
@@ -185,19 +188,6 @@ def _planned_objects(view: View, objects: _Objects) -> Iterable[api.PlannedObjec
         )
 
 
-def _is_live(task: api.Task) -> bool:
-    """Return True if the task is assigned to a node and is neither stopping nor finished."""
-    return (
-        is_desired_running(task)
-        and not is_terminal(task)
-        and task.status.state >= api.TASK_STATE_ASSIGNED
-    )
-
-
-def _still_lives(task: api.Task | None) -> bool:
-    return task is not None and _is_live(task)
-
-
 def _newly_waiting(
     view: View, waited: Collection[str], services: Mapping[str, object]
 ) -> list[api.Task]:
@@ -210,18 +200,12 @@ def _newly_waiting(
 
 
 def _planned_tasks(view: View, tasks: Iterable[api.Task]) -> list[api.PlannedTask]:
-    ordered = sorted(tasks, key=lambda task: (task.service_name, task.slot, task.node_id))
     return [
         api.PlannedTask(
             service_name=task.service_name,
             slot=task.slot,
             node_id=task.node_id,
-            hostname=_node_name(view, task.node_id),
+            hostname=node_name(view, task.node_id),
         )
-        for task in ordered[:_LISTED_MAX]
+        for task in sort_tasks(tasks)[:_LISTED_MAX]
     ]
-
-
-def _node_name(view: View, node_id: str) -> str:
-    machine = view.node(node_id)
-    return hostname_of(machine) if machine is not None else node_id

@@ -27,7 +27,7 @@ _VALUE = re.compile(r"[a-z0-9:\-_\s.*()?+\[\]\\^$|/]+", re.IGNORECASE)
 _ARCHITECTURES = {"x86_64": "amd64", "aarch64": "arm64"}
 
 
-class InvalidConstraint(ValueError):  # noqa: N818  # what it is, as InvalidRequest
+class InvalidConstraint(ValueError):  # noqa: N818  # named like InvalidRequest
     """A placement constraint or preference can't be parsed."""
 
 

@@ -6,6 +6,7 @@ The summaries use Docker's wording. See Explain in SwarmKit's manager/scheduler/
 from __future__ import annotations
 
 import re
+from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 
 from swarm import api
@@ -23,23 +24,14 @@ from swarm.manager.core.scheduler.volumes import short_volume_name
 from swarm.manager.core.store import View, is_desired_running, slot_key
 from swarm.model.units import bytes_size, format_cpus
 
-_ONE = {
-    Reason.NOT_AVAILABLE: "1 node not available for new tasks",
-    Reason.RESOURCES: "insufficient resources on 1 node",
-    Reason.CONSTRAINTS: "scheduling constraints not satisfied on 1 node",
-    Reason.PLATFORM: "unsupported platform on 1 node",
-    Reason.HOST_PORT: "host-mode port already in use on 1 node",
+_SUMMARIES = {
+    Reason.NOT_AVAILABLE: "{} not available for new tasks",
+    Reason.RESOURCES: "insufficient resources on {}",
+    Reason.CONSTRAINTS: "scheduling constraints not satisfied on {}",
+    Reason.PLATFORM: "unsupported platform on {}",
+    Reason.HOST_PORT: "host-mode port already in use on {}",
     Reason.MAX_REPLICAS: "max replicas per node limit exceed",
-    Reason.STILL_STOPPING: "the previous task is still stopping on 1 node",
-}
-_MANY = {
-    Reason.NOT_AVAILABLE: "{} nodes not available for new tasks",
-    Reason.RESOURCES: "insufficient resources on {} nodes",
-    Reason.CONSTRAINTS: "scheduling constraints not satisfied on {} nodes",
-    Reason.PLATFORM: "unsupported platform on {} nodes",
-    Reason.HOST_PORT: "host-mode port already in use on {} nodes",
-    Reason.MAX_REPLICAS: "max replicas per node limit exceed",
-    Reason.STILL_STOPPING: "the previous task is still stopping on {} nodes",
+    Reason.STILL_STOPPING: "the previous task is still stopping on {}",
 }
 _STOP_FIRST = (
     "The running task needs its place until the new one runs. Update with --update-order "
@@ -51,10 +43,7 @@ _NUMBERS = re.compile(r"\b\d+ nodes?\b")
 
 def count_reasons(reasons: Iterable[Reason]) -> dict[Reason, int]:
     """Count the nodes that each scheduler filter rejected."""
-    counts = dict.fromkeys(Reason, 0)
-    for reason in reasons:
-        counts[reason] += 1
-    return {reason: count for reason, count in counts.items() if count}
+    return dict(sorted(Counter(reasons).items()))
 
 
 def explain_counts(counts: Mapping[Reason, int]) -> str:
@@ -63,7 +52,7 @@ def explain_counts(counts: Mapping[Reason, int]) -> str:
     if not ordered:
         return "no suitable node"
     parts = [
-        _ONE[reason] if counts[reason] == 1 else _MANY[reason].format(counts[reason])
+        _SUMMARIES[reason].format("1 node" if counts[reason] == 1 else f"{counts[reason]} nodes")
         for reason in ordered
     ]
     return f"no suitable node ({'; '.join(parts)})"

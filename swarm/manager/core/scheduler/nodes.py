@@ -20,11 +20,12 @@ from swarm.manager.core.scheduler.demand import (
 )
 from swarm.manager.core.scheduler.volumes import VolumeIndex
 from swarm.manager.core.store import View
+from swarm.model.units import NS_PER_SECOND
 
 # A node is ranked last after this many recent failures of a service revision. Otherwise one broken
 # node would attract every retry (moby/swarmkit#1552).
 FAILURES_MAX = 5
-FAILURE_WINDOW_NS = 5 * 60 * 1_000_000_000
+FAILURE_WINDOW_NS = 5 * 60 * NS_PER_SECOND
 
 # The journal of changed nodes holds this many entries plus four per node.
 _JOURNAL_MIN = 1_024
@@ -40,6 +41,12 @@ def is_available(node: api.Node) -> bool:
         node.status.state == api.NODE_STATE_READY
         and node.spec.availability == api.NODE_AVAILABILITY_ACTIVE
     )
+
+
+def is_active(task: api.Task) -> bool:
+    """Return True if the task is assigned to a node and is neither stopping nor finished."""
+    is_on_node = api.TASK_STATE_ASSIGNED <= task.status.state <= api.TASK_STATE_RUNNING
+    return is_on_node and task.desired_state <= api.TASK_STATE_RUNNING
 
 
 @dataclass(frozen=True, slots=True)

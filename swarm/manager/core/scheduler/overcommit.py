@@ -9,8 +9,8 @@ from dataclasses import dataclass
 
 from swarm import api
 from swarm.manager.core.scheduler.demand import Demand, amounts_of, names_of
-from swarm.manager.core.scheduler.nodes import NodeSet
-from swarm.manager.core.store import View, is_desired_running, is_terminal
+from swarm.manager.core.scheduler.nodes import NodeSet, is_active
+from swarm.manager.core.store import View
 
 
 def excess_tasks(view: View, nodes: NodeSet, node_id: str) -> frozenset[str]:
@@ -22,15 +22,15 @@ def excess_tasks(view: View, nodes: NodeSet, node_id: str) -> frozenset[str]:
     info = nodes.get(node_id)
     if info is None or not info.available or not info.is_overcommitted:
         return frozenset()
-    room = _Room.of(info.node)
+    room = _Room.of_node(info.node)
     oldest_first = sorted(
-        filter(_holds_resources, view.tasks_of_node(node_id)),
+        filter(is_active, view.tasks_of_node(node_id)),
         key=lambda t: (t.meta.created_at_ns, t.id),
     )
     return frozenset(
         task.id
         for task in oldest_first
-        if not room.take(task, nodes.demand(view, task.service_id, task.revision))
+        if not room.reserve_for(task, nodes.demand(view, task.service_id, task.revision))
     )
 
 
@@ -43,11 +43,11 @@ class _Room:
     names: set[tuple[str, str]]
 
     @classmethod
-    def of(cls, node: api.Node) -> _Room:
+    def of_node(cls, node: api.Node) -> _Room:
         has = node.description.resources
         return cls(has.nano_cpus, has.memory_bytes, amounts_of(has), names_of(has.generic))
 
-    def take(self, task: api.Task, demand: Demand) -> bool:
+    def reserve_for(self, task: api.Task, demand: Demand) -> bool:
         """Reserve a task's resources, or return False if not enough are left."""
         names = names_of(task.assigned_generic)
         if (
@@ -63,12 +63,3 @@ class _Room:
             self.generic[kind] -= amount
         self.names -= names
         return True
-
-
-def _holds_resources(task: api.Task) -> bool:
-    """Return True if the task is assigned to a node and is neither stopping nor finished."""
-    return (
-        is_desired_running(task)
-        and not is_terminal(task)
-        and task.status.state >= api.TASK_STATE_ASSIGNED
-    )

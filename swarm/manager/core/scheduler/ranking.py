@@ -157,7 +157,7 @@ class Ranking:
         path = _spread_path(info, demand)
         if number in self._suitable and has_room(info, service_id, demand):
             self._leaf_at(path).put_rank(self._rank_of(info))
-            self._open(path)
+            self._add_tasks(path, 0)
         else:
             self._leaf_at(path).drop_node(number)
 
@@ -182,29 +182,21 @@ class Ranking:
             return
         path, counted = self._counted.get(info.number, (_spread_path(info, self._demand), 0))
         self._counted[info.number] = path, of_service
-        self._add_tasks(path, of_service - counted)
+        if of_service != counted:
+            self._add_tasks(path, of_service - counted)
 
     def _uncount_node(self, number: int) -> None:
         path, counted = self._counted.pop(number, ((), 0))
-        self._add_tasks(path, -counted)
+        if counted:
+            self._add_tasks(path, -counted)
 
     def _add_tasks(self, path: _Path, tasks: int) -> None:
-        if not tasks:
-            return
+        """Adjust the task count of every branch on a path, and requeue those branches."""
         level = self._root
         for depth, value in enumerate(path, 1):
             assert isinstance(level, _Level)
             child = level.child_for(value, last=depth == len(path))
             child.tasks += tasks
-            level.queue_child(child)
-            level = child
-
-    def _open(self, path: _Path) -> None:
-        """Requeue every branch on the path to a leaf that has room again."""
-        level = self._root
-        for depth, value in enumerate(path, 1):
-            assert isinstance(level, _Level)
-            child = level.child_for(value, last=depth == len(path))
             level.queue_child(child)
             level = child
 

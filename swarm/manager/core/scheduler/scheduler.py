@@ -38,6 +38,7 @@ from swarm.manager.core.scheduler.volume_affinity import (
     may_go_elsewhere,
 )
 from swarm.manager.core.store import Draft, SlotKey, View, is_desired_running, slot_key
+from swarm.model.messages import copy_with
 
 ASSIGNED_MESSAGE = "scheduler assigned task to node"
 
@@ -140,8 +141,8 @@ class Scheduler:
     def has_work(self) -> bool:
         return bool(self._queue or self._reasons or (self._touched and self._blocked))
 
-    def run(self, draft: Draft, now_ns: int, most: int) -> list[api.Task]:
-        """Assign up to `most` pending tasks to nodes in the draft, and return those tasks."""
+    def run(self, draft: Draft, now_ns: int, most: int) -> None:
+        """Assign up to `most` pending tasks to nodes in the draft."""
         self._wake_blocked()
         placed: list[api.Task] = []
         for key in _scheduling_order(draft, self._queue):
@@ -151,7 +152,6 @@ class Scheduler:
                 continue
             with self._quarantine.guard(api.TABLE_SERVICE, key.service_id):
                 placed += self._run_group(draft, key, now_ns, most - len(placed))
-        return placed
 
     def write_reasons(self, draft: Draft) -> None:
         """Store why each service's tasks are pending, if that changed. Call this after `run`."""
@@ -161,10 +161,6 @@ class Scheduler:
                 if service is not None:
                     _write_reason(draft, service, self._pending_reason(draft, service_id))
         self._reasons.clear()
-
-    def rejection_counts(self, service_id: str) -> dict[Reason, int]:
-        """Return how many nodes each filter rejects for the newest blocked revision."""
-        return self._newest_blocked(service_id)[1]
 
     # Queueing
 
@@ -283,9 +279,7 @@ class Scheduler:
         return first_rejection(info, service_id, demand) if info else Reason.NOT_AVAILABLE
 
     def _assign(self, draft: Draft, task: api.Task, node_id: str, now_ns: int) -> api.Task:
-        assigned = api.Task()
-        assigned.CopyFrom(task)
-        assigned.node_id = node_id
+        assigned = copy_with(task, node_id=node_id)
         assigned.status.state = api.TASK_STATE_ASSIGNED
         assigned.status.timestamp_ns = now_ns
         assigned.status.message = ASSIGNED_MESSAGE
@@ -410,8 +404,7 @@ def _write_reason(draft: Draft, service: api.Service, reason: api.PendingReason 
         and same_kinds(service.pending.message, reason.message)
     ):
         return
-    changed = api.Service()
-    changed.CopyFrom(service)
+    changed = copy_with(service)
     changed.ClearField("pending")
     if reason is not None:
         changed.pending.CopyFrom(reason)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import re
 from collections.abc import Collection, Iterable
-from dataclasses import dataclass, field
 from typing import Any, TypeVar
 
 from swarm import api
@@ -28,7 +27,6 @@ def volumes_in_use(node: api.Node) -> set[str]:
     return {volume.name for volume in node.description.volumes} - set(node.abandoned_volumes)
 
 
-@dataclass(slots=True)
 class VolumeIndex:
     """Finds the nodes that hold a volume, by its name or by the slot that owns it.
 
@@ -36,18 +34,15 @@ class VolumeIndex:
     it.
     """
 
-    # The last indexed version of each node.
-    _node_by_id: dict[str, api.Node] = field(default_factory=dict[str, api.Node])
-    # Maps a volume name to the ids of the nodes that report it.
-    _reported: dict[str, dict[str, None]] = field(default_factory=dict[str, "dict[str, None]"])
-    # Maps a slot to the names of its anonymous volumes on each node.
-    _of_slot: dict[SlotOfService, dict[str, list[str]]] = field(
-        default_factory=dict[SlotOfService, "dict[str, list[str]]"]
-    )
-    # Maps a volume name to the number of tasks that mount it, per (node id, service id).
-    _mounted: dict[str, dict[tuple[str, str], int]] = field(
-        default_factory=dict[str, "dict[tuple[str, str], int]"]
-    )
+    def __init__(self) -> None:
+        # The last indexed version of each node.
+        self._node_by_id: dict[str, api.Node] = {}
+        # Maps a volume name to the ids of the nodes that report it.
+        self._reported: dict[str, dict[str, None]] = {}
+        # Maps a slot to the names of its anonymous volumes on each node.
+        self._of_slot: dict[SlotOfService, dict[str, list[str]]] = {}
+        # Maps a volume name to the number of tasks that mount it, per (node id, service id).
+        self._mounted: dict[str, dict[tuple[str, str], int]] = {}
 
     def put_node(self, node: api.Node) -> None:
         """Record which volumes a new or changed node has."""

@@ -44,11 +44,11 @@ def test_agent_of_later_incarnation_is_dropped_logged_once(
     assert [e.session_id for e in second if isinstance(e, fx.SessionClose)] == ["s2"]
     (notice,) = (e for e in first + second if isinstance(e, fx.Notice))
     assert "leave --force" in notice.text
-    assert core.sessions.session_of("n1") is None
+    assert "n1" not in core.sessions._session_by_node
 
 
 def test_agents_of_this_incarnation_or_an_earlier_one_are_served(core: ManagerCore) -> None:
     for session, incarnation in (("s1", 4), ("s2", 3)):
         effects = hello(core, session, incarnation)
         assert not any(isinstance(e, fx.SessionClose) and e.session_id == session for e in effects)
-        assert core.sessions.session_of("n1") == session
+        assert core.sessions._session_by_node["n1"].id == session

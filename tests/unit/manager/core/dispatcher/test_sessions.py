@@ -78,6 +78,15 @@ class Manager:
             for message in messages
         }
 
+    def next_flush(self):
+        """Return the time at which the next message is due, if any is."""
+        times = (self.sessions._next_session(), self.sessions._ingress_due)
+        return min((at for at in times if at is not None), default=None)
+
+    def outstanding(self):
+        """Return the statuses that haven't been acknowledged yet."""
+        return list(self.sessions._sessions["s"].reports.waiting.values())
+
     def flush_all(self):
         """Return all messages that are due, as (session id, message) pairs."""
         flushed = self.sessions.flush(self.store, self.now)
@@ -124,7 +133,7 @@ def test_first_the_info_then_everything(manager):
     assert [task.id for task in assignments.tasks] == ["t1", "t2"]
     assert [row.id for row in assignments.revisions] == ["web.1", "db.1"]
     assert [entry.service_id for entry in assignments.ingress] == ["web"]
-    assert manager.sessions.next_flush() is None
+    assert manager.next_flush() is None
 
 
 def test_then_only_what_changed(opened):
@@ -141,7 +150,7 @@ def test_then_only_what_changed(opened):
 
 def test_a_status_is_no_news_to_its_agent(opened):
     opened.status("t1", api.TASK_STATE_FAILED)
-    assert opened.sessions.next_flush() is None
+    assert opened.next_flush() is None
     assert opened.later() == {}
 
 
@@ -152,14 +161,14 @@ def test_changes_are_collected_but_the_first_goes_at_once(opened):
     opened.task("t3")
     opened.task("t4")
     assert opened.flush() == {}
-    assert opened.sessions.next_flush() == opened.now + 0.1
+    assert opened.next_flush() == opened.now + 0.1
     assert [task.id for task in opened.later()["assignments"].tasks] == ["t3", "t4"]
 
 
 def test_lagging_manager_waits_to_catch_up_with_agent(manager):
     manager.open(incarnation=3, revision=manager.store.store_version + 2)
     assert manager.flush() == {}
-    assert manager.sessions.next_flush() is None
+    assert manager.next_flush() is None
     manager.task("t1")
     assert manager.flush() == {}
     manager.task("t2")
@@ -182,8 +191,8 @@ def test_a_second_session_of_a_node_replaces_the_first(opened):
     flushed = opened.flush_all()
     assert {session for session, _ in flushed} == {"s2"}
     assert [m.assignments.complete for _, m in flushed] == [False, True]
-    assert opened.sessions.session_of("a") == "s2"
-    assert opened.sessions.node_of("s") is None
+    assert opened.sessions._session_by_node["a"].id == "s2"
+    assert "s" not in opened.sessions._sessions
 
 
 def test_info_again_when_something_in_it_changes(opened):
@@ -253,12 +262,12 @@ def test_unpublished_service_is_announced_once(opened):
 def test_status_is_relayed_until_stored_then_acknowledged(opened):
     first = update("t1", api.TASK_STATE_RUNNING)
     reported = opened.sessions.ingest_statuses("s", [first], opened.store, opened.now)
-    assert reported.relay == [first]
-    assert opened.sessions.outstanding() == [first]
+    assert reported == [first]
+    assert opened.outstanding() == [first]
     assert opened.later() == {}
     opened.status("t1", api.TASK_STATE_RUNNING)
     assert list(opened.later()["acknowledged"].updates) == [first]
-    assert opened.sessions.outstanding() == []
+    assert opened.outstanding() == []
 
 
 def test_only_the_latest_status_of_a_task_is_outstanding(opened):
@@ -267,7 +276,7 @@ def test_only_the_latest_status_of_a_task_is_outstanding(opened):
     )
     last = update("t1", api.TASK_STATE_FAILED, at=2)
     opened.sessions.ingest_statuses("s", [last], opened.store, opened.now)
-    assert opened.sessions.outstanding() == [last]
+    assert opened.outstanding() == [last]
     opened.status("t1", api.TASK_STATE_RUNNING)
     assert "acknowledged" not in opened.later()
 
@@ -276,7 +285,7 @@ def test_stored_status_is_acknowledged_without_relay(opened):
     opened.status("t1", api.TASK_STATE_FAILED, at=9)
     for known in (update("t1", api.TASK_STATE_FAILED, at=9), update("t1", api.TASK_STATE_RUNNING)):
         reported = opened.sessions.ingest_statuses("s", [known], opened.store, opened.now)
-        assert reported.relay == []
+        assert reported == []
         assert list(opened.later()["acknowledged"].updates) == [known]
 
 
@@ -286,7 +295,7 @@ def test_statuses_of_tasks_that_are_gone_are_acknowledged(opened):
     opened.write(lambda draft: draft.delete(api.TABLE_TASK, "t1"))
     assert list(opened.later()["acknowledged"].updates) == [waiting]
     gone = update("nobody", api.TASK_STATE_RUNNING)
-    assert opened.sessions.ingest_statuses("s", [gone], opened.store, opened.now).relay == []
+    assert opened.sessions.ingest_statuses("s", [gone], opened.store, opened.now) == []
     assert list(opened.later()["acknowledged"].updates) == [gone]
 
 
@@ -295,14 +304,14 @@ def test_a_node_can_speak_for_itself_alone(opened):
     reported = opened.sessions.ingest_statuses(
         "s", [update("foreign", api.TASK_STATE_FAILED)], opened.store, opened.now
     )
-    assert (reported.relay, reported.refused) == ([], ["foreign"])
-    assert opened.sessions.outstanding() == []
+    assert reported == []
+    assert opened.outstanding() == []
 
 
 def test_new_endpoints_of_a_running_task_are_news(opened):
     opened.status("t1", api.TASK_STATE_RUNNING, at=1)
     moved = update("t1", api.TASK_STATE_RUNNING, at=2, endpoints=[api.PortEndpoint(port=5)])
-    assert opened.sessions.ingest_statuses("s", [moved], opened.store, opened.now).relay == [moved]
+    assert opened.sessions.ingest_statuses("s", [moved], opened.store, opened.now) == [moved]
     opened.status("t1", api.TASK_STATE_RUNNING, at=2, endpoints=[api.PortEndpoint(port=5)])
     assert list(opened.later()["acknowledged"].updates) == [moved]
 
@@ -348,11 +357,11 @@ def test_unregistered_image_is_eventually_dropped(opened):
     takes_in(opened, "sha256:1")
     opened.later()
     opened.status("t1", api.TASK_STATE_RUNNING)  # The image timer must not delay other messages.
-    assert opened.sessions.next_flush() <= opened.now + 0.1
+    assert opened.next_flush() <= opened.now + 0.1
     opened.later()
-    opened.now = opened.sessions.next_flush()
+    opened.now = opened.next_flush()
     assert opened.flush()["image_duties"].forget == ["sha256:1"]
-    assert opened.sessions.next_flush() is None
+    assert opened.next_flush() is None
 
 
 def test_an_image_that_is_removed_is_forgotten_at_once(opened):
@@ -426,7 +435,7 @@ def test_status_is_kept_while_the_store_may_lack_its_task(manager):
     reported = manager.sessions.ingest_statuses(
         "s", [update("t1", api.TASK_STATE_RUNNING)], manager.store, 10
     )
-    assert [told.task_id for told in reported.relay] == ["t1"]
+    assert [told.task_id for told in reported] == ["t1"]
     assert manager.flush() == {}
     manager.task("t1")
     assert "acknowledged" not in manager.later()

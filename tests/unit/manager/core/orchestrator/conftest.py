@@ -56,7 +56,7 @@ class SmallCluster:
         self.term += 1
         self.slow, self.in_flight = False, []
         self.reconciler = Reconciler(self.ids, self._raft_status, self.budget)
-        self.reconciler.start(self.store, self.term, self.now)
+        self.reconciler.start(self.store, self.now)
 
     def _raft_status(self) -> Status:
         return Status(1, Role.LEADER, self.term, 1, 1, 0, 9, 9, 9, api.ConfState(voters=[1]), {})

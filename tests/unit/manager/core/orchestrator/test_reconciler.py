@@ -14,7 +14,7 @@ from swarm.manager.core.store import RandomIds, Store
 def test_without_a_cluster_there_is_nothing_to_do():
     reconciler = Reconciler(RandomIds(lambda bits: 1), lambda: None)
     store = Store()
-    reconciler.start(store, 1, 0.0)
+    reconciler.start(store, 0.0)
     for _ in range(2):
         output = reconciler.handle((), store, 0.0, 0)
     assert (output.proposals, output.next_wakeup) == ([], None)

@@ -12,6 +12,11 @@ def needing(cpus: float) -> api.ResourceRequirements:
     return api.ResourceRequirements(reservations=api.Resources(nano_cpus=int(cpus * CPU)))
 
 
+def rejection_counts(cluster, service):
+    _, counts = cluster.reconciler._scheduler._newest_blocked(service)
+    return {reason.name.lower(): count for reason, count in counts.items()}
+
+
 def waiting(cluster, service: str) -> int:
     return sum(t.status.state == api.TASK_STATE_PENDING for t in cluster.live(service))
 
@@ -28,7 +33,7 @@ def test_as_many_as_fit_are_placed_and_the_reason_is_stored_once(cluster):
     assert waiting(cluster, "big") == 5
     assert cluster.run() == 0
     assert cluster.store.service("big").meta.version > version
-    assert cluster.reconciler.rejection_counts("big") == {"not_available": 1, "resources": 2}
+    assert rejection_counts(cluster, "big") == {"not_available": 1, "resources": 2}
 
 
 def test_a_node_that_joins_takes_them_at_once(cluster):
@@ -120,7 +125,7 @@ def test_the_stored_reason_changes_with_its_kind_only(cluster):
     cluster.create_service("big", cluster.spec(1, resources=needing(64)))
     version = cluster.store.service("big").meta.version
     cluster.remove_node("c")
-    assert cluster.reconciler.rejection_counts("big") == {"resources": 2}
+    assert rejection_counts(cluster, "big") == {"resources": 2}
     assert cluster.store.service("big").meta.version == version
     for name in "ab":
         cluster.set_availability(name, api.NODE_AVAILABILITY_DRAIN)
