@@ -454,7 +454,7 @@ class ManagerCore:
         failures = self.sessions.quarantine.pop_failures()
         if failures and self._leadership is not None:
             self._leadership.quarantine_objects(failures)
-        else:
+        elif failures:
             out.extend(failure.to_notice(self.store) for failure in failures)
 
     def _forward_reports(self, now: float, out: list[fx.Effect]) -> None:

@@ -21,7 +21,7 @@ LAST = 32_767
 _COUNT = LAST - FIRST + 1
 
 
-class PortUnavailable(Exception):  # noqa: N818  # an outcome, not a fault
+class PortUnavailable(Exception):  # noqa: N818  # an expected outcome
     """A published port is used by another service, or no free port is left."""
 
 
