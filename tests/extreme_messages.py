@@ -10,7 +10,8 @@ from google.protobuf.message import Message
 
 from swarm import api
 from swarm.manager.core.store import FEATURE_LEVEL, Store, StoreObject, wrap
-from swarm.manager.core.store.objects import TABLES, revision_id
+from swarm.manager.core.store.kinds import TABLES
+from swarm.manager.core.store.objects import revision_id
 
 _M = TypeVar("_M", bound=Message)
 

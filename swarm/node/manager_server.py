@@ -101,11 +101,11 @@ class ManagerServer:
         self.control = ControlApi(
             self.manager,
             self.forwarding,
-            self._logs,
-            self._attached,
-            self._image_nodes,
-            Usages(agents),
-            NodeVolumes(agents),
+            logs=self._logs,
+            attached=self._attached,
+            image_nodes=self._image_nodes,
+            usages=Usages(agents),
+            node_volumes=NodeVolumes(agents),
         )
         self._servers: list[grpc.aio.Server] = []
         self.has_ended = asyncio.Event()

@@ -15,7 +15,11 @@ from swarm.manager.core.store import Ids, View
 def draw_doomed(rng: random.Random, view: View, ids: Ids) -> api.Transaction:
     """Return a transaction that changes rows twice, reuses names, and fails at the end."""
     changes: list[api.Change] = []
-    services, secrets, tasks = list(view.services()), list(view.secrets()), list(view.tasks())
+    services, secrets, tasks = (
+        list(view.services()),
+        list(view.rows(api.Secret)),
+        list(view.tasks()),
+    )
     if services and rng.random() < 0.8:
         changes += _recreate_service(rng.choice(services), ids)
     if secrets and rng.random() < 0.5:

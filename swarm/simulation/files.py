@@ -11,7 +11,7 @@ from collections.abc import Iterable
 
 from swarm import api
 from swarm.manager.core.store import View
-from swarm.manager.core.validate import files, resolve
+from swarm.manager.core.validate import objects, resolve, secrets_configs
 from swarm.simulation import control
 from swarm.simulation.violation import Violation
 from swarm.worker.runtime.port import TaskFile
@@ -65,23 +65,23 @@ def _create_request(noun: str, name: str, who: str) -> control.Build:
     annotations = api.Annotations(name=name)
     if noun == "secret":
         secret = api.SecretSpec(annotations=annotations, data=SECRET_MARK + name.encode())
-        return lambda view, ids, _: files.create_secret(view, secret, ids, who)
+        return lambda view, ids, _: secrets_configs.create(view, secret, ids, who)
     config = api.ConfigSpec(annotations=annotations, data=CONFIG_MARK + name.encode())
-    return lambda view, ids, _: files.create_config(view, config, ids, who)
+    return lambda view, ids, _: secrets_configs.create(view, config, ids, who)
 
 
 def _remove_request(noun: str, name: str, who: str) -> control.Build:
     if noun == "secret":
-        return lambda view, _ids, _ns: files.remove_secret(view, _secret_id(view, name), who)
-    return lambda view, _ids, _ns: files.remove_config(view, _config_id(view, name), who)
+        return lambda view, _ids, _ns: objects.remove(view, api.Secret, _secret_id(view, name), who)
+    return lambda view, _ids, _ns: objects.remove(view, api.Config, _config_id(view, name), who)
 
 
 def _secret_id(view: View, name: str) -> str:
-    return resolve.secret(view, name).id
+    return resolve.find_object(view, api.Secret, name).id
 
 
 def _config_id(view: View, name: str) -> str:
-    return resolve.config(view, name).id
+    return resolve.find_object(view, api.Config, name).id
 
 
 def check_task_files(task_id: str, laid: Iterable[TaskFile]) -> None:

@@ -5,7 +5,7 @@ from swarm.manager.core.allocator import ports
 from swarm.manager.core.orchestrator import node_rules, update_status
 from swarm.manager.core.orchestrator import slot as slots
 from swarm.manager.core.scheduler import nodes
-from swarm.manager.core.validate import files
+from swarm.manager.core.validate import secrets_configs
 from swarm.manager.core.validate.cluster import spec_with_defaults
 from swarm.model.defaults import RESTART_DELAY_NS, STOP_GRACE_PERIOD_NS
 from swarm.security import certificates
@@ -61,4 +61,4 @@ def test_a_node_that_fails_a_service():
 
 def test_ports_and_names():
     assert (ports.FIRST, ports.LAST) == (30_000, 32_767)
-    assert files.NAME_LENGTH_MAX == 64
+    assert secrets_configs.NAME_LENGTH_MAX == 64

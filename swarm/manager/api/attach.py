@@ -3,16 +3,15 @@
 import asyncio
 from collections.abc import AsyncIterator, Callable
 from contextlib import aclosing
+from dataclasses import dataclass
 from typing import TypeVar
 
 from swarm import api
-from swarm.manager.api.forwarding import Forwarding
 from swarm.manager.api.interceptor import Context
 from swarm.manager.api.requests import ControlRequests
 from swarm.manager.attach import AttachBroker
 from swarm.manager.core.store import is_desired_running, is_terminal
 from swarm.manager.core.validate import ErrorCode, InvalidRequest, resolve
-from swarm.manager.manager import Manager
 
 # After a task ends, its agent has this long to send output. A task that never ran has none.
 _OUTPUT_GRACE_S = 2.0
@@ -21,10 +20,9 @@ _NOT_RUNNING = api.AttachExit(message="the container is not running")
 _T = TypeVar("_T")
 
 
+@dataclass
 class AttachMethods(ControlRequests):
-    def __init__(self, manager: Manager, forwarding: Forwarding, broker: AttachBroker) -> None:
-        super().__init__(manager, forwarding)
-        self._broker = broker
+    attached: AttachBroker
 
     async def Attach(
         self, request_iterator: AsyncIterator[api.AttachInput], context: Context
@@ -37,15 +35,13 @@ class AttachMethods(ControlRequests):
             raise InvalidRequest("no command given")
         reference = start.reference
         task_id = start.reference = (await self._wait_for(lambda: self._placed_task(reference))).id
-        async with aclosing(self._broker.attach_task(start, request_iterator)) as outputs:
+        async with aclosing(self.attached.attach_task(start, request_iterator)) as outputs:
             opening = asyncio.ensure_future(anext(outputs, None))
             silent = asyncio.create_task(self._wait_for_silent_end(task_id))
             try:
                 await asyncio.wait({opening, silent}, return_when=asyncio.FIRST_COMPLETED)
                 if not opening.done():
-                    end = (
-                        _NOT_RUNNING if is_exec else _stored_exit(self.manager.store.task(task_id))
-                    )
+                    end = _NOT_RUNNING if is_exec else _stored_exit(self.store.task(task_id))
                     yield api.AttachOutput(exit=end)
                     return
             finally:
@@ -58,7 +54,7 @@ class AttachMethods(ControlRequests):
                 if no_code and not is_exec:
                     # The task's stored status explains best why the container never ran.
                     await self._wait_until_ended(task_id, _OUTPUT_GRACE_S)
-                    output = api.AttachOutput(exit=_stored_exit(self.manager.store.task(task_id)))
+                    output = api.AttachOutput(exit=_stored_exit(self.store.task(task_id)))
                 yield output
                 output = await anext(outputs, None)
 
@@ -67,7 +63,7 @@ class AttachMethods(ControlRequests):
 
         Raise InvalidRequest if the reference is unknown or the service has several tasks.
         """
-        store = self.manager.store
+        store = self.store
         try:
             service = resolve.service(store, reference)
         except InvalidRequest as no_service:
@@ -88,16 +84,16 @@ class AttachMethods(ControlRequests):
         await self._wait_until_ended(task_id, None)
         await asyncio.sleep(_OUTPUT_GRACE_S)
 
-    async def _wait_until_ended(self, task_id: str, patience_s: float | None) -> None:
+    async def _wait_until_ended(self, task_id: str, timeout_s: float | None) -> None:
         """Wait until the task has ended or is deleted, or until the timeout expires."""
-        store = self.manager.store
+        store = self.store
 
         def look() -> bool | None:
             task = store.task(task_id)
             return True if task is None or is_terminal(task) else None
 
         try:
-            async with asyncio.timeout(patience_s):
+            async with asyncio.timeout(timeout_s):
                 await self._wait_for(look)
         except TimeoutError:
             pass

@@ -9,6 +9,7 @@ from typing import Final
 
 import grpc.aio
 
+from swarm.api.v1.control_pb2 import DESCRIPTOR
 from swarm.security.errors import AccessDenied
 from swarm.security.local_peer import uid_of_peer
 from swarm.security.roles import (
@@ -25,71 +26,9 @@ _MANAGERS: Final = frozenset({Role.MANAGER})
 _NODES: Final = frozenset({Role.MANAGER, Role.WORKER})
 _CONTROL = "/swarm.api.v1.Control/"
 
-CONTROL_METHODS: Final = (
-    "GetCluster",
-    "UpdateCluster",
-    "JoinTokens",
-    "UnlockKey",
-    "CreateAdminCertificate",
-    "GetNode",
-    "ListNodes",
-    "UpdateNode",
-    "RemoveNode",
-    "CreateService",
-    "GetService",
-    "ListServices",
-    "UpdateService",
-    "RemoveService",
-    "ServiceHistory",
-    "Plan",
-    "Explain",
-    "CreateSecret",
-    "GetSecret",
-    "ListSecrets",
-    "UpdateSecret",
-    "RemoveSecret",
-    "CreateConfig",
-    "GetConfig",
-    "ListConfigs",
-    "UpdateConfig",
-    "RemoveConfig",
-    "DeployStack",
-    "RemoveStack",
-    "ListImages",
-    "GetImage",
-    "TagImage",
-    "RemoveImage",
-    "PruneImages",
-    "RegisterImages",
-    "LoadImage",
-    "SaveImage",
-    "PullImage",
-    "BuildImage",
-    "ListVolumes",
-    "RemoveVolumes",
-    "AbandonVolume",
-    "GetTask",
-    "ListTasks",
-    "ServiceLogs",
-    "Stats",
-    "Attach",
-    "Watch",
-    "Events",
-    "Backup",
-)
-STREAMED_METHODS: Final = frozenset(
-    {
-        "ServiceLogs",
-        "Stats",
-        "Attach",
-        "Watch",
-        "Events",
-        "Backup",
-        "SaveImage",
-        "PullImage",
-        "BuildImage",
-    }
-)
+_METHODS = [m for m in DESCRIPTOR.services_by_name["Control"].methods if m.name != "Calls"]
+CONTROL_METHODS: Final = tuple(method.name for method in _METHODS)
+STREAMED_METHODS: Final = frozenset(method.name for method in _METHODS if method.server_streaming)
 
 ALLOWED: Final[Mapping[str, Collection[Role]]] = {
     "/swarm.api.v1.Raft/Stream": _MANAGERS,

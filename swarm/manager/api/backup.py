@@ -10,7 +10,6 @@ from swarm.manager.api.interceptor import Context
 from swarm.manager.api.requests import ControlRequests
 from swarm.manager.backup import BackupError, check_passphrase, write_backup
 from swarm.manager.core.validate import InvalidRequest
-from swarm.manager.manager import Unavailable
 
 log = logging.getLogger(__name__)
 
@@ -29,10 +28,7 @@ class BackupMethods(ControlRequests):
         except BackupError as error:
             raise InvalidRequest(str(error)) from None
         await self.read(context)
-        if self.manager.store.cluster() is None:
-            raise Unavailable(
-                "This manager is still catching up with the cluster. Try again in a moment."
-            )
+        self.require_cluster()
         who, _ = who_of(context)
         image = self.manager.core.consensus.store_image()
         log.info("a backup at index %d for %s", image.header.index, who)

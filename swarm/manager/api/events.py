@@ -24,7 +24,7 @@ class EventMethods(ControlRequests):
         try:
             # Don't await between opening the watch and reading the store, or they get out of step.
             past, missed = self._past_changes(request)
-            reached = self.manager.store.store_version
+            reached = self.store.store_version
             yield api.EventsResponse(missed=missed)
             for start in range(0, len(past), _PAGE):
                 yield self._build_response(past[start : start + _PAGE], request)
@@ -42,7 +42,7 @@ class EventMethods(ControlRequests):
 
     def _past_changes(self, request: api.EventsRequest) -> tuple[Sequence[StoreChange], bool]:
         """Return the requested past changes, and whether some of them are no longer retained."""
-        store = self.manager.store
+        store = self.store
         if request.after_revision:
             changes = store.changes_since(request.after_revision)
             return changes or (), changes is None
@@ -59,7 +59,7 @@ class EventMethods(ControlRequests):
         until_ns = request.until_ns or float("inf")
         events = [
             event
-            for event in events_of(changes, self.manager.store)
+            for event in events_of(changes, self.store)
             if event.at_ns <= until_ns and (not request.kinds or event.kind in request.kinds)
         ]
         return api.EventsResponse(events=events)

@@ -8,7 +8,7 @@ import asyncio
 import secrets
 import time
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, TypeVar, cast
+from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 import grpc
 import grpc.aio
@@ -55,8 +55,8 @@ class Forwarding:
         context: Context,
         request: Request,
         here: Callable[[Request, str], Awaitable[Response]],
-        there: Callable[["ControlAsyncStub"], Callable[..., Awaitable[Response]]],
-        patience_s: float = 3600.0,
+        method: str,
+        timeout_s: float = 3600.0,
     ) -> Response:
         """Call `here(request, who)` if this manager leads, or else the leader's RPC `method`.
 
@@ -66,15 +66,15 @@ class Forwarding:
         if getattr(request, "request_id", None) == "":
             # The request needs an id, so that a retry after a leader change takes effect only once.
             request.request_id = secrets.token_hex(16)  # type: ignore[attr-defined]
-        patience_s = min(context.time_remaining() or _DEADLINE_S, patience_s)
-        route = Route(forwarded, time.monotonic() + patience_s - _ANSWER_S)
+        timeout_s = min(context.time_remaining() or _DEADLINE_S, timeout_s)
+        route = Route(forwarded, time.monotonic() + timeout_s - _ANSWER_S)
         while True:
             try:
                 match self._next_hop(route):
                     case HandleLocally():
                         return await here(request, who)
                     case ForwardToLeader() as leader:
-                        return await self._ask_leader(request, who, there, leader)
+                        return await self._ask_leader(request, who, method, leader)
                     case NoLeader():
                         raise Unavailable(self.manager.no_leader_message())
             except Unavailable:
@@ -92,18 +92,14 @@ class Forwarding:
         )
 
     async def _ask_leader(
-        self,
-        request: object,
-        who: str,
-        there: Callable[["ControlAsyncStub"], Callable[..., Awaitable[Response]]],
-        leader: ForwardToLeader,
-    ) -> Response:
+        self, request: object, who: str, method: str, leader: ForwardToLeader
+    ) -> Any:
         address = self.manager.member_address(leader.raft_id)
         if not address:
             raise Unavailable(self.manager.no_leader_message())
-        method = there(await self._control_of(address))
+        rpc = getattr(await self._control_of(address), method)
         call = asyncio.ensure_future(
-            method(request, metadata=((FORWARDED_FOR, who),), timeout=leader.timeout_s)
+            rpc(request, metadata=((FORWARDED_FOR, who),), timeout=leader.timeout_s)
         )
         changed = asyncio.ensure_future(self._wait_for_new_leader(leader))
         try:

@@ -3,82 +3,93 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Sequence
+from dataclasses import dataclass
 
 import grpc.aio
 
 from swarm import api
 from swarm.manager.api.authorization import who_of
-from swarm.manager.api.forwarding import Forwarding
 from swarm.manager.api.interceptor import Context
-from swarm.manager.api.requests import ControlRequests
+from swarm.manager.api.requests import ControlRequests, on_leader
 from swarm.manager.core.validate import images
 from swarm.manager.core.validate.images import Removal
 from swarm.manager.image_nodes import ImageNodes, Upload
-from swarm.manager.manager import Manager, Unavailable
+from swarm.manager.manager import Unavailable
 
 # Fetching an image's config is optional, so a stuck agent delays `inspect` only this long.
 _CONFIG_S = 3.0
 
 
+@dataclass
 class ImageMethods(ControlRequests):
-    def __init__(self, manager: Manager, forwarding: Forwarding, nodes: ImageNodes) -> None:
-        super().__init__(manager, forwarding)
-        self._nodes = nodes
+    image_nodes: ImageNodes
 
     async def ListImages(
         self, request: api.ListImagesRequest, context: Context
     ) -> api.ListImagesResponse:
         await self.read(context)
-        return api.ListImagesResponse(images=self.manager.store.images())
+        return api.ListImagesResponse(images=self.store.images())
 
     async def GetImage(
         self, request: api.GetImageRequest, context: Context
     ) -> api.GetImageResponse:
         await self.read(context)
-        image = images.resolve(self.manager.store, request.reference)
+        image = images.resolve(self.store, request.reference)
         try:
-            async with self._nodes.local_agent() as node:
+            async with self.image_nodes.local_agent() as node:
                 wanted = api.ImageConfigRequest(digest=image.id)
                 config = (await node.Config(wanted, timeout=_CONFIG_S)).config
         except (Unavailable, grpc.aio.AioRpcError):
             config = b""
         return api.GetImageResponse(image=image, config=config)
 
-    async def TagImage(
-        self, request: api.TagImageRequest, context: Context
-    ) -> api.TagImageResponse:
-        return await self.forwarding.on_leader(
-            context, request, self._tag, lambda leader: leader.TagImage
+    @on_leader
+    async def TagImage(self, request: api.TagImageRequest, who: str) -> api.TagImageResponse:
+        await self.commit(
+            request.request_id, lambda: images.tag(self.store, request.source, request.target, who)
         )
+        return api.TagImageResponse()
 
+    @on_leader
     async def RemoveImage(
-        self, request: api.RemoveImageRequest, context: Context
+        self, request: api.RemoveImageRequest, who: str
     ) -> api.RemoveImageResponse:
-        return await self.forwarding.on_leader(
-            context, request, self._remove, lambda leader: leader.RemoveImage
-        )
+        if self.is_done(request.request_id):
+            return api.RemoveImageResponse(untagged=[request.reference])
+        removal = Removal()
+
+        def build() -> api.Transaction:
+            nonlocal removal
+            store = self.store
+            removal = images.remove(store, request.reference, request.force, who)
+            return removal.transaction
+
+        await self.commit(request.request_id, build)
+        return api.RemoveImageResponse(untagged=removal.untagged, deleted=removal.deleted)
 
     async def PruneImages(
         self, request: api.PruneImagesRequest, context: Context
     ) -> api.PruneImagesResponse:
         answer = await self.forwarding.on_leader(
-            context, request, self._prune, lambda leader: leader.PruneImages
+            context, request, self._prune_images, "PruneImages"
         )
         if not who_of(context)[1] and not request.image_ids:
-            answer.reclaimed_bytes += await self._nodes.prune_images(every=request.all)
+            answer.reclaimed_bytes += await self.image_nodes.prune_images(every=request.all)
         return answer
 
+    @on_leader
     async def RegisterImages(
-        self, request: api.RegisterImagesRequest, context: Context
+        self, request: api.RegisterImagesRequest, who: str
     ) -> api.RegisterImagesResponse:
-        return await self.forwarding.on_leader(
-            context, request, self._register, lambda leader: leader.RegisterImages
+        await self.commit(
+            request.request_id, lambda: images.register(self.store, request.images, who)
         )
+        return api.RegisterImagesResponse()
 
     async def LoadImage(
         self, request_iterator: AsyncIterator[api.LoadImageRequest], context: Context
     ) -> api.LoadImageResponse:
-        async with self._nodes.local_agent() as node:
+        async with self.image_nodes.local_agent() as node:
             upload = Upload(request_iterator)
             call = node.Load(upload)
             with upload.watch_call(call):
@@ -91,11 +102,11 @@ class ImageMethods(ControlRequests):
     ) -> AsyncIterator[api.SaveImageResponse]:
         await self.read(context)
         found = [
-            f"{images.saved_name(self.manager.store, text)}={image.id}"
+            f"{images.saved_name(self.store, text)}={image.id}"
             for text in request.references
-            for image in (images.resolve(self.manager.store, text),)
+            for image in (images.resolve(self.store, text),)
         ]
-        async with self._nodes.local_agent() as node:
+        async with self.image_nodes.local_agent() as node:
             async for piece in node.Save(api.SaveImageRequest(references=found)):
                 yield piece
 
@@ -103,7 +114,7 @@ class ImageMethods(ControlRequests):
         self, request: api.PullImageRequest, context: Context
     ) -> AsyncIterator[api.ImageProgress]:
         images.check_reference(request.reference)
-        async with self._nodes.local_agent() as node:
+        async with self.image_nodes.local_agent() as node:
             async for progress in node.Pull(request):
                 await self._register_local(progress.images, context)
                 yield progress
@@ -112,7 +123,7 @@ class ImageMethods(ControlRequests):
         self, request_iterator: AsyncIterator[api.BuildImageRequest], context: Context
     ) -> AsyncIterator[api.ImageProgress]:
         await self.read(context)
-        async with self._nodes.local_agent() as node:
+        async with self.image_nodes.local_agent() as node:
             upload = Upload(self._with_bases(request_iterator))
             call = node.Build(upload)
             with upload.watch_call(call):
@@ -126,9 +137,7 @@ class ImageMethods(ControlRequests):
         """Pass the build requests through, adding the digests of base images in the cluster."""
         async for request in requests:
             if request.HasField("settings"):
-                found = [
-                    (name, images.find(self.manager.store, name)) for name in request.settings.bases
-                ]
+                found = [(name, images.find(self.store, name)) for name in request.settings.bases]
                 request.settings.bases[:] = [
                     f"{name}={image.id if image is not None else ''}" for name, image in found
                 ]
@@ -137,51 +146,21 @@ class ImageMethods(ControlRequests):
     async def _register_local(self, found: Sequence[api.Image], context: Context) -> None:
         if not found:
             return
-        own = self._nodes.own_node_id
+        own = self.image_nodes.own_node_id
         request = api.RegisterImagesRequest(images=found)
         for image in request.images:
             image.keeper_node_ids[:] = [own]
-        await self.forwarding.on_leader(
-            context, request, self._register, lambda leader: leader.RegisterImages
-        )
+        await self.RegisterImages(request, context)
 
-    async def _register(
-        self, request: api.RegisterImagesRequest, who: str
-    ) -> api.RegisterImagesResponse:
-        def build() -> api.Transaction:
-            return images.register(self.manager.store, request.images, who)
-
-        await self.commit(request.request_id, build)
-        return api.RegisterImagesResponse()
-
-    async def _tag(self, request: api.TagImageRequest, who: str) -> api.TagImageResponse:
-        def build() -> api.Transaction:
-            return images.tag(self.manager.store, request.source, request.target, who)
-
-        await self.commit(request.request_id, build)
-        return api.TagImageResponse()
-
-    async def _remove(self, request: api.RemoveImageRequest, who: str) -> api.RemoveImageResponse:
-        if self.is_done(request.request_id):
-            return api.RemoveImageResponse(untagged=[request.reference])
-        removal = Removal()
-
-        def build() -> api.Transaction:
-            nonlocal removal
-            store = self.manager.store
-            removal = images.remove(store, request.reference, request.force, who)
-            return removal.transaction
-
-        await self.commit(request.request_id, build)
-        return api.RemoveImageResponse(untagged=removal.untagged, deleted=removal.deleted)
-
-    async def _prune(self, request: api.PruneImagesRequest, who: str) -> api.PruneImagesResponse:
+    async def _prune_images(
+        self, request: api.PruneImagesRequest, who: str
+    ) -> api.PruneImagesResponse:
         removal = Removal()
 
         def build() -> api.Transaction:
             nonlocal removal
             among = frozenset(request.image_ids)
-            removal = images.prune(self.manager.store, request.all, who, among)
+            removal = images.prune(self.store, request.all, who, among)
             return removal.transaction
 
         await self.commit(request.request_id, build)

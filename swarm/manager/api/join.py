@@ -47,7 +47,9 @@ class JoinApi(ControlRequests, JoinServicer):
         self, request: api.RootCertificateRequest, context: Context
     ) -> api.RootCertificateResponse:
         self._count_request()
-        return api.RootCertificateResponse(certificate_pem=self._cluster().root_certificate_pem)
+        return api.RootCertificateResponse(
+            certificate_pem=self.require_cluster().root_certificate_pem
+        )
 
     async def JoinCluster(  # type: ignore[override]
         self, request: api.JoinClusterRequest, context: Context
@@ -74,7 +76,7 @@ class JoinApi(ControlRequests, JoinServicer):
     async def _forward_join(
         self, request: api.JoinClusterRequest, passed_on: bool
     ) -> api.JoinClusterResponse:
-        member = self.manager.store.member(self.manager.core.leader)
+        member = self.store.member(self.manager.core.leader)
         if passed_on or member is None or self.manager.leading:
             raise Unavailable(self.manager.no_leader_message())
         async with self.open_join_channel(member.join_address) as channel:
@@ -92,12 +94,12 @@ class JoinApi(ControlRequests, JoinServicer):
                 raise
 
     async def _admit_node(self, request: api.JoinClusterRequest) -> api.JoinClusterResponse:
-        cluster = self._cluster()
+        cluster = self.require_cluster()
         role = _role_of_token(request.token, cluster)
         if role == api.NODE_ROLE_MANAGER and request.cannot_manage:
             raise InvalidRequest(request.cannot_manage, ErrorCode.FAILED_PRECONDITION)
         node_id = node_id_of(request.csr_pem)
-        known = self.manager.store.node(node_id)
+        known = self.store.node(node_id)
         if known is None:
             await self.commit("", lambda: self._join_transaction(request, node_id, role))
         elif known.role != role:
@@ -110,14 +112,14 @@ class JoinApi(ControlRequests, JoinServicer):
             role=role,
             certificate_pem=certificate,
             root_certificate_pem=cluster.root_certificate_pem,
-            managers=manager_addresses(self.manager.store),
+            managers=manager_addresses(self.store),
         )
 
     def _join_transaction(
         self, request: api.JoinClusterRequest, node_id: str, role: api.NodeRole.ValueType
     ) -> api.Transaction:
         return node.join(
-            self.manager.store,
+            self.store,
             node_id,
             role,
             request.description,
@@ -125,14 +127,6 @@ class JoinApi(ControlRequests, JoinServicer):
             request.address,
             time.time_ns(),
         )
-
-    def _cluster(self) -> api.Cluster:
-        cluster = self.manager.store.cluster()
-        if cluster is None:
-            raise Unavailable(
-                "This manager is still catching up with the cluster. Try again in a moment."
-            )
-        return cluster
 
 
 class CertificatesApi(CertificatesServicer):

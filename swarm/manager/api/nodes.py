@@ -4,7 +4,13 @@ import time
 
 from swarm import api
 from swarm.manager.api.interceptor import Context
-from swarm.manager.api.requests import READ_TIMEOUT_S, ControlRequests, cooperative_iter, index_of
+from swarm.manager.api.requests import (
+    READ_TIMEOUT_S,
+    ControlRequests,
+    cooperative_iter,
+    index_of,
+    on_leader,
+)
 from swarm.manager.api.views import node_view
 from swarm.manager.core.validate import node, resolve
 
@@ -19,53 +25,21 @@ class NodeMethods(ControlRequests):
         return await self.forwarding.on_leader(
             context,
             api.GetNodeRequest(reference=found.node.id),
-            self._get,
-            lambda leader: leader.GetNode,
+            self._get_node,
+            "GetNode",
             READ_TIMEOUT_S,
         )
 
     async def ListNodes(
         self, request: api.ListNodesRequest, context: Context
     ) -> api.ListNodesResponse:
-        """Reachability of managers is what the leader knows, so it answers."""
+        """List the nodes on the leader, because only it knows which managers are reachable."""
         return await self.forwarding.on_leader(
-            context,
-            request,
-            self._list,
-            lambda leader: leader.ListNodes,
-            READ_TIMEOUT_S,
+            context, request, self._list_nodes, "ListNodes", READ_TIMEOUT_S
         )
 
-    async def UpdateNode(
-        self, request: api.UpdateNodeRequest, context: Context
-    ) -> api.UpdateNodeResponse:
-        return await self.forwarding.on_leader(
-            context, request, self._update, lambda leader: leader.UpdateNode
-        )
-
-    async def RemoveNode(
-        self, request: api.RemoveNodeRequest, context: Context
-    ) -> api.RemoveNodeResponse:
-        return await self.forwarding.on_leader(
-            context, request, self._remove, lambda leader: leader.RemoveNode
-        )
-
-    async def _get(self, request: api.GetNodeRequest, who: str) -> api.GetNodeResponse:
-        found = resolve.node(self.manager.store, request.reference)
-        return api.GetNodeResponse(node=node_view(found, self.manager))
-
-    async def _list(self, request: api.ListNodesRequest, who: str) -> api.ListNodesResponse:
-        core = self.manager.core
-        await self.manager.read(5.0)
-        answer = api.ListNodesResponse()
-        async for row in cooperative_iter(core.store.nodes()):
-            view = node_view(row, self.manager)
-            # Omit the image lists. In a large cluster they would exceed the message size limit.
-            view.node.description.ClearField("images")
-            answer.nodes.append(view)
-        return answer
-
-    async def _update(self, request: api.UpdateNodeRequest, who: str) -> api.UpdateNodeResponse:
+    @on_leader
+    async def UpdateNode(self, request: api.UpdateNodeRequest, who: str) -> api.UpdateNodeResponse:
         core = self.manager.core
 
         def build() -> api.Transaction:
@@ -89,20 +63,34 @@ class NodeMethods(ControlRequests):
             node=node_view(found, self.manager), warnings=node.drain_warnings(core.store, found)
         )
 
-    async def _remove(self, request: api.RemoveNodeRequest, who: str) -> api.RemoveNodeResponse:
+    @on_leader
+    async def RemoveNode(self, request: api.RemoveNodeRequest, who: str) -> api.RemoveNodeResponse:
         if self.is_done(request.request_id):
             return api.RemoveNodeResponse(node_id=request.reference)
-        store = self.manager.store
+        store = self.store
         node_id = resolve.node(store, request.reference).id
-
-        def build() -> api.Transaction:
-            return node.remove(store, node_id, request.force, who)
-
-        await self.commit(request.request_id, build)
+        await self.commit(
+            request.request_id, lambda: node.remove(store, node_id, request.force, who)
+        )
         return api.RemoveNodeResponse(node_id=node_id)
+
+    async def _get_node(self, request: api.GetNodeRequest, who: str) -> api.GetNodeResponse:
+        found = resolve.node(self.store, request.reference)
+        return api.GetNodeResponse(node=node_view(found, self.manager))
+
+    async def _list_nodes(self, request: api.ListNodesRequest, who: str) -> api.ListNodesResponse:
+        core = self.manager.core
+        await self.manager.read(5.0)
+        answer = api.ListNodesResponse()
+        async for row in cooperative_iter(core.store.nodes()):
+            view = node_view(row, self.manager)
+            # Omit the image lists. In a large cluster they would exceed the message size limit.
+            view.node.description.ClearField("images")
+            answer.nodes.append(view)
+        return answer
 
     def _resolve_node(self, reference: str) -> api.Node:
         if reference == "self":
-            member = self.manager.store.member(self.manager.core.raft_id)
+            member = self.store.member(self.manager.core.raft_id)
             reference = member.node_id if member is not None else reference
-        return resolve.node(self.manager.store, reference)
+        return resolve.node(self.store, reference)

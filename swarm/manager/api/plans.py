@@ -4,24 +4,22 @@ import asyncio
 import random
 import time
 from collections.abc import Callable
+from dataclasses import dataclass, field
 from typing import TypeVar
 
 from swarm import api
-from swarm.manager.api.forwarding import Forwarding
 from swarm.manager.api.interceptor import Context
 from swarm.manager.api.requests import ControlRequests
 from swarm.manager.core.planning.explanation import explain
 from swarm.manager.core.planning.plan import plan
 from swarm.manager.core.store import RandomIds, Store
-from swarm.manager.manager import Manager
 
 _Answer = TypeVar("_Answer")
 
 
+@dataclass
 class PlanMethods(ControlRequests):
-    def __init__(self, manager: Manager, forwarding: Forwarding) -> None:
-        super().__init__(manager, forwarding)
-        self._turn = asyncio.Semaphore()
+    _plan_lock: asyncio.Semaphore = field(init=False, default_factory=asyncio.Semaphore)
 
     async def Plan(self, request: api.PlanRequest, context: Context) -> api.PlanResponse:
         ids = RandomIds(random.SystemRandom().getrandbits)
@@ -44,16 +42,14 @@ class PlanMethods(ControlRequests):
         a time, because each copy needs as much memory as the store. The thread slows down the event
         loop, so each run is followed by a pause of the same length.
         """
-        await self._turn.acquire()
+        await self._plan_lock.acquire()
         awaited = [True]
         running: asyncio.Future[_Answer] | None = None
         began = time.monotonic()
         try:
             await self.read(context)
             began = time.monotonic()
-            image = self.manager.store.snapshot(
-                self.manager.store.applied_index, 0, api.ConfState()
-            )
+            image = self.store.snapshot(self.store.applied_index, 0, api.ConfState())
             running = asyncio.ensure_future(
                 asyncio.to_thread(lambda: work(Store.from_image(image), lambda: bool(awaited)))
             )
@@ -64,4 +60,4 @@ class PlanMethods(ControlRequests):
                 await asyncio.wait({running})
                 running.exception()  # retrieve the exception so that asyncio doesn't log it
             took_s = time.monotonic() - began
-            asyncio.get_running_loop().call_later(took_s, self._turn.release)
+            asyncio.get_running_loop().call_later(took_s, self._plan_lock.release)

@@ -1,14 +1,22 @@
 """Building blocks of control API methods: linearizable reads, and writes on the leader."""
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Iterable
-from typing import TypeVar, cast
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
+from dataclasses import dataclass
+from functools import partial, wraps
+from typing import Protocol, TypeVar, cast
 
 from swarm import api
-from swarm.manager.api.forwarding import Forwarding
+from swarm.manager.api.forwarding import Forwarding, Request, Response
 from swarm.manager.api.interceptor import Context
 from swarm.manager.core import requests
-from swarm.manager.manager import Manager
+from swarm.manager.core.store import Ids, Store, redacted
+from swarm.manager.core.store.kinds import (
+    Row,
+    StoreObject,
+)
+from swarm.manager.core.validate import objects, resolve
+from swarm.manager.manager import Manager, Unavailable
 
 # A read fails if it finds no leader within this time.
 READ_TIMEOUT_S = 5.0
@@ -18,24 +26,43 @@ _ANSWER_S = 0.3
 _ROWS_PER_TURN = 500
 
 _Row = TypeVar("_Row")
+_Methods = TypeVar("_Methods", bound="ControlRequests")
 
 
+class _Removal(Protocol):
+    request_id: str
+    reference: str
+
+
+@dataclass
 class ControlRequests:
     """Base class for the groups of control API methods."""
 
-    def __init__(self, manager: Manager, forwarding: Forwarding) -> None:
-        self.manager = manager
-        self.forwarding = forwarding
+    manager: Manager
+    forwarding: Forwarding
+
+    @property
+    def store(self) -> Store:
+        """The current store. Don't keep it across an await, because a snapshot can replace it."""
+        return self.manager.store
+
+    def require_cluster(self) -> api.Cluster:
+        cluster = self.store.cluster()
+        if cluster is None:
+            raise Unavailable(
+                "This manager is still catching up with the cluster. Try again in a moment."
+            )
+        return cluster
 
     async def read(self, context: Context) -> None:
         """Wait until the local store has everything that was committed before this call."""
         remaining = cast("float | None", context.time_remaining())
-        patience_s = READ_TIMEOUT_S if remaining is None else max(0.0, remaining - _ANSWER_S)
-        await self.manager.read(min(patience_s, READ_TIMEOUT_S))
+        timeout_s = READ_TIMEOUT_S if remaining is None else max(0.0, remaining - _ANSWER_S)
+        await self.manager.read(min(timeout_s, READ_TIMEOUT_S))
 
     async def commit(self, request_id: str, build: Callable[[], api.Transaction]) -> api.Verdict:
         """Propose the transaction from `build`, with the retries of `core.requests.commit`."""
-        attempts = requests.commit(request_id, lambda: self.manager.store, build)
+        attempts = requests.commit(request_id, lambda: self.store, build)
         try:
             transaction = next(attempts)
             while True:
@@ -46,6 +73,46 @@ class ControlRequests:
     def is_done(self, request_id: str) -> bool:
         """Return True if an earlier attempt of this request has already succeeded."""
         return requests.earlier_success(self.manager.store, request_id) is not None
+
+    async def create_object(self, request_id: str, build: Callable[[Ids], api.Transaction]) -> str:
+        """Commit a creation and return the new object's id, which is the same for every retry."""
+        await self.commit(request_id, lambda: build(requests.RequestIds(request_id)))
+        return requests.RequestIds(request_id).new()
+
+    async def remove_object(self, row_type: type[StoreObject], request: _Removal, who: str) -> str:
+        """Remove an object and return its id, or the reference if this is a repeated request."""
+        if self.is_done(request.request_id):
+            return request.reference
+        key = resolve.find_object(self.store, row_type, request.reference).id
+        await self.commit(
+            request.request_id, lambda: objects.remove(self.store, row_type, key, who)
+        )
+        return key
+
+    async def read_object(self, row_type: type[Row], reference: str, context: Context) -> Row:
+        """Look up an object with a linearizable read, and return it without its secret field."""
+        await self.read(context)
+        return redacted(resolve.find_object(self.store, row_type, reference))
+
+    def written_object(self, row_type: type[Row], key: str) -> Row:
+        """Return the redacted object after a write, or an empty one if it was removed since."""
+        return redacted(self.store.get(row_type, key) or row_type())
+
+
+def on_leader(
+    handler: Callable[[_Methods, Request, str], Awaitable[Response]],
+) -> Callable[[_Methods, Request, Context], Awaitable[Response]]:
+    """Make an RPC method run on the leader. Followers forward it to the RPC of the same name.
+
+    The decorated method gets the calling user's name in place of the gRPC context.
+    """
+
+    @wraps(handler)
+    async def method(self: _Methods, request: Request, context: Context) -> Response:
+        here = partial(handler, self)
+        return await self.forwarding.on_leader(context, request, here, handler.__name__)
+
+    return method
 
 
 def index_of(request: api.UpdateServiceRequest | api.UpdateNodeRequest) -> int | None:

@@ -4,7 +4,7 @@ import time
 
 from swarm import api
 from swarm.manager.api.interceptor import Context
-from swarm.manager.api.requests import ControlRequests
+from swarm.manager.api.requests import ControlRequests, on_leader
 from swarm.manager.core.requests import RequestIds
 from swarm.manager.core.validate import stack
 from swarm.manager.core.validate.service_spec import warnings_about
@@ -16,26 +16,33 @@ class StackMethods(ControlRequests):
     ) -> api.DeployStackResponse:
         if request.plan:
             await self.read(context)
-            store, ids = self.manager.store, RequestIds(request.request_id)
+            store, ids = self.store, RequestIds(request.request_id)
             _, changes = stack.deploy(store, request, ids, time.time_ns(), "")
             return api.DeployStackResponse(changes=changes)
-        return await self.forwarding.on_leader(
-            context, request, self._deploy, lambda leader: leader.DeployStack
-        )
+        return await self.forwarding.on_leader(context, request, self._deploy_stack, "DeployStack")
 
+    @on_leader
     async def RemoveStack(
-        self, request: api.RemoveStackRequest, context: Context
+        self, request: api.RemoveStackRequest, who: str
     ) -> api.RemoveStackResponse:
-        return await self.forwarding.on_leader(
-            context, request, self._remove, lambda leader: leader.RemoveStack
-        )
+        changes: list[api.StackChange] = []
 
-    async def _deploy(self, request: api.DeployStackRequest, who: str) -> api.DeployStackResponse:
+        def build() -> api.Transaction:
+            transaction, done = stack.remove(self.store, request.name, who)
+            changes[:] = done
+            return transaction
+
+        await self.commit(request.request_id, build)
+        return api.RemoveStackResponse(changes=changes)
+
+    async def _deploy_stack(
+        self, request: api.DeployStackRequest, who: str
+    ) -> api.DeployStackResponse:
         changes: list[api.StackChange] = []
 
         def build() -> api.Transaction:
             ids = RequestIds(request.request_id)
-            store = self.manager.store
+            store = self.store
             transaction, done = stack.deploy(store, request, ids, time.time_ns(), who)
             changes[:] = done
             return transaction
@@ -50,20 +57,9 @@ class StackMethods(ControlRequests):
             changes=changes or self._current_services(request.name), warnings=warnings
         )
 
-    async def _remove(self, request: api.RemoveStackRequest, who: str) -> api.RemoveStackResponse:
-        changes: list[api.StackChange] = []
-
-        def build() -> api.Transaction:
-            transaction, done = stack.remove(self.manager.store, request.name, who)
-            changes[:] = done
-            return transaction
-
-        await self.commit(request.request_id, build)
-        return api.RemoveStackResponse(changes=changes)
-
     def _current_services(self, name: str) -> list[api.StackChange]:
         """List the stack's services, as the response to a retry of a completed deployment."""
         return [
             api.StackChange(table=api.TABLE_SERVICE, id=row.id, name=row.name)
-            for row in stack.services_of(self.manager.store, name)
+            for row in stack.services_of(self.store, name)
         ]

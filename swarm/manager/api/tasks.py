@@ -6,7 +6,6 @@ from dataclasses import dataclass, field
 from typing import TypeVar
 
 from swarm import api
-from swarm.manager.api.forwarding import Forwarding
 from swarm.manager.api.interceptor import Context
 from swarm.manager.api.requests import ControlRequests, cooperative_iter
 from swarm.manager.api.views import task_view
@@ -14,7 +13,6 @@ from swarm.manager.core.orchestrator.restart import has_run
 from swarm.manager.core.store import View, is_terminal
 from swarm.manager.core.validate import InvalidRequest, resolve
 from swarm.manager.logs import LogBroker
-from swarm.manager.manager import Manager
 from swarm.manager.usage import Usages
 
 _T = TypeVar("_T")
@@ -57,24 +55,21 @@ class _LogSource:
         )
 
 
+@dataclass
 class TaskMethods(ControlRequests):
-    def __init__(
-        self, manager: Manager, forwarding: Forwarding, logs: LogBroker, usages: Usages
-    ) -> None:
-        super().__init__(manager, forwarding)
-        self._logs = logs
-        self._usages = usages
+    logs: LogBroker
+    usages: Usages
 
     async def GetTask(self, request: api.GetTaskRequest, context: Context) -> api.GetTaskResponse:
         await self.read(context)
-        found = resolve.task(self.manager.store, request.reference)
-        return api.GetTaskResponse(task=task_view(found, self.manager.store))
+        found = resolve.task(self.store, request.reference)
+        return api.GetTaskResponse(task=task_view(found, self.store))
 
     async def ListTasks(
         self, request: api.ListTasksRequest, context: Context
     ) -> api.ListTasksResponse:
         await self.read(context)
-        store = self.manager.store
+        store = self.store
         answer = api.ListTasksResponse()
         async for task in cooperative_iter(self._filter_tasks(request)):
             answer.tasks.append(task_view(task, store))
@@ -89,11 +84,11 @@ class TaskMethods(ControlRequests):
         options = request.options
         tasks = source.tasks()
         batches = (
-            self._logs.follow_logs(
+            self.logs.follow_logs(
                 source.tasks, options, lambda: source.has_ended(options.until_stopped)
             )
             if options.follow
-            else self._logs.read_logs(tasks, options)
+            else self.logs.read_logs(tasks, options)
         )
         if options.follow and (warnings := self._missing_logs(tasks, self._nodes_up(tasks))):
             yield api.ServiceLogsResponse(warnings=warnings)
@@ -120,13 +115,13 @@ class TaskMethods(ControlRequests):
             found = {task.id: task for task in self._resolve_tasks(references) if _is_running(task)}
             return list(found.values()) if references else None
 
-        async with aclosing(self._usages.follow(running)) as usages:
+        async with aclosing(self.usages.follow(running)) as usages:
             async for tasks in _until_gone(usages):
                 yield api.StatsResponse(tasks=tasks)
 
     def _filter_tasks(self, request: api.ListTasksRequest) -> Iterable[api.Task]:
         """Return the tasks that match the request's service and node filters."""
-        store = self.manager.store
+        store = self.store
         services, nodes = set(request.service_ids), set(request.node_ids)
         if services:
             found = (task for sid in request.service_ids for task in store.tasks_of_service(sid))
@@ -137,7 +132,7 @@ class TaskMethods(ControlRequests):
 
     def _log_source(self, references: Iterable[str]) -> "_LogSource":
         """Resolve service and task references. Raise InvalidRequest for an unknown one."""
-        store = self.manager.store
+        store = self.store
         source = _LogSource(store)
         for reference in references:
             try:
@@ -148,7 +143,7 @@ class TaskMethods(ControlRequests):
 
     def _resolve_tasks(self, references: Iterable[str]) -> list[api.Task]:
         """Return the referenced tasks, expanding each service to all of its tasks."""
-        store = self.manager.store
+        store = self.store
         tasks: list[api.Task] = []
         for reference in references:
             try:
@@ -168,7 +163,7 @@ class TaskMethods(ControlRequests):
     def _missing_logs(self, tasks: Iterable[api.Task], answered: Collection[str]) -> list[str]:
         """Return a warning for each node that ran one of the tasks but didn't respond."""
         ran = {task.node_id for task in tasks if task.status.state > api.TASK_STATE_ASSIGNED}
-        nodes = [(node_id, self.manager.store.node(node_id)) for node_id in sorted(ran)]
+        nodes = [(node_id, self.store.node(node_id)) for node_id in sorted(ran)]
         return [
             "The logs of tasks on node "
             f"{(node.description.hostname if node is not None else node_id)} are missing, "

@@ -5,8 +5,7 @@ from swarm.manager.core.orchestrator.depends_on import waited_for
 from swarm.manager.core.scheduler.demand import demand_of
 from swarm.manager.core.scheduler.explain import why_unfit
 from swarm.manager.core.state_machine import ManagerCore
-from swarm.manager.core.store import Store, View, is_desired_running, is_down
-from swarm.manager.core.validate.registry_login import without_login
+from swarm.manager.core.store import Store, View, is_desired_running, is_down, redacted
 from swarm.manager.manager import Manager
 from swarm.model.modes import desired_tasks, is_job
 
@@ -39,7 +38,7 @@ def manager_view(member: api.Member, manager: Manager) -> api.ManagerView:
 def service_view(service: api.Service, store: Store) -> api.ServiceView:
     count = store.task_count(service.id)
     answer = api.ServiceView(
-        service=without_login(service),
+        service=redacted(service),
         spec=store.spec(service.id, service.revision),
         running_tasks=count.running,
     )
@@ -87,25 +86,11 @@ def cluster_view(cluster: api.Cluster, core: ManagerCore) -> api.ClusterView:
     leader = core.store.member(core.leader)
     nodes = list(core.store.nodes())
     return api.ClusterView(
-        cluster=without_secrets(cluster),
+        cluster=redacted(cluster),
         managers=sum(node.role == api.NODE_ROLE_MANAGER for node in nodes),
         nodes=len(nodes),
         leader_node_id=leader.node_id if leader is not None else "",
     )
-
-
-def without_secrets(cluster: api.Cluster) -> api.Cluster:
-    public = api.Cluster()
-    public.CopyFrom(cluster)
-    public.ClearField("secrets")
-    return public
-
-
-def without_data(secret: api.Secret) -> api.Secret:
-    public = api.Secret()
-    public.CopyFrom(secret)
-    public.spec.ClearField("data")
-    return public
 
 
 def _member_of(view: View, node_id: str) -> api.Member | None:

@@ -1,28 +1,26 @@
 """Control API methods for volumes."""
 
 from collections import defaultdict
+from dataclasses import dataclass
 
 from swarm import api
-from swarm.manager.api.forwarding import Forwarding
 from swarm.manager.api.interceptor import Context
-from swarm.manager.api.requests import ControlRequests
+from swarm.manager.api.requests import ControlRequests, on_leader
 from swarm.manager.core.validate import abandoned_volumes, volumes
-from swarm.manager.manager import Manager
 from swarm.manager.volumes import NodeVolumes
 
 
+@dataclass
 class VolumeMethods(ControlRequests):
-    def __init__(self, manager: Manager, forwarding: Forwarding, nodes: NodeVolumes) -> None:
-        super().__init__(manager, forwarding)
-        self._nodes = nodes
+    node_volumes: NodeVolumes
 
     async def ListVolumes(
         self, request: api.ListVolumesRequest, context: Context
     ) -> api.ListVolumesResponse:
-        found = await self._nodes.list()
+        found = await self.node_volumes.list()
         # Read the store after asking the nodes, so that services created meanwhile count as users.
         await self.read(context)
-        store = self.manager.store
+        store = self.store
         needed = volumes.NeededVolumes(store)
         hostnames = {node.id: node.description.hostname or node.id for node in store.nodes()}
         answer = api.ListVolumesResponse(
@@ -38,7 +36,7 @@ class VolumeMethods(ControlRequests):
         self, request: api.RemoveVolumesRequest, context: Context
     ) -> api.RemoveVolumesResponse:
         await self.read(context)
-        store = self.manager.store
+        store = self.store
         if not request.dangling:
             volumes.check_free(store, request.volumes)
         needed = volumes.NeededVolumes(store) if request.dangling else None
@@ -52,24 +50,17 @@ class VolumeMethods(ControlRequests):
                 )
             else:
                 going[place.node_id].append(place.name)
-        return api.RemoveVolumesResponse(removals=[*left, *await self._nodes.remove(going)])
+        return api.RemoveVolumesResponse(removals=[*left, *await self.node_volumes.remove(going)])
 
+    @on_leader
     async def AbandonVolume(
-        self, request: api.AbandonVolumeRequest, context: Context
-    ) -> api.AbandonVolumeResponse:
-        return await self.forwarding.on_leader(
-            context, request, self._abandon, lambda leader: leader.AbandonVolume
-        )
-
-    async def _abandon(
         self, request: api.AbandonVolumeRequest, who: str
     ) -> api.AbandonVolumeResponse:
-        store = self.manager.store
+        store = self.store
         name, nodes = abandoned_volumes.find(store, request.name, request.nodes)
-
-        def build() -> api.Transaction:
-            return abandoned_volumes.abandon(store, name, nodes, who, undo=request.undo)
-
-        await self.commit(request.request_id, build)
+        await self.commit(
+            request.request_id,
+            lambda: abandoned_volumes.abandon(store, name, nodes, who, undo=request.undo),
+        )
         hostnames = [node.description.hostname or node.id for node in nodes]
         return api.AbandonVolumeResponse(name=name, hostnames=hostnames)

@@ -5,12 +5,13 @@ from collections.abc import AsyncIterator, Iterable, Iterator, Sequence
 from swarm import api
 from swarm.manager.api.interceptor import Context
 from swarm.manager.api.requests import ControlRequests
-from swarm.manager.api.views import without_data, without_secrets
-from swarm.manager.core.store import Store, StoreChange, StoreObject
-from swarm.manager.core.validate.registry_login import without_login
+from swarm.manager.core.store import Store, StoreChange, StoreObject, redacted, wrap
+from swarm.manager.core.store.kinds import KINDS
 from swarm.manager.manager import Unavailable
 
 _PAGE = 200
+# A watch can filter these tables by service.
+_SERVICE_TABLES = (api.TABLE_SERVICE, api.TABLE_SERVICE_REVISION, api.TABLE_TASK)
 
 
 class WatchMethods(ControlRequests):
@@ -33,7 +34,7 @@ class WatchMethods(ControlRequests):
 
     def _initial_pages(self, request: api.WatchRequest) -> Iterator[api.WatchResponse]:
         """Yield the changes that a resuming client missed, or else the current rows in pages."""
-        store = self.manager.store
+        store = self.store
         if request.after_revision:
             missed = store.changes_since(request.after_revision)
             if missed is not None:
@@ -48,44 +49,16 @@ class WatchMethods(ControlRequests):
             yield api.WatchResponse(revision=revision, events=events, current=is_last)
 
 
-def to_object(item: StoreObject) -> api.Object:
-    """In its envelope, without secrets."""
-    match item:
-        case api.Cluster():
-            return api.Object(cluster=without_secrets(item))
-        case api.Node():
-            return api.Object(node=item)
-        case api.Service():
-            return api.Object(service=without_login(item))
-        case api.ServiceRevision():
-            return api.Object(service_revision=item)
-        case api.Task():
-            return api.Object(task=item)
-        case api.Member():
-            return api.Object(member=item)
-        case api.Secret():
-            return api.Object(secret=without_data(item))
-        case api.Config():
-            return api.Object(config=item)
-        case api.Image():
-            return api.Object(image=item)
+def to_object(row: StoreObject) -> api.Object:
+    return wrap(redacted(row))
 
 
 def _current_rows(store: Store, request: api.WatchRequest) -> Iterable[StoreObject]:
-    """What is, of the tables asked for."""
+    """Yield the current rows of the requested tables."""
     tables, service_id = set(request.tables), request.service_id
-    if api.TABLE_CLUSTER in tables and (cluster := store.cluster()) is not None:
-        yield cluster
-    if api.TABLE_NODE in tables:
-        yield from store.nodes()
-    if api.TABLE_MEMBER in tables:
-        yield from store.members()
-    if api.TABLE_SECRET in tables:
-        yield from store.secrets()
-    if api.TABLE_CONFIG in tables:
-        yield from store.configs()
-    if api.TABLE_IMAGE in tables:
-        yield from store.images()
+    for kind in KINDS:
+        if kind.table in tables and kind.table not in _SERVICE_TABLES:
+            yield from store.rows(kind.row_type)
     one = store.service(service_id) if service_id else None
     services = ([one] if one else []) if service_id else list(store.services())
     if api.TABLE_SERVICE in tables:

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 from swarm import api
 from swarm.manager.core.dispatcher.secrets_configs import needed_by
 from swarm.manager.core.store import (
-    FileKey,
+    RowKey,
     Store,
     StoreChange,
     files_of_container,
@@ -31,8 +31,8 @@ class FileInvariants:
     """Checks that specs refer only to existing secrets and configs, and none is removed in use."""
 
     def __init__(self) -> None:
-        self._existing: dict[FileKey, None] = {}
-        self._named: dict[tuple[str, int], frozenset[FileKey]] = {}
+        self._existing: dict[RowKey, None] = {}
+        self._named: dict[tuple[str, int], frozenset[RowKey]] = {}
         self._services: dict[str, api.Service] = {}
         # The number of tasks that should be running, by (service ID, revision).
         self._wanted: dict[tuple[str, int], int] = {}
@@ -63,7 +63,7 @@ class FileInvariants:
             key = (task.service_id, task.revision)
             self._wanted[key] = self._wanted.get(key, 0) + sign
 
-    def _check_unused(self, key: FileKey) -> None:
+    def _check_unused(self, key: RowKey) -> None:
         for (service_id, revision), named in self._named.items():
             service = self._services.get(service_id)
             if key not in named or service is None:
@@ -96,7 +96,7 @@ def _usage_problem(store: Store) -> str | None:
     running = {
         (task.service_id, task.revision) for task in store.tasks() if is_desired_running(task)
     }
-    users: dict[FileKey, set[str]] = {}
+    users: dict[RowKey, set[str]] = {}
     for service in store.services():
         for number in store.revisions_of_service(service.id):
             spec = store.spec(service.id, number)
@@ -104,7 +104,10 @@ def _usage_problem(store: Store) -> str | None:
                 continue
             for key in files_of_container(spec.task.container):
                 users.setdefault(key, set()).add(service.name)
-    for table, rows in ((api.TABLE_SECRET, store.secrets()), (api.TABLE_CONFIG, store.configs())):
+    for table, rows in (
+        (api.TABLE_SECRET, store.rows(api.Secret)),
+        (api.TABLE_CONFIG, store.rows(api.Config)),
+    ):
         for row in rows:
             found = store.services_using(table, row.id)
             if found != sorted(users.get((table, row.id), ())):

@@ -14,7 +14,7 @@ from swarm.manager.core.consensus import AppliedEntry
 from swarm.manager.core.raft.tracker import TrackerConfig
 from swarm.manager.core.recovery import NewCluster
 from swarm.manager.core.store import Store
-from swarm.manager.core.store.objects import TABLES
+from swarm.manager.core.store.kinds import TABLES
 from swarm.model.limits import NODE_DESCRIPTION_BYTES_MAX
 from swarm.simulation.violation import Violation
 

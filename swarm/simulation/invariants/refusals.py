@@ -12,7 +12,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from swarm import api
 from swarm.manager.core.consensus import AppliedEntry
 from swarm.manager.core.store import Store, StoreChange
-from swarm.manager.core.store.objects import TABLES, StoreObject
+from swarm.manager.core.store.kinds import TABLES, StoreObject
 from swarm.simulation.control import Done, Outcome, Refused
 from swarm.simulation.violation import Violation
 

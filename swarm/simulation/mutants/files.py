@@ -9,9 +9,8 @@ from typing import Any
 from swarm import api
 from swarm.manager.core.dispatcher.secrets_configs import SentDependencies, needed_by
 from swarm.manager.core.store import View
-from swarm.manager.core.store.naming_index import revisions_in_use
-from swarm.manager.core.store.settling import DirtyServices
-from swarm.manager.core.store.tables import Tables
+from swarm.manager.core.store.dirty_services import DirtyServices
+from swarm.manager.core.store.tables import Tables, revisions_in_use
 from swarm.simulation.patching import Real, mutant, stub
 
 

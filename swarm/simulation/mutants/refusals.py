@@ -9,8 +9,7 @@ from typing import Any
 from swarm import api
 from swarm.manager.core import requests
 from swarm.manager.core.store import Store, StoreChange
-from swarm.manager.core.store.tables import Tables
-from swarm.manager.core.store.verdicts import RequestMemory
+from swarm.manager.core.store.results import RequestMemory
 from swarm.manager.core.validate import rejection_error
 from swarm.simulation.patching import Real, mutant
 
@@ -45,17 +44,18 @@ def undo_leaves_index(real: Real, self: Store, done: list[StoreChange]) -> None:
     for change in done:
         if isinstance(change.old, api.Secret):
             name = change.old.spec.annotations.name
-            self._file_index.ids_by_name.pop((change.table, name), None)
+            for groups in self._indexes[api.Secret].values():
+                groups.pop(name, None)
 
 
-@mutant(Tables._in_use_by)
-def deleted_then_refused(real: Real, self: Tables, row: Any) -> Any:
+@mutant(Store._delete_row)
+def deleted_then_refused(real: Real, self: Store, deletion: api.Deletion, *args: Any) -> None:
     """Delete a secret that is in use, even though the request is then rejected."""
-    found = real(self, row)
-    if found is not None and isinstance(row, api.Secret):
-        table = next(t for t, rows in self._rows.items() if rows.get(row.id) is row)
-        self._swap_row(table, row.id, row, None)
-    return found
+    try:
+        real(self, deletion, *args)
+    finally:
+        if (row := self.secret(deletion.id)) is not None and self.in_use_message(row):
+            self._swap_row(deletion.table, row.id, row, None)
 
 
 @mutant(requests._build_attempt)

@@ -17,8 +17,8 @@ from swarm.manager.core.scheduler.demand import Demand, demand_of
 from swarm.manager.core.state_machine import ManagerCore
 from swarm.manager.core.store import Store
 from swarm.manager.core.store import store as store_module
-from swarm.manager.core.store.objects import TABLES
-from swarm.manager.core.store.verdicts import RequestMemory
+from swarm.manager.core.store.kinds import TABLES
+from swarm.manager.core.store.results import RequestMemory
 from swarm.simulation.patching import Real, mutant, stub
 
 

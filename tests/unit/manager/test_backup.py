@@ -9,7 +9,7 @@ from swarm import api
 from swarm.manager import backup
 from swarm.manager.backup import BackupError, BackupReader, check_passphrase, write_backup
 from swarm.manager.core.store import Store, wrap
-from swarm.manager.core.store.objects import TABLES
+from swarm.manager.core.store.kinds import TABLES
 
 PASSPHRASE = "correct horse battery"
 

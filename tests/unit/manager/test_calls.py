@@ -267,7 +267,7 @@ class Follower:
             time_remaining=lambda: 20.0,
         )
         return await self.forwarding.on_leader(
-            cast("Any", user), get(reference), cast("Any", None), lambda leader: leader.GetService
+            cast("Any", user), get(reference), cast("Any", None), "GetService"
         )
 
 

@@ -82,7 +82,7 @@ async def test_node_list_yields_and_omits_images(manager: Any) -> None:
     manager.core = SimpleNamespace(store=manager.store)
     manager.read = no_read
     methods = NodeMethods(manager, cast("Any", None))
-    asked = asyncio.create_task(methods._list(api.ListNodesRequest(), "ann"))
+    asked = asyncio.create_task(methods._list_nodes(api.ListNodesRequest(), "ann"))
     assert await turns_of(asked) > 3
     found = [view.node for view in asked.result().nodes]
     assert [node.description.hostname for node in found] == [node.id for node in nodes]

@@ -37,7 +37,7 @@ async def _read(_patience_s: float) -> None:
 async def test_leader_is_asked_if_third_manager_is_reachable() -> None:
     members = {key: api.Member(raft_id=key, node_id=name) for key, name in MANAGERS.items()}
     store = SimpleNamespace(
-        node=lambda node_id: api.Node(id=node_id),
+        get=lambda _, node_id: api.Node(id=node_id),
         nodes_by_hostname=lambda _: (),
         member=members.get,
         members=members.values,

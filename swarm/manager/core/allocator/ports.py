@@ -8,7 +8,7 @@ from collections.abc import Collection, Sequence
 
 from swarm import api
 from swarm.manager.core.store import View
-from swarm.manager.core.store.service_index import (
+from swarm.manager.core.store.ports import (
     PortKey,
     conflicting_service,
     port_key,

@@ -13,7 +13,7 @@ from swarm import api
 from swarm.manager.core.reverse_index import ReverseIndex
 from swarm.manager.core.scheduler.nodes import is_active
 from swarm.manager.core.store import (
-    FileKey,
+    RowKey,
     View,
     files_of_container,
 )
@@ -22,7 +22,7 @@ from swarm.manager.core.store import (
 MESSAGE_BYTES = 1 << 20
 
 
-def needed_by(task: api.Task | None, view: View) -> tuple[FileKey, ...]:
+def needed_by(task: api.Task | None, view: View) -> tuple[RowKey, ...]:
     """Return the keys of the secrets, configs and registry login that a task needs."""
     if task is None or not is_active(task):
         return ()
@@ -35,9 +35,9 @@ def needed_by(task: api.Task | None, view: View) -> tuple[FileKey, ...]:
 
 class SentDependencies:
     def __init__(self) -> None:
-        self._needs: ReverseIndex[FileKey] = ReverseIndex()
+        self._needs: ReverseIndex[RowKey] = ReverseIndex()
         # The value is the login that was sent, or "" for secrets and configs, which are immutable.
-        self._sent: dict[FileKey, str] = {}
+        self._sent: dict[RowKey, str] = {}
 
     def has_needs(self, task_id: str) -> bool:
         """Return True if the task uses any secret, config or registry login."""
@@ -48,7 +48,7 @@ class SentDependencies:
         self._needs = ReverseIndex()
         self._sent.clear()
 
-    def set_needs(self, task_id: str, needed: tuple[FileKey, ...]) -> None:
+    def set_needs(self, task_id: str, needed: tuple[RowKey, ...]) -> None:
         """Replace the set of secrets, configs and logins that a task needs."""
         if needed:
             self._needs.set_values(task_id, needed)
@@ -82,7 +82,7 @@ class SentDependencies:
         )
 
 
-def _add_dependency(message: api.Dependencies, key: FileKey, view: View) -> bool:
+def _add_dependency(message: api.Dependencies, key: RowKey, view: View) -> bool:
     table, row_id = key
     if table == api.TABLE_SECRET:
         secret = view.secret(row_id)
@@ -100,7 +100,7 @@ def _add_dependency(message: api.Dependencies, key: FileKey, view: View) -> bool
     return config is not None
 
 
-def _login_of(key: FileKey, view: View) -> str:
+def _login_of(key: RowKey, view: View) -> str:
     table, row_id = key
     return _registry_auth(view, row_id) if table == api.TABLE_SERVICE else ""
 
@@ -111,5 +111,5 @@ def _registry_auth(view: View, service_id: str) -> str:
     return service.registry_auth if service is not None else ""
 
 
-def _ids_in_table(keys: Iterable[FileKey], wanted: api.Table.ValueType) -> list[str]:
+def _ids_in_table(keys: Iterable[RowKey], wanted: api.Table.ValueType) -> list[str]:
     return [row_id for table, row_id in keys if table == wanted]

@@ -19,7 +19,7 @@ from swarm.manager.core.dispatcher.secrets_configs import SentDependencies, need
 from swarm.manager.core.effects import SessionSend
 from swarm.manager.core.quarantine import Quarantine, subject_of
 from swarm.manager.core.reverse_index import ReverseIndex
-from swarm.manager.core.store import FileKey, StoreChange, View, is_terminal
+from swarm.manager.core.store import RowKey, StoreChange, View, is_terminal
 
 # Changes for an agent are batched for this many seconds, as in SwarmKit's dispatcher.go.
 BATCH_S = 0.1
@@ -405,7 +405,7 @@ class Sessions:
         removed: list[str] = []
         for task_id in ids:
             task = view.task(task_id)
-            needed: tuple[FileKey, ...] = ()
+            needed: tuple[RowKey, ...] = ()
             if task is not None:
                 with self.quarantine.guard(api.TABLE_SERVICE, task.service_id):
                     needed = needed_by(task, view)

@@ -4,27 +4,31 @@
 the read interface `View`. Never mutate a stored message. Replace it with a changed copy.
 """
 
+from swarm.manager.core.store.capacity import check_capacity
 from swarm.manager.core.store.changes import Applied, StoreChange
 from swarm.manager.core.store.draft import Draft
-from swarm.manager.core.store.file_index import FileKey, files_of_container
 from swarm.manager.core.store.ids import Ids, RandomIds
-from swarm.manager.core.store.naming_index import image_id_of
+from swarm.manager.core.store.kinds import (
+    RowKey,
+    StoreObject,
+    image_id_of,
+    noun_of,
+    redacted,
+    table_of,
+)
 from swarm.manager.core.store.objects import (
     SlotKey,
-    StoreObject,
     UnknownOperation,
+    files_of_container,
     is_desired_running,
     is_down,
     is_terminal,
-    noun_of,
     precondition,
     revision_id,
     slot_key,
-    table_of,
     wrap,
 )
 from swarm.manager.core.store.retention import KEPT_REVISIONS, prunable_revisions
-from swarm.manager.core.store.room import check_capacity
 from swarm.manager.core.store.snapshot import FEATURE_LEVEL, StoreImage
 from swarm.manager.core.store.store import (
     Restoration,
@@ -37,7 +41,7 @@ __all__ = [
     "KEPT_REVISIONS",
     "Applied",
     "Draft",
-    "FileKey",
+    "RowKey",
     "Ids",
     "RandomIds",
     "Restoration",
@@ -60,5 +64,6 @@ __all__ = [
     "slot_key",
     "table_of",
     "is_desired_running",
+    "redacted",
     "wrap",
 ]

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from itertools import islice
 
 from swarm import api
-from swarm.manager.core.store.objects import StoreObject
+from swarm.manager.core.store.kinds import StoreObject
 from swarm.model.limits import CHANGES_KEPT_BYTES_MAX, ROW_OVERHEAD_BYTES
 
 # A watch can resume from this many store versions back, within CHANGES_KEPT_BYTES_MAX.

@@ -6,7 +6,7 @@ The digests also detect a message that was mutated after it was stored.
 from hashlib import blake2b
 
 from swarm import api
-from swarm.manager.core.store.objects import TABLES, StoreObject
+from swarm.manager.core.store.kinds import TABLES, StoreObject
 
 _MASK = (1 << 64) - 1
 

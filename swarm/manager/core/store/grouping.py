@@ -3,9 +3,8 @@
 from collections.abc import Hashable, Iterable, Mapping
 
 from swarm import api
-from swarm.manager.core.store.objects import StoreObject, precondition, wrap
-
-RowKey = tuple[api.Table.ValueType, str]
+from swarm.manager.core.store.kinds import RowKey, StoreObject
+from swarm.manager.core.store.objects import precondition, wrap
 
 # A log entry is applied without yielding. These limits keep that to about 10 ms.
 BATCH_BYTES_MAX = 1 << 20

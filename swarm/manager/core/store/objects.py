@@ -1,76 +1,29 @@
 """Keys, envelopes and state predicates of the protobuf messages in the store."""
 
-from collections.abc import Mapping
+from collections.abc import Iterator
 from typing import NamedTuple, cast
 
 from google.protobuf.message import Message
 from google.protobuf.unknown_fields import UnknownFieldSet
 
 from swarm import api
-
-StoreObject = (
-    api.Cluster
-    | api.Node
-    | api.Service
-    | api.ServiceRevision
-    | api.Task
-    | api.Member
-    | api.Secret
-    | api.Config
-    | api.Image
+from swarm.manager.core.store.kinds import (
+    KIND_BY_TYPE,
+    RowKey,
+    StoreObject,
+    noun_of,
+    table_of,
 )
 
-TABLES: tuple[api.Table.ValueType, ...] = (
-    api.TABLE_CLUSTER,
-    api.TABLE_NODE,
-    api.TABLE_SERVICE,
-    api.TABLE_SERVICE_REVISION,
-    api.TABLE_TASK,
-    api.TABLE_MEMBER,
-    api.TABLE_SECRET,
-    api.TABLE_CONFIG,
-    api.TABLE_IMAGE,
-)
 
-_TABLE_OF_TYPE: Mapping[type[StoreObject], api.Table.ValueType] = {
-    api.Cluster: api.TABLE_CLUSTER,
-    api.Node: api.TABLE_NODE,
-    api.Service: api.TABLE_SERVICE,
-    api.ServiceRevision: api.TABLE_SERVICE_REVISION,
-    api.Task: api.TABLE_TASK,
-    api.Member: api.TABLE_MEMBER,
-    api.Secret: api.TABLE_SECRET,
-    api.Config: api.TABLE_CONFIG,
-    api.Image: api.TABLE_IMAGE,
-}
-
-_TABLE_OF_KIND: Mapping[str, api.Table.ValueType] = {
-    "cluster": api.TABLE_CLUSTER,
-    "node": api.TABLE_NODE,
-    "service": api.TABLE_SERVICE,
-    "service_revision": api.TABLE_SERVICE_REVISION,
-    "task": api.TABLE_TASK,
-    "member": api.TABLE_MEMBER,
-    "secret": api.TABLE_SECRET,
-    "config": api.TABLE_CONFIG,
-    "image": api.TABLE_IMAGE,
-}
-
-_KIND_OF_TABLE: Mapping[int, str] = {table: kind for kind, table in _TABLE_OF_KIND.items()}
-
-_NOUNS: Mapping[int, str] = {
-    table: kind.replace("_", " ") for table, kind in _KIND_OF_TABLE.items()
-}
-
-
-class UnknownOperation(Exception):  # noqa: N818  # the contract's name
+class UnknownOperation(Exception):  # noqa: N818
     """The log or a snapshot contains data from a newer version, so the manager must stop.
 
     Skipping the data would make this manager's store diverge from the others.
     """
 
 
-class Malformed(ValueError):  # noqa: N818  # an outcome, not a fault
+class Malformed(ValueError):  # noqa: N818
     """An object or operation is invalid in every version of swarmd."""
 
 
@@ -82,24 +35,10 @@ class SlotKey(NamedTuple):
     node_id: str
 
 
-def table_of(obj: StoreObject) -> api.Table.ValueType:
-    return _TABLE_OF_TYPE[type(obj)]
-
-
-def kind_of(table: int) -> str:
-    """The field of `Object` for objects of this table."""
-    return _KIND_OF_TABLE[table]
-
-
-def noun_of(table: int) -> str:
-    """How errors name an object of this table."""
-    return _NOUNS.get(table, f"object of table {table}")
-
-
 def wrap(obj: StoreObject) -> api.Object:
     """Copy the object into the `Object` envelope that changes and snapshots use."""
     wrapped = api.Object()
-    getattr(wrapped, kind_of(table_of(obj))).CopyFrom(obj)
+    getattr(wrapped, KIND_BY_TYPE[type(obj)].field).CopyFrom(obj)
     return wrapped
 
 
@@ -115,7 +54,7 @@ def unwrap(wrapped: api.Object) -> tuple[api.Table.ValueType, StoreObject]:
     inner = cast("StoreObject", getattr(wrapped, kind))
     obj = type(inner)()
     obj.CopyFrom(inner)  # type: ignore[arg-type]  # same type by construction
-    return _TABLE_OF_KIND[kind], obj
+    return KIND_BY_TYPE[type(obj)].table, obj
 
 
 def unknown_or_malformed(message: Message, what: str) -> UnknownOperation | Malformed:
@@ -172,3 +111,11 @@ def is_down(node: api.Node | None) -> bool:
 def precondition(obj: StoreObject) -> api.Guard:
     """Return a precondition that holds as long as the object exists unchanged."""
     return api.Guard(table=table_of(obj), id=obj.id, version=obj.meta.version)
+
+
+def files_of_container(container: api.ContainerSpec) -> Iterator[RowKey]:
+    """Yield the keys of the container's secrets and configs, possibly with duplicates."""
+    for secret in container.secrets:
+        yield api.TABLE_SECRET, secret.secret_id
+    for config in container.configs:
+        yield api.TABLE_CONFIG, config.config_id

@@ -6,8 +6,8 @@ from dataclasses import dataclass
 from google.protobuf.message import Message
 
 from swarm import api
-from swarm.manager.core.store.objects import TABLES, StoreObject, kind_of
-from swarm.manager.core.store.verdicts import Remembered
+from swarm.manager.core.store.kinds import KINDS, StoreObject
+from swarm.manager.core.store.results import Remembered
 
 FORMAT = 1
 # The highest feature level that this version supports. Higher levels need a newer swarmd.
@@ -45,10 +45,10 @@ class StoreImage:
         The protobuf wire format (tag, length, bytes) is written by hand. Copying the rows into
         `Object` and `SnapshotPiece` messages first takes three times as long.
         """
-        for table, rows in zip(TABLES, self.rows, strict=True):
-            kind = _field_tag(api.Object, kind_of(table))
+        for kind, rows in zip(KINDS, self.rows, strict=True):
+            tag = _field_tag(api.Object, kind.field)
             for obj in rows:
-                yield _encode_field(_OBJECTS, _encode_field(kind, obj.SerializeToString()))
+                yield _encode_field(_OBJECTS, _encode_field(tag, obj.SerializeToString()))
 
 
 def _pack_pieces(elements: Iterable[bytes]) -> Iterator[bytes]:

@@ -11,25 +11,29 @@ from google.protobuf.message import DecodeError
 
 from swarm import api
 from swarm.manager.core.store.changes import Applied, RecentChanges, StoreChange
-from swarm.manager.core.store.objects import (
+from swarm.manager.core.store.kinds import (
+    KINDS,
     TABLES,
-    Malformed,
     StoreObject,
+    noun_of,
+)
+from swarm.manager.core.store.objects import (
+    Malformed,
     UnknownOperation,
     check_id,
-    noun_of,
     unknown_or_malformed,
     unwrap,
 )
+from swarm.manager.core.store.ports import conflicting_service, port_key, port_taken
+from swarm.manager.core.store.results import Remembered, RequestMemory
 from swarm.manager.core.store.snapshot import FEATURE_LEVEL, FORMAT, StoreImage
 from swarm.manager.core.store.tables import Tables
-from swarm.manager.core.store.verdicts import Remembered, RequestMemory
 
 # Rows of these tables can't be deleted while tasks use them.
-_HELD_TABLES = (api.TABLE_SECRET, api.TABLE_CONFIG, api.TABLE_IMAGE)
+_HELD_TABLES = tuple(kind.table for kind in KINDS if kind.ids_in_spec)
 
 
-class _Rejected(Exception):  # noqa: N818  # an outcome, not a fault
+class _Rejected(Exception):  # noqa: N818
     def __init__(self, code: api.VerdictCode.ValueType, message: str) -> None:
         super().__init__(message)
         self.code: api.VerdictCode.ValueType = code
@@ -85,12 +89,12 @@ class Store(Tables):
         """
         self.applied_index = index
         context = _context_of(conf_change)
-        revision, at_ns = self._version + 1, context.proposed_at_ns
+        at_ns = context.proposed_at_ns
         done: list[StoreChange] = []
         for member in self._members_after(context, conf_state):
-            old = self._members.get(member.id)
+            old = self.get(api.Member, member.id)
             if old is None or _without_meta(old) != member:
-                self._put_row(api.TABLE_MEMBER, old, member, revision, at_ns, done)
+                self._put_row(api.TABLE_MEMBER, old, member, at_ns, done)
         changes: list[StoreChange] = []
         self._commit_changes(done, changes)
         if not conf_change.context:
@@ -158,29 +162,28 @@ class Store(Tables):
     ) -> None:
         for guard in transaction.guards:
             self._require_row(guard.table, guard.id, guard.version)
-        revision = self._version + 1
         deleted_tasks: dict[str, StoreObject] = {}
         for change in transaction.changes:
             operation = change.WhichOneof("operation")
             if deleted_tasks and _depends_on(change, deleted_tasks):
-                self._delete_tasks(deleted_tasks, revision, at_ns, done)
+                self._delete_tasks(deleted_tasks, at_ns, done)
             if operation == "task_status":
-                self._set_task_status(change.task_status, revision, at_ns, done)
+                self._set_task_status(change.task_status, at_ns, done)
             elif operation == "create":
-                self._create_row(change.create, revision, at_ns, done)
+                self._create_row(change.create, at_ns, done)
             elif operation == "replace":
-                self._replace_row(change, revision, at_ns, done)
+                self._replace_row(change, at_ns, done)
             elif operation == "delete" and change.delete.table == api.TABLE_TASK:
                 key, version = change.delete.id, change.expected_version
                 deleted_tasks[key] = self._require_row(
                     api.TABLE_TASK, key, version, any_version=not version
                 )
             elif operation == "delete":
-                self._delete_row(change.delete, change.expected_version, revision, at_ns, done)
+                self._delete_row(change.delete, change.expected_version, at_ns, done)
             else:
                 raise unknown_or_malformed(change, "an operation")
         self._check_ports(done)
-        self._delete_tasks(deleted_tasks, revision, at_ns, done)
+        self._delete_tasks(deleted_tasks, at_ns, done)
 
     def _check_ports(self, done: Iterable[StoreChange]) -> None:
         """Reject port conflicts. This runs last, so services can swap ports in a transaction."""
@@ -188,8 +191,10 @@ class Store(Tables):
             if change.table != api.TABLE_SERVICE or change.new is None:
                 continue
             row = self._services.get(change.new.id)
-            if row is not None and (clash := self._port_conflict(row)) is not None:
-                raise _Rejected(*clash)
+            for port in row.ports if row is not None else ():
+                if (rival := conflicting_service(self, port, change.new.id)) is not None:
+                    message = port_taken(port_key(port), self._services[rival])
+                    raise _Rejected(api.VERDICT_PORT_TAKEN, message)
 
     def _commit_changes(self, done: list[StoreChange], changes: list[StoreChange]) -> None:
         if done:
@@ -203,41 +208,29 @@ class Store(Tables):
             assert row is not None
             self._swap_row(change.table, row.id, change.new, change.old)
 
-    def _create_row(
-        self, wrapped: api.Object, revision: int, at_ns: int, done: list[StoreChange]
-    ) -> None:
+    def _create_row(self, wrapped: api.Object, at_ns: int, done: list[StoreChange]) -> None:
         table, new = unwrap(wrapped)
         if new.id in self._rows[table]:
             raise _Rejected(api.VERDICT_EXISTS, f"{noun_of(table)} {new.id} already exists")
-        self._put_row(table, None, new, revision, at_ns, done)
+        self._put_row(table, None, new, at_ns, done)
 
-    def _replace_row(
-        self, change: api.Change, revision: int, at_ns: int, done: list[StoreChange]
-    ) -> None:
+    def _replace_row(self, change: api.Change, at_ns: int, done: list[StoreChange]) -> None:
         table, new = unwrap(change.replace)
         old = self._require_row(table, new.id, change.expected_version)
-        self._put_row(table, old, new, revision, at_ns, done)
+        self._put_row(table, old, new, at_ns, done)
 
     def _delete_row(
-        self,
-        deletion: api.Deletion,
-        version: int,
-        revision: int,
-        at_ns: int,
-        done: list[StoreChange],
+        self, deletion: api.Deletion, version: int, at_ns: int, done: list[StoreChange]
     ) -> None:
         table, key = deletion.table, deletion.id
         old = self._require_row(table, key, version, any_version=not version)
-        if (
-            isinstance(old, api.Secret | api.Config | api.Image)
-            and (hold := self._in_use_by(old)) is not None
-        ):
-            raise _Rejected(*hold)
+        if message := self.in_use_message(old):
+            raise _Rejected(api.VERDICT_IN_USE, message)
         self._swap_row(table, key, old, None)
-        done.append(StoreChange(revision, table, old, None, at_ns))
+        done.append(StoreChange(self._version + 1, table, old, None, at_ns))
 
     def _delete_tasks(
-        self, tasks: dict[str, StoreObject], revision: int, at_ns: int, done: list[StoreChange]
+        self, tasks: dict[str, StoreObject], at_ns: int, done: list[StoreChange]
     ) -> None:
         """Perform the task deletions that were deferred to avoid rolling them back.
 
@@ -246,11 +239,11 @@ class Store(Tables):
         """
         for key, old in tasks.items():
             self._swap_row(api.TABLE_TASK, key, old, None)
-            done.append(StoreChange(revision, api.TABLE_TASK, old, None, at_ns))
+            done.append(StoreChange(self._version + 1, api.TABLE_TASK, old, None, at_ns))
         tasks.clear()
 
     def _set_task_status(
-        self, change: api.TaskStatusChange, revision: int, at_ns: int, done: list[StoreChange]
+        self, change: api.TaskStatusChange, at_ns: int, done: list[StoreChange]
     ) -> None:
         old = self._tasks.get(change.task_id)
         if old is None or not _is_newer_status(old.status, change.status):
@@ -260,32 +253,31 @@ class Store(Tables):
         new.status.CopyFrom(change.status)
         if new.status.state == api.TASK_STATE_RUNNING and not new.running_at_ns:
             new.running_at_ns = at_ns
-        self._put_row(api.TABLE_TASK, old, new, revision, at_ns, done)
+        self._put_row(api.TABLE_TASK, old, new, at_ns, done)
 
     def _put_row(
         self,
         table: api.Table.ValueType,
         old: StoreObject | None,
         new: StoreObject,
-        revision: int,
         at_ns: int,
         done: list[StoreChange],
     ) -> None:
         check_id(new)
-        if (clash := self._name_conflict(table, new)) is not None:
-            raise _Rejected(*clash)
+        if message := self.name_conflict(new):
+            raise _Rejected(api.VERDICT_NAME_TAKEN, message)
         if table == api.TABLE_CLUSTER:
             _check_feature_level(cast("api.Cluster", new).feature_level)
         meta = new.meta
-        meta.version = revision
+        meta.version = self._version + 1
         meta.created_at_ns = old.meta.created_at_ns if old is not None else at_ns
         meta.updated_at_ns = at_ns
         if isinstance(new, api.Node | api.Cluster):
-            meta.spec_version = revision
+            meta.spec_version = self._version + 1
             if isinstance(old, api.Node | api.Cluster) and old.spec == new.spec:
                 meta.spec_version = old.meta.spec_version
         self._swap_row(table, new.id, old, new)
-        done.append(StoreChange(revision, table, old, new, at_ns))
+        done.append(StoreChange(self._version + 1, table, old, new, at_ns))
 
     def _require_row(
         self, table: api.Table.ValueType, key: str, version: int, any_version: bool = False
@@ -307,7 +299,7 @@ class Store(Tables):
         self, context: api.MemberChange, conf_state: api.ConfState
     ) -> list[api.Member]:
         """Return all members as the new Raft configuration defines them, without `meta`."""
-        members = {key: _without_meta(member) for key, member in self._members.items()}
+        members = {member.id: _without_meta(member) for member in self.members()}
         if context.member.raft_id:
             named = _without_meta(context.member)
             named.id = str(named.raft_id)

@@ -1,13 +1,23 @@
 """The read interface to the cluster's state, shared by the store and its drafts."""
 
-from collections.abc import Collection, Iterable, Sequence
-from typing import Protocol
+from abc import ABC, abstractmethod
+from collections.abc import Collection, Hashable, Sequence
 
 from swarm import api
-from swarm.manager.core.store.objects import SlotKey
+from swarm.manager.core.store.kinds import (
+    KIND_BY_TYPE,
+    Index,
+    Row,
+    StoreObject,
+    by_hostname,
+    by_keeper,
+    by_port,
+    by_readiness,
+)
+from swarm.manager.core.store.objects import SlotKey, revision_id
 
 
-class View(Protocol):
+class View(ABC):
     """Read-only access to the cluster's state.
 
     Never mutate a returned message. Returned collections may be live, so copy them before the store
@@ -15,89 +25,66 @@ class View(Protocol):
     """
 
     @property
+    @abstractmethod
     def store_version(self) -> int:
         """A counter that increases with each transaction that changes something."""
-        ...
 
+    @abstractmethod
+    def get(self, row_type: type[Row], key: str) -> Row | None: ...
+
+    @abstractmethod
+    def rows(self, row_type: type[Row]) -> Collection[Row]:
+        """Return a whole table. This is too slow to call for every event."""
+
+    @abstractmethod
+    def find(self, row_type: type[Row], index: Index[Row], key: Hashable) -> Collection[Row]:
+        """Return the rows that have this key in an index registered in `kinds.py`."""
+
+    @abstractmethod
     def cluster(self) -> api.Cluster | None: ...
-    def node(self, node_id: str) -> api.Node | None: ...
-    def service(self, service_id: str) -> api.Service | None: ...
-    def task(self, task_id: str) -> api.Task | None: ...
-    def member(self, raft_id: int) -> api.Member | None: ...
-    def secret(self, secret_id: str) -> api.Secret | None: ...
-    def config(self, config_id: str) -> api.Config | None: ...
-    def image(self, image_id: str) -> api.Image | None: ...
-    def revision_row(self, service_id: str, revision: int) -> api.ServiceRevision | None: ...
-    def spec(self, service_id: str, revision: int) -> api.ServiceSpec | None: ...
-
-    # Whole tables: for lists and tests, never per event.
-    def nodes(self) -> Iterable[api.Node]: ...
-    def services(self) -> Iterable[api.Service]: ...
-    def tasks(self) -> Iterable[api.Task]: ...
-    def members(self) -> Iterable[api.Member]: ...
-    def secrets(self) -> Iterable[api.Secret]: ...
-    def configs(self) -> Iterable[api.Config]: ...
-    def images(self) -> Iterable[api.Image]: ...
-
-    # By an index.
-    def service_by_name(self, name: str) -> api.Service | None: ...
-    def secret_by_name(self, name: str) -> api.Secret | None: ...
-    def config_by_name(self, name: str) -> api.Config | None: ...
-    def image_by_name(self, name: str) -> api.Image | None: ...
-    def nodes_by_hostname(self, hostname: str) -> Collection[api.Node]: ...
+    @abstractmethod
     def tasks_of_service(self, service_id: str) -> Collection[api.Task]: ...
+    @abstractmethod
     def tasks_of_node(self, node_id: str) -> Collection[api.Task]: ...
 
+    @abstractmethod
     def tasks_of_slot(self, service_id: str, slot: int, node_id: str = "") -> Collection[api.Task]:
         """Return a slot's past and current tasks. For a global service, pass slot 0 and a node."""
-        ...
 
+    @abstractmethod
     def revisions_of_service(self, service_id: str) -> Sequence[int]:
         """Return the numbers of the service's stored revisions, oldest first."""
-        ...
 
+    @abstractmethod
     def revision_uses(self, service_id: str, revision: int) -> int:
         """Return the number of tasks that refer to the revision, including ended tasks."""
-        ...
 
-    def port_holders(
-        self,
-        mode: api.PublishMode.ValueType,
-        protocol: api.Protocol.ValueType,
-        published_port: int,
-    ) -> Collection[str]:
-        """The ids of the services that publish the port in that mode; in ingress mode it is one."""
-        ...
-
-    def images_kept_by(self, node_id: str) -> Collection[str]:
-        """Ids of the images that name the node among their keepers."""
-        ...
-
+    @abstractmethod
     def services_using(self, table: api.Table.ValueType, key: str) -> list[str]:
         """Return the sorted names of the services that use an object, such as a secret."""
-        ...
 
+    @abstractmethod
     def ids_with_prefix(self, table: api.Table.ValueType, prefix: str, limit: int = 2) -> list[str]:
         """Return up to `limit` matching ids in order. Two are enough to detect ambiguity."""
-        ...
 
     # The methods below list pending work. A new leader starts from these lists.
+    @abstractmethod
     def tasks_unassigned(self) -> Collection[api.Task]:
         """Return the tasks that are meant to run but have not reached the ASSIGNED state."""
-        ...
 
+    @abstractmethod
     def tasks_delayed(self) -> Collection[api.Task]:
         """Return the tasks that wait in desired state READY until their `start_after_ns`."""
-        ...
 
+    @abstractmethod
     def tasks_to_reap(self) -> Collection[api.Task]:
         """Return the tasks that are no longer needed and have ended or were never assigned."""
-        ...
 
+    @abstractmethod
     def tasks_to_restart(self) -> Collection[api.Task]:
         """Return the tasks that have ended although they are still meant to run."""
-        ...
 
+    @abstractmethod
     def dirty_services(self) -> Collection[str]:
         """Return the ids of services whose tasks may not match their spec.
 
@@ -105,16 +92,96 @@ class View(Protocol):
         slot, an outdated task or an unfinished update. Other modes are always dirty. A removed
         service is dirty until all its tasks are marked for removal.
         """
-        ...
 
-    def nodes_not_ready(self) -> Collection[api.Node]:
-        """Those whose tasks can't be trusted to run."""
-        ...
-
+    @abstractmethod
     def slots_over_history(self) -> Collection[SlotKey]:
         """Return the slots that have more tasks than the cluster's task history limit."""
-        ...
 
+    @abstractmethod
     def services_to_prune(self) -> Collection[str]:
         """Return the ids of services, including removed ones, that have surplus revisions."""
-        ...
+
+    # The remaining methods are built on `get`, `rows` and `find`.
+
+    def get_by_name(self, row_type: type[Row], name: str) -> Row | None:
+        names = KIND_BY_TYPE[row_type].names
+        assert names is not None, "this type has no unique names"
+        return next(iter(self.find(row_type, names, name)), None)
+
+    def node(self, node_id: str) -> api.Node | None:
+        return self.get(api.Node, node_id)
+
+    def service(self, service_id: str) -> api.Service | None:
+        return self.get(api.Service, service_id)
+
+    def task(self, task_id: str) -> api.Task | None:
+        return self.get(api.Task, task_id)
+
+    def secret(self, secret_id: str) -> api.Secret | None:
+        return self.get(api.Secret, secret_id)
+
+    def config(self, config_id: str) -> api.Config | None:
+        return self.get(api.Config, config_id)
+
+    def image(self, image_id: str) -> api.Image | None:
+        return self.get(api.Image, image_id)
+
+    def member(self, raft_id: int) -> api.Member | None:
+        return self.get(api.Member, str(raft_id))
+
+    def revision_row(self, service_id: str, revision: int) -> api.ServiceRevision | None:
+        return self.get(api.ServiceRevision, revision_id(service_id, revision))
+
+    def spec(self, service_id: str, revision: int) -> api.ServiceSpec | None:
+        row = self.get(api.ServiceRevision, revision_id(service_id, revision))
+        return row.spec if row is not None else None
+
+    def nodes(self) -> Collection[api.Node]:
+        return self.rows(api.Node)
+
+    def services(self) -> Collection[api.Service]:
+        return self.rows(api.Service)
+
+    def tasks(self) -> Collection[api.Task]:
+        return self.rows(api.Task)
+
+    def members(self) -> Collection[api.Member]:
+        return self.rows(api.Member)
+
+    def images(self) -> Collection[api.Image]:
+        return self.rows(api.Image)
+
+    def service_by_name(self, name: str) -> api.Service | None:
+        return self.get_by_name(api.Service, name)
+
+    def nodes_by_hostname(self, hostname: str) -> Collection[api.Node]:
+        return self.find(api.Node, by_hostname, hostname)
+
+    def nodes_not_ready(self) -> Collection[api.Node]:
+        return self.find(api.Node, by_readiness, key=False)
+
+    def port_holders(self, mode: int, protocol: int, port: int) -> list[str]:
+        """Return the ids of the services that publish the port in this publish mode."""
+        return [row.id for row in self.find(api.Service, by_port, (mode, protocol, port))]
+
+    def images_kept_by(self, node_id: str) -> list[str]:
+        """Return the ids of the images of which the node must keep a replica."""
+        return [row.id for row in self.find(api.Image, by_keeper, node_id)]
+
+    def in_use_message(self, row: StoreObject) -> str | None:
+        """Return the error message for deleting a row that services use, or None if it is free."""
+        kind = KIND_BY_TYPE[type(row)]
+        if not kind.ids_in_spec or not (users := self.services_using(kind.table, row.id)):
+            return None
+        name = kind.names(row)[0] if kind.names and not isinstance(row, api.Image) else row.id
+        return kind.in_use_message(name, users)
+
+    def name_conflict(self, row: StoreObject) -> str | None:
+        """Return an error message if another row has one of this row's names, otherwise None."""
+        kind = KIND_BY_TYPE[type(row)]
+        if kind.names:
+            for name in kind.names(row):
+                for holder in self.find(kind.row_type, kind.names, name):
+                    if holder.id != row.id:
+                        return kind.name_taken_message(name)
+        return None

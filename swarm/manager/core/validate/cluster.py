@@ -4,8 +4,9 @@ import re
 
 from swarm import api
 from swarm.manager.core.store import FEATURE_LEVEL, View
+from swarm.manager.core.validate import objects
 from swarm.manager.core.validate.annotations import check_labels
-from swarm.manager.core.validate.errors import ErrorCode, InvalidRequest
+from swarm.manager.core.validate.errors import ErrorCode, InvalidRequest, out_of_sequence
 from swarm.manager.core.validate.node import new_node
 from swarm.model.limits import HEARTBEAT_PERIOD_NS_MAX, SNAPSHOTS_KEPT_MAX, time_after
 
@@ -93,10 +94,7 @@ def update(
     del now_ns  # timestamps come from the log entry
     cluster = _require_cluster(view)
     if version and not cluster.meta.spec_version <= version <= cluster.meta.version:
-        raise InvalidRequest(
-            "update out of sequence: somebody else has changed the cluster. Run the command again.",
-            ErrorCode.CONFLICT,
-        )
+        raise out_of_sequence("the cluster")
     changed = api.Cluster()
     changed.CopyFrom(cluster)
     changed.spec.CopyFrom(spec)
@@ -105,7 +103,7 @@ def update(
     _check_spec(changed.spec)
     known = changed.secrets.unlock_key or unlock_key
     changed.secrets.unlock_key = known if changed.spec.auto_lock else ""
-    return _replace_cluster(cluster, changed, who)
+    return objects.replace(changed, who)
 
 
 def rotate_tokens(view: View, worker: str, manager: str, who: str) -> api.Transaction:
@@ -117,7 +115,7 @@ def rotate_tokens(view: View, worker: str, manager: str, who: str) -> api.Transa
         changed.secrets.worker_token = worker
     if manager:
         changed.secrets.manager_token = manager
-    return _replace_cluster(cluster, changed, who)
+    return objects.replace(changed, who)
 
 
 def rotate_unlock_key(view: View, unlock_key: str, who: str) -> api.Transaction:
@@ -134,7 +132,7 @@ def rotate_unlock_key(view: View, unlock_key: str, who: str) -> api.Transaction:
     changed = api.Cluster()
     changed.CopyFrom(cluster)
     changed.secrets.unlock_key = unlock_key
-    return _replace_cluster(cluster, changed, who)
+    return objects.replace(changed, who)
 
 
 def admin_certificate(
@@ -170,12 +168,7 @@ def record_certificate(view: View, made: api.AdminCertificate) -> api.Transactio
     changed.CopyFrom(cluster)
     del changed.admin_certificates[:]
     changed.admin_certificates.extend([*valid, made][-ADMIN_CERTIFICATES_MAX:])
-    return _replace_cluster(cluster, changed, made.who)
-
-
-def _replace_cluster(cluster: api.Cluster, changed: api.Cluster, who: str) -> api.Transaction:
-    change = api.Change(replace=api.Object(cluster=changed), expected_version=cluster.meta.version)
-    return api.Transaction(who=who, changes=[change])
+    return objects.replace(changed, made.who)
 
 
 def _require_cluster(view: View) -> api.Cluster:

@@ -15,7 +15,7 @@ class ErrorCode(Enum):
     FAILED_PRECONDITION = "failed precondition"
 
 
-class InvalidRequest(Exception):  # noqa: N818  # the contract's name
+class InvalidRequest(Exception):  # noqa: N818
     """A request was rejected. The one-line message says what is wrong and what to do."""
 
     def __init__(self, message: str, code: ErrorCode = ErrorCode.INVALID) -> None:
@@ -25,6 +25,12 @@ class InvalidRequest(Exception):  # noqa: N818  # the contract's name
         )
         super().__init__(self.message)
         self.code = code
+
+
+def out_of_sequence(what: str) -> InvalidRequest:
+    """Return the error for an update that is based on an outdated version of an object."""
+    message = f"update out of sequence: somebody else has changed {what}. Run the command again."
+    return InvalidRequest(message, ErrorCode.CONFLICT)
 
 
 def changed_since(noun: str, name: str, written: int, check_index: int) -> str:

@@ -4,8 +4,10 @@ from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass, field
 
 from swarm import api
-from swarm.manager.core.store import View, image_id_of, precondition, wrap
-from swarm.manager.core.store.image_index import image_in_use
+from swarm.manager.core.store import View, wrap
+from swarm.manager.core.store.kinds import (
+    KIND_BY_TYPE,
+)
 from swarm.manager.core.validate.errors import ErrorCode, InvalidRequest
 from swarm.model.reference import InvalidReference, Reference, parse
 
@@ -52,7 +54,7 @@ def find(view: View, text: str) -> api.Image | None:
         return None
     if reference.digest:
         return view.image(reference.digest)
-    return view.image_by_name(reference.with_default_tag().familiar)
+    return view.get_by_name(api.Image, reference.with_default_tag().familiar)
 
 
 def resolve(view: View, text: str) -> api.Image:
@@ -79,12 +81,6 @@ def pin_digest(view: View, container: api.ContainerSpec) -> None:
         container.image = f"{reference.with_default_tag().familiar}@{image.id}"
 
 
-def preconditions(view: View, container: api.ContainerSpec) -> list[api.Guard]:
-    """It holds while the image is there that the spec is pinned to."""
-    image = view.image(image_id_of(container))
-    return [precondition(image)] if image is not None else []
-
-
 def check_exists(view: View, service: api.Service, revision: int) -> None:
     """Raise InvalidRequest if the cluster image that the revision is pinned to was removed."""
     row = view.revision_row(service.id, revision)
@@ -108,7 +104,7 @@ def find_by_name(view: View, text: str) -> api.Image | None:
         return None
     if reference.digest:
         return None
-    return view.image_by_name(reference.with_default_tag().familiar)
+    return view.get_by_name(api.Image, reference.with_default_tag().familiar)
 
 
 def register(view: View, images: Iterable[api.Image], who: str) -> api.Transaction:
@@ -172,7 +168,8 @@ def remove(view: View, text: str, force: bool, who: str) -> Removal:
             )
         users = view.services_using(api.TABLE_IMAGE, image.id)
         if users:
-            raise InvalidRequest(image_in_use(text, users), ErrorCode.FAILED_PRECONDITION)
+            message = KIND_BY_TYPE[api.Image].in_use_message(text, users)
+            raise InvalidRequest(message, ErrorCode.FAILED_PRECONDITION)
         _delete_image(rows, image, removal)
     removal.transaction = rows.to_transaction(who)
     return removal
@@ -262,7 +259,7 @@ class _Rows:
     def release_name(self, name: str, for_id: str) -> None:
         """Remove the name from every image except `for_id`."""
         holders = [row.id for row in self._changed.values() if name in row.names]
-        stored = self._view.image_by_name(name)
+        stored = self._view.get_by_name(api.Image, name)
         if stored is not None and stored.id not in self._changed:
             holders.append(stored.id)
         for image_id in holders:

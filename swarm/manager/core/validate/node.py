@@ -7,8 +7,14 @@ from swarm.manager.core.scheduler.demand import demand_of
 from swarm.manager.core.scheduler.volume_affinity import volume_name
 from swarm.manager.core.scheduler.volumes import short_volume_name
 from swarm.manager.core.store import View, is_terminal, precondition
+from swarm.manager.core.validate import objects
 from swarm.manager.core.validate.annotations import check_labels
-from swarm.manager.core.validate.errors import ErrorCode, InvalidRequest, changed_since
+from swarm.manager.core.validate.errors import (
+    ErrorCode,
+    InvalidRequest,
+    changed_since,
+    out_of_sequence,
+)
 
 
 def join(
@@ -25,9 +31,7 @@ def join(
     if present is not None:
         return api.Transaction(who=_author_of(node_id), guards=[precondition(present)])
     node = new_node(node_id, role, description, availability, address, now_ns)
-    return api.Transaction(
-        who=_author_of(node_id), changes=[api.Change(create=api.Object(node=node))]
-    )
+    return objects.create(node, _author_of(node_id))
 
 
 def new_node(
@@ -115,16 +119,12 @@ def check_version(
 
     0 skips the check. Reports from the node don't count as changes.
     """
-    node = _require_node(view, node_id)
+    node = objects.require(view, api.Node, node_id)
     written = node.meta.spec_version
     if check_index is not None and written > check_index:
         raise InvalidRequest(changed_since("node", _name_of(node), written, check_index))
     if version and not written <= version <= node.meta.version:
-        raise InvalidRequest(
-            f"update out of sequence: somebody else has changed node {_name_of(node)}. Run the "
-            "command again.",
-            ErrorCode.CONFLICT,
-        )
+        raise out_of_sequence(f"node {_name_of(node)}")
     return node
 
 
@@ -133,7 +133,7 @@ def remove(view: View, node_id: str, force: bool, who: str) -> api.Transaction:
 
     Raise InvalidRequest if the node is a Raft member, or if it is ready and `force` is not set.
     """
-    node = _require_node(view, node_id)
+    node = objects.require(view, api.Node, node_id)
     if any(member.node_id == node_id for member in _active_members(view)):
         raise InvalidRequest(
             f"node {_name_of(node)} is a cluster manager and is a member of the raft cluster. "
@@ -188,13 +188,6 @@ def _staying_manager(view: View, member: api.Member) -> api.Node | None:
 
 def _active_members(view: View) -> list[api.Member]:
     return [member for member in view.members() if not member.removed]
-
-
-def _require_node(view: View, node_id: str) -> api.Node:
-    node = view.node(node_id)
-    if node is None:
-        raise InvalidRequest(f"node {node_id} not found", ErrorCode.NOT_FOUND)
-    return node
 
 
 def _name_of(node: api.Node) -> str:

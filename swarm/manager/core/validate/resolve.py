@@ -1,84 +1,60 @@
 """Lookup of objects by id, name or unique id prefix, as in Docker."""
 
-from collections.abc import Callable, Collection
-from typing import TypeVar
+from collections.abc import Collection
+from typing import Any
 
 from swarm import api
 from swarm.manager.core.store import View, is_desired_running
+from swarm.manager.core.store.kinds import (
+    KIND_BY_TYPE,
+    Row,
+    StoreObject,
+    noun_of,
+)
 from swarm.manager.core.validate.errors import ErrorCode, InvalidRequest
-
-_Row = TypeVar("_Row", api.Node, api.Service, api.Task, api.Secret, api.Config)
 
 # The error for an ambiguous id prefix counts at most this many matches.
 _MATCHES_COUNTED_MAX = 100
 
 
 def node(view: View, reference: str) -> api.Node:
-    """By id, hostname or id prefix. Raises InvalidRequest."""
-    return _resolve_row("node", api.TABLE_NODE, reference, view, view.node, view.nodes_by_hostname)
+    return find_object(view, api.Node, reference)
 
 
 def service(view: View, reference: str) -> api.Service:
-    """By id, name or id prefix. Raises InvalidRequest."""
-
-    def by_name(name: str) -> Collection[api.Service]:
-        found = view.service_by_name(name)
-        return (found,) if found is not None else ()
-
-    return _resolve_row("service", api.TABLE_SERVICE, reference, view, view.service, by_name)
-
-
-def secret(view: View, reference: str) -> api.Secret:
-    """By id, name or id prefix. Raises InvalidRequest."""
-
-    def by_name(name: str) -> Collection[api.Secret]:
-        found = view.secret_by_name(name)
-        return (found,) if found is not None else ()
-
-    return _resolve_row("secret", api.TABLE_SECRET, reference, view, view.secret, by_name)
-
-
-def config(view: View, reference: str) -> api.Config:
-    """By id, name or id prefix. Raises InvalidRequest."""
-
-    def by_name(name: str) -> Collection[api.Config]:
-        found = view.config_by_name(name)
-        return (found,) if found is not None else ()
-
-    return _resolve_row("config", api.TABLE_CONFIG, reference, view, view.config, by_name)
+    return find_object(view, api.Service, reference)
 
 
 def task(view: View, reference: str) -> api.Task:
-    """By id, name ("web.1", "web.1.ID", of a global service "web.NODE") or id prefix.
-
-    Raises InvalidRequest.
-    """
-    return _resolve_row(
-        "task", api.TABLE_TASK, reference, view, view.task, lambda name: tasks_named(view, name)
-    )
+    return find_object(view, api.Task, reference)
 
 
-def _resolve_row(
-    noun: str,
-    table: api.Table.ValueType,
-    reference: str,
-    view: View,
-    by_id: Callable[[str], _Row | None],
-    by_name: Callable[[str], Collection[_Row]],
-) -> _Row:
+def find_object(view: View, row_type: type[Row], reference: str) -> Row:
+    """Find an object by id, name or id prefix. Raise InvalidRequest unless exactly one matches."""
+    table = KIND_BY_TYPE[row_type].table
+    noun = noun_of(table)
     if not reference:
         raise InvalidRequest(f"No {noun} given. Give its id, its name, or the beginning of its id.")
-    if (found := by_id(reference)) is not None:
+    if (found := view.get(row_type, reference)) is not None:
         return found
-    named = by_name(reference)
+    named = _rows_named(view, row_type, reference)
     if named:
         return _single_match(noun, reference, list(named), "name")
     ids = view.ids_with_prefix(table, reference, _MATCHES_COUNTED_MAX)
-    found_rows = [row for key in ids if (row := by_id(key)) is not None]
+    found_rows = [row for key in ids if (row := view.get(row_type, key)) is not None]
     return _single_match(noun, reference, found_rows, "ID prefix")
 
 
-def _single_match(noun: str, reference: str, found: list[_Row], how: str) -> _Row:
+def _rows_named(view: View, row_type: type[StoreObject], name: str) -> Collection[Any]:
+    if row_type is api.Node:
+        return view.nodes_by_hostname(name)
+    if row_type is api.Task:
+        return tasks_named(view, name)
+    found = view.get_by_name(row_type, name)
+    return [found] if found is not None else []
+
+
+def _single_match(noun: str, reference: str, found: list[Row], how: str) -> Row:
     if not found:
         raise InvalidRequest(f"{noun} {reference} not found", ErrorCode.NOT_FOUND)
     if len(found) > 1:

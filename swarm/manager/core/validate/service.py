@@ -5,11 +5,21 @@ from swarm.manager.core.allocator.ports import PortUnavailable
 from swarm.manager.core.allocator.revision import next_revision, revision_row, with_ports
 from swarm.manager.core.entry_order import keep_entry_order
 from swarm.manager.core.store import Ids, View, precondition, prunable_revisions, revision_id
-from swarm.manager.core.store.service_index import name_taken
-from swarm.manager.core.validate import file_references, images, service_spec
-from swarm.manager.core.validate.errors import ErrorCode, InvalidRequest, changed_since
+from swarm.manager.core.store.kinds import (
+    KIND_BY_TABLE,
+    objects_used_by,
+)
+from swarm.manager.core.validate import images, objects, secret_config_references, service_spec
+from swarm.manager.core.validate.errors import (
+    ErrorCode,
+    InvalidRequest,
+    changed_since,
+    out_of_sequence,
+)
 from swarm.model import defaults
 from swarm.model.modes import is_job
+
+_LOGIN_BYTES_MAX = 64 << 10
 
 
 def create(view: View, spec: api.ServiceSpec, ids: Ids, now_ns: int, who: str) -> api.Transaction:
@@ -21,8 +31,7 @@ def create(view: View, spec: api.ServiceSpec, ids: Ids, now_ns: int, who: str) -
     del now_ns  # timestamps come from the log entry
     spec = normalize_spec(view, spec)
     name = spec.annotations.name
-    if view.service_by_name(name) is not None:
-        raise InvalidRequest(name_taken(name), ErrorCode.ALREADY_EXISTS)
+    objects.check_name_free(view, api.Service, name)
     service = api.Service(
         id=ids.new(), name=name, revision=1, task_revision=1, held=bool(spec.depends_on)
     )
@@ -79,15 +88,15 @@ def rollback(
     to: int = 0,
     check_index: int | None = None,
 ) -> api.Transaction:
-    """A new revision with the spec of revision `to` (0: the previous one); rolled back again, it is
-    as it was before.
+    """Build a transaction that restores the spec of revision `to` as a new revision.
 
-    `version` and `check_index` as in `update`. Raises InvalidRequest.
+    With 0 it restores the previous revision, so a second rollback undoes the first. Raise
+    InvalidRequest if `check_version` fails or the revision can't be restored.
     """
     current = check_version(view, service_id, version, check_index)
     earlier = _spec_of(view, current, to) if to else _previous_spec(view, current)
     revision = to or current.previous_revision
-    file_references.check_exist(view, current, revision, earlier)
+    secret_config_references.check_exist(view, current, revision, earlier)
     images.check_exists(view, current, revision)
     try:
         service, row = next_revision(view, current, earlier, who)
@@ -111,9 +120,7 @@ def remove(view: View, service_id: str, who: str) -> api.Transaction:
 
     The reconciler then removes its tasks and revisions. Raise InvalidRequest if it doesn't exist.
     """
-    _require_service(view, service_id)
-    deletion = api.Deletion(table=api.TABLE_SERVICE, id=service_id)
-    return api.Transaction(who=who, changes=[api.Change(delete=deletion)])
+    return objects.remove(view, api.Service, service_id, who)
 
 
 def check_version(
@@ -124,17 +131,13 @@ def check_version(
     Raise InvalidRequest if its spec changed after `version` (0 skips this) or `check_index`. Status
     written by managers doesn't count as a change.
     """
-    service = _require_service(view, service_id)
+    service = objects.require(view, api.Service, service_id)
     row = view.revision_row(service.id, service.revision)
     written = row.meta.version if row is not None else service.meta.version
     if check_index is not None and written > check_index:
         raise InvalidRequest(changed_since("service", service.name, written, check_index))
     if version and not written <= version <= service.meta.version:
-        raise InvalidRequest(
-            f"update out of sequence: somebody else has changed service {service.name}. Run "
-            "the command again.",
-            ErrorCode.CONFLICT,
-        )
+        raise out_of_sequence(f"service {service.name}")
     return service
 
 
@@ -146,7 +149,7 @@ def normalize_spec(
     The copy equals `old_spec` if the update changes nothing. Raise InvalidRequest if it is invalid.
     """
     spec = defaults.with_defaults(spec)
-    file_references.resolve(view, spec.task.container)
+    secret_config_references.resolve(view, spec.task.container)
     service_spec.check(spec)
     images.pin_digest(view, spec.task.container)
     if old_spec is not None:
@@ -187,15 +190,9 @@ def _replace_service(
 
 def _preconditions_of(view: View, spec: api.ServiceSpec) -> list[api.Guard]:
     """Return preconditions that hold while the objects that the spec refers to are unchanged."""
-    container = spec.task.container
-    return [*file_references.preconditions(view, container), *images.preconditions(view, container)]
-
-
-def _require_service(view: View, service_id: str) -> api.Service:
-    service = view.service(service_id)
-    if service is None:
-        raise InvalidRequest(f"service {service_id} not found", ErrorCode.NOT_FOUND)
-    return service
+    used = dict.fromkeys(objects_used_by(spec))
+    rows = [view.get(KIND_BY_TABLE[table].row_type, key) for table, key in used]
+    return [precondition(row) for row in rows if row is not None]
 
 
 def _previous_spec(view: View, service: api.Service) -> api.ServiceSpec:
@@ -236,3 +233,20 @@ def _check_unchangeable(old: api.ServiceSpec, new: api.ServiceSpec) -> None:
         raise InvalidRequest(
             "service mode change is not allowed. Create another service with the new mode."
         )
+
+
+def attach_login(transaction: api.Transaction, registry_auth: str) -> None:
+    """Set the registry credentials on the service that the transaction writes.
+
+    They are not part of the spec, so changing them doesn't replace tasks.
+    An empty string keeps the current credentials. Raise InvalidRequest if they are too large.
+    """
+    if not registry_auth:
+        return
+    if len(registry_auth) > _LOGIN_BYTES_MAX:
+        raise InvalidRequest(f"the registry login is larger than {_LOGIN_BYTES_MAX >> 10} KiB")
+    for change in transaction.changes:
+        operation = change.WhichOneof("operation")
+        row = change.create if operation == "create" else change.replace
+        if operation != "delete" and row.HasField("service"):
+            row.service.registry_auth = registry_auth

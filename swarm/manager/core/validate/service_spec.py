@@ -6,7 +6,7 @@ Sources: swarmkit api/defaults/service.go and manager/controlapi/service.go.
 from swarm import api
 from swarm.manager.core.orchestrator import restart
 from swarm.manager.core.scheduler.constraint import InvalidConstraint, check_spread, parse_all
-from swarm.manager.core.validate import container_spec, endpoint_spec, file_references
+from swarm.manager.core.validate import container_spec, secret_config_references
 from swarm.manager.core.validate.annotations import check_labels, check_name
 from swarm.manager.core.validate.errors import InvalidRequest
 from swarm.model.limits import TASKS_MAX
@@ -19,6 +19,8 @@ _COMPLETIONS_MAX = 100_000
 _MEMORY_MIN_BYTES = 4 << 20
 _CPU_MIN_NANO = 1_000_000
 
+_PORT_MAX = 65_535
+
 
 def check(spec: api.ServiceSpec) -> None:
     """Raise InvalidRequest if the spec is invalid, regardless of the cluster's state."""
@@ -26,7 +28,7 @@ def check(spec: api.ServiceSpec) -> None:
     check_labels("service labels", spec.annotations.labels)
     _check_mode(spec)
     container_spec.check(spec.task.container)
-    file_references.check(spec.task.container)
+    secret_config_references.check(spec.task.container)
     _check_resources(spec.task.resources)
     _check_restart(spec.task.restart)
     _check_placement(spec)
@@ -36,7 +38,7 @@ def check(spec: api.ServiceSpec) -> None:
     _check_update("rollback", spec.rollback)
     if spec.rollback.failure_action == api.UPDATE_FAILURE_ACTION_ROLLBACK:
         raise InvalidRequest("rollback-failure-action must be pause or continue")
-    endpoint_spec.check(spec.endpoint)
+    _check_endpoint(spec.endpoint)
 
 
 def warnings_about(spec: api.ServiceSpec) -> list[str]:
@@ -133,3 +135,52 @@ def _check_update(kind: str, config: api.UpdateConfig) -> None:
         raise InvalidRequest(f"{kind}-monitor cannot be negative")
     if not 0 <= config.max_failure_ratio <= 1:
         raise InvalidRequest(f"{kind}-max-failure-ratio cannot be less than 0 or bigger than 1")
+
+
+def _check_endpoint(endpoint: api.EndpointSpec) -> None:
+    """Raise InvalidRequest if a port is invalid or published twice.
+
+    Conflicts with other services are checked in `allocator.ports`.
+    """
+    published: dict[tuple[int, int], None] = {}
+    for port in endpoint.ports:
+        _check_numbers(port)
+        _check_protocol(port)
+        ingress = port.publish_mode == api.PUBLISH_MODE_INGRESS
+        if ingress and endpoint.mode == api.ENDPOINT_MODE_DNSRR:
+            raise InvalidRequest(
+                "port published with ingress mode can't be used with dnsrr mode. Use "
+                "mode=host for the port, or --endpoint-mode vip."
+            )
+        if not port.published_port:
+            continue
+        key = (port.protocol, port.published_port)
+        if key in published:
+            raise InvalidRequest(
+                f"duplicate published ports provided: {port.published_port}/{_protocol_name(port)}"
+            )
+        published[key] = None
+
+
+def _check_numbers(port: api.PortConfig) -> None:
+    if not 1 <= port.target_port <= _PORT_MAX:
+        raise InvalidRequest(
+            f"invalid target port {port.target_port}: it must be between 1 and {_PORT_MAX}"
+        )
+    if port.published_port > _PORT_MAX:
+        raise InvalidRequest(
+            f"invalid published port {port.published_port}: it must be between 1 and {_PORT_MAX}, "
+            "or left out"
+        )
+
+
+def _check_protocol(port: api.PortConfig) -> None:
+    if port.protocol not in (api.PROTOCOL_TCP, api.PROTOCOL_UDP):
+        raise InvalidRequest(
+            f"publishing a {_protocol_name(port)} port ({port.target_port}) is not supported yet. "
+            "Use tcp or udp."
+        )
+
+
+def _protocol_name(port: api.PortConfig) -> str:
+    return api.Protocol.Name(port.protocol).removeprefix("PROTOCOL_").lower()

@@ -6,23 +6,31 @@ Each service, secret and config is validated against a draft that contains the e
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Collection, Generator, Iterable, Sequence
+from collections.abc import Collection, Generator, Sequence
 from contextlib import contextmanager
+from copy import deepcopy
 from dataclasses import dataclass, field
+from functools import partial
 from typing import TypeVar
 
 from swarm import api
 from swarm.manager.core.orchestrator.depends_on import find_cycle
 from swarm.manager.core.store import Draft, Ids, View, files_of_container, noun_of, table_of
+from swarm.manager.core.store.kinds import (
+    KIND_BY_TABLE,
+)
 from swarm.manager.core.store.objects import unwrap
-from swarm.manager.core.store.service_index import PortKey, port_key
-from swarm.manager.core.validate import files, registry_login, service, stack_files
+from swarm.manager.core.store.ports import PortKey, port_key
+from swarm.manager.core.validate import (
+    objects,
+    secrets_configs,
+    service,
+    stack_versions,
+)
 from swarm.manager.core.validate.errors import ErrorCode, InvalidRequest
 from swarm.model.stacks import STACK_LABEL
 
 _Spec = TypeVar("_Spec", api.ServiceSpec, api.SecretSpec, api.ConfigSpec)
-_File = TypeVar("_File", api.Secret, api.Config)
-_FileSpec = TypeVar("_FileSpec", api.SecretSpec, api.ConfigSpec)
 _NAME = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]*")
 
 
@@ -37,11 +45,13 @@ def deploy(
     work = _Deployment(view, request.name, ids, now_ns, who)
     for secret in request.secrets:
         with _prefix_errors(f"secret {secret.annotations.name}"):
-            work.deploy_secret(_of_stack(secret, api.SecretSpec(), request.name))
+            name = work.deploy_version(api.Secret, _of_stack(secret, request.name))
+            work.secrets[secret.annotations.name] = name
     for config in request.configs:
         with _prefix_errors(f"config {config.annotations.name}"):
-            work.deploy_config(_of_stack(config, api.ConfigSpec(), request.name))
-    specs = [_of_stack(spec, api.ServiceSpec(), request.name) for spec in request.services]
+            name = work.deploy_version(api.Config, _of_stack(config, request.name))
+            work.configs[config.annotations.name] = name
+    specs = [_of_stack(spec, request.name) for spec in request.services]
     if request.HasField("check_index"):
         for old in services_of(view, request.name):
             service.check_version(view, old.id, 0, request.check_index)
@@ -85,13 +95,10 @@ def remove(view: View, name: str, who: str) -> tuple[api.Transaction, list[api.S
     work = _Deployment(view, name, None, 0, who)
     for old in services_of(view, name):
         work.remove_service(old)
-    rows: list[api.Secret | api.Config] = [
-        *_in_stack(view.secrets(), name),
-        *_in_stack(view.configs(), name),
-    ]
     gone = {change.name for change in work.done}
-    for row in rows:
-        work.remove_file(row, gone)
+    for row in (*view.rows(api.Secret), *view.rows(api.Config)):
+        if row.spec.annotations.labels.get(STACK_LABEL) == name:
+            work.remove_file(row, gone)
     if not work.done:
         raise InvalidRequest(f"nothing found in stack: {name}", ErrorCode.NOT_FOUND)
     return work.to_transaction(), work.done
@@ -137,46 +144,32 @@ class _Deployment:
     def __post_init__(self) -> None:
         self.draft = Draft(self.view)
 
-    def deploy_secret(self, spec: api.SecretSpec) -> None:
-        declared, draft = spec.annotations.name, self.draft
-        self.secrets[declared] = self._deploy_version(
-            spec, draft.secrets(), draft.secret_by_name, files.create_secret, files.update_secret
-        )
-
-    def deploy_config(self, spec: api.ConfigSpec) -> None:
-        declared, draft = spec.annotations.name, self.draft
-        self.configs[declared] = self._deploy_version(
-            spec, draft.configs(), draft.config_by_name, files.create_config, files.update_config
-        )
-
-    def _deploy_version(
-        self,
-        spec: _FileSpec,
-        rows: Iterable[_File],
-        by_name: Callable[[str], _File | None],
-        create: Callable[[View, _FileSpec, Ids, str], api.Transaction],
-        update: Callable[[View, str, int, _FileSpec, str], api.Transaction],
+    def deploy_version(
+        self, row_type: type[api.Secret | api.Config], spec: api.SecretSpec | api.ConfigSpec
     ) -> str:
         """Return the name of the secret or config version with this content, creating it if new."""
         declared = spec.annotations.name
-        versions = stack_files.versions_of(rows, self.stack, declared)
+        by_name = partial(self.draft.get_by_name, row_type)
+        versions = stack_versions.versions_of(self.draft.rows(row_type), self.stack, declared)
         holder = by_name(declared)
         if holder is not None and not versions:
             stack = holder.spec.annotations.labels.get(STACK_LABEL)
             self._check_ours(noun_of(table_of(holder)), declared, stack)
-        old = stack_files.with_content(versions, spec)
+        old = stack_versions.with_content(versions, spec)
         if old is None:
             assert self.ids is not None, "only a deployment creates"
-            stack_files.set_name(spec, stack_files.next_name(versions, declared, by_name))
-            self._add_part(create(self.draft, spec, self.ids, self.who))
+            stack_versions.set_name(spec, stack_versions.next_name(versions, declared, by_name))
+            self._add_part(secrets_configs.create(self.draft, spec, self.ids, self.who))
             self.outdated += versions
             return spec.annotations.name
         name = old.spec.annotations.name
-        stack_files.set_name(spec, name)
+        stack_versions.set_name(spec, name)
         if old.spec == spec:
             self._record_action(old.id, table_of(old), name, api.STACK_ACTION_UNCHANGED)
         else:
-            self._add_part(update(self.draft, old.id, old.meta.version, spec, self.who))
+            self._add_part(
+                secrets_configs.update(self.draft, old.id, old.meta.version, spec, self.who)
+            )
         return name
 
     def remove_unused(self) -> None:
@@ -194,7 +187,7 @@ class _Deployment:
         for old in self.outdated:
             table = table_of(old)
             if (table, old.id) not in needed and not self.view.services_using(table, old.id):
-                self._add_part(files.delete_row(old, self.who))
+                self._add_part(objects.delete_row(old, self.who))
 
     def release_ports(self, spec: api.ServiceSpec, taken: Collection[PortKey]) -> None:
         """Free the ports in `taken` that the service no longer publishes, in the draft only.
@@ -217,13 +210,13 @@ class _Deployment:
         self.draft.replace(row)
 
     def deploy_service(self, spec: api.ServiceSpec, registry_auth: str) -> None:
-        stack_files.rewrite_references(spec.task.container, self.secrets, self.configs)
+        stack_versions.rewrite_references(spec.task.container, self.secrets, self.configs)
         name = spec.annotations.name
         old = self.draft.service_by_name(name)
         if old is None:
             assert self.ids is not None, "only a deployment creates"
             made = service.create(self.draft, spec, self.ids, self.now_ns, self.who)
-            registry_login.attach_login(made, registry_auth)
+            service.attach_login(made, registry_auth)
             self._add_part(made)
             return
         before = self.draft.spec(old.id, old.revision)
@@ -237,7 +230,7 @@ class _Deployment:
             return
         version = old.meta.version
         update = service.update(self.draft, old.id, version, spec, self.now_ns, self.who)
-        registry_login.attach_login(update, registry_auth)
+        service.attach_login(update, registry_auth)
         self._add_part(update)
 
     def remove_service(self, old: api.Service) -> None:
@@ -253,7 +246,7 @@ class _Deployment:
                 f"{', '.join(users)}. Remove that service first.",
                 ErrorCode.FAILED_PRECONDITION,
             )
-        self._add_part(files.delete_row(row, self.who))
+        self._add_part(objects.delete_row(row, self.who))
 
     def to_transaction(self) -> api.Transaction:
         return api.Transaction(who=self.who, guards=self.guards, changes=self.changes)
@@ -282,26 +275,14 @@ class _Deployment:
                 self._record_row(row, api.STACK_ACTION_UPDATED)
             else:
                 gone = change.delete
-                self._record_row(self._find_row(gone.id), api.STACK_ACTION_REMOVED)
+                row = self.draft.get(KIND_BY_TABLE[gone.table].row_type, gone.id)
+                self._record_row(row, api.STACK_ACTION_REMOVED)
                 self.draft.delete(gone.table, gone.id)
-            if isinstance(row := self._revision_of(change), api.ServiceRevision):
+            if operation == "create" and isinstance(row, api.ServiceRevision):
                 self.done[-1].after.CopyFrom(row.spec)
         self.changes += part.changes
         # Skip preconditions on rows that this transaction creates, because they don't exist yet.
         self.guards += [g for g in part.guards if g.version and g not in self.guards]
-
-    @staticmethod
-    def _revision_of(change: api.Change) -> api.ServiceRevision | None:
-        """Return the service revision that the change creates, if any."""
-        has = change.WhichOneof("operation") == "create"
-        return (
-            change.create.service_revision
-            if has and change.create.HasField("service_revision")
-            else None
-        )
-
-    def _find_row(self, key: str) -> object:
-        return self.draft.service(key) or self.draft.secret(key) or self.draft.config(key)
 
     def _record_row(self, row: object, action: api.StackAction.ValueType) -> None:
         if isinstance(row, api.Service):
@@ -320,16 +301,10 @@ class _Deployment:
         self.done.append(api.StackChange(table=table, id=key, name=name, action=action))
 
 
-def _of_stack(spec: _Spec, copy: _Spec, stack: str) -> _Spec:
-    copy.CopyFrom(spec)
+def _of_stack(spec: _Spec, stack: str) -> _Spec:
+    copy = deepcopy(spec)
     copy.annotations.labels[STACK_LABEL] = stack
     return copy
-
-
-def _in_stack(
-    rows: Iterable[api.Secret] | Iterable[api.Config], stack: str
-) -> list[api.Secret | api.Config]:
-    return [row for row in rows if row.spec.annotations.labels.get(STACK_LABEL) == stack]
 
 
 def _check_dependencies(draft: Draft, stack: str, specs: Sequence[api.ServiceSpec]) -> None:

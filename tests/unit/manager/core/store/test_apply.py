@@ -14,7 +14,7 @@ from swarm.manager.core.store import (
     wrap,
 )
 from swarm.manager.core.store.changes import VERSIONS_KEPT_MAX
-from swarm.manager.core.store.verdicts import REMEMBERED_MAX, REMEMBERED_NS, STEP_NS_MAX
+from swarm.manager.core.store.results import REMEMBERED_MAX, REMEMBERED_NS, STEP_NS_MAX
 from swarm.model.limits import TRANSACTION_BYTES_MAX
 
 # An encoded protobuf field with an unknown number, as a newer version might write it.

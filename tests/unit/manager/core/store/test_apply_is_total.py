@@ -9,7 +9,7 @@ from google.protobuf.message import Message
 
 from swarm import api
 from swarm.manager.core.store import Store, wrap
-from swarm.manager.core.store.objects import TABLES
+from swarm.manager.core.store.kinds import TABLES
 from tests.extreme_messages import ExtremeMessages, Transactions
 
 SEEDS = 10

@@ -283,7 +283,7 @@ class StoreMachine(RuleBasedStateMachine):
         assert by_id(store.nodes()) == rows[api.TABLE_NODE]
         assert by_id(store.services()) == rows[api.TABLE_SERVICE]
         assert by_id(store.tasks()) == rows[api.TABLE_TASK]
-        assert by_id(store.secrets()) == rows[api.TABLE_SECRET]
+        assert by_id(store.rows(api.Secret)) == rows[api.TABLE_SECRET]
         assert store.cluster() == rows[api.TABLE_CLUSTER].get("c")
         store.check()
 
@@ -323,8 +323,8 @@ def check_indexes(view: Any) -> None:
         for revision in (1, 2):
             uses = [t for t in mine if t.revision == revision]
             assert view.revision_uses(service, revision) == len(uses)
-        secrets = [s for s in view.secrets() if name_of(s) == f"key{n}"]
-        assert view.secret_by_name(f"key{n}") == (secrets[0] if secrets else None)
+        secrets = [s for s in view.rows(api.Secret) if name_of(s) == f"key{n}"]
+        assert view.get_by_name(api.Secret, f"key{n}") == (secrets[0] if secrets else None)
         named = [s for s in services.values() if s.name == f"name{n}"]
         assert view.service_by_name(f"name{n}") == (named[0] if named else None)
         for mode in (api.PUBLISH_MODE_INGRESS, api.PUBLISH_MODE_HOST):

@@ -6,9 +6,8 @@ import random
 import pytest
 
 from swarm import api
-from swarm.manager.core.store import RandomIds, Store
+from swarm.manager.core.store import RandomIds, Store, redacted
 from swarm.manager.core.validate import InvalidRequest, service, stack
-from swarm.manager.core.validate.registry_login import without_login
 
 
 class Cluster:
@@ -71,7 +70,7 @@ def test_services_use_secrets_of_the_same_deployment(cluster):
     assert done == [("s_key", CREATED), ("s_web", CREATED)]
     web = cluster.store.service_by_name("s_web")
     (reference,) = cluster.store.spec(web.id, 1).task.container.secrets
-    assert reference.secret_id == cluster.store.secret_by_name("s_key").id
+    assert reference.secret_id == cluster.store.get_by_name(api.Secret, "s_key").id
 
 
 def test_the_same_again_changes_nothing(cluster):
@@ -147,7 +146,7 @@ def test_one_part_that_is_wrong_and_nothing_is_there(cluster):
     with pytest.raises(InvalidRequest, match="service s_db: image reference must be provided"):
         cluster.deploy(secret("s_key"), spec("s_web"), spec("s_db", image=""))
     assert not list(cluster.store.services())
-    assert not list(cluster.store.secrets())
+    assert not list(cluster.store.rows(api.Secret))
 
 
 @pytest.mark.parametrize(
@@ -177,7 +176,7 @@ def test_cycle_with_earlier_deployment_is_rejected(cluster):
 
 
 def secrets_of(cluster) -> dict[str, bytes]:
-    return {row.spec.annotations.name: row.spec.data for row in cluster.store.secrets()}
+    return {row.spec.annotations.name: row.spec.data for row in cluster.store.rows(api.Secret)}
 
 
 def test_other_content_is_another_secret_and_the_services_follow(cluster):
@@ -289,7 +288,7 @@ def test_a_login_is_the_services_and_of_no_spec(cluster) -> None:
     assert cluster.deploy(spec("a")) == [("a", api.STACK_ACTION_UPDATED)]
     again = cluster.store.service_by_name("a")
     assert (again.registry_auth, again.revision) == ("another", first.revision)
-    assert without_login(again).registry_auth == ""
+    assert redacted(again).registry_auth == ""
     cluster.logins = {"a": "x" * (65 << 10)}
     with pytest.raises(InvalidRequest, match="larger than 64 KiB"):
         cluster.deploy(spec("a"))

@@ -8,7 +8,14 @@ from google.protobuf.text_format import Parse
 from swarm import api
 from swarm.manager.core.store import Draft, RandomIds, Store
 from swarm.manager.core.store.retention import KEPT_REVISIONS
-from swarm.manager.core.validate import ErrorCode, InvalidRequest, files, rejection_error, service
+from swarm.manager.core.validate import (
+    ErrorCode,
+    InvalidRequest,
+    objects,
+    rejection_error,
+    secrets_configs,
+    service,
+)
 
 
 def web(name: str = "web", image: str = "nginx") -> api.ServiceSpec:
@@ -236,10 +243,10 @@ def container(text: str) -> str:
 def test_list_in_other_order_makes_no_revision(swarm: Swarm, one: str, other: str) -> None:
     for name in ("s1", "s2"):
         secret = api.SecretSpec(annotations=api.Annotations(name=name), data=b"x")
-        swarm.commit(files.create_secret(swarm.store, secret, swarm.ids, "x"))
+        swarm.commit(secrets_configs.create(swarm.store, secret, swarm.ids, "x"))
     for name in ("c1", "c2"):
         config = api.ConfigSpec(annotations=api.Annotations(name=name), data=b"x")
-        swarm.commit(files.create_config(swarm.store, config, swarm.ids, "x"))
+        swarm.commit(secrets_configs.create(swarm.store, config, swarm.ids, "x"))
     swarm.create(with_parts(one, other))
     before = swarm.spec()
     assert swarm.update(with_parts(other, one)).revision == 1
@@ -416,15 +423,15 @@ def test_going_back_to_any_revision_that_is_kept(swarm: Swarm) -> None:
 
 def test_a_revision_whose_config_is_gone_does_not_come_back(swarm: Swarm) -> None:
     of_the_day = api.ConfigSpec(annotations=api.Annotations(name="motd"), data=b"hello")
-    swarm.commit(files.create_config(swarm.store, of_the_day, swarm.ids, "x"))
+    swarm.commit(secrets_configs.create(swarm.store, of_the_day, swarm.ids, "x"))
     spec = web(image="one")
     spec.task.container.configs.add(config_name="motd")
     swarm.create(spec)
     for image in ("two", "three"):
         swarm.update(web(image=image))
-    motd = swarm.store.config_by_name("motd")
+    motd = swarm.store.get_by_name(api.Config, "motd")
     assert motd is not None
-    swarm.commit(files.delete_row(motd, "x"))
+    swarm.commit(objects.delete_row(motd, "x"))
     found = swarm.named("web")
     with pytest.raises(InvalidRequest, match="Service web can't return to revision") as refused:
         service.rollback(swarm.store, found.id, found.meta.version, 5, "x", to=1)

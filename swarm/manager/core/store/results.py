@@ -9,8 +9,7 @@ from typing import NamedTuple
 
 from swarm import api
 
-# Clients repeat a request for half a minute (`swarm.client.connection`). A busy cluster gets this
-# many requests in that time.
+# Clients retry a request for 30 seconds. A busy cluster gets this many requests in that time.
 REMEMBERED_MAX = 50_000
 REMEMBERED_NS = 15 * 60 * 1_000_000_000
 # The expiry clock advances by at most this much per request. Otherwise a new leader whose clock is

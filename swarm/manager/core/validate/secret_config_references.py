@@ -4,12 +4,11 @@ Source: swarmkit manager/controlapi/service.go (validateSecretRefsSpec, checkSec
 """
 
 import posixpath
-from collections.abc import Iterable
 
 from swarm import api
-from swarm.manager.core.store import View, files_of_container, precondition
+from swarm.manager.core.store import View
 from swarm.manager.core.validate.errors import ErrorCode, InvalidRequest
-from swarm.manager.core.validate.stack_files import newest
+from swarm.manager.core.validate.stack_versions import newest
 from swarm.model import defaults
 from swarm.model.file_target import SECRETS_FOLDER, target_path
 from swarm.model.stacks import STACK_LABEL
@@ -20,20 +19,18 @@ _MODE_MAX = 0o777
 def resolve(view: View, container: api.ContainerSpec) -> None:
     """Fill in each reference's id, name and target. Raise InvalidRequest if one is not found."""
     missing: dict[str, list[str]] = {}
-    for reference in container.secrets:
-        secret = _find_secret(view, reference)
-        if secret is None:
-            missing.setdefault("secret", []).append(reference.secret_name or reference.secret_id)
+    for reference in (*container.secrets, *container.configs):
+        noun, row_type, key, name = _describe_reference(reference)
+        row = view.get(row_type, key) if key else view.get_by_name(row_type, name)
+        if row is None:
+            missing.setdefault(noun, []).append(name or key)
             continue
-        reference.secret_id, reference.secret_name = secret.id, secret.spec.annotations.name
-        _fill_in(reference.file, reference.secret_name)
-    for reference in container.configs:
-        config = _find_config(view, reference)
-        if config is None:
-            missing.setdefault("config", []).append(reference.config_name or reference.config_id)
-            continue
-        reference.config_id, reference.config_name = config.id, config.spec.annotations.name
-        _fill_in(reference.file, reference.config_name)
+        name = row.spec.annotations.name
+        if isinstance(reference, api.SecretReference):
+            reference.secret_id, reference.secret_name = row.id, name
+        else:
+            reference.config_id, reference.config_name = row.id, name
+        _fill_in(reference.file, name)
     for noun, names in missing.items():
         plural = "" if len(names) == 1 else "s"
         raise InvalidRequest(
@@ -46,20 +43,13 @@ def resolve(view: View, container: api.ContainerSpec) -> None:
 def check_exist(view: View, service: api.Service, revision: int, earlier: api.ServiceSpec) -> None:
     """Raise InvalidRequest if a secret or config of the earlier revision has been removed."""
     container, stack = earlier.task.container, earlier.annotations.labels.get(STACK_LABEL, "")
-    gone = [
-        _removed_text(
-            "secret", secret.secret_name, newest(view.secrets(), stack, secret.secret_name)
-        )
-        for secret in container.secrets
-        if _find_secret(view, secret) is None
-    ]
-    gone += [
-        _removed_text(
-            "config", config.config_name, newest(view.configs(), stack, config.config_name)
-        )
-        for config in container.configs
-        if _find_config(view, config) is None
-    ]
+    gone: list[str] = []
+    for reference in (*container.secrets, *container.configs):
+        noun, row_type, key, name = _describe_reference(reference)
+        if view.get(row_type, key) is None:
+            latest = newest(view.rows(row_type), stack, name)
+            hint = f" (its newest version is {latest.spec.annotations.name})" if latest else ""
+            gone.append(f"{noun} {name} was removed{hint}")
     if gone:
         raise InvalidRequest(
             f"Service {service.name} can't return to revision {revision}: {', '.join(gone)}. "
@@ -68,22 +58,11 @@ def check_exist(view: View, service: api.Service, revision: int, earlier: api.Se
         )
 
 
-def _removed_text(noun: str, name: str, version: api.Secret | api.Config | None) -> str:
-    there = f" (its newest version is {version.spec.annotations.name})" if version else ""
-    return f"{noun} {name} was removed{there}"
-
-
 def check(container: api.ContainerSpec) -> None:
     """Raise InvalidRequest for invalid file modes or targets. Call `resolve` first."""
     taken: dict[str, str] = {}
-    references: Iterable[api.SecretReference | api.ConfigReference] = (
-        *container.secrets,
-        *container.configs,
-    )
-    for reference in references:
-        is_secret = isinstance(reference, api.SecretReference)
-        noun = "secret" if is_secret else "config"
-        name = reference.secret_name if is_secret else reference.config_name
+    for reference in (*container.secrets, *container.configs):
+        noun, _, _, name = _describe_reference(reference)
         if reference.file.mode > _MODE_MAX:
             raise InvalidRequest(
                 f"{noun} {name}: mode {reference.file.mode:o} is invalid: it is at most "
@@ -107,28 +86,16 @@ def check(container: api.ContainerSpec) -> None:
             )
 
 
-def preconditions(view: View, container: api.ContainerSpec) -> list[api.Guard]:
-    """They hold while what the spec names is there."""
-    rows = (
-        view.secret(key) or view.config(key)
-        for _, key in dict.fromkeys(files_of_container(container))
-    )
-    return [precondition(row) for row in rows if row is not None]
-
-
-def _find_secret(view: View, reference: api.SecretReference) -> api.Secret | None:
-    if reference.secret_id:
-        return view.secret(reference.secret_id)
-    return view.secret_by_name(reference.secret_name)
-
-
-def _find_config(view: View, reference: api.ConfigReference) -> api.Config | None:
-    if reference.config_id:
-        return view.config(reference.config_id)
-    return view.config_by_name(reference.config_name)
-
-
 def _fill_in(file: api.FileTarget, name: str) -> None:
     file.name = file.name or name
     if not file.HasField("mode"):
         file.mode = defaults.FILE_MODE
+
+
+def _describe_reference(
+    reference: api.SecretReference | api.ConfigReference,
+) -> tuple[str, type[api.Secret | api.Config], str, str]:
+    """Return the noun, type, id and name of the secret or config that is referenced."""
+    if isinstance(reference, api.SecretReference):
+        return "secret", api.Secret, reference.secret_id, reference.secret_name
+    return "config", api.Config, reference.config_id, reference.config_name

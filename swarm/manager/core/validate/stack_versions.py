@@ -8,17 +8,16 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterable, Sequence
-from typing import TypeVar
 
 from swarm import api
-from swarm.manager.core.validate.files import NAME_LENGTH_MAX
+from swarm.manager.core.validate.secrets_configs import NAME_LENGTH_MAX
 from swarm.model.stacks import STACK_LABEL, VERSION_OF_LABEL
 
-_File = TypeVar("_File", api.Secret, api.Config)
+_Version = api.Secret | api.Config
 _NUMBER = re.compile(r"_v([0-9]{1,9})\Z")
 
 
-def versions_of(rows: Iterable[_File], stack: str, name: str) -> list[_File]:
+def versions_of(rows: Iterable[_Version], stack: str, name: str) -> list[_Version]:
     """Return all versions of the secret or config that the stack declares as `name`."""
     return [
         row
@@ -27,13 +26,15 @@ def versions_of(rows: Iterable[_File], stack: str, name: str) -> list[_File]:
     ]
 
 
-def with_content(rows: Sequence[_File], spec: api.SecretSpec | api.ConfigSpec) -> _File | None:
+def with_content(
+    rows: Sequence[_Version], spec: api.SecretSpec | api.ConfigSpec
+) -> _Version | None:
     """Return the version that has the same content as `spec`, or None."""
     wanted = spec.data, spec.template_driver
     return next((r for r in rows if (r.spec.data, r.spec.template_driver) == wanted), None)
 
 
-def newest(rows: Iterable[_File], stack: str, name: str) -> _File | None:
+def newest(rows: Iterable[_Version], stack: str, name: str) -> _Version | None:
     """Return the stack's latest version of a secret or config, given any version's name."""
     of_stack = list(rows) if stack else []
     found = versions_of(of_stack, stack, name) or versions_of(

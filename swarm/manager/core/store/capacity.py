@@ -1,7 +1,7 @@
 """Capacity limits on the transaction size, the store size and the number of tasks."""
 
 from swarm import api
-from swarm.manager.core.store.settling import tasks_of
+from swarm.manager.core.store.dirty_services import tasks_of
 from swarm.manager.core.store.store import Store
 from swarm.model.limits import STORE_BYTES_MAX, TASKS_MAX, TASKS_PER_NODE_MAX, TRANSACTION_BYTES_MAX
 

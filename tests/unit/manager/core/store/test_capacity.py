@@ -5,7 +5,7 @@ import random
 import pytest
 
 from swarm import api
-from swarm.manager.core.store import RandomIds, Store, check_capacity, room, wrap
+from swarm.manager.core.store import RandomIds, Store, capacity, check_capacity, wrap
 from swarm.manager.core.validate import service
 from swarm.model.limits import TASKS_PER_NODE_MAX
 
@@ -51,7 +51,7 @@ def test_full_store_takes_removals_alone(monkeypatch: pytest.MonkeyPatch) -> Non
     row = api.Config(id="c1")
     row.spec.annotations.name, row.spec.data = "one", bytes(100_000)
     create = api.Transaction(changes=[api.Change(create=wrap(row))])
-    monkeypatch.setattr(room, "STORE_BYTES_MAX", 150_000)
+    monkeypatch.setattr(capacity, "STORE_BYTES_MAX", 150_000)
     assert check_capacity(store, create) is None
     apply(store, create)
     other = api.Config(id="c2")

@@ -6,7 +6,13 @@ import pytest
 
 from swarm import api
 from swarm.manager.core.store import Draft, RandomIds, Store
-from swarm.manager.core.validate import ErrorCode, InvalidRequest, files, service
+from swarm.manager.core.validate import (
+    ErrorCode,
+    InvalidRequest,
+    objects,
+    secrets_configs,
+    service,
+)
 
 WHO = "uid 7"
 
@@ -29,8 +35,8 @@ class Swarm:
         assert not verdict.code, verdict.message
 
     def secret(self, name: str, data: bytes = b"data") -> api.Secret:
-        self.commit(files.create_secret(self.store, secret(name, data), self.ids, WHO))
-        found = self.store.secret_by_name(name)
+        self.commit(secrets_configs.create(self.store, secret(name, data), self.ids, WHO))
+        found = self.store.get_by_name(api.Secret, name)
         assert found is not None
         return found
 
@@ -46,9 +52,9 @@ class Swarm:
         self.commit(service.update(self.store, found.id, found.meta.version, spec, 0, WHO))
 
     def remove(self, name: str) -> api.Transaction:
-        found = self.store.secret_by_name(name)
+        found = self.store.get_by_name(api.Secret, name)
         assert found is not None
-        return files.remove_secret(self.store, found.id, WHO)
+        return objects.remove(self.store, api.Secret, found.id, WHO)
 
 
 def secret(name: str, data: bytes = b"data", **fields: str) -> api.SecretSpec:
@@ -90,31 +96,31 @@ def test_names(swarm: Swarm, name: str) -> None:
 @pytest.mark.parametrize("name", ["", "-a", "a-", "a/b", "x" * 65, "a b"])
 def test_names_that_are_refused(swarm: Swarm, name: str) -> None:
     with pytest.raises(InvalidRequest):
-        files.create_secret(swarm.store, secret(name), swarm.ids, WHO)
+        secrets_configs.create(swarm.store, secret(name), swarm.ids, WHO)
 
 
 def test_sizes(swarm: Swarm) -> None:
     swarm.secret("key", b"x" * (500 * 1024 - 1))
     for size in (0, 500 * 1024):
         with pytest.raises(InvalidRequest, match="less than 512000 bytes"):
-            files.create_secret(swarm.store, secret("k", b"x" * size), swarm.ids, WHO)
-    files.create_config(swarm.store, config("c", b"x" * (1000 * 1024 - 1)), swarm.ids, WHO)
+            secrets_configs.create(swarm.store, secret("k", b"x" * size), swarm.ids, WHO)
+    secrets_configs.create(swarm.store, config("c", b"x" * (1000 * 1024 - 1)), swarm.ids, WHO)
     with pytest.raises(InvalidRequest, match="less than 1024000 bytes"):
-        files.create_config(swarm.store, config("c", b"x" * 1000 * 1024), swarm.ids, WHO)
+        secrets_configs.create(swarm.store, config("c", b"x" * 1000 * 1024), swarm.ids, WHO)
 
 
 def test_a_template_driver_is_golang_or_none(swarm: Swarm) -> None:
-    files.create_secret(swarm.store, secret("k", template_driver="golang"), swarm.ids, WHO)
+    secrets_configs.create(swarm.store, secret("k", template_driver="golang"), swarm.ids, WHO)
     with pytest.raises(InvalidRequest, match="Use golang"):
-        files.create_secret(swarm.store, secret("k", template_driver="perl"), swarm.ids, WHO)
+        secrets_configs.create(swarm.store, secret("k", template_driver="perl"), swarm.ids, WHO)
 
 
 def test_a_name_is_taken_once_for_each_noun(swarm: Swarm) -> None:
-    racing = files.create_secret(swarm.store, secret("key"), swarm.ids, WHO)
+    racing = secrets_configs.create(swarm.store, secret("key"), swarm.ids, WHO)
     swarm.secret("key")
-    swarm.commit(files.create_config(swarm.store, config("key"), swarm.ids, WHO))
+    swarm.commit(secrets_configs.create(swarm.store, config("key"), swarm.ids, WHO))
     with pytest.raises(InvalidRequest, match="secret key already exists") as refused:
-        files.create_secret(swarm.store, secret("key"), swarm.ids, WHO)
+        secrets_configs.create(swarm.store, secret("key"), swarm.ids, WHO)
     assert refused.value.code is ErrorCode.ALREADY_EXISTS
     assert swarm.apply(racing).code == api.VERDICT_NAME_TAKEN
     swarm.commit(swarm.remove("key"))
@@ -125,17 +131,17 @@ def test_labels_alone_are_changed(swarm: Swarm) -> None:
     made = swarm.secret("key")
     spec = api.SecretSpec()
     spec.annotations.labels["a"] = "b"
-    swarm.commit(files.update_secret(swarm.store, made.id, made.meta.version, spec, WHO))
+    swarm.commit(secrets_configs.update(swarm.store, made.id, made.meta.version, spec, WHO))
     found = swarm.store.secret(made.id)
     assert found is not None
     assert (dict(found.spec.annotations.labels), found.spec.data) == ({"a": "b"}, b"data")
     with pytest.raises(InvalidRequest, match="only updates to Labels are allowed") as refused:
-        files.update_secret(
+        secrets_configs.update(
             swarm.store, made.id, found.meta.version, secret("key", b"replaced"), WHO
         )
     assert "replaced" not in str(refused.value)
     with pytest.raises(InvalidRequest, match="out of sequence"):
-        files.update_secret(swarm.store, made.id, made.meta.version, spec, WHO)
+        secrets_configs.update(swarm.store, made.id, made.meta.version, spec, WHO)
 
 
 def test_a_service_gets_ids_names_and_targets(swarm: Swarm) -> None:
@@ -243,5 +249,5 @@ def test_a_snapshot_has_them_and_what_is_known_of_them(swarm: Swarm) -> None:
     made = swarm.secret("key")
     swarm.serve("key")
     restored = Store.restore(swarm.store.snapshot(1, 1, api.ConfState()).pieces())
-    assert restored.secret_by_name("key") == made
+    assert restored.get_by_name(api.Secret, "key") == made
     assert restored.services_using(api.TABLE_SECRET, made.id) == ["web"]

@@ -1,0 +1,162 @@
+"""The registry of stored object types.
+
+An entry in `KINDS` gives a type its table, indexes, unique names and in-use protection. Views,
+drafts, snapshots and watches follow from it. See docs/contributing/add-a-stored-object.md.
+"""
+
+from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from functools import cached_property
+from operator import attrgetter
+from typing import Any, Generic, TypeVar
+
+from swarm import api
+
+StoreObject = (
+    api.Cluster
+    | api.Node
+    | api.Service
+    | api.ServiceRevision
+    | api.Task
+    | api.Member
+    | api.Secret
+    | api.Config
+    | api.Image
+)
+Row = TypeVar("Row", bound=StoreObject)
+RowKey = tuple[api.Table.ValueType, str]
+# An index is a function that returns the keys under which `View.find` finds a row.
+Index = Callable[[Row], Iterable[Hashable]]
+
+
+@dataclass(frozen=True)
+class Kind(Generic[Row]):
+    """Describes how the store handles one type of object."""
+
+    row_type: type[Row]
+    table: api.Table.ValueType
+    indexes: Sequence[Index[Row]] = ()
+    # Returns a row's names. The store indexes them and keeps them unique within the table.
+    names: Callable[[Row], Sequence[str]] | None = None
+    # Returns the ids that a service spec refers to. Rows in use can't be deleted.
+    ids_in_spec: Callable[[api.ServiceSpec], Iterable[str]] | None = None
+    # The dotted path of a field that is hidden from API users.
+    hidden_field: str = ""
+    name_taken: str = "{noun} {name} already exists. Choose another name, or remove that {noun}."
+    in_use: str = (
+        "{noun} '{name}' is in use by the following {services}. Remove it from the service with "
+        "`swarmctl service update --{noun}-rm {name}`."
+    )
+
+    @cached_property
+    def field(self) -> str:
+        """The name of this type's field in the `Object` envelope."""
+        return api.Table.Name(self.table).removeprefix("TABLE_").lower()
+
+    @cached_property
+    def all_indexes(self) -> Sequence[Index[Row]]:
+        return (*self.indexes, self.names) if self.names else self.indexes
+
+    def name_taken_message(self, name: str) -> str:
+        return self.name_taken.format(noun=noun_of(self.table), name=name)
+
+    def in_use_message(self, name: str, users: Sequence[str]) -> str:
+        services = f"{'service' if len(users) == 1 else 'services'}: {', '.join(users)}"
+        return self.in_use.format(noun=noun_of(self.table), name=name, services=services)
+
+
+def by_hostname(node: api.Node) -> tuple[str]:
+    return (node.description.hostname,)
+
+
+def by_readiness(node: api.Node) -> tuple[bool]:
+    return (node.status.state == api.NODE_STATE_READY,)
+
+
+def by_port(service: api.Service) -> list[tuple[int, int, int]]:
+    return [
+        (p.publish_mode, p.protocol, p.published_port) for p in service.ports if p.published_port
+    ]
+
+
+def by_keeper(image: api.Image) -> Sequence[str]:
+    return image.keeper_node_ids
+
+
+def by_used_object(revision: api.ServiceRevision) -> list[RowKey]:
+    return objects_used_by(revision.spec)
+
+
+KINDS: Sequence[Kind[Any]] = (
+    Kind(api.Cluster, api.TABLE_CLUSTER, hidden_field="secrets"),
+    Kind(api.Node, api.TABLE_NODE, indexes=[by_hostname, by_readiness]),
+    Kind(
+        api.Service,
+        api.TABLE_SERVICE,
+        indexes=[by_port],
+        names=lambda service: [service.name],
+        hidden_field="registry_auth",
+        name_taken="service {name} already exists. Choose another name, or update that service.",
+    ),
+    Kind(api.ServiceRevision, api.TABLE_SERVICE_REVISION, indexes=[by_used_object]),
+    Kind(api.Task, api.TABLE_TASK),  # tasks have specialized indexes in task_index.py
+    Kind(api.Member, api.TABLE_MEMBER),
+    Kind(
+        api.Secret,
+        api.TABLE_SECRET,
+        names=lambda secret: [secret.spec.annotations.name],
+        ids_in_spec=lambda spec: [secret.secret_id for secret in spec.task.container.secrets],
+        hidden_field="spec.data",
+    ),
+    Kind(
+        api.Config,
+        api.TABLE_CONFIG,
+        names=lambda config: [config.spec.annotations.name],
+        ids_in_spec=lambda spec: [config.config_id for config in spec.task.container.configs],
+    ),
+    Kind(
+        api.Image,
+        api.TABLE_IMAGE,
+        indexes=[by_keeper],
+        names=lambda image: image.names,
+        ids_in_spec=lambda spec: filter(None, [image_id_of(spec.task.container)]),
+        name_taken="Another image was given the name {name} meanwhile. Run the command again.",
+        in_use="conflict: unable to remove image '{name}' (cannot be forced) - it is used by the "
+        "following {services}",
+    ),
+)
+TABLES = tuple(kind.table for kind in KINDS)
+KIND_BY_TABLE: Mapping[int, Kind[Any]] = {kind.table: kind for kind in KINDS}
+KIND_BY_TYPE: Mapping[type, Kind[Any]] = {kind.row_type: kind for kind in KINDS}
+
+
+def table_of(row: StoreObject) -> api.Table.ValueType:
+    return KIND_BY_TYPE[type(row)].table
+
+
+def noun_of(table: int) -> str:
+    """Return the word that error messages use for an object of this table."""
+    kind = KIND_BY_TABLE.get(table)
+    return kind.field.replace("_", " ") if kind else f"object of table {table}"
+
+
+def objects_used_by(spec: api.ServiceSpec) -> list[RowKey]:
+    """Return the table and id of each object that the spec refers to, possibly with duplicates."""
+    return [(k.table, key) for k in KINDS if k.ids_in_spec for key in k.ids_in_spec(spec)]
+
+
+def image_id_of(container: api.ContainerSpec) -> str:
+    """Return the digest that the container's image is pinned to, or "" if it isn't pinned."""
+    return container.image.partition("@")[2]
+
+
+def redacted(row: Row) -> Row:
+    """Return the row as API users may see it, without its secret field."""
+    kind = KIND_BY_TYPE[type(row)]
+    if not kind.hidden_field or not attrgetter(kind.hidden_field)(row):
+        return row
+    public = kind.row_type()
+    public.CopyFrom(row)
+    parent, _, field = kind.hidden_field.rpartition(".")
+    (attrgetter(parent)(public) if parent else public).ClearField(field)
+    return public

@@ -1,0 +1,39 @@
+"""Conflicts between the published ports of services.
+
+An ingress port belongs to one service, because every node listens on it. Several services can
+publish the same host-mode port on different nodes, unless it is also an ingress port.
+"""
+
+from swarm import api
+from swarm.manager.core.store.kinds import (
+    by_port,
+)
+from swarm.manager.core.store.view import View
+
+PortKey = tuple[api.Protocol.ValueType, int]
+
+
+def port_key(port: api.PortConfig) -> PortKey:
+    return port.protocol, port.published_port
+
+
+def port_taken(key: PortKey, holder: api.Service) -> str:
+    """Return the error message for a port conflict, in Docker's wording."""
+    is_known = key[0] in api.Protocol.values()
+    protocol = api.Protocol.Name(key[0]).removeprefix("PROTOCOL_").lower() if is_known else key[0]
+    is_ingress = (api.PUBLISH_MODE_INGRESS, *key) in by_port(holder)
+    how = "an ingress port" if is_ingress else "a host-published port"
+    return (
+        f"port '{key[1]}' is already in use by service '{holder.name}' ({holder.id}) as "
+        f"{how} ({protocol}). Publish another port."
+    )
+
+
+def conflicting_service(view: View, port: api.PortConfig, own_id: str) -> str | None:
+    """Return the id of another service whose published ports conflict with `port`, or None."""
+    if not port.published_port:
+        return None
+    rivals = [*view.port_holders(api.PUBLISH_MODE_INGRESS, *port_key(port))]
+    if port.publish_mode == api.PUBLISH_MODE_INGRESS:
+        rivals += view.port_holders(api.PUBLISH_MODE_HOST, *port_key(port))
+    return next((rival for rival in rivals if rival != own_id), None)

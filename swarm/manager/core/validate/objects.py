@@ -1,0 +1,51 @@
+"""Transactions that create, replace and remove a stored object of any type."""
+
+from swarm import api
+from swarm.manager.core.store import View, wrap
+from swarm.manager.core.store.kinds import (
+    KIND_BY_TYPE,
+    Row,
+    StoreObject,
+    noun_of,
+    table_of,
+)
+from swarm.manager.core.validate.errors import ErrorCode, InvalidRequest
+
+
+def require(view: View, row_type: type[Row], key: str) -> Row:
+    """Return the object with this id. Raise InvalidRequest if it doesn't exist."""
+    row = view.get(row_type, key)
+    if row is None:
+        noun = noun_of(KIND_BY_TYPE[row_type].table)
+        raise InvalidRequest(f"{noun} {key} not found", ErrorCode.NOT_FOUND)
+    return row
+
+
+def check_name_free(view: View, row_type: type[StoreObject], name: str) -> None:
+    if view.get_by_name(row_type, name) is not None:
+        message = KIND_BY_TYPE[row_type].name_taken_message(name)
+        raise InvalidRequest(message, ErrorCode.ALREADY_EXISTS)
+
+
+def create(row: StoreObject, who: str) -> api.Transaction:
+    return api.Transaction(who=who, changes=[api.Change(create=wrap(row))])
+
+
+def replace(row: StoreObject, who: str) -> api.Transaction:
+    """Build a transaction that stores an edited copy, unless the original has changed meanwhile."""
+    change = api.Change(replace=wrap(row), expected_version=row.meta.version)
+    return api.Transaction(who=who, changes=[change])
+
+
+def remove(view: View, row_type: type[StoreObject], key: str, who: str) -> api.Transaction:
+    """Build a transaction that deletes an object. Raise InvalidRequest if services use it."""
+    row = require(view, row_type, key)
+    if message := view.in_use_message(row):
+        raise InvalidRequest(message, ErrorCode.FAILED_PRECONDITION)
+    return delete_row(row, who)
+
+
+def delete_row(row: StoreObject, who: str) -> api.Transaction:
+    """Build a deletion without validating it. The store still rejects it if the row is in use."""
+    change = api.Change(delete=api.Deletion(table=table_of(row), id=row.id))
+    return api.Transaction(who=who, changes=[change])
