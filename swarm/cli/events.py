@@ -13,6 +13,7 @@ from swarm.cli.framework.command import DockerCommand
 from swarm.cli.framework.errors import EXIT_TEMPLATE, CliError
 from swarm.cli.framework.flags import STRING, filter_option, parse_filters
 from swarm.cli.framework.session import Session
+from swarm.cli.output.inspect import parse_template
 from swarm.cli.output.moment import fixed_nano, parse_time
 from swarm.client import Client
 from swarm.gotemplate import Template, TemplateError, to_json
@@ -24,12 +25,7 @@ from swarm.model.units import NS_PER_SECOND
 FILTERS = ("config", "event", "label", "node", "scope", "secret", "service", "task", "type")
 
 
-@click.command(
-    "events",
-    cls=DockerCommand,
-    usage="[OPTIONS]",
-    help="Get real time events from the server",
-)
+@click.command("events", cls=DockerCommand, help="Get real time events from the server")
 @filter_option()
 @click.option(
     "--format",
@@ -43,13 +39,13 @@ FILTERS = ("config", "event", "label", "node", "scope", "secret", "service", "ta
 @click.pass_obj
 def events(
     session: Session,
-    filter: tuple[str, ...],  # noqa: A002 - the flag's name
-    format: str | None,  # noqa: A002
+    filter: tuple[str, ...],
+    format: str | None,
     since: str | None,
     until: str | None,
 ) -> None:
     filters = parse_filters(filter, FILTERS)
-    template = _parse_format(format)
+    template = parse_template(format) if format and format != "json" else format or None
     now_ns = time.time_ns()
     request = api.EventsRequest(
         since_ns=parse_time("since", since, now_ns),
@@ -60,17 +56,6 @@ def events(
         if matches_filters(event, filters):
             click.echo(_format_event(event) if template is None else _render_event(template, event))
             sys.stdout.flush()
-
-
-def _parse_format(format: str | None) -> Template | str | None:  # noqa: A002
-    if not format:
-        return None
-    if format == "json":
-        return format
-    try:
-        return Template.parse(format)
-    except TemplateError as error:
-        raise CliError(f"template parsing error: {error}", EXIT_TEMPLATE) from error
 
 
 def kinds_of(filters: Mapping[str, Sequence[str]]) -> Sequence[str]:

@@ -27,16 +27,10 @@ _LOG_LINE_LETTERS_MAX = 1000
 _LOGS_MAX = 3
 
 
-@click.group(cls=DockerGroup, name="explain", help="Find out why something doesn't run")
-def explain() -> None:
-    pass
+explain = DockerGroup("explain", help="Find out why something doesn't run")
 
 
-@explain.command(
-    "service",
-    usage="SERVICE",
-    help="Show where the tasks of a service run, and why others don't",
-)
+@explain.command("service", help="Show where the tasks of a service run, and why others don't")
 @click.argument("reference", metavar="SERVICE")
 @click.pass_obj
 def service(session: Session, reference: str) -> None:
@@ -45,11 +39,7 @@ def service(session: Session, reference: str) -> None:
     _show_tasks(session.client, answer, head)
 
 
-@explain.command(
-    "task",
-    usage="TASK",
-    help="Show where a task runs, or why it doesn't",
-)
+@explain.command("task", help="Show where a task runs, or why it doesn't")
 @click.argument("reference", metavar="TASK")
 @click.pass_obj
 def task(session: Session, reference: str) -> None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Sequence
 
 import click
@@ -11,11 +10,12 @@ from swarm import api
 from swarm.cli.framework.command import DockerGroup
 from swarm.cli.framework.flags import format_option, no_trunc_option, quiet_option
 from swarm.cli.framework.session import Session
+from swarm.cli.output.moment import time_ago
 from swarm.cli.output.specdiff import diff_specs
 from swarm.cli.output.tables import Column, print_list
 from swarm.model.docker.json_values import rfc3339_nano
 from swarm.model.docker.service import service_spec_to_json
-from swarm.model.units import ellipsis, human_duration
+from swarm.model.units import ellipsis
 
 _TABLE = (
     "table {{.Revision}}{{if .Current}} *{{end}}\t{{.CreatedSince}}\t{{.CreatedBy}}\t{{.Changes}}"
@@ -31,38 +31,28 @@ _COLUMNS = (
 )
 
 
-@click.group(cls=DockerGroup, name="history", help="Show who changed what, and when")
-def history() -> None:
-    pass
+history = DockerGroup("history", help="Show who changed what, and when")
 
 
-@history.command(
-    "service",
-    usage="[OPTIONS] SERVICE",
-    help="Show who changed a service, when, and what",
-)
+@history.command("service", help="Show who changed a service, when, and what")
 @format_option()
 @no_trunc_option()
 @quiet_option("Only display revision numbers")
 @click.argument("reference", metavar="SERVICE")
 @click.pass_obj
 def service(
-    session: Session,
-    reference: str,
-    format: str | None,  # noqa: A002 - the flag's name
-    no_trunc: bool,
-    quiet: bool,
+    session: Session, reference: str, format: str | None, no_trunc: bool, quiet: bool
 ) -> None:
     answer = session.client.services.history(reference)
-    rows = _revision_rows(answer, time.time_ns())
+    rows = _revision_rows(answer)
     if not quiet and format in (None, "table"):
-        format = _TABLE  # noqa: A001
+        format = _TABLE
     print_list(
         rows, _COLUMNS, format=format, quiet=quiet, no_trunc=no_trunc, quiet_field="Revision"
     )
 
 
-def _revision_rows(answer: api.ServiceHistoryResponse, now_ns: int) -> list[dict[str, object]]:
+def _revision_rows(answer: api.ServiceHistoryResponse) -> list[dict[str, object]]:
     """Return one table row per revision, newest first."""
     rows: list[dict[str, object]] = []
     earlier: list[api.ServiceRevision] = []
@@ -73,7 +63,7 @@ def _revision_rows(answer: api.ServiceHistoryResponse, now_ns: int) -> list[dict
                 "Revision": row.revision,
                 "Current": row.revision == answer.service.revision,
                 "CreatedAt": rfc3339_nano(at_ns),
-                "CreatedSince": f"{human_duration(max(0, now_ns - at_ns))} ago",
+                "CreatedSince": time_ago(at_ns),
                 "CreatedBy": _author_of(row),
                 "Changes": _describe_changes(row, earlier),
             }
@@ -89,13 +79,9 @@ def _author_of(row: api.ServiceRevision) -> str:
 def _describe_changes(row: api.ServiceRevision, earlier: Sequence[api.ServiceRevision]) -> str:
     if not earlier:
         return "created" if row.revision == 1 else "earlier revisions are no longer stored"
-    found = diff_specs(_json(earlier[-1].spec), _json(row.spec))
+    found = diff_specs(service_spec_to_json(earlier[-1].spec), service_spec_to_json(row.spec))
     if not found:
         return "none"
     text = "; ".join(map(str, found))
     same = next((old.revision for old in reversed(earlier) if old.spec == row.spec), None)
     return text if same is None else f"as revision {same}: {text}"
-
-
-def _json(spec: api.ServiceSpec) -> dict[str, object]:
-    return service_spec_to_json(spec)

@@ -5,10 +5,9 @@ from __future__ import annotations
 import os
 import shlex
 import signal
-from collections.abc import Callable
+from collections.abc import Callable, Generator
+from contextlib import contextmanager
 from pathlib import Path
-from types import FrameType
-from typing import Any, NoReturn, TypeVar
 
 import click
 
@@ -29,8 +28,6 @@ from swarm.local.errors import LocalError
 from swarm.local.record import LocalCluster
 from swarm.worker.runtime.port import RuntimeFailed
 
-Function = TypeVar("Function", bound=Callable[..., Any])
-
 _COLUMNS = (
     Column("Name", "NAME"),
     Column("Role", "ROLE"),
@@ -43,29 +40,28 @@ _COLUMNS = (
 )
 
 
-@click.group("local", cls=DockerGroup, help="Manage a test cluster on this machine")
-def local() -> None: ...
+local = DockerGroup("local", help="Manage a test cluster on this machine")
 
 
-def dir_option() -> Callable[[Function], Function]:
-    return click.option(
-        "--dir",
-        "folder",
-        type=metavar("DIR"),
-        help="Use this folder (default $SWARM_LOCAL_DIR or ~/.local/state/swarm/local)",
-    )
-
-
-@local.command("up", help="Start a test cluster on this machine")
-@click.option("--managers", type=UINT, default="3", help="Start this many managers")
-@click.option("--workers", type=UINT, default="2", help="Start this many workers")
-@click.option(
+_runtime_option = click.option(
     "--runtime",
     type=STRING,
     default="auto",
     help='Run containers with "auto", "docker", "oci" or "process"',
 )
-@dir_option()
+_dir_option = click.option(
+    "--dir",
+    "folder",
+    type=metavar("DIR"),
+    help="Use this folder (default $SWARM_LOCAL_DIR or ~/.local/state/swarm/local)",
+)
+
+
+@local.command("up", help="Start a test cluster on this machine")
+@click.option("--managers", type=UINT, default="3", help="Start this many managers")
+@click.option("--workers", type=UINT, default="2", help="Start this many workers")
+@_runtime_option
+@_dir_option
 def up(managers: int, workers: int, runtime: str, folder: str | None) -> None:
     if managers < 1:
         raise CliError("A cluster needs at least one manager. Use --managers 1 or more.")
@@ -78,7 +74,7 @@ def up(managers: int, workers: int, runtime: str, folder: str | None) -> None:
 
 
 @local.command("down", aliases=("rm",), help="Stop and delete the test cluster")
-@dir_option()
+@_dir_option
 def down(folder: str | None) -> None:
     with _as_cli_errors(), _sigterm_interrupts():
         clusters.down(_cluster_dir(folder))
@@ -87,8 +83,8 @@ def down(folder: str | None) -> None:
 @local.command("ps", aliases=("ls",), help="List the nodes of the test cluster")
 @format_option()
 @quiet_option("Only display names")
-@dir_option()
-def ps(format: str | None, quiet: bool, folder: str | None) -> None:  # noqa: A002
+@_dir_option
+def ps(format: str | None, quiet: bool, folder: str | None) -> None:
     with _as_cli_errors():
         states = clusters.node_states(_load_cluster(folder))
     rows = [
@@ -108,7 +104,7 @@ def ps(format: str | None, quiet: bool, folder: str | None) -> None:  # noqa: A0
 
 
 @local.command("env", help="Print the commands that connect a shell to the test cluster")
-@dir_option()
+@_dir_option
 def env(folder: str | None) -> None:
     with _as_cli_errors():
         hosts = ",".join(_load_cluster(folder).hosts)
@@ -118,30 +114,24 @@ def env(folder: str | None) -> None:
 
 
 @local.command(
-    "kill",
-    usage="[OPTIONS] NODE [NODE...]",
-    help="Stop nodes immediately, as a power failure does",
+    "kill", usage="[OPTIONS] NODE [NODE...]", help="Stop nodes immediately, as a power failure does"
 )
 @docker_bool_option("--daemon-only", help="Keep the containers running")
 @docker_bool_option("--all", help="Stop all nodes")
-@dir_option()
+@_dir_option
 @click.argument("nodes", nargs=-1)
-def kill(nodes: tuple[str, ...], daemon_only: bool, all: bool, folder: str | None) -> None:  # noqa: A002
+def kill(nodes: tuple[str, ...], daemon_only: bool, all: bool, folder: str | None) -> None:
     def act(cluster: LocalCluster, names: list[str]) -> None:
         clusters.kill(cluster, names, daemon_only=daemon_only)
 
     _on_nodes(act, nodes, folder, every=all, running=True)
 
 
-@local.command(
-    "start",
-    usage="[OPTIONS] NODE [NODE...]",
-    help="Start nodes that were killed",
-)
+@local.command("start", usage="[OPTIONS] NODE [NODE...]", help="Start nodes that were killed")
 @docker_bool_option("--all", help="Start all nodes")
-@dir_option()
+@_dir_option
 @click.argument("nodes", nargs=-1)
-def start(nodes: tuple[str, ...], all: bool, folder: str | None) -> None:  # noqa: A002
+def start(nodes: tuple[str, ...], all: bool, folder: str | None) -> None:
     _on_nodes(clusters.start, nodes, folder, every=all)
 
 
@@ -150,7 +140,7 @@ def start(nodes: tuple[str, ...], all: bool, folder: str | None) -> None:  # noq
     usage="[OPTIONS] NODE [NODE...]",
     help="Freeze swarmd on nodes, but keep the containers running",
 )
-@dir_option()
+@_dir_option
 @click.argument("nodes", nargs=-1, required=True)
 def pause(nodes: tuple[str, ...], folder: str | None) -> None:
     _on_nodes(clusters.pause, nodes, folder)
@@ -159,7 +149,7 @@ def pause(nodes: tuple[str, ...], folder: str | None) -> None:
 @local.command(
     "unpause", usage="[OPTIONS] NODE [NODE...]", help="Let swarmd continue on paused nodes"
 )
-@dir_option()
+@_dir_option
 @click.argument("nodes", nargs=-1, required=True)
 def unpause(nodes: tuple[str, ...], folder: str | None) -> None:
     _on_nodes(clusters.unpause, nodes, folder)
@@ -170,14 +160,14 @@ def unpause(nodes: tuple[str, ...], folder: str | None) -> None:
     usage="[OPTIONS] NODE [NODE...]",
     help="Cut nodes off from the others (needs root and nft)",
 )
-@dir_option()
+@_dir_option
 @click.argument("nodes", nargs=-1, required=True)
 def cut(nodes: tuple[str, ...], folder: str | None) -> None:
     _on_nodes(partition.cut, nodes, folder)
 
 
 @local.command("heal", help="Reconnect all nodes")
-@dir_option()
+@_dir_option
 def heal(folder: str | None) -> None:
     with _as_cli_errors():
         cluster = _load_cluster(folder)
@@ -190,13 +180,8 @@ def demo() -> None: ...
 
 
 @demo.command("failover", help="Stop the leader and then a worker, while clients write")
-@click.option(
-    "--runtime",
-    type=STRING,
-    default="auto",
-    help='Run containers with "auto", "docker", "oci" or "process"',
-)
-@dir_option()
+@_runtime_option
+@_dir_option
 def failover(runtime: str, folder: str | None) -> None:
     from swarm.local.demonstration import run
 
@@ -242,23 +227,19 @@ def _cluster_dir(folder: str | None) -> Path:
     return Path(os.path.abspath(folder)) if folder else clusters.default_folder()  # noqa: PTH100
 
 
-class _as_cli_errors:  # noqa: N801 - reads as a statement where it is used
-    def __enter__(self) -> None: ...
-
-    def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
-        if isinstance(error, (LocalError, RuntimeFailed)):
-            raise CliError(str(error)) from error
-
-
-class _sigterm_interrupts:  # noqa: N801
-    """SIGTERM is like Ctrl-C: what was begun is taken back."""
-
-    def __enter__(self) -> None:
-        self._before = signal.signal(signal.SIGTERM, _interrupt)
-
-    def __exit__(self, *_: object) -> None:
-        signal.signal(signal.SIGTERM, self._before)
+@contextmanager
+def _as_cli_errors() -> Generator[None]:
+    try:
+        yield
+    except (LocalError, RuntimeFailed) as error:
+        raise CliError(str(error)) from error
 
 
-def _interrupt(_number: int, _frame: FrameType | None) -> NoReturn:
-    raise KeyboardInterrupt
+@contextmanager
+def _sigterm_interrupts() -> Generator[None]:
+    """Treat SIGTERM like Ctrl-C, so that a partly started cluster is cleaned up."""
+    previous = signal.signal(signal.SIGTERM, signal.default_int_handler)
+    try:
+        yield
+    finally:
+        signal.signal(signal.SIGTERM, previous)

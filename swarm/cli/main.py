@@ -7,167 +7,80 @@ from collections.abc import Sequence
 
 import click
 
-from swarm.cli.framework.command import DockerGroup, LazyCommand
-from swarm.cli.framework.errors import CliError
+from swarm.cli.container.group import VERBS as CONTAINER_VERBS
+from swarm.cli.framework.command import DockerGroup, lazy_group, lazy_verb
+from swarm.cli.framework.errors import EXIT_USAGE, CliError
 from swarm.cli.framework.flags import LIST, STRING, docker_bool_option
 from swarm.cli.framework.run import run
 from swarm.cli.framework.session import Session
 from swarm.client.endpoints import CA_FILE, CERT_FILE, KEY_FILE
 
+_GROUPS = (
+    lazy_group("cert", "cluster.cert", "Manage administrators' certificates"),
+    lazy_group("cluster", "cluster.backup", "Back up and restore the cluster"),
+    lazy_group("compose", "compose.group", "Define and run multi-container applications"),
+    lazy_group("config", "secrets_configs", "Manage Swarm configs"),
+    lazy_group("container", "container.group", "Manage containers"),
+    lazy_group("context", "cluster.context", "Manage contexts"),
+    lazy_group("explain", "explain", "Find out why something doesn't run"),
+    lazy_group("history", "history", "Show who changed what, and when"),
+    lazy_group("image", "image.group", "Manage images"),
+    lazy_group("local", "local", "Manage a test cluster on this machine"),
+    lazy_group("node", "node.group", "Manage Swarm nodes"),
+    lazy_group("secret", "secrets_configs", "Manage Swarm secrets"),
+    lazy_group("service", "service.group", "Manage Swarm services"),
+    lazy_group("stack", "compose.stack", "Manage Swarm stacks"),
+    lazy_group("swarm", "cluster.group", "Manage Swarm"),
+    lazy_group("system", "cluster.system", "Manage the cluster"),
+    lazy_group("task", "service.task", "Manage Swarm tasks"),
+    lazy_group("volume", "volume", "Manage volumes"),
+)
 _VERBS = (
-    ("init", "Initialize a swarm"),
-    ("join", "Join a swarm as a node and/or manager"),
-    ("join-token", "Manage join tokens"),
-    ("leave", "Leave the swarm"),
-)
-_IMAGE_VERBS = (
-    ("images", "ls", "List images"),
-    ("load", "load", "Load an image from a tar archive or STDIN"),
-    ("pull", "pull", "Download an image from a registry"),
-    ("rmi", "rm", "Remove one or more images"),
-    ("save", "save", "Save one or more images to a tar archive (streamed to STDOUT by default)"),
-    ("tag", "tag", "Create a tag TARGET_IMAGE that refers to SOURCE_IMAGE"),
-)
-_CONTAINER_VERBS = (
-    ("ps", "List containers started with `swarmctl run`"),
-    ("rm", "Remove one or more containers"),
-)
-_LIFE_VERBS = (
-    ("port", "List port mappings or a specific mapping for the container"),
-    ("restart", "Restart one or more containers"),
-    ("start", "Start one or more stopped containers"),
-    ("wait", "Block until one or more containers stop, then print their exit codes"),
-)
-_STOP_VERBS = (
-    ("kill", "Kill one or more running containers"),
-    ("stop", "Stop one or more running containers"),
-)
-_LAZY = (
-    LazyCommand("swarm", "swarm.cli.cluster.group:swarm", "Manage Swarm"),
-    LazyCommand("node", "swarm.cli.node.group:node", "Manage Swarm nodes"),
-    LazyCommand("service", "swarm.cli.service.group:service", "Manage Swarm services"),
-    LazyCommand("stack", "swarm.cli.compose.stack:stack", "Manage Swarm stacks"),
-    LazyCommand(
-        "compose", "swarm.cli.compose.group:compose", "Define and run multi-container applications"
-    ),
-    LazyCommand("task", "swarm.cli.service.task:task", "Manage Swarm tasks"),
-    LazyCommand("secret", "swarm.cli.secret:secret", "Manage Swarm secrets"),
-    LazyCommand("config", "swarm.cli.config:config", "Manage Swarm configs"),
-    LazyCommand(
-        "events", "swarm.cli.events:events", "Get real time events from the server", is_group=False
-    ),
-    LazyCommand("explain", "swarm.cli.explain:explain", "Find out why something doesn't run"),
-    LazyCommand("history", "swarm.cli.history:history", "Show who changed what, and when"),
-    LazyCommand("image", "swarm.cli.image.group:image", "Manage images"),
-    LazyCommand("container", "swarm.cli.container.group:container", "Manage containers"),
-    LazyCommand("volume", "swarm.cli.volume.group:volume", "Manage volumes"),
-    LazyCommand("context", "swarm.cli.cluster.context:context", "Manage contexts"),
-    LazyCommand("system", "swarm.cli.cluster.system_group:system", "Manage the cluster"),
-    LazyCommand("cert", "swarm.cli.cluster.cert:cert", "Manage administrators' certificates"),
-    LazyCommand("cluster", "swarm.cli.cluster.backup:cluster", "Back up and restore the cluster"),
-    LazyCommand("local", "swarm.cli.local:local", "Manage a test cluster on this machine"),
-    *(
-        LazyCommand(
-            name, f"swarm.cli.cluster.group:{name.replace('-', '_')}", about, is_group=False
-        )
-        for name, about in _VERBS
-    ),
-    *(
-        LazyCommand(verb, f"swarm.cli.image.group:{command}", about, is_group=False)
-        for verb, command, about in _IMAGE_VERBS
-    ),
-    LazyCommand(
-        "completion",
-        "swarm.cli.framework.completion:completion",
-        "Generate the autocompletion script for a shell",
-        is_group=False,
-    ),
-    LazyCommand(
+    lazy_verb("build", "image.build:build", "Build an image from a Dockerfile"),
+    lazy_verb(
         "diagnose",
-        "swarm.cli.cluster.diagnose:diagnose",
+        "cluster.diagnose:diagnose",
         "Collect information for a bug report, without secrets",
-        is_group=False,
     ),
-    LazyCommand(
-        "build", "swarm.cli.image.build:build", "Build an image from a Dockerfile", is_group=False
-    ),
-    LazyCommand(
-        "run",
-        "swarm.cli.container.run:run",
-        "Create and run a new container from an image",
-        is_group=False,
-    ),
-    LazyCommand(
-        "logs",
-        "swarm.cli.container.logs:logs",
-        "Fetch the logs of a container",
-        is_group=False,
-    ),
-    LazyCommand(
-        "attach",
-        "swarm.cli.container.attach:attach",
-        "Attach local standard input, output, and error streams to a running container",
-        is_group=False,
-    ),
-    LazyCommand(
-        "exec",
-        "swarm.cli.container.exec:exec_",
-        "Execute a command in a running container",
-        is_group=False,
-    ),
-    *(
-        LazyCommand(verb, f"swarm.cli.container.list:{verb}", about, is_group=False)
-        for verb, about in _CONTAINER_VERBS
-    ),
-    *(
-        LazyCommand(verb, f"swarm.cli.container.start:{verb}", about, is_group=False)
-        for verb, about in _LIFE_VERBS
-    ),
-    *(
-        LazyCommand(verb, f"swarm.cli.container.stop:{verb}", about, is_group=False)
-        for verb, about in _STOP_VERBS
-    ),
-    LazyCommand(
+    lazy_verb("events", "events:events", "Get real time events from the server"),
+    lazy_verb("images", "image.group:ls", "List images"),
+    lazy_verb("info", "cluster.system:info", "Display system-wide information"),
+    lazy_verb("init", "cluster.group:init", "Initialize a swarm"),
+    lazy_verb(
         "inspect",
-        "swarm.cli.framework.inspection:inspect",
+        "inspection:inspect",
         "Return low-level information on containers, services, tasks, nodes and more",
-        is_group=False,
     ),
-    LazyCommand(
-        "stats",
-        "swarm.cli.container.stats:stats",
-        "Display a live stream of container(s) resource usage statistics",
-        is_group=False,
+    lazy_verb("join", "cluster.group:join", "Join a swarm as a node and/or manager"),
+    lazy_verb("join-token", "cluster.group:join_token", "Manage join tokens"),
+    lazy_verb("leave", "cluster.group:leave", "Leave the swarm"),
+    lazy_verb("load", "image.group:load", "Load an image from a tar archive or STDIN"),
+    lazy_verb("login", "image.login:login", "Authenticate to a registry"),
+    lazy_verb("logout", "image.login:logout", "Log out from a registry"),
+    lazy_verb("ps", "container.list:ps", "List containers started with `swarmctl run`"),
+    lazy_verb("pull", "image.group:pull", "Download an image from a registry"),
+    lazy_verb("rm", "container.list:rm", "Remove one or more containers"),
+    lazy_verb("rmi", "image.group:rm", "Remove one or more images"),
+    lazy_verb(
+        "save",
+        "image.group:save",
+        "Save one or more images to a tar archive (streamed to STDOUT by default)",
     ),
-    LazyCommand(
-        "login", "swarm.cli.image.login:login", "Authenticate to a registry", is_group=False
-    ),
-    LazyCommand(
-        "logout", "swarm.cli.image.login:logout", "Log out from a registry", is_group=False
-    ),
-    LazyCommand(
-        "info", "swarm.cli.cluster.system:info", "Display system-wide information", is_group=False
-    ),
-    LazyCommand(
-        "version",
-        "swarm.cli.cluster.system:version",
-        "Show the Swarm version information",
-        is_group=False,
-    ),
+    lazy_verb("tag", "image.group:tag", "Create a tag TARGET_IMAGE that refers to SOURCE_IMAGE"),
+    lazy_verb("version", "cluster.system:version", "Show the Swarm version information"),
+    *(verb for verb in CONTAINER_VERBS if verb.name not in ("inspect", "ls", "prune", "rm")),
 )
 _DOCKER_VERBS = (
-    "builder", "buildx", "checkpoint", "commit",
-    "cp", "create", "diff", "export",
-    "import",
+    "builder", "buildx", "checkpoint", "commit", "cp", "create", "diff", "export", "import",
     "manifest", "network", "pause", "plugin", "push", "rename", "search",
     "top", "trust", "unpause", "update",
 )  # fmt: skip
 _DOCKER_FLAGS = (
-    "--config=value",
+    "--config",
     "--debug",
     "-D",
-    "--log-level=value",
-    "-l=value",
+    "--log-level",
+    "-l",
 )
 
 
@@ -175,7 +88,7 @@ _DOCKER_FLAGS = (
     cls=DockerGroup,
     name="swarmctl",
     help="Run containers on a cluster of machines",
-    lazy=_LAZY,
+    lazy=(*_GROUPS, *_VERBS),
     unsupported=(*_DOCKER_VERBS, *_DOCKER_FLAGS),
     invoke_without_command=True,
 )
@@ -212,9 +125,9 @@ def cli(
     version: bool,
 ) -> None:
     if version:
-        from swarm.cli.cluster.system import program_version
+        from swarm.version import VERSION
 
-        click.echo(f"swarmctl version {program_version()}")
+        click.echo(f"swarmctl version {VERSION}")
         return
     if ctx.invoked_subcommand is None:
         click.echo(ctx.get_help())
@@ -227,6 +140,26 @@ def cli(
     session = Session(host, files, context=context or "")
     ctx.obj = session
     ctx.call_on_close(session.close)
+
+
+@cli.command(
+    "completion", usage="(bash|fish|zsh)", help="Generate the autocompletion script for a shell"
+)
+@click.argument("shell")
+@click.pass_context
+def completion(ctx: click.Context, shell: str) -> None:
+    from click.shell_completion import get_completion_class
+
+    from swarm.cli.framework.completion import SHELLS
+
+    if shell not in SHELLS:
+        raise CliError(f'unknown shell "{shell}": takes {", ".join(SHELLS)}', EXIT_USAGE)
+    found = get_completion_class(shell)
+    assert found is not None
+    program = ctx.find_root().info_name or "swarmctl"
+    script = found(ctx.find_root().command, {}, program, "_SWARMCTL_COMPLETE")
+    # Avoid `script.source()`, which runs bash to check its version.
+    click.echo(script.source_template % script.source_vars())
 
 
 def translate_error(error: Exception) -> CliError | None:

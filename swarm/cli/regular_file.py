@@ -5,6 +5,8 @@ from __future__ import annotations
 import errno
 import os
 import stat
+from collections.abc import Generator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import BinaryIO
 
@@ -54,12 +56,22 @@ def read_all(file: BinaryIO) -> bytes:
 
 def write_atomically(path: Path, content: bytes, mode: int) -> None:
     """Replace a file atomically. The new file has the permissions `mode` from the start."""
-    fresh = path.with_name(f".{path.name}.new")
     try:
-        fresh.unlink(missing_ok=True)
-        descriptor = os.open(fresh, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode)
-        with os.fdopen(descriptor, "wb") as file:
+        with open_atomic(path, mode) as file:
             file.write(content)
-        fresh.rename(path)
     except OSError as error:
         raise CliError(f"cannot write {path}: {error.strerror}") from error
+
+
+@contextmanager
+def open_atomic(path: Path, mode: int = 0o666) -> Generator[BinaryIO]:
+    """Open a temporary file with the permissions `mode` that replaces `path` on success."""
+    temporary = path.with_name(f".{path.name}.{os.getpid()}.tmp")
+    temporary.unlink(missing_ok=True)
+    try:
+        descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode)
+        with os.fdopen(descriptor, "wb") as file:
+            yield file
+        temporary.replace(path)
+    finally:
+        temporary.unlink(missing_ok=True)

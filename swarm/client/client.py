@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any, Generic, Self, TypeVar
 
 from swarm import api
-from swarm.client.connection import Connection
+from swarm.client.connection import Connection, retry_on_conflict
 from swarm.client.contexts import find_managers
 from swarm.client.endpoints import Certificates, Endpoint
 
@@ -107,6 +107,19 @@ class Services(Collection[api.ServiceView]):
     def update(self, request: api.UpdateServiceRequest) -> api.UpdateServiceResponse:
         """Update or roll back a service. Raise OutdatedError if the request's version is stale."""
         return self._connection.call(lambda s: s.control.UpdateService, request)
+
+    def edit(
+        self, reference: str, change: Callable[[api.ServiceSpec], object]
+    ) -> api.UpdateServiceResponse:
+        """Read the service's spec, let `change` modify it, and save it. Retry on conflicts."""
+
+        def attempt() -> api.UpdateServiceResponse:
+            view = self.get(reference)
+            change(view.spec)
+            key, version = view.service.id, view.service.meta.version
+            return self._call("UpdateService", service_id=key, version=version, spec=view.spec)
+
+        return retry_on_conflict(attempt)
 
     def history(self, reference: str) -> api.ServiceHistoryResponse:
         return self._call("ServiceHistory", reference=reference)

@@ -81,9 +81,9 @@ def _log_in(opener: OpenerDirector, url: str, server: str, login: Login) -> None
 
 
 def _request_token(
-    opener: OpenerDirector, url: str, asked: dict[str, str], username: str, basic: str
+    opener: OpenerDirector, url: str, challenge: dict[str, str], username: str, basic: str
 ) -> _Response:
-    realm = urlsplit(asked.get("realm", ""))
+    realm = urlsplit(challenge.get("realm", ""))
     if realm.scheme != "https" and not (
         realm.scheme == "http" and url.startswith("http:") and is_loopback(realm.netloc)
     ):
@@ -92,7 +92,7 @@ def _request_token(
             f"{realm.netloc or 'nobody'} without encryption."
         )
     query = {"account": username, "client_id": "swarmctl"}
-    query |= {key: asked[key] for key in ("service", "scope") if key in asked}
+    query |= {key: challenge[key] for key in ("service", "scope") if key in challenge}
     given = f"{realm.query}&" if realm.query else ""
     return _http_get(opener, realm._replace(query=given + urlencode(query)).geturl(), basic)
 

@@ -11,7 +11,7 @@ from swarm.cli.container.list import FILTERS
 from swarm.cli.container.stop import grace_of, send_signal
 from swarm.cli.output.names import display_image, hostnames, matches_name, passes_filters
 from swarm.client import Client, NotFoundError
-from swarm.engine_api.asked import Filters, Request, Response, Route
+from swarm.engine_api.protocol import Filters, Request, Response, Route
 from swarm.model.docker.container import engine_json
 from swarm.model.docker.enum_names import PROTOCOL
 from swarm.model.docker.json_values import Json, map_to_json, rfc3339_nano
@@ -21,11 +21,11 @@ from swarm.model.units import NS_PER_SECOND, human_duration
 _NEVER = "0001-01-01T00:00:00Z"
 
 
-def _list_containers(asked: Request) -> list[Json]:
-    filters = asked.get_filters(FILTERS)
-    nodes = hostnames(asked.client)
-    tasks = asked.client.tasks.list()
-    every = asked.get_bool("all") or "status" in filters
+def _list_containers(request: Request) -> list[Json]:
+    filters = request.get_filters(FILTERS)
+    nodes = hostnames(request.client)
+    tasks = request.client.tasks.list()
+    every = request.get_bool("all") or "status" in filters
     begun = [view for view in tasks if view.task.status.state >= api.TASK_STATE_RUNNING]
     newest_first = sorted(begun, key=lambda view: -view.task.meta.created_at_ns)
     shown = [
@@ -34,7 +34,7 @@ def _list_containers(asked: Request) -> list[Json]:
         if every or _state_of(view) == "running"
     ]
     chosen = [container for container in shown if _matches_filters(container, filters)]
-    return chosen[: asked.get_limit("limit")]
+    return chosen[: request.get_limit("limit")]
 
 
 def _matches_filters(container: Json, filters: Filters) -> bool:
@@ -118,8 +118,8 @@ def get_task(client: Client, reference: str) -> api.TaskView:
         raise NotFoundError(f"No such container: {reference}") from None
 
 
-def _inspect_container(asked: Request) -> Json:
-    view = get_task(asked.client, asked.path["id"])
+def _inspect_container(request: Request) -> Json:
+    view = get_task(request.client, request.path["id"])
     task, status = view.task, view.task.status
     service = api.Service(id=task.id, name=_name_of(task), meta=task.meta)
     state = _state_of(view)
@@ -142,31 +142,31 @@ def _inspect_container(asked: Request) -> Json:
     return shown
 
 
-def _kill_container(asked: Request) -> Response:
-    task = container_task(asked.client, plain_reference(asked.path["id"]))
-    send_signal(asked.client, task, api.TaskSignal(name=asked.query.get("signal") or "KILL"))
+def _kill_container(request: Request) -> Response:
+    task = container_task(request.client, plain_reference(request.path["id"]))
+    send_signal(request.client, task, api.TaskSignal(name=request.query.get("signal") or "KILL"))
     return Response(204)
 
 
-def _stop_container(asked: Request) -> Response:
+def _stop_container(request: Request) -> Response:
     """Stop a container. As in Docker Swarm, its service may then start a replacement."""
-    task = container_task(asked.client, plain_reference(asked.path["id"]))
-    container = get_task(asked.client, task.id).spec.task.container
-    grace_ns = grace_of(container, _timeout_s(asked))
-    signal = api.TaskSignal(name=asked.query.get("signal", ""), kill_after_ns=grace_ns)
-    send_signal(asked.client, task, signal)
+    task = container_task(request.client, plain_reference(request.path["id"]))
+    container = get_task(request.client, task.id).spec.task.container
+    grace_ns = grace_of(container, _timeout_s(request))
+    signal = api.TaskSignal(name=request.query.get("signal", ""), kill_after_ns=grace_ns)
+    send_signal(request.client, task, signal)
     return Response(204)
 
 
-def _timeout_s(asked: Request) -> int | None:
+def _timeout_s(request: Request) -> int | None:
     """Return the stop timeout in seconds, -1 for no limit, or None for the default."""
-    match asked.query.get("t", ""):
+    match request.query.get("t", ""):
         case "":
             return None
         case "-1":
             return -1
         case _:
-            return asked.get_int("t")
+            return request.get_int("t")
 
 
 ROUTES = (

@@ -6,18 +6,18 @@ from itertools import groupby
 from typing import Any
 
 from swarm import api
-from swarm.cli.image.group import FILTERS, filter_images
-from swarm.engine_api.asked import Request, Route
-from swarm.model.docker.image import image_to_json, size_of
+from swarm.cli.image.group import FILTERS, filter_images, image_json
+from swarm.engine_api.protocol import Request, Route
+from swarm.model.docker.image import size_of
 from swarm.model.docker.json_values import Json, map_to_json
 from swarm.model.units import NS_PER_SECOND
 
 _MANIFEST = "application/vnd.oci.image.manifest.v1+json"
 
 
-def _list_images(asked: Request) -> list[Json]:
-    filters = asked.get_filters(FILTERS)
-    images = asked.client.images.list()
+def _list_images(request: Request) -> list[Json]:
+    filters = request.get_filters(FILTERS)
+    images = request.client.images.list()
     named = groupby(filter_images(images, filters), key=lambda pair: pair[0].id)
     return [_to_summary([*pairs]) for _, pairs in named]
 
@@ -38,21 +38,16 @@ def _to_summary(pairs: list[tuple[api.Image, str]]) -> Json:
     }
 
 
-def _get(asked: Request) -> api.GetImageResponse:
-    return asked.client.images.get(asked.path["id"])
+def _inspect_image(request: Request) -> Any:
+    return image_json(request.client, request.path["id"])
 
 
-def _inspect_image(asked: Request) -> Any:
-    answer = _get(asked)
-    return image_to_json(answer.image, answer.config)
-
-
-def _inspect_distribution(asked: Request) -> Json:
+def _inspect_distribution(request: Request) -> Json:
     """Return the digest and platform of an image that is stored in the cluster.
 
     Other images get a 404, and Docker's client warns that it couldn't record the digest.
     """
-    image = _get(asked).image
+    image = request.client.images.get(request.path["id"]).image
     return {
         "Descriptor": {"mediaType": _MANIFEST, "digest": image.id, "size": size_of(image)},
         "Platforms": [{"architecture": image.architecture, "os": image.os}],

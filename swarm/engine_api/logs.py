@@ -12,32 +12,43 @@ from swarm.cli.events import FILTERS, event_to_json, follow_events, kinds_of, ma
 from swarm.cli.output.moment import fixed_nano, parse_time
 from swarm.cli.service.logs import follow_logs, log_options
 from swarm.client import Client
-from swarm.engine_api.asked import Request, Route, Stream
 from swarm.engine_api.containers import get_task
-from swarm.engine_api.frames import ERROR, MULTIPLEXED, RAW, STDERR, STDOUT, frame
+from swarm.engine_api.protocol import (
+    ERROR,
+    MULTIPLEXED,
+    RAW,
+    STDERR,
+    STDOUT,
+    Request,
+    Route,
+    Stream,
+    frame,
+)
 from swarm.model.docker.json_values import ApiError
 
 
-def _service_logs(asked: Request) -> Stream:
-    view = asked.client.services.get(asked.path["id"])
-    return _stream_logs(asked, view.service.id, view.service.id, view.spec)
+def _service_logs(request: Request) -> Stream:
+    view = request.client.services.get(request.path["id"])
+    return _stream_logs(request, view.service.id, view.service.id, view.spec)
 
 
-def _task_logs(asked: Request) -> Stream:
-    view = get_task(asked.client, asked.path["id"])
-    return _stream_logs(asked, view.task.id, view.task.service_id, view.spec)
+def _task_logs(request: Request) -> Stream:
+    view = get_task(request.client, request.path["id"])
+    return _stream_logs(request, view.task.id, view.task.service_id, view.spec)
 
 
-def _stream_logs(asked: Request, reference: str, service_id: str, spec: api.ServiceSpec) -> Stream:
+def _stream_logs(
+    request: Request, reference: str, service_id: str, spec: api.ServiceSpec
+) -> Stream:
     """Stream the logs of a service or task. The output is framed unless the container has a TTY."""
-    query = asked.query
+    query = request.query
     options = log_options(query.get("since"), query.get("until"), query.get("tail", "all"))
-    options.follow = asked.get_bool("follow")
-    options.stdout, options.stderr = asked.get_bool("stdout"), asked.get_bool("stderr")
+    options.follow = request.get_bool("follow")
+    options.stdout, options.stderr = request.get_bool("stdout"), request.get_bool("stderr")
     if not (options.stdout or options.stderr):
         raise ApiError("Bad parameters: you must choose at least one stream")
-    client = asked.client.clone()
-    timestamps, details = asked.get_bool("timestamps"), asked.get_bool("details")
+    client = request.client.clone()
+    timestamps, details = request.get_bool("timestamps"), request.get_bool("details")
     framed = _no_frame if spec.task.container.tty else frame
 
     def pieces() -> Iterator[bytes]:
@@ -71,17 +82,17 @@ def _format_line(line: api.LogLine, service_id: str, timestamps: bool, details: 
     return text.encode() + line.data + (b"" if line.partial else b"\n")
 
 
-def _stream_events(asked: Request) -> Stream:
-    filters, now_ns = asked.get_filters(FILTERS), time.time_ns()
-    request = api.EventsRequest(
-        since_ns=parse_time("since", asked.query.get("since"), now_ns),
-        until_ns=parse_time("until", asked.query.get("until"), now_ns),
+def _stream_events(request: Request) -> Stream:
+    filters, now_ns = request.get_filters(FILTERS), time.time_ns()
+    message = api.EventsRequest(
+        since_ns=parse_time("since", request.query.get("since"), now_ns),
+        until_ns=parse_time("until", request.query.get("until"), now_ns),
         kinds=kinds_of(filters),
     )
-    client: Client = asked.client.clone()
+    client: Client = request.client.clone()
 
     def lines() -> Iterator[bytes]:
-        for event in follow_events(client, request):
+        for event in follow_events(client, message):
             if matches_filters(event, filters):
                 yield json.dumps(event_to_json(event)).encode() + b"\n"
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 from typing import Any
 
 from swarm.client import NotFoundError
-from swarm.engine_api.asked import Request, Response, Route
+from swarm.engine_api.protocol import Request, Response, Route
 from swarm.model.docker.json_values import (
     ApiError,
     Json,
@@ -79,21 +79,21 @@ def _networks_of(spec: Json) -> list[Json]:
     return [*get_objects(spec, "Networks"), *get_objects(task, "Networks")]
 
 
-def _list_networks(asked: Request) -> list[Json]:
-    filters = asked.get_filters((*_FILTER_VALUES, "label"))
+def _list_networks(request: Request) -> list[Json]:
+    filters = request.get_filters((*_FILTER_VALUES, "label"))
     is_chosen = all(value in filters.get(key, [value]) for key, value in _FILTER_VALUES.items())
     return [_INGRESS] if is_chosen and "label" not in filters else []
 
 
-def _inspect_network(asked: Request) -> Any:
-    if asked.path["id"] == "ingress":
+def _inspect_network(request: Request) -> Any:
+    if request.path["id"] == "ingress":
         return _INGRESS
-    raise NotFoundError(f"network {asked.path['id']} not found")
+    raise NotFoundError(f"network {request.path['id']} not found")
 
 
-def _create_network(asked: Request) -> Response:
-    name = str(asked.body.get("Name", ""))
-    if not get_map(asked.body, "Labels").get(STACK_LABEL):
+def _create_network(request: Request) -> Response:
+    name = str(request.body.get("Name", ""))
+    if not get_map(request.body, "Labels").get(STACK_LABEL):
         raise ApiError(
             f"Network {name} is not supported yet. Services of a stack can reach each other "
             "by name without one."
@@ -101,8 +101,8 @@ def _create_network(asked: Request) -> Response:
     return Response(201, {"Id": name, "Warning": ""})
 
 
-def _remove_network(asked: Request) -> None:
-    _inspect_network(asked)
+def _remove_network(request: Request) -> None:
+    _inspect_network(request)
     raise ApiError("Network ingress can't be removed, because published ports need it.")
 
 

@@ -16,23 +16,24 @@ from aiohttp import web
 
 from swarm.client import Client, NotFoundError, SwarmError
 from swarm.engine_api import (
-    commands,
     containers,
-    files,
+    execs,
     images,
     logs,
     networks,
     nodes,
+    secrets_configs,
     services,
     system,
     tasks,
     volumes,
 )
-from swarm.engine_api.asked import Hijack, Request, Response, Route, Stream, UnsupportedError
+from swarm.engine_api.protocol import Hijack, Request, Response, Route, Stream, UnsupportedError
 from swarm.model.docker.json_values import ApiError, Json
 
 _NOUNS = (
-    system, nodes, services, tasks, containers, commands, volumes, files, networks, images, logs,
+    system, nodes, services, tasks, containers, execs, volumes, secrets_configs,
+    networks, images, logs,
 )  # fmt: skip
 log = logging.getLogger(__name__)
 # The thread pool sizes for ordinary requests and for long-lived streams (logs, events, exec).
@@ -84,14 +85,14 @@ class Server:
         async def handle(request: web.Request) -> web.StreamResponse:
             try:
                 _check_version(request.match_info.get("version", system.API_VERSION))
-                asked = Request(
+                parsed = Request(
                     self._client,
                     request.match_info,
                     request.query,
                     request.headers,
                     await _read_body(request),
                 )
-                answer = await _in_thread(self._threads, route.answer, asked)
+                answer = await _in_thread(self._threads, route.handler, parsed)
                 if isinstance(answer, Stream):
                     return await self._send_stream(request, answer)
                 if isinstance(answer, Hijack):
@@ -190,15 +191,15 @@ async def _handle_unknown(request: web.Request) -> web.Response:
 
 def _check_version(version: str) -> None:
     """Raise ApiError with Docker's message if the client's API version isn't supported."""
-    asked, newest, oldest = map(
+    requested, newest, oldest = map(
         _parse_version, (version, system.API_VERSION, system.MIN_API_VERSION)
     )
-    if asked > newest:
+    if requested > newest:
         raise ApiError(
             f"client version {version} is too new. Maximum supported API version is "
             f"{system.API_VERSION}"
         )
-    if asked < oldest:
+    if requested < oldest:
         raise ApiError(
             f"client version {version} is too old. Minimum supported API version is "
             f"{system.MIN_API_VERSION}, please upgrade your client to a newer version"

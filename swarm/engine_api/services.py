@@ -5,8 +5,8 @@ from __future__ import annotations
 from swarm import api
 from swarm.cli.output.names import random_name
 from swarm.cli.service.list import FILTERS, matches_filters
-from swarm.engine_api.asked import Request, Response, Route
 from swarm.engine_api.networks import has_networks, without_networks
+from swarm.engine_api.protocol import Request, Response, Route
 from swarm.model.docker.json_values import ApiError, Json
 from swarm.model.docker.preserve_fields import preserve_service_fields
 from swarm.model.docker.service import service_spec_from_json, service_to_json
@@ -14,9 +14,9 @@ from swarm.model.docker.service import service_spec_from_json, service_to_json
 _LOGIN = "X-Registry-Auth"
 
 
-def _list_services(asked: Request) -> list[Json]:
-    filters, with_status = asked.get_filters(FILTERS), asked.get_bool("status")
-    services = asked.client.services.list()
+def _list_services(request: Request) -> list[Json]:
+    filters, with_status = request.get_filters(FILTERS), request.get_bool("status")
+    services = request.client.services.list()
     return [
         service_to_json(view, with_status=with_status)
         for view in services
@@ -24,35 +24,35 @@ def _list_services(asked: Request) -> list[Json]:
     ]
 
 
-def _inspect_service(asked: Request) -> Json:
-    return service_to_json(asked.client.services.get(asked.path["id"]))
+def _inspect_service(request: Request) -> Json:
+    return service_to_json(request.client.services.get(request.path["id"]))
 
 
-def _create_service(asked: Request) -> Response:
-    spec = _parse_spec(asked.body)
+def _create_service(request: Request) -> Response:
+    spec = _parse_spec(request.body)
     # Docker's client expects the daemon to generate a name if none is given.
     spec.annotations.name = spec.annotations.name or random_name()
-    answer = asked.client.services.create(spec, registry_auth=asked.headers.get(_LOGIN, ""))
+    answer = request.client.services.create(spec, registry_auth=request.headers.get(_LOGIN, ""))
     return Response(
         201, {"ID": answer.service.service.id, "Warnings": list(answer.warnings) or None}
     )
 
 
-def _update_service(asked: Request) -> Json:
-    current = asked.client.services.get(asked.path["id"])
-    rollback = asked.query.get("rollback", "")
+def _update_service(request: Request) -> Json:
+    current = request.client.services.get(request.path["id"])
+    rollback = request.query.get("rollback", "")
     if rollback not in ("", "none", "previous"):
         raise ApiError(f"unrecognized rollback option {rollback}")
-    request = api.UpdateServiceRequest(
+    message = api.UpdateServiceRequest(
         service_id=current.service.id,
-        version=asked.get_int("version"),
-        registry_auth=asked.headers.get(_LOGIN, ""),
+        version=request.get_int("version"),
+        registry_auth=request.headers.get(_LOGIN, ""),
     )
     if rollback == "previous":
-        request.rollback = True
+        message.rollback = True
     else:
-        request.spec.CopyFrom(updated_spec(asked.body, current.spec))
-    answer = asked.client.services.update(request)
+        message.spec.CopyFrom(updated_spec(request.body, current.spec))
+    answer = request.client.services.update(message)
     return {"Warnings": list(answer.warnings) or None}
 
 
@@ -76,8 +76,8 @@ def _parse_spec(body: Json) -> api.ServiceSpec:
     return spec
 
 
-def _remove_service(asked: Request) -> None:
-    asked.client.services.remove(asked.path["id"])
+def _remove_service(request: Request) -> None:
+    request.client.services.remove(request.path["id"])
 
 
 ROUTES: tuple[Route, ...] = (

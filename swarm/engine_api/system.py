@@ -6,13 +6,14 @@ import platform
 from typing import Any
 
 from swarm import api
-from swarm.cli.cluster.system import program_version, system_info
+from swarm.cli.cluster.system import system_info
 from swarm.client import NotFoundError
-from swarm.engine_api.asked import Request, Route, UnsupportedError
+from swarm.engine_api.protocol import Request, Route, UnsupportedError
 from swarm.model.docker import codec
 from swarm.model.docker.cluster import cluster_to_json, tls_info_to_json
 from swarm.model.docker.json_values import Json
 from swarm.model.docker.preserve_fields import preserve_cluster_fields
+from swarm.version import VERSION
 
 # These are the API versions of Docker 25, which both older and newer clients accept.
 API_VERSION, MIN_API_VERSION = "1.44", "1.24"
@@ -33,8 +34,8 @@ _SUPPORTED = (
 )
 
 
-def _get_info(asked: Request) -> Json:
-    shown = system_info(asked.client)
+def _get_info(request: Request) -> Json:
+    shown = system_info(request.client)
     return {
         **shown,
         **dict.fromkeys(_SUPPORTED, True),
@@ -54,10 +55,10 @@ def _get_info(asked: Request) -> Json:
     }
 
 
-def _get_version(asked: Request) -> Json:
-    del asked
+def _get_version(request: Request) -> Json:
+    del request
     own: dict[str, Any] = {
-        "Version": program_version(),
+        "Version": VERSION,
         "ApiVersion": API_VERSION,
         "MinAPIVersion": MIN_API_VERSION,
         "GitCommit": "",
@@ -72,44 +73,44 @@ def _get_version(asked: Request) -> Json:
     return {"Platform": {"Name": "Swarm"}, "Components": [component], **own}
 
 
-def _inspect_swarm(asked: Request) -> Json:
-    view = asked.client.cluster.get()
-    tokens = asked.client.cluster.join_tokens()
+def _inspect_swarm(request: Request) -> Json:
+    view = request.client.cluster.get()
+    tokens = request.client.cluster.join_tokens()
     shown = cluster_to_json(view.cluster, tls_info_to_json(view.cluster.root_certificate_pem))
     return shown | {"JoinTokens": {"Worker": tokens.worker, "Manager": tokens.manager}}
 
 
-def _update_swarm(asked: Request) -> None:
-    client, version = asked.client, asked.get_int("version")
+def _update_swarm(request: Request) -> None:
+    client, version = request.client, request.get_int("version")
     current = client.cluster.get()
     spec = codec.from_json(
-        api.ClusterSpec, preserve_cluster_fields(asked.body, current.cluster.spec)
+        api.ClusterSpec, preserve_cluster_fields(request.body, current.cluster.spec)
     )
-    worker, manager = asked.get_bool("rotateWorkerToken"), asked.get_bool("rotateManagerToken")
+    worker, manager = request.get_bool("rotateWorkerToken"), request.get_bool("rotateManagerToken")
     if worker or manager:
         client.cluster.join_tokens(rotate_worker=worker, rotate_manager=manager)
-    elif asked.get_bool("rotateManagerUnlockKey"):
+    elif request.get_bool("rotateManagerUnlockKey"):
         client.cluster.unlock_key(rotate=True)
     else:
         client.cluster.update(version, spec)
 
 
-def _unlock_key(asked: Request) -> Json:
-    unlock_key = asked.client.cluster.unlock_key()
+def _unlock_key(request: Request) -> Json:
+    unlock_key = request.client.cluster.unlock_key()
     return {"UnlockKey": unlock_key}
 
 
-def _reject_membership_change(asked: Request) -> None:
+def _reject_membership_change(request: Request) -> None:
     """Reject init, join, leave and unlock, which must be run on the node itself."""
-    del asked
+    del request
     raise UnsupportedError(
         "Docker can't change this cluster's nodes. Use 'swarmctl swarm' on the machine."
     )
 
 
-def _inspect_plugin(asked: Request) -> None:
+def _inspect_plugin(request: Request) -> None:
     """Report that the plugin doesn't exist, so that `docker inspect` tries other kinds."""
-    raise NotFoundError(f"plugin {asked.path['id']} not found")
+    raise NotFoundError(f"plugin {request.path['id']} not found")
 
 
 ROUTES = (

@@ -7,21 +7,21 @@ from collections.abc import Callable, Iterable
 from swarm import api
 from swarm.cli.service.tasks import FILTERS, filter_tasks, node_id
 from swarm.client import NotFoundError
-from swarm.engine_api.asked import Request, Route
+from swarm.engine_api.protocol import Request, Route
 from swarm.model.docker.json_values import Json
 from swarm.model.docker.task import task_to_json
 
 
-def _list_tasks(asked: Request) -> list[Json]:
-    client, filters = asked.client, asked.get_filters((*FILTERS, "service", "_up-to-date"))
+def _list_tasks(request: Request) -> list[Json]:
+    client, filters = request.client, request.get_filters((*FILTERS, "service", "_up-to-date"))
     services, nodes = filters.get("service", ()), filters.get("node", ())
     of_services = _resolve_ids(services, lambda name: client.services.get(name).service.id)
     of_nodes = _resolve_ids(nodes, lambda name: node_id(client, name))
     if of_services == [] or of_nodes == []:
         return []
-    tasks = asked.client.tasks.list(service_ids=of_services, node_ids=of_nodes)
+    tasks = request.client.tasks.list(service_ids=of_services, node_ids=of_nodes)
     if "true" in filters.get("_up-to-date", ()):
-        newest = _newest_revisions(asked)
+        newest = _newest_revisions(request)
         tasks = [t for t in tasks if t.task.revision == newest.get(t.task.service_id)]
     own = {key: values for key, values in filters.items() if key not in ("service", "node")}
     return [task_for_clients(view) for view in filter_tasks(tasks, own)]
@@ -55,13 +55,13 @@ def _resolve_ids(references: Iterable[str], find: Callable[[str], str]) -> list[
     return found
 
 
-def _newest_revisions(asked: Request) -> dict[str, int]:
-    services = asked.client.services.list()
+def _newest_revisions(request: Request) -> dict[str, int]:
+    services = request.client.services.list()
     return {view.service.id: view.service.task_revision for view in services}
 
 
-def _inspect_task(asked: Request) -> Json:
-    return task_for_clients(asked.client.tasks.get(asked.path["id"]))
+def _inspect_task(request: Request) -> Json:
+    return task_for_clients(request.client.tasks.get(request.path["id"]))
 
 
 ROUTES = (

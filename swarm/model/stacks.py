@@ -14,6 +14,8 @@ VERSION_OF_LABEL = "swarm.version-of"
 NAMES_NETWORK = "198.18.0.0/15"
 NAMES_SERVER = "198.18.0.1"
 NAMES_DOMAIN = "stack.swarm"
+# This label marks the services that `swarmctl run` created.
+RUN_LABEL = "swarm.run"
 
 
 def stack_of(labels: Mapping[str, str]) -> str:

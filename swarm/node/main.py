@@ -42,8 +42,7 @@ class _Command(click.Command):
     """A command whose help ends with its example."""
 
     def format_epilog(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        from swarm.cli.framework.examples import example_of
-        from swarm.cli.framework.help import describe_example
+        from swarm.cli.framework.help import describe_example, example_of
 
         formatter.write(f"\n{describe_example(example_of(ctx.command_path))}\n")
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import os
 import sys
 from collections.abc import Generator, Iterator
 from pathlib import Path
@@ -28,16 +27,10 @@ _PASSPHRASE_FILE = click.option(
 )
 
 
-@click.group(cls=DockerGroup, name="cluster", help="Back up and restore the cluster")
-def cluster() -> None:
-    pass
+cluster = DockerGroup("cluster", help="Back up and restore the cluster")
 
 
-@cluster.command(
-    "backup",
-    usage="[OPTIONS] FILE|-",
-    help="Save the state of the cluster to an encrypted file",
-)
+@cluster.command("backup", help="Save the state of the cluster to an encrypted file")
 @_PASSPHRASE_FILE
 @click.argument("file", metavar="FILE|-")
 @click.pass_obj
@@ -87,29 +80,17 @@ def _open_atomic(path: Path) -> Generator[IO[bytes]]:
         raise CliError(f"{path} is a folder. Give a file name.")
     try:
         path = regular_file.resolve_target(path)
-        beside = path.with_name(f".{path.name}.{os.getpid()}.tmp")
-        descriptor = os.open(beside, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
-    except OSError as error:
-        raise CliError(f"cannot write {path}: {error.strerror}") from None
-    try:
-        with os.fdopen(descriptor, "wb") as target:
+        with regular_file.open_atomic(path, 0o600) as target:
             yield target
             target.flush()
-            sync_file(descriptor, beside)
-        beside.replace(path)
+            sync_file(target.fileno(), path)
         fsync_folder(path.parent)
     except (OSError, FatalDiskError) as error:
         reason = error.strerror if isinstance(error, OSError) else str(error)
         raise CliError(f"cannot write {path}: {reason}. The old file is unchanged.") from None
-    finally:
-        beside.unlink(missing_ok=True)
 
 
-@cluster.command(
-    "restore",
-    usage="[OPTIONS] FILE|-",
-    help="Create a new cluster from a backup",
-)
+@cluster.command("restore", help="Create a new cluster from a backup")
 @advertise_addr_option
 @listen_addr_option
 @_PASSPHRASE_FILE

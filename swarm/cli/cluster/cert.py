@@ -34,16 +34,10 @@ _COLUMNS = (
 )
 
 
-@click.group(cls=DockerGroup, name="cert", help="Manage administrators' certificates")
-def cert() -> None:
-    pass
+cert = DockerGroup("cert", help="Manage administrators' certificates")
 
 
-@cert.command(
-    "create",
-    usage="[OPTIONS] [NAME]",
-    help="Create a certificate to control the cluster from another machine",
-)
+@cert.command("create", help="Create a certificate to control the cluster from another machine")
 @click.option(
     "--expiry", type=DURATION, help="Validity period (ns|us|ms|s|m|h) (default 8760h0m0s)"
 )
@@ -92,7 +86,7 @@ def create(
 @format_option()
 @quiet_option()
 @click.pass_obj
-def ls(session: Session, format: str | None, quiet: bool) -> None:  # noqa: A002 - the flag's name
+def ls(session: Session, format: str | None, quiet: bool) -> None:
     view = session.client.cluster.get()
     now_ns = datetime.now(UTC).timestamp() * NS_PER_SECOND
     rows = [

@@ -15,7 +15,6 @@ from swarm.cli.framework.flags import STRING, docker_bool_option, format_option,
 from swarm.cli.framework.session import Session
 from swarm.cli.output.tables import Column, print_list
 from swarm.cli.regular_file import write_atomically
-from swarm.cli.service.values import comma_separated
 from swarm.client import contexts
 from swarm.client.endpoints import (
     CA_FILE,
@@ -37,17 +36,12 @@ _COLUMNS = (
 )
 
 
-@click.group(
-    cls=DockerGroup,
-    name="context",
-    help="Manage contexts",
-    unsupported=("export", "import", "inspect", "update"),
+context = DockerGroup(
+    "context", help="Manage contexts", unsupported=("export", "import", "inspect", "update")
 )
-def context() -> None:
-    pass
 
 
-@context.command("create", help="Create a context", unsupported=("--from=value",))
+@context.command("create", help="Create a context", unsupported=("--from",))
 @click.option("--description", type=STRING, help="Description of the context")
 @click.option(
     "--docker",
@@ -58,6 +52,8 @@ def context() -> None:
 @click.argument("name", metavar="CONTEXT")
 @click.pass_obj
 def create(session: Session, name: str, description: str | None, endpoint: str | None) -> None:
+    from swarm.cli.service.values import comma_separated
+
     hosts: list[str] = []
     files: dict[str, str] = {}
     for field in comma_separated(endpoint or ""):
@@ -81,7 +77,7 @@ def create(session: Session, name: str, description: str | None, endpoint: str |
 @format_option()
 @quiet_option("Only show context names")
 @click.pass_obj
-def ls(session: Session, format: str | None, quiet: bool) -> None:  # noqa: A002 - the flag's name
+def ls(session: Session, format: str | None, quiet: bool) -> None:
     environment = session.environment
     default = environment.get("SWARM_HOST") or default_endpoint(environment).name
     found = [(contexts.DEFAULT, "Current SWARM_HOST based configuration", default)]

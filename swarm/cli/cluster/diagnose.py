@@ -35,9 +35,7 @@ _CONFIG_FILE = Path("/etc/swarm/swarmd.toml")
 
 
 @click.command(
-    "diagnose",
-    cls=DockerCommand,
-    help="Collect information for a bug report, without secrets",
+    "diagnose", cls=DockerCommand, help="Collect information for a bug report, without secrets"
 )
 @click.option("--output", "-o", type=STRING, help='Write to this file ("-" for STDOUT)')
 @click.option("--log", type=STRING, help="Read swarmd's log from this file")

@@ -3,15 +3,21 @@
 from __future__ import annotations
 
 import sys
-from typing import Any
 
 import click
 
 from swarm import api
-from swarm.cli.cluster.unlock import print_unlock_key, unlock, unlock_key
 from swarm.cli.framework.command import DockerGroup, was_given
 from swarm.cli.framework.errors import CliError
-from swarm.cli.framework.flags import DURATION, INT, STRING, UINT, Value, docker_bool_option
+from swarm.cli.framework.flags import (
+    DURATION,
+    INT,
+    STRING,
+    UINT,
+    Value,
+    docker_bool_option,
+    option_group,
+)
 from swarm.cli.framework.session import Session
 from swarm.client import Client
 from swarm.client.connection import retry_on_conflict
@@ -35,78 +41,60 @@ listen_addr_option = click.option(
     type=Value("node-addr", str),
     help='Listen address (format: "<ip|interface>[:port]") (default 0.0.0.0:2377)',
 )
-_SETTINGS = (
-    "autolock",
-    "cert_expiry",
-    "dispatcher_heartbeat",
-    "max_snapshots",
-    "snapshot_interval",
-    "task_history_limit",
+# Maps each setting flag to its field in ClusterSpec.
+_SETTINGS = {
+    "autolock": "auto_lock",
+    "cert_expiry": "certificate_expiry_ns",
+    "dispatcher_heartbeat": "heartbeat_period_ns",
+    "max_snapshots": "max_snapshots",
+    "snapshot_interval": "snapshot_interval",
+    "task_history_limit": "task_history_limit",
+}
+_UNSUPPORTED_SETTINGS = ("--external-ca",)
+
+
+swarm = DockerGroup("swarm", help="Manage Swarm")
+
+
+_setting_flags = option_group(
+    docker_bool_option(
+        "--autolock",
+        default=None,
+        help="Enable manager autolocking (requiring an unlock key to start a stopped manager)",
+    ),
+    click.option(
+        "--cert-expiry",
+        type=DURATION,
+        help=f"Validity period for node certificates {_UNITS} (default 2160h0m0s)",
+    ),
+    click.option(
+        "--dispatcher-heartbeat",
+        type=DURATION,
+        help=f"Dispatcher heartbeat period {_UNITS} (default 1s)",
+    ),
+    click.option(
+        "--max-snapshots",
+        type=UINT,
+        help="Number of additional Raft snapshots to retain",
+    ),
+    click.option(
+        "--snapshot-interval",
+        type=UINT,
+        help="Number of log entries between Raft snapshots (default 10000)",
+    ),
+    click.option("--task-history-limit", type=INT, help="Task history retention limit (default 5)"),
 )
-_UNSUPPORTED_SETTINGS = ("--external-ca=value",)
 
 
-@click.group(
-    cls=DockerGroup,
-    name="swarm",
-    help="Manage Swarm",
+_address_flags = option_group(
+    advertise_addr_option,
+    click.option(
+        "--availability",
+        type=STRING,
+        help='Availability of the node ("active", "pause", "drain") (default "active")',
+    ),
+    listen_addr_option,
 )
-def swarm() -> None:
-    pass
-
-
-swarm.add_command(unlock)
-swarm.add_command(unlock_key)
-
-
-def _setting_flags(command: Any) -> Any:
-    """Add the flags for cluster settings. An omitted flag has the value None."""
-    for decorate in (
-        docker_bool_option(
-            "--autolock",
-            default=None,
-            help="Enable manager autolocking (requiring an unlock key to start a stopped manager)",
-        ),
-        click.option(
-            "--cert-expiry",
-            type=DURATION,
-            help=f"Validity period for node certificates {_UNITS} (default 2160h0m0s)",
-        ),
-        click.option(
-            "--dispatcher-heartbeat",
-            type=DURATION,
-            help=f"Dispatcher heartbeat period {_UNITS} (default 1s)",
-        ),
-        click.option(
-            "--max-snapshots",
-            type=UINT,
-            help="Number of additional Raft snapshots to retain",
-        ),
-        click.option(
-            "--snapshot-interval",
-            type=UINT,
-            help="Number of log entries between Raft snapshots (default 10000)",
-        ),
-        click.option(
-            "--task-history-limit", type=INT, help="Task history retention limit (default 5)"
-        ),
-    ):
-        command = decorate(command)
-    return command
-
-
-def _address_flags(command: Any) -> Any:
-    for decorate in (
-        advertise_addr_option,
-        click.option(
-            "--availability",
-            type=STRING,
-            help='Availability of the node ("active", "pause", "drain") (default "active")',
-        ),
-        listen_addr_option,
-    ):
-        command = decorate(command)
-    return command
 
 
 @swarm.command(
@@ -114,10 +102,10 @@ def _address_flags(command: Any) -> Any:
     help="Initialize a swarm",
     unsupported=(
         *_UNSUPPORTED_SETTINGS,
-        "--data-path-addr=value",
-        "--data-path-port=value",
-        "--default-addr-pool=value",
-        "--default-addr-pool-mask-length=value",
+        "--data-path-addr",
+        "--data-path-port",
+        "--default-addr-pool",
+        "--default-addr-pool-mask-length",
     ),
 )
 @_address_flags
@@ -162,7 +150,7 @@ def init(
     )
     if autolock:
         click.echo()
-        print_unlock_key(answer.unlock_key)
+        _print_unlock_key(answer.unlock_key)
 
 
 def _reject_settings(ctx: click.Context) -> None:
@@ -183,10 +171,7 @@ def _print_join_line(role: str, token: str, address: str) -> None:
 
 
 @swarm.command(
-    "join",
-    usage="[OPTIONS] HOST:PORT",
-    help="Join a swarm as a node and/or manager",
-    unsupported=("--data-path-addr=value",),
+    "join", help="Join a swarm as a node and/or manager", unsupported=("--data-path-addr",)
 )
 @_address_flags
 @click.option("--token", type=STRING, help="Token for entry into the swarm")
@@ -228,7 +213,7 @@ def _parse_availability(word: str | None) -> api.NodeAvailability.ValueType:
         ) from None
 
 
-@swarm.command("join-token", usage="[OPTIONS] (worker|manager)", help="Manage join tokens")
+@swarm.command("join-token", help="Manage join tokens")
 @docker_bool_option("--quiet", "-q", help="Only display token")
 @docker_bool_option("--rotate", help="Rotate join token")
 @click.argument("role", metavar="(worker|manager)")
@@ -253,8 +238,8 @@ def join_token(session: Session, role: str, quiet: bool, rotate: bool) -> None:
     "ca",
     help="Display the root CA",
     unsupported=(
-        "--ca-cert=value", "--ca-key=value", "--cert-expiry=value", "--detach", "-d",
-        "--external-ca=value", "--quiet", "-q", "--rotate",
+        "--ca-cert", "--ca-key", "--cert-expiry", "--detach", "-d",
+        "--external-ca", "--quiet", "-q", "--rotate",
     ),
 )  # fmt: skip
 @click.pass_obj
@@ -282,24 +267,51 @@ def update(ctx: click.Context, **settings: int | None) -> None:
     _update_cluster(session.client, settings)
     click.echo("Swarm updated.")
     if settings["autolock"]:
-        print_unlock_key(session.client.cluster.unlock_key())
+        _print_unlock_key(session.client.cluster.unlock_key())
 
 
 def _update_cluster(client: Client, settings: dict[str, int | None]) -> None:
-    fields = {
-        "autolock": "auto_lock",
-        "cert_expiry": "certificate_expiry_ns",
-        "dispatcher_heartbeat": "heartbeat_period_ns",
-        "max_snapshots": "max_snapshots",
-        "snapshot_interval": "snapshot_interval",
-        "task_history_limit": "task_history_limit",
-    }
 
     def update() -> None:
         cluster = client.cluster.get().cluster
-        for name, field in fields.items():
+        for name, field in _SETTINGS.items():
             if settings[name] is not None:
                 setattr(cluster.spec, field, settings[name])
         client.cluster.update(cluster.meta.version, cluster.spec)
 
     retry_on_conflict(update)
+
+
+@swarm.command("unlock", help="Unlock swarm")
+@click.pass_obj
+def unlock(session: Session) -> None:
+    if sys.stdin.isatty():
+        key: str = click.prompt("Enter unlock key", prompt_suffix=": ", hide_input=True)
+    else:
+        key = sys.stdin.readline()
+    session.client.daemon.unlock(key.strip())
+
+
+@swarm.command("unlock-key", help="Manage the unlock key")
+@docker_bool_option("--quiet", "-q", help="Only display token")
+@docker_bool_option("--rotate", help="Rotate unlock key")
+@click.pass_obj
+def unlock_key(session: Session, quiet: bool, rotate: bool) -> None:
+    key = session.client.cluster.unlock_key(rotate=rotate)
+    if not key:
+        raise CliError("no unlock key is set")
+    if quiet:
+        click.echo(key)
+        return
+    if rotate:
+        click.echo("Successfully rotated manager unlock key.\n")
+    _print_unlock_key(key)
+
+
+def _print_unlock_key(key: str) -> None:
+    click.echo(
+        "To unlock a swarm manager after it restarts, run the `swarmctl swarm unlock`\n"
+        f"command and provide the following key:\n\n    {key}\n\n"
+        "Please remember to store this key in a password manager, since without it you\n"
+        "will not be able to restart the manager."
+    )

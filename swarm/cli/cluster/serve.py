@@ -24,12 +24,7 @@ _SOCKET = "swarm-docker.sock"
 _HEAD_BYTES_MAX = 1 << 20
 
 
-@click.command(
-    "serve",
-    cls=DockerCommand,
-    usage="[OPTIONS] [unix://PATH]",
-    help="Let Docker's own client control the cluster",
-)
+@click.command("serve", cls=DockerCommand, help="Let Docker's own client control the cluster")
 @click.option(
     "--group", type=STRING, default="", help="Let the members of this group use the socket"
 )

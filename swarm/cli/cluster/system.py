@@ -1,4 +1,4 @@
-"""The `swarmctl info` and `swarmctl version` commands."""
+"""The `swarmctl info`, `version` and `system` commands."""
 
 from __future__ import annotations
 
@@ -6,18 +6,19 @@ import os
 import platform
 import sys
 from collections.abc import Mapping
-from importlib import metadata
 from typing import TYPE_CHECKING, Any
 
 import click
 
-from swarm.cli.framework.command import DockerCommand
-from swarm.cli.framework.flags import inspect_format_option
+from swarm.cli.framework.command import DockerCommand, DockerGroup, lazy_verb
+from swarm.cli.framework.flags import docker_bool_option, inspect_format_option
+from swarm.cli.framework.pruning import confirm_prune, prune_filter, prune_flags
 from swarm.cli.framework.session import Session
 from swarm.cli.output.inspect import print_inspect
 from swarm.client import SwarmError
 from swarm.model.docker.template_types import ZERO_VALUES
 from swarm.model.units import NANO_CPUS, NS_PER_SECOND, bytes_size, format_duration, human_duration
+from swarm.version import VERSION
 
 if TYPE_CHECKING:
     from swarm.client import Client
@@ -28,14 +29,10 @@ _TIMEOUT_S = 10.0
 _API_VERSION = "1"
 
 
-def program_version() -> str:
-    return metadata.version("swarm")
-
-
 @click.command("info", cls=DockerCommand, help="Display system-wide information")
 @inspect_format_option()
 @click.pass_obj
-def info(session: Session, format: str | None) -> None:  # noqa: A002 - the flag's name
+def info(session: Session, format: str | None) -> None:
     shown = system_info(session.client)
     if format:
         _print_formatted(shown, format)
@@ -43,7 +40,7 @@ def info(session: Session, format: str | None) -> None:  # noqa: A002 - the flag
         click.echo("\n".join(_information_lines(shown)))
 
 
-def _print_formatted(shown: Json, format: str) -> None:  # noqa: A002 - the flag's name
+def _print_formatted(shown: Json, format: str) -> None:
     """Print one object as JSON or through a template, without wrapping it in an array."""
     # Docker spells this field APIVersion in templates but ApiVersion in JSON.
     absent = {**ZERO_VALUES, "APIVersion": _API_VERSION}
@@ -116,7 +113,7 @@ def _information_lines(shown: Json) -> list[str]:
     swarm = shown["Swarm"]
     lines = [
         "Client:",
-        f" Version:    {program_version()}",
+        f" Version:    {VERSION}",
         "",
         "Server:",
         f" Server Version: {shown['ServerVersion']}",
@@ -179,9 +176,9 @@ def _format_period(duration_ns: int) -> str:
 @click.command("version", cls=DockerCommand, help="Show the Swarm version information")
 @inspect_format_option()
 @click.pass_obj
-def version(session: Session, format: str | None) -> None:  # noqa: A002 - the flag's name
+def version(session: Session, format: str | None) -> None:
     client = {
-        "Version": program_version(),
+        "Version": VERSION,
         "ApiVersion": _API_VERSION,
         "PythonVersion": platform.python_version(),
         "Os": platform.system().lower(),
@@ -224,3 +221,40 @@ def _version_lines(fields: Mapping[str, str]) -> list[str]:
     if "Os" in fields:
         lines.append(f" {'OS/Arch:':<18} {fields['Os']}/{fields['Arch']}")
     return lines
+
+
+system = DockerGroup(
+    "system",
+    help="Manage the cluster",
+    commands=[info],
+    lazy=(
+        lazy_verb("events", "events:events", "Get real time events from the server"),
+        lazy_verb("serve", "cluster.serve:serve", "Let Docker's own client control the cluster"),
+    ),
+    unsupported=("df", "dial-stdio"),
+)
+
+
+@system.command("prune", help="Remove stopped containers and unused images")
+@docker_bool_option("--all", "-a", help="Remove all unused images not just dangling ones")
+@docker_bool_option("--volumes", help="Prune anonymous volumes")
+@prune_flags
+@click.pass_context
+def prune(
+    ctx: click.Context, all: bool, filter: tuple[str, ...], force: bool, volumes: bool
+) -> None:
+    from swarm.cli.container.list import prune as prune_containers
+    from swarm.cli.image.group import prune as prune_images
+    from swarm.cli.volume import PRUNE_FILTERS
+    from swarm.cli.volume import prune as prune_volumes
+
+    prune_filter(filter)  # validate the filters before anything is removed
+    if volumes:
+        prune_filter(filter, PRUNE_FILTERS)
+    which = "all images that no service uses" if all else "all dangling images"
+    which += ", and anonymous volumes of removed services" if volumes else ""
+    if force or confirm_prune(f"all stopped containers, and {which}"):
+        ctx.invoke(prune_containers, filter=filter, force=True)
+        if volumes:
+            ctx.invoke(prune_volumes, all=False, filter=filter, force=True)
+        ctx.invoke(prune_images, all=all, filter=filter, force=True)

@@ -5,13 +5,13 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Generator, Iterable, Sequence
 from contextlib import contextmanager
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 import click
 
 from swarm import api
 from swarm.cli.framework.errors import CliError
-from swarm.cli.image.builds import build_images
 from swarm.cli.output.specdiff import diff_specs
 from swarm.cli.service.wait import wait_for_service
 from swarm.client import Client, SwarmError
@@ -20,7 +20,7 @@ from swarm.model.stacks import IMAGE_LABEL, stack_of
 from swarm.model.units import NS_PER_SECOND
 
 if TYPE_CHECKING:
-    from swarm.compose.stack import Stack
+    from swarm.compose.stack import Build, Stack
 
 _ERROR_PREFIX = re.compile(r"(?:Error response from daemon|Error): ")
 _OBJECT_NAME = re.compile(r"(?:service|secret|config) [^ :]+")
@@ -186,3 +186,25 @@ def require_services(client: Client, name: str) -> list[api.ServiceView]:
     if not found:
         raise CliError(f"nothing found in stack: {name}")
     return found
+
+
+def build_images(client: Client, builds: Sequence[Build], *, quiet: bool = False) -> None:
+    """Build the images of a Compose project. Raise CliError at the first failure."""
+    from swarm.cli.image.build import build_image
+
+    for build in builds:
+        context = Path(build.context)
+        if not context.is_dir():
+            raise CliError(f"{build.place}: the build context {build.context} is not a folder")
+        settings = api.BuildSettings(
+            names=[build.image, *build.tags],
+            build_args=build.arguments,
+            labels=build.labels,
+            target=build.target,
+            no_cache=build.no_cache,
+        )
+        file = str(context / build.dockerfile) if build.dockerfile else None
+        try:
+            build_image(client, settings, context, file, inline=build.inline, quiet=quiet)
+        except SwarmError as error:
+            raise CliError(f"{build.place}: service {build.service}: {error.message}") from None

@@ -4,24 +4,21 @@ from __future__ import annotations
 
 import time
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
 
 import click
 
 from swarm import api
 from swarm.cli.compose.deploy import services_of
+from swarm.cli.compose.files import ComposeOptions
 from swarm.cli.compose.stack import remove_stack
 from swarm.cli.framework.command import DockerCommand
-from swarm.cli.framework.errors import CliError
-from swarm.cli.framework.flags import docker_bool_option
-from swarm.cli.volume.group import all_volumes, remove_volumes
+from swarm.cli.framework.errors import try_each
+from swarm.cli.framework.flags import docker_bool_option, ignored_option
+from swarm.cli.volume import all_volumes, remove_volumes
 from swarm.client import Client, SwarmError
 from swarm.model import defaults
 from swarm.model.stacks import stack_of
 from swarm.model.units import NS_PER_SECOND
-
-if TYPE_CHECKING:
-    from swarm.cli.compose.group import ComposeOptions
 
 # Extra time for killed tasks to be cleaned up after their stop grace period.
 _TASKS_GONE_S = 30.0
@@ -34,9 +31,9 @@ _POLL_S = 0.2
     "down",
     cls=DockerCommand,
     help="Stop and remove services, secrets and configs",
-    unsupported=("--rmi=value", "--timeout=value", "-t"),
+    unsupported=("--rmi", "--timeout", "-t"),
 )
-@docker_bool_option(
+@ignored_option(
     "--remove-orphans",
     help="Remove containers for services not defined in the Compose file (always on)",
 )
@@ -47,11 +44,10 @@ _POLL_S = 0.2
     "anonymous volumes attached to containers",
 )
 @click.pass_obj
-def down(chosen: ComposeOptions, remove_orphans: bool, volumes: bool) -> None:
-    del remove_orphans  # the whole stack is always removed
-    client, name = chosen.session.client, chosen.name
+def down(options: ComposeOptions, volumes: bool) -> None:
+    client, name = options.session.client, options.name
     services = services_of(client, name) if volumes else []
-    remove_stack(chosen.session, name)
+    remove_stack(options.session, name)
     if volumes:
         _wait_for_tasks(client, services)
         _remove_volumes_of(client, name)
@@ -81,19 +77,12 @@ def _remove_volumes_of(client: Client, stack: str) -> None:
     for found in all_volumes(client):
         if stack_of(found.labels) == stack:
             copies.setdefault(found.name, []).append(found)
-    errors: list[str] = []
-    for name, volumes in copies.items():
-        click.echo(f"Removing volume {name}")
-        try:
-            _remove_once_free(client, volumes)
-        except SwarmError as error:
-            errors.append(error.message)
-    if errors:
-        raise CliError("\n".join(errors))
+    try_each(copies, lambda name: _remove_once_free(client, copies[name]))
 
 
 def _remove_once_free(client: Client, volumes: Sequence[api.Volume]) -> None:
     """Remove volumes, retrying while their containers are still being removed."""
+    click.echo(f"Removing volume {volumes[0].name}")
     deadline = time.monotonic() + _CONTAINERS_GONE_S
     while True:
         try:

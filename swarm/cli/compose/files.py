@@ -6,14 +6,19 @@ import os
 import sys
 from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
 from contextlib import contextmanager
+from dataclasses import dataclass
+from functools import cached_property
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import click
 
+from swarm import api
 from swarm.cli import regular_file
+from swarm.cli.compose.deploy import services_of
 from swarm.cli.framework.errors import CliError
-from swarm.cli.framework.flags import LIST, STRING
+from swarm.cli.framework.flags import LIST, STRING, option_group
+from swarm.cli.framework.session import Session
 
 if TYPE_CHECKING:
     from swarm.compose.loader import Loader
@@ -25,70 +30,26 @@ Command = Callable[..., Any]
 
 def file_flags(*names: str) -> Callable[[Command], Command]:
     """Declare --profile, --env-file and a flag for Compose files, spelled as in `names`."""
-
-    def decorate(command: Command) -> Command:
-        for option in (
-            click.option(
-                "--profile",
-                "profiles",
-                type=LIST,
-                multiple=True,
-                help="Specify a profile to enable",
-            ),
-            click.option(
-                "--env-file",
-                "env_files",
-                type=STRING,
-                multiple=True,
-                help="Specify an alternate environment file",
-            ),
-            click.option(
-                *names,
-                "files",
-                type=LIST,
-                multiple=True,
-                help='Path to a Compose file, or "-" to read from stdin',
-            ),
-        ):
-            command = option(command)
-        return command
-
-    return decorate
+    about = 'Path to a Compose file, or "-" to read from stdin'
+    return option_group(
+        click.option(*names, "files", type=LIST, multiple=True, help=about),
+        click.option(
+            "--profile", "profiles", type=LIST, multiple=True, help="Specify a profile to enable"
+        ),
+        click.option(
+            "--env-file",
+            "env_files",
+            type=STRING,
+            multiple=True,
+            help="Specify an alternate environment file",
+        ),
+    )
 
 
-def read_project(
-    files: Sequence[str],
-    environment: Mapping[str, str],
-    *,
-    env_files: Sequence[str] = (),
-    profiles: Iterable[str] = (),
-    project_folder: str = "",
-    name: str = "",
-    services: Sequence[str] = (),
-) -> Project:
-    """Load a Compose project. `services` limits it to those services and their dependencies."""
+def read_project(files: Sequence[str], environment: Mapping[str, str], **options: Any) -> Project:
+    """Load a Compose project from this machine's files. `options` are passed to `Loader.load`."""
     with _as_cli_error():
-        return _new_loader(environment).load(
-            files,
-            name=name,
-            env_files=env_files,
-            profiles=profiles,
-            project_folder=project_folder,
-            services=services,
-        )
-
-
-def read_name(
-    files: Sequence[str],
-    environment: Mapping[str, str],
-    *,
-    env_files: Sequence[str] = (),
-    project_folder: str = "",
-) -> str:
-    """Return the project's name, or "" if neither the files nor their folder provide one."""
-    with _as_cli_error():
-        loader = _new_loader(environment)
-        return loader.project_name(files, env_files=env_files, project_folder=project_folder)
+        return _new_loader(environment).load(files, **options)
 
 
 def read_stack(project: Project, name: str) -> Stack:
@@ -145,3 +106,70 @@ def _as_cli_error() -> Generator[None]:
 
 def _read_file(path: str) -> bytes:
     return regular_file.read_all(sys.stdin.buffer) if path == "-" else regular_file.read(path)
+
+
+@dataclass(frozen=True)
+class ComposeOptions:
+    """The options given between `compose` and its subcommand."""
+
+    session: Session
+    files: tuple[str, ...]
+    env_files: tuple[str, ...]
+    profiles: tuple[str, ...]
+    project_name: str | None
+    project_directory: str | None
+
+    def load_project(self, services: Sequence[str] = ()) -> Project:
+        """Load the project. `services` limits it to those services and their dependencies."""
+        project = read_project(
+            self._file_paths(),
+            self.session.environment,
+            env_files=self.env_files,
+            profiles=self.profiles,
+            project_folder=self.project_directory or "",
+            name=self.project_name or "",
+            services=services,
+        )
+        _check_named(project.name)
+        return project
+
+    def load_stack(self, services: Sequence[str] = ()) -> Stack:
+        project = self.load_project(services)
+        return read_stack(project, project.name)
+
+    @cached_property
+    def name(self) -> str:
+        """The project name, from -p, COMPOSE_PROJECT_NAME, the Compose file or the folder.
+
+        It is cached, because a file from a pipe can be read only once.
+        """
+        named = self.project_name or self.session.environment.get("COMPOSE_PROJECT_NAME", "")
+        if named:
+            return named
+        loader, folder = _new_loader(self.session.environment), self.project_directory or ""
+        with _as_cli_error():
+            files = self._file_paths()
+            named = loader.project_name(files, env_files=self.env_files, project_folder=folder)
+        return _check_named(named)
+
+    def find_services(self, names: Sequence[str], project: str = "") -> list[api.ServiceView]:
+        """Return the project's deployed services, limited to `names` if any are given.
+
+        Pass the name as `project` if the files were already read.
+        """
+        project = project or self.name
+        found = services_of(self.session.client, project)
+        wanted = {f"{project}_{name}" for name in names}
+        missing = wanted - {view.service.name for view in found}
+        if missing:
+            raise CliError(f"no such service: {min(missing).removeprefix(project + '_')}")
+        return [view for view in found if not wanted or view.service.name in wanted]
+
+    def _file_paths(self) -> Sequence[str]:
+        return self.files or find_files(self.session.environment, self.env_files)
+
+
+def _check_named(project: str) -> str:
+    if not project:
+        raise CliError("The folder's name can't be used as a project name. Choose a name with -p.")
+    return project

@@ -9,26 +9,36 @@ from __future__ import annotations
 import json
 from collections import Counter
 from collections.abc import Sequence
-from dataclasses import dataclass, replace
-from functools import cached_property, partial
+from dataclasses import replace
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import click
 
 from swarm import api
-from swarm.cli.compose.deploy import deploy, services_of, stack_name, wait_for_services
+from swarm.cli.compose.deploy import (
+    build_images,
+    deploy,
+    services_of,
+    stack_name,
+    wait_for_services,
+)
 from swarm.cli.compose.down import down
-from swarm.cli.compose.exec import exec_
 from swarm.cli.compose.files import (
+    ComposeOptions,
     file_flags,
-    find_files,
     print_notes,
-    read_name,
-    read_project,
     read_stack,
 )
-from swarm.cli.compose.images import port, pull, version
-from swarm.cli.compose.running import finished_services, parse_scale, restart, scale, start, stop
+from swarm.cli.compose.running import (
+    exec_,
+    finished_services,
+    parse_scale,
+    restart,
+    scale,
+    start,
+    stop,
+)
 from swarm.cli.framework.command import DockerGroup
 from swarm.cli.framework.errors import CliError
 from swarm.cli.framework.flags import (
@@ -37,12 +47,13 @@ from swarm.cli.framework.flags import (
     docker_bool_option,
     filter_option,
     format_option,
+    ignored_option,
     no_trunc_option,
     parse_filters,
     quiet_option,
 )
 from swarm.cli.framework.session import Session
-from swarm.cli.image.builds import build_images
+from swarm.cli.image.group import pull_image
 from swarm.cli.output.names import hostnames, matches_name, natural_key
 from swarm.cli.output.tables import Column, print_list
 from swarm.cli.service.change_flags import wait_timeout_flag
@@ -51,89 +62,22 @@ from swarm.cli.service.tasks import print_tasks
 from swarm.client import Client, SwarmError
 from swarm.client.registry_logins import registry_auth
 from swarm.gotemplate import to_json
+from swarm.model.docker.container import published_ports
 from swarm.model.stacks import short_name
 
 if TYPE_CHECKING:
-    from swarm.compose.project import Project
     from swarm.compose.stack import Stack
-
-
-@dataclass(frozen=True)
-class ComposeOptions:
-    """The options given between `compose` and its subcommand."""
-
-    session: Session
-    files: tuple[str, ...]
-    env_files: tuple[str, ...]
-    profiles: tuple[str, ...]
-    project_name: str | None
-    project_directory: str | None
-
-    def load_project(self, services: Sequence[str] = ()) -> Project:
-        """Load the project. `services` limits it to those services and their dependencies."""
-        project = read_project(
-            self._file_paths(),
-            self.session.environment,
-            env_files=self.env_files,
-            profiles=self.profiles,
-            project_folder=self.project_directory or "",
-            name=self.project_name or "",
-            services=services,
-        )
-        _check_named(project.name)
-        return project
-
-    def load_stack(self, services: Sequence[str] = ()) -> Stack:
-        project = self.load_project(services)
-        return read_stack(project, project.name)
-
-    @cached_property
-    def name(self) -> str:
-        """The project name, from -p, COMPOSE_PROJECT_NAME, the Compose file or the folder.
-
-        It is cached, because a file from a pipe can be read only once.
-        """
-        named = self.project_name or self.session.environment.get("COMPOSE_PROJECT_NAME", "")
-        return named or _check_named(
-            read_name(
-                self._file_paths(),
-                self.session.environment,
-                env_files=self.env_files,
-                project_folder=self.project_directory or "",
-            )
-        )
-
-    def find_services(self, names: Sequence[str], project: str = "") -> list[api.ServiceView]:
-        """Return the project's deployed services, limited to `names` if any are given.
-
-        Pass the name as `project` if the files were already read.
-        """
-        project = project or self.name
-        found = services_of(self.session.client, project)
-        wanted = {f"{project}_{name}" for name in names}
-        missing = wanted - {view.service.name for view in found}
-        if missing:
-            raise CliError(f"no such service: {min(missing).removeprefix(project + '_')}")
-        return [view for view in found if not wanted or view.service.name in wanted]
-
-    def _file_paths(self) -> Sequence[str]:
-        return self.files or find_files(self.session.environment, self.env_files)
-
-
-def _check_named(project: str) -> str:
-    if not project:
-        raise CliError("The folder's name can't be used as a project name. Choose a name with -p.")
-    return project
 
 
 @click.group(
     cls=DockerGroup,
     name="compose",
+    commands=[restart, stop, start, scale, down, exec_],
     help="Define and run multi-container applications",
     unsupported=(
         "attach", "commit", "cp", "create", "events", "export", "images", "kill", "pause",
         "publish", "push", "rm", "run", "stats", "top", "unpause", "volumes", "wait", "watch",
-        "--all-resources", "--compatibility", "--dry-run", "--parallel=value", "--verbose",
+        "--all-resources", "--compatibility", "--dry-run", "--parallel", "--verbose",
     ),
 )  # fmt: skip
 @file_flags("--file", "-f")
@@ -144,58 +88,30 @@ def _check_named(project: str) -> str:
 @click.option("--project-name", "-p", type=STRING, help="Project name")
 @click.option("--project-directory", type=STRING, help="Specify an alternate working directory")
 @click.pass_context
-def compose(
-    ctx: click.Context,
-    files: tuple[str, ...],
-    env_files: tuple[str, ...],
-    profiles: tuple[str, ...],
-    project_name: str | None,
-    project_directory: str | None,
-    ansi: str | None,
-    progress: str | None,
-) -> None:
-    del ansi, progress
+def compose(ctx: click.Context, env_files: tuple[str, ...], **flags: Any) -> None:
+    del flags["ansi"], flags["progress"]
     session: Session = ctx.obj
     if not env_files:
         named = session.environment.get("COMPOSE_ENV_FILES", "")
         env_files = tuple(filter(None, named.split(",")))
-    ctx.obj = ComposeOptions(session, files, env_files, profiles, project_name, project_directory)
-
-
-for _verb in (restart, stop, start, scale, down, exec_, pull, port, version):
-    compose.add_command(_verb)
+    ctx.obj = ComposeOptions(session, env_files=env_files, **flags)
 
 
 @compose.command(
     "up",
-    usage="[OPTIONS] [SERVICE...]",
     help="Create and start containers",
     unsupported=(
-        "--abort-on-container-exit",
-        "--abort-on-container-failure",
-        "--always-recreate-deps",
-        "--attach=value",
-        "--attach-dependencies",
-        "--exit-code-from=value",
-        "--menu",
-        "--no-attach=value",
-        "--no-deps",
-        "--no-recreate",
-        "--no-start",
-        "--pull=value",
-        "--renew-anon-volumes",
-        "-V",
-        "--timeout=value",
-        "-t=value",
-        "--watch",
-        "-w",
+        "--abort-on-container-exit", "--abort-on-container-failure", "--always-recreate-deps",
+        "--attach", "--attach-dependencies", "--exit-code-from", "--menu", "--no-attach",
+        "--no-deps", "--no-recreate", "--no-start", "--pull", "--renew-anon-volumes", "-V",
+        "--timeout", "-t", "--watch", "-w",
     ),
-)
+)  # fmt: skip
 @docker_bool_option("--detach", "-d", help="Detached mode: Run containers in the background")
 @docker_bool_option(
     "--wait", help="Wait for services to be running|healthy. Implies detached mode."
 )
-@docker_bool_option("--build", help="Build images before starting containers (always on)")
+@ignored_option("--build", help="Build images before starting containers (always on)")
 @docker_bool_option(
     "--force-recreate",
     help="Recreate containers even if their configuration and image haven't changed",
@@ -203,12 +119,12 @@ for _verb in (restart, stop, start, scale, down, exec_, pull, port, version):
 @docker_bool_option(
     "--remove-orphans", help="Remove containers for services not defined in the Compose file"
 )
-@docker_bool_option("--no-color", help="Produce monochrome output (always on)")
+@ignored_option("--no-color", help="Produce monochrome output (always on)")
 @docker_bool_option("--no-log-prefix", help="Don't print prefix in logs")
 @docker_bool_option("--quiet", "-q", help="Suppress progress output")
-@docker_bool_option("--quiet-pull", help="Pull without printing progress information (always on)")
+@ignored_option("--quiet-pull", help="Pull without printing progress information (always on)")
 @docker_bool_option("--timestamps", help="Show timestamps")
-@docker_bool_option(
+@ignored_option(
     "--yes",
     "-y",
     help='Assume "yes" as answer to all prompts and run non-interactively (always on)',
@@ -227,54 +143,48 @@ for _verb in (restart, stop, start, scale, down, exec_, pull, port, version):
 @click.argument("services", metavar="SERVICE", nargs=-1)
 @click.pass_obj
 def up(
-    chosen: ComposeOptions,
+    options: ComposeOptions,
     services: tuple[str, ...],
     detach: bool,
     wait: bool,
-    build: bool,
     force_recreate: bool,
     remove_orphans: bool,
     quiet: bool,
     scale: tuple[str, ...],
     wait_timeout: int | None,
     with_registry_auth: bool,
-    no_color: bool,
     no_log_prefix: bool,
-    quiet_pull: bool,
     timestamps: bool,
-    yes: bool,
 ) -> None:
-    del build, no_color, quiet_pull, yes
-    stack = chosen.load_stack(services)
+    stack = options.load_stack(services)
     print_notes(stack.notes)
-    client = chosen.session.client
+    client = options.session.client
     _apply_scales(stack, scale)
     running = services_of(client, stack.name)
     _force_update(stack, finished_services(client, running), set())
     if force_recreate:
         _force_update(stack, running, {f"{stack.name}_{service}" for service in services})
-    login = partial(registry_auth, chosen.session.environment) if with_registry_auth else None
+    login = partial(registry_auth, options.session.environment) if with_registry_auth else None
     prune = remove_orphans and not services
     names = deploy(client, stack, prune=prune, quiet=quiet, login=login)
     show = partial(_show_logs, client, names, raw=no_log_prefix, timestamps=timestamps)
-    stays = not (detach or wait)
+    is_attached = not (detach or wait)
     try:
         waited = wait_for_services(client, names, quiet=quiet, timeout=wait_timeout)
     except SwarmError:
-        if stays:  # the logs may explain the failure
+        if is_attached:  # the logs may explain the failure
             show(follow=False)
         raise
-    if waited and stays:
+    if waited and is_attached:
         show(follow=True)
 
 
 @compose.command(
     "build",
-    usage="[OPTIONS] [SERVICE...]",
     help="Build or rebuild services",
     unsupported=(
-        "--builder=value", "--check", "--memory=value", "-m=value", "--print", "--progress=value",
-        "--provenance=value", "--pull", "--push", "--sbom=value", "--ssh=value",
+        "--builder", "--check", "--memory", "-m", "--print", "--progress",
+        "--provenance", "--pull", "--push", "--sbom", "--ssh",
         "--with-dependencies",
     ),
 )  # fmt: skip
@@ -286,7 +196,7 @@ def up(
 @click.argument("services", metavar="SERVICE", nargs=-1)
 @click.pass_obj
 def build(
-    chosen: ComposeOptions,
+    options: ComposeOptions,
     services: tuple[str, ...],
     build_args: tuple[str, ...],
     no_cache: bool,
@@ -294,8 +204,8 @@ def build(
 ) -> None:
     from swarm.cli.image.build import parse_build_args
 
-    stack = chosen.load_stack(services)
-    typed = parse_build_args(build_args, chosen.session.environment)
+    stack = options.load_stack(services)
+    typed = parse_build_args(build_args, options.session.environment)
     builds = [
         replace(b, arguments=b.arguments | typed, no_cache=b.no_cache or no_cache)
         for b in stack.builds
@@ -303,14 +213,11 @@ def build(
     ]
     if not builds:
         click.echo("No services to build", err=True)
-    build_images(chosen.session.client, builds, quiet=quiet)
+    build_images(options.session.client, builds, quiet=quiet)
 
 
 @compose.command(
-    "ps",
-    usage="[OPTIONS] [SERVICE...]",
-    help="List containers",
-    unsupported=("--filter=value", "--no-orphans", "--orphans", "--status=value"),
+    "ps", help="List containers", unsupported=("--filter", "--no-orphans", "--orphans", "--status")
 )
 @docker_bool_option("--all", "-a", help="Show all stopped containers")
 @format_option()
@@ -320,16 +227,16 @@ def build(
 @click.argument("services", metavar="SERVICE", nargs=-1)
 @click.pass_obj
 def ps(
-    chosen: ComposeOptions,
+    options: ComposeOptions,
     services: tuple[str, ...],
-    all: bool,  # noqa: A002 - the flag's name
-    format: str | None,  # noqa: A002
+    all: bool,
+    format: str | None,
     no_trunc: bool,
     quiet: bool,
     names_only: bool,
 ) -> None:
-    client = chosen.session.client
-    found = chosen.find_services(services)
+    client = options.session.client
+    found = options.find_services(services)
     if names_only:
         for view in found:
             click.echo(short_name(stack_name(view), view.service.name))
@@ -361,14 +268,10 @@ def _is_active(view: api.TaskView) -> bool:
 @quiet_option("Only display project names")
 @click.pass_obj
 def ls(
-    chosen: ComposeOptions,
-    all: bool,  # noqa: A002 - the flag's name
-    filter: tuple[str, ...],  # noqa: A002
-    format: str | None,  # noqa: A002
-    quiet: bool,
+    options: ComposeOptions, all: bool, filter: tuple[str, ...], format: str | None, quiet: bool
 ) -> None:
     names = parse_filters(filter, ("name",)).get("name", ())
-    services = chosen.session.client.services.list()
+    services = options.session.client.services.list()
     running: Counter[str] = Counter()
     for view in services:
         running[stack_name(view)] += view.running_tasks
@@ -386,43 +289,31 @@ def ls(
     print_list(rows, columns, format=format, quiet=quiet, quiet_field="Name")
 
 
-@compose.command(
-    "logs",
-    usage="[OPTIONS] [SERVICE...]",
-    help="View output from containers",
-    unsupported=("--index=value",),
-)
+@compose.command("logs", help="View output from containers", unsupported=("--index",))
 @log_flags
-@docker_bool_option("--no-color", help="Produce monochrome output (always on)")
+@ignored_option("--no-color", help="Produce monochrome output (always on)")
 @docker_bool_option("--no-log-prefix", help="Don't print prefix in logs")
 @click.argument("services", metavar="SERVICE", nargs=-1)
 @click.pass_obj
 def logs(
-    chosen: ComposeOptions,
-    services: tuple[str, ...],
-    no_color: bool,
-    no_log_prefix: bool,
-    raw: bool,
-    **flags: Any,
+    options: ComposeOptions, services: tuple[str, ...], no_log_prefix: bool, raw: bool, **flags: Any
 ) -> None:
-    del no_color
-    found = chosen.find_services(services)
+    found = options.find_services(services)
     if not found:
-        raise CliError(f"nothing found in stack: {chosen.name}")
+        raise CliError(f"nothing found in stack: {options.name}")
     references = [view.service.id for view in found]
     print_logs(
-        chosen.session.client, references, raw=raw or no_log_prefix, until_stopped=True, **flags
+        options.session.client, references, raw=raw or no_log_prefix, until_stopped=True, **flags
     )
 
 
 @compose.command(
     "config",
-    usage="[OPTIONS] [SERVICE...]",
     help="Parse, resolve and render compose file in canonical format",
     unsupported=(
-        "--environment", "--hash=value", "--lock-image-digests", "--models", "--networks",
+        "--environment", "--hash", "--lock-image-digests", "--models", "--networks",
         "--no-consistency", "--no-env-resolution", "--no-interpolate", "--no-normalize",
-        "--no-path-resolution", "--output=value", "-o=value", "--profiles",
+        "--no-path-resolution", "--output", "-o", "--profiles",
         "--resolve-image-digests", "--variables",
     ),
 )  # fmt: skip
@@ -436,9 +327,9 @@ def logs(
 @click.argument("services", metavar="SERVICE", nargs=-1)
 @click.pass_obj
 def config(
-    chosen: ComposeOptions,
+    options: ComposeOptions,
     services: tuple[str, ...],
-    format: str,  # noqa: A002 - the flag's name
+    format: str,
     images: bool,
     quiet: bool,
     names_only: bool,
@@ -447,7 +338,7 @@ def config(
     from swarm.compose.tree import to_plain
     from swarm.compose.yaml_text import dump
 
-    project = chosen.load_project(services)
+    project = options.load_project(services)
     stack = read_stack(project, project.name)
     print_notes(stack.notes)
     if quiet:
@@ -464,9 +355,9 @@ def config(
         click.echo(dump(project.tree), nl=False)
 
 
-def _apply_scales(stack: Stack, wishes: Sequence[str]) -> None:
+def _apply_scales(stack: Stack, scales: Sequence[str]) -> None:
     by_name = {spec.annotations.name: spec for spec in stack.services}
-    for name, replicas in map(parse_scale, wishes):
+    for name, replicas in map(parse_scale, scales):
         spec = by_name.get(f"{stack.name}_{name}")
         if spec is None:
             raise CliError(f"no such service: {name}")
@@ -516,3 +407,58 @@ def _show_logs(
             "The services keep running. See them with `swarmctl compose ps`, or remove them "
             "with `swarmctl compose down`."
         )
+
+
+@compose.command("pull", help="Pull service images", unsupported=("--policy",))
+@ignored_option("--ignore-buildable", help="Ignore images that can be built (always on)")
+@docker_bool_option(
+    "--ignore-pull-failures", help="Pull what it can and ignores images with pull failures"
+)
+@docker_bool_option("--include-deps", help="Also pull services declared as dependencies")
+@docker_bool_option("--quiet", "-q", help="Pull without printing progress information")
+@click.argument("services", metavar="SERVICE", nargs=-1)
+@click.pass_obj
+def pull(
+    options: ComposeOptions,
+    services: tuple[str, ...],
+    ignore_pull_failures: bool,
+    include_deps: bool,
+    quiet: bool,
+) -> None:
+    stack = options.load_stack(services)
+    built = {build.image for build in stack.builds}
+    named = {f"{stack.name}_{service}" for service in services}
+    images = {
+        spec.task.container.image
+        for spec in stack.services
+        if not named or include_deps or spec.annotations.name in named
+    }
+    errors: list[str] = []
+    for image in sorted(images - built):
+        try:
+            pull_image(options.session, image, quiet=quiet)
+        except SwarmError as error:
+            errors.append(error.message)
+    if errors:
+        raise CliError("\n".join(errors), 0 if ignore_pull_failures else 1)
+
+
+@compose.command("port", help="Print the public port for a port binding", unsupported=("--index",))
+@click.option("--protocol", type=STRING, default="tcp", help="tcp or udp")
+@click.argument("service", metavar="SERVICE")
+@click.argument("private_port", metavar="PRIVATE_PORT")
+@click.pass_obj
+def port(options: ComposeOptions, service: str, private_port: str, protocol: str) -> None:
+    (view,) = options.find_services([service])
+    found = published_ports(view).get(f"{private_port}/{protocol}")
+    if found is None:
+        raise CliError(f"no port {private_port}/{protocol} for {view.service.name}")
+    click.echo(f"{found[0]['HostIp']}:{found[0]['HostPort']}")
+
+
+@compose.command("version", help="Show the version information")
+@docker_bool_option("--short", help="Show only the version number")
+def version(short: bool) -> None:
+    from swarm.version import VERSION
+
+    click.echo(VERSION if short else f"swarmctl compose version {VERSION}")

@@ -30,6 +30,7 @@ from swarm.cli.framework.flags import (
     docker_bool_option,
     filter_option,
     format_option,
+    ignored_option,
     parse_filters,
     quiet_option,
 )
@@ -50,22 +51,10 @@ if TYPE_CHECKING:
     from swarm.compose.stack import Stack
 
 
-@click.group(
-    cls=DockerGroup,
-    name="stack",
-    help="Manage Swarm stacks",
-    unsupported=("--orchestrator=value",),
-)
-def stack() -> None:
-    pass
+stack = DockerGroup("stack", help="Manage Swarm stacks", unsupported=("--orchestrator",))
 
 
-@stack.command(
-    "deploy",
-    usage="[OPTIONS] STACK",
-    aliases=("up",),
-    help="Deploy a new stack or update an existing stack",
-)
+@stack.command("deploy", aliases=("up",), help="Deploy a new stack or update an existing stack")
 @file_flags("--compose-file", "-c")
 @docker_bool_option(
     "--detach",
@@ -92,22 +81,20 @@ def stack() -> None:
 def deploy(
     session: Session,
     name: str,
-    files: tuple[str, ...],
-    env_files: tuple[str, ...],
-    profiles: tuple[str, ...],
     detach: bool,
     prune: bool,
     plan: bool,
     check_index: int | None,
-    format: str | None,  # noqa: A002 - the flag's name
+    format: str | None,
     quiet: bool,
     resolve_image: str,
     wait_timeout: int | None,
     with_registry_auth: bool,
+    **sources: Sequence[str],
 ) -> None:
     if resolve_image not in ("always", "changed", "never"):
         raise CliError(f"Invalid option {resolve_image} for flag --resolve-image")
-    read = _load_stack(session, name, files, env_files, profiles)
+    read = _load_stack(session, name, **sources)
     check_format(plan, format)
     if resolve_image != "always":
         keep_images(read, services_of(session.client, name))
@@ -125,22 +112,13 @@ def deploy(
         wait_for_services(session.client, services, quiet=quiet, timeout=wait_timeout)
 
 
-@stack.command(
-    "diff", usage="[OPTIONS] STACK", help="Show how a stack differs from its Compose file"
-)
+@stack.command("diff", help="Show how a stack differs from its Compose file")
 @file_flags("--compose-file", "-c")
 @docker_bool_option("--prune", help="Include services that are no longer referenced")
 @click.argument("name", metavar="STACK")
 @click.pass_obj
-def diff(
-    session: Session,
-    name: str,
-    files: tuple[str, ...],
-    env_files: tuple[str, ...],
-    profiles: tuple[str, ...],
-    prune: bool,
-) -> None:
-    read = _load_stack(session, name, files, env_files, profiles)
+def diff(session: Session, name: str, prune: bool, **sources: Sequence[str]) -> None:
+    read = _load_stack(session, name, **sources)
     differs = show_diff(session.client, read, prune=prune)
     raise click.exceptions.Exit(EXIT_CHANGES if differs else EXIT_NOTHING_TO_DO)
 
@@ -152,13 +130,11 @@ def diff(
 )
 @file_flags("--compose-file", "-c")
 @click.pass_obj
-def config(
-    session: Session, files: tuple[str, ...], env_files: tuple[str, ...], profiles: tuple[str, ...]
-) -> None:
+def config(session: Session, files: tuple[str, ...], **sources: Sequence[str]) -> None:
     from swarm.compose.yaml_text import dump
 
     named = _split_paths(files)
-    project = read_project(named, session.environment, env_files=env_files, profiles=profiles)
+    project = read_project(named, session.environment, **sources)
     print_notes(project.notes)
     click.echo(dump(project.tree), nl=False)
 
@@ -166,7 +142,7 @@ def config(
 @stack.command("ls", aliases=("list",), help="List stacks")
 @format_option()
 @click.pass_obj
-def ls(session: Session, format: str | None) -> None:  # noqa: A002 - the flag's name
+def ls(session: Session, format: str | None) -> None:
     services = session.client.services.list()
     counts = Counter(name for view in services if (name := stack_name(view)))
     rows = [
@@ -181,18 +157,14 @@ def ls(session: Session, format: str | None) -> None:  # noqa: A002 - the flag's
     print_list(rows, columns, format=format)
 
 
-@stack.command("services", usage="[OPTIONS] STACK", help="List the services in the stack")
+@stack.command("services", help="List the services in the stack")
 @filter_option()
 @format_option()
 @quiet_option()
 @click.argument("name", metavar="STACK")
 @click.pass_obj
 def services(
-    session: Session,
-    name: str,
-    filter: tuple[str, ...],  # noqa: A002 - the flag's name
-    format: str | None,  # noqa: A002
-    quiet: bool,
+    session: Session, name: str, filter: tuple[str, ...], format: str | None, quiet: bool
 ) -> None:
     filters = parse_filters(filter, SERVICE_FILTERS)
     found = services_of(session.client, name)
@@ -205,7 +177,7 @@ def services(
             click.echo(f"{view.service.name} waits for {' and '.join(view.waits_for)}", err=True)
 
 
-@stack.command("ps", usage="[OPTIONS] STACK", help="List the tasks in the stack")
+@stack.command("ps", help="List the tasks in the stack")
 @task_flags
 @click.argument("name", metavar="STACK")
 @click.pass_obj
@@ -215,7 +187,7 @@ def ps(session: Session, name: str, **flags: Any) -> None:
     list_tasks(session.client, request, **flags)
 
 
-@stack.command("logs", usage="[OPTIONS] STACK", help="Fetch the logs of a stack")
+@stack.command("logs", help="Fetch the logs of a stack")
 @log_flags
 @click.argument("name", metavar="STACK")
 @click.pass_obj
@@ -224,17 +196,11 @@ def logs(session: Session, name: str, **flags: Any) -> None:
     print_logs(session.client, references, **flags)
 
 
-@stack.command(
-    "rm",
-    usage="[OPTIONS] STACK [STACK...]",
-    aliases=("remove", "down"),
-    help="Remove one or more stacks",
-)
-@docker_bool_option("--detach", "-d", help="Do not wait for stack removal", default=True)
+@stack.command("rm", aliases=("remove", "down"), help="Remove one or more stacks")
+@ignored_option("--detach", "-d", help="Do not wait for stack removal", default=True)
 @click.argument("names", metavar="STACK", nargs=-1, required=True)
 @click.pass_obj
-def rm(session: Session, names: tuple[str, ...], detach: bool) -> None:
-    del detach  # the stack is deleted immediately, and nodes stop its tasks in the background
+def rm(session: Session, names: tuple[str, ...]) -> None:
     for name in names:
         remove_stack(session, name)
 
@@ -261,16 +227,10 @@ def _split_paths(files: Sequence[str]) -> list[str]:
 
 
 def _load_stack(
-    session: Session,
-    name: str,
-    files: tuple[str, ...],
-    env_files: tuple[str, ...],
-    profiles: tuple[str, ...],
+    session: Session, name: str, files: Sequence[str], **sources: Sequence[str]
 ) -> Stack:
     named = _split_paths(files)
-    project = read_project(
-        named, session.environment, env_files=env_files, profiles=profiles, name=name
-    )
+    project = read_project(named, session.environment, name=name, **sources)
     read = read_stack(project, name)
     print_notes(read.notes)
     return read

@@ -2,62 +2,58 @@
 
 from __future__ import annotations
 
-import click
-
 from swarm.cli.framework.command import DockerGroup, lazy_verb
 
-
-@click.group(
-    cls=DockerGroup,
-    name="container",
-    help="Manage containers",
-    lazy=(
-        lazy_verb(
-            "attach",
-            "container.attach:attach",
-            "Attach local standard input, output, and error streams to a running container",
-        ),
-        lazy_verb("exec", "container.exec:exec_", "Execute a command in a running container"),
-        lazy_verb(
-            "inspect",
-            "framework.inspection:inspect_containers",
-            "Display detailed information on one or more containers",
-        ),
-        lazy_verb("kill", "container.stop:kill", "Kill one or more running containers"),
-        lazy_verb("logs", "container.logs:logs", "Fetch the logs of a container"),
-        lazy_verb(
-            "ls", "container.list:ps", "List containers started with `swarmctl run`", "list", "ps"
-        ),
-        lazy_verb(
-            "port",
-            "container.start:port",
-            "List port mappings or a specific mapping for the container",
-        ),
-        lazy_verb("prune", "container.list:prune", "Remove all stopped containers"),
-        lazy_verb("restart", "container.start:restart", "Restart one or more containers"),
-        lazy_verb("rm", "container.list:rm", "Remove one or more containers", "remove"),
-        lazy_verb(
-            "run",
-            "container.run:run",
-            "Create and run a new container from an image",
-        ),
-        lazy_verb(
-            "stats",
-            "container.stats:stats",
-            "Display a live stream of container(s) resource usage statistics",
-        ),
-        lazy_verb("start", "container.start:start", "Start one or more stopped containers"),
-        lazy_verb("stop", "container.stop:stop", "Stop one or more running containers"),
-        lazy_verb(
-            "wait",
-            "container.start:wait",
-            "Block until one or more containers stop, then print their exit codes",
-        ),
+VERBS = (
+    lazy_verb(
+        "attach",
+        "container.attach:attach",
+        "Attach local standard input, output, and error streams to a running container",
     ),
+    lazy_verb("exec", "container.exec:exec_", "Execute a command in a running container"),
+    lazy_verb(
+        "inspect",
+        "inspection:inspect_containers",
+        "Display detailed information on one or more containers",
+    ),
+    lazy_verb("kill", "container.stop:kill", "Kill one or more running containers"),
+    lazy_verb("logs", "container.logs:logs", "Fetch the logs of a container"),
+    lazy_verb(
+        "ls", "container.list:ps", "List containers started with `swarmctl run`", "list", "ps"
+    ),
+    lazy_verb(
+        "port",
+        "container.start:port",
+        "List port mappings or a specific mapping for the container",
+    ),
+    lazy_verb("prune", "container.list:prune", "Remove all stopped containers"),
+    lazy_verb("restart", "container.start:restart", "Restart one or more containers"),
+    lazy_verb("rm", "container.list:rm", "Remove one or more containers", "remove"),
+    lazy_verb(
+        "run",
+        "container.run:run",
+        "Create and run a new container from an image",
+    ),
+    lazy_verb(
+        "stats",
+        "container.stats:stats",
+        "Display a live stream of container(s) resource usage statistics",
+    ),
+    lazy_verb("start", "container.start:start", "Start one or more stopped containers"),
+    lazy_verb("stop", "container.stop:stop", "Stop one or more running containers"),
+    lazy_verb(
+        "wait",
+        "container.start:wait",
+        "Block until one or more containers stop, then print their exit codes",
+    ),
+)
+
+container = DockerGroup(
+    "container",
+    help="Manage containers",
+    lazy=VERBS,
     unsupported=(
         "commit", "cp", "create", "diff", "export", "pause",
         "rename", "top", "unpause", "update",
     ),
 )  # fmt: skip
-def container() -> None:
-    pass

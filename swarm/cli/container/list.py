@@ -30,9 +30,9 @@ from swarm.cli.service.update import change_service, scale_to
 from swarm.client import Client, NotFoundError, SwarmError
 from swarm.model.docker.enum_names import PROTOCOL
 from swarm.model.docker.json_values import map_to_json
+from swarm.model.stacks import RUN_LABEL
 from swarm.model.units import NS_PER_SECOND, ellipsis, human_duration, quote, truncate_id
 
-RUN_LABEL = "swarm.run"
 _COMMAND_WIDTH = 20
 _PENDING_NOTICE_S = 3.0
 FILTERS = ("ancestor", "id", "label", "name", "status")
@@ -114,9 +114,9 @@ def has_ended(task: api.Task) -> bool:
 @click.pass_obj
 def ps(
     session: Session,
-    all: bool,  # noqa: A002 - the flag's name
-    filter: tuple[str, ...],  # noqa: A002
-    format: str | None,  # noqa: A002
+    all: bool,
+    filter: tuple[str, ...],
+    format: str | None,
     last: int,
     latest: bool,
     no_trunc: bool,
@@ -214,7 +214,7 @@ def rm(session: Session, references: tuple[str, ...], force: bool, volumes: bool
 @click.command("prune", cls=DockerCommand, help="Remove all stopped containers")
 @prune_flags
 @click.pass_obj
-def prune(session: Session, filter: tuple[str, ...], force: bool) -> None:  # noqa: A002
+def prune(session: Session, filter: tuple[str, ...], force: bool) -> None:
     is_meant = prune_filter(filter)
     if not (force or confirm_prune("all stopped containers")):
         return

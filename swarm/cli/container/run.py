@@ -12,7 +12,7 @@ import click
 
 from swarm import api
 from swarm.cli.container.attach import ExitStatus, attach_to, check_terminal
-from swarm.cli.container.list import RUN_LABEL, remove_if_exists, scale_to_zero
+from swarm.cli.container.list import remove_if_exists, scale_to_zero
 from swarm.cli.container.logs import LogFollower
 from swarm.cli.framework.command import DockerCommand
 from swarm.cli.framework.errors import EXIT_INTERRUPTED, EXIT_USAGE, CliError
@@ -26,6 +26,7 @@ from swarm.cli.service.mount_flag import parse_tmpfs
 from swarm.cli.service.spec import apply_flags
 from swarm.client import Client, SwarmError
 from swarm.client.registry_logins import registry_auth
+from swarm.model.stacks import RUN_LABEL
 
 # An attached `run --rm` removes the container after reading all its output. If the client dies
 # first, the cluster removes the container this long after it exits.

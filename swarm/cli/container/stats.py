@@ -46,7 +46,7 @@ _COLUMNS = (
 def stats(
     session: Session,
     references: tuple[str, ...],
-    format: str | None,  # noqa: A002 - the flag's name
+    format: str | None,
     no_stream: bool,
     no_trunc: bool,
 ) -> None:

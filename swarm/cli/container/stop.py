@@ -12,7 +12,6 @@ from swarm import api
 from swarm.cli.container.attach import Attachment
 from swarm.cli.container.exec import container_task, running_tasks
 from swarm.cli.container.list import (
-    RUN_LABEL,
     find_container,
     has_ended,
     scale_to_zero,
@@ -25,6 +24,7 @@ from swarm.cli.framework.session import Session
 from swarm.client import Client, NotFoundError, SwarmError
 from swarm.model import defaults
 from swarm.model.signals import signal_number
+from swarm.model.stacks import RUN_LABEL
 from swarm.model.units import NS_PER_SECOND
 
 _FOREVER_NS = 10 * 365 * 24 * 3600 * NS_PER_SECOND

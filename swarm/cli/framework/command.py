@@ -17,9 +17,9 @@ from click.core import ParameterSource
 
 from swarm.cli.framework import help as help_text
 from swarm.cli.framework.errors import EXIT_USAGE, CliError
-from swarm.cli.framework.examples import example_of
 from swarm.cli.framework.flag_parser import FlagError, FlagSpec, UnknownFlagError, parse_line
 from swarm.cli.framework.flags import BadFlagValue, BoolFlag, parse_bool
+from swarm.cli.framework.help import example_of
 
 CONTEXT_SETTINGS = {"help_option_names": ["--help", "-h"]}
 
@@ -50,6 +50,11 @@ def lazy_verb(name: str, target: str, about: str, *aliases: str) -> LazyCommand:
     return LazyCommand(name, f"swarm.cli.{target}", about, aliases, is_group=False)
 
 
+def lazy_group(name: str, module: str, about: str) -> LazyCommand:
+    """Declare the lazily imported group `name` of `module`, which is relative to `swarm.cli`."""
+    return LazyCommand(name, f"swarm.cli.{module}:{name}", about)
+
+
 def was_given(ctx: click.Context, name: str) -> bool:
     """Return True if the parameter `name` was set on the command line (pflag's `Changed`)."""
     return ctx.get_parameter_source(name) is ParameterSource.COMMANDLINE
@@ -72,12 +77,9 @@ class _DockerSyntax(click.Command):
         self.aliases = tuple(aliases)
         self.unsupported = tuple(word.partition("=")[0] for word in unsupported)
 
-    def usage_line(self, ctx: click.Context) -> str:
+    def get_usage(self, ctx: click.Context) -> str:
         usage = help_text.default_usage(self) if self.usage is None else self.usage
         return help_text.usage_line(ctx, usage)
-
-    def get_usage(self, ctx: click.Context) -> str:
-        return self.usage_line(ctx)
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         if ctx.resilient_parsing:
@@ -103,7 +105,7 @@ class _DockerSyntax(click.Command):
         return rest
 
     def _arguments_parsed(self, ctx: click.Context, arguments: Sequence[str]) -> None:
-        """Hook that runs after the command line is parsed, unless `--help` was given."""
+        """Let a subclass react to the parsed arguments. This isn't called for `--help`."""
 
     def _flag_specs(self, options: dict[str, click.Option]) -> dict[str, FlagSpec]:
         specs = {name: FlagSpec(name, supported=False) for name in self.unsupported}
@@ -118,7 +120,7 @@ class _DockerSyntax(click.Command):
         return CliError(f"{reason}\n\n{self._usage_hint(ctx)}", EXIT_USAGE)
 
     def _usage_hint(self, ctx: click.Context) -> str:
-        usage = self.usage_line(ctx)
+        usage = self.get_usage(ctx)
         return f"{usage}\n\nRun '{ctx.command_path} --help' for more information"
 
     def _docker_error(self, ctx: click.Context, error: click.UsageError, count: int) -> CliError:
@@ -149,7 +151,7 @@ class _DockerSyntax(click.Command):
         about = (self.help or self.short_help or "").strip()
         example = help_text.describe_example(example_of(ctx.command_path))
         sections = [
-            self.usage_line(ctx),
+            self.get_usage(ctx),
             about,
             *self._help_sections(ctx),
             self.epilog or "",
@@ -184,7 +186,7 @@ class DockerGroup(_DockerSyntax, click.Group):
         super().__init__(*args, **kwargs)
         self._lazy = {command.name: command for command in lazy}
 
-    def usage_line(self, ctx: click.Context) -> str:
+    def get_usage(self, ctx: click.Context) -> str:
         options = "[OPTIONS] " if help_text.visible_options(self) else ""
         return help_text.usage_line(ctx, self.usage or f"{options}COMMAND")
 
@@ -234,9 +236,8 @@ class DockerGroup(_DockerSyntax, click.Group):
             raise CliError(message, EXIT_USAGE)
         program = ctx.find_root().info_name
         near = did_you_mean(args[0], self.list_commands(ctx), f"{ctx.command_path} ")
-        raise CliError(
-            f"{program}: unknown command: {ctx.command_path} {args[0]}{near}\n\n{self._usage_hint(ctx)}"
-        )
+        reason = f"unknown command: {ctx.command_path} {args[0]}{near}"
+        raise CliError(f"{program}: {reason}\n\n{self._usage_hint(ctx)}")
 
     def _help_sections(self, ctx: click.Context) -> list[str]:
         groups: list[tuple[str, str]] = []

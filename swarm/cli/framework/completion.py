@@ -1,56 +1,51 @@
-"""`swarmctl completion`, and tab completion for the names of services, nodes and so on.
-
-click generates the shell scripts. They call swarmctl with the partial command line.
-"""
+"""Tab completion for the names of services, nodes and other cluster objects."""
 
 from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterable
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import click
-from click.shell_completion import CompletionItem, get_completion_class
+from click.shell_completion import CompletionItem
 
-from swarm.cli.framework.command import DockerCommand
-from swarm.cli.framework.errors import EXIT_USAGE, CliError
 from swarm.cli.framework.session import Session
 from swarm.client import SwarmError
-from swarm.model.stacks import stack_of
+from swarm.model.stacks import RUN_LABEL, stack_of
 
 if TYPE_CHECKING:
     from swarm import api
     from swarm.client import Client
+    from swarm.client.client import Collection
 
 _TIMEOUT_S = 2.0
 """Completion gives up after this many seconds, so that the shell doesn't hang."""
-_SHELLS = ("bash", "fish", "zsh")
+SHELLS = ("bash", "fish", "zsh")
 
-
-@click.command(
-    "completion",
-    cls=DockerCommand,
-    usage="(bash|fish|zsh)",
-    help="Generate the autocompletion script for a shell",
-)
-@click.argument("shell")
-@click.pass_context
-def completion(ctx: click.Context, shell: str) -> None:
-    if shell not in _SHELLS:
-        raise CliError(f'unknown shell "{shell}": takes {", ".join(_SHELLS)}', EXIT_USAGE)
-    found = get_completion_class(shell)
-    assert found is not None
-    program = ctx.find_root().info_name or "swarmctl"
-    script = found(ctx.find_root().command, {}, program, "_SWARMCTL_COMPLETE")
-    # Avoid `script.source()`, which runs bash to check its version.
-    click.echo(script.source_template % script.source_vars())
+# Maps a placeholder in a command's help to a function that lists its possible values.
+_NAMES: dict[str, Callable[[Client], Iterable[str]]] = {
+    "SERVICE": lambda c: [found.name for found in _annotations(c.services)],
+    "NODE": lambda c: [v.node.description.hostname for v in c.nodes.list(deadline_s=_TIMEOUT_S)],
+    "SECRET": lambda c: [found.name for found in _annotations(c.secrets)],
+    "CONFIG": lambda c: [found.name for found in _annotations(c.configs)],
+    "STACK": lambda c: filter(None, (stack_of(found.labels) for found in _annotations(c.services))),
+    "CONTAINER": lambda c: [a.name for a in _annotations(c.services) if RUN_LABEL in a.labels],
+    "VOLUME": lambda c: [found.name for found in c.volumes.list(deadline_s=_TIMEOUT_S).volumes],
+    "worker": lambda _: ("worker", "manager"),
+    "bash": lambda _: SHELLS,
+}
+_FLAGS = {
+    f"--{noun}{suffix}": noun.upper()
+    for noun in ("secret", "config")
+    for suffix in ("", "-add", "-rm")
+}
 
 
 def offer_names(command: click.Command) -> None:
     """Enable name completion for the command's parameters that refer to cluster objects."""
     for parameter in command.params:
         words = _words_of(command, parameter)
-        list_names = next((ask for word, ask in _NAMES if word in words), None)
+        list_names = next((_NAMES[word] for word in _NAMES if word in words), None)
         if list_names is not None:
             _complete_with(parameter, list_names)
 
@@ -88,66 +83,5 @@ def _fetch_names(ctx: click.Context, list_names: Callable[[Client], Iterable[str
         session.close()
 
 
-def _service_annotations(client: Client) -> list[api.Annotations]:
-
-    services = client.services.list(deadline_s=_TIMEOUT_S)
-    return [view.spec.annotations for view in services]
-
-
-def _service_names(client: Client) -> Iterable[str]:
-    return [found.name for found in _service_annotations(client)]
-
-
-def _stack_names(client: Client) -> Iterable[str]:
-    return filter(None, (stack_of(found.labels) for found in _service_annotations(client)))
-
-
-def _node_names(client: Client) -> Iterable[str]:
-
-    nodes = client.nodes.list(deadline_s=_TIMEOUT_S)
-    return [view.node.description.hostname for view in nodes]
-
-
-def _secret_names(client: Client) -> Iterable[str]:
-
-    secrets = client.secrets.list(deadline_s=_TIMEOUT_S)
-    return [secret.spec.annotations.name for secret in secrets]
-
-
-def _config_names(client: Client) -> Iterable[str]:
-
-    configs = client.configs.list(deadline_s=_TIMEOUT_S)
-    return [config.spec.annotations.name for config in configs]
-
-
-def _volume_names(client: Client) -> Iterable[str]:
-
-    answer = client.volumes.list(deadline_s=_TIMEOUT_S)
-    return [volume.name for volume in answer.volumes]
-
-
-def _container_names(client: Client) -> Iterable[str]:
-    from swarm.cli.container.list import RUN_LABEL
-
-    return [found.name for found in _service_annotations(client) if RUN_LABEL in found.labels]
-
-
-_NAMES: tuple[tuple[str, Callable[[Client], Iterable[str]]], ...] = (
-    ("SERVICE", _service_names),
-    ("NODE", _node_names),
-    ("SECRET", _secret_names),
-    ("CONFIG", _config_names),
-    ("STACK", _stack_names),
-    ("CONTAINER", _container_names),
-    ("VOLUME", _volume_names),
-    ("worker", lambda _: ("worker", "manager")),
-    ("bash", lambda _: _SHELLS),
-)
-_FLAGS = {
-    "--secret": "SECRET",
-    "--secret-add": "SECRET",
-    "--secret-rm": "SECRET",
-    "--config": "CONFIG",
-    "--config-add": "CONFIG",
-    "--config-rm": "CONFIG",
-}
+def _annotations(collection: Collection[Any]) -> list[api.Annotations]:
+    return [item.spec.annotations for item in collection.list(deadline_s=_TIMEOUT_S)]

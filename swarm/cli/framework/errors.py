@@ -28,7 +28,17 @@ class CliError(SwarmError):
 
 
 def act_on_each(references: Iterable[str], act: Callable[[str], object]) -> None:
-    """Call `act` for each reference, and print the references that succeed.
+    """Call `act` like `try_each` does, and print each reference that succeeds."""
+
+    def act_and_print(reference: str) -> None:
+        act(reference)
+        click.echo(reference)
+
+    try_each(references, act_and_print)
+
+
+def try_each(references: Iterable[str], act: Callable[[str], object]) -> None:
+    """Call `act` for each reference.
 
     Failures don't stop the loop. They are raised together at the end as one CliError. An error with
     exit code 0 is printed but doesn't fail the command.
@@ -41,8 +51,6 @@ def act_on_each(references: Iterable[str], act: Callable[[str], object]) -> None
         except SwarmError as error:
             errors.append(error.message)
             exit_code = EXIT_ERROR if error.exit_code else exit_code
-            continue
-        click.echo(reference)
     if errors:
         raise CliError("\n".join(errors), exit_code)
 

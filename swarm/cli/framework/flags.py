@@ -113,16 +113,18 @@ def metavar(name: str) -> Value:
 
 
 def docker_bool_option(
-    *names: str,
-    help: str,  # noqa: A002 - click's own word for it
-    default: bool | None = False,
-    hidden: bool = False,
+    *names: str, help: str, default: bool | None = False, hidden: bool = False
 ) -> Decorator[F]:
     """Declare a boolean flag that accepts `--detach`, `--detach=false` and `-d=0`.
 
     Use `default=None` to detect that the flag was omitted.
     """
     return click.option(*names, cls=BoolFlag, type=BOOL, default=default, help=help, hidden=hidden)
+
+
+def ignored_option(*names: str, help: str, **settings: Any) -> Decorator[F]:
+    """Declare a boolean flag that is accepted for compatibility with Docker and has no effect."""
+    return click.option(*names, cls=BoolFlag, type=BOOL, help=help, expose_value=False, **settings)
 
 
 _FORMAT_HELP = """Format output using a custom template:
@@ -146,13 +148,6 @@ def inspect_format_option() -> Decorator[F]:
     return click.option("--format", "-f", "format", type=STRING, help=_INSPECT_FORMAT_HELP)
 
 
-def wants_pretty(pretty: bool, format: str | None) -> bool:  # noqa: A002 - the flag's name
-    """Return True for `--pretty` or `--format pretty`. Raise CliError if both flags are set."""
-    if pretty and format:
-        raise CliError("--format is incompatible with human friendly format")
-    return pretty or format == "pretty"
-
-
 def filter_option() -> Decorator[F]:
     """Declare the repeatable flag `-f, --filter key=value`."""
     return click.option(
@@ -165,9 +160,7 @@ def filter_option() -> Decorator[F]:
     )
 
 
-def quiet_option(
-    help: str = "Only display IDs",  # noqa: A002 - click's own word for it
-) -> Decorator[F]:
+def quiet_option(help: str = "Only display IDs") -> Decorator[F]:
     return docker_bool_option("--quiet", "-q", help=help)
 
 

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import re
 import textwrap
 from collections.abc import Sequence
+from pathlib import Path
 from typing import cast
 
 import click
@@ -13,6 +15,8 @@ from swarm.cli.framework.flags import BoolFlag, Value
 LINE_WIDTH = 79
 _NAME_PADDING = 11
 _NARROWEST_HELP = 24
+
+_SCRIPT = Path(__file__).with_name("examples.sh")
 
 
 def usage_line(ctx: click.Context, usage: str) -> str:
@@ -27,7 +31,7 @@ def default_usage(command: click.Command) -> str:
         if not isinstance(param, click.Argument):
             continue
         name = param.metavar or (param.name or "").upper()
-        if param.nargs == -1 and not param.metavar:
+        if param.nargs == -1 and "..." not in name:
             name = f"{name} [{name}...]" if param.required else f"[{name}...]"
         elif not param.required and not name.startswith("["):
             name = f"[{name}]"
@@ -111,3 +115,21 @@ def _wrap_help(text: str, indent: int) -> str:
 def _wrap_line(line: str, width: int) -> list[str]:
     # Don't split values such as "global-job" across lines.
     return textwrap.wrap(line, width, break_on_hyphens=False) or [""]
+
+
+def example_of(command_path: str) -> str:
+    """Return a command's first example with its comment, or "" if it has none.
+
+    Examples are lines of `examples.sh`, which a test runs. `command_path` is the command as typed,
+    such as "swarmctl service create". A group gets the first example of any subcommand.
+    """
+    is_wanted = re.compile(rf"(?<![\w-]){re.escape(command_path)}(?![\w-])").search
+    comment = ""
+    for line in _SCRIPT.read_text().splitlines():
+        if line.startswith("#"):
+            comment = f"{line}\n"
+        elif is_wanted(line):
+            return comment + line
+        else:
+            comment = ""
+    return ""

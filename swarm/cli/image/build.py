@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import io
 import os
 import re
+import shutil
 import sys
 import tarfile
 import tempfile
@@ -20,7 +22,7 @@ from swarm.build.dockerignore import BadPattern, Ignore
 from swarm.cli import regular_file
 from swarm.cli.framework.command import DockerCommand
 from swarm.cli.framework.errors import CliError
-from swarm.cli.framework.flags import LIST, STRING, docker_bool_option
+from swarm.cli.framework.flags import LIST, STRING, docker_bool_option, ignored_option
 from swarm.cli.framework.session import Session
 from swarm.cli.image.group import read_chunks
 from swarm.cli.service.values import to_map
@@ -37,15 +39,15 @@ _STDIN = "-"
     usage="[OPTIONS] PATH | -",
     help="Build an image from a Dockerfile",
     unsupported=(
-        "--add-host=value", "--annotation=value", "--attest=value", "--build-context=value",
-        "--cache-from=value", "--cache-to=value", "--cgroup-parent=value", "--compress",
-        "--cpu-period=value", "--cpu-quota=value", "--cpu-shares=value", "-c=value",
-        "--cpuset-cpus=value", "--cpuset-mems=value", "--iidfile=value", "--isolation=value",
-        "--memory=value", "-m=value", "--memory-swap=value", "--metadata-file=value",
-        "--network=value", "--no-cache-filter=value", "--output=value", "-o=value",
-        "--platform=value", "--provenance=value", "--pull", "--push", "--sbom=value",
-        "--secret=value", "--security-opt=value", "--shm-size=value", "--squash", "--ssh=value",
-        "--ulimit=value",
+        "--add-host", "--annotation", "--attest", "--build-context",
+        "--cache-from", "--cache-to", "--cgroup-parent", "--compress",
+        "--cpu-period", "--cpu-quota", "--cpu-shares", "-c",
+        "--cpuset-cpus", "--cpuset-mems", "--iidfile", "--isolation",
+        "--memory", "-m", "--memory-swap", "--metadata-file",
+        "--network", "--no-cache-filter", "--output", "-o",
+        "--platform", "--provenance", "--pull", "--push", "--sbom",
+        "--secret", "--security-opt", "--shm-size", "--squash", "--ssh",
+        "--ulimit",
     ),
 )  # fmt: skip
 @click.option(
@@ -57,21 +59,17 @@ _STDIN = "-"
     help='Name and optionally a tag (format: "name:tag")',
 )
 @click.option(
-    "--file",
-    "-f",
-    "file",
-    type=STRING,
-    help='Name of the Dockerfile (default: "PATH/Dockerfile")',
+    "--file", "-f", "file", type=STRING, help='Name of the Dockerfile (default: "PATH/Dockerfile")'
 )
 @click.option(
     "--build-arg", "build_args", type=LIST, multiple=True, help="Set build-time variables"
 )
 @click.option("--label", "labels", type=LIST, multiple=True, help="Set metadata for an image")
 @click.option("--target", type=STRING, help="Set the target build stage to build")
-@docker_bool_option("--load", help="Load the image into the cluster (always on)")
+@ignored_option("--load", help="Load the image into the cluster (always on)")
 @docker_bool_option("--no-cache", help="Do not use cache when building the image")
 @click.option("--progress", type=STRING, help='Set type of progress output (always "plain")')
-@docker_bool_option(
+@ignored_option(
     "--rm",
     "--force-rm",
     hidden=True,
@@ -87,14 +85,12 @@ def build(
     build_args: tuple[str, ...],
     labels: tuple[str, ...],
     target: str | None,
-    load: bool,
     no_cache: bool,
     progress: str | None,
     quiet: bool,
-    rm: bool,
     path: str,
 ) -> None:
-    del load, progress, rm
+    del progress
     settings = api.BuildSettings(
         names=tags,
         build_args=parse_build_args(build_args, session.environment),
@@ -103,9 +99,7 @@ def build(
         no_cache=no_cache,
     )
     if path == _STDIN:
-        from swarm.cli.image.build_stdin import build_from_stdin
-
-        image = build_from_stdin(session.client, settings, file, quiet=quiet)
+        image = _build_from_stdin(session.client, settings, file, quiet=quiet)
     else:
         image = build_image(session.client, settings, Path(path), file, quiet=quiet)
     if quiet:
@@ -154,12 +148,12 @@ def _run_build(
     *,
     quiet: bool,
 ) -> api.Image:
-    step, said = "", ""
+    step, output = "", ""
     try:
         for progress in client.images.build(_build_requests(settings, archive)):
             if progress.images:
                 return progress.images[0]
-            said += progress.text
+            output += progress.text
             if not quiet:
                 click.echo(progress.text, nl=False)
             match = _STEP.match(progress.text.strip())
@@ -167,7 +161,7 @@ def _run_build(
                 step = match["text"]
     except SwarmError as error:
         if quiet:
-            click.echo(said, nl=False, err=True)
+            click.echo(output, nl=False, err=True)
         line = dockerfile.line_of(instructions, step) if step else 0
         if not line:
             raise
@@ -231,10 +225,7 @@ def _pack_context(
         for name, content in always.items():
             info = tarfile.TarInfo(name)
             info.size, info.mode = len(content), 0o644
-            with tempfile.SpooledTemporaryFile() as file:
-                file.write(content)
-                file.seek(0)
-                tar.addfile(info, file)
+            tar.addfile(info, io.BytesIO(content))
 
 
 def _add_file(tar: tarfile.TarFile, path: Path, name: str) -> None:
@@ -292,3 +283,30 @@ def _normalize_tag(text: str) -> str:
     except InvalidReference as error:
         raise CliError(f'invalid argument "{text}" for "-t, --tag" flag: {error}') from None
     return reference.with_default_tag().familiar
+
+
+def _build_from_stdin(
+    client: Client, settings: api.BuildSettings, file: str | None, *, quiet: bool
+) -> api.Image:
+    """Build from a Dockerfile or a tar archive on stdin. `file` names the archive's Dockerfile."""
+    from swarm.build.archives import UnusableArchive, unpack
+
+    if file == "-":
+        raise CliError("invalid argument: can't use stdin for both build context and dockerfile")
+    with tempfile.TemporaryDirectory() as folder, tempfile.TemporaryFile() as given:
+        shutil.copyfileobj(sys.stdin.buffer, given)
+        given.seek(0)
+        is_archive = tarfile.is_tarfile(given)
+        given.seek(0)
+        if is_archive:
+            try:
+                unpack(given, Path(folder))
+            except (UnusableArchive, OSError) as error:
+                raise CliError(f"The archive on stdin can't be unpacked: {error}") from None
+            path = str(Path(folder, file or "Dockerfile"))
+            return build_image(client, settings, Path(folder), path, quiet=quiet)
+        try:
+            text = regular_file.read_all(given).decode(errors="replace")
+        except OSError as error:
+            raise CliError(f"failed to read dockerfile: {error.strerror}") from None
+        return build_image(client, settings, Path(folder), "-", inline=text, quiet=quiet)

@@ -17,29 +17,30 @@ import click
 
 from swarm import api
 from swarm.cli import regular_file
-from swarm.cli.framework.command import DockerGroup, LazyCommand
-from swarm.cli.framework.errors import CliError, find_each
+from swarm.cli.framework.command import DockerGroup, lazy_verb
+from swarm.cli.framework.errors import CliError, try_each
 from swarm.cli.framework.flags import (
     STRING,
     docker_bool_option,
     filter_choices,
     filter_option,
     format_option,
-    inspect_format_option,
+    ignored_option,
     no_trunc_option,
     parse_filters,
     quiet_option,
 )
 from swarm.cli.framework.pruning import confirm_prune, prune_filter, prune_flags
 from swarm.cli.framework.session import Session
-from swarm.cli.output.inspect import print_inspect
+from swarm.cli.framework.verbs import inspect_command
+from swarm.cli.output.moment import time_ago
 from swarm.cli.output.names import has_label
 from swarm.cli.output.tables import Column, print_list
-from swarm.client import NotFoundError, SwarmError
+from swarm.client import Client, NotFoundError
 from swarm.client.registry_logins import registry_auth
 from swarm.model.docker.image import image_to_json, size_of
 from swarm.model.docker.json_values import Json
-from swarm.model.units import human_duration, human_size, truncate_id
+from swarm.model.units import human_size, truncate_id
 
 CHUNK_BYTES = 1 << 20
 FILTERS = ("before", "dangling", "label", "reference", "since")
@@ -55,26 +56,16 @@ _COLUMNS = (
 )
 
 
-@click.group(
-    cls=DockerGroup,
-    name="image",
+image = DockerGroup(
+    "image",
     help="Manage images",
-    lazy=(
-        LazyCommand(
-            "build",
-            "swarm.cli.image.build:build",
-            "Build an image from a Dockerfile",
-            is_group=False,
-        ),
-    ),
+    lazy=(lazy_verb("build", "image.build:build", "Build an image from a Dockerfile"),),
     unsupported=("history", "import", "push"),
 )
-def image() -> None:
-    pass
 
 
 @image.command("ls", usage="[OPTIONS] [REPOSITORY[:TAG]]", aliases=("list",), help="List images")
-@docker_bool_option("--all", "-a", help="Show all images (default hides intermediate images)")
+@ignored_option("--all", "-a", help="Show all images (default hides intermediate images)")
 @docker_bool_option("--digests", help="Show digests")
 @filter_option()
 @format_option()
@@ -85,21 +76,19 @@ def image() -> None:
 def ls(
     session: Session,
     repository: str | None,
-    all: bool,  # noqa: A002 - the flag's name
     digests: bool,
-    filter: tuple[str, ...],  # noqa: A002
-    format: str | None,  # noqa: A002
+    filter: tuple[str, ...],
+    format: str | None,
     no_trunc: bool,
     quiet: bool,
 ) -> None:
-    del all
     filters = parse_filters(filter, FILTERS)
     filters["dangling"] = filter_choices(filters, "dangling", ("0", "1", "false", "true"))
     images = session.client.images.list()
     rows = [
         _to_row(row, name)
         for row, name in filter_images(images, filters)
-        if _is_named(name, repository)
+        if repository is None or _matches_name(name, repository)
     ]
     columns = [
         Column(c.field, c.header, c.truncate, c.default or (digests and c.field == "Digest"))
@@ -108,35 +97,21 @@ def ls(
     print_list(rows, columns, format=format, quiet=quiet, no_trunc=no_trunc)
 
 
-@image.command(
-    "inspect",
-    usage="[OPTIONS] IMAGE [IMAGE...]",
-    help="Display detailed information on one or more images",
-)
-@inspect_format_option()
-@click.argument("references", metavar="IMAGE", nargs=-1, required=True)
-@click.pass_obj
-def inspect(
-    session: Session,
-    references: tuple[str, ...],
-    format: str | None,  # noqa: A002 - the flag's name
-) -> None:
-    def get(reference: str) -> Json:
-        answer = session.client.images.get(reference)
-        return image_to_json(answer.image, answer.config)
+def image_json(client: Client, reference: str) -> Json:
+    found = client.images.get(reference)
+    return image_to_json(found.image, found.config)
 
-    objects, errors = find_each(references, get)
-    print_inspect(objects, errors, format=format)
+
+image.add_command(inspect_command("image", image_json))
 
 
 @image.command("load", help="Load an image from a tar archive or STDIN")
 @click.option(
     "--input", "-i", "source", type=STRING, help="Read from tar archive file, instead of STDIN"
 )
-@docker_bool_option("--quiet", "-q", help="Suppress the load output")
+@ignored_option("--quiet", "-q", help="Suppress the load output")
 @click.pass_obj
-def load(session: Session, source: str | None, quiet: bool) -> None:
-    del quiet
+def load(session: Session, source: str | None) -> None:
     if source is None and sys.stdin.isatty():
         raise CliError("requested load from stdin, but stdin is empty. Choose a file with --input.")
     with _open_input(source) as file:
@@ -149,9 +124,7 @@ def load(session: Session, source: str | None, quiet: bool) -> None:
 
 
 @image.command(
-    "pull",
-    help="Download an image from a registry",
-    unsupported=("--all-tags", "-a", "--platform=value"),
+    "pull", help="Download an image from a registry", unsupported=("--all-tags", "-a", "--platform")
 )
 @docker_bool_option("--quiet", "-q", help="Suppress verbose output")
 @click.argument("reference", metavar="NAME[:TAG|@DIGEST]")
@@ -170,9 +143,7 @@ def pull_image(session: Session, reference: str, *, quiet: bool) -> None:
 
 
 @image.command(
-    "save",
-    usage="[OPTIONS] IMAGE [IMAGE...]",
-    help="Save one or more images to a tar archive (streamed to STDOUT by default)",
+    "save", help="Save one or more images to a tar archive (streamed to STDOUT by default)"
 )
 @click.option("--output", "-o", type=STRING, help="Write to a file, instead of STDOUT")
 @click.argument("references", metavar="IMAGE", nargs=-1, required=True)
@@ -194,44 +165,29 @@ def tag(session: Session, source: str, target: str) -> None:
     session.client.images.tag(source, target)
 
 
-@image.command(
-    "rm",
-    usage="[OPTIONS] IMAGE [IMAGE...]",
-    aliases=("remove",),
-    help="Remove one or more images",
-)
+@image.command("rm", aliases=("remove",), help="Remove one or more images")
 @docker_bool_option("--force", "-f", help="Force removal of the image")
-@docker_bool_option("--no-prune", help="Do not delete untagged parents")
+@ignored_option("--no-prune", help="Do not delete untagged parents")
 @click.argument("references", metavar="IMAGE", nargs=-1, required=True)
 @click.pass_obj
-def rm(session: Session, references: tuple[str, ...], force: bool, no_prune: bool) -> None:
-    del no_prune
-    errors: list[str] = []
-    for reference in references:
+def rm(session: Session, references: tuple[str, ...], force: bool) -> None:
+    def remove(reference: str) -> None:
         try:
             _print_removed(session.client.images.remove(reference, force=force))
         except NotFoundError as error:
             if not force:
-                errors.append(error.message)
-            else:
-                click.echo(error.message, err=True)
-        except SwarmError as error:
-            errors.append(error.message)
-    if errors:
-        raise CliError("\n".join(errors))
+                raise
+            click.echo(error.message, err=True)
+
+    try_each(references, remove)
 
 
 @image.command("prune", help="Remove unused images")
 @docker_bool_option("--all", "-a", help="Remove all unused images, not just dangling ones")
 @prune_flags
 @click.pass_obj
-def prune(
-    session: Session,
-    all: bool,  # noqa: A002 - the flag's name
-    filter: tuple[str, ...],  # noqa: A002
-    force: bool,
-) -> None:
-    is_meant = prune_filter(filter)
+def prune(session: Session, all: bool, filter: tuple[str, ...], force: bool) -> None:
+    should_prune = prune_filter(filter)
     which = "all images without at least one service using them" if all else "all dangling images"
     if not (force or confirm_prune(which)):
         return
@@ -240,7 +196,7 @@ def prune(
     if filter:
         images = session.client.images.list()
         request.image_ids.extend(
-            row.id for row in images if is_meant(row.created_at_ns, row.labels)
+            row.id for row in images if should_prune(row.created_at_ns, row.labels)
         )
     # Skip the call if the filter matches nothing, because an empty list prunes all images.
     if request.image_ids or not filter:
@@ -296,34 +252,24 @@ def _open_output(output: str | None) -> Generator[IO[bytes]]:
         yield sys.stdout.buffer
         return
     try:
-        target = regular_file.resolve_target(output)
-        beside = target.with_name(f".{target.name}.{os.getpid()}.tmp")
-        try:
-            with beside.open("wb") as file:
-                yield file
-            beside.replace(target)
-        finally:
-            beside.unlink(missing_ok=True)
+        with regular_file.open_atomic(regular_file.resolve_target(output)) as file:
+            yield file
     except OSError as error:
         raise CliError(f"cannot write {output}: {error.strerror}") from None
 
 
 def _to_row(row: api.Image, name: str) -> dict[str, object]:
     repository, _, tag_ = name.rpartition(":")
-    age = human_duration(max(time.time_ns() - row.created_at_ns, 0))
+    created = time.gmtime(row.created_at_ns / 1e9)
     return {
         "Repository": repository or _NONE,
         "Tag": tag_ or _NONE,
         "Digest": row.id,
         "ID": row.config_digest,
-        "CreatedSince": f"{age} ago" if row.created_at_ns > 0 else "N/A",
-        "CreatedAt": time.strftime("%Y-%m-%d %H:%M:%S +0000 UTC", time.gmtime(_seconds(row))),
+        "CreatedSince": time_ago(row.created_at_ns) if row.created_at_ns > 0 else "N/A",
+        "CreatedAt": time.strftime("%Y-%m-%d %H:%M:%S +0000 UTC", created),
         "Size": human_size(size_of(row), 3),
     }
-
-
-def _seconds(row: api.Image) -> float:
-    return row.created_at_ns / 1e9
 
 
 def filter_images(
@@ -358,10 +304,6 @@ def _created_ns(images: Iterable[api.Image], reference: str) -> int:
         if is_named or (start and row.config_digest.removeprefix("sha256:").startswith(start)):
             return row.created_at_ns
     raise CliError(f"Error: no such image: {reference}")
-
-
-def _is_named(name: str, wanted: str | None) -> bool:
-    return wanted is None or _matches_name(name, wanted)
 
 
 def _matches_name(name: str, pattern: str) -> bool:

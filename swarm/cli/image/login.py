@@ -18,7 +18,6 @@ from swarm.model.registry_reference import server_of
 @click.command(
     "login",
     cls=DockerCommand,
-    usage="[OPTIONS] [SERVER]",
     help="Authenticate to a registry.\nDefaults to Docker Hub if no server is specified.",
 )
 @click.option("--username", "-u", type=STRING, help="Username")
@@ -61,7 +60,6 @@ def login(
 @click.command(
     "logout",
     cls=DockerCommand,
-    usage="[SERVER]",
     help="Log out from a registry.\nIf no server is specified, the default is Docker Hub.",
 )
 @click.argument("server", required=False)

@@ -3,31 +3,30 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from functools import lru_cache, partial
 from typing import Any
 
 import click
 
 from swarm import api
 from swarm.cli.framework.command import DockerGroup
-from swarm.cli.framework.errors import CliError, act_on_each, find_each
+from swarm.cli.framework.errors import CliError, act_on_each, find_each, try_each
 from swarm.cli.framework.flags import (
     docker_bool_option,
     filter_choices,
     filter_option,
     format_option,
-    inspect_format_option,
     parse_filters,
     quiet_option,
-    wants_pretty,
 )
 from swarm.cli.framework.session import Session
+from swarm.cli.framework.verbs import inspect_command
 from swarm.cli.node.update import change_node, update
-from swarm.cli.output.inspect import print_inspect
-from swarm.cli.output.names import has_label, natural_key
+from swarm.cli.output.names import has_label, matches_prefixes, natural_key
 from swarm.cli.output.pretty import node_text
 from swarm.cli.output.tables import Column, print_list
 from swarm.cli.service.tasks import list_tasks, task_flags
-from swarm.client import Client, SwarmError
+from swarm.client import Client
 from swarm.model.docker.cluster import tls_info_to_json
 from swarm.model.docker.enum_names import AVAILABILITY, NODE_ROLE, NODE_STATE, REACHABILITY
 from swarm.model.docker.json_values import Json
@@ -50,9 +49,7 @@ _COLUMNS = (
 )
 
 
-@click.group(cls=DockerGroup, name="node", help="Manage Swarm nodes")
-def node() -> None:
-    pass
+node = DockerGroup("node", help="Manage Swarm nodes")
 
 
 node.add_command(update)
@@ -63,7 +60,7 @@ node.add_command(update)
 @format_option()
 @quiet_option()
 @click.pass_obj
-def ls(session: Session, filter: tuple[str, ...], format: str | None, quiet: bool) -> None:  # noqa: A002
+def ls(session: Session, filter: tuple[str, ...], format: str | None, quiet: bool) -> None:
     filters = parse_filters(filter, FILTERS)
     filters |= {
         "role": filter_choices(filters, "role", NODE_ROLE.all),
@@ -76,7 +73,7 @@ def ls(session: Session, filter: tuple[str, ...], format: str | None, quiet: boo
     chosen.sort(key=lambda view: (natural_key(view.node.description.hostname), view.node.id))
     rows = [_to_row(view, own_id) for view in chosen]
     if not quiet and format in (None, "table"):
-        format = _TABLE  # noqa: A001
+        format = _TABLE
     print_list(rows, _COLUMNS, format=format, quiet=quiet)
     for view in chosen:
         if view.node.HasField("quarantine"):
@@ -109,11 +106,9 @@ def _manager_status(view: api.NodeView) -> str:
 
 
 def matches_filters(view: api.NodeView, filters: Mapping[str, Sequence[str]]) -> bool:
-    found = view.node
-    for key, value in (("id", found.id), ("name", found.description.hostname)):
-        wanted = filters.get(key, ())
-        if wanted and not value.startswith(tuple(wanted)):
-            return False
+    found, description = view.node, view.node.description
+    if not matches_prefixes(filters, found.id, description.hostname, description.engine.labels):
+        return False
     roles = filters.get("role", ())
     if roles and NODE_ROLE.name_of(found.role) not in roles:
         return False
@@ -121,41 +116,23 @@ def matches_filters(view: api.NodeView, filters: Mapping[str, Sequence[str]]) ->
     if memberships and "accepted" not in memberships:
         return False
     labels = found.spec.annotations.labels
-    engine = found.description.engine.labels
-    return all(has_label(labels, text) for text in filters.get("node.label", ())) and all(
-        has_label(engine, text) for text in filters.get("label", ())
-    )
-
-
-@node.command(
-    "inspect",
-    usage="[OPTIONS] self|NODE [NODE...]",
-    help="Display detailed information on one or more nodes",
-)
-@inspect_format_option()
-@docker_bool_option("--pretty", help="Print the information in a human friendly format")
-@click.argument("nodes", nargs=-1, required=True)
-@click.pass_obj
-def inspect(session: Session, nodes: tuple[str, ...], format: str | None, pretty: bool) -> None:  # noqa: A002
-    pretty = wants_pretty(pretty, format)
-    found, errors = _find_nodes(session.client, nodes)
-    tls_info = tls_info_to_json(root_certificate(session.client)) if found else {}
-    objects = [node_to_json(view, tls_info) for view in found]
-    if not pretty:
-        print_inspect(objects, errors, format=format)
-        return
-    click.echo("\n".join(node_text(item) for item in objects), nl=False)
-    if errors:
-        raise CliError("\n".join(errors))
+    return all(has_label(labels, text) for text in filters.get("node.label", ()))
 
 
 def node_json(client: Client, reference: str) -> Json:
-    return node_to_json(client.nodes.get(reference), tls_info_to_json(root_certificate(client)))
+    return node_to_json(client.nodes.get(reference), _tls_info(client))
 
 
-def root_certificate(client: Client) -> bytes:
-    view = client.cluster.get()
-    return view.cluster.root_certificate_pem
+@lru_cache(maxsize=1)
+def _tls_info(client: Client) -> Json:
+    return tls_info_to_json(client.cluster.get().cluster.root_certificate_pem)
+
+
+node.add_command(
+    inspect_command(
+        "node", node_json, node_text, separator="\n", usage="[OPTIONS] self|NODE [NODE...]"
+    )
+)
 
 
 @node.command(
@@ -167,9 +144,9 @@ def root_certificate(client: Client) -> bytes:
 @click.argument("nodes", nargs=-1)
 @click.pass_obj
 def ps(session: Session, nodes: tuple[str, ...], **flags: Any) -> None:
-    found, errors = _find_nodes(session.client, nodes or ("self",))
+    found, errors = find_each(nodes or ("self",), session.client.nodes.get)
     if found:
-        request = api.ListTasksRequest(node_ids=[view.node.id for view in found])
+        request = api.ListTasksRequest(node_ids=dict.fromkeys(view.node.id for view in found))
         list_tasks(session.client, request, **flags)
     if errors:
         raise CliError("\n".join(errors))
@@ -179,49 +156,27 @@ def ps(session: Session, nodes: tuple[str, ...], **flags: Any) -> None:
 @click.argument("nodes", metavar="NODE [NODE...]", nargs=-1, required=True)
 @click.pass_obj
 def promote(session: Session, nodes: tuple[str, ...]) -> None:
-    _set_roles(
-        session.client,
-        nodes,
-        api.NODE_ROLE_MANAGER,
-        "is already a manager",
-        "promoted to a manager in",
-    )
+    done = "Node {} promoted to a manager in the swarm."
+    try_each(nodes, partial(_set_role, session.client, "manager", done))
 
 
 @node.command("demote", help="Demote one or more nodes from manager in the swarm")
 @click.argument("nodes", metavar="NODE [NODE...]", nargs=-1, required=True)
 @click.pass_obj
 def demote(session: Session, nodes: tuple[str, ...]) -> None:
-    _set_roles(session.client, nodes, api.NODE_ROLE_WORKER, "is already a worker", "demoted in")
+    done = "Manager {} demoted in the swarm."
+    try_each(nodes, partial(_set_role, session.client, "worker", done))
 
 
-def _set_roles(
-    client: Client,
-    references: Sequence[str],
-    role: api.NodeRole.ValueType,
-    already: str,
-    done: str,
-) -> None:
-    def change(spec: api.NodeSpec) -> api.NodeSpec:
-        new = api.NodeSpec()
-        new.CopyFrom(spec)
-        new.role = role
-        return new
+def _set_role(client: Client, role: str, done: str, reference: str) -> None:
+    def change(spec: api.NodeSpec) -> None:
+        spec.role = NODE_ROLE.value_of(role)
 
-    errors: list[str] = []
-    for reference in references:
-        try:
-            if client.nodes.get(reference).node.spec.role == role:
-                click.echo(f"Node {reference} {already}.")
-                continue
-            change_node(client, reference, change)
-        except SwarmError as error:
-            errors.append(error.message)
-            continue
-        manager = "Manager " if role == api.NODE_ROLE_WORKER else "Node "
-        click.echo(f"{manager}{reference} {done} the swarm.")
-    if errors:
-        raise CliError("\n".join(errors))
+    if client.nodes.get(reference).node.spec.role == NODE_ROLE.value_of(role):
+        click.echo(f"Node {reference} is already a {role}.")
+    else:
+        change_node(client, reference, change)
+        click.echo(done.format(reference))
 
 
 @node.command(
@@ -241,9 +196,3 @@ def _remove_node(client: Client, reference: str, force: bool) -> None:
     if reference == "self":
         reference = client.nodes.get(reference).node.id
     client.nodes.remove(reference, force=force)
-
-
-def _find_nodes(client: Client, references: Sequence[str]) -> tuple[list[api.NodeView], list[str]]:
-    """Return the distinct nodes found, and an error line for each unknown reference."""
-    found, errors = find_each(references, lambda reference: client.nodes.get(reference))
-    return list({view.node.id: view for view in found}.values()), errors

@@ -9,10 +9,10 @@ import click
 from swarm import api
 from swarm.cli.framework.command import DockerCommand
 from swarm.cli.framework.errors import EXIT_USAGE, CliError
-from swarm.cli.framework.flags import LIST, STRING, UINT, docker_bool_option, option_group
+from swarm.cli.framework.flags import LIST, STRING, UINT, docker_bool_option
 from swarm.cli.framework.session import Session
 from swarm.cli.node.drain import wait_for_drain
-from swarm.cli.service.change_flags import WAITING_TIME, check_format, plan_flags, seconds
+from swarm.cli.service.change_flags import check_format, plan_flags, seconds, wait_timeout_flag
 from swarm.cli.service.plan import show_plan
 from swarm.cli.service.values import to_map
 from swarm.client import Client
@@ -20,27 +20,8 @@ from swarm.client.connection import retry_on_conflict
 from swarm.model.docker.enum_names import AVAILABILITY, NODE_ROLE
 from swarm.model.docker.json_values import ApiError
 
-drain_flags = option_group(
-    click.option(
-        "--max-unavailable",
-        type=UINT,
-        help="Drain in steps: replace at most this many tasks of a service at a time",
-    ),
-    docker_bool_option(
-        "--detach",
-        "-d",
-        help="Exit immediately instead of waiting until the node is empty",
-    ),
-    docker_bool_option("--quiet", "-q", help="Suppress progress output"),
-    click.option(
-        "--wait-timeout",
-        type=WAITING_TIME,
-        help="Stop waiting after this time (default 5m in scripts, no limit in a terminal)",
-    ),
-)
 
-
-@click.command("update", cls=DockerCommand, usage="[OPTIONS] NODE", help="Update a node")
+@click.command("update", cls=DockerCommand, help="Update a node")
 @click.option(
     "--availability", type=STRING, help='Availability of the node ("active", "pause", "drain")'
 )
@@ -49,7 +30,16 @@ drain_flags = option_group(
 )
 @click.option("--label-rm", type=LIST, multiple=True, help="Remove a node label if exists")
 @click.option("--role", type=STRING, help='Role of the node ("worker", "manager")')
-@drain_flags
+@click.option(
+    "--max-unavailable",
+    type=UINT,
+    help="Drain in steps: replace at most this many tasks of a service at a time",
+)
+@docker_bool_option(
+    "--detach", "-d", help="Exit immediately instead of waiting until the node is empty"
+)
+@docker_bool_option("--quiet", "-q", help="Suppress progress output")
+@wait_timeout_flag
 @plan_flags
 @click.argument("node_reference", metavar="NODE")
 @click.pass_obj
@@ -66,29 +56,26 @@ def update(
     wait_timeout: int | None,
     plan: bool,
     check_index: int | None,
-    format: str | None,  # noqa: A002 - the flag's name
+    format: str | None,
 ) -> int | None:
     check_format(plan, format)
     availability = availability and availability.lower()
     role = role and role.lower()
     _check_max_unavailable(max_unavailable, availability)
 
-    def change(spec: api.NodeSpec) -> api.NodeSpec:
-        new = api.NodeSpec()
-        new.CopyFrom(spec)
+    def change(spec: api.NodeSpec) -> None:
         if availability is not None:
-            new.availability = AVAILABILITY.value_of(availability)
-            new.ClearField("drain")
+            spec.availability = AVAILABILITY.value_of(availability)
+            spec.ClearField("drain")
         if max_unavailable:
-            new.drain.max_unavailable = max_unavailable
+            spec.drain.max_unavailable = max_unavailable
         if role is not None:
-            new.role = NODE_ROLE.value_of(role)
-        new.annotations.labels.update(to_map(label_add))
+            spec.role = NODE_ROLE.value_of(role)
+        spec.annotations.labels.update(to_map(label_add))
         for key in label_rm:
-            if key not in new.annotations.labels:
+            if key not in spec.annotations.labels:
                 raise CliError(f"key {key} doesn't exist in node's labels")
-            del new.annotations.labels[key]
-        return new
+            del spec.annotations.labels[key]
 
     if plan:
         request = _update_request(session.client, node_reference, change, check_index)
@@ -117,7 +104,7 @@ def _check_max_unavailable(most: int | None, availability: str | None) -> None:
 def change_node(
     client: Client,
     reference: str,
-    change: Callable[[api.NodeSpec], api.NodeSpec],
+    change: Callable[[api.NodeSpec], None],
     check_index: int | None = None,
 ) -> str:
     """Apply `change` to a node's spec, retrying on conflicts. Return the node's ID."""
@@ -133,20 +120,17 @@ def change_node(
 
 
 def _update_request(
-    client: Client,
-    reference: str,
-    change: Callable[[api.NodeSpec], api.NodeSpec],
-    check_index: int | None,
+    client: Client, reference: str, change: Callable[[api.NodeSpec], None], check_index: int | None
 ) -> api.UpdateNodeRequest:
     """Fetch the node's current spec and build the update request from it."""
     found = client.nodes.get(reference).node
     try:
-        spec = change(found.spec)
+        change(found.spec)
     except ApiError as error:
         raise CliError(str(error)) from error
     return api.UpdateNodeRequest(
         node_id=found.id,
         version=found.meta.version,
-        spec=spec,
+        spec=found.spec,
         check_index=check_index,
     )

@@ -16,7 +16,7 @@ def print_inspect(
     objects: Sequence[object],
     errors: Sequence[str] = (),
     *,
-    format: str | None = None,  # noqa: A002 - the flag's name
+    format: str | None = None,
     absent: Mapping[str, object] = ZERO_VALUES,
 ) -> None:
     """Print objects as an indented JSON array, as compact JSON, or through a template.
@@ -24,7 +24,7 @@ def print_inspect(
     Afterwards, raise one CliError for `errors` (such as failed lookups) and any template failures.
     `absent` holds the values that a template sees for keys missing from the JSON.
     """
-    template = _parse_template(format) if format and format != _JSON else None
+    template = parse_template(format) if format and format != _JSON else None
     failed = list(errors)
     if template is None:
         text = _json_array(objects, compact=format == _JSON)
@@ -36,7 +36,7 @@ def print_inspect(
         raise CliError("\n".join(failed))
 
 
-def _parse_template(source: str) -> Template:
+def parse_template(source: str) -> Template:
     try:
         return Template.parse(source)
     except TemplateError as error:

@@ -7,7 +7,7 @@ import time
 from datetime import UTC, datetime
 
 from swarm.cli.framework.errors import CliError
-from swarm.model.units import NS_PER_SECOND, parse_duration
+from swarm.model.units import NS_PER_SECOND, human_duration, parse_duration
 
 _SECONDS = re.compile(r"([0-9]{1,10})(?:\.([0-9]+))?", re.ASCII)
 _FRACTION = re.compile(r"\.([0-9]+)")
@@ -55,3 +55,7 @@ def fixed_nano(unix_ns: int) -> str:
     """Format a timestamp with all nine fractional digits, so that columns line up."""
     seconds, ns = divmod(unix_ns, NS_PER_SECOND)
     return f"{datetime.fromtimestamp(seconds, UTC):%Y-%m-%dT%H:%M:%S}.{ns:09d}Z"
+
+
+def time_ago(unix_ns: int) -> str:
+    return f"{human_duration(max(time.time_ns() - unix_ns, 0))} ago"

@@ -5,93 +5,25 @@ from __future__ import annotations
 import re
 import secrets
 from collections.abc import Callable, Mapping, Sequence
+from typing import TYPE_CHECKING
 
-from swarm.client import Client
+if TYPE_CHECKING:
+    from swarm.client import Client
 
-_ADJECTIVES = [
-    "admiring",
-    "agile",
-    "amazing",
-    "brave",
-    "busy",
-    "calm",
-    "charming",
-    "clever",
-    "cool",
-    "dazzling",
-    "eager",
-    "elegant",
-    "epic",
-    "fervent",
-    "focused",
-    "friendly",
-    "gallant",
-    "gifted",
-    "happy",
-    "hopeful",
-    "jolly",
-    "keen",
-    "kind",
-    "lucid",
-    "modest",
-    "nifty",
-    "patient",
-    "peaceful",
-    "practical",
-    "quirky",
-    "relaxed",
-    "serene",
-    "sharp",
-    "silly",
-    "stoic",
-    "sweet",
-    "upbeat",
-    "vibrant",
-    "vigilant",
-    "wise",
-]
-_PEOPLE = [
-    "babbage",
-    "backus",
-    "banach",
-    "bardeen",
-    "bartik",
-    "bell",
-    "borg",
-    "cerf",
-    "curie",
-    "dijkstra",
-    "euclid",
-    "euler",
-    "faraday",
-    "fermat",
-    "franklin",
-    "galileo",
-    "gauss",
-    "gray",
-    "haibt",
-    "hamilton",
-    "hawking",
-    "hopper",
-    "hypatia",
-    "johnson",
-    "kepler",
-    "knuth",
-    "lamarr",
-    "lamport",
-    "liskov",
-    "lovelace",
-    "mccarthy",
-    "meitner",
-    "newton",
-    "noether",
-    "pascal",
-    "pike",
-    "ritchie",
-    "shannon",
-    "thompson",
-    "turing",
-]
+_ADJECTIVES = (
+    "admiring", "agile", "amazing", "brave", "busy", "calm", "charming", "clever", "cool",
+    "dazzling", "eager", "elegant", "epic", "fervent", "focused", "friendly", "gallant", "gifted",
+    "happy", "hopeful", "jolly", "keen", "kind", "lucid", "modest", "nifty", "patient", "peaceful",
+    "practical", "quirky", "relaxed", "serene", "sharp", "silly", "stoic", "sweet", "upbeat",
+    "vibrant", "vigilant", "wise",
+)  # fmt: skip
+_PEOPLE = (
+    "babbage", "backus", "banach", "bardeen", "bartik", "bell", "borg", "cerf", "curie", "dijkstra",
+    "euclid", "euler", "faraday", "fermat", "franklin", "galileo", "gauss", "gray", "haibt",
+    "hamilton", "hawking", "hopper", "hypatia", "johnson", "kepler", "knuth", "lamarr", "lamport",
+    "liskov", "lovelace", "mccarthy", "meitner", "newton", "noether", "pascal", "pike", "ritchie",
+    "shannon", "thompson", "turing",
+)  # fmt: skip
 _DIGITS = re.compile(r"([0-9]+)")
 _DOCKER_HUB = re.compile(r"^(docker\.io/library/|docker\.io/)")
 
@@ -143,6 +75,22 @@ def passes_filters(
     return all(any(map(fits[key], filters[key])) for key in fits if key in filters) and all(
         has_label(labels, text) for text in filters.get("label", ())
     )
+
+
+def matches_prefixes(
+    filters: Mapping[str, Sequence[str]], object_id: str, name: str, labels: Mapping[str, str]
+) -> bool:
+    """Apply the standard filters of swarm objects: `id` and `name` by prefix, and `label`."""
+    return passes_filters(filters, {"id": object_id.startswith, "name": name.startswith}, labels)
+
+
+def label_fields(labels: Mapping[str, str]) -> dict[str, object]:
+    """Return the row fields behind `{{.Labels}}` and `{{.Label "name"}}` in list templates."""
+
+    def label(name: str) -> str:
+        return labels.get(name, "")
+
+    return {"Labels": ",".join(f"{key}={labels[key]}" for key in sorted(labels)), "Label": label}
 
 
 def has_label(labels: Mapping[str, str], text: str) -> bool:

@@ -23,11 +23,7 @@ def service_text(service: Json, now_ns: int) -> str:
     spec: Json = service["Spec"]
     task: Json = spec["TaskTemplate"]
     lines = ["", f"ID:\t\t{service['ID']}", f"Name:\t\t{spec['Name']}"]
-    if spec["Labels"]:
-        lines += [
-            "Labels:",
-            *(f" {_format_label(k, v)}" for k, v in sorted(spec["Labels"].items())),
-        ]
+    lines += _label_lines(spec, bullet=" ")
     lines += _mode_lines(spec["Mode"]) + _update_status(service.get("UpdateStatus"), now_ns)
     lines += _placement_lines(task.get("Placement", {}))
     lines += _update_lines("UpdateConfig", "Update order:      ", spec.get("UpdateConfig"))
@@ -39,10 +35,6 @@ def service_text(service: Json, now_ns: int) -> str:
     lines += _port_lines(service["Endpoint"].get("Ports", []))
     lines += _health_lines(task["ContainerSpec"].get("Healthcheck"))
     return "\n".join(lines) + "\n\n"
-
-
-def _format_label(key: str, value: str) -> str:
-    return f"{key}={value}" if value else key
 
 
 def _mode_lines(mode: Json) -> list[str]:
@@ -247,22 +239,19 @@ def config_text(config: Json) -> str:
     )
 
 
-def _label_lines(spec: Json) -> list[str]:
-    if not spec["Labels"]:
+def _label_lines(owner: Json, title: str = "Labels:", bullet: str = " - ") -> list[str]:
+    if not owner.get("Labels"):
         return []
-    return ["Labels:", *(f" - {_format_label(k, v)}" for k, v in sorted(spec["Labels"].items()))]
+    pairs = sorted(owner["Labels"].items())
+    return [title, *(bullet + (f"{key}={value}" if value else key) for key, value in pairs)]
 
 
 def node_text(node: Json) -> str:
     spec, description, status = node["Spec"], node["Description"], node["Status"]
     platform, resources = description.get("Platform", {}), description.get("Resources", {})
-    lines = [f"ID:\t\t\t{node['ID']}"]
-    if spec["Labels"]:
-        lines += [
-            "Labels:",
-            *(f" - {_format_label(k, v)}" for k, v in sorted(spec["Labels"].items())),
-        ]
-    lines += [
+    lines = [
+        f"ID:\t\t\t{node['ID']}",
+        *_label_lines(spec),
         f"Hostname:              \t{description.get('Hostname', '')}",
         f"Joined at:             \t{_go_time(node['CreatedAt'])}",
         "Status:",
@@ -312,13 +301,7 @@ def _engine_lines(engine: Json) -> list[str]:
     if names:
         lines += ["Plugins:", *(f" {kind}:\t\t{', '.join(names[kind])}" for kind in sorted(names))]
     lines.append(f"Engine Version:\t\t{engine.get('EngineVersion', '')}")
-    labels = engine.get("Labels", {})
-    if labels:
-        lines += [
-            "Engine Labels:",
-            *(f" - {_format_label(k, v)}" for k, v in sorted(labels.items())),
-        ]
-    return lines
+    return lines + _label_lines(engine, "Engine Labels:")
 
 
 def _tls_lines(tls: Json | None) -> list[str]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
+from itertools import groupby
 from typing import Any
 
 from swarm.cli.framework.errors import CliError
@@ -36,7 +37,7 @@ def print_list(
     rows: Iterable[Mapping[str, object]],
     columns: Sequence[Column],
     *,
-    format: str | None = None,  # noqa: A002 - the flag's name
+    format: str | None = None,
     quiet: bool = False,
     no_trunc: bool = False,
     quiet_field: str = "ID",
@@ -83,22 +84,14 @@ def tabulate(lines: Iterable[Sequence[str]]) -> str:
 def _column_widths(table: Sequence[Sequence[str]]) -> list[list[int]]:
     """Return the padded cell widths of each line, excluding its last cell."""
     widths: list[list[int]] = [[] for _ in table]
-    start = 0
-    most_cells = max((len(line) for line in table), default=0)
-    for column in range(most_cells - 1):
-        start = 0
-        while start < len(table):
-            if len(table[start]) - 1 <= column:
-                start += 1
-                continue
-            end = start
-            width = _MINIMUM_WIDTH
-            while end < len(table) and len(table[end]) - 1 > column:
-                width = max(width, display_width(table[end][column]) + _PADDING)
-                end += 1
-            for line in range(start, end):
-                widths[line].append(width)
-            start = end
+    for column in range(max(map(len, table), default=0) - 1):
+        is_padded = [column < len(line) - 1 for line in table]
+        for padded, group in groupby(range(len(table)), key=is_padded.__getitem__):
+            if padded:
+                rows = list(group)
+                widest = max(display_width(table[row][column]) for row in rows)
+                for row in rows:
+                    widths[row].append(max(widest + _PADDING, _MINIMUM_WIDTH))
     return widths
 
 

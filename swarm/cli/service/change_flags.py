@@ -54,7 +54,7 @@ def seconds(duration_ns: int | None) -> float | None:
     return None if duration_ns is None else duration_ns / NS_PER_SECOND
 
 
-def check_format(plan: bool, format: str | None) -> None:  # noqa: A002 - the flag's name
+def check_format(plan: bool, format: str | None) -> None:
     """Raise CliError if --format is given without --plan or isn't "json"."""
     if format is not None and not plan:
         raise CliError("--format goes with --plan", EXIT_USAGE)

@@ -2,14 +2,10 @@
 
 from __future__ import annotations
 
-import click
-
 from swarm.cli.framework.command import DockerGroup, lazy_verb
 
-
-@click.group(
-    cls=DockerGroup,
-    name="service",
+service = DockerGroup(
+    "service",
     help="Manage Swarm services",
     lazy=(
         lazy_verb("create", "service.create:create", "Create a new service"),
@@ -31,5 +27,3 @@ from swarm.cli.framework.command import DockerGroup, lazy_verb
         lazy_verb("update", "service.update:update", "Update a service"),
     ),
 )
-def service() -> None:
-    pass

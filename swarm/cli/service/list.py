@@ -12,21 +12,22 @@ from swarm import api
 from swarm.cli.framework.command import DockerCommand
 from swarm.cli.framework.errors import CliError, find_each
 from swarm.cli.framework.flags import (
-    docker_bool_option,
     filter_option,
     format_option,
-    inspect_format_option,
     parse_filters,
     quiet_option,
-    wants_pretty,
 )
 from swarm.cli.framework.session import Session
-from swarm.cli.output.inspect import print_inspect
-from swarm.cli.output.names import display_image, has_label, natural_key
-from swarm.cli.output.ports import display_ports
+from swarm.cli.framework.verbs import inspect_command
+from swarm.cli.output.names import (
+    display_image,
+    matches_prefixes,
+    natural_key,
+)
 from swarm.cli.output.pretty import service_text
 from swarm.cli.output.tables import Column, print_list
 from swarm.cli.service.tasks import list_tasks, task_flags
+from swarm.model.docker.enum_names import PROTOCOL
 from swarm.model.docker.service import service_to_json
 from swarm.model.units import truncate_id
 
@@ -46,7 +47,7 @@ _COLUMNS = (
 @format_option()
 @quiet_option()
 @click.pass_obj
-def ls(session: Session, filter: tuple[str, ...], format: str | None, quiet: bool) -> None:  # noqa: A002
+def ls(session: Session, filter: tuple[str, ...], format: str | None, quiet: bool) -> None:
     filters = parse_filters(filter, FILTERS)
     services = session.client.services.list()
     print_services(services, filters, format=format, quiet=quiet)
@@ -56,7 +57,7 @@ def print_services(
     services: Iterable[api.ServiceView],
     filters: Mapping[str, Sequence[str]],
     *,
-    format: str | None,  # noqa: A002 - the flag's name
+    format: str | None,
     quiet: bool,
 ) -> None:
     """Print the services that match the filters, sorted by name."""
@@ -106,16 +107,11 @@ def _format_replicas(view: api.ServiceView) -> str:
 
 def matches_filters(view: api.ServiceView, filters: Mapping[str, Sequence[str]]) -> bool:
     """Return True if the service matches all `service ls` filters."""
-    ids, names = filters.get("id", ()), filters.get("name", ())
-    if ids and not view.service.id.startswith(tuple(ids)):
-        return False
-    if names and not view.service.name.startswith(tuple(names)):
-        return False
     modes = filters.get("mode", ())
     if modes and _mode_name(view).replace(" ", "-") not in modes:
         return False
     labels = view.spec.annotations.labels
-    return all(has_label(labels, text) for text in filters.get("label", ()))
+    return matches_prefixes(filters, view.service.id, view.service.name, labels)
 
 
 @click.command(
@@ -128,7 +124,8 @@ def matches_filters(view: api.ServiceView, filters: Mapping[str, Sequence[str]])
 @click.argument("services", nargs=-1, required=True)
 @click.pass_obj
 def ps(session: Session, services: tuple[str, ...], **flags: Any) -> None:
-    found, errors = _find_services(session, services)
+    found, errors = find_each(services, session.client.services.get)
+    found = list({view.service.id: view for view in found}.values())
     if found:
         request = api.ListTasksRequest(service_ids=[view.service.id for view in found])
         list_tasks(session.client, request, **flags)
@@ -137,36 +134,45 @@ def ps(session: Session, services: tuple[str, ...], **flags: Any) -> None:
         raise CliError("\n".join(error.removeprefix("Error: ") for error in errors))
 
 
-@click.command(
-    "inspect",
-    cls=DockerCommand,
-    usage="[OPTIONS] SERVICE [SERVICE...]",
-    help="Display detailed information on one or more services",
+inspect = inspect_command(
+    "service",
+    lambda client, name: service_to_json(client.services.get(name)),
+    lambda service: service_text(service, time.time_ns()),
 )
-@inspect_format_option()
-@docker_bool_option("--pretty", help="Print the information in a human friendly format")
-@click.argument("services", nargs=-1, required=True)
-@click.pass_obj
-def inspect(session: Session, services: tuple[str, ...], format: str | None, pretty: bool) -> None:  # noqa: A002
-    pretty = wants_pretty(pretty, format)
-    found, errors = _find_services(session, services)
-    objects = [service_to_json(view) for view in found]
-    if not pretty:
-        print_inspect(objects, errors, format=format)
-        return
-    now_ns = time.time_ns()
-    click.echo("".join(service_text(item, now_ns) for item in objects), nl=False)
-    if errors:
-        raise CliError("\n".join(errors))
 
 
-def _find_services(
-    session: Session, references: Sequence[str]
-) -> tuple[list[api.ServiceView], list[str]]:
-    """Return the named services without duplicates, and an error for each unknown name."""
+def display_ports(ports: Iterable[api.PortConfig]) -> str:
+    """Format ingress ports, such as "*:8081-8083->81-83/tcp, *:53->53/udp".
 
-    def get(reference: str) -> api.ServiceView:
-        return session.client.services.get(reference)
+    Consecutive published ports collapse into a range if their target ports are consecutive or
+    identical.
+    """
+    ingress = [port for port in ports if port.publish_mode == api.PUBLISH_MODE_INGRESS]
+    ingress.sort(key=lambda port: (port.protocol, port.published_port))
+    runs: list[list[api.PortConfig]] = []
+    for port in ingress:
+        if runs and _extends_run(runs[-1], port):
+            runs[-1].append(port)
+        else:
+            runs.append([port])
+    return ", ".join(_format_run(run) for run in runs)
 
-    found, errors = find_each(references, get)
-    return list({view.service.id: view for view in found}.values()), errors
+
+def _extends_run(run: list[api.PortConfig], port: api.PortConfig) -> bool:
+    first, last = run[0], run[-1]
+    if port.protocol != last.protocol or port.published_port != last.published_port + 1:
+        return False
+    step = port.target_port - last.target_port
+    if len(run) == 1:
+        return step in (0, 1)
+    return step == (0 if first.target_port == last.target_port else 1)
+
+
+def _format_run(run: list[api.PortConfig]) -> str:
+    published = _format_range(run[0].published_port, run[-1].published_port)
+    target = _format_range(run[0].target_port, run[-1].target_port)
+    return f"*:{published}->{target}/{PROTOCOL.name_of(run[0].protocol)}"
+
+
+def _format_range(first: int, last: int) -> str:
+    return str(first) if first == last else f"{first}-{last}"

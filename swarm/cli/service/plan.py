@@ -19,7 +19,7 @@ EXIT_CHANGES = 2
 _LINES_MAX = 50
 
 
-def show_plan(client: Client, changes: Sequence[api.PlannedChange], format: str | None) -> int:  # noqa: A002
+def show_plan(client: Client, changes: Sequence[api.PlannedChange], format: str | None) -> int:
     """Print the effects that the changes would have, and return the exit code."""
     answer = client.cluster.plan(changes)
     diffs = [_diff_specs(planned) for planned in answer.objects]

@@ -58,7 +58,7 @@ def list_tasks(
     client: Client,
     request: api.ListTasksRequest,
     *,
-    filter: Sequence[str],  # noqa: A002 - the flag's name
+    filter: Sequence[str],
     **flags: Any,
 ) -> None:
     filters = parse_filters(filter, FILTERS)
@@ -79,7 +79,7 @@ def print_tasks(
     nodes: Mapping[str, str],
     *,
     filters: Filters,
-    format: str | None,  # noqa: A002 - the flag's name
+    format: str | None,
     quiet: bool,
     no_trunc: bool,
     no_resolve: bool,

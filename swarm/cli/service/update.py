@@ -10,9 +10,10 @@ import click
 
 from swarm import api
 from swarm.cli.framework.command import DockerCommand, was_given
-from swarm.cli.framework.errors import CliError, act_on_each
+from swarm.cli.framework.errors import CliError
 from swarm.cli.framework.flags import UINT, Value, docker_bool_option
 from swarm.cli.framework.session import Session
+from swarm.cli.framework.verbs import remove_command
 from swarm.cli.service.change_flags import (
     check_format,
     detach_flag,
@@ -227,7 +228,7 @@ def scale(
     wait_timeout: int | None,
     plan: bool,
     check_index: int | None,
-    format: str | None,  # noqa: A002 - the flag's name
+    format: str | None,
 ) -> int | None:
     check_format(plan, format)
     wanted = _parse_scales(services)
@@ -295,17 +296,4 @@ def scale_to(replicas: int, refusal: str = _NOT_SCALABLE) -> Change:
     return change
 
 
-@click.command(
-    "rm",
-    cls=DockerCommand,
-    usage="SERVICE [SERVICE...]",
-    aliases=("remove",),
-    help="Remove one or more services",
-)
-@click.argument("services", nargs=-1, required=True)
-@click.pass_obj
-def rm(session: Session, services: tuple[str, ...]) -> None:
-    def remove(reference: str) -> None:
-        session.client.services.remove(reference)
-
-    act_on_each(services, remove)
+rm = remove_command("service", lambda client, name: client.services.remove(name))

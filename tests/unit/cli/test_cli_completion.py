@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from swarm import api
-from swarm.cli.container.list import RUN_LABEL
+from swarm.model.stacks import RUN_LABEL
 
 BASH = """
 eval "$(swarmctl completion bash)"

@@ -409,7 +409,7 @@ def test_pull_asks_for_each_image_once(folder, manager, swarmctl, monkeypatch):
         if image == "web:1":
             raise CliError("web:1 is nowhere")
 
-    monkeypatch.setattr("swarm.cli.compose.images.pull_image", pull_image)
+    monkeypatch.setattr("swarm.cli.compose.group.pull_image", pull_image)
     (folder / "not-there.env").write_text("")
     done = swarmctl("compose", "pull", "-q")
     assert (done.code, done.err) == (1, "web:1 is nowhere\n")

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from swarm import api
-from swarm.cli.container.list import RUN_LABEL, _print_pending_reason, _status_text
+from swarm.cli.container.list import _print_pending_reason, _status_text
 from swarm.cli.container.run import _build_spec
 from swarm.cli.container.stop import _RunningTasks
 from swarm.cli.framework.errors import CliError
@@ -18,6 +18,7 @@ from swarm.cli.service.port_flag import parse_publish
 from swarm.cli.service.values import parse_host, parse_ulimit
 from swarm.client import Client
 from swarm.client.endpoints import parse_endpoints
+from swarm.model.stacks import RUN_LABEL
 
 FLAGS = {
     "name": "one", "env": ["A=1", "A=2"], "publish": [parse_publish("8080:80")],

@@ -1,12 +1,13 @@
 """Tests for `swarmctl context` and for how commands choose their managers."""
 
 import json
+import os
 from pathlib import Path
 
 import pytest
 
 from swarm import api
-from swarm.cli.framework.session import Session
+from swarm.client.contexts import find_managers
 
 
 @pytest.fixture
@@ -74,7 +75,8 @@ def test_a_context_keeps_its_certificate(home, swarmctl) -> None:
         (home / name).write_text(name)
     files = ",".join(f"{name}={home / name}" for name in names)
     assert swarmctl("context", "create", "eu", "--docker", f"host=a,{files}").code == 0
-    hosts, found = Session(context="eu")._resolve_hosts()
-    assert hosts == ("a",)
-    assert [Path(found[f"{name}.pem"]).read_text() for name in names] == [*names]
-    assert Path(found["key.pem"]).stat().st_mode & 0o777 == 0o600
+    endpoints, found = find_managers(os.environ, (), "eu", {})
+    assert [endpoint.name for endpoint in endpoints] == ["a:2378"]
+    assert found is not None
+    assert [path.read_text() for path in (found.ca, found.cert, found.key)] == [*names]
+    assert found.key.stat().st_mode & 0o777 == 0o600

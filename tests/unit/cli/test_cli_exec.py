@@ -31,13 +31,13 @@ def test_which_container_is_meant() -> None:
 def test_exec_starts_after_client_is_attached() -> None:
     asked: list[api.AttachInput] = []
 
-    def converse(_: object, requests: Iterator[api.AttachInput]) -> Iterator[api.AttachOutput]:
+    def attach(requests: Iterator[api.AttachInput]) -> Iterator[api.AttachOutput]:
         asked.append(next(requests))
         yield api.AttachOutput(attached=api.Attached(task_id="t1", exec=True))
         asked.append(next(requests))
         yield api.AttachOutput(exit=api.AttachExit(exit_code=3))
 
-    client = cast("Any", SimpleNamespace(converse=converse))
+    client = cast("Any", SimpleNamespace(tasks=SimpleNamespace(attach=attach)))
     assert exec_in_task(client, api.Task(id="t1"), ["ls", "-l"], FLAGS) == 3
     start, size = asked
     assert (start.start.reference, start.start.exec.user) == ("t1", "5")
@@ -49,23 +49,23 @@ def test_exec_on_old_node_sends_no_input() -> None:
     """A node too old to support exec attaches to the task's main process instead."""
     asked: list[api.AttachInput] = []
 
-    def converse(_: object, requests: Iterator[api.AttachInput]) -> Iterator[api.AttachOutput]:
+    def attach(requests: Iterator[api.AttachInput]) -> Iterator[api.AttachOutput]:
         next(requests)
         yield api.AttachOutput(attached=api.Attached(task_id="t1", stdin=True))
         asked.append(next(requests))
 
-    client = cast("Any", SimpleNamespace(converse=converse))
+    client = cast("Any", SimpleNamespace(tasks=SimpleNamespace(attach=attach)))
     with pytest.raises(CliError, match="older swarmd"):
         exec_in_task(client, api.Task(id="t1"), ["ls"], FLAGS)
     assert not asked
 
 
 def test_a_container_that_has_ended_meanwhile() -> None:
-    def converse(_: object, requests: Iterator[api.AttachInput]) -> Iterator[api.AttachOutput]:
+    def attach(requests: Iterator[api.AttachInput]) -> Iterator[api.AttachOutput]:
         next(requests)
         yield api.AttachOutput(exit=api.AttachExit(message="the container is not running"))
 
-    client = cast("Any", SimpleNamespace(converse=converse))
+    client = cast("Any", SimpleNamespace(tasks=SimpleNamespace(attach=attach)))
     with pytest.raises(CliError, match="is not running") as failed:
         exec_in_task(client, api.Task(id="t1"), ["ls"], FLAGS)
     assert failed.value.exit_code == 1

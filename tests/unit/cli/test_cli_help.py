@@ -8,7 +8,7 @@ import click
 import pytest
 
 from swarm.cli.framework.command import DockerGroup
-from swarm.cli.framework.examples import example_of
+from swarm.cli.framework.help import example_of
 from swarm.cli.main import cli
 from swarm.node.main import command as swarmd
 

@@ -9,8 +9,8 @@ from swarm import api
 from swarm.cli.container.exec import running_tasks
 from swarm.client import Client
 from swarm.client.endpoints import parse_endpoints
-from swarm.engine_api.asked import Request
 from swarm.engine_api.containers import ROUTES
+from swarm.engine_api.protocol import Request
 from swarm.engine_api.services import updated_spec
 from swarm.engine_api.tasks import task_for_clients
 from swarm.model.docker.json_values import ApiError
@@ -53,7 +53,7 @@ def test_containers_on_a_node_that_is_down_are_dead(manager, cluster) -> None:
     cluster.nodes["w1"].node.status.state = api.NODE_STATE_DOWN
     client = Client(parse_endpoints([manager.host]))
     assert [task.id for task in running_tasks(client, service.id)] == [running.id]
-    (listing,) = [route.answer for route in ROUTES if route.path == "/containers/json"]
+    (listing,) = [route.handler for route in ROUTES if route.path == "/containers/json"]
     asked = Request(client, path={}, query={"all": "1"}, headers={}, body={})
     assert {c["Id"]: c["State"] for c in listing(asked)} == {lost.id: "dead", running.id: "running"}
 

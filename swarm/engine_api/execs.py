@@ -19,9 +19,18 @@ from swarm import api
 from swarm.cli.container.exec import container_task
 from swarm.cli.framework.errors import CliError
 from swarm.client import Client, NotFoundError, SwarmError
-from swarm.engine_api.asked import Hijack, Request, Response, Route
 from swarm.engine_api.containers import plain_reference
-from swarm.engine_api.frames import MULTIPLEXED, RAW, STDERR, STDOUT, frame
+from swarm.engine_api.protocol import (
+    MULTIPLEXED,
+    RAW,
+    STDERR,
+    STDOUT,
+    Hijack,
+    Request,
+    Response,
+    Route,
+    frame,
+)
 from swarm.model.docker.json_values import (
     ApiError,
     Json,
@@ -195,10 +204,10 @@ class ExecStore:
 _instances = ExecStore()
 
 
-def _create_exec(asked: Request) -> Response:
-    body = asked.body
+def _create_exec(request: Request) -> Response:
+    body = request.body
     reject_keys(body, ("Privileged",))
-    task = container_task(asked.client, plain_reference(asked.path["id"]))
+    task = container_task(request.client, plain_reference(request.path["id"]))
     command = api.ExecCommand(
         command=get_texts(body, "Cmd"),
         env=get_texts(body, "Env"),
@@ -210,11 +219,11 @@ def _create_exec(asked: Request) -> Response:
     return Response(201, {"Id": _instances.add(ExecInstance(task.id, command))})
 
 
-def _start_exec(asked: Request) -> Hijack | None:
-    command = _instances.get(asked.path["id"])
+def _start_exec(request: Request) -> Hijack | None:
+    command = _instances.get(request.path["id"])
     command.mark_started()
-    client = asked.client.clone()
-    if get_bool(asked.body, "Detach"):
+    client = request.client.clone()
+    if get_bool(request.body, "Detach"):
         command.command.detach = True
         with client:
             command.run(client)
@@ -223,10 +232,10 @@ def _start_exec(asked: Request) -> Hijack | None:
     return Hijack(client, content_type, lambda connection: command.run_attached(client, connection))
 
 
-def _inspect_exec(asked: Request) -> Json:
-    command = _instances.get(asked.path["id"])
+def _inspect_exec(request: Request) -> Json:
+    command = _instances.get(request.path["id"])
     return {
-        "ID": asked.path["id"],
+        "ID": request.path["id"],
         "Running": command.is_running,
         "ExitCode": command.exit_code,
         "OpenStdin": command.command.stdin,
@@ -239,8 +248,8 @@ def _inspect_exec(asked: Request) -> Json:
     }
 
 
-def _resize_exec(asked: Request) -> None:
-    _instances.get(asked.path["id"]).resize(asked.get_int("h"), asked.get_int("w"))
+def _resize_exec(request: Request) -> None:
+    _instances.get(request.path["id"]).resize(request.get_int("h"), request.get_int("w"))
 
 
 ROUTES = (

@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping, Sequence
 import click
 
 from swarm import api
-from swarm.cli.framework.command import DockerGroup, LazyCommand
+from swarm.cli.framework.command import DockerGroup
 from swarm.cli.framework.errors import CliError, act_on_each
 from swarm.cli.framework.flags import (
     STRING,
@@ -21,7 +21,12 @@ from swarm.cli.framework.flags import (
 from swarm.cli.framework.pruning import confirm_prune, prune_filter, prune_flags
 from swarm.cli.framework.session import Session
 from swarm.cli.output.inspect import print_inspect
-from swarm.cli.output.names import matches_name, natural_key, passes_filters
+from swarm.cli.output.names import (
+    label_fields,
+    matches_name,
+    natural_key,
+    passes_filters,
+)
 from swarm.cli.output.tables import Column, print_list
 from swarm.client import Client, NotFoundError
 from swarm.model.docker.volume import volume_to_json
@@ -43,22 +48,7 @@ _COLUMNS = (
 )
 
 
-@click.group(
-    cls=DockerGroup,
-    name="volume",
-    help="Manage volumes",
-    lazy=(
-        LazyCommand(
-            "abandon",
-            "swarm.cli.volume.abandon:abandon",
-            "Let tasks start on another node with an empty volume",
-            is_group=False,
-        ),
-    ),
-    unsupported=("create", "update"),
-)
-def volume() -> None:
-    pass
+volume = DockerGroup("volume", help="Manage volumes", unsupported=("create", "update"))
 
 
 @volume.command("ls", aliases=("list",), help="List volumes")
@@ -66,12 +56,7 @@ def volume() -> None:
 @format_option()
 @quiet_option("Only display volume names")
 @click.pass_obj
-def ls(
-    session: Session,
-    filter: tuple[str, ...],  # noqa: A002 - the flag's name
-    format: str | None,  # noqa: A002
-    quiet: bool,
-) -> None:
+def ls(session: Session, filter: tuple[str, ...], format: str | None, quiet: bool) -> None:
     filters = parse_filters(filter, FILTERS)
     for value in filters.get("dangling", ()):
         if value not in (*_TRUE, *_FALSE):
@@ -85,19 +70,11 @@ def ls(
     print_list(rows, _COLUMNS, format=format, quiet=quiet, quiet_field="Name")
 
 
-@volume.command(
-    "inspect",
-    usage="[OPTIONS] VOLUME [VOLUME...]",
-    help="Display detailed information on one or more volumes",
-)
+@volume.command("inspect", help="Display detailed information on one or more volumes")
 @inspect_format_option()
 @click.argument("names", metavar="VOLUME", nargs=-1, required=True)
 @click.pass_obj
-def inspect(
-    session: Session,
-    names: tuple[str, ...],
-    format: str | None,  # noqa: A002 - the flag's name
-) -> None:
+def inspect(session: Session, names: tuple[str, ...], format: str | None) -> None:
     known = all_volumes(session.client)
     found = [volume_to_json(one) for name in names for one in known if one.name == name]
     there = {one.name for one in known}
@@ -105,12 +82,7 @@ def inspect(
     print_inspect(found, errors, format=format)
 
 
-@volume.command(
-    "rm",
-    usage="[OPTIONS] VOLUME [VOLUME...]",
-    aliases=("remove",),
-    help="Remove one or more volumes from all nodes",
-)
+@volume.command("rm", aliases=("remove",), help="Remove one or more volumes from all nodes")
 @docker_bool_option("--force", "-f", help="Don't fail if a volume doesn't exist")
 @click.option("--node", type=STRING, help="Remove the volumes from this node only")
 @click.argument("names", metavar="VOLUME", nargs=-1, required=True)
@@ -136,13 +108,8 @@ def rm(session: Session, names: tuple[str, ...], force: bool, node: str | None) 
 @docker_bool_option("--all", "-a", help="Remove all unused volumes, not just anonymous ones")
 @prune_flags
 @click.pass_obj
-def prune(
-    session: Session,
-    all: bool,  # noqa: A002 - the flag's name
-    filter: tuple[str, ...],  # noqa: A002
-    force: bool,
-) -> None:
-    is_meant = prune_filter(filter, PRUNE_FILTERS)
+def prune(session: Session, all: bool, filter: tuple[str, ...], force: bool) -> None:
+    should_prune = prune_filter(filter, PRUNE_FILTERS)
     which = "all volumes that no service needs" if all else "anonymous volumes of removed services"
     if not (force or confirm_prune(which)):
         return
@@ -151,7 +118,7 @@ def prune(
         for found in all_volumes(session.client)
         if found.dangling
         and (all or ANONYMOUS_LABEL in found.labels)
-        and is_meant(found.created_at_ns, found.labels)
+        and should_prune(found.created_at_ns, found.labels)
     ]
     hostnames = {found.node_id: found.hostname for found in dangling}
     gone, errors = _try_remove(session.client, dangling, dangling=True)
@@ -214,19 +181,13 @@ def _no_such(name: str) -> NotFoundError:
 
 
 def _to_row(found: api.Volume) -> dict[str, object]:
-    labels = dict(found.labels)
-
-    def label(name: str) -> str:
-        return labels.get(name, "")
-
     return {
         "Driver": found.driver,
         "Name": found.name,
         "Node": found.hostname,
         "Mountpoint": found.mountpoint,
         "Scope": "local",
-        "Labels": ",".join(f"{key}={labels[key]}" for key in sorted(labels)),
-        "Label": label,
+        **label_fields(found.labels),
     }
 
 
@@ -238,3 +199,24 @@ def matches_filters(found: api.Volume, filters: Mapping[str, Sequence[str]]) -> 
         "node": lambda text: text in (found.hostname, found.node_id),
     }
     return passes_filters(filters, fits, found.labels)
+
+
+@volume.command(
+    "abandon",
+    help="Let tasks start on another node with an empty volume",
+    epilog="The old volume and its data stay on their node. To use them again, add --undo.",
+)
+@click.option(
+    "--node", "nodes", type=STRING, multiple=True, help="Abandon only the volume on this node"
+)
+@docker_bool_option("--undo", help="Let tasks use the volume again")
+@click.argument("name", metavar="VOLUME")
+@click.pass_obj
+def abandon(session: Session, nodes: tuple[str, ...], undo: bool, name: str) -> None:
+    request = api.AbandonVolumeRequest(name=name, nodes=nodes, undo=undo)
+    answer = session.client.volumes.abandon(request)
+    places = ", ".join(answer.hostnames)
+    if undo:
+        click.echo(f"Tasks use volume {answer.name} on {places} again.")
+    else:
+        click.echo(f"Tasks no longer wait for volume {answer.name} on {places}.")

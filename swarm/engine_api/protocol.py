@@ -1,9 +1,10 @@
-"""The request, response and route types that Engine API handlers use."""
+"""The requests, responses, routes and stream framing that Engine API handlers use."""
 
 from __future__ import annotations
 
 import json
 import socket
+import struct
 from collections.abc import Callable, Collection, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any, cast
@@ -12,6 +13,14 @@ from swarm.client import Client
 from swarm.model.docker.json_values import ApiError, Json
 
 Filters = dict[str, list[str]]
+
+# The ERROR stream reports a server-side failure. Clients stop reading when they receive it.
+STDOUT, STDERR, ERROR = 1, 2, 3
+MULTIPLEXED = "application/vnd.docker.multiplexed-stream"
+# A terminal has a single output stream, so its output isn't framed.
+RAW = "application/vnd.docker.raw-stream"
+# A frame header holds the stream number and the payload length.
+_HEAD = struct.Struct(">B3xI")
 
 
 @dataclass(frozen=True)
@@ -107,4 +116,8 @@ class Route:
 
     method: str
     path: str
-    answer: Callable[[Request], Any]
+    handler: Callable[[Request], Any]
+
+
+def frame(stream: int, data: bytes) -> bytes:
+    return _HEAD.pack(stream, len(data)) + data

@@ -14,12 +14,12 @@ from swarm.cli.framework.flags import STRING, inspect_format_option
 from swarm.cli.framework.session import Session
 from swarm.cli.node.group import node_json
 from swarm.cli.output.inspect import print_inspect
+from swarm.cli.secrets_configs import CONFIG, SECRET
 from swarm.client import AmbiguousError, Client, NotFoundError
 from swarm.model.docker import codec
 from swarm.model.docker.container import engine_json
 from swarm.model.docker.image import image_to_json
 from swarm.model.docker.json_values import Json
-from swarm.model.docker.secrets_configs import config_to_json, secret_to_json
 from swarm.model.docker.service import service_to_json
 from swarm.model.docker.task import task_to_json
 from swarm.model.reference import InvalidReference, parse
@@ -31,7 +31,6 @@ _BARE_ID = re.compile(r"[0-9a-f]{64}")
 @click.command(
     "inspect",
     cls=DockerCommand,
-    usage="[OPTIONS] NAME|ID [NAME|ID...]",
     help="Return low-level information on containers, services, tasks, nodes and more",
     unsupported=("--size", "-s"),
 )
@@ -40,10 +39,7 @@ _BARE_ID = re.compile(r"[0-9a-f]{64}")
 @click.argument("references", metavar="NAME|ID", nargs=-1, required=True)
 @click.pass_obj
 def inspect(
-    session: Session,
-    references: tuple[str, ...],
-    format: str | None,  # noqa: A002 - the flag's name
-    kind: str | None,
+    session: Session, references: tuple[str, ...], format: str | None, kind: str | None
 ) -> None:
     if kind and kind not in _KINDS:
         known = ", ".join(_KINDS)
@@ -54,26 +50,18 @@ def inspect(
 @click.command(
     "inspect",
     cls=DockerCommand,
-    usage="[OPTIONS] CONTAINER [CONTAINER...]",
     help="Display detailed information on one or more containers",
     unsupported=("--size", "-s"),
 )
 @inspect_format_option()
 @click.argument("references", metavar="CONTAINER", nargs=-1, required=True)
 @click.pass_obj
-def inspect_containers(
-    session: Session,
-    references: tuple[str, ...],
-    format: str | None,  # noqa: A002 - the flag's name
-) -> None:
+def inspect_containers(session: Session, references: tuple[str, ...], format: str | None) -> None:
     _print_objects(session, ["container"], references, format)
 
 
 def _print_objects(
-    session: Session,
-    kinds: Sequence[str],
-    references: Sequence[str],
-    format: str | None,  # noqa: A002 - the flag's name
+    session: Session, kinds: Sequence[str], references: Sequence[str], format: str | None
 ) -> None:
     objects: list[object] = []
     errors: list[str] = []
@@ -142,28 +130,12 @@ def _image_json(client: Client, reference: str) -> Json:
     return image_to_json(answer.image, answer.config)
 
 
-def _service_json(client: Client, reference: str) -> Json:
-    return service_to_json(client.services.get(reference))
-
-
-def _task_json(client: Client, reference: str) -> Json:
-    return task_to_json(client.tasks.get(reference))
-
-
-def _secret_json(client: Client, reference: str) -> Json:
-    return secret_to_json(client.secrets.get(reference))
-
-
-def _config_json(client: Client, reference: str) -> Json:
-    return config_to_json(client.configs.get(reference))
-
-
 _KINDS: Mapping[str, Callable[[Client, str], Json]] = {
     "container": _container_json,
     "image": _image_json,
-    "service": _service_json,
-    "task": _task_json,
+    "service": lambda client, name: service_to_json(client.services.get(name)),
+    "task": lambda client, name: task_to_json(client.tasks.get(name)),
     "node": node_json,
-    "secret": _secret_json,
-    "config": _config_json,
+    "secret": SECRET.get_json,
+    "config": CONFIG.get_json,
 }

@@ -1,0 +1,90 @@
+"""Factories for the `ls`, `inspect` and `rm` commands that most kinds of objects have.
+
+See `swarm/cli/secrets_configs.py` for a group that uses all three.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from functools import partial
+
+import click
+
+from swarm.cli.framework import flags
+from swarm.cli.framework.command import DockerCommand
+from swarm.cli.framework.errors import CliError, act_on_each, find_each
+from swarm.cli.framework.session import Session
+from swarm.cli.output.inspect import print_inspect
+from swarm.cli.output.tables import Column, print_list
+from swarm.client import Client
+from swarm.model.docker.json_values import Json
+
+
+def list_command(
+    noun: str,
+    list_rows: Callable[[Client, Mapping[str, Sequence[str]]], Iterable[Json]],
+    columns: Sequence[Column],
+    filter_keys: Collection[str],
+) -> click.Command:
+    """Return an `ls` command. `list_rows` returns the table rows that match the given filters."""
+
+    @click.command("ls", cls=DockerCommand, aliases=("list",), help=f"List {noun}s")
+    @flags.filter_option()
+    @flags.format_option()
+    @flags.quiet_option()
+    @click.pass_obj
+    def ls(session: Session, filter: Sequence[str], format: str | None, quiet: bool) -> None:
+        filters = flags.parse_filters(filter, filter_keys)
+        print_list(list_rows(session.client, filters), columns, format=format, quiet=quiet)
+
+    return ls
+
+
+def inspect_command(
+    noun: str,
+    get_json: Callable[[Client, str], Json],
+    to_text: Callable[[Json], str] | None = None,
+    *,
+    separator: str = "",
+    usage: str | None = None,
+) -> click.Command:
+    """Return an `inspect` command.
+
+    With `to_text`, the command offers --pretty and prints an object only once, even if it is named
+    twice. `separator` goes between the pretty-printed objects.
+    """
+    summary = f"Display detailed information on one or more {noun}s"
+
+    @click.command("inspect", cls=DockerCommand, usage=usage, help=summary)
+    @flags.inspect_format_option()
+    @click.argument("references", metavar=noun.upper(), nargs=-1, required=True)
+    @click.pass_obj
+    def inspect(
+        session: Session, references: Sequence[str], format: str | None, pretty: bool = False
+    ) -> None:
+        if pretty and format:
+            raise CliError("--format is incompatible with human friendly format")
+        objects, errors = find_each(references, partial(get_json, session.client))
+        if to_text:
+            objects = list({item["ID"]: item for item in objects}.values())
+        if to_text and (pretty or format == "pretty"):
+            click.echo(separator.join(map(to_text, objects)), nl=False)
+            if errors:
+                raise CliError("\n".join(errors))
+        else:
+            print_inspect(objects, errors, format=format)
+
+    about = "Print the information in a human friendly format"
+    return flags.docker_bool_option("--pretty", help=about)(inspect) if to_text else inspect
+
+
+def remove_command(noun: str, remove: Callable[[Client, str], object]) -> click.Command:
+    """Return an `rm` command that calls `remove` for each of its arguments."""
+
+    @click.command("rm", cls=DockerCommand, aliases=("remove",), help=f"Remove one or more {noun}s")
+    @click.argument("references", metavar=noun.upper(), nargs=-1, required=True)
+    @click.pass_obj
+    def rm(session: Session, references: Sequence[str]) -> None:
+        act_on_each(references, partial(remove, session.client))
+
+    return rm

@@ -1,0 +1,125 @@
+"""`swarmctl secret` and `swarmctl config`, which have the same subcommands."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+import click
+
+from swarm import api
+from swarm.cli.framework.command import DockerCommand, DockerGroup
+from swarm.cli.framework.errors import CliError
+from swarm.cli.framework.flags import (
+    LIST,
+    STRING,
+)
+from swarm.cli.framework.session import Session
+from swarm.cli.framework.verbs import inspect_command, list_command, remove_command
+from swarm.cli.output.moment import time_ago
+from swarm.cli.output.names import label_fields, matches_prefixes, natural_key
+from swarm.cli.output.pretty import config_text, secret_text
+from swarm.cli.output.tables import Column
+from swarm.cli.service.values import to_map
+from swarm.client import Client
+from swarm.client.client import SpecCollection
+from swarm.model.docker.json_values import Json
+from swarm.model.docker.secrets_configs import config_to_json, secret_to_json
+
+FILTERS = ("id", "label", "name")
+# This exceeds the size limit of secrets and configs, so the manager reports oversized files.
+_READ_BYTES_MAX = 1 << 20
+
+
+@dataclass(frozen=True)
+class Kind:
+    """The parts that differ between secrets and configs."""
+
+    noun: str
+    collection: Callable[[Client], SpecCollection[Any, Any]]
+    spec_type: type[api.SecretSpec | api.ConfigSpec]
+    to_json: Callable[[Any], Json]
+    to_text: Callable[[Json], str]
+
+    def get_json(self, client: Client, reference: str) -> Json:
+        return self.to_json(self.collection(client).get(reference))
+
+    def find(self, client: Client, filters: Mapping[str, Sequence[str]]) -> Iterator[Any]:
+        for item in self.collection(client).list():
+            annotations = item.spec.annotations
+            if matches_prefixes(filters, item.id, annotations.name, annotations.labels):
+                yield item
+
+    def list_rows(self, client: Client, filters: Mapping[str, Sequence[str]]) -> list[Json]:
+        rows = map(_to_row, self.find(client, filters))
+        return sorted(rows, key=lambda row: natural_key(row["Name"]))
+
+
+SECRET = Kind("secret", lambda client: client.secrets, api.SecretSpec, secret_to_json, secret_text)
+CONFIG = Kind("config", lambda client: client.configs, api.ConfigSpec, config_to_json, config_text)
+
+
+def _make_group(kind: Kind) -> DockerGroup:
+    noun, is_secret = kind.noun, kind is SECRET
+
+    @click.command(
+        "create",
+        cls=DockerCommand,
+        help=f"Create a {noun} from a file or STDIN{' as content' if is_secret else ''}",
+        unsupported=("--driver", "-d") if is_secret else (),
+    )
+    @click.option("--label", "-l", type=LIST, multiple=True, help=f"{noun.capitalize()} labels")
+    @click.option("--template-driver", "driver", type=STRING, default="", help="Template driver")
+    @click.argument("name", metavar=noun.upper())
+    @click.argument("file", metavar="file|-")
+    @click.pass_obj
+    def create(session: Session, label: Sequence[str], driver: str, name: str, file: str) -> None:
+        annotations, data = api.Annotations(name=name, labels=to_map(label)), _read_content(file)
+        spec = kind.spec_type(annotations=annotations, data=data, template_driver=driver)
+        click.echo(kind.collection(session.client).create(spec).id)
+
+    columns = (
+        Column("ID", "ID"),
+        Column("Name", "NAME"),
+        Column("Driver", "DRIVER", default=is_secret),
+        Column("CreatedAt", "CREATED"),
+        Column("UpdatedAt", "UPDATED"),
+        Column("Labels", "LABELS", default=False),
+    )
+    commands = [
+        create,
+        list_command(noun, kind.list_rows, columns, FILTERS),
+        inspect_command(noun, kind.get_json, kind.to_text),
+        remove_command(noun, lambda client, name: kind.collection(client).remove(name)),
+    ]
+    return DockerGroup(noun, commands=commands, help=f"Manage Swarm {noun}s")
+
+
+def _read_content(name: str) -> bytes:
+    """Read a file, or stdin if `name` is "-"."""
+    if name == "-":
+        return sys.stdin.buffer.read(_READ_BYTES_MAX)
+    try:
+        with Path(name).open("rb") as file:
+            return file.read(_READ_BYTES_MAX)
+    except OSError as error:
+        reason = (error.strerror or str(error)).lower()
+        raise CliError(f"error reading content from {name!r}: {reason}") from error
+
+
+def _to_row(row: api.Secret | api.Config) -> Json:
+    return {
+        "ID": row.id,
+        "Name": row.spec.annotations.name,
+        "Driver": "",
+        "CreatedAt": time_ago(row.meta.created_at_ns),
+        "UpdatedAt": time_ago(row.meta.updated_at_ns),
+        **label_fields(row.spec.annotations.labels),
+    }
+
+
+secret = _make_group(SECRET)
+config = _make_group(CONFIG)

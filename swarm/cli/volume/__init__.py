@@ -1,1 +1,0 @@
-"""The `swarmctl volume` commands."""
