@@ -82,7 +82,7 @@ def describe(value: Any, name: str = "") -> str:
     shown = [
         f"{key}={describe(item, key)}"
         for key, item in _fields_of(value)
-        if item and key not in _HIDDEN_FIELDS and not key.endswith("_ns")
+        if (item or item == 0) and key not in _HIDDEN_FIELDS and not key.endswith("_ns")
     ]
     kind = "" if name and shown else type(value).__name__
     return f"{kind}({' '.join(shown)})" if shown else kind
