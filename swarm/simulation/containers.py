@@ -120,7 +120,7 @@ class Containers:
         mounted = [
             self.volumes.setdefault(mount.source, node_volume(mount.source, mount.volume_labels))
             for mount in container_mounts(run, {}, self.name)
-            if mount.kind == "volume" and mount.source
+            if mount.type == api.MOUNT_TYPE_VOLUME and mount.source
         ]
         return delay, happened.Prepared(run.task_id, mounted)
 
@@ -137,7 +137,10 @@ class Containers:
         if self._start is not None:
             self._start.set()
             self._start = None
-        if self.rng.random() < self.behaviour.start_fails or container.run.image == BROKEN_IMAGE:
+        if (
+            self.rng.random() < self.behaviour.start_fails
+            or container.run.container.image == BROKEN_IMAGE
+        ):
             container.state, container.exit = ContainerState.EXITED, Exit(127, now_ns)
             return delay, happened.StartFailed(task_id, "exec format error")
         self._number += 1
@@ -149,7 +152,7 @@ class Containers:
         container.started = Started(f"c{self._number}", self._number, now_ns, "", endpoints)
         container.healthy_at = self.loop.now + self.rng.uniform(0.0, 1.0)
         container.ever_healthy = self.rng.random() >= self.behaviour.never_healthy
-        if container.run.image == JOB_IMAGE:
+        if container.run.container.image == JOB_IMAGE:
             fails = self.rng.random() < self.behaviour.exits
             self.loop.after(self.rng.uniform(0.0, 2.0), self.end_container, task_id, int(fails))
         elif self.rng.random() < self.behaviour.exits:
@@ -171,7 +174,7 @@ class Containers:
         container = self.by_task.get(task_id)
         if container is None:
             return 0.01, happened.HealthFailed(task_id, "no such container")
-        if container.run.healthcheck is None:
+        if not container.run.container.HasField("health_check"):
             return 0.001, happened.HealthReported(task_id, Health(HealthStatus.NONE))
         delay = max(0.001, container.healthy_at - self.loop.now)
         status = HealthStatus.HEALTHY if container.ever_healthy else HealthStatus.UNHEALTHY

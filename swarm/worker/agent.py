@@ -287,7 +287,7 @@ class Agent:
         return (
             error.field == "image"
             and self._images is not None
-            and await self._images.evict_if_damaged(run.image)
+            and await self._images.evict_if_damaged(run.container.image)
         )
 
     def _prepare_ended(self, task_id: str, task: asyncio.Task[None]) -> None:

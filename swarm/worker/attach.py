@@ -16,6 +16,7 @@ from swarm.worker.runtime.port import (
     ExecOptions,
     ExecProcess,
     LogLine,
+    LogQuery,
     Runtime,
     RuntimeFailed,
     RuntimeRefused,
@@ -47,7 +48,7 @@ async def attach(
         attached.tty, attached.stdin = attachment.tty, attachment.stdin
         output = attachment.output()
     else:  # The task has already exited, so send its log instead.
-        output = runtime.logs(request.task_id, follow=True)
+        output = runtime.logs(request.task_id, LogQuery(follow=True))
 
     async def send_all() -> None:
         if await _try_send(call, api.AttachOutput(attached=attached)):

@@ -69,14 +69,14 @@ async def _read_lines(
     lines: _LineQueue,
 ) -> None:
     streams = [name for name in ("stdout", "stderr") if getattr(options, name)]
-    async for line in runtime.logs(
-        task_id,
+    query = port.LogQuery(
         follow=options.follow,
         tail=options.tail if options.tail >= 0 else None,
         since_ns=options.since_ns,
         until_ns=options.until_ns,
         streams=streams or ("stdout", "stderr"),
-    ):
+    )
+    async for line in runtime.logs(task_id, query):
         await lines.put(line)
     await lines.put(None)
 

@@ -31,7 +31,8 @@ from swarm.worker.images.store import ImageStore
 from swarm.worker.runtime.demo import write_demo_image
 from swarm.worker.runtime.fake import FakeRuntime
 from swarm.worker.runtime.oci.runtime import OciRuntime
-from swarm.worker.runtime.port import Identity, RuntimeFailed, RuntimeRefused, TaskRun
+from swarm.worker.runtime.port import Identity, RuntimeFailed, RuntimeRefused
+from tests.task_runs import make_run
 
 pytestmark = pytest.mark.skipif(shutil.which("skopeo") is None, reason="skopeo")
 
@@ -83,8 +84,8 @@ async def test_cluster_image_is_preferred_to_registry(registry: str, tmp_path: P
     (built,) = await images.store.load(tmp_path / "built.tar")
 
     async def provided(image: str, registry_auth: str = "") -> str:
-        run = TaskRun("t", "t", image, registry_auth=registry_auth)
-        return (await images.provide_image(run)).image
+        run = make_run("t", "t", image, registry_auth=registry_auth)
+        return (await images.provide_image(run)).container.image
 
     assert await provided("built/here:1") == f"built/here:1@{built.id}"
     seen = len(Registry.asked)

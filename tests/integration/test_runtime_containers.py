@@ -15,7 +15,7 @@ import pytest
 from database_image import DATABASE, write_database_image
 
 from swarm import api
-from swarm.worker.core.run import NodeFacts, task_run
+from swarm.worker.core.run import NodeFacts, task_labels, task_run
 from swarm.worker.logs import send_logs
 from swarm.worker.runtime.demo import DEMO_REFERENCE, write_demo_image
 from swarm.worker.runtime.docker.runtime import DockerRuntime
@@ -24,39 +24,32 @@ from swarm.worker.runtime.port import (
     Attachment,
     ContainerState,
     ExecOptions,
-    Healthcheck,
     HealthStatus,
     Identity,
-    Limits,
-    Mount,
+    LogQuery,
     Port,
     Runtime,
     RuntimeFailed,
     RuntimeRefused,
     TaskFile,
     TaskRun,
-    task_labels,
 )
+from tests.task_runs import make_run
 
 numbers = itertools.count()
 
 
 def sh(task_id: str, script: str, **fields: object) -> TaskRun:
-    labels = task_labels(
-        {"own": "yes"},
-        node_id="n1",
-        service_id="s1",
-        service_name="web",
-        task_id=task_id,
-        task_name=f"web.1.{task_id}",
+    labels = {"own": "yes"} | task_labels(
+        api.Task(id=task_id, service_id="s1", service_name="web", slot=1), "n1"
     )
-    return TaskRun(
+    return make_run(
         task_id,
         f"web.1.{task_id}",
         DEMO_REFERENCE,
         args=("sh", "-c", script),
         labels=labels,
-        **fields,  # type: ignore[arg-type]
+        **fields,
     )
 
 
@@ -96,11 +89,11 @@ async def runtime(node: Node):
 
 
 async def output(runtime: Runtime, task_id: str, **how: object) -> list[tuple[str, bytes]]:
-    return [(line.stream, line.data) async for line in runtime.logs(task_id, **how)]  # type: ignore[arg-type]
+    return [(line.stream, line.data) async for line in runtime.logs(task_id, LogQuery(**how))]  # type: ignore[arg-type]
 
 
 async def first_line(runtime: Runtime, task_id: str) -> bytes:
-    async with contextlib.aclosing(runtime.logs(task_id, follow=True)) as lines:
+    async with contextlib.aclosing(runtime.logs(task_id, LogQuery(follow=True))) as lines:
         async for line in lines:
             return line.data
     raise AssertionError("the task wrote nothing")
@@ -147,7 +140,7 @@ async def test_probe_without_an_engine(tmp_path: Path):
 async def test_a_command_that_can_not_be_run(
     runtime: Runtime, command: str, words: str, exit_code: int
 ):
-    await runtime.prepare(TaskRun("t1", "t1", DEMO_REFERENCE, command=(command,)))
+    await runtime.prepare(make_run("t1", "t1", DEMO_REFERENCE, command=(command,)))
     with pytest.raises(RuntimeFailed) as raised:
         await runtime.start("t1")
     assert words in str(raised.value)
@@ -157,7 +150,12 @@ async def test_a_command_that_can_not_be_run(
 
 
 async def test_volumes_outlive_their_tasks_until_they_are_removed(node: Node, runtime: Runtime):
-    mounts = (Mount("volume", "/v", "things", volume_labels={"of": "web"}), Mount("volume", "/w"))
+    mounts = (
+        api.Mount(
+            type=api.MOUNT_TYPE_VOLUME, target="/v", source="things", volume_labels={"of": "web"}
+        ),
+        api.Mount(type=api.MOUNT_TYPE_VOLUME, target="/w"),
+    )
     await runtime.prepare(sh("t1", "echo kept > /v/file", mounts=mounts))
     (volume,) = await runtime.volumes.list()
     assert (volume.name, volume.driver, volume.in_use) == ("things", "local", True)
@@ -302,7 +300,7 @@ async def test_signals_are_its_own_to_answer(runtime: Runtime):
     await runtime.start("t1")
     assert await first_line(runtime, "t1") == b"up\n"
     await runtime.signal("t1", "HUP")
-    async with contextlib.aclosing(runtime.logs("t1", follow=True)) as lines:
+    async with contextlib.aclosing(runtime.logs("t1", LogQuery(follow=True))) as lines:
         assert [(await anext(lines)).data for _ in range(2)] == [b"up\n", b"hup\n"]
     await runtime.signal("t1")
     assert (await runtime.wait("t1")).exit_code == 7
@@ -311,7 +309,7 @@ async def test_signals_are_its_own_to_answer(runtime: Runtime):
 
 
 async def test_demo_answers_concurrently_at_its_endpoint(runtime: Runtime):
-    run = TaskRun(
+    run = make_run(
         "t1", "web.1.t1", "swarm/demo", env=("PORT=81", "SWARM_SLOT=4"), ports=(Port(81),)
     )
     await runtime.prepare(run)
@@ -462,7 +460,7 @@ async def test_every_field_of_a_container_spec_reaches_the_container(
 
 
 async def test_a_command_that_is_not_there(runtime: Runtime):
-    await runtime.prepare(TaskRun("t1", "web.1.t1", DEMO_REFERENCE, command=("/nope",)))
+    await runtime.prepare(make_run("t1", "web.1.t1", DEMO_REFERENCE, command=("/nope",)))
     with pytest.raises(RuntimeFailed, match="/nope") as failed:
         await runtime.start("t1")
     assert "\n" not in str(failed.value)
@@ -473,7 +471,11 @@ async def test_a_command_that_is_not_there(runtime: Runtime):
 
 
 async def test_out_of_memory_is_told(runtime: Runtime):
-    run = sh("t1", "x=$(tail /dev/zero)", limits=Limits(memory_bytes=16 << 20))
+    run = sh(
+        "t1",
+        "x=$(tail /dev/zero)",
+        resources=api.ResourceRequirements(limits=api.Resources(memory_bytes=16 << 20)),
+    )
     await runtime.prepare(run)
     await runtime.start("t1")
     ended = await runtime.wait("t1")
@@ -482,25 +484,33 @@ async def test_out_of_memory_is_told(runtime: Runtime):
 
 async def test_refusals_name_the_field(runtime: Runtime):
     with pytest.raises(RuntimeRefused) as refused:
-        await runtime.prepare(sh("t1", "true", mounts=(Mount("bind", "/x", "/no/such/source"),)))
+        await runtime.prepare(
+            sh(
+                "t1",
+                "true",
+                mounts=(
+                    api.Mount(type=api.MOUNT_TYPE_BIND, target="/x", source="/no/such/source"),
+                ),
+            )
+        )
     assert refused.value.field == "mounts"
     with pytest.raises(RuntimeRefused) as refused:
-        await runtime.prepare(TaskRun("t2", "t2", "Not A Name"))
+        await runtime.prepare(make_run("t2", "t2", "Not A Name"))
     assert refused.value.field == "image"
 
 
 async def test_a_registry_that_is_not_there_is_no_missing_image(runtime: Runtime, node: Node):
     if node.kind == "oci":
         with pytest.raises(RuntimeRefused, match="Get it with `swarmctl pull`"):
-            await runtime.prepare(TaskRun("t1", "t1", "127.0.0.1:9/nothing:1"))
+            await runtime.prepare(make_run("t1", "t1", "127.0.0.1:9/nothing:1"))
         return
     with pytest.raises(RuntimeFailed, match="can't be reached"):
-        await runtime.prepare(TaskRun("t1", "t1", "127.0.0.1:9/nothing:1"))
+        await runtime.prepare(make_run("t1", "t1", "127.0.0.1:9/nothing:1"))
 
 
 async def test_health(runtime: Runtime):
-    check = Healthcheck(("CMD-SHELL", "test -e /healthy"), interval_ns=10**8, retries=1)
-    await runtime.prepare(sh("t1", "sleep 600", healthcheck=check))
+    check = api.HealthCheck(test=("CMD-SHELL", "test -e /healthy"), interval_ns=10**8, retries=1)
+    await runtime.prepare(sh("t1", "sleep 600", health_check=check))
     await runtime.start("t1")
     seen: list[HealthStatus] = []
     async for health in runtime.health("t1"):
@@ -546,7 +556,9 @@ async def ran(runtime: Runtime, script: str, **options: object) -> tuple[int, st
 
 
 async def test_exec_runs_as_given_user_and_ends_on_close(runtime: Runtime):
-    await runtime.prepare(sh("t1", "sleep 600", cap_drop=("CHOWN",), groups=("7",), env=("B=x",)))
+    await runtime.prepare(
+        sh("t1", "sleep 600", capability_drop=("CHOWN",), groups=("7",), env=("B=x",))
+    )
     await runtime.start("t1")
     show = "id; pwd; echo $A$B; grep CapEff /proc/self/status"
     code, said = await ran(runtime, show, user="5:6", working_dir="/tmp", env=("A=b=c", "B"))

@@ -14,6 +14,7 @@ from pathlib import Path
 
 import pytest
 
+from swarm import api
 from swarm.worker.runtime.demo import DEMO_REFERENCE
 from swarm.worker.runtime.image_archive import Entry, write_archive
 from swarm.worker.runtime.oci import bundle, network
@@ -22,10 +23,9 @@ from swarm.worker.runtime.oci.runtime import OciRuntime
 from swarm.worker.runtime.port import (
     ContainerState,
     ExecOptions,
-    Healthcheck,
     HealthStatus,
     Identity,
-    Mount,
+    LogQuery,
     Port,
     RuntimeRefused,
     TaskRun,
@@ -33,6 +33,7 @@ from swarm.worker.runtime.port import (
 from swarm.worker.runtime.powercut import kill_node
 from swarm.worker.runtime.probe_image import PROGRAMS, build_elf
 from swarm.worker.runtime.processes import ProcessId, wait_gone
+from tests.task_runs import make_run
 
 pytestmark = pytest.mark.skipif(
     os.geteuid() != 0 or shutil.which("runc") is None, reason="the oci runtime needs root and runc"
@@ -40,7 +41,7 @@ pytestmark = pytest.mark.skipif(
 
 
 def sh(task_id: str, script: str, **fields: object) -> TaskRun:
-    return TaskRun(task_id, task_id, DEMO_REFERENCE, args=("sh", "-c", script), **fields)  # type: ignore[arg-type]
+    return make_run(task_id, task_id, DEMO_REFERENCE, args=("sh", "-c", script), **fields)  # type: ignore[arg-type]
 
 
 @pytest.fixture
@@ -78,19 +79,19 @@ def traces(identity: Identity, folder: Path) -> list[str]:
 
 
 async def output(runtime: OciRuntime, task_id: str) -> str:
-    lines = runtime.logs(task_id, streams=("stdout",))
+    lines = runtime.logs(task_id, LogQuery(streams=("stdout",)))
     return b"".join([line.data async for line in lines]).decode()
 
 
 async def first_line(runtime: OciRuntime, task_id: str) -> bytes:
-    async with contextlib.aclosing(runtime.logs(task_id, follow=True)) as lines:
+    async with contextlib.aclosing(runtime.logs(task_id, LogQuery(follow=True))) as lines:
         async for line in lines:
             return line.data
     raise AssertionError("the task wrote nothing")
 
 
 async def test_tasks_have_a_network_of_their_own_and_reach_each_other(runtime: OciRuntime):
-    server = TaskRun("s", "s", DEMO_REFERENCE, env=("PORT=80",), ports=(Port(80),))
+    server = make_run("s", "s", DEMO_REFERENCE, env=("PORT=80",), ports=(Port(80),))
     await runtime.prepare(server)
     started = await runtime.start("s")
     assert b"listens" in await first_line(runtime, "s")
@@ -107,7 +108,8 @@ NAT_SCRIPT = """
 import asyncio, subprocess, sys
 from pathlib import Path
 from swarm.worker.runtime.oci.runtime import OciRuntime
-from swarm.worker.runtime.port import Identity, TaskRun
+from swarm.worker.runtime.port import Identity, LogQuery, TaskRun
+from swarm import api
 def run(*command):
     return subprocess.run(command, capture_output=True, text=True).stdout
 async def main():
@@ -119,11 +121,12 @@ async def main():
         writer.close()
     server = await asyncio.start_server(answer, "192.0.2.1", 8080)
     script = "nc -w 5 192.0.2.1 8080 < /dev/null"
-    await runtime.prepare(TaskRun("t", "t", "swarm/demo", args=("sh", "-c", script)))
+    spec = api.ContainerSpec(image="swarm/demo", args=("sh", "-c", script))
+    await runtime.prepare(TaskRun("t", "t", spec))
     print(run("nft", "list", "ruleset"), Path("/proc/sys/net/ipv4/ip_forward").read_text())
     await runtime.start("t")
     await runtime.wait("t")
-    print([line.data async for line in runtime.logs("t")])
+    print([line.data async for line in runtime.logs("t", LogQuery())])
     await runtime.remove("t")
     await runtime.close()
     print("left:", run("nft", "list", "ruleset"))
@@ -216,7 +219,10 @@ async def test_namespace_of_a_killed_agent_gives_its_address_back(
 
 
 async def test_volumes_are_kept_filled_and_shared(runtime: OciRuntime):
-    mounts = (Mount("volume", "/www", "site"), Mount("volume", "/new"))
+    mounts = (
+        api.Mount(type=api.MOUNT_TYPE_VOLUME, target="/www", source="site"),
+        api.Mount(type=api.MOUNT_TYPE_VOLUME, target="/new"),
+    )
     await runtime.prepare(sh("a", "cat /www/healthz; echo a > /www/a; ls /new", mounts=mounts))
     await runtime.start("a")
     await runtime.wait("a")
@@ -299,14 +305,39 @@ async def test_what_was_half_prepared_is_prepared_anew(runtime: OciRuntime):
 @pytest.mark.parametrize(
     ("run", "field"),
     [
-        (TaskRun("t", "t", "not/here"), "image"),
-        (TaskRun("t", "t", "not a name"), "image"),
+        (make_run("t", "t", "not/here"), "image"),
+        (make_run("t", "t", "not a name"), "image"),
         (sh("t", "x", user="nobodyhere"), "user"),
-        (sh("t", "x", mounts=(Mount("bind", "/x", "/no/such/place"),)), "mounts"),
-        (sh("t", "x", mounts=(Mount("volume", "/x", "../../etc"),)), "mounts"),
-        (sh("t", "x", mounts=(Mount("volume", "/x", "v", volume_driver="nfs"),)), "mounts"),
-        (sh("t", "x", log_driver="gelf"), "log_driver"),
-        (sh("t", "x", cap_add=("NOPE",)), "cap_add"),
+        (
+            sh(
+                "t",
+                "x",
+                mounts=(api.Mount(type=api.MOUNT_TYPE_BIND, target="/x", source="/no/such/place"),),
+            ),
+            "mounts",
+        ),
+        (
+            sh(
+                "t",
+                "x",
+                mounts=(api.Mount(type=api.MOUNT_TYPE_VOLUME, target="/x", source="../../etc"),),
+            ),
+            "mounts",
+        ),
+        (
+            sh(
+                "t",
+                "x",
+                mounts=(
+                    api.Mount(
+                        type=api.MOUNT_TYPE_VOLUME, target="/x", source="v", volume_driver="nfs"
+                    ),
+                ),
+            ),
+            "mounts",
+        ),
+        (sh("t", "x", log_driver=api.LogDriver(name="gelf")), "log_driver"),
+        (sh("t", "x", capability_add=("NOPE",)), "cap_add"),
     ],
 )
 async def test_refusals_name_the_field_and_leave_nothing(
@@ -331,14 +362,16 @@ async def test_an_image_without_a_shell_or_passwd(runtime: OciRuntime, tmp_path:
         {"Cmd": ["/run-me"]},
     )
     assert await runtime.images.load(archive) == ["tiny:1"]
-    await runtime.prepare(TaskRun("t", "t", "tiny:1", user="1000:1000"))
+    await runtime.prepare(make_run("t", "t", "tiny:1", user="1000:1000"))
     await runtime.start("t")
     assert (await runtime.wait("t")).exit_code == 0
 
 
 async def test_health_checks_that_hang_do_not_run_on_in_the_container(runtime: OciRuntime):
-    check = Healthcheck(("CMD", "sleep", "611"), interval_ns=10**7, timeout_ns=3 * 10**8, retries=2)
-    await runtime.prepare(sh("t1", "sleep 600", healthcheck=check))
+    check = api.HealthCheck(
+        test=("CMD", "sleep", "611"), interval_ns=10**7, timeout_ns=3 * 10**8, retries=2
+    )
+    await runtime.prepare(sh("t1", "sleep 600", health_check=check))
     await runtime.start("t1")
     async with asyncio.timeout(20), contextlib.aclosing(runtime.health("t1")) as changes:  # type: ignore[type-var]
         seen = [(await anext(changes)).status for _ in range(2)]

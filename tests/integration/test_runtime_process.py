@@ -14,13 +14,13 @@ from pathlib import Path
 
 import pytest
 
+from swarm import api
 from swarm.worker.runtime.monitor.identity import process_identity
 from swarm.worker.runtime.port import (
     ContainerState,
     ExecOptions,
-    Healthcheck,
     HealthStatus,
-    Mount,
+    LogQuery,
     Port,
     RuntimeFailed,
     RuntimeRefused,
@@ -31,10 +31,11 @@ from swarm.worker.runtime.powercut import kill_node
 from swarm.worker.runtime.process import ProcessRuntime
 from swarm.worker.runtime.processes import ProcessId, is_alive, wait_gone
 from swarm.worker.runtime.task_dir import TaskDir
+from tests.task_runs import make_run
 
 
 def sh(task_id: str, script: str, **fields: object) -> TaskRun:
-    return TaskRun(task_id, f"web.1.{task_id}", "any", args=("sh", "-c", script), **fields)  # type: ignore[arg-type]
+    return make_run(task_id, f"web.1.{task_id}", "any", args=("sh", "-c", script), **fields)  # type: ignore[arg-type]
 
 
 @pytest.fixture
@@ -51,11 +52,11 @@ def task_dir(tmp_path: Path, task_id: str) -> TaskDir:
 
 
 async def output(runtime: ProcessRuntime, task_id: str, **how: object) -> list[tuple[str, bytes]]:
-    return [(line.stream, line.data) async for line in runtime.logs(task_id, **how)]  # type: ignore[arg-type]
+    return [(line.stream, line.data) async for line in runtime.logs(task_id, LogQuery(**how))]  # type: ignore[arg-type]
 
 
 async def first_line(runtime: ProcessRuntime, task_id: str) -> bytes:
-    async for line in runtime.logs(task_id, follow=True):
+    async for line in runtime.logs(task_id, LogQuery(follow=True)):
         return line.data
     raise AssertionError("the task wrote nothing")
 
@@ -124,7 +125,7 @@ async def test_what_a_task_leaves_behind_dies_with_it(runtime: ProcessRuntime):
 
 
 async def test_a_port_is_given_and_reachable(runtime: ProcessRuntime):
-    run = TaskRun(
+    run = make_run(
         "t1", "web.1.t1", "swarm/demo:latest", env=("SWARM_SLOT=4",), ports=(Port(80), Port(443))
     )
     await runtime.prepare(run)
@@ -152,7 +153,7 @@ async def test_a_port_of_both_protocols_has_one_number(runtime: ProcessRuntime):
 
 
 async def test_a_command_that_cannot_be_started(runtime: ProcessRuntime, tmp_path: Path):
-    await runtime.prepare(sh("t1", "true", working_dir=str(tmp_path / "nowhere")))
+    await runtime.prepare(sh("t1", "true", dir=str(tmp_path / "nowhere")))
     with pytest.raises(RuntimeFailed, match="nowhere"):
         await runtime.start("t1")
     ended = await runtime.wait("t1")
@@ -165,14 +166,14 @@ async def test_a_command_that_cannot_be_started(runtime: ProcessRuntime, tmp_pat
 @pytest.mark.parametrize(
     ("run", "field"),
     [
-        (TaskRun("t", "n", "nginx"), "image"),
-        (TaskRun("t", "n", "", args=("no-such-program-here",)), "command"),
-        (sh("t", "true", mounts=(Mount("tmpfs", "/x"),)), "mounts"),
+        (make_run("t", "n", "nginx"), "image"),
+        (make_run("t", "n", "", args=("no-such-program-here",)), "command"),
+        (sh("t", "true", mounts=(api.Mount(type=api.MOUNT_TYPE_TMPFS, target="/x"),)), "mounts"),
         (sh("t", "true", hostname="h"), "hostname"),
         (sh("t", "true", files=(TaskFile("/etc/passwd", b""),)), "files"),
         (sh("t", "true", user="no-such-user-here"), "user"),
         (sh("t", "true", stop_signal="SIGNOPE"), "stop_signal"),
-        (sh("t", "true", log_driver="syslog"), "log_driver"),
+        (sh("t", "true", log_driver=api.LogDriver(name="syslog")), "log_driver"),
         (sh("../t", "true"), "task_id"),
     ],
 )
@@ -189,13 +190,14 @@ async def test_an_agent_that_was_killed_finds_its_tasks(tmp_path: Path, runtime:
     script = f"""
 import asyncio, os, signal
 from pathlib import Path
+from swarm import api
 from swarm.worker.runtime.port import TaskRun
 from swarm.worker.runtime.process import ProcessRuntime
 async def main():
     runtime = ProcessRuntime(Path({str(tmp_path / "process")!r}))
     for task_id, tail in (("short", "exit 5"), ("long", "read x")):
-        await runtime.prepare(TaskRun(task_id, task_id, "", open_stdin=True,
-                                      args=("sh", "-c", "echo up; " + tail)))
+        spec = api.ContainerSpec(open_stdin=True, args=("sh", "-c", "echo up; " + tail))
+        await runtime.prepare(TaskRun(task_id, task_id, spec))
         await runtime.start(task_id)
     os.kill(os.getpid(), signal.SIGKILL)
 asyncio.run(main())
@@ -311,8 +313,10 @@ async def test_a_command_that_nobody_waits_for(runtime: ProcessRuntime, tmp_path
 
 async def test_health_turns_and_ends_with_the_task(runtime: ProcessRuntime, tmp_path: Path):
     flag = tmp_path / "healthy"
-    check = Healthcheck(("CMD-SHELL", f"test -e {flag}"), interval_ns=20_000_000, retries=2)
-    await runtime.prepare(sh("t1", "read x", open_stdin=True, healthcheck=check))
+    check = api.HealthCheck(
+        test=("CMD-SHELL", f"test -e {flag}"), interval_ns=20_000_000, retries=2
+    )
+    await runtime.prepare(sh("t1", "read x", open_stdin=True, health_check=check))
     await runtime.start("t1")
     seen: list[HealthStatus] = []
     async for health in runtime.health("t1"):
@@ -353,7 +357,7 @@ async def test_secrets_are_in_memory_while_the_task_is_there(runtime: ProcessRun
     await runtime.prepare(sh("t1", f"{script}; echo $SECRETS_DIR", files=files))
     await runtime.start("t1")
     assert (await runtime.wait("t1")).exit_code == 0
-    lines = [line.data.decode().strip() async for line in runtime.logs("t1")]
+    lines = [line.data.decode().strip() async for line in runtime.logs("t1", LogQuery())]
     assert lines[0] == "400"
     assert lines[1].startswith("secrethello")
     directory = Path(lines[-1])
@@ -369,7 +373,7 @@ async def test_a_task_of_another_user_reads_its_secrets(runtime: ProcessRuntime)
     try:
         files = (TaskFile("/run/secrets/a/key", b"secret", mode=0o400, uid=65534),)
         script = "cat $SECRETS_DIR/a/key; id -u"
-        await runtime.prepare(sh("t1", script, files=files, user="65534", working_dir="/"))
+        await runtime.prepare(sh("t1", script, files=files, user="65534", dir="/"))
     finally:
         os.umask(before)
     await runtime.start("t1")

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from copy import deepcopy
 from dataclasses import dataclass
-from typing import Literal, NamedTuple
+from typing import Literal
 
 from swarm import api
 from swarm.gotemplate.values import StrictTextMap
@@ -21,21 +21,14 @@ from swarm.worker.core.files import task_files
 from swarm.worker.core.template import Values, expand
 from swarm.worker.runtime.demo import is_demo
 from swarm.worker.runtime.port import (
-    Healthcheck,
-    Limits,
-    Mount,
+    NODE_LABEL,
+    TASK_LABEL,
     Port,
     RuntimeRefused,
     TaskRun,
-    Ulimit,
-    task_labels,
 )
+from swarm.worker.runtime.volumes import SERVICE_LABEL
 
-_MOUNT_KINDS: dict[int, Literal["bind", "volume", "tmpfs"]] = {
-    api.MOUNT_TYPE_BIND: "bind",
-    api.MOUNT_TYPE_VOLUME: "volume",
-    api.MOUNT_TYPE_TMPFS: "tmpfs",
-}
 _PROTOCOL_NAMES: dict[int, Literal["tcp", "udp", "sctp"]] = {
     api.PROTOCOL_TCP: "tcp",
     api.PROTOCOL_UDP: "udp",
@@ -96,71 +89,28 @@ def task_run(
     Raise RuntimeRefused if a template can't be expanded or yields an invalid value, or if a secret
     or config is missing.
     """
-    container = spec.task.container
+    container = deepcopy(spec.task.container)
     dependencies = dependencies or Dependencies()
     values = _values(task, spec, node)
-    name = task_name(task)
     try:
-        env = tuple(expand(line, values) for line in container.env)
-        hostname = expand(container.hostname, values)
-        mounts = tuple(_mount(mount, values) for mount in container.mounts)
-        _check_values(env, hostname, mounts)
+        _expand_templates(container, values)
     except ValueError as error:
         raise RuntimeRefused(str(error), "template") from None
-    resources = spec.task.resources
-    dns = _dns(container, stack_of(spec.annotations.labels) if node.names else "")
+    files = task_files(container, dependencies, values, container.env)
+    container.env.extend(_generic_env(task) + _demo_env(task, container, node))
+    container.labels.update(task_labels(task, node.id))
+    container.stop_grace_period_ns = int(stop_grace_s(spec) * 1e9)
+    if node.names and (stack := stack_of(spec.annotations.labels)):
+        _add_stack_dns(container.dns, stack)
     return TaskRun(
         task_id=task.id,
-        name=name,
-        image=container.image,
-        registry_auth=dependencies.logins.get(task.service_id, ""),
-        command=tuple(container.command),
-        args=tuple(container.args),
-        env=env + _generic_env(task) + _demo_env(task, container, node),
-        labels=task_labels(
-            dict(container.labels),
-            node_id=node.id,
-            service_id=task.service_id,
-            service_name=task.service_name,
-            task_id=task.id,
-            task_name=name,
-        ),
-        working_dir=container.dir,
-        user=container.user,
-        groups=tuple(container.groups),
-        hostname=hostname,
-        tty=container.tty,
-        open_stdin=container.open_stdin,
-        attach_first=container.attach_first,
-        init=container.init if container.HasField("init") else None,
-        read_only=container.read_only,
-        stop_signal=container.stop_signal,
-        stop_grace_period_ns=int(stop_grace_s(spec) * 1e9),
-        mounts=mounts,
-        files=task_files(container, dependencies, values, env),
-        limits=Limits(
-            nano_cpus=resources.limits.nano_cpus,
-            memory_bytes=resources.limits.memory_bytes,
-            memory_reservation_bytes=resources.reservations.memory_bytes,
-            pids=resources.pids_limit,
-            swap_bytes=resources.swap_bytes if resources.HasField("swap_bytes") else None,
-            swappiness=(
-                resources.memory_swappiness if resources.HasField("memory_swappiness") else None
-            ),
-        ),
-        ulimits=tuple(Ulimit(u.name, u.soft, u.hard) for u in container.ulimits),
-        sysctls=dict(container.sysctls),
-        cap_add=tuple(container.capability_add),
-        cap_drop=tuple(container.capability_drop),
-        oom_score_adj=container.oom_score_adj,
-        healthcheck=_healthcheck(container),
-        hosts=tuple(_hosts(container.hosts)),
-        dns=dns.nameservers,
-        dns_search=dns.search,
-        dns_options=dns.options,
+        name=task_name(task),
+        container=container,
+        resources=spec.task.resources,
+        log_driver=spec.task.log_driver,
+        files=files,
         ports=tuple(dict.fromkeys(port for port, _ in published_ports(spec))),
-        log_driver=spec.task.log_driver.name,
-        log_options=dict(spec.task.log_driver.options),
+        registry_auth=dependencies.logins.get(task.service_id, ""),
         slot=None if _is_job(spec) else task.slot,
     )
 
@@ -169,37 +119,42 @@ def _is_job(spec: api.ServiceSpec) -> bool:
     return spec.HasField("replicated_job") or spec.HasField("global_job")
 
 
-def _check_values(env: Sequence[str], hostname: str, mounts: Sequence[Mount]) -> None:
-    """Raise ValueError if an expanded variable, hostname or mount is invalid."""
-    for entry in env:
+def _expand_templates(container: api.ContainerSpec, values: Values) -> None:
+    """Expand the spec's templates in place, and raise ValueError if a result is invalid."""
+    container.env[:] = [expand(entry, values) for entry in container.env]
+    for entry in container.env:
         check_variable(entry)
-    if hostname:
-        check_hostname(hostname)
-    for mount in mounts:
+    container.hostname = expand(container.hostname, values)
+    if container.hostname:
+        check_hostname(container.hostname)
+    for mount in container.mounts:
+        mount.source, mount.target = expand(mount.source, values), expand(mount.target, values)
+        for texts in (mount.volume_options, mount.volume_labels):
+            texts.update({key: expand(text, values) for key, text in texts.items()})
         check_mount_target(mount.target)
-        if mount.kind == "bind":
+        if mount.type == api.MOUNT_TYPE_BIND:
             check_bind_source(mount.source)
 
 
-class _Dns(NamedTuple):
-    nameservers: tuple[str, ...]
-    search: tuple[str, ...]
-    options: tuple[str, ...]
+def task_labels(task: api.Task, node_id: str) -> dict[str, str]:
+    """Return the labels that Docker Swarm adds to a task's container (moby executor/container)."""
+    return {
+        "com.docker.swarm.task": "",
+        TASK_LABEL: task.id,
+        "com.docker.swarm.task.name": task_name(task),
+        NODE_LABEL: node_id,
+        SERVICE_LABEL: task.service_id,
+        "com.docker.swarm.service.name": task.service_name,
+    }
 
 
-def _dns(container: api.ContainerSpec, stack: str) -> _Dns:
-    """Return the container's DNS settings.
-
-    In a stack, the node's DNS server and the stack's search domain come first.
-    """
-    servers, search = tuple(container.dns.nameservers), tuple(container.dns.search)
-    options = tuple(container.dns.options)
-    if stack:
-        servers, search = (NAMES_SERVER, *servers), (search_domain(stack), *search)
-        if not any(option.startswith("ndots:") for option in options):
-            # With ndots:2, the resolver also tries the stack's domain first for tasks.NAME.
-            options = (*options, "ndots:2")
-    return _Dns(servers, search, options)
+def _add_stack_dns(dns: api.DnsConfig, stack: str) -> None:
+    """Put the node's DNS server and the stack's search domain before the spec's own."""
+    dns.nameservers.insert(0, NAMES_SERVER)
+    dns.search.insert(0, search_domain(stack))
+    if not any(option.startswith("ndots:") for option in dns.options):
+        # With ndots:2, the resolver also tries the stack's domain first for tasks.NAME.
+        dns.options.append("ndots:2")
 
 
 def _values(task: api.Task, spec: api.ServiceSpec, node: NodeFacts) -> Values:
@@ -236,40 +191,3 @@ def _demo_env(task: api.Task, container: api.ContainerSpec, node: NodeFacts) -> 
         f"SWARM_NODE={node.hostname}",
         f"SWARM_TASK_ID={task.id}",
     )
-
-
-def _healthcheck(container: api.ContainerSpec) -> Healthcheck | None:
-    if not container.HasField("health_check"):
-        return None
-    check: api.HealthCheck = container.health_check
-    return Healthcheck(
-        test=tuple(check.test),
-        interval_ns=check.interval_ns,
-        timeout_ns=check.timeout_ns,
-        retries=check.retries,
-        start_period_ns=check.start_period_ns,
-        start_interval_ns=check.start_interval_ns,
-    )
-
-
-def _mount(mount: api.Mount, values: Values) -> Mount:
-    return Mount(
-        kind=_MOUNT_KINDS[mount.type],
-        source=expand(mount.source, values),
-        target=expand(mount.target, values),
-        read_only=mount.read_only,
-        propagation=mount.bind_propagation,
-        no_copy=mount.volume_no_copy,
-        volume_driver=mount.volume_driver,
-        volume_options={k: expand(v, values) for k, v in mount.volume_options.items()},
-        volume_labels={k: expand(v, values) for k, v in mount.volume_labels.items()},
-        tmpfs_size_bytes=mount.tmpfs_size_bytes,
-        tmpfs_mode=mount.tmpfs_mode or defaults.TMPFS_MODE,
-    )
-
-
-def _hosts(lines: Sequence[str]) -> Iterator[str]:
-    for line in lines:
-        address, *names = line.split()
-        for name in names:
-            yield f"{name}:{address}"

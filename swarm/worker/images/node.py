@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Sequence
-from dataclasses import replace
 from functools import partial
 
 import grpc
@@ -96,7 +95,6 @@ class NodeImages:
     def reported(self) -> api.NodeImages:
         return api.NodeImages(address=self._address, digests=self.store.pinned_digests())
 
-
     def keep(self, digests: Sequence[str], forget: Sequence[str]) -> None:
         self._to_keep = digests
         for digest in self._keeping.keys() - set(digests):
@@ -149,21 +147,20 @@ class NodeImages:
         if isinstance(self._runtime, OciRuntime):
             await self._runtime.images.prune(every=False)
 
-
     async def provide_image(self, run: TaskRun) -> TaskRun:
         """Make the task's image available to the runtime, and return the task to run.
 
         The cluster's images come from other nodes, and all others from their registry. Raise
         RuntimeRefused or RuntimeFailed on failure.
         """
-        if self._runtime.name not in ("oci", "docker") or is_demo(run.image):
+        if self._runtime.name not in ("oci", "docker") or is_demo(run.container.image):
             return run
-        name, _, digest = run.image.partition("@")
+        name, _, digest = run.container.image.partition("@")
         if not digest:
-            if await self._runtime.images.has(run.image):
+            if await self._runtime.images.has(run.container.image):
                 return run
             # The image may have been built or loaded after the service was created.
-            digest = await self._digest_of(run.image)
+            digest = await self._digest_of(run.container.image)
         try:
             if digest:
                 await self._fetcher.ensure_image(digest)
@@ -172,8 +169,8 @@ class NodeImages:
         if not digest:
             return await self._from_registry(run)
         if self._runtime.name == "oci":
-            return replace(run, image=f"{name}@{digest}")
-        return replace(run, image=await self.load_into(self._runtime.images, name, digest))
+            return run.with_image(f"{name}@{digest}")
+        return run.with_image(await self.load_into(self._runtime.images, name, digest))
 
     async def evict_if_damaged(self, reference: str) -> bool:
         """Evict the image if its blobs were corrupted on this node, and return True if so.
@@ -209,20 +206,20 @@ class NodeImages:
         """Pull the image with skopeo for this node only, unless the runtime pulls it itself."""
         if self._runtime.name != "oci" or not can_pull():
             return run
-        async with self._pulling.setdefault(run.image, asyncio.Lock()):
-            digest = self.store.pulled_digest(run.image)
+        async with self._pulling.setdefault(run.container.image, asyncio.Lock()):
+            digest = self.store.pulled_digest(run.container.image)
             if not digest:
                 async with self.store.scratch_dir() as folder:
                     archive = folder / "archive.tar"
                     try:
-                        await pull(self._runtime, run.image, run.registry_auth, archive)
+                        await pull(self._runtime, run.container.image, run.registry_auth, archive)
                     except RuntimeFailed as error:
                         raise RuntimeFailed(
                             f"{str(error).rstrip('.')}. It is not in the cluster either. Add it "
                             "with `swarmctl build` or `swarmctl image load`."
                         ) from None
-                    digest = await self.store.keep_pulled(archive, run.image)
-        return replace(run, image=f"{run.image.partition('@')[0]}@{digest}")
+                    digest = await self.store.keep_pulled(archive, run.container.image)
+        return run.with_image(f"{run.container.image.partition('@')[0]}@{digest}")
 
     async def load_into(self, engine: Images, name: str, digest: str) -> str:
         """Load an image into an engine's own store, and return the ID that it has there."""

@@ -18,6 +18,7 @@ from swarm.worker.runtime.port import (
     Health,
     HealthStatus,
     LogLine,
+    LogQuery,
     Probe,
     RuntimeFailed,
     RuntimeRefused,
@@ -129,27 +130,20 @@ class FakeRuntime:
             self.finish(task_id, 137)
             del self.tasks[task_id]
 
-    async def logs(
-        self,
-        task_id: str,
-        *,
-        follow: bool = False,
-        tail: int | None = None,
-        since_ns: int = 0,
-        until_ns: int = 0,
-        streams: Sequence[str] = ("stdout", "stderr"),
-    ) -> AsyncIterator[LogLine]:
+    async def logs(self, task_id: str, query: LogQuery) -> AsyncIterator[LogLine]:
         task = self._get_task(task_id)
-        if follow:
+        if query.follow:
             await task.ended.wait()
         lines = [
             line
             for line in task.output
-            if line.timestamp_ns >= since_ns
-            and (not until_ns or line.timestamp_ns <= until_ns)
-            and line.stream in streams
+            if line.timestamp_ns >= query.since_ns
+            and (not query.until_ns or line.timestamp_ns <= query.until_ns)
+            and line.stream in query.streams
         ]
-        for line in lines if tail is None else lines[len(lines) - min(tail, len(lines)) :]:
+        for line in (
+            lines if query.tail is None else lines[len(lines) - min(query.tail, len(lines)) :]
+        ):
             yield line
 
     async def attach(self, task_id: str) -> Attachment | None:
@@ -157,13 +151,13 @@ class FakeRuntime:
 
     async def list(self) -> list[Found]:
         return [
-            Found(task_id, task.run.name, _task_state(task), task.run.labels, task.exit)
+            Found(task_id, task.run.name, _task_state(task), task.run.container.labels, task.exit)
             for task_id, task in self.tasks.items()
         ]
 
     async def health(self, task_id: str) -> AsyncIterator[Health]:
         task = self._get_task(task_id)
-        if task.run.healthcheck is None:
+        if not task.run.container.HasField("health_check"):
             yield Health(HealthStatus.NONE)
             return
         yield Health(HealthStatus.STARTING)

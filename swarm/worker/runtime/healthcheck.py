@@ -7,7 +7,8 @@ import time
 from collections.abc import AsyncIterator, Awaitable, Callable
 from dataclasses import dataclass
 
-from swarm.worker.runtime.port import Exit, Health, Healthcheck, HealthStatus, RuntimeFailed
+from swarm import api
+from swarm.worker.runtime.port import Exit, Health, HealthStatus, RuntimeFailed
 
 DEFAULT_INTERVAL_NS = 30_000_000_000
 DEFAULT_TIMEOUT_NS = 30_000_000_000
@@ -19,37 +20,29 @@ SHELL = ("/bin/sh", "-c")
 Check = Callable[[tuple[str, ...]], Awaitable[tuple[int, bytes]]]
 
 
-def merge_checks(spec: Healthcheck | None, image: Healthcheck | None) -> Healthcheck | None:
+def merge_checks(
+    spec: api.HealthCheck | None, image: api.HealthCheck | None
+) -> api.HealthCheck | None:
     """Merge the spec's health check over the image's, or return None if no check applies."""
-    if spec is None:
-        chosen = image
-    elif image is None or spec.test[:1] == ("NONE",):
-        chosen = spec
-    else:
-        chosen = Healthcheck(
-            spec.test or image.test,
-            spec.interval_ns or image.interval_ns,
-            spec.timeout_ns or image.timeout_ns,
-            spec.retries or image.retries,
-            spec.start_period_ns or image.start_period_ns,
-            spec.start_interval_ns or image.start_interval_ns,
-        )
-    if chosen is None or not chosen.test or chosen.test[0] == "NONE":
-        return None
-    return chosen
+    merged = api.HealthCheck()
+    for check in filter(None, (image, spec)):
+        if check.test:
+            merged.ClearField("test")
+        merged.MergeFrom(check)
+    return merged if merged.test and merged.test[0] != "NONE" else None
 
 
-def check_command(check: Healthcheck, shell: tuple[str, ...] = SHELL) -> tuple[str, ...]:
+def check_command(check: api.HealthCheck, shell: tuple[str, ...] = SHELL) -> tuple[str, ...]:
     """Return the health check's command line, wrapped in a shell for CMD-SHELL."""
     kind, rest = check.test[0], check.test[1:]
-    return (*shell, *rest) if kind == "CMD-SHELL" else rest
+    return (*shell, *rest) if kind == "CMD-SHELL" else tuple(rest)
 
 
 @dataclass
 class HealthState:
     """A task's health, following the HEALTHCHECK rules in Docker's Dockerfile reference."""
 
-    check: Healthcheck
+    check: api.HealthCheck
     started_at_ns: int
     status: HealthStatus = HealthStatus.STARTING
     failing_streak: int = 0
@@ -81,7 +74,7 @@ class HealthState:
 
 
 async def watch_health(
-    check: Healthcheck | None,
+    check: api.HealthCheck | None,
     started_at_ns: int,
     run: Check,
     ended: Callable[[], Awaitable[Exit]],

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Callable
 from contextlib import suppress
 from pathlib import Path
 from typing import BinaryIO
 
-from swarm.worker.runtime.port import LogLine
+from swarm.worker.runtime.port import LogLine, LogQuery
 
 CHUNK_BYTES = 256 * 1024
 POLL_S = 0.1
@@ -29,30 +29,23 @@ def parse_record(record: bytes) -> LogLine | None:
 
 
 async def read_log(
-    path: Path,
-    *,
-    ended: Callable[[], bool],
-    follow: bool,
-    tail: int | None,
-    since_ns: int,
-    until_ns: int,
-    streams: Sequence[str],
+    path: Path, query: LogQuery, ended: Callable[[], bool]
 ) -> AsyncIterator[LogLine]:
     """Yield the lines of the log at `path`.
 
     With `follow`, keep reading until `ended()` is true and no lines are left.
     """
-    reader = LogReader(path, follow)
+    reader = LogReader(path, query.follow)
     try:
-        await asyncio.to_thread(reader.seek, tail)
+        await asyncio.to_thread(reader.seek, query.tail)
         while True:
             # Check for the task's exit before reading, so that its last lines aren't missed.
-            over = not follow or ended()
+            over = not query.follow or ended()
             lines = await asyncio.to_thread(reader.read)
             for line in lines:
-                if until_ns and line.timestamp_ns > until_ns:
+                if query.until_ns and line.timestamp_ns > query.until_ns:
                     return
-                if line.timestamp_ns >= since_ns and line.stream in streams:
+                if line.timestamp_ns >= query.since_ns and line.stream in query.streams:
                     yield line
             if lines:
                 continue

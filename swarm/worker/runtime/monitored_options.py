@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
-from dataclasses import asdict
 from typing import Any
 
+from google.protobuf.json_format import MessageToDict
+
+from swarm import api
 from swarm.model.signals import signal_number
 from swarm.worker.runtime import healthcheck
-from swarm.worker.runtime.port import Healthcheck, RuntimeRefused, TaskRun
+from swarm.worker.runtime.port import RuntimeRefused, TaskRun
 
 LOG_BYTES_MAX = 10 * 1024 * 1024
 LOG_FILES_MAX = 3
@@ -17,24 +19,24 @@ _STDIO_KEYS = ("tty", "open_stdin", "attach_first", "log_bytes_max", "log_files_
 
 
 def run_options(
-    run: TaskRun, image_signal: str = "", image_check: Healthcheck | None = None
+    run: TaskRun, image_signal: str = "", image_check: api.HealthCheck | None = None
 ) -> dict[str, Any]:
     """Return the shared fields of `run.json`, or raise RuntimeRefused for an invalid option."""
-    bytes_max, files_max = log_limits(run.log_driver, dict(run.log_options))
-    stop_signal = run.stop_signal or image_signal
+    bytes_max, files_max = log_limits(run.log_driver.name, dict(run.log_driver.options))
+    stop_signal = run.container.stop_signal or image_signal
     if stop_signal:
         stop_signal_number(stop_signal)
-    check = healthcheck.merge_checks(run.healthcheck, image_check)
+    check = healthcheck.merge_checks(run.container.health_check, image_check)
     return {
         "name": run.name,
-        "labels": dict(run.labels),
-        "tty": run.tty,
-        "open_stdin": run.open_stdin,
-        "attach_first": run.attach_first,
+        "labels": dict(run.container.labels),
+        "tty": run.container.tty,
+        "open_stdin": run.container.open_stdin,
+        "attach_first": run.container.attach_first,
         "stop_signal": stop_signal,
         "log_bytes_max": bytes_max,
         "log_files_max": files_max,
-        "healthcheck": asdict(check) if check else None,
+        "healthcheck": MessageToDict(check) if check else None,
     }
 
 

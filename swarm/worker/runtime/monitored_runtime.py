@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import AsyncIterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Mapping
 from typing import Any
 
+from google.protobuf.json_format import ParseDict
+
+from swarm import api
 from swarm.worker.runtime import healthcheck
 from swarm.worker.runtime.log_file import read_log
 from swarm.worker.runtime.monitor_attachment import MonitorAttachment
@@ -18,8 +21,8 @@ from swarm.worker.runtime.port import (
     Exit,
     Found,
     Health,
-    Healthcheck,
     LogLine,
+    LogQuery,
     RuntimeFailed,
 )
 from swarm.worker.runtime.subprocess_exec import run_check
@@ -46,27 +49,14 @@ class MonitoredRuntime(ABC):
         run = self._tasks.task_dir(task_id).read_run() or {}
         self._tasks.signal(task_id, _signal_number(run, signal))
 
-    def logs(
-        self,
-        task_id: str,
-        *,
-        follow: bool = False,
-        tail: int | None = None,
-        since_ns: int = 0,
-        until_ns: int = 0,
-        streams: Sequence[str] = ("stdout", "stderr"),
-    ) -> AsyncIterator[LogLine]:
+    def logs(self, task_id: str, query: LogQuery) -> AsyncIterator[LogLine]:
         task = self._tasks.task_dir(task_id)
         if not task.exists():
             raise RuntimeFailed(f"Task {task_id} is not on this node.")
         return read_log(
             task.log,
+            query,
             ended=lambda: not task.exists() or task.state() is ContainerState.EXITED,
-            follow=follow,
-            tail=tail,
-            since_ns=since_ns,
-            until_ns=until_ns,
-            streams=streams,
         )
 
     async def attach(self, task_id: str) -> Attachment | None:
@@ -86,7 +76,7 @@ class MonitoredRuntime(ABC):
         run = self._tasks.task_dir(task_id).read_run()
         if started is None or run is None:
             raise RuntimeFailed(f"Task {task_id} was not started on this node.")
-        check = Healthcheck(**run["healthcheck"]) if run["healthcheck"] else None
+        check = ParseDict(run["healthcheck"], api.HealthCheck()) if run["healthcheck"] else None
         shell = tuple(run.get("shell", healthcheck.SHELL))
 
         async def once(command: tuple[str, ...]) -> tuple[int, bytes]:

@@ -10,51 +10,56 @@ from __future__ import annotations
 import hashlib
 import posixpath
 from collections.abc import Mapping, Sequence
-from dataclasses import replace
+from copy import deepcopy
 from typing import Any
 
-from swarm.worker.runtime.port import Mount, TaskRun
+from swarm import api
+from swarm.worker.runtime.port import TaskRun
 from swarm.worker.runtime.volumes import ANONYMOUS_LABEL, SERVICE_LABEL, SLOT_LABEL
 
 
-def container_mounts(run: TaskRun, image: Mapping[str, Any], node: str = "") -> tuple[Mount, ...]:
+def container_mounts(
+    run: TaskRun, image: Mapping[str, Any], node: str = ""
+) -> tuple[api.Mount, ...]:
     """Return the task's mounts, plus a volume for each other VOLUME that its image declares.
 
     `image` is the "config" object of the image's configuration. `node` distinguishes nodes that
     share a volume store, because tasks of a global service have no slot number.
     """
-    taken = {_clean_path(place.target) for place in (*run.mounts, *run.files)}
+    taken = {_clean_path(place.target) for place in (*run.container.mounts, *run.files)}
     declared = dict.fromkeys(map(_clean_path, image.get("Volumes") or ()))
-    own = [Mount("volume", target) for target in declared if target not in taken]
-    return tuple(_name_anonymous(mount, run, node) for mount in (*run.mounts, *own))
+    own = [
+        api.Mount(type=api.MOUNT_TYPE_VOLUME, target=target)
+        for target in declared
+        if target not in taken
+    ]
+    return tuple(_name_anonymous(mount, run, node) for mount in (*run.container.mounts, *own))
 
 
 def _clean_path(target: str) -> str:
     return posixpath.normpath("/" + target.lstrip("/"))
 
 
-def _name_anonymous(mount: Mount, run: TaskRun, node: str) -> Mount:
+def _name_anonymous(mount: api.Mount, run: TaskRun, node: str) -> api.Mount:
     """Give an anonymous volume a stable name derived from its service, slot and target.
 
     Volumes with a driver or options are unchanged, because their data is stored elsewhere.
     """
-    has_name = mount.kind != "volume" or mount.source
+    has_name = mount.type != api.MOUNT_TYPE_VOLUME or mount.source
     if has_name or run.slot is None or mount.volume_driver or mount.volume_options:
         return mount
-    service_id = run.labels.get(SERVICE_LABEL, "")
+    service_id = run.container.labels.get(SERVICE_LABEL, "")
     place = (service_id, str(run.slot or node), _clean_path(mount.target))
-    return replace(
-        mount,
-        source=hashlib.sha256("\0".join(place).encode()).hexdigest(),
-        volume_labels={
-            **mount.volume_labels,
-            ANONYMOUS_LABEL: "",
-            SERVICE_LABEL: service_id,
-            SLOT_LABEL: str(run.slot),
-        },
+    named = deepcopy(mount)
+    named.source = hashlib.sha256("\0".join(place).encode()).hexdigest()
+    named.volume_labels.update(
+        {ANONYMOUS_LABEL: "", SERVICE_LABEL: service_id, SLOT_LABEL: str(run.slot)}
     )
+    return named
 
 
-def volume_names(mounts: Sequence[Mount]) -> list[str]:
+def volume_names(mounts: Sequence[api.Mount]) -> list[str]:
     """Return the names of the named volumes among the mounts."""
-    return [mount.source for mount in mounts if mount.kind == "volume" and mount.source]
+    return [
+        mount.source for mount in mounts if mount.type == api.MOUNT_TYPE_VOLUME and mount.source
+    ]

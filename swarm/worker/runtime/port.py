@@ -10,13 +10,15 @@ Timestamps are Unix nanoseconds (`*_ns`), and timeouts are seconds (`*_s`).
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
+from copy import deepcopy
+from dataclasses import dataclass, field, replace
 from enum import Enum
 from pathlib import Path
 from typing import Literal, NamedTuple, Protocol
 
-from swarm.worker.runtime.volumes import SERVICE_LABEL, Volumes
+from swarm import api
+from swarm.worker.runtime.volumes import Volumes
 
 
 class RuntimeRefused(Exception):  # noqa: N818 - it is the verdict REJECTED
@@ -60,23 +62,6 @@ HOST_GATEWAY = "host-gateway"
 
 
 @dataclass(frozen=True, slots=True)
-class Mount:
-    """`--mount`: a bind's source must exist; an empty volume source is an anonymous volume."""
-
-    kind: Literal["bind", "volume", "tmpfs"]
-    target: str
-    source: str = ""
-    read_only: bool = False
-    propagation: str = ""
-    no_copy: bool = False
-    volume_driver: str = ""
-    volume_options: Mapping[str, str] = field(default_factory=dict[str, str])
-    volume_labels: Mapping[str, str] = field(default_factory=dict[str, str])
-    tmpfs_size_bytes: int = 0
-    tmpfs_mode: int = 0o1777
-
-
-@dataclass(frozen=True, slots=True)
 class TaskFile:
     """A secret or config that is mounted at the absolute path `target` and never hits the disk."""
 
@@ -88,97 +73,48 @@ class TaskFile:
 
 
 @dataclass(frozen=True, slots=True)
-class Limits:
-    """0 means no limit."""
+class TaskRun:
+    """Everything that a driver needs to run one task. Drivers must not modify the messages."""
 
-    nano_cpus: int = 0
-    memory_bytes: int = 0
-    memory_reservation_bytes: int = 0
-    pids: int = 0
-    # Beyond the memory limit; -1 for no limit, None for the runtime's own.
-    swap_bytes: int | None = None
-    swappiness: int | None = None
+    task_id: str
+    # The container name in Docker Swarm's format, `<service>.<slot or node ID>.<task ID>`.
+    name: str
+    # The service's container spec, with templates expanded and the task's labels added.
+    container: api.ContainerSpec
+    resources: api.ResourceRequirements = field(default_factory=api.ResourceRequirements)
+    log_driver: api.LogDriver = field(default_factory=api.LogDriver)
+    files: tuple[TaskFile, ...] = ()
+    ports: tuple[Port, ...] = ()
+    # The registry login in Docker's X-Registry-Auth format.
+    registry_auth: str = field(default="", repr=False)
+    # The slot that owns the task's anonymous volumes, which is 0 in a global service. If it is
+    # None, the volumes are removed with the task.
+    slot: int | None = None
+
+    def with_image(self, image: str) -> TaskRun:
+        container = deepcopy(self.container)
+        container.image = image
+        return replace(self, container=container)
+
+    def with_mounts(self, mounts: Sequence[api.Mount]) -> TaskRun:
+        container = deepcopy(self.container)
+        container.ClearField("mounts")
+        container.mounts.extend(mounts)
+        return replace(self, container=container)
+
+    @property
+    def host_entries(self) -> list[tuple[str, str]]:
+        """The extra entries for /etc/hosts, as (name, address) pairs."""
+        lines = map(str.split, self.container.hosts)
+        return [(name, address) for address, *names in lines for name in names]
 
     @property
     def memory_and_swap_bytes(self) -> int | None:
-        """As engines and OCI runtimes take it: the memory is part of it."""
-        if self.swap_bytes is None or self.swap_bytes < 0:
-            return self.swap_bytes
-        return self.memory_bytes + self.swap_bytes
-
-
-@dataclass(frozen=True, slots=True)
-class Ulimit:
-    """`--ulimit`: names as in Docker ("nofile", "nproc", ...), -1 is unlimited."""
-
-    name: str
-    soft: int
-    hard: int
-
-
-@dataclass(frozen=True, slots=True)
-class Healthcheck:
-    """`test` as in Docker: ("CMD", ...), ("CMD-SHELL", text), ("NONE",), or () for the image's own.
-
-    A zero takes the image's value, or else Docker's default: 30 s, 30 s, 3, 0 s, 5 s.
-    """
-
-    test: tuple[str, ...] = ()
-    interval_ns: int = 0
-    timeout_ns: int = 0
-    retries: int = 0
-    start_period_ns: int = 0
-    start_interval_ns: int = 0
-
-
-@dataclass(frozen=True, slots=True)
-class TaskRun:
-    """All that a driver needs to know of one task. Templates are expanded already.
-
-    `command` overrides the image's ENTRYPOINT and `args` its CMD, by Docker's rules. `name` is
-    Docker Swarm's container name, `<service>.<slot or node id>.<task id>`. `labels` are the
-    container's labels with Docker Swarm's own among them (`task_labels`). `slot` is whose the
-    task's anonymous volumes are, 0 in a global service; None if they go with the task.
-    """
-
-    task_id: str
-    name: str
-    image: str
-    command: tuple[str, ...] = ()
-    args: tuple[str, ...] = ()
-    env: tuple[str, ...] = ()
-    labels: Mapping[str, str] = field(default_factory=dict[str, str])
-    working_dir: str = ""
-    user: str = ""
-    groups: tuple[str, ...] = ()
-    hostname: str = ""
-    tty: bool = False
-    open_stdin: bool = False
-    # Somebody attaches at once: what it writes first waits for them.
-    attach_first: bool = False
-    # None: as the engine does by itself.
-    init: bool | None = None
-    read_only: bool = False
-    stop_signal: str = ""
-    stop_grace_period_ns: int = 10_000_000_000
-    mounts: tuple[Mount, ...] = ()
-    files: tuple[TaskFile, ...] = ()
-    limits: Limits = Limits()
-    ulimits: tuple[Ulimit, ...] = ()
-    sysctls: Mapping[str, str] = field(default_factory=dict[str, str])
-    cap_add: tuple[str, ...] = ()
-    cap_drop: tuple[str, ...] = ()
-    oom_score_adj: int = 0
-    healthcheck: Healthcheck | None = None
-    hosts: tuple[str, ...] = ()  # "name:address"
-    dns: tuple[str, ...] = ()
-    dns_search: tuple[str, ...] = ()
-    dns_options: tuple[str, ...] = ()
-    ports: tuple[Port, ...] = ()
-    log_driver: str = ""
-    log_options: Mapping[str, str] = field(default_factory=dict[str, str])
-    registry_auth: str = field(default="", repr=False)  # Docker's X-Registry-Auth value
-    slot: int | None = None
+        """The combined limit that Docker and runc expect: -1 if unlimited, or None if unset."""
+        if not self.resources.HasField("swap_bytes"):
+            return None
+        swap = self.resources.swap_bytes
+        return swap if swap < 0 else self.resources.limits.memory_bytes + swap
 
 
 @dataclass(frozen=True, slots=True)
@@ -235,6 +171,16 @@ class LogLine:
     stream: Literal["stdout", "stderr"]
     timestamp_ns: int
     data: bytes
+
+
+class LogQuery(NamedTuple):
+    """Selects lines of a task's log. The defaults select everything written so far."""
+
+    follow: bool = False
+    tail: int | None = None
+    since_ns: int = 0
+    until_ns: int = 0
+    streams: Sequence[str] = ("stdout", "stderr")
 
 
 class HealthStatus(Enum):
@@ -403,16 +349,7 @@ class Runtime(Protocol):
         """Remove the task's processes, cgroup, mounts, network, files and log, if they exist."""
         ...
 
-    def logs(
-        self,
-        task_id: str,
-        *,
-        follow: bool = False,
-        tail: int | None = None,
-        since_ns: int = 0,
-        until_ns: int = 0,
-        streams: Sequence[str] = ("stdout", "stderr"),
-    ) -> AsyncIterator[LogLine]:
+    def logs(self, task_id: str, query: LogQuery) -> AsyncIterator[LogLine]:
         """Yield the task's output in order, and with `follow` continue until it exits.
 
         `tail` limits the output to the last lines. Logs are available until the task is removed.
@@ -467,22 +404,16 @@ class Identity:
     node_id: str
 
 
-def task_labels(
-    run_labels: Mapping[str, str],
-    *,
-    node_id: str,
-    service_id: str,
-    service_name: str,
-    task_id: str,
-    task_name: str,
-) -> dict[str, str]:
-    """Return a task's container labels as Docker Swarm sets them (moby executor/container)."""
-    return {
-        **run_labels,
-        "com.docker.swarm.task": "",
-        TASK_LABEL: task_id,
-        "com.docker.swarm.task.name": task_name,
-        NODE_LABEL: node_id,
-        SERVICE_LABEL: service_id,
-        "com.docker.swarm.service.name": service_name,
-    }
+def merge_env(own: Iterable[str], given: Iterable[str]) -> dict[str, str]:
+    """Merge two lists of `NAME=value` entries, with later entries winning.
+
+    As in Docker, a name without `=` unsets the variable.
+    """
+    found: dict[str, str] = {}
+    for item in (*own, *given):
+        name, equals, value = item.partition("=")
+        if equals:
+            found[name] = value
+        else:
+            found.pop(name, None)
+    return found

@@ -7,6 +7,7 @@ import platform
 import struct
 from pathlib import Path
 
+from swarm import api
 from swarm.worker.runtime.demo import write_demo_image
 from swarm.worker.runtime.image_archive import Entry, write_archive
 from swarm.worker.runtime.port import Images, Runtime, RuntimeFailed, TaskRun
@@ -27,7 +28,9 @@ async def run_probe(runtime: Runtime, task_id: str, scratch: Path) -> None:
     await asyncio.to_thread(scratch.mkdir, parents=True, exist_ok=True)
     image, command = await _ensure_image(runtime.images, scratch)
     try:
-        await runtime.prepare(TaskRun(task_id, task_id, image, command=command))
+        await runtime.prepare(
+            TaskRun(task_id, task_id, api.ContainerSpec(image=image, command=command))
+        )
         await runtime.start(task_id)
         ended = await runtime.wait(task_id)
     finally:

@@ -23,6 +23,7 @@ from collections.abc import Iterable, Sequence
 from pathlib import Path, PurePosixPath
 from typing import Any, NamedTuple, TypedDict
 
+from swarm import api
 from swarm.model.file_target import CONFIGS_FOLDER, SECRETS_FOLDER
 from swarm.worker.runtime import demo_server
 from swarm.worker.runtime.demo import is_demo
@@ -41,9 +42,10 @@ from swarm.worker.runtime.port import (
     Stats,
     TaskFile,
     TaskRun,
+    merge_env,
 )
 from swarm.worker.runtime.processes import ProcessId, process_tree
-from swarm.worker.runtime.subprocess_exec import SubprocessExec, merge_env, start_detached
+from swarm.worker.runtime.subprocess_exec import SubprocessExec, start_detached
 from swarm.worker.runtime.task_dir import TaskDir
 from swarm.worker.runtime.task_files import TaskFiles
 from swarm.worker.runtime.volumes import NoVolumes
@@ -89,7 +91,9 @@ class ProcessRuntime(MonitoredRuntime):
 
     async def probe(self) -> Probe:
         task_id = f"{PROBE_TASK}{os.getpid()}"
-        run = TaskRun(task_id, PROBE_TASK, "", command=(sys.executable, "-I", "-S", "-c", ""))
+        run = TaskRun(
+            task_id, PROBE_TASK, api.ContainerSpec(command=(sys.executable, "-I", "-S", "-c", ""))
+        )
         try:
             await self.prepare(run)
             await self.start(task_id)
@@ -221,36 +225,38 @@ def _run_record(run: TaskRun) -> dict[str, Any]:
     for file in run.files:
         _file_name(file)
     record = run_options(run)
-    user = _resolve_user(run.user, "user") if run.user else None
+    user = _resolve_user(run.container.user, "user") if run.container.user else None
     env = _task_env(run, user)
     return {
         **record,
         "argv": _command_line(run, env),
         "env": env,
-        "working_dir": run.working_dir,
+        "working_dir": run.container.dir,
         "user": user,
-        "rlimits": [_parse_rlimit(limit.name, limit.soft, limit.hard) for limit in run.ulimits],
-        "oom_score_adj": run.oom_score_adj,
+        "rlimits": [
+            _parse_rlimit(limit.name, limit.soft, limit.hard) for limit in run.container.ulimits
+        ],
+        "oom_score_adj": run.container.oom_score_adj,
         "ports": [f"{port.target}/{port.protocol}" for port in run.ports],
     }
 
 
 def _refuse_isolation(run: TaskRun) -> None:
-    limits = run.limits
+    resources, limits = run.resources, run.resources.limits
     asked = {
-        "mounts": run.mounts,
-        "read_only": run.read_only,
-        "hostname": run.hostname,
-        "hosts": run.hosts,
-        "dns": run.dns or run.dns_search or run.dns_options,
+        "mounts": run.container.mounts,
+        "read_only": run.container.read_only,
+        "hostname": run.container.hostname,
+        "hosts": run.container.hosts,
+        "dns": run.container.dns.ListFields(),
         "limits.cpu": limits.nano_cpus,
         "limits.memory": limits.memory_bytes,
-        "limits.pids": limits.pids,
-        "limits.swap": limits.swap_bytes is not None or limits.swappiness is not None,
-        "sysctls": run.sysctls,
-        "groups": run.groups,
-        "cap_add": run.cap_add,
-        "cap_drop": run.cap_drop,
+        "limits.pids": resources.pids_limit,
+        "limits.swap": resources.HasField("swap_bytes") or resources.HasField("memory_swappiness"),
+        "sysctls": run.container.sysctls,
+        "groups": run.container.groups,
+        "cap_add": run.container.capability_add,
+        "cap_drop": run.container.capability_drop,
     }
     for field, value in asked.items():
         if value:
@@ -279,13 +285,13 @@ def _file_name(file: TaskFile) -> str:
 
 
 def _command_line(run: TaskRun, env: list[str]) -> list[str]:
-    argv = [*run.command, *run.args]
-    if not argv and is_demo(run.image):
+    argv = [*run.container.command, *run.container.args]
+    if not argv and is_demo(run.container.image):
         return [sys.executable, "-I", "-S", demo_server.__file__]
     if not argv:
         raise RuntimeRefused(
-            f'This node can\'t run image "{run.image}", because it runs plain processes only. '
-            "Use a node with Docker or runc, or try the image swarm/demo.",
+            f'This node can\'t run image "{run.container.image}", because it runs plain '
+            "processes only. Use a node with Docker or runc, or try the image swarm/demo.",
             "image",
         )
     path = dict(item.split("=", 1) for item in env).get("PATH", os.defpath)
@@ -298,12 +304,7 @@ def _task_env(run: TaskRun, user: User | None) -> list[str]:
     merged = {name: os.environ[name] for name in INHERITED_ENV if name in os.environ}
     if user is not None:
         merged["HOME"], merged["USER"] = _home_and_name(user.uid)
-    for item in run.env:
-        name, equals, value = item.partition("=")
-        if equals:
-            merged[name] = value
-        else:
-            merged.pop(name, None)  # Docker: a name alone unsets it
+    merged = merge_env(map("=".join, merged.items()), run.container.env)
     return [f"{name}={value}" for name, value in merged.items()]
 
 

@@ -15,7 +15,7 @@ import termios
 import threading
 import time
 from asyncio.subprocess import DEVNULL, PIPE, Process
-from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
+from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 from tty import setraw
@@ -223,21 +223,6 @@ class SubprocessExec:
         if self._process.returncode is None:
             await kill_process_tree(self._process, but=self._process.pid if self._reaper else 0)
         _close_pipes(self._process)
-
-
-def merge_env(own: Iterable[str], given: Iterable[str]) -> dict[str, str]:
-    """Merge two lists of `NAME=value` entries, with later entries winning.
-
-    As in Docker, a name without `=` unsets the variable.
-    """
-    found: dict[str, str] = {}
-    for item in (*own, *given):
-        name, equals, value = item.partition("=")
-        if equals:
-            found[name] = value
-        else:
-            found.pop(name, None)
-    return found
 
 
 def start_detached(

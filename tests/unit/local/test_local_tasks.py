@@ -8,16 +8,16 @@ import sys
 from pathlib import Path
 
 from swarm.local import tasks
-from swarm.worker.runtime.port import TaskRun
 from swarm.worker.runtime.process import ProcessRuntime
 from swarm.worker.runtime.processes import ProcessId, is_alive
+from tests.task_runs import make_run
 
 
 async def _left_behind(folder: Path) -> ProcessId:
     """Start a task and leave it running, as an agent that exits would."""
     runtime = ProcessRuntime(folder)
     sleeps = (sys.executable, "-I", "-S", "-c", "import time; time.sleep(60)")
-    await runtime.prepare(TaskRun("t1", "t1", "", command=sleeps))
+    await runtime.prepare(make_run("t1", "t1", "", command=sleeps))
     await runtime.start("t1")
     await runtime.close()
     started = json.loads((folder / "tasks" / "t1" / "started.json").read_text())

@@ -13,7 +13,13 @@ from swarm import api
 from swarm.worker import attach
 from swarm.worker.attach import Call, execute
 from swarm.worker.runtime.fake import FakeRuntime, FakeTask
-from swarm.worker.runtime.port import ExecOptions, ExecProcess, LogLine, RuntimeFailed, TaskRun
+from swarm.worker.runtime.port import (
+    ExecOptions,
+    ExecProcess,
+    LogLine,
+    RuntimeFailed,
+)
+from tests.task_runs import make_run
 
 REQUEST = api.AttachRequest(id="a1", task_id="t1", exec=api.ExecCommand(command=["ls"], tty=True))
 SIZE = api.AttachInput(size=api.TerminalSize(rows=33, columns=99))
@@ -107,7 +113,7 @@ async def test_what_can_not_be_run_has_a_shells_exit_code() -> None:
 
 async def test_a_signal_to_the_task_itself() -> None:
     runtime = Runtime()
-    runtime.tasks["t1"] = FakeTask(TaskRun("t1", "web.1", "x"))
+    runtime.tasks["t1"] = FakeTask(make_run("t1", "web.1", "x"))
     await runtime.start("t1")
     for signal in (api.TaskSignal(name="HUP"), api.TaskSignal(name="INT", kill_after_ns=1)):
         manager = Manager(SIZE)
@@ -120,7 +126,7 @@ async def test_a_signal_to_the_task_itself() -> None:
 
 async def test_agent_exit_does_not_wait_for_grace_period() -> None:
     runtime, manager = Runtime(), Manager(SIZE)
-    runtime.tasks["t1"] = FakeTask(TaskRun("t1", "web.1", "x"))
+    runtime.tasks["t1"] = FakeTask(make_run("t1", "web.1", "x"))
     runtime.deaf.add("t1")
     await runtime.start("t1")
     signal = api.TaskSignal(kill_after_ns=600 * 10**9)

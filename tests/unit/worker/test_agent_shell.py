@@ -25,6 +25,7 @@ from swarm.worker.images.node import NodeImages
 from swarm.worker.network.proxy import IngressProxy
 from swarm.worker.runtime.fake import FakeRuntime
 from swarm.worker.runtime.port import Attachment, LogLine, RuntimeRefused, TaskRun
+from tests.task_runs import make_run
 
 
 class Core:
@@ -63,7 +64,7 @@ def an_agent(
 
 
 async def test_what_is_given_up_before_it_began_has_an_end_too(tmp_path: Path) -> None:
-    core = Core(do.Prepare(TaskRun("t1", "t1", "any")), do.CancelPrepare("t1"))
+    core = Core(do.Prepare(make_run("t1", "t1", "any")), do.CancelPrepare("t1"))
     agent = an_agent(core, tmp_path, FakeRuntime())
     agent.deliver(ev.Wake())
     assert await core.heard.get() == ev.Wake()
@@ -113,7 +114,7 @@ async def test_locally_damaged_image_does_not_reject_task(tmp_path: Path, damage
 
     runtime = FakeRuntime()
     runtime.refusals["t1"] = RuntimeRefused("a layer cannot be unpacked", "image")
-    core = Core(do.Prepare(TaskRun("t1", "t1", "any")))
+    core = Core(do.Prepare(make_run("t1", "t1", "any")))
     agent = an_agent(core, tmp_path, runtime, Images())
     agent.deliver(ev.Wake())
     assert await core.heard.get() == ev.Wake()

@@ -11,13 +11,14 @@ from swarm.worker import logs
 from swarm.worker.logs import BATCH_LINES, BYTES_WAITING, LINES_WAITING, send_logs
 from swarm.worker.runtime.fake import FakeRuntime
 from swarm.worker.runtime.monitor.log import LINE_BYTES_MAX
-from swarm.worker.runtime.port import LogLine, RuntimeFailed, TaskRun
+from swarm.worker.runtime.port import LogLine, RuntimeFailed
+from tests.task_runs import make_run
 
 
 @pytest.fixture
 async def runtime():
     runtime = FakeRuntime()
-    await runtime.prepare(TaskRun("t1", "web.1.t1", "any"))
+    await runtime.prepare(make_run("t1", "web.1.t1", "any"))
     await runtime.start("t1")
     return runtime
 

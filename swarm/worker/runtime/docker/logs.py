@@ -5,13 +5,13 @@ from __future__ import annotations
 import re
 import struct
 from collections import deque
-from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Mapping
 from datetime import datetime
 from typing import Any, Literal
 
 from swarm.worker.runtime.docker.errors import raise_for_status
 from swarm.worker.runtime.line_joiner import LineJoiner
-from swarm.worker.runtime.port import LogLine
+from swarm.worker.runtime.port import LogLine, LogQuery
 
 _STAMP = re.compile(r"([\d-]{10}T[\d:]{8})(?:\.(\d{1,9}))?(Z|[+-]\d\d:\d\d)")
 # Docker splits long log lines into chunks of this size, which all share one timestamp.
@@ -37,19 +37,12 @@ class EngineLog:
         self._get = get
         self._tty = tty
 
-    async def read(
-        self,
-        *,
-        follow: bool,
-        tail: int | None,
-        since_ns: int,
-        until_ns: int,
-        streams: Sequence[str],
-    ) -> AsyncIterator[LogLine]:
+    async def read(self, query: LogQuery) -> AsyncIterator[LogLine]:
         """Yield log lines, with long lines split into chunks.
 
         Errors from aiohttp and aiodocker propagate.
         """
+        follow, tail, since_ns, until_ns, streams = query
         params = {
             "stdout": str(int("stdout" in streams)),
             "stderr": str(int("stderr" in streams)),

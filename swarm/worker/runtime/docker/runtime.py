@@ -9,7 +9,6 @@ import os
 import time
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -45,6 +44,7 @@ from swarm.worker.runtime.port import (
     HealthStatus,
     Identity,
     LogLine,
+    LogQuery,
     Probe,
     RuntimeFailed,
     RuntimeRefused,
@@ -138,13 +138,17 @@ class DockerRuntime:
 
     async def prepare(self, run: TaskRun) -> Sequence[str]:
         files = await uninterrupted(asyncio.to_thread(self._files.write, run.task_id, run.files))
-        image = await self._provide_demo(run.image) if is_demo(run.image) else run.image
+        image = (
+            await self._provide_demo(run.container.image)
+            if is_demo(run.container.image)
+            else run.container.image
+        )
         try:
             return await uninterrupted(self._ensure_created(run, files, image))
         except DockerError as error:
-            if error.status != 404 or is_demo(run.image):
+            if error.status != 404 or is_demo(run.container.image):
                 raise _creation_error(error) from None
-            await self.images.pull(run.image, run.registry_auth)
+            await self.images.pull(run.container.image, run.registry_auth)
             try:
                 return await uninterrupted(self._ensure_created(run, files, image))
             except DockerError as again:
@@ -162,7 +166,7 @@ class DockerRuntime:
         shown = await self._docker.images.inspect(image)
         # Volume names must differ by node, because the nodes of a local cluster share one Docker.
         mounts = container_mounts(run, shown.get("Config") or {}, node=str(self._scratch))
-        run = replace(run, mounts=mounts)
+        run = run.with_mounts(mounts)
         config = container_config(run, self._identity, files, image)
         names = volume_names(mounts)
         try:
@@ -173,7 +177,7 @@ class DockerRuntime:
             await self._adopt_container(run)
             return names
         self._container_ids[run.task_id] = container.id
-        self._unstarted[run.task_id] = run.attach_first
+        self._unstarted[run.task_id] = run.container.attach_first
         return names
 
     async def _adopt_container(self, run: TaskRun) -> None:
@@ -319,16 +323,7 @@ class DockerRuntime:
         await self._release_held(task_id)
         await asyncio.to_thread(self._files.remove, task_id)
 
-    async def logs(
-        self,
-        task_id: str,
-        *,
-        follow: bool = False,
-        tail: int | None = None,
-        since_ns: int = 0,
-        until_ns: int = 0,
-        streams: Sequence[str] = ("stdout", "stderr"),
-    ) -> AsyncIterator[LogLine]:
+    async def logs(self, task_id: str, query: LogQuery) -> AsyncIterator[LogLine]:
         container = await self._get_container(task_id)
         found = await self._inspect(container)
         log = EngineLog(
@@ -336,9 +331,7 @@ class DockerRuntime:
             tty=bool(found["Config"].get("Tty")),
         )
         async with engine_errors(f"read the log of task {task_id}"):
-            async for line in log.read(
-                follow=follow, tail=tail, since_ns=since_ns, until_ns=until_ns, streams=streams
-            ):
+            async for line in log.read(query):
                 yield line
 
     async def list(self) -> list[Found]:

@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+from swarm import api
 from swarm.model.stacks import NAMES_SERVER
 from swarm.worker.runtime.demo import is_static
 from swarm.worker.runtime.oci import cgroup, user
@@ -29,7 +30,7 @@ from swarm.worker.runtime.oci.root import (
     resolve_inside,
     sync_file_system,
 )
-from swarm.worker.runtime.port import HOST_GATEWAY, Mount, RuntimeRefused, TaskRun
+from swarm.worker.runtime.port import HOST_GATEWAY, RuntimeRefused, TaskRun
 from swarm.worker.runtime.task_files import MountedFile
 
 INIT_PROGRAMS = ("docker-init", "tini-static", "tini")
@@ -59,16 +60,16 @@ class BundleInputs:
 def check_supported(run: TaskRun, image: Mapping[str, Any]) -> None:
     """Raise RuntimeRefused if the task needs something that this runtime can't provide."""
     command_line(run, image)
-    for mount in run.mounts:
-        if mount.kind == "bind" and not Path(mount.source).exists():
+    for mount in run.container.mounts:
+        if mount.type == api.MOUNT_TYPE_BIND and not Path(mount.source).exists():
             raise RuntimeRefused(f"bind source path does not exist: {mount.source}", "mounts")
-        if mount.kind == "volume":
+        if mount.type == api.MOUNT_TYPE_VOLUME:
             _check_volume(mount)
-    if run.init:
+    if run.container.init:
         _init_program()
 
 
-def _check_volume(mount: Mount) -> None:
+def _check_volume(mount: api.Mount) -> None:
     if mount.volume_driver not in ("", "local") or mount.volume_options:
         raise RuntimeRefused(
             f"Volume {mount.source}: volume drivers and their options need the docker runtime.",
@@ -88,34 +89,34 @@ def _init_program() -> str:
     )
 
 
-def write_bundle(run: TaskRun, around: BundleInputs) -> None:
+def write_bundle(run: TaskRun, inputs: BundleInputs) -> None:
     """Mount the container's root file system and write its config.json.
 
     This call blocks. It raises RuntimeRefused or RuntimeFailed on failure.
     """
-    directory = around.directory
+    directory = inputs.directory
     root = directory / "rootfs"
     for name in ("rootfs", "upper", "work"):
         (directory / name).mkdir(parents=True, exist_ok=True)
-    mount_overlay(root, around.layers, directory / "upper", directory / "work")
-    hostname = run.hostname or default_hostname(run.task_id)
+    mount_overlay(root, inputs.layers, directory / "upper", directory / "work")
+    hostname = run.container.hostname or default_hostname(run.task_id)
     binds = [
-        *_write_etc_files(run, around, hostname),
-        *(BindMount(str(file.path), file.target, True) for file in around.files),
-        *_bind_mounts(run, around, root),
+        *_write_etc_files(run, inputs, hostname),
+        *(BindMount(str(file.path), file.target, True) for file in inputs.files),
+        *_bind_mounts(run, inputs, root),
     ]
-    if run.init:
+    if run.container.init:
         binds.append(BindMount(_init_program(), "/sbin/docker-init", True))
     account = user.resolve_user(
-        run.user or str(around.image.get("User") or ""),
-        run.groups,
+        run.container.user or str(inputs.image.get("User") or ""),
+        tuple(run.container.groups),
         read_inside(root, "etc/passwd"),
         read_inside(root, "etc/group"),
     )
     place = HostSetup(
         root=str(root),
-        cgroup=around.cgroup,
-        netns=around.netns,
+        cgroup=inputs.cgroup,
+        netns=inputs.netns,
         hostname=hostname,
         binds=binds,
         capabilities=capabilities_of(Path("/proc/self/status").read_text()),
@@ -123,25 +124,27 @@ def write_bundle(run: TaskRun, around: BundleInputs) -> None:
         unified=cgroup.is_unified(),
         all_groups=Path("/proc/self/gid_map").read_text().split() == ["0", "0", str(2**32 - 1)],
     )
-    config = runtime_config(run, around.image, account, place)
+    config = runtime_config(run, inputs.image, account, place)
     (directory / "config.json").write_text(json.dumps(config))
 
 
-def _bind_mounts(run: TaskRun, around: BundleInputs, root: Path) -> list[BindMount]:
+def _bind_mounts(run: TaskRun, inputs: BundleInputs, root: Path) -> list[BindMount]:
     """Return the bind mounts for the task's binds and volumes, creating missing volumes.
 
     Unnamed volumes live in the task's directory and are removed with it.
     """
     binds: list[BindMount] = []
-    for number, mount in enumerate(run.mounts):
-        if mount.kind == "bind":
-            propagation = mount.propagation or "rprivate"
+    for number, mount in enumerate(run.container.mounts):
+        if mount.type == api.MOUNT_TYPE_BIND:
+            propagation = mount.bind_propagation or "rprivate"
             binds.append(BindMount(mount.source, mount.target, mount.read_only, propagation))
-        elif mount.kind == "volume":
-            anonymous = around.directory / "volumes" / str(number)
-            path = around.volumes / mount.source if mount.source else anonymous
+        elif mount.type == api.MOUNT_TYPE_VOLUME:
+            anonymous = inputs.directory / "volumes" / str(number)
+            path = inputs.volumes / mount.source if mount.source else anonymous
             if not path.exists():
-                make_volume(path, None if mount.no_copy else resolve_inside(root, mount.target))
+                make_volume(
+                    path, None if mount.volume_no_copy else resolve_inside(root, mount.target)
+                )
             binds.append(BindMount(str(path), mount.target, mount.read_only))
     return binds
 
@@ -165,29 +168,28 @@ def make_volume(path: Path, content: Path | None) -> None:
             raise
 
 
-def _write_etc_files(run: TaskRun, around: BundleInputs, hostname: str) -> list[BindMount]:
-    directory = around.directory
+def _write_etc_files(run: TaskRun, inputs: BundleInputs, hostname: str) -> list[BindMount]:
+    directory = inputs.directory
     hosts = ["127.0.0.1\tlocalhost", "::1\tlocalhost ip6-localhost ip6-loopback"]
-    for entry in run.hosts:
-        name, _, there = entry.partition(":")
-        hosts.append(f"{around.gateway if there == HOST_GATEWAY else there}\t{name}")
+    for name, address in run.host_entries:
+        hosts.append(f"{inputs.gateway if address == HOST_GATEWAY else address}\t{name}")
     short = hostname.partition(".")[0]
-    hosts.append(f"{around.address}\t{hostname}" + (f" {short}" if short != hostname else ""))
+    hosts.append(f"{inputs.address}\t{hostname}" + (f" {short}" if short != hostname else ""))
     contents = {
         "hosts": "\n".join(hosts) + "\n",
         "hostname": f"{hostname}\n",
-        "resolv.conf": resolv_conf(run, *RESOLV_CONFS),
+        "resolv.conf": resolv_conf(run.container.dns, *RESOLV_CONFS),
     }
-    taken = {mount.target for mount in run.mounts}
+    taken = {mount.target for mount in run.container.mounts}
     binds: list[BindMount] = []
     for name, text in contents.items():
         (directory / name).write_text(text)
         if f"/etc/{name}" not in taken:
-            binds.append(BindMount(str(directory / name), f"/etc/{name}", run.read_only))
+            binds.append(BindMount(str(directory / name), f"/etc/{name}", run.container.read_only))
     return binds
 
 
-def resolv_conf(run: TaskRun, *hosts: Path) -> str:
+def resolv_conf(dns: api.DnsConfig, *hosts: Path) -> str:
     """Return a container's resolv.conf, with the task's DNS settings overriding the host's.
 
     Use the first file in `hosts` that lists a non-loopback server. If there is none, use the
@@ -198,16 +200,16 @@ def resolv_conf(run: TaskRun, *hosts: Path) -> str:
     kept: list[str] = []
     for word, value in settings:
         replaced = (
-            (word == "nameserver" and run.dns)
-            or (word in ("search", "domain") and run.dns_search)
-            or (word == "options" and run.dns_options)
+            (word == "nameserver" and dns.nameservers)
+            or (word in ("search", "domain") and dns.search)
+            or (word == "options" and dns.options)
         )
         if not replaced:
             kept.append(f"{word} {value}".strip())
-    servers = run.dns or (() if "nameserver" in dict(settings) else (NAMES_SERVER,))
+    servers = dns.nameservers or (() if "nameserver" in dict(settings) else (NAMES_SERVER,))
     kept += [f"nameserver {server}" for server in servers]
-    kept += [f"search {' '.join(run.dns_search)}"] if run.dns_search else []
-    kept += [f"options {' '.join(run.dns_options)}"] if run.dns_options else []
+    kept += [f"search {' '.join(dns.search)}"] if dns.search else []
+    kept += [f"options {' '.join(dns.options)}"] if dns.options else []
     return "\n".join(kept) + "\n"
 
 

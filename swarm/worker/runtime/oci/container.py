@@ -11,8 +11,10 @@ from dataclasses import dataclass
 from itertools import chain
 from typing import Any
 
+from swarm import api
+from swarm.model import defaults
 from swarm.worker.runtime.oci.user import ContainerUser
-from swarm.worker.runtime.port import RuntimeRefused, TaskRun
+from swarm.worker.runtime.port import RuntimeRefused, TaskRun, merge_env
 
 DEFAULT_PATH = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 CPU_PERIOD_US = 100_000
@@ -68,49 +70,15 @@ ARCHITECTURES: Mapping[str, Sequence[str]] = {
 CLONE_NEWUSER = 0x10000000
 ENOSYS = 38
 
-STANDARD_MOUNTS: tuple[dict[str, Any], ...] = (
-    {
-        "destination": "/proc",
-        "type": "proc",
-        "source": "proc",
-        "options": ["nosuid", "noexec", "nodev"],
-    },
-    {
-        "destination": "/dev",
-        "type": "tmpfs",
-        "source": "tmpfs",
-        "options": ["nosuid", "strictatime", "mode=755", "size=65536k"],
-    },
-    {
-        "destination": "/dev/pts",
-        "type": "devpts",
-        "source": "devpts",
-        "options": ["nosuid", "noexec", "newinstance", "ptmxmode=0666", "mode=0620", "gid=5"],
-    },
-    {
-        "destination": "/sys",
-        "type": "sysfs",
-        "source": "sysfs",
-        "options": ["nosuid", "noexec", "nodev", "ro"],
-    },
-    {
-        "destination": "/sys/fs/cgroup",
-        "type": "cgroup",
-        "source": "cgroup",
-        "options": ["ro", "nosuid", "noexec", "nodev"],
-    },
-    {
-        "destination": "/dev/mqueue",
-        "type": "mqueue",
-        "source": "mqueue",
-        "options": ["nosuid", "noexec", "nodev"],
-    },
-    {
-        "destination": "/dev/shm",  # noqa: S108 - the container's
-        "type": "tmpfs",
-        "source": "shm",
-        "options": ["nosuid", "noexec", "nodev", "mode=1777", "size=65536k"],
-    },
+# Every container gets these mounts, given as in fstab(5): source, target, type and options.
+STANDARD_MOUNTS = (
+    ("proc", "/proc", "proc", "nosuid,noexec,nodev"),
+    ("tmpfs", "/dev", "tmpfs", "nosuid,strictatime,mode=755,size=65536k"),
+    ("devpts", "/dev/pts", "devpts", "nosuid,noexec,newinstance,ptmxmode=0666,mode=0620,gid=5"),
+    ("sysfs", "/sys", "sysfs", "nosuid,noexec,nodev,ro"),
+    ("cgroup", "/sys/fs/cgroup", "cgroup", "ro,nosuid,noexec,nodev"),
+    ("mqueue", "/dev/mqueue", "mqueue", "nosuid,noexec,nodev"),
+    ("shm", "/dev/shm", "tmpfs", "nosuid,noexec,nodev,mode=1777,size=65536k"),  # noqa: S108
 )
 
 
@@ -144,33 +112,37 @@ class HostSetup:
 
 
 def runtime_config(
-    run: TaskRun, image: Mapping[str, Any], user: ContainerUser, place: HostSetup
+    run: TaskRun, image: Mapping[str, Any], user: ContainerUser, host: HostSetup
 ) -> dict[str, Any]:
     """Return the contents of a container's config.json.
 
     `image` is the "config" object of the image's configuration.
     """
-    capabilities = _resolve_capabilities(run, place.capabilities)
+    capabilities = _resolve_capabilities(run, host.capabilities)
     return {
         "ociVersion": "1.0.2",
         "process": _process_config(run, image, user, capabilities),
-        "root": {"path": place.root, "readonly": run.read_only},
-        "hostname": place.hostname,
-        "mounts": [*STANDARD_MOUNTS, *_mounts_config(run, place)],
+        "root": {"path": host.root, "readonly": run.container.read_only},
+        "hostname": host.hostname,
+        "mounts": _mounts_config(run, host),
         "linux": {
-            "cgroupsPath": place.cgroup,
+            "cgroupsPath": host.cgroup,
             "namespaces": [
                 {"type": "pid"},
                 {"type": "ipc"},
                 {"type": "uts"},
                 {"type": "mount"},
-                {"type": "network", "path": place.netns},
+                {"type": "network", "path": host.netns},
                 # Like Docker, use a cgroup namespace so that programs find their limits at the
                 # root.
-                *([{"type": "cgroup"}] if place.unified else []),
+                *([{"type": "cgroup"}] if host.unified else []),
             ],
-            "resources": _resources_config(run, place.limits_swap),
-            "sysctl": {**DEFAULT_SYSCTLS, **(PINGS if place.all_groups else {}), **run.sysctls},
+            "resources": _resources_config(run, host.limits_swap),
+            "sysctl": {
+                **DEFAULT_SYSCTLS,
+                **(PINGS if host.all_groups else {}),
+                **run.container.sysctls,
+            },
             "maskedPaths": list(MASKED_PATHS),
             "readonlyPaths": list(READ_ONLY_PATHS),
             "seccomp": _seccomp_config(capabilities),
@@ -183,29 +155,24 @@ def command_line(run: TaskRun, image: Mapping[str, Any]) -> list[str]:
 
     Raise RuntimeRefused if there is no command to run.
     """
-    if run.command:
-        argv = [*run.command, *run.args]
+    if run.container.command:
+        argv = [*run.container.command, *run.container.args]
     else:
-        argv = [*(image.get("Entrypoint") or ()), *(run.args or image.get("Cmd") or ())]
-    if run.init:
+        argv = [*(image.get("Entrypoint") or ()), *(run.container.args or image.get("Cmd") or ())]
+    if run.container.init:
         argv = ["/sbin/docker-init", "--", *argv]
     if not argv or argv == ["/sbin/docker-init", "--"]:
         raise RuntimeRefused(
-            f'Image "{run.image}" has no command. Add a command to the service.', "command"
+            f'Image "{run.container.image}" has no command. Add a command to the service.',
+            "command",
         )
     return argv
 
 
 def container_env(run: TaskRun, image: Mapping[str, Any], hostname: str, home: str) -> list[str]:
     """Merge Docker's default variables, the image's and the task's, with later ones winning."""
-    merged: dict[str, str] = {}
-    first = [DEFAULT_PATH, f"HOSTNAME={hostname}", *(["TERM=xterm"] if run.tty else [])]
-    for item in [*first, *(image.get("Env") or ()), *run.env]:
-        name, equals, value = item.partition("=")
-        if equals:
-            merged[name] = value
-        else:
-            merged.pop(name, None)
+    first = [DEFAULT_PATH, f"HOSTNAME={hostname}", *(["TERM=xterm"] if run.container.tty else [])]
+    merged = merge_env([*first, *(image.get("Env") or ())], run.container.env)
     merged.setdefault("HOME", home)
     return [f"{name}={value}" for name, value in merged.items()]
 
@@ -213,22 +180,22 @@ def container_env(run: TaskRun, image: Mapping[str, Any], hostname: str, home: s
 def _process_config(
     run: TaskRun, image: Mapping[str, Any], user: ContainerUser, capabilities: list[str]
 ) -> dict[str, Any]:
-    hostname = run.hostname or default_hostname(run.task_id)
+    hostname = run.container.hostname or default_hostname(run.task_id)
     return {
         **user_config(user, capabilities),
-        "terminal": run.tty,
+        "terminal": run.container.tty,
         "args": command_line(run, image),
         "env": container_env(run, image, hostname, user.home),
-        "cwd": run.working_dir or image.get("WorkingDir") or "/",
+        "cwd": run.container.dir or image.get("WorkingDir") or "/",
         "rlimits": [
             {
                 "type": f"RLIMIT_{limit.name.upper()}",
                 "soft": _rlimit_value(limit.soft),
                 "hard": _rlimit_value(limit.hard),
             }
-            for limit in run.ulimits
+            for limit in run.container.ulimits
         ],
-        "oomScoreAdj": run.oom_score_adj,
+        "oomScoreAdj": run.container.oom_score_adj,
         "noNewPrivileges": False,
     }
 
@@ -269,7 +236,10 @@ def _resolve_capabilities(run: TaskRun, ours: Collection[str]) -> list[str]:
                 raise RuntimeRefused(f'Unknown capability "{name}".', field)
         return bare
 
-    added, dropped = parse_names(run.cap_add, "cap_add"), parse_names(run.cap_drop, "cap_drop")
+    added, dropped = (
+        parse_names(run.container.capability_add, "cap_add"),
+        parse_names(run.container.capability_drop, "cap_drop"),
+    )
     for name in added:
         if name != "ALL" and name not in ours:
             raise RuntimeRefused(
@@ -284,53 +254,45 @@ def _resolve_capabilities(run: TaskRun, ours: Collection[str]) -> list[str]:
 
 
 def _resources_config(run: TaskRun, limits_swap: bool) -> dict[str, Any]:
-    limits = run.limits
+    limits = run.resources.limits
     resources: dict[str, Any] = {"devices": [{"allow": False, "access": "rwm"}]}
-    memory = {"limit": limits.memory_bytes, "reservation": limits.memory_reservation_bytes}
+    memory = {"limit": limits.memory_bytes, "reservation": run.resources.reservations.memory_bytes}
     memory = {key: value for key, value in memory.items() if value}
-    if limits.memory_and_swap_bytes is not None:
-        memory["swap"] = limits.memory_and_swap_bytes
+    if run.memory_and_swap_bytes is not None:
+        memory["swap"] = run.memory_and_swap_bytes
     elif limits.memory_bytes and limits_swap:
         # Like Docker, allow as much swap as memory. With unlimited swap, a container over its
         # memory limit would never be killed.
         memory["swap"] = 2 * limits.memory_bytes
-    if limits.swappiness is not None:
-        memory["swappiness"] = limits.swappiness
+    if run.resources.HasField("memory_swappiness"):
+        memory["swappiness"] = run.resources.memory_swappiness
     if memory:
         resources["memory"] = memory
     if limits.nano_cpus:
         quota = limits.nano_cpus * CPU_PERIOD_US // 1_000_000_000
         resources["cpu"] = {"quota": max(quota, 1000), "period": CPU_PERIOD_US}
-    if limits.pids:
-        resources["pids"] = {"limit": limits.pids}
+    if run.resources.pids_limit:
+        resources["pids"] = {"limit": run.resources.pids_limit}
     return resources
 
 
-def _mounts_config(run: TaskRun, place: HostSetup) -> list[dict[str, Any]]:
-    mounts: list[dict[str, Any]] = [
-        {
-            "destination": bind.target,
-            "type": "bind",
-            "source": bind.source,
-            "options": ["rbind", bind.propagation, "ro" if bind.read_only else "rw"],
-        }
-        for bind in place.binds
-    ]
-    for mount in run.mounts:
-        if mount.kind == "tmpfs":
-            size = [f"size={mount.tmpfs_size_bytes}"] if mount.tmpfs_size_bytes else []
-            options = ["nosuid", "nodev", "noexec", f"mode={mount.tmpfs_mode:o}", *size]
-            options += ["ro"] if mount.read_only else []
-            mounts.append(
-                {
-                    "destination": mount.target,
-                    "type": "tmpfs",
-                    "source": "tmpfs",
-                    "options": options,
-                }
-            )
+def _mounts_config(run: TaskRun, host: HostSetup) -> list[dict[str, Any]]:
+    mounts: list[tuple[str, str, str, str]] = []
+    for bind in host.binds:
+        options = f"rbind,{bind.propagation},{'ro' if bind.read_only else 'rw'}"
+        mounts.append((bind.source, bind.target, "bind", options))
+    for mount in run.container.mounts:
+        if mount.type == api.MOUNT_TYPE_TMPFS:
+            options = f"nosuid,nodev,noexec,mode={mount.tmpfs_mode or defaults.TMPFS_MODE:o}"
+            options += f",size={mount.tmpfs_size_bytes}" if mount.tmpfs_size_bytes else ""
+            options += ",ro" if mount.read_only else ""
+            mounts.append(("tmpfs", mount.target, "tmpfs", options))
     # Sort mounts by depth, so that parent directories are mounted before their children.
-    return sorted(mounts, key=lambda mount: mount["destination"].rstrip("/").count("/"))
+    mounts.sort(key=lambda mount: mount[1].rstrip("/").count("/"))
+    return [
+        {"destination": target, "type": kind, "source": source, "options": options.split(",")}
+        for source, target, kind, options in (*STANDARD_MOUNTS, *mounts)
+    ]
 
 
 def _seccomp_config(capabilities: Collection[str]) -> dict[str, Any]:

@@ -19,8 +19,8 @@ from swarm.worker.runtime.oci import user
 from swarm.worker.runtime.oci.container import user_config
 from swarm.worker.runtime.oci.root import read_inside
 from swarm.worker.runtime.oci.start_errors import start_failure
-from swarm.worker.runtime.port import ExecOptions, RuntimeFailed
-from swarm.worker.runtime.subprocess_exec import SubprocessExec, merge_env
+from swarm.worker.runtime.port import ExecOptions, RuntimeFailed, merge_env
+from swarm.worker.runtime.subprocess_exec import SubprocessExec
 
 START_POLL_S = 0.01
 

@@ -7,10 +7,12 @@ import os
 import shutil
 from asyncio.subprocess import DEVNULL, PIPE
 from collections.abc import Sequence
-from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
+from swarm import api
+from swarm.model.docker.codec import from_json
+from swarm.model.docker.json_values import ApiError
 from swarm.worker.images.layout import Layout, StoredImage
 from swarm.worker.runtime import healthcheck
 from swarm.worker.runtime.demo import ensure_demo_image, is_demo
@@ -28,7 +30,6 @@ from swarm.worker.runtime.port import (
     Endpoint,
     ExecOptions,
     ExecProcess,
-    Healthcheck,
     Identity,
     Port,
     Probe,
@@ -125,9 +126,9 @@ class OciRuntime(MonitoredRuntime):
             if task.exists():
                 # Clean up after an agent that crashed while preparing this task.
                 await self._tear_down(run.task_id)
-            stored = await self._get_image(run.image)
+            stored = await self._get_image(run.container.image)
             image: dict[str, Any] = stored.config.get("config") or {}
-            run = replace(run, mounts=container_mounts(run, image))
+            run = run.with_mounts(container_mounts(run, image))
             record = _run_record(run, image)
             bundle.check_supported(run, image)
             try:
@@ -139,7 +140,7 @@ class OciRuntime(MonitoredRuntime):
             except OSError as error:
                 await self._tear_down(run.task_id)
                 raise RuntimeFailed(f"cannot create the container: {error}") from None
-            return volume_names(run.mounts)
+            return volume_names(run.container.mounts)
 
     async def _get_image(self, reference: str) -> StoredImage:
         if is_demo(reference):
@@ -167,12 +168,12 @@ class OciRuntime(MonitoredRuntime):
                 netns=self._network.netns_path(run.task_id),
                 cgroup=self._cgroup_path(run.task_id),
             )
-            self._volumes.claim(run.mounts)
+            self._volumes.claim(run.container.mounts)
             bundle.write_bundle(run, around)
             names = [layer.name for layer in layers]
             task.write_run({**record, "address": address, "layers": names})
 
-        with self._volumes.reserve_for(run.task_id, run.mounts):
+        with self._volumes.reserve_for(run.task_id, run.container.mounts):
             await asyncio.to_thread(build)
 
     async def start(self, task_id: str) -> Started:
@@ -302,21 +303,17 @@ def _run_record(run: TaskRun, image: dict[str, Any]) -> dict[str, Any]:
         **run_options(run, str(image.get("StopSignal") or ""), _image_check(image)),
         "ports": [[port.target, port.protocol] for port in run.ports],
         "shell": image.get("Shell") or healthcheck.SHELL,
-        "groups": run.groups,
-        "volumes": volume_names(run.mounts),
+        "groups": list(run.container.groups),
+        "volumes": volume_names(run.container.mounts),
     }
 
 
-def _image_check(image: dict[str, Any]) -> Healthcheck | None:
+def _image_check(image: dict[str, Any]) -> api.HealthCheck | None:
     """Return the HEALTHCHECK from the image's configuration, or None if it has none."""
     check: dict[str, Any] = image.get("Healthcheck") or {}
     if not check.get("Test"):
         return None
-    return Healthcheck(
-        tuple(check["Test"]),
-        check.get("Interval", 0),
-        check.get("Timeout", 0),
-        check.get("Retries", 0),
-        check.get("StartPeriod", 0),
-        check.get("StartInterval", 0),
-    )
+    try:
+        return from_json(api.HealthCheck, check)
+    except ApiError as error:
+        raise RuntimeRefused(f"The image's HEALTHCHECK is invalid: {error}", "image") from None

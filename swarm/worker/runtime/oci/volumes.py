@@ -18,7 +18,7 @@ from swarm import api
 from swarm.worker.images.room import tree_bytes
 from swarm.worker.runtime.mounts import volume_names
 from swarm.worker.runtime.oci.bundle import VOLUME_NAME
-from swarm.worker.runtime.port import Mount, RuntimeFailed, RuntimeRefused
+from swarm.worker.runtime.port import RuntimeFailed, RuntimeRefused
 from swarm.worker.runtime.volumes import Volume, node_volume
 
 
@@ -47,7 +47,7 @@ class OciVolumes:
         self._leftovers = [*directory.glob(".*.gone")]
 
     @contextmanager
-    def reserve_for(self, task_id: str, mounts: Sequence[Mount]) -> Generator[None]:
+    def reserve_for(self, task_id: str, mounts: Sequence[api.Mount]) -> Generator[None]:
         """Protect a task's volumes from removal while its container is being created."""
         self._reserved[task_id] = volume_names(mounts)
         try:
@@ -55,7 +55,7 @@ class OciVolumes:
         finally:
             del self._reserved[task_id]
 
-    def claim(self, mounts: Sequence[Mount]) -> None:
+    def claim(self, mounts: Sequence[api.Mount]) -> None:
         """Record that the named volumes in `mounts` belong to this cluster.
 
         This call blocks. It comes before the volumes are created, so a crash can't leave a volume
@@ -63,11 +63,11 @@ class OciVolumes:
         """
         self.directory.mkdir(parents=True, exist_ok=True)
         for mount in mounts:
-            if mount.kind == "volume" and mount.source:
+            if mount.type == api.MOUNT_TYPE_VOLUME and mount.source:
                 with self._claiming:
                     self._claim_volume(mount)
 
-    def _claim_volume(self, mount: Mount) -> None:
+    def _claim_volume(self, mount: api.Mount) -> None:
         exists = (self.directory / mount.source).exists()
         before = self._read_record(mount.source) if exists else {}
         if before.get("cluster_id") == self._cluster_id:

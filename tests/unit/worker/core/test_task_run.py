@@ -5,8 +5,13 @@ from __future__ import annotations
 import pytest
 
 from swarm import api
-from swarm.worker.core.run import NodeFacts, published_ports, stop_grace_s, task_name, task_run
-from swarm.worker.runtime import port
+from swarm.worker.core.run import (
+    NodeFacts,
+    published_ports,
+    stop_grace_s,
+    task_name,
+    task_run,
+)
 from swarm.worker.runtime.port import Port, RuntimeRefused
 
 NODE = NodeFacts("node1", "host1", "x86_64", "linux")
@@ -27,7 +32,7 @@ def test_a_task_is_told_its_generic_resources():
         ]
     )
     run = task_run(task, api.ServiceSpec(), NODE)
-    assert run.env == ("DOCKER_RESOURCE_GPU=x,y", "DOCKER_RESOURCE_SSD=2")
+    assert tuple(run.container.env) == ("DOCKER_RESOURCE_GPU=x,y", "DOCKER_RESOURCE_SSD=2")
 
 
 def test_a_task_is_named_as_docker_names_it():
@@ -37,9 +42,10 @@ def test_a_task_is_named_as_docker_names_it():
 
 def test_unset_init_is_left_to_the_engine():
     spec = api.ServiceSpec()
-    assert task_run(a_task(), spec, NODE).init is None
+    assert not task_run(a_task(), spec, NODE).container.HasField("init")
     spec.task.container.init = False
-    assert task_run(a_task(), spec, NODE).init is False
+    assert task_run(a_task(), spec, NODE).container.HasField("init")
+    assert task_run(a_task(), spec, NODE).container.init is False
 
 
 def test_all_of_a_container_spec_reaches_the_runtime():
@@ -67,23 +73,35 @@ def test_all_of_a_container_spec_reaches_the_runtime():
     spec.task.resources.pids_limit = 50
     spec.task.log_driver.CopyFrom(api.LogDriver(name="journald"))
     run = task_run(a_task(), spec, NODE)
-    assert (run.image, run.command, run.args, run.env) == (
+    assert (
+        run.container.image,
+        tuple(run.container.command),
+        tuple(run.container.args),
+        tuple(run.container.env),
+    ) == (
         "redis:7",
         ("sh",),
         ("-c", "true"),
         ("A=1",),
     )
-    assert (run.working_dir, run.user, run.groups) == ("/srv", "app", ("audio",))
-    assert run.hostname == "host1-2"
-    assert (run.stop_signal, run.stop_grace_period_ns) == ("SIGINT", 3_000_000_000)
-    assert run.healthcheck == port.Healthcheck(test=("CMD", "true"), retries=2)
-    assert run.mounts[0].source == "data-2"
-    assert run.hosts == ("db:10.0.0.9", "database:10.0.0.9")
-    assert (run.dns, run.dns_search) == (("1.1.1.1",), ("lan",))
-    assert run.ulimits == (port.Ulimit("nofile", 1, 2),)
-    assert (run.limits.memory_bytes, run.limits.pids) == (1 << 20, 50)
-    assert run.log_driver == "journald"
-    assert run.labels == {
+    assert (run.container.dir, run.container.user, tuple(run.container.groups)) == (
+        "/srv",
+        "app",
+        ("audio",),
+    )
+    assert run.container.hostname == "host1-2"
+    assert (run.container.stop_signal, run.container.stop_grace_period_ns) == (
+        "SIGINT",
+        3_000_000_000,
+    )
+    assert run.container.health_check == api.HealthCheck(test=("CMD", "true"), retries=2)
+    assert run.container.mounts[0].source == "data-2"
+    assert run.host_entries == [("db", "10.0.0.9"), ("database", "10.0.0.9")]
+    assert run.container.dns == api.DnsConfig(nameservers=["1.1.1.1"], search=["lan"])
+    assert tuple(run.container.ulimits) == (api.Ulimit(name="nofile", soft=1, hard=2),)
+    assert (run.resources.limits.memory_bytes, run.resources.pids_limit) == (1 << 20, 50)
+    assert run.log_driver.name == "journald"
+    assert run.container.labels == {
         "tier": "front",
         "com.docker.swarm.task": "",
         "com.docker.swarm.task.id": "t1",
@@ -117,7 +135,7 @@ def test_placeholders(text, value):
     spec.annotations.labels["com.x.tier"] = "gold"
     spec.annotations.labels["tier"] = "silver"
     spec.task.container.env.append(f"V={text}")
-    assert task_run(a_task(), spec, NODE).env == (f"V={value}",)
+    assert tuple(task_run(a_task(), spec, NODE).container.env) == (f"V={value}",)
 
 
 @pytest.mark.parametrize(
@@ -136,7 +154,7 @@ def test_unknown_placeholders_are_refused_by_name(text):
 def test_the_demo_image_is_told_where_it_runs():
     spec = api.ServiceSpec()
     spec.task.container.image = "swarm/demo:latest"
-    assert task_run(a_task(), spec, NODE).env == (
+    assert tuple(task_run(a_task(), spec, NODE).container.env) == (
         "SWARM_SERVICE=web",
         "SWARM_SLOT=2",
         "SWARM_NODE=host1",

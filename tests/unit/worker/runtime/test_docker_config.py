@@ -6,29 +6,27 @@ from pathlib import Path
 
 import pytest
 
+from swarm import api
 from swarm.worker.runtime.docker.container_config import container_config
 from swarm.worker.runtime.docker.errors import pull_error
 from swarm.worker.runtime.docker.logs import LogParser, unix_ns
 from swarm.worker.runtime.docker.state import parse_exit
 from swarm.worker.runtime.port import (
     Exit,
-    Healthcheck,
     Identity,
-    Limits,
     LogLine,
-    Mount,
     Port,
     RuntimeFailed,
     RuntimeRefused,
-    TaskRun,
 )
 from swarm.worker.runtime.task_files import MountedFile
+from tests.task_runs import make_run
 
 IDENTITY = Identity("c1", "n1")
 
 
 def test_the_least_task_leaves_the_image_its_own_values():
-    config = container_config(TaskRun("t1", "web.1.t1", "nginx"), IDENTITY, [], "nginx:1@sha256:x")
+    config = container_config(make_run("t1", "web.1.t1", "nginx"), IDENTITY, [], "nginx:1@sha256:x")
     assert config["Image"] == "nginx:1@sha256:x"
     assert config["Entrypoint"] is None
     assert config["Cmd"] is None
@@ -43,7 +41,7 @@ def test_the_least_task_leaves_the_image_its_own_values():
 
 
 def test_every_field_is_handed_on():
-    run = TaskRun(
+    run = make_run(
         "t1",
         "web.1.t1",
         "nginx",
@@ -52,13 +50,26 @@ def test_every_field_is_handed_on():
         env=("X=1",),
         stop_signal="SIGINT",
         stop_grace_period_ns=1_500_000_000,
-        mounts=(Mount("volume", "/v", "data", volume_driver="nfs", no_copy=True),),
-        limits=Limits(nano_cpus=5, memory_bytes=6, pids=7, swap_bytes=3, swappiness=0),
-        healthcheck=Healthcheck(("CMD", "x"), interval_ns=9),
+        mounts=(
+            api.Mount(
+                type=api.MOUNT_TYPE_VOLUME,
+                target="/v",
+                source="data",
+                volume_driver="nfs",
+                volume_no_copy=True,
+            ),
+        ),
+        resources=api.ResourceRequirements(
+            limits=api.Resources(nano_cpus=5, memory_bytes=6),
+            pids_limit=7,
+            swap_bytes=3,
+            memory_swappiness=0,
+        ),
+        health_check=api.HealthCheck(test=("CMD", "x"), interval_ns=9),
         ports=(Port(80), Port(53, "udp")),
         init=True,
-        cap_drop=("ALL",),
-        log_driver="local",
+        capability_drop=("ALL",),
+        log_driver=api.LogDriver(name="local"),
     )
     files = [MountedFile(Path("/run/x"), "/run/secrets/s")]
     config = container_config(run, IDENTITY, files, "nginx")
@@ -83,10 +94,13 @@ def test_every_field_is_handed_on():
 def test_a_volume_with_a_name_is_labelled_as_this_clusters():
     """The cluster label keeps us from touching Docker volumes that belong to others."""
     labels = {"swarm.cluster.id": "not this one", "of": "web"}
-    mounts = (Mount("volume", "/v", "data", volume_labels=labels), Mount("volume", "/w"))
-    run = TaskRun("t1", "web.1.t1", "nginx", mounts=mounts)
+    mounts = (
+        api.Mount(type=api.MOUNT_TYPE_VOLUME, target="/v", source="data", volume_labels=labels),
+        api.Mount(type=api.MOUNT_TYPE_VOLUME, target="/w"),
+    )
+    run = make_run("t1", "web.1.t1", "nginx", mounts=mounts)
     made = container_config(run, IDENTITY, [], "nginx")["HostConfig"]["Mounts"]
-    assert [mount["VolumeOptions"]["Labels"] for mount in made] == [
+    assert [mount.get("VolumeOptions", {}).get("Labels", {}) for mount in made] == [
         {"swarm.cluster.id": "c1", "of": "web"},
         {},
     ]
@@ -94,7 +108,7 @@ def test_a_volume_with_a_name_is_labelled_as_this_clusters():
 
 def test_explicit_init_false_is_sent_to_engine():
     def said(init: bool | None) -> object:
-        run = TaskRun("t1", "web.1.t1", "nginx", init=init)
+        run = make_run("t1", "web.1.t1", "nginx", init=init)
         return container_config(run, IDENTITY, [], "nginx")["HostConfig"].get("Init")
 
     assert [said(None), said(False), said(True)] == [None, False, True]

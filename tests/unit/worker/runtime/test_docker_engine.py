@@ -11,7 +11,8 @@ from aiohttp import web
 
 from swarm.worker.runtime.docker import runtime as driver
 from swarm.worker.runtime.docker.runtime import DockerRuntime
-from swarm.worker.runtime.port import Identity, RuntimeFailed, TaskRun
+from swarm.worker.runtime.port import Identity, RuntimeFailed
+from tests.task_runs import make_run
 
 
 class Engine:
@@ -117,7 +118,7 @@ async def test_tasks_that_are_waited_for_leave_room_for_other_calls(
 ) -> None:
     names = [f"t{number}" for number in range(150)]
     for name in names:
-        await runtime.prepare(TaskRun(name, name, "image"))
+        await runtime.prepare(make_run(name, name, "image"))
         await runtime.start(name)
     waits = [asyncio.create_task(runtime.wait(name)) for name in names]
     async with asyncio.timeout(20):
@@ -132,7 +133,7 @@ async def test_what_an_engine_started_before_it_went_away_has_started(
     engine: Engine, runtime: DockerRuntime, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(driver, "RECONNECT_S", 0.01)
-    await runtime.prepare(TaskRun("t1", "t1", "image"))
+    await runtime.prepare(make_run("t1", "t1", "image"))
     engine.breaks = True
     assert (await runtime.start("t1")).pid == 7
     assert engine.starts == 1
@@ -142,7 +143,7 @@ async def test_cancelled_prepare_still_tracks_container(
     engine: Engine, runtime: DockerRuntime
 ) -> None:
     """The task is cancelled while Docker is still creating its container."""
-    preparing = asyncio.create_task(runtime.prepare(TaskRun("t1", "t1", "image")))
+    preparing = asyncio.create_task(runtime.prepare(make_run("t1", "t1", "image")))
     await engine.made.wait()
     preparing.cancel()
     await asyncio.wait({preparing})

@@ -6,18 +6,19 @@ import asyncio
 
 import pytest
 
+from swarm import api
 from swarm.worker.runtime.fake import FakeRuntime
 from swarm.worker.runtime.port import (
     ContainerState,
-    Healthcheck,
     HealthStatus,
     LogLine,
+    LogQuery,
     Port,
     Runtime,
     RuntimeFailed,
     RuntimeRefused,
-    TaskRun,
 )
+from tests.task_runs import make_run
 
 
 @pytest.fixture
@@ -31,7 +32,7 @@ def as_port(fake: FakeRuntime) -> Runtime:
 
 async def test_life_and_restart(fake: FakeRuntime):
     runtime = as_port(fake)
-    await runtime.prepare(TaskRun("t", "n", "i", ports=(Port(80),)))
+    await runtime.prepare(make_run("t", "n", "i", ports=(Port(80),)))
     started = await runtime.start("t")
     assert await runtime.start("t") == started
     assert set(started.endpoints) == {Port(80)}
@@ -50,8 +51,8 @@ async def test_planned_failures(fake: FakeRuntime):
     fake.refusals["a"] = RuntimeRefused("no such image", "image")
     fake.start_failures["b"] = RuntimeFailed("no")
     with pytest.raises(RuntimeRefused):
-        await fake.prepare(TaskRun("a", "a", "i"))
-    await fake.prepare(TaskRun("b", "b", "i"))
+        await fake.prepare(make_run("a", "a", "i"))
+    await fake.prepare(make_run("b", "b", "i"))
     with pytest.raises(RuntimeFailed):
         await fake.start("b")
     assert (await fake.wait("b")).message == "no"
@@ -59,7 +60,7 @@ async def test_planned_failures(fake: FakeRuntime):
 
 async def test_a_deaf_task_ends_by_force(fake: FakeRuntime):
     for task_id in ("soft", "deaf"):
-        await fake.prepare(TaskRun(task_id, task_id, "i"))
+        await fake.prepare(make_run(task_id, task_id, "i"))
         await fake.start(task_id)
     fake.deaf.add("deaf")
     await fake.stop("soft")
@@ -69,7 +70,7 @@ async def test_a_deaf_task_ends_by_force(fake: FakeRuntime):
 
 
 async def test_health_and_logs(fake: FakeRuntime):
-    await fake.prepare(TaskRun("t", "t", "i", healthcheck=Healthcheck(("CMD", "x"))))
+    await fake.prepare(make_run("t", "t", "i", health_check=api.HealthCheck(test=("CMD", "x"))))
     await fake.start("t")
     fake.tasks["t"].output += [LogLine("stdout", 1, b"a\n"), LogLine("stderr", 2, b"b\n")]
     fake.set_health("t", HealthStatus.HEALTHY)
@@ -79,5 +80,5 @@ async def test_health_and_logs(fake: FakeRuntime):
         if health.status is HealthStatus.HEALTHY:
             fake.finish("t")
     assert seen == [HealthStatus.STARTING, HealthStatus.HEALTHY]
-    assert [line.data async for line in fake.logs("t", tail=1)] == [b"b\n"]
-    assert [line.data async for line in fake.logs("t", streams=("stdout",))] == [b"a\n"]
+    assert [line.data async for line in fake.logs("t", LogQuery(tail=1))] == [b"b\n"]
+    assert [line.data async for line in fake.logs("t", LogQuery(streams=("stdout",)))] == [b"a\n"]

@@ -7,38 +7,41 @@ import os
 import time
 from pathlib import Path
 
+from swarm import api
 from swarm.worker.runtime.healthcheck import HealthState, check_command, merge_checks, watch_health
 from swarm.worker.runtime.monitor.identity import start_time
-from swarm.worker.runtime.port import Exit, Healthcheck, HealthStatus
+from swarm.worker.runtime.port import Exit, HealthStatus
 from swarm.worker.runtime.processes import ProcessId, wait_gone
 from swarm.worker.runtime.subprocess_exec import SubprocessExec, run_check
 
 S = 1_000_000_000
-IMAGE = Healthcheck(("CMD", "probe"), interval_ns=7 * S, retries=9)
+IMAGE = api.HealthCheck(test=("CMD", "probe"), interval_ns=7 * S, retries=9)
 
 
 def test_the_spec_goes_before_the_image_value_by_value():
-    spec = Healthcheck(interval_ns=2 * S)
-    assert merge_checks(spec, IMAGE) == Healthcheck(("CMD", "probe"), interval_ns=2 * S, retries=9)
+    spec = api.HealthCheck(interval_ns=2 * S)
+    assert merge_checks(spec, IMAGE) == api.HealthCheck(
+        test=("CMD", "probe"), interval_ns=2 * S, retries=9
+    )
     assert merge_checks(None, IMAGE) == IMAGE
-    own = Healthcheck(("CMD-SHELL", "x"))
+    own = api.HealthCheck(test=("CMD-SHELL", "x"))
     assert merge_checks(own, None) == own
 
 
 def test_no_check():
     assert merge_checks(None, None) is None
-    assert merge_checks(Healthcheck(("NONE",)), IMAGE) is None
-    assert merge_checks(None, Healthcheck(("NONE",))) is None
-    assert merge_checks(Healthcheck(interval_ns=S), None) is None
+    assert merge_checks(api.HealthCheck(test=("NONE",)), IMAGE) is None
+    assert merge_checks(None, api.HealthCheck(test=("NONE",))) is None
+    assert merge_checks(api.HealthCheck(interval_ns=S), None) is None
 
 
 def test_commands():
-    assert check_command(Healthcheck(("CMD", "a", "b"))) == ("a", "b")
-    assert check_command(Healthcheck(("CMD-SHELL", "a b"))) == ("/bin/sh", "-c", "a b")
+    assert check_command(api.HealthCheck(test=("CMD", "a", "b"))) == ("a", "b")
+    assert check_command(api.HealthCheck(test=("CMD-SHELL", "a b"))) == ("/bin/sh", "-c", "a b")
 
 
 def test_unhealthy_after_retries_healthy_after_success():
-    state = HealthState(Healthcheck(("CMD", "x"), retries=2), 0)
+    state = HealthState(api.HealthCheck(test=("CMD", "x"), retries=2), 0)
     state.record_result(1, S)
     assert state.status is HealthStatus.STARTING
     state.record_result(0, 2 * S)
@@ -52,7 +55,9 @@ def test_unhealthy_after_retries_healthy_after_success():
 
 
 def test_start_period_ignores_failures_until_success():
-    check = Healthcheck(("CMD", "x"), retries=1, start_period_ns=10 * S, start_interval_ns=S)
+    check = api.HealthCheck(
+        test=("CMD", "x"), retries=1, start_period_ns=10 * S, start_interval_ns=S
+    )
     state = HealthState(check, 0)
     assert state.pause_ns(0) == S
     state.record_result(1, 5 * S)
@@ -64,7 +69,7 @@ def test_start_period_ignores_failures_until_success():
 
 
 def test_after_the_start_period_failures_count():
-    state = HealthState(Healthcheck(("CMD", "x"), retries=1, start_period_ns=10 * S), 0)
+    state = HealthState(api.HealthCheck(test=("CMD", "x"), retries=1, start_period_ns=10 * S), 0)
     state.record_result(1, 10 * S)
     assert state.status is HealthStatus.UNHEALTHY
 
@@ -83,7 +88,9 @@ async def test_slow_check_from_start_period_does_not_count():
         await asyncio.Event().wait()
         raise AssertionError("nobody sets it")
 
-    check = Healthcheck(("CMD", "x"), 1, retries=1, start_period_ns=S // 5, start_interval_ns=1)
+    check = api.HealthCheck(
+        test=("CMD", "x"), interval_ns=1, retries=1, start_period_ns=S // 5, start_interval_ns=1
+    )
     watching = watch_health(check, time.time_ns(), slow, never)
     async with asyncio.timeout(5):
         seen = [(await anext(watching)).status for _ in range(2)]
@@ -118,7 +125,7 @@ async def test_adopted_task_is_checked_immediately():
         await asyncio.Event().wait()
         raise AssertionError("nobody sets it")
 
-    check = Healthcheck(("CMD", "x"), interval_ns=60 * S)
+    check = api.HealthCheck(test=("CMD", "x"), interval_ns=60 * S)
     watching = watch_health(check, time.time_ns() - 90 * S, works, never)
     async with asyncio.timeout(5):
         seen = [(await anext(watching)).status for _ in range(2)]

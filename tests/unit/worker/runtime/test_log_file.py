@@ -9,18 +9,20 @@ import pytest
 
 from swarm.worker.runtime.log_file import parse_record, read_log
 from swarm.worker.runtime.monitor.log import LINE_BYTES_MAX, LONG_LINE_BYTES, LineSplitter, Log
-from swarm.worker.runtime.port import LogLine
+from swarm.worker.runtime.port import LogLine, LogQuery
 
 
 async def read(path: Path, tail: int | None = None, since_ns: int = 0, until_ns: int = 0):
     lines = read_log(
         path,
+        LogQuery(
+            follow=False,
+            tail=tail,
+            since_ns=since_ns,
+            until_ns=until_ns,
+            streams=("stdout", "stderr"),
+        ),
         ended=lambda: True,
-        follow=False,
-        tail=tail,
-        since_ns=since_ns,
-        until_ns=until_ns,
-        streams=("stdout", "stderr"),
     )
     return [line async for line in lines]
 
@@ -139,12 +141,8 @@ async def test_follow_passes_through_rotation_and_ends(tmp_path: Path):
     write_numbers(log, range(5))
     follower = read_log(
         tmp_path / "log",
+        LogQuery(follow=True, tail=2, since_ns=0, until_ns=0, streams=("stdout",)),
         ended=lambda: ended,
-        follow=True,
-        tail=2,
-        since_ns=0,
-        until_ns=0,
-        streams=("stdout",),
     )
     async with asyncio.timeout(10):
         async for line in follower:
@@ -164,12 +162,8 @@ async def test_read_without_follow_ends_while_log_grows(tmp_path: Path, bytes_ma
     seen: list[int] = []
     lines = read_log(
         tmp_path / "log",
+        LogQuery(follow=False, tail=None, since_ns=0, until_ns=0, streams=("stdout",)),
         ended=lambda: False,
-        follow=False,
-        tail=None,
-        since_ns=0,
-        until_ns=0,
-        streams=("stdout",),
     )
     async for line in lines:
         seen += numbers([line])

@@ -15,16 +15,18 @@ from typing import Any
 
 import pytest
 
+from swarm import api
 from swarm.worker.runtime.log_file import parse_record
 from swarm.worker.runtime.monitor import start
 from swarm.worker.runtime.monitor.identity import start_time
 from swarm.worker.runtime.monitor.log import Log
 from swarm.worker.runtime.monitored import MonitoredTasks
-from swarm.worker.runtime.port import RuntimeFailed, TaskRun, Ulimit
+from swarm.worker.runtime.port import LogQuery, RuntimeFailed
 from swarm.worker.runtime.process import ProcessRuntime
 from swarm.worker.runtime.processes import ProcessId, wait_gone
 from swarm.worker.runtime.spawner import Spawner
 from swarm.worker.runtime.task_dir import TaskDir
+from tests.task_runs import make_run
 
 ROOT = Path(__file__).parents[4]
 
@@ -89,7 +91,7 @@ async def test_late_monitor_does_not_start_cancelled_task(
 
 async def test_a_task_is_not_removed_from_under_a_monitor_that_begins(tmp_path: Path) -> None:
     runtime = ProcessRuntime(tmp_path)
-    await runtime.prepare(TaskRun("t1", "t1", "", command=("true",)))
+    await runtime.prepare(make_run("t1", "t1", "", command=("true",)))
     task = TaskDir(tmp_path / "tasks" / "t1")
     with (task.path / "lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
@@ -105,9 +107,9 @@ async def test_children_die_if_monitor_dies_before_reporting(
 ) -> None:
     runtime = ProcessRuntime(tmp_path)
     script = "sleep 60 & echo $!; wait"
-    await runtime.prepare(TaskRun("t1", "t1", "", command=("sh", "-c", script)))
+    await runtime.prepare(make_run("t1", "t1", "", command=("sh", "-c", script)))
     await runtime.start("t1")
-    async with asyncio.timeout(10), aclosing(runtime.logs("t1", follow=True)) as lines:
+    async with asyncio.timeout(10), aclosing(runtime.logs("t1", LogQuery(follow=True))) as lines:
         pid = int((await anext(lines)).data)
     began = ProcessId(pid, start_time(pid))
     task = TaskDir(tmp_path / "tasks" / "t1")
@@ -137,7 +139,7 @@ async def test_a_task_that_was_not_started_is_removed_from_a_full_disk(
 
     runtime = ProcessRuntime(tmp_path)
     for task_id in ("t1", "t2"):
-        await runtime.prepare(TaskRun(task_id, task_id, "", command=("true",)))
+        await runtime.prepare(make_run(task_id, task_id, "", command=("true",)))
     monkeypatch.setattr(TaskDir, "_write_json", full)
     await runtime.remove("t1")
     with monkeypatch.context() as patched:
@@ -183,16 +185,16 @@ async def test_task_stops_gracefully_on_machine_shutdown(tmp_path: Path) -> None
     """When the machine shuts down, the task and its monitor both receive SIGTERM."""
     runtime = ProcessRuntime(tmp_path)
     script = "trap 'sleep 0.3; echo bye; exit 7' TERM; echo up; while :; do sleep 0.1; done"
-    await runtime.prepare(TaskRun("t1", "t1", "", command=("sh", "-c", script)))
+    await runtime.prepare(make_run("t1", "t1", "", command=("sh", "-c", script)))
     started = await runtime.start("t1")
-    async with asyncio.timeout(10), aclosing(runtime.logs("t1", follow=True)) as lines:
+    async with asyncio.timeout(10), aclosing(runtime.logs("t1", LogQuery(follow=True))) as lines:
         assert (await anext(lines)).data == b"up\n"
     found = TaskDir(tmp_path / "tasks" / "t1").read_monitor()
     assert found is not None
     os.kill(found.pid, signal.SIGTERM)
     os.kill(started.pid, signal.SIGTERM)
     assert (await asyncio.wait_for(runtime.wait("t1"), 10)).exit_code == 7
-    assert [line.data async for line in runtime.logs("t1")] == [b"up\n", b"bye\n"]
+    assert [line.data async for line in runtime.logs("t1", LogQuery())] == [b"up\n", b"bye\n"]
     await runtime.remove("t1")
     await runtime.close()
 
@@ -200,9 +202,9 @@ async def test_task_stops_gracefully_on_machine_shutdown(tmp_path: Path) -> None
 async def test_long_line_without_end_is_in_the_log(tmp_path: Path) -> None:
     runtime = ProcessRuntime(tmp_path)
     script = "head -c 20000 /dev/zero | tr '\\0' x; exec sleep 60"
-    await runtime.prepare(TaskRun("t1", "t1", "", command=("sh", "-c", script)))
+    await runtime.prepare(make_run("t1", "t1", "", command=("sh", "-c", script)))
     await runtime.start("t1")
-    async with asyncio.timeout(10), aclosing(runtime.logs("t1", follow=True)) as lines:
+    async with asyncio.timeout(10), aclosing(runtime.logs("t1", LogQuery(follow=True))) as lines:
         assert (await anext(lines)).data == b"x" * 20000
     await runtime.remove("t1")
     await runtime.close()
@@ -210,8 +212,8 @@ async def test_long_line_without_end_is_in_the_log(tmp_path: Path) -> None:
 
 async def test_a_start_says_which_limit_a_process_may_not_have(tmp_path: Path) -> None:
     runtime = ProcessRuntime(tmp_path)
-    limits = (Ulimit("nofile", 20, 10),)
-    await runtime.prepare(TaskRun("t1", "t1", "", command=("true",), ulimits=limits))
+    limits = (api.Ulimit(name="nofile", soft=20, hard=10),)
+    await runtime.prepare(make_run("t1", "t1", "", command=("true",), ulimits=limits))
     with pytest.raises(RuntimeFailed, match='cannot run "true": current limit exceeds maximum'):
         await runtime.start("t1")
     await runtime.remove("t1")
@@ -243,7 +245,7 @@ async def test_a_task_that_has_become_another_users_is_said_to_be_that(
         raise PermissionError(errno.EPERM, "Operation not permitted")
 
     runtime = ProcessRuntime(tmp_path)
-    await runtime.prepare(TaskRun("t1", "t1", "", command=("sleep", "60")))
+    await runtime.prepare(make_run("t1", "t1", "", command=("sleep", "60")))
     await runtime.start("t1")
     before = open_files()
     with monkeypatch.context() as patched:

@@ -7,23 +7,20 @@ from typing import Any
 import pytest
 
 from swarm import api
+from swarm.worker.core.run import task_labels
 from swarm.worker.runtime.mounts import container_mounts, volume_names
-from swarm.worker.runtime.port import Mount, TaskFile, TaskRun, task_labels
+from swarm.worker.runtime.port import TaskFile, TaskRun
 from swarm.worker.runtime.volumes import node_volume
+from tests.task_runs import make_run
 
 POSTGRES: dict[str, Any] = {"Volumes": {"/var/lib/postgresql/data": {}}}
 
 
 def a_run(task_id: str = "t1", service_id: str = "db", **fields: Any) -> TaskRun:
     labels = task_labels(
-        {},
-        node_id="n1",
-        service_id=service_id,
-        service_name="db",
-        task_id=task_id,
-        task_name=f"db.1.{task_id}",
+        api.Task(id=task_id, service_id=service_id, service_name="db", slot=1), "n1"
     )
-    return TaskRun(
+    return make_run(
         task_id, f"db.1.{task_id}", "postgres", **{"slot": 1, "labels": labels, **fields}
     )
 
@@ -53,7 +50,9 @@ def test_volumes_differ_by_slot_service_and_target() -> None:
 def test_the_same_place_written_differently_is_the_same_volume() -> None:
     image = {"Volumes": {"/data/": {}, "/data": {}, "data": {}}}
     by_image = only_name(a_run(), image)
-    assert by_image == only_name(a_run(mounts=(Mount("volume", "/data//"),)), image)
+    assert by_image == only_name(
+        a_run(mounts=(api.Mount(type=api.MOUNT_TYPE_VOLUME, target="/data//"),)), image
+    )
 
 
 def test_global_service_volumes_differ_by_node() -> None:
@@ -64,24 +63,30 @@ def test_global_service_volumes_differ_by_node() -> None:
 
 def test_a_place_that_the_task_fills_itself_gets_no_volume() -> None:
     image = {"Volumes": {"/a": {}, "/b/": {}, "/c": {}, "/d": {}}}
-    given = (Mount("bind", "/a", "/srv"), Mount("volume", "/b", "rows"), Mount("tmpfs", "/c/"))
+    given = (
+        api.Mount(type=api.MOUNT_TYPE_BIND, target="/a", source="/srv"),
+        api.Mount(type=api.MOUNT_TYPE_VOLUME, target="/b", source="rows"),
+        api.Mount(type=api.MOUNT_TYPE_TMPFS, target="/c/"),
+    )
     run = a_run(mounts=given, files=(TaskFile("/d", b""),))
     assert container_mounts(run, image) == given
 
 
 def test_anonymous_volumes_of_a_job_go_with_its_task() -> None:
-    mounts = container_mounts(a_run(slot=None, mounts=(Mount("volume", "/tmp/x"),)), POSTGRES)
+    mounts = container_mounts(
+        a_run(slot=None, mounts=(api.Mount(type=api.MOUNT_TYPE_VOLUME, target="/tmp/x"),)), POSTGRES
+    )
     assert [mount.source for mount in mounts] == ["", ""]
 
 
 @pytest.mark.parametrize("options", [{"volume_driver": "nfs"}, {"volume_options": {"type": "nfs"}}])
 def test_an_anonymous_volume_with_options_is_left_to_its_driver(options: dict[str, Any]) -> None:
-    mount = Mount("volume", "/data", **options)
+    mount = api.Mount(type=api.MOUNT_TYPE_VOLUME, target="/data", **options)
     assert container_mounts(a_run(mounts=(mount,)), {}) == (mount,)
 
 
 def test_a_volumes_labels_say_whose_it_is() -> None:
-    mount = Mount("volume", "/data", volume_labels={"of": "mine"})
+    mount = api.Mount(type=api.MOUNT_TYPE_VOLUME, target="/data", volume_labels={"of": "mine"})
     (made,) = container_mounts(a_run(slot=3, mounts=(mount,)), {})
     assert made.volume_labels["of"] == "mine"
     assert node_volume("x", made.volume_labels) == api.NodeVolume(name="x", service_id="db", slot=3)

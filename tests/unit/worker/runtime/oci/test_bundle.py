@@ -13,12 +13,18 @@ from typing import Any
 
 import pytest
 
+from swarm import api
 from swarm.worker.runtime.oci import bundle, root
 from swarm.worker.runtime.oci.bundle import BundleInputs, write_bundle
-from swarm.worker.runtime.port import Mount, TaskRun
+from tests.task_runs import make_run
 
 IMAGE: Mapping[str, Any] = {"Cmd": ["/run"]}
-RUN = TaskRun("t1", "t1", "image", mounts=(Mount("volume", "/data", "things"),))
+RUN = make_run(
+    "t1",
+    "t1",
+    "image",
+    mounts=(api.Mount(type=api.MOUNT_TYPE_VOLUME, target="/data", source="things"),),
+)
 
 
 @pytest.fixture(autouse=True)
@@ -113,7 +119,7 @@ def test_two_tasks_that_begin_at_once_both_find_a_volume_filled(
 
 
 def test_a_container_knows_itself_by_the_short_form_of_its_name(tmp_path: Path) -> None:
-    write_bundle(TaskRun("t1", "t1", "image", hostname="db.example"), surroundings(tmp_path, "t1"))
-    write_bundle(TaskRun("t2", "t2", "image", hostname="db"), surroundings(tmp_path, "t2"))
+    write_bundle(make_run("t1", "t1", "image", hostname="db.example"), surroundings(tmp_path, "t1"))
+    write_bundle(make_run("t2", "t2", "image", hostname="db"), surroundings(tmp_path, "t2"))
     last = [(tmp_path / name / "hosts").read_text().splitlines()[-1] for name in ("t1", "t2")]
     assert last == ["10.0.0.2\tdb.example db", "10.0.0.2\tdb"]

@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from swarm import api
 from swarm.model import registry_reference as references
 from swarm.worker.runtime.oci.bundle import resolv_conf
 from swarm.worker.runtime.oci.container import (
@@ -18,7 +19,8 @@ from swarm.worker.runtime.oci.container import (
     runtime_config,
 )
 from swarm.worker.runtime.oci.user import ContainerUser, resolve_user
-from swarm.worker.runtime.port import Limits, Mount, RuntimeRefused, TaskRun, Ulimit
+from swarm.worker.runtime.port import RuntimeRefused, TaskRun
+from tests.task_runs import make_run
 
 ROOT = ContainerUser(0, 0, (), "/root")
 NOBODY = ContainerUser(65534, 65534, (5,), "/")
@@ -27,7 +29,7 @@ GROUP = "root:x:0:\nadm:x:4:web\nwww:x:34:web\nlog:x:9:root,web\n"
 
 
 def run(**fields: Any) -> TaskRun:
-    return TaskRun("task1234567890", "web.1.task1234567890", "nginx", **fields)
+    return make_run("task1234567890", "web.1.task1234567890", "nginx", **fields)
 
 
 def config(task: TaskRun, user: ContainerUser = ROOT, **image: Any) -> dict[str, Any]:
@@ -87,13 +89,17 @@ def test_a_process_has_its_own_group_among_the_others():
 
 
 def test_capabilities_added_and_dropped():
-    only = config(run(cap_drop=("ALL",), cap_add=("cap_net_admin",)))["process"]["capabilities"]
+    only = config(run(capability_drop=("ALL",), capability_add=("cap_net_admin",)))["process"][
+        "capabilities"
+    ]
     assert only["bounding"] == ["CAP_NET_ADMIN"]
-    most = config(run(cap_add=("ALL",), cap_drop=("SYS_TIME",)))["process"]["capabilities"]
+    most = config(run(capability_add=("ALL",), capability_drop=("SYS_TIME",)))["process"][
+        "capabilities"
+    ]
     assert "CAP_SYS_ADMIN" in most["bounding"]
     assert "CAP_SYS_TIME" not in most["bounding"]
     with pytest.raises(RuntimeRefused) as refused:
-        config(run(cap_add=("NOPE",)))
+        config(run(capability_add=("NOPE",)))
     assert refused.value.field == "cap_add"
 
 
@@ -106,11 +112,11 @@ def test_no_capability_is_given_that_swarmd_lacks():
         made = runtime_config(task, {"Cmd": ["serve"]}, ROOT, place)
         return made["process"]["capabilities"]["bounding"]
 
-    assert len(bounding(run(cap_add=("ALL",)))) == 40
-    assert "CAP_SYS_MODULE" not in bounding(run(cap_add=("ALL",)))
-    assert "CAP_CHECKPOINT_RESTORE" in bounding(run(cap_add=("ALL",)))
+    assert len(bounding(run(capability_add=("ALL",)))) == 40
+    assert "CAP_SYS_MODULE" not in bounding(run(capability_add=("ALL",)))
+    assert "CAP_CHECKPOINT_RESTORE" in bounding(run(capability_add=("ALL",)))
     with pytest.raises(RuntimeRefused, match="capability SYS_MODULE is not available"):
-        bounding(run(cap_add=("SYS_MODULE",)))
+        bounding(run(capability_add=("SYS_MODULE",)))
 
 
 def test_calls_are_denied_unless_their_capability_is_given():
@@ -119,13 +125,13 @@ def test_calls_are_denied_unless_their_capability_is_given():
         return {name for rule in rules for name in rule["names"]}
 
     assert {"mount", "keyctl", "clone3"} <= denied(run())
-    assert "mount" not in denied(run(cap_add=("SYS_ADMIN",)))
-    assert "keyctl" in denied(run(cap_add=("SYS_ADMIN",)))
+    assert "mount" not in denied(run(capability_add=("SYS_ADMIN",)))
+    assert "keyctl" in denied(run(capability_add=("SYS_ADMIN",)))
     # Time servers and profilers need these system calls.
     assert {"clock_settime", "clock_adjtime", "bpf"} <= denied(run())
-    assert not {"clock_settime", "clock_adjtime"} & denied(run(cap_add=("SYS_TIME",)))
-    assert "bpf" not in denied(run(cap_add=("BPF",)))
-    assert "bpf" not in denied(run(cap_add=("SYS_ADMIN",)))
+    assert not {"clock_settime", "clock_adjtime"} & denied(run(capability_add=("SYS_TIME",)))
+    assert "bpf" not in denied(run(capability_add=("BPF",)))
+    assert "bpf" not in denied(run(capability_add=("SYS_ADMIN",)))
 
 
 def test_whoever_is_not_root_may_ping_where_that_can_be_allowed():
@@ -150,8 +156,10 @@ def test_programs_of_32_bits_are_not_killed(monkeypatch: pytest.MonkeyPatch):
 def test_limits():
     made = config(
         run(
-            limits=Limits(nano_cpus=1_500_000_000, memory_bytes=7, pids=9),
-            ulimits=(Ulimit("nofile", 5, -1),),
+            resources=api.ResourceRequirements(
+                limits=api.Resources(nano_cpus=1_500_000_000, memory_bytes=7), pids_limit=9
+            ),
+            ulimits=(api.Ulimit(name="nofile", soft=5, hard=-1),),
         )
     )
     resources = made["linux"]["resources"]
@@ -160,25 +168,43 @@ def test_limits():
     assert resources["pids"] == {"limit": 9}
     assert made["process"]["rlimits"] == [{"type": "RLIMIT_NOFILE", "soft": 5, "hard": 2**64 - 1}]
     assert set(config(run())["linux"]["resources"]) == {"devices"}
-    swapping = config(run(limits=Limits(memory_bytes=7, swap_bytes=-1, swappiness=3)))
+    swapping = config(
+        run(
+            resources=api.ResourceRequirements(
+                limits=api.Resources(memory_bytes=7), swap_bytes=-1, memory_swappiness=3
+            )
+        )
+    )
     memory = swapping["linux"]["resources"]["memory"]
     assert memory == {"limit": 7, "swap": -1, "swappiness": 3}
 
 
 def test_swap_is_limited_with_the_memory_where_it_can_be():
-    def memory(limits: Limits, limits_swap: bool) -> dict[str, int]:
+    def memory(limits: api.ResourceRequirements, limits_swap: bool) -> dict[str, int]:
         place = HostSetup("/r", "/swarm-x", "", "host", [], limits_swap=limits_swap)
-        made = runtime_config(run(limits=limits), {"Cmd": ["serve"]}, ROOT, place)
+        made = runtime_config(run(resources=limits), {"Cmd": ["serve"]}, ROOT, place)
         return made["linux"]["resources"].get("memory", {})
 
-    assert memory(Limits(memory_bytes=7), True) == {"limit": 7, "swap": 14}
-    assert memory(Limits(memory_bytes=7), False) == {"limit": 7}
-    assert memory(Limits(memory_bytes=7, swap_bytes=0), True) == {"limit": 7, "swap": 7}
-    assert memory(Limits(), True) == {}
+    assert memory(api.ResourceRequirements(limits=api.Resources(memory_bytes=7)), True) == {
+        "limit": 7,
+        "swap": 14,
+    }
+    assert memory(api.ResourceRequirements(limits=api.Resources(memory_bytes=7)), False) == {
+        "limit": 7
+    }
+    assert memory(
+        api.ResourceRequirements(limits=api.Resources(memory_bytes=7), swap_bytes=0), True
+    ) == {"limit": 7, "swap": 7}
+    assert memory(api.ResourceRequirements(), True) == {}
 
 
 def test_mounts_come_parents_first():
-    task = run(mounts=(Mount("tmpfs", "/a/b/c", tmpfs_size_bytes=5), Mount("tmpfs", "/a")))
+    task = run(
+        mounts=(
+            api.Mount(type=api.MOUNT_TYPE_TMPFS, target="/a/b/c", tmpfs_size_bytes=5),
+            api.Mount(type=api.MOUNT_TYPE_TMPFS, target="/a"),
+        )
+    )
     mounts = config(task)["mounts"][7:]
     assert [mount["destination"] for mount in mounts] == ["/a", "/a/b", "/a/b/c"]
     assert "size=5" in mounts[2]["options"]
@@ -249,8 +275,8 @@ def test_a_reference_with_a_digest_needs_no_tag():
 def test_resolv_conf_leaves_out_what_only_the_host_reaches(tmp_path: Path):
     host = tmp_path / "resolv.conf"
     host.write_text("# note\nnameserver 127.0.0.53\nnameserver 9.9.9.9\nsearch a.example\n")
-    assert resolv_conf(run(), host) == "nameserver 9.9.9.9\nsearch a.example\n"
-    own = run(dns=("1.1.1.1",), dns_search=("b.example",), dns_options=("ndots:2",))
+    assert resolv_conf(api.DnsConfig(), host) == "nameserver 9.9.9.9\nsearch a.example\n"
+    own = api.DnsConfig(nameservers=("1.1.1.1",), search=("b.example",), options=("ndots:2",))
     assert resolv_conf(own, host) == "nameserver 1.1.1.1\nsearch b.example\noptions ndots:2\n"
 
 
@@ -258,8 +284,14 @@ def test_resolv_conf_names_whom_systemd_resolved_asks(tmp_path: Path):
     stub, asked = tmp_path / "stub", tmp_path / "asked"
     stub.write_text("nameserver\t127.0.0.53\noptions edns0\n")
     asked.write_text("nameserver\t9.9.9.9\nsearch a.example\n")
-    assert resolv_conf(run(), stub, asked) == "nameserver 9.9.9.9\nsearch a.example\n"
+    assert resolv_conf(api.DnsConfig(), stub, asked) == "nameserver 9.9.9.9\nsearch a.example\n"
     # If the host has only a loopback name server, as inside Docker, containers use the agent's.
-    assert resolv_conf(run(), stub, tmp_path / "none") == "options edns0\nnameserver 198.18.0.1\n"
-    assert resolv_conf(run(), asked, stub) == "nameserver 9.9.9.9\nsearch a.example\n"
-    assert resolv_conf(run(dns=("1.1.1.1",)), asked) == "search a.example\nnameserver 1.1.1.1\n"
+    assert (
+        resolv_conf(api.DnsConfig(), stub, tmp_path / "none")
+        == "options edns0\nnameserver 198.18.0.1\n"
+    )
+    assert resolv_conf(api.DnsConfig(), asked, stub) == "nameserver 9.9.9.9\nsearch a.example\n"
+    assert (
+        resolv_conf(api.DnsConfig(nameservers=("1.1.1.1",)), asked)
+        == "search a.example\nnameserver 1.1.1.1\n"
+    )

@@ -12,17 +12,17 @@ import pytest
 from swarm import api
 from swarm.node.state import StateFolder
 from swarm.worker.runtime.oci.volumes import OciVolumes
-from swarm.worker.runtime.port import Mount, RuntimeRefused
+from swarm.worker.runtime.port import RuntimeRefused
 
 if TYPE_CHECKING:
     from pathlib import Path
 
 
-def mount(name: str, **labels: str) -> Mount:
-    return Mount("volume", "/data", name, volume_labels=labels)
+def mount(name: str, **labels: str) -> api.Mount:
+    return api.Mount(type=api.MOUNT_TYPE_VOLUME, target="/data", source=name, volume_labels=labels)
 
 
-def made(volumes: OciVolumes, *mounts: Mount) -> None:
+def made(volumes: OciVolumes, *mounts: api.Mount) -> None:
     """Create volumes in the same way as preparing a container does."""
     volumes.claim(mounts)
     for one in mounts:
@@ -62,7 +62,9 @@ async def test_a_volume_that_a_task_has_or_is_about_to_have_stays(tmp_path: Path
     users = {"db": ["t1"]}
     volumes = OciVolumes(tmp_path, "c", lambda: {name: list(ids) for name, ids in users.items()})
     made(volumes, mount("db"), mount("logs"))
-    with volumes.reserve_for("t2", [mount("logs"), Mount("bind", "/etc", "/etc")]):
+    with volumes.reserve_for(
+        "t2", [mount("logs"), api.Mount(type=api.MOUNT_TYPE_BIND, target="/etc", source="/etc")]
+    ):
         assert [volume.in_use for volume in await volumes.list()] == [True, True]
         for name, user in (("db", "t1"), ("logs", "t2")):
             with pytest.raises(RuntimeRefused) as refused:
@@ -125,7 +127,11 @@ async def test_a_node_that_joins_its_swarm_again_has_its_volumes(tmp_path: Path)
         "swarm.slot": "2",
     }
     before = OciVolumes(state.volumes, "swarm", dict)
-    made(before, mount("db"), Mount("volume", "/data", "cafe", volume_labels=slot))
+    made(
+        before,
+        mount("db"),
+        api.Mount(type=api.MOUNT_TYPE_VOLUME, target="/data", source="cafe", volume_labels=slot),
+    )
     state.forget_all()
     for cluster, names in (("swarm", ["cafe", "db"]), ("another", [])):
         found = await OciVolumes(state.volumes, cluster, dict).on_disk()
