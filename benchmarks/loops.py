@@ -13,7 +13,7 @@ from benchmarks.control_loop import ControlLoop
 from benchmarks.report import OURS, Report, Row, quantile, run_benchmark
 from benchmarks.scheduler import constrained_spec, plain_spec
 from swarm import api
-from swarm.manager.core.store import is_desired_running
+from swarm.model.tasks import is_desired_running
 
 _FAILURES = 300
 # Smaller clusters get no constraints, because some services would match no node.

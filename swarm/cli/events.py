@@ -18,9 +18,10 @@ from swarm.cli.output.moment import fixed_nano, parse_time
 from swarm.client import Client
 from swarm.gotemplate import Template, TemplateError, to_json
 from swarm.gotemplate.values import TextMap
-from swarm.manager.core.cluster_events import KINDS
 from swarm.model.docker.json_values import Json
 from swarm.model.units import NS_PER_SECOND
+
+KINDS = ("config", "node", "secret", "service", "task")
 
 FILTERS = ("config", "event", "label", "node", "scope", "secret", "service", "task", "type")
 

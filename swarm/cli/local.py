@@ -26,7 +26,6 @@ from swarm.local import cluster as clusters
 from swarm.local import partition, record
 from swarm.local.errors import LocalError
 from swarm.local.record import LocalCluster
-from swarm.worker.runtime.port import RuntimeFailed
 
 _COLUMNS = (
     Column("Name", "NAME"),
@@ -231,7 +230,7 @@ def _cluster_dir(folder: str | None) -> Path:
 def _as_cli_errors() -> Generator[None]:
     try:
         yield
-    except (LocalError, RuntimeFailed) as error:
+    except LocalError as error:
         raise CliError(str(error)) from error
 
 

@@ -30,8 +30,8 @@ from swarm.cli.output.names import (
 from swarm.cli.output.tables import Column, print_list
 from swarm.client import Client, NotFoundError
 from swarm.model.docker.volume import volume_to_json
+from swarm.model.stacks import ANONYMOUS_LABEL
 from swarm.model.units import human_size
-from swarm.worker.runtime.volumes import ANONYMOUS_LABEL
 
 FILTERS = ("dangling", "driver", "label", "name", "node")
 PRUNE_FILTERS = ("label", "label!")

@@ -45,8 +45,7 @@ def default_folder() -> Path:
 def up(folder: Path, managers: int, workers: int, runtime: str, say: Say) -> LocalCluster:
     """Start a cluster and wait until all its nodes are ready.
 
-    If this fails or is interrupted, remove the partial cluster. Raise LocalError, SwarmError or
-    RuntimeFailed.
+    If this fails or is interrupted, remove the partial cluster. Raise LocalError or SwarmError.
     """
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     with record.locked(folder):
@@ -99,8 +98,11 @@ def runtime_works(folder: Path, runtime: str) -> bool:
 
 
 def _choose_runtime(folder: Path, runtime: str, say: Say) -> str:
-    """Choose and test the runtime that all nodes will use, or raise RuntimeFailed."""
-    choice = _probe_runtime(folder, runtime)
+    """Choose and test the runtime that all nodes will use, or raise LocalError."""
+    try:
+        choice = _probe_runtime(folder, runtime)
+    except RuntimeFailed as error:
+        raise LocalError(str(error)) from error
     if why := explain_choice(choice):
         say(f"{' '.join(why.split())}.")
     return choice.runtime.name
@@ -173,7 +175,10 @@ def kill(cluster: LocalCluster, names: Sequence[str], *, daemon_only: bool) -> N
     processes.kill_all({process for family in families for process in family})
     if not daemon_only:
         for node in nodes:
-            tasks.cut_power(node, cluster.docker_host)
+            try:
+                tasks.cut_power(node, cluster.docker_host)
+            except RuntimeFailed as error:
+                raise LocalError(str(error)) from error
 
 
 def pause(cluster: LocalCluster, names: Sequence[str]) -> None:

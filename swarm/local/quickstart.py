@@ -24,7 +24,6 @@ from swarm.local.errors import LocalError
 from swarm.local.record import LocalCluster
 from swarm.local.stage import Stage, port_flag
 from swarm.worker.runtime.demo import DEMO_NAME, has_static_busybox
-from swarm.worker.runtime.port import RuntimeFailed
 
 SERVICE = "web"
 BUSYBOX = "busybox-static"
@@ -45,7 +44,7 @@ def main() -> int:
     except KeyboardInterrupt:
         _say("Interrupted. The unfinished cluster was removed.")
         return 130
-    except (LocalError, SwarmError, RuntimeFailed, OSError) as error:
+    except (LocalError, SwarmError, OSError) as error:
         message = error.message if isinstance(error, SwarmError) else str(error)
         sys.stderr.write(f"quickstart: {message}\n")
         return 1

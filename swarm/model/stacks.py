@@ -9,6 +9,8 @@ STACK_LABEL = "com.docker.stack.namespace"
 IMAGE_LABEL = "com.docker.stack.image"
 # A later version of a stack's secret or config carries its original name in this label.
 VERSION_OF_LABEL = "swarm.version-of"
+# Docker marks volumes that were created without a name with this label.
+ANONYMOUS_LABEL = "com.docker.volume.anonymous"
 # The agent answers DNS queries from a stack's containers at NAMES_SERVER. The range is reserved for
 # network benchmarks (RFC 2544), so it is unlikely to be in use.
 NAMES_NETWORK = "198.18.0.0/15"

@@ -11,8 +11,9 @@ from swarm.manager.core.orchestrator.update_status import in_progress, is_paused
 from swarm.manager.core.raft.entries import NO_LIMIT
 from swarm.manager.core.scheduler.constraint import matches, parse_all
 from swarm.manager.core.scheduler.demand import amounts_of, demand_of, names_of
-from swarm.manager.core.store import SlotKey, Store, View, is_desired_running, is_terminal, slot_key
+from swarm.manager.core.store import Store, View
 from swarm.model.modes import is_job
+from swarm.model.tasks import SlotKey, is_desired_running, is_terminal, slot_key
 from swarm.simulation.containers import JOB_IMAGE
 from swarm.simulation.invariants import files, ingress
 from swarm.simulation.invariants.tasks import status_problem

@@ -8,9 +8,10 @@ from copy import deepcopy
 from swarm import api
 from swarm.manager.core.orchestrator.update_status import is_paused
 from swarm.manager.core.scheduler.volumes import volumes_in_use
-from swarm.manager.core.store import View, is_desired_running
+from swarm.manager.core.store import View
 from swarm.model.modes import is_job
 from swarm.model.stacks import STACK_LABEL
+from swarm.model.tasks import is_desired_running
 from swarm.simulation.containers import BROKEN_IMAGE, JOB_IMAGE
 
 _SECOND_NS = 1_000_000_000

@@ -21,7 +21,7 @@ from swarm.cli.service.flags import ENV
 from swarm.cli.service.update import Change, change_service, scale_to
 from swarm.cli.service.wait import known_tasks
 from swarm.client import Client, SwarmError
-from swarm.manager.core.orchestrator.restart import has_run
+from swarm.model.restart import has_run
 from swarm.model.stacks import short_name
 
 if TYPE_CHECKING:

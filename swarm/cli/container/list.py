@@ -31,6 +31,7 @@ from swarm.client import Client, NotFoundError, SwarmError
 from swarm.model.docker.enum_names import PROTOCOL
 from swarm.model.docker.json_values import map_to_json
 from swarm.model.stacks import RUN_LABEL
+from swarm.model.tasks import is_terminal
 from swarm.model.units import NS_PER_SECOND, ellipsis, human_duration, quote, truncate_id
 
 _COMMAND_WIDTH = 20
@@ -67,7 +68,7 @@ def watch_tasks(client: Client, service_id: str) -> Iterator[api.Task]:
         for answer in client.cluster.watch(request):
             for event in answer.events:
                 if event.object.HasField("task"):
-                    if event.deleted and not has_ended(event.object.task):
+                    if event.deleted and not is_terminal(event.object.task):
                         raise CliError("swarmctl: the container was removed", EXIT_USAGE)
                     yield event.object.task
     finally:
@@ -83,10 +84,6 @@ def _print_pending_reason(client: Client, service_id: str) -> None:
         task = newest_task(client, service_id)
         if task is not None and task.task.status.state == api.TASK_STATE_PENDING:
             click.echo(f"swarmctl: waiting for a node: {task.task.status.err}", err=True)
-
-
-def has_ended(task: api.Task) -> bool:
-    return task.status.state > api.TASK_STATE_RUNNING
 
 
 @click.command(
@@ -167,7 +164,7 @@ def state_of(view: api.ServiceView, task: api.TaskView | None) -> str:
 
     `task` is None if the container was just created or was stopped long ago.
     """
-    if has_ended(task.task) if task is not None else not view.spec.replicated.replicas:
+    if is_terminal(task.task) if task is not None else not view.spec.replicated.replicas:
         return "exited"
     if is_up(task) or health_of(task) == "starting":
         return "running"
@@ -318,7 +315,7 @@ def exit_code(task: api.TaskView) -> int:
     status = task.task.status
     if status.container.HasField("exit_code"):
         return status.container.exit_code
-    return 125 if has_ended(task.task) else 0
+    return 125 if is_terminal(task.task) else 0
 
 
 def health_of(task: api.TaskView | None) -> str:

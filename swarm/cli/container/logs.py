@@ -10,11 +10,12 @@ import click
 import grpc
 
 from swarm import api
-from swarm.cli.container.list import IsServiceError, find_container, has_ended, watch_tasks
+from swarm.cli.container.list import IsServiceError, find_container, watch_tasks
 from swarm.cli.framework.command import DockerCommand
 from swarm.cli.framework.session import Session
 from swarm.cli.service.logs import LogWriter, container_log_flags, print_logs
 from swarm.client import Client, SwarmError
+from swarm.model.tasks import is_terminal
 
 
 @click.command(
@@ -59,7 +60,7 @@ class LogFollower:
         """
         tasks = watch_tasks(self._client, self._service_id)
         try:
-            ended = next(filter(has_ended, tasks))
+            ended = next(filter(is_terminal, tasks))
         except (SwarmError, ValueError):
             if self._pipe_closed:
                 raise BrokenPipeError from None

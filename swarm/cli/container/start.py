@@ -5,19 +5,14 @@ from __future__ import annotations
 import click
 
 from swarm import api
-from swarm.cli.container.list import (
-    find_container,
-    has_ended,
-    newest_task,
-    state_of,
-    watch_tasks,
-)
+from swarm.cli.container.list import find_container, newest_task, state_of, watch_tasks
 from swarm.cli.framework.command import DockerCommand
 from swarm.cli.framework.errors import CliError, act_on_each
 from swarm.cli.framework.session import Session
 from swarm.cli.service.update import change_service
 from swarm.client import Client, SwarmError
 from swarm.model.docker.container import published_ports
+from swarm.model.tasks import is_terminal
 
 
 @click.command(
@@ -64,7 +59,7 @@ def _start_task(client: Client, reference: str, *, force: bool) -> None:
     for task in watch_tasks(client, view.service.id):
         is_new = task.id != before_id and task.meta.created_at_ns >= created_ns
         if is_new and task.status.state >= api.TASK_STATE_RUNNING:
-            if has_ended(task) and not task.status.container.HasField("exit_code"):
+            if is_terminal(task) and not task.status.container.HasField("exit_code"):
                 raise CliError(f"cannot start container {reference}: {task.status.err}")
             return
 
@@ -110,7 +105,7 @@ def _exit_code(client: Client, reference: str) -> int:
 def _wait_for_exit(client: Client, service_id: str, task_id: str) -> api.Task:
     """Wait for a task to end. An empty `task_id` matches any task of the service."""
     tasks = watch_tasks(client, service_id)
-    return next(task for task in tasks if has_ended(task) and task_id in ("", task.id))
+    return next(task for task in tasks if is_terminal(task) and task_id in ("", task.id))
 
 
 @click.command(

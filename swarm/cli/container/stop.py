@@ -11,12 +11,7 @@ import click
 from swarm import api
 from swarm.cli.container.attach import Attachment
 from swarm.cli.container.exec import container_task, running_tasks
-from swarm.cli.container.list import (
-    find_container,
-    has_ended,
-    scale_to_zero,
-    watch_tasks,
-)
+from swarm.cli.container.list import find_container, scale_to_zero, watch_tasks
 from swarm.cli.framework.command import DockerCommand
 from swarm.cli.framework.errors import CliError, act_on_each
 from swarm.cli.framework.flags import INT, STRING
@@ -25,6 +20,7 @@ from swarm.client import Client, NotFoundError, SwarmError
 from swarm.model import defaults
 from swarm.model.signals import signal_number
 from swarm.model.stacks import RUN_LABEL
+from swarm.model.tasks import is_terminal
 from swarm.model.units import NS_PER_SECOND
 
 _FOREVER_NS = 10 * 365 * 24 * 3600 * NS_PER_SECOND
@@ -162,7 +158,7 @@ def _has_ended_within(client: Client, task: api.Task, most_ns: int) -> bool:
     timer.start()
     try:
         tasks = watch_tasks(watching, task.service_id)
-        return any(found.id == task.id and has_ended(found) for found in tasks)
+        return any(found.id == task.id and is_terminal(found) for found in tasks)
     except (SwarmError, ValueError):
         return False
     finally:
@@ -196,7 +192,7 @@ class _RunningTasks:
         """Apply a watch response, and return True once all tasks are known to have ended."""
         tasks = ((e.object.task, e.deleted) for e in answer.events if e.object.HasField("task"))
         for task, deleted in tasks:
-            if deleted or has_ended(task):
+            if deleted or is_terminal(task):
                 self._ids.discard(task.id)
             else:
                 self._ids.add(task.id)

@@ -23,9 +23,10 @@ from swarm import api
 from swarm.cli.framework.errors import CliError
 from swarm.cli.output.progress import ServiceProgress, ServiceView, SlotView
 from swarm.client import Client, NotFoundError, SwarmError
-from swarm.manager.core.orchestrator.restart import furthest_per_slot, should_restart
 from swarm.model.docker.enum_names import TASK_STATE
 from swarm.model.modes import desired_tasks, is_job
+from swarm.model.restart import furthest_per_slot, should_restart
+from swarm.model.tasks import SlotKey, is_desired_running, is_terminal, slot_key
 from swarm.model.units import NS_PER_SECOND, format_duration, truncate_id
 
 DEFAULT_TIMEOUT_S = 300.0
@@ -74,17 +75,15 @@ def check_convergence(
     all_tasks = list(tasks)
     if is_job(service.spec):
         return _check_job(service, all_tasks)
-    wanted = [task for task in all_tasks if task.desired_state <= api.TASK_STATE_RUNNING]
+    wanted = [task for task in all_tasks if is_desired_running(task)]
     is_global = service.spec.HasField("global_service")
     newest = service.service.task_revision
     of_spec = [task for task in all_tasks if task.revision == newest or task.id in left_as_is]
-    current = _one_per_slot(
-        [task for task in of_spec if task.desired_state <= api.TASK_STATE_RUNNING], is_global
-    )
+    current = _one_per_slot([task for task in of_spec if is_desired_running(task)], is_global)
     over = _not_restarted(service, of_spec, current)
     done = [task for task in over if _ran_once(service, task)]
     shown = sorted([*current, *done], key=lambda task: (task.slot, task.node_id))
-    slots_in_use = {_slot_key(task) for task in (*wanted, *done)}
+    slots_in_use = {slot_key(task) for task in (*wanted, *done)}
     total = desired_tasks(service.spec, len(slots_in_use))
     running = sum(task.status.state == api.TASK_STATE_RUNNING for task in current)
     slots = _slot_views(
@@ -138,20 +137,18 @@ def progress_of(
 
 def known_tasks(tasks: Iterable[api.TaskView]) -> list[api.Task]:
     """Return the tasks whose state is known, omitting unfinished tasks on down nodes."""
-    return [
-        v.task for v in tasks if not v.node_down or v.task.status.state > api.TASK_STATE_RUNNING
-    ]
+    return [v.task for v in tasks if not v.node_down or is_terminal(v.task)]
 
 
 def _not_restarted(
     service: api.ServiceView, tasks: Iterable[api.Task], current: Iterable[api.Task]
 ) -> list[api.Task]:
     """Return the last task of each slot that the restart policy won't restart."""
-    filled = {_slot_key(task) for task in current}
+    filled = {slot_key(task) for task in current}
     ended = [
         task
         for task in tasks
-        if task.desired_state == api.TASK_STATE_SHUTDOWN and _slot_key(task) not in filled
+        if task.desired_state == api.TASK_STATE_SHUTDOWN and slot_key(task) not in filled
     ]
     newest = _one_per_slot(ended, service.spec.HasField("global_service"))
     return [task for task in newest if not should_restart(task, service.spec.task.restart)]
@@ -172,8 +169,7 @@ def _check_job(service: api.ServiceView, tasks: Iterable[api.Task]) -> Convergen
     active = [
         task
         for task in current
-        if task.desired_state <= api.TASK_STATE_RUNNING
-        and task.status.state < api.TASK_STATE_COMPLETE
+        if is_desired_running(task) and task.status.state < api.TASK_STATE_COMPLETE
     ]
     view = ServiceView(
         running=complete,
@@ -240,8 +236,8 @@ def _dependency_note(service: api.ServiceView) -> str:
 
 def _last_failure(tasks: Iterable[api.Task], current: Iterable[api.Task]) -> str:
     """Return the most recent error among the slots that have no running task."""
-    running = {_slot_key(task) for task in current if task.status.state == api.TASK_STATE_RUNNING}
-    failed = [task for task in tasks if _why_ended(task) and _slot_key(task) not in running]
+    running = {slot_key(task) for task in current if task.status.state == api.TASK_STATE_RUNNING}
+    failed = [task for task in tasks if _why_ended(task) and slot_key(task) not in running]
     last = max(failed, key=lambda task: task.status.timestamp_ns, default=None)
     return _why_ended(last) if last is not None else ""
 
@@ -251,17 +247,17 @@ def _why_ended(task: api.Task) -> str:
     return task.status.err or (_EXITED_ZERO if task.status.state == api.TASK_STATE_COMPLETE else "")
 
 
-def _exit_reasons(tasks: Iterable[api.Task]) -> dict[tuple[int, str], str]:
+def _exit_reasons(tasks: Iterable[api.Task]) -> dict[SlotKey, str]:
     """Map each slot to the reason why its most recent terminal task ended."""
-    ended = (task for task in tasks if task.status.state > api.TASK_STATE_RUNNING)
+    ended = (task for task in tasks if is_terminal(task))
     by_time = sorted(ended, key=lambda task: task.status.timestamp_ns)
-    return {_slot_key(task): _why_ended(task) for task in by_time}
+    return {slot_key(task): _why_ended(task) for task in by_time}
 
 
-def _stopping_slots(tasks: Iterable[api.Task]) -> dict[tuple[int, str], str]:
+def _stopping_slots(tasks: Iterable[api.Task]) -> dict[SlotKey, str]:
     """Return a progress note for each slot whose old task is still shutting down."""
     return {
-        _slot_key(task): _STILL_STOPPING
+        slot_key(task): _STILL_STOPPING
         for task in tasks
         if task.desired_state > api.TASK_STATE_RUNNING
         and task.status.state <= api.TASK_STATE_RUNNING
@@ -276,11 +272,6 @@ def _count_unplaced(tasks: Iterable[api.Task]) -> int:
     )
 
 
-def _slot_key(task: api.Task) -> tuple[int, str]:
-    """Return the key of a task's slot. A global service has one slot per node."""
-    return (task.slot, "" if task.slot else task.node_id)
-
-
 def _one_per_slot(tasks: Iterable[api.Task], is_global: bool) -> list[api.Task]:
     """Return the newest task of each slot, sorted by slot."""
     slots: dict[object, api.Task] = {}
@@ -293,7 +284,7 @@ def _slot_views(
     tasks: Sequence[api.Task],
     total: int,
     is_global: bool,
-    ends: Mapping[tuple[int, str], str] = MappingProxyType({}),
+    ends: Mapping[SlotKey, str] = MappingProxyType({}),
 ) -> list[SlotView]:
     """Build one progress line per slot, numbering replicas from 1.
 
@@ -304,7 +295,7 @@ def _slot_views(
     for number, task in enumerate(tasks, start=1):
         name = truncate_id(task.node_id) if is_global else f"{number}/{total}"
         is_held = task.desired_state == api.TASK_STATE_READY
-        error = task.status.err or (ends.get(_slot_key(task), "") if is_held else "")
+        error = task.status.err or (ends.get(slot_key(task), "") if is_held else "")
         shown.append(SlotView(name, TASK_STATE.name_of(task.status.state), error))
     if not is_global:
         missing = range(len(tasks) + 1, total + 1)

@@ -10,8 +10,8 @@ from swarm import api
 from swarm.manager.api.interceptor import Context
 from swarm.manager.api.requests import ControlRequests
 from swarm.manager.attach import AttachBroker
-from swarm.manager.core.store import is_desired_running, is_terminal
 from swarm.manager.core.validate import ErrorCode, InvalidRequest, resolve
+from swarm.model.tasks import is_desired_running, is_terminal
 
 # After a task ends, its agent has this long to send output. A task that never ran has none.
 _OUTPUT_GRACE_S = 2.0

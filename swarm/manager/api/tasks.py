@@ -9,11 +9,12 @@ from swarm import api
 from swarm.manager.api.interceptor import Context
 from swarm.manager.api.requests import ControlRequests, cooperative_iter
 from swarm.manager.api.views import task_view
-from swarm.manager.core.orchestrator.restart import has_run
-from swarm.manager.core.store import View, is_terminal
+from swarm.manager.core.store import View
 from swarm.manager.core.validate import InvalidRequest, resolve
 from swarm.manager.logs import LogBroker
 from swarm.manager.usage import Usages
+from swarm.model.restart import has_run
+from swarm.model.tasks import is_terminal
 
 _T = TypeVar("_T")
 

@@ -5,9 +5,10 @@ from swarm.manager.core.orchestrator.depends_on import waited_for
 from swarm.manager.core.scheduler.demand import demand_of
 from swarm.manager.core.scheduler.explain import why_unfit
 from swarm.manager.core.state_machine import ManagerCore
-from swarm.manager.core.store import Store, View, is_desired_running, is_down, redacted
+from swarm.manager.core.store import Store, View, is_down, redacted
 from swarm.manager.manager import Manager
 from swarm.model.modes import desired_tasks, is_job
+from swarm.model.tasks import is_desired_running
 
 
 def node_view(node: api.Node, manager: Manager) -> api.NodeView:

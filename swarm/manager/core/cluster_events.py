@@ -7,7 +7,6 @@ from collections.abc import Iterable, Iterator
 from swarm import api
 from swarm.manager.core.store import StoreChange, View
 
-KINDS = ("config", "node", "secret", "service", "task")
 # Only these task states produce an event. The others are too brief to interest users.
 _TASK_STATES = (
     api.TASK_STATE_ASSIGNED,

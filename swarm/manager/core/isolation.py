@@ -22,7 +22,8 @@ from swarm.manager.core.scheduler.demand import NO_DEMAND, Demand
 from swarm.manager.core.scheduler.filters import first_rejection, has_room, is_eligible
 from swarm.manager.core.scheduler.nodes import Claim, NodeInfo
 from swarm.manager.core.scheduler.scheduler import Scheduler
-from swarm.manager.core.store import Draft, View, slot_key
+from swarm.manager.core.store import Draft, View
+from swarm.model.tasks import slot_key
 
 # At most this many nodes are tested as the possible cause of a service's failure.
 _SUSPECTS_MAX = 3

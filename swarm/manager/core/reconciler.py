@@ -30,22 +30,13 @@ from swarm.manager.core.quarantine import Failure, Quarantine, subject_of
 from swarm.manager.core.raft import Status
 from swarm.manager.core.reverse_index import ReverseIndex
 from swarm.manager.core.scheduler.scheduler import Scheduler
-from swarm.manager.core.store import (
-    Draft,
-    Ids,
-    SlotKey,
-    StoreChange,
-    StoreObject,
-    View,
-    is_down,
-    is_terminal,
-    slot_key,
-)
+from swarm.manager.core.store import Draft, Ids, StoreChange, StoreObject, View, is_down
 from swarm.manager.core.store.grouping import BATCH_CHANGES_MAX
 from swarm.manager.core.store.objects import unwrap
 from swarm.model.limits import DEREGISTRATIONS_PER_NODE, DESCRIPTIONS_PER_NODE
 from swarm.model.modes import is_per_node
 from swarm.model.rate_limit import RateLimit
+from swarm.model.tasks import SlotKey, is_terminal, slot_key
 from swarm.model.units import NS_PER_SECOND
 
 # Checking a slot costs about a tenth of repairing one.

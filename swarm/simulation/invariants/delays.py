@@ -10,7 +10,8 @@ from collections.abc import Sequence
 
 from swarm import api
 from swarm.manager.core.orchestrator.update_status import config_of, monitor_ns
-from swarm.manager.core.store import SlotKey, StoreChange, is_desired_running, slot_key
+from swarm.manager.core.store import StoreChange
+from swarm.model.tasks import SlotKey, is_desired_running, slot_key
 from swarm.simulation.invariants.mirror import (
     EXITED_STATES,
     Mirror,

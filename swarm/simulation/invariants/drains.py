@@ -7,7 +7,8 @@ from collections.abc import Mapping, Sequence
 from swarm import api
 from swarm.manager.core.orchestrator.node_rules import is_immediate_drain, is_rolling_drain
 from swarm.manager.core.scheduler.demand import demand_of
-from swarm.manager.core.store import StoreChange, is_desired_running
+from swarm.manager.core.store import StoreChange
+from swarm.model.tasks import is_desired_running
 from swarm.simulation.invariants.mirror import (
     Mirror,
     created_tasks,

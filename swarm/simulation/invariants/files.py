@@ -7,14 +7,8 @@ from typing import TYPE_CHECKING
 
 from swarm import api
 from swarm.manager.core.dispatcher.secrets_configs import needed_by
-from swarm.manager.core.store import (
-    RowKey,
-    Store,
-    StoreChange,
-    files_of_container,
-    is_desired_running,
-    is_terminal,
-)
+from swarm.manager.core.store import RowKey, Store, StoreChange, files_of_container
+from swarm.model.tasks import is_desired_running, is_terminal
 from swarm.simulation.trace import short_id
 from swarm.simulation.violation import Violation
 from swarm.worker.core.state_machine import AgentCore

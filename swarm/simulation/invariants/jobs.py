@@ -6,8 +6,9 @@ from collections.abc import Collection, Sequence
 
 from swarm import api
 from swarm.manager.core.orchestrator.update_status import is_paused
-from swarm.manager.core.store import SlotKey, StoreChange, is_desired_running, is_terminal, slot_key
+from swarm.manager.core.store import StoreChange
 from swarm.model.modes import is_job
+from swarm.model.tasks import SlotKey, is_desired_running, is_terminal, slot_key
 from swarm.simulation.invariants.mirror import (
     EXITED_STATES,
     Mirror,

@@ -9,7 +9,8 @@ from collections.abc import Callable, Sequence
 
 from swarm import api
 from swarm.manager.core.orchestrator.update_status import config_of
-from swarm.manager.core.store import StoreChange, is_down, slot_key
+from swarm.manager.core.store import StoreChange, is_down
+from swarm.model.tasks import slot_key
 from swarm.simulation.invariants.mirror import (
     Mirror,
 )

@@ -14,7 +14,8 @@ from swarm import api
 from swarm.manager.core.allocator.revision import run_the_same
 from swarm.manager.core.orchestrator.node_rules import keeps_tasks
 from swarm.manager.core.scheduler.demand import NO_DEMAND, Demand, amounts_of, demand_of
-from swarm.manager.core.store import StoreChange, is_desired_running
+from swarm.manager.core.store import StoreChange
+from swarm.model.tasks import is_desired_running
 from swarm.simulation.invariants.mirror import (
     Mirror,
     created_tasks,

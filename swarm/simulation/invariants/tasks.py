@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 
 from swarm import api
-from swarm.manager.core.store import SlotKey, Store, StoreChange, slot_key
+from swarm.manager.core.store import Store, StoreChange
+from swarm.model.tasks import SlotKey, slot_key
 from swarm.simulation.invariants.mirror import (
     split_transactions,
     task_updates,

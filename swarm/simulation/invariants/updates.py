@@ -11,7 +11,8 @@ from swarm.manager.core.orchestrator.update_status import (
     is_paused,
     monitor_ns,
 )
-from swarm.manager.core.store import SlotKey, StoreChange, is_desired_running, slot_key
+from swarm.manager.core.store import StoreChange
+from swarm.model.tasks import SlotKey, is_desired_running, slot_key
 from swarm.simulation.invariants.mirror import (
     EXITED_STATES,
     Mirror,

@@ -5,12 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from swarm import api
-from swarm.manager.core.store import (
-    StoreChange,
-    is_desired_running,
-    is_terminal,
-    slot_key,
-)
+from swarm.manager.core.store import StoreChange
+from swarm.model.tasks import is_desired_running, is_terminal, slot_key
 from swarm.simulation.invariants.mirror import (
     Mirror,
 )

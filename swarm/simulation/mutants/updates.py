@@ -11,7 +11,7 @@ from swarm.manager.core.orchestrator import slot as slots
 from swarm.manager.core.orchestrator.context import PassContext
 from swarm.manager.core.orchestrator.update import Rollout
 from swarm.manager.core.reconciler import Reconciler
-from swarm.manager.core.store import SlotKey
+from swarm.model.tasks import SlotKey
 from swarm.simulation.patching import Real, mutant, stub
 
 

@@ -14,8 +14,9 @@ from copy import deepcopy
 from typing import Any
 
 from swarm import api
+from swarm.model.stacks import ANONYMOUS_LABEL
 from swarm.worker.runtime.port import TaskRun
-from swarm.worker.runtime.volumes import ANONYMOUS_LABEL, SERVICE_LABEL, SLOT_LABEL
+from swarm.worker.runtime.volumes import SERVICE_LABEL, SLOT_LABEL
 
 
 def container_mounts(

@@ -7,12 +7,12 @@ from dataclasses import dataclass, field
 from typing import Protocol
 
 from swarm import api
+from swarm.model.stacks import ANONYMOUS_LABEL
 
 SERVICE_LABEL = "com.docker.swarm.service.id"
 SLOT_LABEL = "swarm.slot"
 # Docker uses this label too. Without --all, `docker volume prune` removes only volumes that have
 # it.
-ANONYMOUS_LABEL = "com.docker.volume.anonymous"
 
 
 @dataclass(frozen=True, slots=True)

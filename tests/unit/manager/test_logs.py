@@ -13,9 +13,9 @@ import grpc.aio
 from swarm import api
 from swarm.manager import logs
 from swarm.manager.api.managers import ManagersApi
-from swarm.manager.core.store import is_terminal
 from swarm.manager.logs import LogBroker
 from swarm.manager.manager import AgentSession, Manager
+from swarm.model.tasks import is_terminal
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator

@@ -19,7 +19,8 @@ from swarm.manager.core.dispatcher.secrets_configs import SentDependencies, need
 from swarm.manager.core.effects import SessionSend
 from swarm.manager.core.quarantine import Quarantine, subject_of
 from swarm.manager.core.reverse_index import ReverseIndex
-from swarm.manager.core.store import RowKey, StoreChange, View, is_terminal
+from swarm.manager.core.store import RowKey, StoreChange, View
+from swarm.model.tasks import is_terminal
 
 # Changes for an agent are batched for this many seconds, as in SwarmKit's dispatcher.go.
 BATCH_S = 0.1

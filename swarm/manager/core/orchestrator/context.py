@@ -13,9 +13,10 @@ from swarm.manager.core.quarantine import Guard, Quarantine
 from swarm.manager.core.scheduler.demand import Demand
 from swarm.manager.core.scheduler.overcommit import excess_tasks
 from swarm.manager.core.scheduler.scheduler import Scheduler
-from swarm.manager.core.store import Draft, Ids, SlotKey
+from swarm.manager.core.store import Draft, Ids
 from swarm.model.messages import copy_with
 from swarm.model.modes import is_job
+from swarm.model.tasks import SlotKey
 
 PENDING_MESSAGE = "pending task scheduling"
 ORPHANED_MESSAGE = "its node was removed"

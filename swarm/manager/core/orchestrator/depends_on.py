@@ -9,8 +9,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 
 from swarm import api
-from swarm.manager.core.store import SlotKey, View, is_desired_running, slot_key
+from swarm.manager.core.store import View
 from swarm.model.modes import is_job, is_per_node
+from swarm.model.tasks import SlotKey, is_desired_running, slot_key
 
 
 def unmet_dependencies(view: View, spec: api.ServiceSpec) -> Iterator[api.ServiceDependency]:

@@ -10,13 +10,15 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from swarm import api
-from swarm.manager.core.orchestrator import node_rules, restart
+from swarm.manager.core.orchestrator import node_rules
 from swarm.manager.core.orchestrator import slot as slots
 from swarm.manager.core.orchestrator.context import PassContext
 from swarm.manager.core.orchestrator.update import Progress, Rollout
 from swarm.manager.core.orchestrator.update_status import in_progress
 from swarm.manager.core.orchestrator.work_queue import Intent, WorkQueue
-from swarm.manager.core.store import SlotKey, is_desired_running, is_down, is_terminal
+from swarm.manager.core.store import is_down
+from swarm.model import restart
+from swarm.model.tasks import SlotKey, is_desired_running, is_terminal
 
 
 class Drains:

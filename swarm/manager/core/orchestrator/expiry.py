@@ -11,7 +11,8 @@ from swarm import api
 from swarm.manager.core.orchestrator import slot as slots
 from swarm.manager.core.orchestrator.context import PassContext
 from swarm.manager.core.orchestrator.update_status import is_paused
-from swarm.manager.core.store import SlotKey, is_desired_running, is_terminal, precondition
+from swarm.manager.core.store import precondition
+from swarm.model.tasks import SlotKey, is_desired_running, is_terminal
 
 
 def slot_of(service_id: str) -> SlotKey:

@@ -16,8 +16,8 @@ from swarm.manager.core.orchestrator.context import PassContext, in_slices
 from swarm.manager.core.orchestrator.update import Progress, Rollouts
 from swarm.manager.core.orchestrator.work_queue import EMPTY_SLICE, Intent, Plan, Slice
 from swarm.manager.core.scheduler.explain import why_unfit
-from swarm.manager.core.store import SlotKey, is_desired_running, is_terminal, slot_key
 from swarm.model.modes import is_per_node
+from swarm.model.tasks import SlotKey, is_desired_running, is_terminal, slot_key
 
 
 def plan_slots(rollouts: Rollouts, service: api.Service, spec: api.ServiceSpec) -> Plan:

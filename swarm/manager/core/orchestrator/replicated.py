@@ -14,7 +14,7 @@ from swarm.manager.core.orchestrator.slot import keep_in_place
 from swarm.manager.core.orchestrator.update import last_update_task, updating_until_ns
 from swarm.manager.core.orchestrator.update_status import config_of
 from swarm.manager.core.orchestrator.work_queue import EMPTY_SLICE, Intent, Intents, Plan, Slice
-from swarm.manager.core.store import SlotKey, is_desired_running, is_terminal
+from swarm.model.tasks import SlotKey, is_desired_running, is_terminal
 
 
 def plan_slots(service: api.Service, spec: api.ServiceSpec) -> Plan:

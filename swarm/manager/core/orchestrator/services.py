@@ -18,15 +18,10 @@ from swarm.manager.core.orchestrator.drain import Drains
 from swarm.manager.core.orchestrator.reaper import reap_slot
 from swarm.manager.core.orchestrator.update import Progress, Rollouts, last_update_task, progress_of
 from swarm.manager.core.orchestrator.work_queue import EMPTY_SLICE, Intent, Plan, Slice
-from swarm.manager.core.store import (
-    SlotKey,
-    is_desired_running,
-    is_terminal,
-    precondition,
-    slot_key,
-)
+from swarm.manager.core.store import precondition
 from swarm.model.messages import copy_with
 from swarm.model.modes import is_job, is_per_node
+from swarm.model.tasks import SlotKey, is_desired_running, is_terminal, slot_key
 
 
 def plan_service(ctx: PassContext, rollouts: Rollouts, drains: Drains, service_id: str) -> None:

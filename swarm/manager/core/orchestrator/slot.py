@@ -29,12 +29,14 @@ import math
 from collections.abc import Sequence
 
 from swarm import api
-from swarm.manager.core.orchestrator import node_rules, restart
+from swarm.manager.core.orchestrator import node_rules
 from swarm.manager.core.orchestrator.context import PassContext
 from swarm.manager.core.orchestrator.update_status import count_failure
 from swarm.manager.core.scheduler.demand import Demand
-from swarm.manager.core.store import SlotKey, is_desired_running, is_down, is_terminal, slot_key
+from swarm.manager.core.store import is_down
+from swarm.model import restart
 from swarm.model.limits import time_after
+from swarm.model.tasks import SlotKey, is_desired_running, is_terminal, slot_key
 from swarm.model.units import NS_PER_SECOND
 
 # Wait this long, plus the grace period, for an unstarted task to stop (SwarmKit's restart.go).

@@ -19,8 +19,9 @@ from swarm.manager.core.orchestrator import update_status
 from swarm.manager.core.orchestrator.context import PassContext
 from swarm.manager.core.orchestrator.work_queue import Intent
 from swarm.manager.core.scheduler.explain import why_unfit
-from swarm.manager.core.store import SlotKey, is_desired_running, precondition
+from swarm.manager.core.store import precondition
 from swarm.model.modes import is_job
+from swarm.model.tasks import SlotKey, is_desired_running
 
 # At most this many slots are queued at once, even if parallelism is unlimited.
 BATCH_SLOTS_MAX = 500

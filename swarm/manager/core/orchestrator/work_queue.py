@@ -8,8 +8,9 @@ from collections.abc import Generator, Mapping
 from enum import Enum
 from typing import TYPE_CHECKING, NamedTuple
 
-from swarm.manager.core.store import SlotKey, View, slot_key
+from swarm.manager.core.store import View
 from swarm.model.limits import time_after
+from swarm.model.tasks import SlotKey, slot_key
 
 if TYPE_CHECKING:
     from swarm.manager.core.orchestrator.context import PassContext

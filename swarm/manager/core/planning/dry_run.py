@@ -11,10 +11,11 @@ from swarm import api
 from swarm.manager.core.orchestrator.update_status import in_progress
 from swarm.manager.core.raft import Role, Status
 from swarm.manager.core.reconciler import Reconciler
-from swarm.manager.core.store import Ids, Store, StoreChange, is_terminal
+from swarm.manager.core.store import Ids, Store, StoreChange
 from swarm.model.limits import PLANNED_CHANGES_MAX
 from swarm.model.messages import copy_with
 from swarm.model.modes import is_job
+from swarm.model.tasks import is_terminal
 from swarm.model.units import NS_PER_SECOND
 
 _TERM = 1

@@ -9,7 +9,6 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 
 from swarm import api
-from swarm.manager.core.orchestrator import restart
 from swarm.manager.core.orchestrator.depends_on import waited_for
 from swarm.manager.core.scheduler.demand import NO_DEMAND, Demand, amounts_of
 from swarm.manager.core.scheduler.explain import (
@@ -23,17 +22,11 @@ from swarm.manager.core.scheduler.ranking import Ranking
 from swarm.manager.core.scheduler.scheduler import needs_node
 from swarm.manager.core.scheduler.volume_affinity import affinity_of
 from swarm.manager.core.scheduler.volumes import short_volume_name
-from swarm.manager.core.store import (
-    SlotKey,
-    Store,
-    View,
-    is_desired_running,
-    is_down,
-    is_terminal,
-    slot_key,
-)
+from swarm.manager.core.store import Store, View, is_down
 from swarm.manager.core.validate import InvalidRequest, resolve
+from swarm.model import restart
 from swarm.model.modes import desired_tasks, is_per_node
+from swarm.model.tasks import SlotKey, is_desired_running, is_terminal, slot_key
 from swarm.model.units import NS_PER_SECOND
 
 _PLACED_MAX = 100

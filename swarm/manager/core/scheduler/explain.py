@@ -21,7 +21,8 @@ from swarm.manager.core.scheduler.volume_affinity import (
     may_go_elsewhere,
 )
 from swarm.manager.core.scheduler.volumes import short_volume_name
-from swarm.manager.core.store import View, is_desired_running, slot_key
+from swarm.manager.core.store import View
+from swarm.model.tasks import is_desired_running, slot_key
 from swarm.model.units import bytes_size, format_cpus
 
 _SUMMARIES = {

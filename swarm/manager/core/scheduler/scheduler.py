@@ -37,8 +37,9 @@ from swarm.manager.core.scheduler.volume_affinity import (
     is_bound_to_data,
     may_go_elsewhere,
 )
-from swarm.manager.core.store import Draft, SlotKey, View, is_desired_running, slot_key
+from swarm.manager.core.store import Draft, View
 from swarm.model.messages import copy_with
+from swarm.model.tasks import SlotKey, is_desired_running, slot_key
 
 ASSIGNED_MESSAGE = "scheduler assigned task to node"
 

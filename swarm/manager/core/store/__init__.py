@@ -17,15 +17,11 @@ from swarm.manager.core.store.kinds import (
     table_of,
 )
 from swarm.manager.core.store.objects import (
-    SlotKey,
     UnknownOperation,
     files_of_container,
-    is_desired_running,
     is_down,
-    is_terminal,
     precondition,
     revision_id,
-    slot_key,
     wrap,
 )
 from swarm.manager.core.store.retention import KEPT_REVISIONS, prunable_revisions
@@ -45,7 +41,6 @@ __all__ = [
     "Ids",
     "RandomIds",
     "Restoration",
-    "SlotKey",
     "Store",
     "StoreChange",
     "StoreImage",
@@ -53,7 +48,6 @@ __all__ = [
     "UnknownOperation",
     "View",
     "check_capacity",
-    "is_terminal",
     "files_of_container",
     "precondition",
     "image_id_of",
@@ -61,9 +55,7 @@ __all__ = [
     "noun_of",
     "prunable_revisions",
     "revision_id",
-    "slot_key",
     "table_of",
-    "is_desired_running",
     "redacted",
     "wrap",
 ]

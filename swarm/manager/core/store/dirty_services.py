@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from typing import TypeVar
 
 from swarm import api
-from swarm.manager.core.store.objects import SlotKey, is_desired_running, slot_key
+from swarm.model.tasks import SlotKey, is_desired_running, slot_key
 
 _Key = TypeVar("_Key", bound=Hashable)
 

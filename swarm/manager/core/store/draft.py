@@ -28,7 +28,6 @@ from swarm.manager.core.store.kinds import (
     noun_of,
     table_of,
 )
-from swarm.manager.core.store.objects import SlotKey, slot_key, slot_key_of
 from swarm.manager.core.store.retention import needs_pruning
 from swarm.manager.core.store.task_index import (
     is_delayed,
@@ -37,6 +36,7 @@ from swarm.manager.core.store.task_index import (
     is_unassigned,
 )
 from swarm.manager.core.store.view import View
+from swarm.model.tasks import SlotKey, slot_key, slot_key_of
 
 
 class Draft(View):

@@ -1,7 +1,7 @@
 """Keys, envelopes and state predicates of the protobuf messages in the store."""
 
 from collections.abc import Iterator
-from typing import NamedTuple, cast
+from typing import cast
 
 from google.protobuf.message import Message
 from google.protobuf.unknown_fields import UnknownFieldSet
@@ -25,14 +25,6 @@ class UnknownOperation(Exception):  # noqa: N818
 
 class Malformed(ValueError):  # noqa: N818
     """An object or operation is invalid in every version of swarmd."""
-
-
-class SlotKey(NamedTuple):
-    """Identifies a replica by its slot number, or by its node in a global service (slot 0)."""
-
-    service_id: str
-    slot: int
-    node_id: str
 
 
 def wrap(obj: StoreObject) -> api.Object:
@@ -83,24 +75,6 @@ def check_id(obj: StoreObject) -> None:
 def revision_id(service_id: str, revision: int) -> str:
     """Return the id of a ServiceRevision row."""
     return f"{service_id}.{revision}"
-
-
-def slot_key(task: api.Task) -> SlotKey:
-    return slot_key_of(task.service_id, task.slot, task.node_id)
-
-
-def slot_key_of(service_id: str, slot: int, node_id: str) -> SlotKey:
-    return SlotKey(service_id, slot, "" if slot else node_id)
-
-
-def is_terminal(task: api.Task) -> bool:
-    """Return True if the task has ended or was rejected, and will never run again."""
-    return task.status.state > api.TASK_STATE_RUNNING
-
-
-def is_desired_running(task: api.Task) -> bool:
-    """Return True if the task is meant to run, and so counts as a replica of its service."""
-    return task.desired_state <= api.TASK_STATE_RUNNING
 
 
 def is_down(node: api.Node | None) -> bool:

@@ -21,13 +21,13 @@ from swarm.manager.core.store.kinds import (
     StoreObject,
     by_used_object,
 )
-from swarm.manager.core.store.objects import SlotKey, slot_key_of
 from swarm.manager.core.store.prefixes import SortedIds
 from swarm.manager.core.store.retention import needs_pruning
 from swarm.manager.core.store.task_counts import TaskCount, TaskCounts
 from swarm.manager.core.store.task_index import TaskIndex
 from swarm.manager.core.store.view import View
 from swarm.model.limits import ROW_OVERHEAD_BYTES
+from swarm.model.tasks import SlotKey, slot_key_of
 
 
 class Tables(View):

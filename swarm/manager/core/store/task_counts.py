@@ -7,7 +7,8 @@ A node that goes down or comes back costs one step per service with tasks on it.
 from dataclasses import dataclass
 
 from swarm import api
-from swarm.manager.core.store.objects import SlotKey, is_desired_running, is_down, slot_key
+from swarm.manager.core.store.objects import is_down
+from swarm.model.tasks import SlotKey, is_desired_running, slot_key
 
 
 @dataclass(slots=True)

@@ -14,7 +14,8 @@ from swarm.manager.core.store.kinds import (
     by_port,
     by_readiness,
 )
-from swarm.manager.core.store.objects import SlotKey, revision_id
+from swarm.manager.core.store.objects import revision_id
+from swarm.model.tasks import SlotKey
 
 
 class View(ABC):

@@ -6,7 +6,7 @@ from swarm import api
 from swarm.manager.core.scheduler.demand import demand_of
 from swarm.manager.core.scheduler.volume_affinity import volume_name
 from swarm.manager.core.scheduler.volumes import short_volume_name
-from swarm.manager.core.store import View, is_terminal, precondition
+from swarm.manager.core.store import View, precondition
 from swarm.manager.core.validate import objects
 from swarm.manager.core.validate.annotations import check_labels
 from swarm.manager.core.validate.errors import (
@@ -15,6 +15,7 @@ from swarm.manager.core.validate.errors import (
     changed_since,
     out_of_sequence,
 )
+from swarm.model.tasks import is_terminal
 
 
 def join(

@@ -4,7 +4,7 @@ from collections.abc import Collection
 from typing import Any
 
 from swarm import api
-from swarm.manager.core.store import View, is_desired_running
+from swarm.manager.core.store import View
 from swarm.manager.core.store.kinds import (
     KIND_BY_TYPE,
     Row,
@@ -12,6 +12,7 @@ from swarm.manager.core.store.kinds import (
     noun_of,
 )
 from swarm.manager.core.validate.errors import ErrorCode, InvalidRequest
+from swarm.model.tasks import is_desired_running
 
 # The error for an ambiguous id prefix counts at most this many matches.
 _MATCHES_COUNTED_MAX = 100

@@ -4,11 +4,11 @@ Sources: swarmkit api/defaults/service.go and manager/controlapi/service.go.
 """
 
 from swarm import api
-from swarm.manager.core.orchestrator import restart
 from swarm.manager.core.scheduler.constraint import InvalidConstraint, check_spread, parse_all
 from swarm.manager.core.validate import container_spec, secret_config_references
 from swarm.manager.core.validate.annotations import check_labels, check_name
 from swarm.manager.core.validate.errors import InvalidRequest
+from swarm.model import restart
 from swarm.model.limits import TASKS_MAX
 from swarm.model.modes import is_job, is_per_node
 from swarm.model.units import format_duration

@@ -9,8 +9,9 @@ from collections.abc import Collection, Iterable, Iterator
 from itertools import chain
 
 from swarm import api
-from swarm.manager.core.store import View, is_desired_running, is_terminal
+from swarm.manager.core.store import View
 from swarm.manager.core.validate.errors import ErrorCode, InvalidRequest
+from swarm.model.tasks import is_desired_running, is_terminal
 
 _PLACEHOLDER = re.compile(r"\{\{.*?\}\}")
 

@@ -11,8 +11,9 @@ from swarm.manager.core.allocator.revision import next_revision
 from swarm.manager.core.quarantine import Failure
 from swarm.manager.core.raft import Role, Status
 from swarm.manager.core.reconciler import Budget, Reconciler, ReconcilerOutput
-from swarm.manager.core.store import Draft, RandomIds, Store, is_desired_running, is_terminal
+from swarm.manager.core.store import Draft, RandomIds, Store
 from swarm.manager.core.validate import service as validate
+from swarm.model.tasks import is_desired_running, is_terminal
 
 GIB = 1 << 30
 CPU = 1_000_000_000

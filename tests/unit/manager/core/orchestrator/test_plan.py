@@ -7,11 +7,12 @@ import pytest
 
 from swarm import api
 from swarm.manager.core.planning.plan import plan
-from swarm.manager.core.store import RandomIds, Store, is_desired_running
+from swarm.manager.core.store import RandomIds, Store
 from swarm.manager.core.validate import InvalidRequest
 from swarm.manager.core.validate import node as validate_node
 from swarm.manager.core.validate import service as validate
 from swarm.model.defaults import with_defaults
+from swarm.model.tasks import is_desired_running
 
 CPU = 1_000_000_000
 

@@ -3,13 +3,14 @@
 import pytest
 
 from swarm import api
-from swarm.manager.core.orchestrator import restart, update_status
 from swarm.manager.core.orchestrator import slot as slots
+from swarm.manager.core.orchestrator import update_status
 from swarm.manager.core.quarantine import REASON_CHARS_MAX
 from swarm.manager.core.scheduler.constraint import AttributeIndex
 from swarm.manager.core.scheduler.nodes import NodeSet
 from swarm.manager.core.scheduler.ranking import Ranking
 from swarm.manager.core.scheduler.scheduler import Scheduler
+from swarm.model import restart
 
 GOOD = ("web", "api", "db")
 

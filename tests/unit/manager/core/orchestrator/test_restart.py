@@ -3,7 +3,7 @@
 import pytest
 
 from swarm import api
-from swarm.manager.core.orchestrator.restart import has_run, should_restart
+from swarm.model.restart import has_run, should_restart
 
 SECOND = 1_000_000_000
 

@@ -6,7 +6,8 @@ from typing import Any
 import pytest
 
 from swarm import api
-from swarm.manager.core.store import Draft, Store, StoreObject, precondition, slot_key, table_of
+from swarm.manager.core.store import Draft, Store, StoreObject, precondition, table_of
+from swarm.model.tasks import slot_key
 
 BUCKETS = (
     "tasks_unassigned",

@@ -9,14 +9,8 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
 
 from swarm import api
-from swarm.manager.core.store import (
-    Store,
-    is_desired_running,
-    prunable_revisions,
-    slot_key,
-    table_of,
-    wrap,
-)
+from swarm.manager.core.store import Store, prunable_revisions, table_of, wrap
+from swarm.model.tasks import is_desired_running, slot_key
 
 STATES = (0, 64, 192, 320, 512, 576, 640, 704, 832)
 DESIRED = (384, 512, 640, 800)

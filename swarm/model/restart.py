@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from swarm import api
-from swarm.manager.core.store import SlotKey, is_terminal, slot_key
 from swarm.model import defaults
 from swarm.model.modes import is_job
+from swarm.model.tasks import SlotKey, is_terminal, slot_key
 from swarm.model.units import NS_PER_SECOND
 
 _START_NS = NS_PER_SECOND  # Scheduling and starting a task takes about this long.

@@ -1,0 +1,31 @@
+"""Task states and slots, as managers and clients both interpret them."""
+
+from typing import NamedTuple
+
+from swarm import api
+
+
+class SlotKey(NamedTuple):
+    """Identifies a replica by its slot number, or by its node in a global service (slot 0)."""
+
+    service_id: str
+    slot: int
+    node_id: str
+
+
+def slot_key(task: api.Task) -> SlotKey:
+    return slot_key_of(task.service_id, task.slot, task.node_id)
+
+
+def slot_key_of(service_id: str, slot: int, node_id: str) -> SlotKey:
+    return SlotKey(service_id, slot, "" if slot else node_id)
+
+
+def is_terminal(task: api.Task) -> bool:
+    """Return True if the task has ended or was rejected, and will never run again."""
+    return task.status.state > api.TASK_STATE_RUNNING
+
+
+def is_desired_running(task: api.Task) -> bool:
+    """Return True if the task is meant to run, and so counts as a replica of its service."""
+    return task.desired_state <= api.TASK_STATE_RUNNING
