@@ -24,7 +24,7 @@ from urllib.request import (
 
 from swarm.client.errors import SwarmError
 from swarm.client.registry_logins import Login
-from swarm.model.registry_reference import DOCKER_HUB, is_loopback
+from swarm.model.reference import DOCKER_HUB, is_loopback
 
 _TIMEOUT_S = 15.0
 _ANSWER_MAX_BYTES = 1 << 20

@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Any, cast
 
 from swarm.client.errors import SwarmError
-from swarm.model.registry_reference import parse, server_of
+from swarm.model.reference import parse, server_of
 
 _HELPER_TIMEOUT_S = 60.0
 # Credential helpers use this username when the secret is an identity token.

@@ -3,30 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Literal
 
 from swarm import api
 from swarm.compose.errors import ComposeError
 from swarm.compose.fields import Fields
 from swarm.compose.tree import Scalar, at_path
 from swarm.model import defaults
+from swarm.model.docker import enum_names
 from swarm.model.docker.restart import parse_restart
 from swarm.model.units import parse_bytes, parse_cpus
 
-_CONDITIONS = {
-    "any": api.RESTART_CONDITION_ANY,
-    "on-failure": api.RESTART_CONDITION_ON_FAILURE,
-    "none": api.RESTART_CONDITION_NONE,
-    # `docker stack deploy` also accepts an empty condition.
-    "": api.RESTART_CONDITION_ANY,
-}
-_FAILURE_ACTIONS = {
-    "pause": api.UPDATE_FAILURE_ACTION_PAUSE,
-    "continue": api.UPDATE_FAILURE_ACTION_CONTINUE,
-    "rollback": api.UPDATE_FAILURE_ACTION_ROLLBACK,
-}
-_ORDERS = {"start-first": api.UPDATE_ORDER_START_FIRST, "stop-first": api.UPDATE_ORDER_STOP_FIRST}
-_ENDPOINT_MODES = {"vip": api.ENDPOINT_MODE_VIP, "dnsrr": api.ENDPOINT_MODE_DNSRR}
 _DEPLOY_PATH_BY_LEGACY_KEY: dict[str, tuple[str, ...]] = {
     "scale": ("deploy", "replicas"),
     "cpus": ("deploy", "resources", "limits", "cpus"),
@@ -64,15 +50,15 @@ def apply_deploy(spec: api.ServiceSpec, fields: Fields) -> None:
     deploy = fields.section("deploy")
     _check_legacy_keys(fields)
     if deploy is None:
-        spec.replicated.replicas = 1 if scale is None else scale
+        spec.replicated.replicas = defaults.REPLICAS if scale is None else scale
         return
     _apply_mode(spec, deploy, scale)
     spec.annotations.labels.update(deploy.text_map("labels"))
-    spec.endpoint.mode = deploy.one_of("endpoint_mode", _ENDPOINT_MODES) or api.ENDPOINT_MODE_VIP
-    _apply_update(spec, "update", deploy.section("update_config"))
-    _apply_update(spec, "rollback", deploy.section("rollback_config"))
+    spec.endpoint.mode = deploy.enum_value("endpoint_mode", enum_names.ENDPOINT_MODE)
+    _apply_update(spec.update, deploy.section("update_config"))
+    _apply_update(spec.rollback, deploy.section("rollback_config"))
     _apply_resources(spec.task, deploy.section("resources"))
-    _apply_restart_policy(spec.task, deploy.section("restart_policy"))
+    _apply_restart_policy(spec.task.restart, deploy.section("restart_policy"))
     _apply_placement(spec.task, deploy.section("placement"))
 
 
@@ -101,7 +87,7 @@ def _apply_mode(spec: api.ServiceSpec, deploy: Fields, scale: int | None) -> Non
     if replicas is not None and mode.startswith("global"):
         raise deploy.error("replicas", f"can't be used with mode {mode}")
     count = replicas if replicas is not None else scale
-    count = 1 if count is None else count
+    count = defaults.REPLICAS if count is None else count
     match mode:
         case "replicated":
             spec.replicated.replicas = count
@@ -114,40 +100,26 @@ def _apply_mode(spec: api.ServiceSpec, deploy: Fields, scale: int | None) -> Non
             spec.global_job.SetInParent()
 
 
-def _apply_update(
-    spec: api.ServiceSpec, which: Literal["update", "rollback"], fields: Fields | None
-) -> None:
+def _apply_update(config: api.UpdateConfig, fields: Fields | None) -> None:
     if fields is None:
         return
-    parallelism = fields.count("parallelism")
-    monitor = fields.duration_ns("monitor")
-    config: api.UpdateConfig = getattr(spec, which)
-    config.CopyFrom(
-        api.UpdateConfig(
-            parallelism=1 if parallelism is None else parallelism,
-            delay_ns=fields.duration_ns("delay") or 0,
-            monitor_ns=defaults.UPDATE_MONITOR_NS if monitor is None else monitor,
-            max_failure_ratio=fields.number("max_failure_ratio") or 0,
-        )
-    )
-    config.failure_action = (
-        fields.one_of("failure_action", _FAILURE_ACTIONS) or api.UPDATE_FAILURE_ACTION_PAUSE
-    )
-    config.order = fields.one_of("order", _ORDERS) or api.UPDATE_ORDER_STOP_FIRST
+    parallelism, monitor = fields.count("parallelism"), fields.duration_ns("monitor")
+    config.parallelism = defaults.UPDATE_PARALLELISM if parallelism is None else parallelism
+    config.delay_ns = fields.duration_ns("delay") or 0
+    config.monitor_ns = defaults.UPDATE_MONITOR_NS if monitor is None else monitor
+    config.max_failure_ratio = fields.number("max_failure_ratio") or 0
+    config.failure_action = fields.enum_value("failure_action", enum_names.FAILURE_ACTION)
+    config.order = fields.enum_value("order", enum_names.UPDATE_ORDER)
 
 
-def _apply_restart_policy(task: api.TaskSpec, fields: Fields | None) -> None:
+def _apply_restart_policy(policy: api.RestartPolicy, fields: Fields | None) -> None:
     if fields is None:
         return
     delay = fields.duration_ns("delay")
-    task.restart.CopyFrom(
-        api.RestartPolicy(
-            delay_ns=defaults.RESTART_DELAY_NS if delay is None else delay,
-            max_attempts=fields.count("max_attempts") or 0,
-            window_ns=fields.duration_ns("window") or 0,
-        )
-    )
-    task.restart.condition = fields.one_of("condition", _CONDITIONS) or api.RESTART_CONDITION_ANY
+    policy.delay_ns = defaults.RESTART_DELAY_NS if delay is None else delay
+    policy.max_attempts = fields.count("max_attempts") or 0
+    policy.window_ns = fields.duration_ns("window") or 0
+    policy.condition = fields.enum_value("condition", enum_names.RESTART_CONDITION)
 
 
 def _apply_placement(task: api.TaskSpec, fields: Fields | None) -> None:

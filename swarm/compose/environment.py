@@ -70,8 +70,6 @@ class Environment:
                 # there.
                 if name in self._variables:
                     entries[name] = Scalar(self._variables[name], value.place)
-                elif name in entries:
-                    continue
             else:
                 entries[name] = value
         result = service.without("env_file", "label_file", "profiles")

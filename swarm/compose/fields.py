@@ -14,6 +14,7 @@ from typing import TypeVar
 from swarm.compose.errors import ComposeError
 from swarm.compose.project import Note
 from swarm.compose.tree import Mapping, Node, Plain, Scalar, as_listing, as_mapping, as_text
+from swarm.model.docker.enum_names import EnumNames, Member
 from swarm.model.units import NS_PER_HOUR, parse_bytes, parse_cpus, parse_duration
 
 _T = TypeVar("_T")
@@ -93,6 +94,10 @@ class Fields:
                 node.place, f"{self.path_of(key)} is {written}. Use one of {', '.join(words)}."
             )
         return words[written]
+
+    def enum_value(self, key: str, names: EnumNames[Member]) -> Member:
+        """Return the enum value that `key` names, which defaults to the enum's zero value."""
+        return self.one_of(key, names.by_name) or names.value_of(names.name_of(0))
 
     def file_mode(self, key: str) -> int | None:
         """Return a file mode that is given as a YAML number or as an octal string."""

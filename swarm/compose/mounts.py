@@ -8,14 +8,10 @@ from swarm.compose.names import Names
 from swarm.compose.project import Note, Project
 from swarm.compose.tree import Scalar
 from swarm.model import defaults
+from swarm.model.docker import enum_names
 from swarm.model.stacks import STACK_LABEL
 from swarm.model.units import parse_bytes
 
-_TYPES = {
-    "bind": api.MOUNT_TYPE_BIND,
-    "volume": api.MOUNT_TYPE_VOLUME,
-    "tmpfs": api.MOUNT_TYPE_TMPFS,
-}
 _SHM = "/dev/shm"  # noqa: S108 - a path in the container
 # Docker has these mount types, but none of our runtimes supports them.
 _UNSUPPORTED_TYPES = ("cluster", "image", "npipe")
@@ -46,7 +42,7 @@ def apply_mounts(
 
 
 def _parse_mount(volume: Fields, project: Project, names: Names, notes: list[Note]) -> api.Mount:
-    kind = volume.one_of("type", _TYPES)
+    kind = volume.one_of("type", enum_names.MOUNT_TYPE.by_name)
     if option := volume.text("consistency"):
         notes.append(volume.note("consistency", f"{option} is ignored"))
     mount = api.Mount(

@@ -7,10 +7,9 @@ import re
 from swarm import api
 from swarm.compose.fields import Fields
 from swarm.compose.project import Note
+from swarm.model.docker import enum_names
+from swarm.model.limits import PORT_MAX
 
-_PROTOCOLS = {"tcp": api.PROTOCOL_TCP, "udp": api.PROTOCOL_UDP, "sctp": api.PROTOCOL_SCTP}
-_MODES = {"ingress": api.PUBLISH_MODE_INGRESS, "host": api.PUBLISH_MODE_HOST}
-_PORT_MAX = 65_535
 _ANY_ADDRESS = ("", "0.0.0.0", "::")  # noqa: S104  (nothing listens here)
 _PUBLISHED = re.compile(r"([0-9]{1,5})(?:-([0-9]{1,5}))?")
 
@@ -47,11 +46,11 @@ def apply_ports(spec: api.ServiceSpec, fields: Fields, notes: list[Note]) -> Non
 
 def _parse_port(port: Fields) -> api.PortConfig:
     target = port.integer("target")
-    if target is None or not 0 < target <= _PORT_MAX:
+    if target is None or not 0 < target <= PORT_MAX:
         raise port.error("target" if target is not None else "published", "needs a target port")
     config = api.PortConfig(name=port.text("name"), target_port=target)
-    config.protocol = port.one_of("protocol", _PROTOCOLS) or api.PROTOCOL_TCP
-    config.publish_mode = port.one_of("mode", _MODES) or api.PUBLISH_MODE_INGRESS
+    config.protocol = port.enum_value("protocol", enum_names.PROTOCOL)
+    config.publish_mode = port.enum_value("mode", enum_names.PUBLISH_MODE)
     return config
 
 
@@ -62,7 +61,7 @@ def _published_ports(port: Fields) -> list[int]:
         return [0]
     match = _PUBLISHED.fullmatch(written)
     first, last = (int(match[1]), int(match[2] or match[1])) if match else (1, 0)
-    if not first <= last <= _PORT_MAX:
+    if not first <= last <= PORT_MAX:
         raise port.error(
             "published", f"is {written}. Write a port number, or a range such as 8000-8010."
         )

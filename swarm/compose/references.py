@@ -19,7 +19,7 @@ def check_references(project: Project, every: dict[str, Mapping]) -> Project:
         name: _with_dependencies(name, service, project.services, every)
         for name, service in project.services.items()
     }
-    _reject_cycles(services)
+    dependency_order(services)  # This rejects cycles.
     for name, service in services.items():
         _check_named(name, service, project)
     return replace(project, services=services)
@@ -73,8 +73,9 @@ def _with_dependencies(
     return service.with_key("depends_on", node.without(*dropped)) if dropped else service
 
 
-def _reject_cycles(services: dict[str, Mapping]) -> None:
-    done: set[str] = set()
+def dependency_order(services: dict[str, Mapping]) -> list[str]:
+    """Return the service names with dependencies first. Raise ComposeError for a cycle."""
+    done: dict[str, None] = {}
 
     def visit(name: str, chain: tuple[str, ...]) -> None:
         if name in done:
@@ -85,10 +86,11 @@ def _reject_cycles(services: dict[str, Mapping]) -> None:
                 shown = " -> ".join((*cycle, other))
                 raise ComposeError(place, f"services depend on each other in a circle: {shown}")
             visit(other, (*chain, name))
-        done.add(name)
+        done[name] = None
 
     for name in services:
         visit(name, ())
+    return list(done)
 
 
 def _check_named(name: str, service: Mapping, project: Project) -> None:

@@ -58,9 +58,8 @@ def _root_causes(errors: Iterable[ValidationError]) -> Iterator[ValidationError]
     """Yield the most specific schema errors, skipping those about tolerated duplicates."""
     for error in errors:
         if error.validator in _CHOICES and error.context:
-            yield from _root_causes([_best_match(error)] if _best_match(error) is not error else [])
-            if _best_match(error) is error:
-                yield error
+            best = _best_match(error)
+            yield from [error] if best is error else _root_causes([best])
         elif error.validator != "uniqueItems" or error.absolute_path[-1] in _SETS:
             yield error
 

@@ -7,7 +7,7 @@ stack deploy` (docker/cli, cli/compose/convert) for the keys that it supports.
 from __future__ import annotations
 
 import shlex
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 
 from swarm import api
 from swarm.compose.deploy import apply_deploy, apply_restart
@@ -17,7 +17,7 @@ from swarm.compose.mounts import apply_mounts
 from swarm.compose.names import Names
 from swarm.compose.ports import apply_ports
 from swarm.compose.project import Note, Project
-from swarm.compose.stack_files import apply_files
+from swarm.compose.secrets_configs import apply_files
 from swarm.compose.tree import Listing, Mapping, Node, Scalar, as_mapping, as_text
 from swarm.model.stacks import IMAGE_LABEL, STACK_LABEL
 
@@ -111,22 +111,14 @@ def _parse_container(name: str, fields: Fields, names: Names) -> api.ContainerSp
         capability_drop=sorted(_capability_name(c) for c in fields.text_list("cap_drop")),
         sysctls=fields.text_map("sysctls"),
         ulimits=_parse_ulimits(fields),
+        init=fields.boolean("init"),
+        stop_grace_period_ns=fields.duration_ns("stop_grace_period"),
+        oom_score_adj=fields.integer("oom_score_adj", -1000, 1000),
+        health_check=_health_check(fields.section("healthcheck")),
     )
     container.dns.nameservers.extend(fields.text_list("dns"))
     container.dns.search.extend(fields.text_list("dns_search"))
     container.dns.options.extend(fields.text_list("dns_opt"))
-    optional: tuple[tuple[str, Callable[[str], int | bool | None], str], ...] = (
-        ("init", fields.boolean, "init"),
-        ("stop_grace_period_ns", fields.duration_ns, "stop_grace_period"),
-        ("oom_score_adj", lambda key: fields.integer(key, -1000, 1000), "oom_score_adj"),
-    )
-    for field, read, key in optional:
-        value = read(key)
-        if value is not None:
-            setattr(container, field, value)
-    health = _health_check(fields.section("healthcheck"))
-    if health is not None:
-        container.health_check.CopyFrom(health)
     return container
 
 

@@ -6,10 +6,10 @@ import re
 
 from swarm.compose.errors import ComposeError, Place
 from swarm.compose.tree import Mapping, Node, Scalar
+from swarm.model.docker import enum_names
+from swarm.model.limits import PORT_MAX
 
-_PORT_MAX = 65_535
 _NUMBER = re.compile("[0-9]{1,5}")
-_PROTOCOLS = ("tcp", "udp", "sctp")
 # "c:/dir" counts as a Windows path only if a target follows, because "v:/data" mounts volume v.
 _WINDOWS_PATH = re.compile(r"[A-Za-z]:(\\|/[^:]*:/)")
 _PROPAGATIONS = ("private", "rprivate", "shared", "rshared", "slave", "rslave")
@@ -22,7 +22,7 @@ def port_mappings(written: str, place: Place) -> list[Mapping]:
     """
     ports, slash, protocol = written.partition("/")
     protocol = protocol.lower() if slash else "tcp"
-    if protocol not in _PROTOCOLS:
+    if protocol not in enum_names.PROTOCOL.all:
         raise ComposeError(place, f"port {written}: the protocol must be tcp, udp or sctp")
     address, _, target_text = ports.rpartition(":")
     host_ip, _, published_text = address.rpartition(":")
@@ -59,7 +59,7 @@ def _long_port(target: str, published: str, protocol: str, host_ip: str, place: 
 def _parse_range(text: str, written: str, place: Place) -> range:
     first, dash, last = text.partition("-")
     numbers = [first, last] if dash else [first, first]
-    if not all(_NUMBER.fullmatch(n) and 0 < int(n) <= _PORT_MAX for n in numbers):
+    if not all(_NUMBER.fullmatch(n) and 0 < int(n) <= PORT_MAX for n in numbers):
         raise ComposeError(place, f"port {written}: {text or 'nothing'} is not a port number")
     if int(numbers[0]) > int(numbers[1]):
         raise ComposeError(place, f"port {written}: the range {text} is in the wrong order")

@@ -10,9 +10,9 @@ from swarm.compose.errors import ComposeError, Place
 from swarm.compose.fields import Fields
 from swarm.compose.names import Names
 from swarm.compose.project import Note, Project
-from swarm.compose.references import dependencies_of
+from swarm.compose.references import dependency_order
+from swarm.compose.secrets_configs import owned_specs
 from swarm.compose.service_spec import image_of, service_spec
-from swarm.compose.stack_files import config_specs, secret_specs
 from swarm.compose.tree import Mapping, Scalar, as_mapping
 
 _COMPLETED = "service_completed_successfully"
@@ -68,15 +68,15 @@ def stack_of(project: Project, name: str) -> Stack:
     services: list[api.ServiceSpec] = []
     builds: list[Build] = []
     completing = _awaited_services(project.services)
-    for key in _in_order(project.services):
+    for key in dependency_order(project.services):
         node = project.services[key]
         if (build := _parse_build(key, node, project, name, notes)) is not None:
             builds.append(build)
         spec, found = service_spec(key, node, project, names, completes=key in completing)
         services.append(spec)
         notes += found
-    secrets = secret_specs(project, names, notes)
-    configs = config_specs(project, names, notes)
+    secrets = owned_specs(api.SecretSpec, project, names, notes)
+    configs = owned_specs(api.ConfigSpec, project, names, notes)
     notes += _network_notes(project)
     places = {f"service {names.scoped(key)}": node.place for key, node in project.services.items()}
     for noun, nodes in (("secret", project.secrets), ("config", project.configs)):
@@ -84,21 +84,6 @@ def stack_of(project: Project, name: str) -> Stack:
             own, _ = names.of_resource(key, Fields(node, key))
             places[f"{noun} {own}"] = node.place
     return Stack(name, services, secrets, configs, builds, notes, places)
-
-
-def _in_order(services: dict[str, Mapping]) -> list[str]:
-    ordered: dict[str, None] = {}
-
-    def visit(name: str) -> None:
-        if name in ordered:
-            return
-        for other in dependencies_of(services[name]):
-            visit(other)
-        ordered[name] = None
-
-    for name in services:
-        visit(name)
-    return list(ordered)
 
 
 def _awaited_services(services: dict[str, Mapping]) -> set[str]:

@@ -59,13 +59,9 @@ class Mapping:
         known = self.entries.get(key)
         return self.keys.get(key) or (self.place if known is None else known.place)
 
-    def with_key(self, key: str, value: Node, place: Place | None = None) -> Mapping:
+    def with_key(self, key: str, value: Node) -> Mapping:
         """Return a copy of the mapping with `key` set to `value`."""
-        keys = (
-            self.keys
-            if place is None and key in self.keys
-            else self.keys | {key: place or value.place}
-        )
+        keys = {key: value.place} | self.keys
         return replace(self, entries=self.entries | {key: value}, keys=keys)
 
     def without(self, *keys: str) -> Mapping:

@@ -51,7 +51,7 @@ class Formatter:
         self._limit = limit
         self._used = 0
 
-    def sprint(self, operands: Sequence[Any]) -> str:
+    def sprint(self, *operands: Any) -> str:
         """Concatenate the operands, adding a space between two non-strings (fmt.Sprint)."""
         pieces: list[str] = []
         previous_is_text = True
@@ -63,11 +63,11 @@ class Formatter:
             previous_is_text = is_text
         return "".join(pieces)
 
-    def sprintln(self, operands: Sequence[Any]) -> str:
+    def sprintln(self, *operands: Any) -> str:
         """Join the operands with spaces and append a newline (fmt.Sprintln)."""
         return " ".join([self.format(operand) for operand in operands]) + "\n"
 
-    def sprintf(self, template: str, operands: Sequence[Any]) -> str:
+    def sprintf(self, template: str, *operands: Any) -> str:
         """Format the operands according to a printf format string (fmt.Sprintf)."""
         return _Printf(self, template, operands).render()
 

@@ -62,7 +62,6 @@ class GoFunction:
 
 def standard_functions(formatter: Formatter) -> dict[str, GoFunction]:
     """Return the built-in functions by name. `formatter` limits the size of their output."""
-    printers = _Printers(formatter)
     texts = _Texts(formatter)
     one_string, any_values = Signature("s"), Signature("a", variadic=True)
     return {
@@ -76,12 +75,12 @@ def standard_functions(formatter: Formatter) -> dict[str, GoFunction]:
         "len": GoFunction(_len, Signature("a")),
         "index": GoFunction(_index, Signature("aa", variadic=True)),
         "slice": GoFunction(_slice, Signature("aa", variadic=True)),
-        "print": GoFunction(printers.print, any_values),
-        "println": GoFunction(printers.println, any_values),
-        "printf": GoFunction(printers.printf, Signature("sa", variadic=True)),
-        "html": GoFunction(partial(printers.print_escaped, _escape_html), any_values),
-        "js": GoFunction(partial(printers.print_escaped, _escape_js), any_values),
-        "urlquery": GoFunction(partial(printers.print_escaped, _escape_query), any_values),
+        "print": GoFunction(formatter.sprint, any_values),
+        "println": GoFunction(formatter.sprintln, any_values),
+        "printf": GoFunction(formatter.sprintf, Signature("sa", variadic=True)),
+        "html": GoFunction(partial(_print_escaped, formatter, _escape_html), any_values),
+        "js": GoFunction(partial(_print_escaped, formatter, _escape_js), any_values),
+        "urlquery": GoFunction(partial(_print_escaped, formatter, _escape_query), any_values),
         "json": GoFunction(texts.json, Signature("a")),
         "split": GoFunction(texts.split, Signature("ss")),
         "join": GoFunction(texts.join, Signature("ls")),
@@ -223,25 +222,10 @@ def _slice(value: Any, *bounds: Any) -> Any:
 # Functions that produce text
 
 
-class _Printers:
-    """The template functions print, println and printf, and their escaping variants."""
-
-    def __init__(self, formatter: Formatter) -> None:
-        self._formatter = formatter
-
-    def print(self, *operands: Any) -> str:
-        return self._formatter.sprint(operands)
-
-    def println(self, *operands: Any) -> str:
-        return self._formatter.sprintln(operands)
-
-    def printf(self, template: str, *operands: Any) -> str:
-        return self._formatter.sprintf(template, operands)
-
-    def print_escaped(self, escape: Callable[[str], str], *operands: Any) -> str:
-        """Format the operands like `print`, with nil as "<no value>", and escape the result."""
-        shown = ["<no value>" if is_nil(operand) else operand for operand in operands]
-        return self._formatter.count_text(escape(self._formatter.sprint(shown)))
+def _print_escaped(formatter: Formatter, escape: Callable[[str], str], *operands: Any) -> str:
+    """Format the operands like `print`, with nil as "<no value>", and escape the result."""
+    shown = ["<no value>" if is_nil(operand) else operand for operand in operands]
+    return formatter.count_text(escape(formatter.sprint(*shown)))
 
 
 def _escape_html(text: str) -> str:

@@ -1,3 +1,5 @@
+"""The resource limits for rendering a template."""
+
 from __future__ import annotations
 
 from dataclasses import dataclass

@@ -79,17 +79,9 @@ def is_true(value: object) -> bool:
 def sorted_items(value: Mapping[Any, Any]) -> list[tuple[Any, Any]]:
     """Return a map's items sorted by key, the order in which Go templates visit them."""
     try:
-        return sorted(value.items(), key=_first)
+        return sorted(value.items(), key=lambda item: item[0])
     except TypeError:
-        return sorted(value.items(), key=_first_as_text)
-
-
-def _first(item: tuple[Any, Any]) -> Any:
-    return item[0]
-
-
-def _first_as_text(item: tuple[Any, Any]) -> tuple[str, str]:
-    return type(item[0]).__name__, str(item[0])
+        return sorted(value.items(), key=lambda item: (type(item[0]).__name__, str(item[0])))
 
 
 def as_mapping(value: object) -> Mapping[Any, Any]:

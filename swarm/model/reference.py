@@ -6,9 +6,13 @@ The grammar and the defaults follow Docker's distribution/reference library.
 import functools
 import re
 from dataclasses import dataclass
+from ipaddress import ip_address
+from urllib.parse import urlsplit
 
 DEFAULT_DOMAIN = "docker.io"
 _LEGACY_DOMAIN = "index.docker.io"
+DOCKER_HUB = "https://index.docker.io/v1/"
+_HUB_HOSTS = ("", DEFAULT_DOMAIN, _LEGACY_DOMAIN, "registry-1.docker.io")
 _OFFICIAL = "library/"
 _DEFAULT_TAG = "latest"
 _NAME_LENGTH_MAX = 255
@@ -94,6 +98,32 @@ def parse(text: str) -> Reference:
             f"'{text[:40]}…': repository name must not be more than {_NAME_LENGTH_MAX} characters"
         )
     return Reference(domain, path, tag or "", digest)
+
+
+def full_name(text: str) -> str:
+    """Return an image's name with registry and tag, as in "docker.io/library/nginx:latest"."""
+    return str(parse(text).with_default_tag()).partition("@")[0]
+
+
+def short_name(text: str) -> str:
+    """Return an image's name and tag without default prefixes or digest, as in "nginx:latest"."""
+    return parse(text).with_default_tag().familiar.partition("@")[0]
+
+
+def server_of(registry: str) -> str:
+    """Return the key under which Docker's config.json stores a registry's login."""
+    host = registry.partition("://")[2] or registry
+    host = host.partition("/")[0]
+    return DOCKER_HUB if host in _HUB_HOSTS else host
+
+
+def is_loopback(registry: str) -> bool:
+    """Return True if the registry is on this machine, where Docker allows plain HTTP."""
+    try:
+        host = urlsplit(f"//{registry}").hostname or ""
+        return host == "localhost" or ip_address(host).is_loopback
+    except ValueError:
+        return False
 
 
 def _split_tag(text: str) -> tuple[str, str | None]:

@@ -130,12 +130,15 @@ def human_duration(duration_ns: int) -> str:
 
 def parse_bytes(text: str) -> int:
     """Parse a size in binary units, such as "512m" or "64KiB" (go-units RAMInBytes)."""
-    return _parse_size(text, 1024)
-
-
-def parse_decimal_bytes(text: str) -> int:
-    """Bytes of a size with decimal units: "1kB" is 1000 (go-units FromHumanSize)."""
-    return _parse_size(text, 1000)
+    match = _SIZE.fullmatch(text)
+    if match is None or len(text) > _LONGEST_NUMBER:
+        raise ValueError(f"invalid size: '{text}'")
+    number, prefix = match[1], (match[2] or "").lower()
+    scale = 1024 ** (_SIZE_PREFIXES.index(prefix) + 1) if prefix else 1
+    size = int(Fraction(number) * scale)
+    if size > _INT64_MAX:
+        raise ValueError(f"invalid size: '{text}'")
+    return size
 
 
 def bytes_size(size: float) -> str:
@@ -198,11 +201,6 @@ def ellipsis(text: str, width: int) -> str:
     return text[:kept] + "…"
 
 
-def general(value: float, digits: int) -> str:
-    """`value` as C's and Go's %.Ng: `digits` significant digits, an exponent where it is large."""
-    return f"{value:.{digits}g}"
-
-
 def _escape_char(char: str) -> str:
     if char.isprintable():
         return char
@@ -221,21 +219,9 @@ def _with_fraction(value: int, scale: int) -> str:
     return f"{whole}.{fraction:0{digits}d}".rstrip("0")
 
 
-def _parse_size(text: str, base: int) -> int:
-    match = _SIZE.fullmatch(text)
-    if match is None or len(text) > _LONGEST_NUMBER:
-        raise ValueError(f"invalid size: '{text}'")
-    number, prefix = match[1], (match[2] or "").lower()
-    scale = base ** (_SIZE_PREFIXES.index(prefix) + 1) if prefix else 1
-    size = int(Fraction(number) * scale)
-    if size > _INT64_MAX:
-        raise ValueError(f"invalid size: '{text}'")
-    return size
-
-
 def _format_size(size: float, base: int, units: tuple[str, ...], digits: int = 4) -> str:
     exponent = 0
     while size >= base and exponent < len(units) - 1:
         size /= base
         exponent += 1
-    return general(size, digits) + units[exponent]
+    return f"{size:.{digits}g}{units[exponent]}"

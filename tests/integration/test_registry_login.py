@@ -14,7 +14,7 @@ from registry import Registry, serve_registry
 
 from swarm.cli.main import main
 from swarm.client.registry_logins import RegistryLogins, registry_auth
-from swarm.model.registry_reference import server_of
+from swarm.model.reference import server_of
 
 # A fake Docker credential helper that stores one login in a file and records its arguments.
 HELPER = """#!/bin/sh

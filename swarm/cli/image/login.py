@@ -12,7 +12,7 @@ from swarm.cli.framework.flags import STRING, docker_bool_option
 from swarm.cli.framework.session import Session
 from swarm.client.registry_check import check_login
 from swarm.client.registry_logins import Login, RegistryLogins
-from swarm.model.registry_reference import server_of
+from swarm.model.reference import server_of
 
 
 @click.command(

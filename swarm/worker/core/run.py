@@ -16,8 +16,7 @@ from swarm.model.container_values import (
     check_variable,
 )
 from swarm.model.stacks import NAMES_SERVER, search_domain, stack_of
-from swarm.worker.core.dependencies import Dependencies
-from swarm.worker.core.files import task_files
+from swarm.worker.core.secrets_configs import Dependencies, task_files
 from swarm.worker.core.template import Values, expand
 from swarm.worker.runtime.demo import is_demo
 from swarm.worker.runtime.port import (

@@ -42,34 +42,6 @@ class SessionTimes:
 
 
 @dataclass(frozen=True, slots=True)
-class TakeAssignments:
-    """A request for the agent to apply new assignments."""
-
-    assignments: api.Assignments
-
-
-@dataclass(frozen=True, slots=True)
-class TakeDependencies:
-    """A request for the agent to stage the secrets and configs of the next assignments."""
-
-    dependencies: api.Dependencies
-
-
-@dataclass(frozen=True, slots=True)
-class TakeManagers:
-    """A request for the agent to store the current list of managers."""
-
-    info: api.SessionInfo
-
-
-@dataclass(frozen=True, slots=True)
-class TakeImageDuties:
-    """A request for the agent to update the set of images that this node keeps."""
-
-    duties: api.ImageDuties
-
-
-@dataclass(frozen=True, slots=True)
 class Subscribe:
     session: int
     subscription: api.LogSubscription
@@ -91,11 +63,12 @@ class SessionOver:
     """The session has ended, so no more messages can be sent on it."""
 
 
+# The session passes these messages on for the agent to apply.
 SessionRequest = (
-    TakeAssignments
-    | TakeDependencies
-    | TakeImageDuties
-    | TakeManagers
+    api.Assignments
+    | api.Dependencies
+    | api.ImageDuties
+    | api.SessionInfo
     | Subscribe
     | Unsubscribe
     | AttachTo
@@ -304,11 +277,11 @@ class Session:
             case "info":
                 self._on_info(message.info, now)
             case "dependencies":
-                self._out.append(TakeDependencies(message.dependencies))
+                self._out.append(message.dependencies)
             case "assignments":
                 self._on_assignments(message.assignments, now)
             case "image_duties":
-                self._out.append(TakeImageDuties(message.image_duties))
+                self._out.append(message.image_duties)
             case "acknowledged":
                 self._outbox.acknowledge(message.acknowledged.updates)
             case "log_subscription":
@@ -336,7 +309,7 @@ class Session:
             self._outbox.mark_all_unsent()
             self._out.append(effects.SessionUp(self._manager))
             self._send_description()
-        self._out.append(TakeManagers(info))
+        self._out.append(info)
         self._compare_role(info, now)
         if info.root_certificate_pem and info.root_certificate_pem != self._root:
             self._root = info.root_certificate_pem
@@ -367,7 +340,7 @@ class Session:
             self._complete = True
             self._backoff_s = self._times.backoff_min_s
             self._untried = []
-            self._out.append(TakeAssignments(assignments))
+            self._out.append(assignments)
 
     def reject_assignments(self, reason: str, now: float) -> list[effects.Effect | SessionRequest]:
         """Disconnect from a manager that sent invalid assignments, and try another one."""

@@ -15,13 +15,11 @@ from dataclasses import dataclass, field
 
 from swarm import api
 from swarm.worker.core import effects, events, volumes
-from swarm.worker.core.attachments import Attachments
-from swarm.worker.core.dependencies import Dependencies
-from swarm.worker.core.gate import ConcurrencyLimit
+from swarm.worker.core.concurrency_limit import ConcurrencyLimit
 from swarm.worker.core.journal import Journal
 from swarm.worker.core.outbox import Outbox
-from swarm.worker.core.retries import Retries
 from swarm.worker.core.run import NodeFacts
+from swarm.worker.core.secrets_configs import Dependencies
 from swarm.worker.core.session import (
     AttachTo,
     Rng,
@@ -30,17 +28,11 @@ from swarm.worker.core.session import (
     SessionRequest,
     SessionTimes,
     Subscribe,
-    TakeAssignments,
-    TakeDependencies,
-    TakeImageDuties,
-    TakeManagers,
     Unsubscribe,
 )
-from swarm.worker.core.subscriptions import Subscriptions
+from swarm.worker.core.subscriptions import Attachments, Subscriptions
 from swarm.worker.core.task import Phase, TaskStateMachine, TaskTimes
-from swarm.worker.core.volumes import Volumes
-from swarm.worker.core.wakeups import Wakeups
-from swarm.worker.core.wishes import (
+from swarm.worker.core.task_messages import (
     AcquireLimit,
     Admitted,
     AgentRequest,
@@ -56,6 +48,8 @@ from swarm.worker.core.wishes import (
     TaskSaved,
     Withdrawn,
 )
+from swarm.worker.core.timers import Retries, Wakeups
+from swarm.worker.core.volumes import Volumes
 from swarm.worker.runtime.port import Found
 
 # The agent's database has these kinds of rows.
@@ -291,13 +285,13 @@ class AgentCore:
     ) -> None:
         for output in outputs:
             match output:
-                case TakeAssignments(assignments):
+                case api.Assignments() as assignments:
                     self._apply_assignments(assignments, now, now_ns)
-                case TakeDependencies(dependencies):
+                case api.Dependencies() as dependencies:
                     self._dependencies.stage_message(dependencies)
-                case TakeImageDuties(duties):
+                case api.ImageDuties() as duties:
                     self._out.append(effects.KeepImages(list(duties.keep), list(duties.forget)))
-                case TakeManagers(info):
+                case api.SessionInfo() as info:
                     self._journal.put(MANAGERS, "", _managers_row(info))
                 case Subscribe(session, subscription):
                     self._subscribe_logs(session, subscription)

@@ -25,10 +25,7 @@ from swarm import api
 from swarm.model import defaults
 from swarm.model.stacks import stack_of
 from swarm.worker.core import effects, events
-from swarm.worker.core.dependencies import Dependencies
 from swarm.worker.core.effects import ANY_PORT
-from swarm.worker.core.files import needs_files
-from swarm.worker.core.retries import Retries
 from swarm.worker.core.rotation import Rotation
 from swarm.worker.core.run import (
     NodeFacts,
@@ -37,8 +34,9 @@ from swarm.worker.core.run import (
     stop_grace_s,
     task_run,
 )
+from swarm.worker.core.secrets_configs import Dependencies, needs_files
 from swarm.worker.core.status import exit_error, next_status
-from swarm.worker.core.wishes import (
+from swarm.worker.core.task_messages import (
     AcquireLimit,
     Admitted,
     AgentRequest,
@@ -54,6 +52,7 @@ from swarm.worker.core.wishes import (
     TaskSaved,
     Withdrawn,
 )
+from swarm.worker.core.timers import Retries
 from swarm.worker.runtime.port import (
     ContainerState,
     Endpoint,

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, BinaryIO, cast
 
-from swarm.model import registry_reference as references
+from swarm.model import reference as references
 from swarm.worker.images.layout import (
     CONFIG_TYPE,
     INDEX_TYPES,
@@ -173,7 +173,7 @@ def _copy_manifest(layout: Layout, source: _Archive, descriptor: Descriptor, nee
 
 
 def _short_names(names: list[str]) -> list[str]:
-    return [references.familiar(references.parse(name)) for name in names]
+    return [references.short_name(name) for name in names]
 
 
 def name_loaded(layout: Layout, loaded: list[Loaded]) -> list[str]:

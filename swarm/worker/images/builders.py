@@ -14,7 +14,7 @@ from typing import Any, Protocol, cast
 
 from swarm import api
 from swarm.build.archives import UnusableArchive, unpack
-from swarm.model.registry_reference import parse
+from swarm.model.reference import parse
 from swarm.worker.images.room import tree_bytes
 from swarm.worker.runtime.port import RuntimeFailed, RuntimeRefused
 from swarm.worker.runtime.subprocess_exec import kill_process_tree
@@ -134,7 +134,7 @@ class BuildahBuilder:
         return max(0, before - await asyncio.to_thread(tree_bytes, self._folder))
 
     async def load_base(self, name: str, archive: Path) -> None:
-        reference = parse(name)
+        reference = parse(name).with_default_tag()
         pulled = await self._run_buildah("pull", f"docker-archive:{archive}")
         names = [name, f"{reference.name}:{reference.tag}"]
         await self._run_buildah("tag", pulled.strip().splitlines()[-1], *dict.fromkeys(names))

@@ -17,7 +17,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, BinaryIO, TypeVar
 
-from swarm.model import registry_reference as references
+from swarm.model import reference as references
 from swarm.worker.images.pieces import piece_list
 from swarm.worker.images.room import BLOCK_BYTES, check_more
 from swarm.worker.runtime.image_archive import ARCHITECTURES
@@ -266,7 +266,7 @@ class Layout:
             if wanted.digest:
                 if descriptor["digest"] == wanted.digest:
                     return descriptor
-            elif descriptor.get("annotations", {}).get(NAME) == references.familiar(wanted):
+            elif descriptor.get("annotations", {}).get(NAME) == references.short_name(text):
                 return descriptor
         return None
 

@@ -13,7 +13,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-from swarm.model.registry_reference import is_loopback, parse
+from swarm.model.reference import is_loopback, parse
 from swarm.worker.images.registry_auth import decode_login
 from swarm.worker.images.room import DISK_FULL_HINT, room_bytes
 from swarm.worker.runtime.port import RuntimeFailed, RuntimeRefused
@@ -51,9 +51,9 @@ async def pull(runtime: Any, reference: str, registry_auth: str, archive: Path) 
 
 
 async def _skopeo_copy(reference: str, registry_auth: str, archive: Path) -> None:
-    image = parse(reference)
+    image = parse(reference).with_default_tag()
     source = f"{image.name}@{image.digest}" if image.digest else f"{image.name}:{image.tag}"
-    registry = image.name.partition("/")[0]
+    registry = image.domain
     with _in_memory(json.dumps({"auths": _skopeo_auths(reference, registry_auth)})) as logins:
         process = await asyncio.create_subprocess_exec(
             # Put temporary files beside the archive, so they are removed even if skopeo is killed.
@@ -129,7 +129,7 @@ def _skopeo_auths(reference: str, registry_auth: str) -> dict[str, dict[str, str
     login = decode_login(reference, registry_auth)
     if not login:
         return {}
-    registry = parse(reference).name.partition("/")[0]
+    registry = parse(reference).domain
     if token := login.get("identitytoken"):
         return {registry: {"identitytoken": token}}
     pair = f"{login.get('username', '')}:{login.get('password', '')}"

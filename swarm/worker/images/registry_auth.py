@@ -5,7 +5,7 @@ from __future__ import annotations
 import base64
 import json
 
-from swarm.model.registry_reference import parse, server_of
+from swarm.model.reference import parse, server_of
 from swarm.worker.runtime.port import RuntimeRefused
 
 

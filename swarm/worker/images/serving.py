@@ -25,7 +25,7 @@ from swarm.api.v1.image_pb2_grpc import (
 from swarm.api.v1.usage_pb2_grpc import add_TaskNodeServicer_to_server
 from swarm.api.v1.volume_pb2_grpc import add_VolumeNodeServicer_to_server
 from swarm.daemon.keepalive import SERVER_KEEPALIVE
-from swarm.model.registry_reference import familiar, full_name, parse
+from swarm.model.reference import full_name, short_name
 from swarm.security.errors import AccessDenied, SecurityError
 from swarm.security.node_keys import NodeBundle
 from swarm.security.roles import Role, authorize, caller_from_auth_context
@@ -313,7 +313,7 @@ class _Node(ImageNodeServicer):
             async with self._store.scratch_dir() as folder:
                 archive = folder / "archive.tar"
                 await pull(self._runtime, request.reference, request.registry_auth, archive)
-                name = familiar(parse(request.reference))
+                name = short_name(request.reference)
                 images = await self._store.load(archive, [name] if ":" in name else [])
             yield api.ImageProgress(images=images)
 

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import IO, Any
 
 from swarm import api
-from swarm.model.registry_reference import familiar, parse
+from swarm.model.reference import parse
 from swarm.worker.images.archive import Loaded, load_archive, save_archives
 from swarm.worker.images.layout import MALFORMED, NAME, Descriptor, ImageDamaged, Layout
 from swarm.worker.images.pieces import PartialBlob, list_digest
@@ -273,8 +273,7 @@ class ImageStore:
 
 
 def _pulled_name(reference: str) -> str:
-    parsed = parse(reference)
-    return f"{familiar(parsed)}@{parsed.digest}" if parsed.digest else familiar(parsed)
+    return parse(reference).with_default_tag().familiar
 
 
 def _image_labels(config: dict[str, Any]) -> dict[str, str]:

@@ -6,8 +6,7 @@ import pytest
 
 from swarm import api
 from swarm.worker.core import effects
-from swarm.worker.core.dependencies import Dependencies
-from swarm.worker.core.files import GOLANG, task_files
+from swarm.worker.core.secrets_configs import GOLANG, Dependencies, task_files
 from swarm.worker.runtime.port import RuntimeRefused
 
 DATA = b"the secret's bytes"

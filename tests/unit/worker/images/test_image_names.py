@@ -1,11 +1,10 @@
-"""Tests that nodes and managers parse image references in the same way."""
+"""Tests of the full and short image names that nodes use."""
 
 from __future__ import annotations
 
 import pytest
 
-from swarm.model import reference as managers
-from swarm.model.registry_reference import familiar, full_name, is_loopback, parse
+from swarm.model.reference import full_name, is_loopback, parse, short_name
 
 DIGEST = f"sha256:{'a' * 64}"
 
@@ -28,16 +27,17 @@ DIGEST = f"sha256:{'a' * 64}"
     ],
 )
 def test_names(text: str) -> None:
-    known = managers.parse(text).with_default_tag()
-    assert parse(text) == (known.name, known.tag, known.digest)
+    known = parse(text).with_default_tag()
     without_digest = text.partition("@")[0]
-    assert familiar(parse(text)) == managers.parse(without_digest).with_default_tag().familiar
+    assert short_name(text) == parse(without_digest).with_default_tag().familiar
     assert full_name(text) == f"{known.name}:{known.tag}"
 
 
 @pytest.mark.parametrize("text", ["Nginx", "org/App", "registry:5000/App", "a b", "", "x@md5:1"])
 def test_what_is_no_name(text: str) -> None:
-    with pytest.raises(ValueError, match=r"is not an image name|not a sha256"):
+    with pytest.raises(
+        ValueError, match=r"must be lowercase|not a valid repository|digest .* is invalid"
+    ):
         parse(text)
 
 

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from swarm import api
-from swarm.model import registry_reference as references
+from swarm.model import reference as references
 from swarm.worker.runtime.oci.bundle import resolv_conf
 from swarm.worker.runtime.oci.container import (
     BindMount,
@@ -261,12 +261,13 @@ def test_unknown_users_and_groups_are_refused(text: str, groups: tuple[str, ...]
     ],
 )
 def test_references(text: str, name: str, tag: str):
-    assert references.parse(text) == (name, tag, "")
+    assert references.full_name(text) == f"{name}:{tag}"
 
 
 def test_a_reference_with_a_digest_needs_no_tag():
-    assert references.parse("nginx@sha256:ab") == ("docker.io/library/nginx", "", "sha256:ab")
-    assert references.familiar(references.parse("docker.io/library/nginx:1")) == "nginx:1"
+    pinned = f"nginx@sha256:{'ab' * 32}"
+    assert str(references.parse(pinned).with_default_tag()) == f"docker.io/library/{pinned}"
+    assert references.short_name("docker.io/library/nginx:1") == "nginx:1"
     for wrong in ("", "Upper", "a b", "x@md5:1"):
         with pytest.raises(ValueError):
             references.parse(wrong)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import TypeVar
+
 from swarm import api
 from swarm.compose.errors import ComposeError
 from swarm.compose.fields import Fields
@@ -10,6 +12,7 @@ from swarm.compose.project import Note, Project
 from swarm.compose.tree import Mapping
 from swarm.model.stacks import STACK_LABEL
 
+_Spec = TypeVar("_Spec", api.SecretSpec, api.ConfigSpec)
 _SOURCES = ("file", "environment", "content")
 _ID_MAX = 2**32 - 1
 
@@ -44,39 +47,25 @@ def _parse_reference(
     return name, file
 
 
-def secret_specs(project: Project, names: Names, notes: list[Note]) -> list[api.SecretSpec]:
-    """Those that are the stack's own. Raises ComposeError."""
-    specs: list[api.SecretSpec] = []
-    for key, node in project.secrets.items():
-        annotations, data, driver = _own(key, node, "secrets", project, names, notes)
-        if annotations is not None:
-            specs.append(api.SecretSpec(annotations=annotations, data=data, template_driver=driver))
+def owned_specs(
+    spec_type: type[_Spec], project: Project, names: Names, notes: list[Note]
+) -> list[_Spec]:
+    """Return the specs of the secrets or configs that are not external, or raise ComposeError."""
+    section = "secrets" if spec_type is api.SecretSpec else "configs"
+    specs: list[_Spec] = []
+    for key, node in (project.secrets if section == "secrets" else project.configs).items():
+        fields = Fields(node, f"{section}.{key}")
+        name, external = names.of_resource(key, fields)
+        if not external:
+            labels = fields.text_map("labels") | {STACK_LABEL: names.stack}
+            spec = spec_type(
+                annotations=api.Annotations(name=name, labels=labels),
+                template_driver=fields.text("template_driver"),
+                data=_read_data(fields, project.contents.get((section, key))),
+            )
+            specs.append(spec)
+        notes += fields.unread_notes({"driver": "the cluster stores all secrets itself"})
     return specs
-
-
-def config_specs(project: Project, names: Names, notes: list[Note]) -> list[api.ConfigSpec]:
-    """Those that are the stack's own. Raises ComposeError."""
-    specs: list[api.ConfigSpec] = []
-    for key, node in project.configs.items():
-        annotations, data, driver = _own(key, node, "configs", project, names, notes)
-        if annotations is not None:
-            specs.append(api.ConfigSpec(annotations=annotations, data=data, template_driver=driver))
-    return specs
-
-
-def _own(
-    key: str, node: Mapping, section: str, project: Project, names: Names, notes: list[Note]
-) -> tuple[api.Annotations | None, bytes, str]:
-    fields = Fields(node, f"{section}.{key}")
-    name, external = names.of_resource(key, fields)
-    labels = fields.text_map("labels")
-    driver = fields.text("template_driver")
-    data = b"" if external else _read_data(fields, project.contents.get((section, key)))
-    notes += fields.unread_notes({"driver": "the cluster stores all secrets itself"})
-    if external:
-        return None, b"", ""
-    labels[STACK_LABEL] = names.stack
-    return api.Annotations(name=name, labels=labels), data, driver
 
 
 def _read_data(fields: Fields, known: bytes | None) -> bytes:

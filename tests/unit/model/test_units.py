@@ -112,7 +112,6 @@ def test_sizes_in_words() -> None:
     assert units.bytes_size(1023) == "1023B"
     assert units.human_size(2_746_000) == "2.746MB"
     assert units.human_size(0) == "0B"
-    assert units.parse_decimal_bytes("1kB") == 1000
 
 
 @pytest.mark.parametrize(
