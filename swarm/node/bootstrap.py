@@ -26,6 +26,7 @@ from swarm.security.certificates import (
     NODE_LIFETIME,
     KeyPair,
     Request,
+    Role,
     create_request,
     create_root,
     issue_node_certificate,
@@ -33,7 +34,6 @@ from swarm.security.certificates import (
 )
 from swarm.security.key_lock import generate_unlock_key
 from swarm.security.node_keys import NodeBundle, NodeKeys
-from swarm.security.roles import Role
 from swarm.security.tokens import generate_token
 
 

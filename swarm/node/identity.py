@@ -18,11 +18,10 @@ from swarm.node.addresses import (
 )
 from swarm.node.config import NodeConfig
 from swarm.node.state import StateError, StateFolder, StoredState
-from swarm.security.certificates import check_pair, check_validity, load_certificates
+from swarm.security.certificates import Role, check_pair, check_validity, load_certificates
 from swarm.security.encryption import rewrite_key
 from swarm.security.errors import SecurityError
 from swarm.security.node_keys import NodeBundle, NodeKeys
-from swarm.security.roles import Role
 
 log = logging.getLogger(__name__)
 

@@ -18,7 +18,7 @@ from pathlib import Path
 from swarm.daemon.sockets.listener import Listener
 from swarm.daemon.sockets.relay import Relay
 from swarm.daemon.sockets.unix_path import PATH_BYTES_MAX, check_path, listen_at
-from swarm.security.local_peer import peer_name
+from swarm.security.roles import peer_name
 
 _LONGEST_NAME = peer_name(2**32 - 2, 10**9)
 

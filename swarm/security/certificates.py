@@ -8,10 +8,10 @@ The functions here raise SecurityError for malformed or unacceptable input.
 """
 
 import hashlib
-import ipaddress
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
+from enum import StrEnum
 
 from cryptography import x509
 from cryptography.exceptions import InvalidSignature
@@ -22,7 +22,6 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from swarm.security import base36
 from swarm.security.errors import SecurityError
-from swarm.security.roles import Role
 
 ROOT_LIFETIME = timedelta(days=20 * 365)
 NODE_LIFETIME = timedelta(days=90)
@@ -31,14 +30,24 @@ MINIMUM_LIFETIME = timedelta(hours=1)
 # Certificates are backdated so that a node whose clock is up to an hour behind accepts them.
 BACKDATE = timedelta(hours=1)
 
-# The join listener's certificate proves a manager, but is no identity to call with.
-_JOIN_LISTENER_UNIT = "swarm-join"
 _ID_BYTES = 16
 _ID_WIDTH = 25
 _NAME_LIMIT = 64
-_CERTIFICATE_ROLES = {role.value: role for role in (Role.MANAGER, Role.WORKER, Role.ADMIN)}
 _CLIENT = ExtendedKeyUsageOID.CLIENT_AUTH
 _SERVER = ExtendedKeyUsageOID.SERVER_AUTH
+
+
+class Role(StrEnum):
+    """A caller's role. As in Docker, it is the organizational unit of the certificate."""
+
+    MANAGER = "swarm-manager"
+    WORKER = "swarm-worker"
+    ADMIN = "swarm-admin"
+    # Users of the unix socket have this role. It never appears in a certificate.
+    LOCAL = "local"
+
+
+_CERTIFICATE_ROLES = {role.value: role for role in (Role.MANAGER, Role.WORKER, Role.ADMIN)}
 
 
 @dataclass(frozen=True)
@@ -152,36 +161,6 @@ def issue_admin_certificate(
     )
 
 
-def issue_server_certificate(
-    root: KeyPair,
-    csr_pem: bytes,
-    *,
-    hosts: Iterable[str],
-    cluster_id: str,
-    now: datetime,
-    lifetime: timedelta = NODE_LIFETIME,
-) -> bytes:
-    """A certificate for a listener without client certificates, as the join listener.
-
-    It proves to be a manager (name ``swarm-manager``) and the given host names and addresses,
-    names no role to call with, and can't be used by a client.
-
-    Raises:
-        SecurityError: the request or the lifetime is not acceptable.
-    """
-    return _issue_certificate(
-        root,
-        csr_pem,
-        subject=_make_subject(
-            common_name=Role.MANAGER.value, unit=_JOIN_LISTENER_UNIT, cluster_id=cluster_id
-        ),
-        names=[x509.DNSName(Role.MANAGER.value), *(_general_name(host) for host in hosts)],
-        usages=[_SERVER],
-        now=now,
-        lifetime=lifetime,
-    )
-
-
 def _issue_certificate(
     root: KeyPair,
     csr_pem: bytes,
@@ -284,8 +263,8 @@ def verify_chain(
     except verification.VerificationError as error:
         wanted = f" or to a {name}" if name else ""
         raise SecurityError(
-            f"The certificate of {_common_name(leaf)} doesn't belong to this cluster{wanted}. Check "
-            f"the address ({_error_reason(error)})."
+            f"The certificate of {_common_name(leaf)} doesn't belong to this cluster{wanted}. "
+            f"Check the address ({_error_reason(error)})."
         ) from error
 
 
@@ -368,13 +347,6 @@ def _key_usage(*, signs_certificates: bool) -> x509.KeyUsage:
         encipher_only=False,
         decipher_only=False,
     )
-
-
-def _general_name(host: str) -> x509.GeneralName:
-    try:
-        return x509.IPAddress(ipaddress.ip_address(host))
-    except ValueError:
-        return x509.DNSName(host)
 
 
 def _single_value(name: x509.Name, oid: x509.ObjectIdentifier) -> str:

@@ -4,23 +4,13 @@ The role is part of the certificate, so each listener can authorize calls locall
 provides a table of the roles that may call its methods.
 """
 
+import re
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass
-from enum import StrEnum
 from functools import lru_cache
 
+from swarm.security.certificates import Role, identity_of
 from swarm.security.errors import AccessDenied, SecurityError
-
-
-class Role(StrEnum):
-    """A caller's role. As in Docker, it is the organizational unit of the certificate."""
-
-    MANAGER = "swarm-manager"
-    WORKER = "swarm-worker"
-    ADMIN = "swarm-admin"
-    # Users of the unix socket have this role. It never appears in a certificate.
-    LOCAL = "local"
-
 
 _ROLE_NAMES = {
     Role.MANAGER: "a manager",
@@ -28,6 +18,7 @@ _ROLE_NAMES = {
     Role.ADMIN: "an administrator",
     Role.LOCAL: "a user of the local socket",
 }
+_PEER_NAME = re.compile(r"/uid-(\d+)-\d+$")
 
 
 @dataclass(frozen=True)
@@ -50,6 +41,17 @@ def local_caller(uid: int | None = None) -> Caller:
     return Caller(Role.LOCAL, "", "", "local socket" if uid is None else f"uid {uid}")
 
 
+def peer_name(uid: int, number: int) -> str:
+    """Return a socket name that carries the user's uid to gRPC (see `node.local_socket`)."""
+    return f"uid-{uid}-{number}"
+
+
+def uid_of_peer(peer: str) -> int | None:
+    """Extract the uid from gRPC's `context.peer()`, or return None if it has none."""
+    found = _PEER_NAME.search(peer)
+    return int(found.group(1)) if found else None
+
+
 def caller_from_auth_context(auth_context: Mapping[str, Iterable[bytes]]) -> Caller:
     """Return the Caller for a gRPC auth context, whose certificate gRPC has already verified.
 
@@ -68,8 +70,6 @@ def caller_from_auth_context(auth_context: Mapping[str, Iterable[bytes]]) -> Cal
 @lru_cache(maxsize=4096)
 def _caller_of(certificate_pem: bytes) -> Caller:
     # The result is cached because parsing a certificate takes longer than a typical call.
-    from swarm.security.certificates import identity_of
-
     identity = identity_of(certificate_pem)
     kind = "admin" if identity.role is Role.ADMIN else "node"
     who = f"{kind} {identity.name}"

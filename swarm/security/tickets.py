@@ -15,10 +15,9 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from google.protobuf.message import DecodeError
 
 from swarm import api
-from swarm.security.certificates import identity_of, load_certificates, load_key, verify_chain
+from swarm.security.certificates import Role, identity_of, load_certificates, load_key, verify_chain
 from swarm.security.errors import AccessDenied, SecurityError
 from swarm.security.node_keys import NodeBundle
-from swarm.security.roles import Role
 
 # A ticket must outlast both clock skew and a leader election.
 TICKET_LIFETIME = timedelta(minutes=10)

@@ -16,10 +16,9 @@ import grpc.aio
 
 from swarm.daemon.keepalive import CHANNEL_KEEPALIVE
 from swarm.security import certificates, tokens
-from swarm.security.certificates import KeyPair
+from swarm.security.certificates import Role
 from swarm.security.errors import SecurityError, Unreachable
 from swarm.security.node_keys import NodeBundle
-from swarm.security.roles import Role
 from swarm.security.tokens import JoinToken
 
 ChannelOptions = Sequence[tuple[str, str | int]]
@@ -123,13 +122,6 @@ def node_channel(
     return _tls_channel(
         target, bundle.root_pem, bundle.key_pem, bundle.certificate_pem, options, name=node_id
     )
-
-
-def admin_channel(
-    target: str, root_pem: bytes, pair: KeyPair, options: ChannelOptions = ()
-) -> grpc.aio.Channel:
-    """A channel from an administrator's machine to a manager."""
-    return _tls_channel(target, root_pem, pair.key_pem, pair.certificate_pem, options)
 
 
 def join_channel(target: str, root_pem: bytes, options: ChannelOptions = ()) -> grpc.aio.Channel:

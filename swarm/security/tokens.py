@@ -53,9 +53,7 @@ def format_token(root_pem: bytes, secret: bytes) -> str:
 def parse_token(text: str) -> JoinToken:
     """Parse a join token. If it is invalid, raise a SecurityError that doesn't quote it."""
     parts = text.strip().split("-")
-    if parts[0] != "SWMTKN":
-        raise SecurityError(f"The join token must begin with SWMTKN-1-. {_HINT}")
-    if len(parts) < 2 or parts[1] != "1":
+    if parts[:2] != ["SWMTKN", "1"]:
         raise SecurityError(f"The join token must begin with SWMTKN-1-. {_HINT}")
     if len(parts) != 4:
         raise SecurityError(f"The join token is incomplete. {_HINT}")

@@ -33,9 +33,9 @@ from swarm.daemon.sockets.listener import allow_many_connections
 from swarm.model.generic_resources import parse_generic_resources
 from swarm.model.limits import FROM_NODE
 from swarm.model.message_limits import clamp_message
+from swarm.security.certificates import Role
 from swarm.security.errors import SecurityError
 from swarm.security.node_keys import NodeBundle
-from swarm.security.roles import Role
 from swarm.security.tls import manager_channel
 from swarm.worker.agent import Agent, AgentDependencies, NodeNotice, Stopping
 from swarm.worker.core import effects as do

@@ -18,13 +18,13 @@ import pytest
 from swarm.security import tickets
 from swarm.security.certificates import (
     KeyPair,
+    Role,
     create_request,
     create_root,
     issue_node_certificate,
     node_id_of,
 )
 from swarm.security.node_keys import NodeBundle
-from swarm.security.roles import Role
 from swarm.worker.runtime.image_archive import Entry, write_archive
 
 pytestmark = pytest.mark.skipif(

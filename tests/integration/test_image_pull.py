@@ -16,13 +16,13 @@ from registry import Registry, serve_registry
 from swarm import api
 from swarm.client.registry_logins import Login
 from swarm.security.certificates import (
+    Role,
     create_request,
     create_root,
     issue_node_certificate,
     node_id_of,
 )
 from swarm.security.node_keys import NodeBundle
-from swarm.security.roles import Role
 from swarm.worker.images.fetcher import UnknownImage
 from swarm.worker.images.layout import Layout
 from swarm.worker.images.node import NodeImages

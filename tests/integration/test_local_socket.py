@@ -12,7 +12,7 @@ from swarm.api.v1.daemon_pb2_grpc import DaemonServicer, add_DaemonServicer_to_s
 from swarm.api.v1.daemon_pb2_grpc import DaemonStub as Stub
 from swarm.manager.api.authorization import caller_of
 from swarm.node.local_socket import LocalSocket
-from swarm.security.roles import Role
+from swarm.security.certificates import Role
 from swarm.security.tls import local_server_credentials
 
 

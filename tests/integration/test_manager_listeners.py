@@ -39,6 +39,7 @@ from swarm.node.node import Node
 from swarm.node.state import StateFolder
 from swarm.security.certificates import (
     KeyPair,
+    Role,
     create_request,
     create_root,
     identity_of,
@@ -49,9 +50,7 @@ from swarm.security.certificates import (
 )
 from swarm.security.errors import SecurityError
 from swarm.security.node_keys import NodeBundle
-from swarm.security.roles import Role
 from swarm.security.tls import (
-    admin_channel,
     join_channel,
     manager_channel,
     node_server_credentials,
@@ -119,8 +118,7 @@ class OneManager:
             cluster_id=self.state.cluster_id,
             now=datetime.now(UTC),
         )
-        pair = KeyPair(certificate, keys.key_pem)
-        return admin_channel(self.addresses.node_address, self.root.certificate_pem, pair)
+        return self.channel(NodeBundle(keys.key_pem, certificate, self.root.certificate_pem))
 
 
 @pytest.fixture

@@ -18,13 +18,14 @@ from swarm import api
 from swarm.api.v1.dispatcher_pb2_grpc import DispatcherServicer, add_DispatcherServicer_to_server
 from swarm.local.tasks import remove_all
 from swarm.security.certificates import (
+    Role,
     create_request,
     create_root,
     issue_node_certificate,
     node_id_of,
 )
 from swarm.security.node_keys import NodeBundle
-from swarm.security.roles import Role, caller_from_auth_context
+from swarm.security.roles import caller_from_auth_context
 from swarm.security.tls import manager_channel, node_server_credentials
 from swarm.worker.agent import Agent, AgentDependencies
 from swarm.worker.core.events import Loaded

@@ -10,14 +10,14 @@ from typing import Final
 import grpc.aio
 
 from swarm.api.v1.control_pb2 import DESCRIPTOR
+from swarm.security.certificates import Role
 from swarm.security.errors import AccessDenied
-from swarm.security.local_peer import uid_of_peer
 from swarm.security.roles import (
     Caller,
-    Role,
     authorize,
     caller_from_auth_context,
     local_caller,
+    uid_of_peer,
 )
 
 _USERS: Final = frozenset({Role.LOCAL, Role.ADMIN})

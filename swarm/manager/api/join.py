@@ -22,9 +22,8 @@ from swarm.manager.core.validate import ErrorCode, InvalidRequest, node
 from swarm.manager.manager import Manager, Unavailable
 from swarm.model.limits import JOIN_REQUESTS
 from swarm.model.rate_limit import TokenBucket
-from swarm.security.certificates import KeyPair, issue_node_certificate, node_id_of
+from swarm.security.certificates import KeyPair, Role, issue_node_certificate, node_id_of
 from swarm.security.errors import AccessDenied
-from swarm.security.roles import Role
 from swarm.security.tokens import tokens_equal
 
 log = logging.getLogger(__name__)

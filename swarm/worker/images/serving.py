@@ -26,9 +26,10 @@ from swarm.api.v1.usage_pb2_grpc import add_TaskNodeServicer_to_server
 from swarm.api.v1.volume_pb2_grpc import add_VolumeNodeServicer_to_server
 from swarm.daemon.keepalive import SERVER_KEEPALIVE
 from swarm.model.reference import full_name, short_name
+from swarm.security.certificates import Role
 from swarm.security.errors import AccessDenied, SecurityError
 from swarm.security.node_keys import NodeBundle
-from swarm.security.roles import Role, authorize, caller_from_auth_context
+from swarm.security.roles import authorize, caller_from_auth_context
 from swarm.security.tickets import TicketCheck
 from swarm.security.tls import node_server_credentials
 from swarm.worker.images.builders import Builder, builder_of

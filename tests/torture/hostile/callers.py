@@ -20,7 +20,7 @@ from swarm.api.v1 import dispatcher_pb2 as dispatcher
 from swarm.api.v1 import join_pb2 as join
 from swarm.security.certificates import KeyPair, create_request
 from swarm.security.node_keys import NodeBundle
-from swarm.security.tls import admin_channel, join_channel, manager_channel
+from swarm.security.tls import join_channel, manager_channel
 from swarm.simulation.extremes import distort, fill_plausibly
 
 _CALL_S = 5.0
@@ -90,7 +90,8 @@ class User:
     ) -> None:
         self._sent = sent
         self._rng = random.Random(seed)
-        self._channels = [admin_channel(at, root_pem, pair, _OPTIONS) for at in addresses]
+        bundle = NodeBundle(pair.key_pem, pair.certificate_pem, root_pem)
+        self._channels = [manager_channel(at, bundle, _OPTIONS) for at in addresses]
         service = control.DESCRIPTOR.services_by_name["Control"]
         self._methods = [m for m in service.methods if m.name not in _NOT_CALLED]
 

@@ -21,13 +21,13 @@ from swarm.client.endpoints import (
 from swarm.security.certificates import (
     ADMIN_LIFETIME,
     KeyPair,
+    Role,
     create_request,
     create_root,
     issue_admin_certificate,
     issue_node_certificate,
     node_id_of,
 )
-from swarm.security.roles import Role
 
 
 def spec(name: str = "web", replicas: int = 1) -> api.ServiceSpec:

@@ -16,13 +16,13 @@ from swarm.node.listeners import ListenError, check_ports_free
 from swarm.node.node import Node
 from swarm.node.state import StoredState
 from swarm.security.certificates import (
+    Role,
     create_request,
     create_root,
     issue_node_certificate,
     node_id_of,
 )
 from swarm.security.node_keys import NodeBundle
-from swarm.security.roles import Role
 
 
 @pytest.fixture

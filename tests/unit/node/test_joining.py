@@ -24,6 +24,7 @@ from swarm.node.joining import (
 )
 from swarm.security.certificates import (
     KeyPair,
+    Role,
     create_request,
     create_root,
     issue_node_certificate,
@@ -31,7 +32,6 @@ from swarm.security.certificates import (
     validity_of,
 )
 from swarm.security.node_keys import NodeBundle
-from swarm.security.roles import Role
 from swarm.security.tls import join_server_credentials
 from swarm.security.tokens import generate_token
 

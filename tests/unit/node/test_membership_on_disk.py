@@ -17,6 +17,7 @@ from swarm.node.identity import NodeError, NodeIdentity
 from swarm.node.node import Node
 from swarm.node.state import StateError, StateFolder, StoredState
 from swarm.security.certificates import (
+    Role,
     create_request,
     create_root,
     issue_node_certificate,
@@ -24,7 +25,6 @@ from swarm.security.certificates import (
 )
 from swarm.security.key_lock import generate_unlock_key
 from swarm.security.node_keys import NodeBundle
-from swarm.security.roles import Role
 
 
 @pytest.fixture

@@ -15,6 +15,7 @@ from swarm.node.daemon_api import DaemonApi
 from swarm.node.node import Node
 from swarm.node.state import StoredState
 from swarm.security.certificates import (
+    Role,
     create_request,
     create_root,
     issue_node_certificate,
@@ -22,7 +23,6 @@ from swarm.security.certificates import (
 )
 from swarm.security.key_lock import generate_unlock_key
 from swarm.security.node_keys import NodeBundle
-from swarm.security.roles import Role
 
 ROOT = create_root("c1", now=datetime.now(UTC))
 KEYS = create_request()

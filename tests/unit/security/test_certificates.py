@@ -1,5 +1,6 @@
 """Tests for issuing and verifying certificates."""
 
+from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
 
 import pytest
@@ -9,9 +10,8 @@ from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.x509.oid import NameOID
 
 from swarm.security import certificates
-from swarm.security.certificates import Identity, KeyPair
+from swarm.security.certificates import Identity, KeyPair, Role
 from swarm.security.errors import SecurityError
-from swarm.security.roles import Role
 
 NOW = datetime(2026, 11, 23, 12, tzinfo=UTC)
 CLUSTER = "clusterid"
@@ -148,12 +148,14 @@ def test_an_administrator_is_no_node(root: KeyPair) -> None:
         certificates.verify_chain(issued, root.certificate_pem, now=NOW, name="swarm-admin")
 
 
-def test_a_listeners_certificate_is_no_identity(root: KeyPair) -> None:
+def test_a_listeners_certificate_is_no_identity(
+    issue_server_only: Callable[..., bytes], root: KeyPair
+) -> None:
     request = certificates.create_request()
-    issued = certificates.issue_server_certificate(
+    issued = issue_server_only(
         root,
         request.csr_pem,
-        hosts=["10.0.0.1", "::1", "m1.example.org"],
+        hosts=["m1.example.org"],
         cluster_id=CLUSTER,
         now=NOW,
     )

@@ -11,12 +11,12 @@ import pytest
 from swarm.security import clocks
 from swarm.security.certificates import (
     KeyPair,
+    Role,
     create_request,
     create_root,
     issue_node_certificate,
     node_id_of,
 )
-from swarm.security.roles import Role
 
 NOW = datetime.now(UTC)
 ROOT = create_root("c1", now=NOW - timedelta(days=400))

@@ -10,9 +10,9 @@ import pytest
 
 from swarm.daemon.disk import Disk, FatalDiskError, NoSpaceError
 from swarm.security import certificates
+from swarm.security.certificates import Role
 from swarm.security.errors import SecurityError
 from swarm.security.node_keys import NodeBundle, NodeKeys
-from swarm.security.roles import Role
 
 NOW = datetime(2026, 11, 23, tzinfo=UTC)
 

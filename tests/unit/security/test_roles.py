@@ -5,14 +5,9 @@ from datetime import UTC, datetime
 import pytest
 
 from swarm.security import certificates
+from swarm.security.certificates import Role
 from swarm.security.errors import AccessDenied, SecurityError
-from swarm.security.roles import (
-    Caller,
-    Role,
-    authorize,
-    caller_from_auth_context,
-    local_caller,
-)
+from swarm.security.roles import Caller, authorize, caller_from_auth_context, local_caller
 
 NOW = datetime(2026, 11, 23, tzinfo=UTC)
 ALLOWED = {

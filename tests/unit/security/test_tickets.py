@@ -8,6 +8,7 @@ import pytest
 
 from swarm.security.certificates import (
     KeyPair,
+    Role,
     create_request,
     create_root,
     issue_node_certificate,
@@ -15,7 +16,6 @@ from swarm.security.certificates import (
 )
 from swarm.security.errors import AccessDenied
 from swarm.security.node_keys import NodeBundle
-from swarm.security.roles import Role
 from swarm.security.tickets import TICKET_LIFETIME, TicketCheck, issue_ticket
 
 NOW = datetime(2026, 1, 1, tzinfo=UTC)

@@ -14,9 +14,10 @@ import pytest
 
 from swarm.api.v1 import join_pb2, join_pb2_grpc
 from swarm.security import certificates, tls, tokens
+from swarm.security.certificates import Role
 from swarm.security.errors import SecurityError
 from swarm.security.node_keys import NodeBundle
-from swarm.security.roles import Caller, Role, caller_from_auth_context
+from swarm.security.roles import Caller, caller_from_auth_context
 
 NOW = datetime.now(UTC)
 
@@ -95,8 +96,8 @@ async def test_nodes_and_administrators_get_in_with_their_names(
         target = f"127.0.0.1:{port}"
         await ask(tls.manager_channel(target, bundle(root, "m2")))
         await ask(tls.manager_channel(target, worker))
-        pair = certificates.KeyPair(admin, request.key_pem)
-        await ask(tls.admin_channel(target, root.certificate_pem, pair))
+        jane = NodeBundle(request.key_pem, admin, root.certificate_pem)
+        await ask(tls.manager_channel(target, jane))
     assert service.callers == [
         Caller(Role.MANAGER, "m2", "c1", "node m2"),
         Caller(Role.WORKER, "w1", "c1", "node w1"),
@@ -117,13 +118,14 @@ async def test_a_proxy_for_what_is_outside_is_not_asked_for_nodes(
 
 
 async def test_who_has_no_certificate_of_the_cluster_is_refused(
+    issue_server_only: Callable[..., bytes],
     root: certificates.KeyPair,
 ) -> None:
     server = bundle(root, "m1")
     stranger = bundle(certificates.create_root("c1", now=NOW), "m1")
     posing = NodeBundle(stranger.key_pem, stranger.certificate_pem, root.certificate_pem)
     listener = certificates.create_request()
-    listener_certificate = certificates.issue_server_certificate(
+    listener_certificate = issue_server_only(
         root, listener.csr_pem, hosts=[], cluster_id="c1", now=NOW
     )
     service = Service(root.certificate_pem)

@@ -67,107 +67,26 @@ Differences from etcd/raft
 - An invalid configuration change is rejected when it is proposed.
 """
 
-from swarm.api.v1.raft_pb2 import (
-    CONF_CHANGE_ADD_LEARNER_NODE,
-    CONF_CHANGE_ADD_NODE,
-    CONF_CHANGE_REMOVE_NODE,
-    CONF_CHANGE_TRANSITION_AUTO,
-    CONF_CHANGE_TRANSITION_JOINT_EXPLICIT,
-    CONF_CHANGE_TRANSITION_JOINT_IMPLICIT,
-    CONF_CHANGE_UPDATE_NODE,
-    ENTRY_CONF_CHANGE,
-    ENTRY_NORMAL,
-    ConfChange,
-    ConfChangeSingle,
-    ConfChangeTransition,
-    ConfChangeType,
-    ConfState,
-    Entry,
-    EntryType,
-    HardState,
-    Message,
-    MessageType,
-    Snapshot,
-)
-from swarm.manager.core.raft.confchange import Changer
-from swarm.manager.core.raft.config import Config, ReadOnlyOption, Rng
-from swarm.manager.core.raft.election import CAMPAIGN_TRANSFER
+from swarm.manager.core.raft.config import Config
 from swarm.manager.core.raft.errors import (
-    Compacted,
     ProposalDropped,
     RaftCorrupt,
-    RaftError,
-    SnapshotOutOfDate,
-    SnapshotTemporarilyUnavailable,
     StepLocalMessage,
     StepPeerNotFound,
-    StorageError,
-    Unavailable,
 )
-from swarm.manager.core.raft.inflights import Inflights
-from swarm.manager.core.raft.progress import Progress, ProgressState
-from swarm.manager.core.raft.quorum import UNBOUNDED, JointConfig, MajorityConfig, VoteResult
-from swarm.manager.core.raft.raft import NOBODY
-from swarm.manager.core.raft.rawnode import RawNode
-from swarm.manager.core.raft.ready import ReadState, Ready, Role, SoftState
-from swarm.manager.core.raft.status import BasicStatus, PeerStatus, Status
-from swarm.manager.core.raft.storage import MemoryStorage, Storage
-from swarm.manager.core.raft.tracker import ProgressTracker, TrackerConfig
+from swarm.manager.core.raft.rawnode import RawNode, Status
+from swarm.manager.core.raft.ready import Ready, Role
+from swarm.manager.core.raft.storage import MemoryStorage
 
 __all__ = [
-    "CAMPAIGN_TRANSFER",
-    "CONF_CHANGE_ADD_LEARNER_NODE",
-    "CONF_CHANGE_ADD_NODE",
-    "CONF_CHANGE_REMOVE_NODE",
-    "CONF_CHANGE_TRANSITION_AUTO",
-    "CONF_CHANGE_TRANSITION_JOINT_EXPLICIT",
-    "CONF_CHANGE_TRANSITION_JOINT_IMPLICIT",
-    "CONF_CHANGE_UPDATE_NODE",
-    "ENTRY_CONF_CHANGE",
-    "ENTRY_NORMAL",
-    "NOBODY",
-    "UNBOUNDED",
-    "BasicStatus",
-    "Changer",
-    "Compacted",
-    "ConfChange",
-    "ConfChangeSingle",
-    "ConfChangeTransition",
-    "ConfChangeType",
-    "ConfState",
     "Config",
-    "Entry",
-    "EntryType",
-    "HardState",
-    "Inflights",
-    "JointConfig",
-    "MajorityConfig",
     "MemoryStorage",
-    "Message",
-    "MessageType",
-    "PeerStatus",
-    "Progress",
-    "ProgressState",
-    "ProgressTracker",
     "ProposalDropped",
     "RaftCorrupt",
-    "RaftError",
     "RawNode",
-    "ReadOnlyOption",
-    "ReadState",
     "Ready",
-    "Rng",
     "Role",
-    "Snapshot",
-    "SnapshotOutOfDate",
-    "SnapshotTemporarilyUnavailable",
-    "SoftState",
     "Status",
     "StepLocalMessage",
     "StepPeerNotFound",
-    "Storage",
-    "StorageError",
-    "TrackerConfig",
-    "Unavailable",
-    "VoteResult",
 ]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from copy import copy
 
 from swarm import api
 from swarm.manager.core.raft.progress import Progress
@@ -90,7 +91,7 @@ class _Draft:
         self.learners = set(config.learners)
         self.learners_next = set(config.learners_next)
         self.auto_leave = config.auto_leave
-        self.progress = {node: progress.clone() for node, progress in tracker.progress.items()}
+        self.progress = {node: copy(progress) for node, progress in tracker.progress.items()}
         self._tracker = tracker
         self._last_index = last_index
 
@@ -201,12 +202,7 @@ def restore(tracker: ProgressTracker, last_index: int, state: api.ConfState) -> 
 
     Raise ValueError if no sequence of changes can produce that state.
     """
-    work = ProgressTracker(
-        config=tracker.config,
-        progress=tracker.progress,
-        max_inflight=tracker.max_inflight,
-        max_inflight_bytes=tracker.max_inflight_bytes,
-    )
+    work = copy(tracker)
     for node in state.voters_outgoing or state.voters:
         change = api.ConfChangeSingle(type=api.CONF_CHANGE_ADD_NODE, node_id=node)
         work.config, work.progress = Changer(work, last_index).simple([change])

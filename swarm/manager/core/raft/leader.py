@@ -5,12 +5,11 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from swarm import api
-from swarm.manager.core.raft.commit import advance_commit
 from swarm.manager.core.raft.progress import Progress, ProgressState
 from swarm.manager.core.raft.proposals import handle_proposal, propose_leaving_joint
 from swarm.manager.core.raft.raft import NOBODY, Raft
-from swarm.manager.core.raft.reads import answer_confirmed_reads, request_read
-from swarm.manager.core.raft.replication import send_append
+from swarm.manager.core.raft.reads import answer_confirmed_reads, release_held_reads, request_read
+from swarm.manager.core.raft.replication import broadcast_append, send_append
 
 
 def step_leader(raft: Raft, message: api.Message) -> None:
@@ -24,6 +23,19 @@ def step_leader(raft: Raft, message: api.Message) -> None:
         handler = _FROM_MEMBERS.get(message.type)
         if progress is not None and handler is not None:
             handler(raft, message, progress)
+
+
+def advance_commit(raft: Raft) -> bool:
+    """Commit the entries that a quorum has stored.
+
+    Return True if the commit index advanced. Entries of older terms are committed only together
+    with one of the current term (Raft, 5.4.2).
+    """
+    if not raft.log.maybe_commit(raft.tracker.committed(), raft.term):
+        return False
+    release_held_reads(raft)
+    broadcast_append(raft)
+    return True
 
 
 def _handle_append_response(raft: Raft, message: api.Message, progress: Progress) -> None:

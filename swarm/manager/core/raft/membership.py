@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from swarm import api
 from swarm.manager.core.raft import confchange
-from swarm.manager.core.raft.commit import advance_commit
 from swarm.manager.core.raft.confchange import Changer, ConfigAndProgress
+from swarm.manager.core.raft.leader import advance_commit
 from swarm.manager.core.raft.raft import NOBODY, Raft, Restoring
 from swarm.manager.core.raft.reads import answer_confirmed_reads
 from swarm.manager.core.raft.ready import Role

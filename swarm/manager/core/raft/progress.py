@@ -2,11 +2,56 @@
 
 from __future__ import annotations
 
-import copy
 import enum
+from collections import deque
 from dataclasses import dataclass, field
 
-from swarm.manager.core.raft.inflights import Inflights, default_inflights
+
+class Inflights:
+    """Limits the number and size of unacknowledged appends to one follower.
+
+    A `max_bytes` of 0 means no limit. One message may exceed the limit, so that a large entry never
+    gets stuck.
+    """
+
+    __slots__ = ("_bytes", "_window", "max_bytes", "size")
+
+    def __init__(self, size: int = 256, max_bytes: int = 0) -> None:
+        self.size = size
+        self.max_bytes = max_bytes
+        self._bytes = 0
+        self._window: deque[tuple[int, int]] = deque()
+
+    def add(self, last_index: int, size_bytes: int) -> None:
+        """Count a message whose last entry is `last_index`. The window must not be full."""
+        assert not self.full(), "an append was sent into a full window"
+        self._window.append((last_index, size_bytes))
+        self._bytes += size_bytes
+
+    def free_le(self, index: int) -> None:
+        """Forget the messages whose last entry is at or below `index`."""
+        window = self._window
+        while window and window[0][0] <= index:
+            self._bytes -= window.popleft()[1]
+
+    def full(self) -> bool:
+        """Return True if no more appends may be sent until one is acknowledged."""
+        return len(self._window) >= self.size or 0 < self.max_bytes <= self._bytes
+
+    def count(self) -> int:
+        """Return the number of unacknowledged appends."""
+        return len(self._window)
+
+    def clone(self) -> Inflights:
+        """Return an independent copy of the window."""
+        copied = Inflights(self.size, self.max_bytes)
+        copied._window.extend(self._window)
+        copied._bytes = self._bytes
+        return copied
+
+    def reset(self) -> None:
+        self._window.clear()
+        self._bytes = 0
 
 
 class ProgressState(enum.Enum):
@@ -36,7 +81,7 @@ class Progress:
     recent_active: bool = False
     is_learner: bool = False
     paused: bool = False
-    inflights: Inflights = field(default_factory=default_inflights)
+    inflights: Inflights = field(default_factory=Inflights)
     sent_commit: int = 0
 
     def become_probe(self) -> None:
@@ -104,10 +149,6 @@ class Progress:
     def is_paused(self) -> bool:
         """Return True if the leader must wait for an answer before it sends more entries."""
         return self.paused or self.state is ProgressState.SNAPSHOT
-
-    def clone(self) -> Progress:
-        """Return a shallow copy that shares the window of unacknowledged appends."""
-        return copy.copy(self)
 
     def _reset_state(self, state: ProgressState) -> None:
         self.paused = False

@@ -3,20 +3,10 @@
 from __future__ import annotations
 
 import enum
-from collections.abc import Callable, Iterable, Mapping
-from typing import cast
-
-Acked = Mapping[int, int] | Callable[[int], int | None]
-"""A mapping or function from a voter's id to the index that it has acknowledged."""
+from collections.abc import Iterable, Mapping
 
 UNBOUNDED = 2**64 - 1
 """The commit index of an empty configuration, so that it never limits a joint quorum."""
-
-
-def _as_function(acked: Acked) -> Callable[[int], int | None]:
-    if isinstance(acked, Mapping):
-        return cast("Mapping[int, int]", acked).get
-    return acked
 
 
 class VoteResult(enum.Enum):
@@ -32,15 +22,14 @@ class MajorityConfig(frozenset[int]):
 
     __slots__ = ()
 
-    def committed_index(self, acked: Acked) -> int:
+    def committed_index(self, acked: Mapping[int, int]) -> int:
         """Return the largest index that a majority has acknowledged.
 
         Missing voters count as 0. An empty configuration returns UNBOUNDED.
         """
         if not self:
             return UNBOUNDED
-        acked_index = _as_function(acked)
-        indexes = sorted([acked_index(voter) or 0 for voter in self], reverse=True)
+        indexes = sorted([acked.get(voter, 0) for voter in self], reverse=True)
         return indexes[len(indexes) // 2]
 
     def vote_result(self, votes: Mapping[int, bool]) -> VoteResult:
@@ -84,7 +73,7 @@ class JointConfig:
         """Return the ids of all old and new voters."""
         return self.incoming | self.outgoing if self.outgoing else self.incoming
 
-    def committed_index(self, acked: Acked) -> int:
+    def committed_index(self, acked: Mapping[int, int]) -> int:
         """Return the largest index that both the old and the new majority have acknowledged."""
         committed = self.incoming.committed_index(acked)
         return min(committed, self.outgoing.committed_index(acked)) if self.outgoing else committed

@@ -63,7 +63,7 @@ class Raft:
         self.heartbeat_elapsed = 0
         self.randomized_election_timeout = 0
         self.restoring: Restoring | None = None
-        self.reads = ReadOnly(config.read_only)
+        self.reads = ReadOnly()
         self.read_states: list[ReadState] = []
         self.messages: list[api.Message] = []
         self.messages_after_append: list[api.Message] = []
@@ -143,7 +143,7 @@ class Raft:
         self.lead_transferee = NOBODY
         self.pending_conf_index = 0
         self.uncommitted_size = 0
-        self.reads = ReadOnly(self.config.read_only)
+        self.reads = ReadOnly()
         self.tracker.votes = {}
         last_index = self.log.last_index()
         for node, progress in self.tracker.progress.items():

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from collections import deque
+from dataclasses import dataclass, replace
 
 from swarm import api
-from swarm.manager.core.raft import status
 from swarm.manager.core.raft.config import Config
 from swarm.manager.core.raft.election import start_election
 from swarm.manager.core.raft.errors import (
@@ -15,6 +15,7 @@ from swarm.manager.core.raft.errors import (
 from swarm.manager.core.raft.follower import forget_leader
 from swarm.manager.core.raft.leader import peer_unreachable, snapshot_finished
 from swarm.manager.core.raft.membership import apply_conf_change, finish_restore
+from swarm.manager.core.raft.progress import Progress
 from swarm.manager.core.raft.proposals import conf_change_obstacle, propose_leaving_joint
 from swarm.manager.core.raft.raft import NOBODY, Raft
 from swarm.manager.core.raft.ready import Ready, Role, SoftState
@@ -35,6 +36,23 @@ _RESPONSES = frozenset(
         api.MSG_PRE_VOTE_RESP,
     }
 )
+
+
+@dataclass(frozen=True, slots=True)
+class Status:
+    """A copy of a node's state. `progress` is empty unless the node is the leader."""
+
+    id: int
+    role: Role
+    term: int
+    vote: int
+    lead: int
+    lead_transferee: int
+    commit: int
+    applied: int
+    last_index: int
+    conf_state: api.ConfState
+    progress: dict[int, Progress]
 
 
 class RawNode:
@@ -210,13 +228,27 @@ class RawNode:
         if index:
             self.applied(index)
 
-    def status(self) -> status.Status:
+    def status(self) -> Status:
         """Return the node's state, its configuration and its followers' progress."""
-        return status.status(self.raft)
-
-    def basic_status(self) -> status.BasicStatus:
-        """Return the node's role, term and indexes, which is cheaper than `status`."""
-        return status.basic_status(self.raft)
+        raft = self.raft
+        peers = raft.tracker.progress if raft.role is Role.LEADER else {}
+        progress = {
+            node: replace(peer, paused=peer.is_paused(), inflights=peer.inflights.clone())
+            for node, peer in sorted(peers.items())
+        }
+        return Status(
+            raft.id,
+            raft.role,
+            raft.term,
+            raft.vote,
+            raft.lead,
+            raft.lead_transferee,
+            raft.log.committed,
+            raft.log.applied,
+            raft.log.last_index(),
+            raft.tracker.config.conf_state(),
+            progress,
+        )
 
     def _has_sender_and_term(self, message: api.Message) -> bool:
         return message.from_ not in (NOBODY, self.raft.id) and message.term > 0

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from swarm import api
-from swarm.manager.core.raft.config import ReadOnlyOption
 from swarm.manager.core.raft.quorum import JointConfig
 
 _ROUND_BYTES = 8
@@ -16,8 +15,7 @@ class ReadOnly:
     all requests up to that number, so one round serves many reads and lost replies do no harm.
     """
 
-    def __init__(self, option: ReadOnlyOption) -> None:
-        self.option = option
+    def __init__(self) -> None:
         # These requests wait until the leader has committed an entry in its own term.
         self.held: list[api.Message] = []
         self._unconfirmed: list[tuple[api.Message, int]] = []

@@ -33,18 +33,6 @@ class ReadState:
     request_ctx: bytes
 
 
-def _no_entries() -> list[api.Entry]:
-    return []
-
-
-def _no_messages() -> list[api.Message]:
-    return []
-
-
-def _no_reads() -> list[ReadState]:
-    return []
-
-
 @dataclass(slots=True)
 class Ready:
     """A batch of data to write, send and apply, in the order given in the package's docstring.
@@ -56,18 +44,18 @@ class Ready:
     """Each RawNode numbers its Readys from 1."""
     soft_state: SoftState | None = None
     """The leader and role, or None if they are unchanged."""
-    read_states: list[ReadState] = field(default_factory=_no_reads)
+    read_states: list[ReadState] = field(default_factory=list[ReadState])
     hard_state: api.HardState | None = None
     """The term, vote and commit index if they have changed. Write them after the entries."""
-    entries: list[api.Entry] = field(default_factory=_no_entries)
+    entries: list[api.Entry] = field(default_factory=list[api.Entry])
     """Entries to append. They replace any stored entries from their first index on."""
     snapshot: api.Snapshot | None = None
     """A snapshot that replaces the log and state. Sync it even if `must_sync` is False."""
-    committed_entries: list[api.Entry] = field(default_factory=_no_entries)
+    committed_entries: list[api.Entry] = field(default_factory=list[api.Entry])
     """Entries to apply to the state machine, in order."""
-    messages: list[api.Message] = field(default_factory=_no_messages)
+    messages: list[api.Message] = field(default_factory=list[api.Message])
     """Messages to send after the write, or at any time with async_storage_writes."""
-    messages_after_append: list[api.Message] = field(default_factory=_no_messages)
+    messages_after_append: list[api.Message] = field(default_factory=list[api.Message])
     """With async_storage_writes, messages to send once all Readys up to this one are durable."""
     must_sync: bool = False
     """True if the entries, term or vote have changed, so that the write needs an fsync."""

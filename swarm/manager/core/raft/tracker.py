@@ -5,8 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 
 from swarm import api
-from swarm.manager.core.raft.inflights import Inflights
-from swarm.manager.core.raft.progress import Progress
+from swarm.manager.core.raft.progress import Inflights, Progress
 from swarm.manager.core.raft.quorum import JointConfig, VoteResult
 
 
@@ -48,21 +47,13 @@ def _ids(ids: frozenset[int]) -> str:
     return f"({' '.join(str(node) for node in sorted(ids))})"
 
 
-def _no_progress() -> dict[int, Progress]:
-    return {}
-
-
-def _no_votes() -> dict[int, bool]:
-    return {}
-
-
 @dataclass(slots=True)
 class ProgressTracker:
     """The configuration, replication progress and election votes of a Raft group."""
 
     config: TrackerConfig = field(default_factory=TrackerConfig)
-    progress: dict[int, Progress] = field(default_factory=_no_progress)
-    votes: dict[int, bool] = field(default_factory=_no_votes)
+    progress: dict[int, Progress] = field(default_factory=dict[int, Progress])
+    votes: dict[int, bool] = field(default_factory=dict[int, bool])
     max_inflight: int = 256
     max_inflight_bytes: int = 0
 

@@ -4,19 +4,18 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Sequence
+from dataclasses import dataclass
 
 from swarm import api
 
 
+@dataclass(slots=True)
 class _Write:
     """The entries and snapshot that one Ready asked the driver to write."""
 
-    __slots__ = ("last_index", "number", "snapshot_index")
-
-    def __init__(self, number: int, last_index: int, snapshot_index: int) -> None:
-        self.number = number
-        self.last_index = last_index
-        self.snapshot_index = snapshot_index
+    number: int
+    last_index: int
+    snapshot_index: int
 
 
 class Unstable:

@@ -57,7 +57,7 @@ def test_what_cannot_be_of_a_peer_is_passed_over():
             api.Message(type=api.MSG_PROP, from_=2, to=1),
         ]
     )
-    assert consensus.node.basic_status().role is Role.FOLLOWER
+    assert consensus.node.status().role is Role.FOLLOWER
 
 
 def asked(consensus: Consensus) -> list[bytes]:

@@ -23,6 +23,7 @@ from swarm import api
 from swarm.security import tickets
 from swarm.security.certificates import (
     KeyPair,
+    Role,
     create_request,
     create_root,
     issue_node_certificate,
@@ -30,7 +31,6 @@ from swarm.security.certificates import (
 )
 from swarm.security.errors import AccessDenied
 from swarm.security.node_keys import NodeBundle
-from swarm.security.roles import Role
 from swarm.security.tickets import TicketCheck
 from swarm.security.tls import node_channel
 from swarm.worker.images import layout as layout_module

@@ -27,13 +27,13 @@ from swarm import api
 from swarm.api.v1.image_pb2_grpc import ImageNodeStub
 from swarm.manager.image_nodes import Upload
 from swarm.security.certificates import (
+    Role,
     create_request,
     create_root,
     issue_node_certificate,
     node_id_of,
 )
 from swarm.security.node_keys import NodeBundle
-from swarm.security.roles import Role
 from swarm.security.tls import node_channel
 from swarm.worker.images.fetcher import ImageFetcher
 from swarm.worker.images.layout import Layout

@@ -9,7 +9,8 @@ from swarm.manager.core.membership.roles import (
     SetRole,
     TransferLeadership,
 )
-from swarm.manager.core.raft import PeerStatus, ProgressState, Role, Status
+from swarm.manager.core.raft import Role, Status
+from swarm.manager.core.raft.progress import Progress, ProgressState
 
 MANAGER, WORKER = api.NODE_ROLE_MANAGER, api.NODE_ROLE_WORKER
 
@@ -53,7 +54,7 @@ class Group:
         voters = [m.raft_id for m in there if not m.learner]
         learners = [m.raft_id for m in there if m.learner]
         progress = {
-            m.raft_id: PeerStatus(
+            m.raft_id: Progress(
                 match=self.match[m.raft_id],
                 next=self.match[m.raft_id] + 1,
                 state=ProgressState.REPLICATE,

@@ -6,7 +6,8 @@ import sys
 from pathlib import Path
 
 from swarm import api
-from swarm.manager.core.raft import PeerStatus, ProgressState, Role, Status
+from swarm.manager.core.raft import Role, Status
+from swarm.manager.core.raft.progress import Progress, ProgressState
 from swarm.manager.core.reconciler import Reconciler
 from swarm.manager.core.store import RandomIds, Store
 
@@ -62,7 +63,7 @@ def test_nothing_is_proposed_while_a_proposal_is_in_flight(cluster):
 
 def test_a_promotion_and_a_demotion_go_through_the_reconciler(cluster):
     conf_state = api.ConfState(voters=[1, 2, 3])
-    peer = PeerStatus(9, 10, ProgressState.REPLICATE, True, False, False)
+    peer = Progress(9, 10, ProgressState.REPLICATE, recent_active=True)
     progress = dict.fromkeys((1, 2, 3), peer)
     status = Status(1, Role.LEADER, 2, 1, 1, 0, 9, 9, 9, conf_state, progress)
     cluster._raft_status = lambda: status

@@ -7,19 +7,8 @@ from collections.abc import Iterable
 
 import pytest
 
-from swarm.manager.core.raft import (
-    ENTRY_CONF_CHANGE,
-    ConfChange,
-    Config,
-    ConfState,
-    Entry,
-    MemoryStorage,
-    Message,
-    RawNode,
-    Ready,
-    Role,
-    Snapshot,
-)
+from swarm.api import ENTRY_CONF_CHANGE, ConfChange, ConfState, Entry, Message, Snapshot
+from swarm.manager.core.raft import Config, MemoryStorage, RawNode, Ready, Role
 
 
 class AppendingStorage(MemoryStorage):

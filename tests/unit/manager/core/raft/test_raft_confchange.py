@@ -6,20 +6,19 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from swarm.manager.core.raft import (
+from swarm.api import (
     CONF_CHANGE_ADD_LEARNER_NODE,
     CONF_CHANGE_ADD_NODE,
     CONF_CHANGE_REMOVE_NODE,
     CONF_CHANGE_TRANSITION_JOINT_EXPLICIT,
     CONF_CHANGE_TRANSITION_JOINT_IMPLICIT,
     CONF_CHANGE_UPDATE_NODE,
-    Changer,
     ConfChange,
     ConfChangeSingle,
     ConfState,
-    ProgressTracker,
 )
-from swarm.manager.core.raft.confchange import restore
+from swarm.manager.core.raft.confchange import Changer, restore
+from swarm.manager.core.raft.tracker import ProgressTracker
 
 KINDS = {
     "v": CONF_CHANGE_ADD_NODE,

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import pytest
 
-from swarm.manager.core.raft import (
+from swarm.api import (
     CONF_CHANGE_ADD_LEARNER_NODE,
     CONF_CHANGE_ADD_NODE,
     CONF_CHANGE_REMOVE_NODE,
@@ -18,18 +18,20 @@ from swarm.manager.core.raft import (
     ENTRY_CONF_CHANGE,
     ConfChange,
     ConfChangeSingle,
-    Config,
     ConfState,
-    MemoryStorage,
     Message,
-    ProgressState,
+    Snapshot,
+)
+from swarm.manager.core.raft import (
+    Config,
+    MemoryStorage,
     ProposalDropped,
     RawNode,
-    ReadOnlyOption,
     Role,
-    Snapshot,
     StepPeerNotFound,
 )
+from swarm.manager.core.raft.config import ReadOnlyOption
+from swarm.manager.core.raft.progress import ProgressState
 
 AUTO = CONF_CHANGE_TRANSITION_AUTO
 IMPLICIT = CONF_CHANGE_TRANSITION_JOINT_IMPLICIT

@@ -2,20 +2,10 @@
 
 import pytest
 
-from swarm.manager.core.raft import (
-    ENTRY_CONF_CHANGE,
-    ENTRY_NORMAL,
-    Compacted,
-    ConfState,
-    Entry,
-    HardState,
-    MemoryStorage,
-    RaftCorrupt,
-    Snapshot,
-    SnapshotOutOfDate,
-    Unavailable,
-)
+from swarm.api import ENTRY_CONF_CHANGE, ENTRY_NORMAL, ConfState, Entry, HardState, Snapshot
+from swarm.manager.core.raft import MemoryStorage, RaftCorrupt
 from swarm.manager.core.raft.entries import NO_LIMIT, count_fitting, entry_size
+from swarm.manager.core.raft.errors import Compacted, SnapshotOutOfDate, Unavailable
 from swarm.manager.core.raft.log import RaftLog
 from swarm.manager.core.raft.unstable import Unstable
 

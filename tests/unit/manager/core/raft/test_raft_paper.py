@@ -4,22 +4,18 @@ import random
 
 import pytest
 
-from swarm.manager.core.raft import (
+from swarm.api import (
     CONF_CHANGE_REMOVE_NODE,
     ENTRY_CONF_CHANGE,
     ConfChange,
     ConfChangeSingle,
-    Config,
     ConfState,
     Entry,
     HardState,
-    MemoryStorage,
     Message,
     MessageType,
-    RawNode,
-    Role,
-    StepLocalMessage,
 )
+from swarm.manager.core.raft import Config, MemoryStorage, RawNode, Role, StepLocalMessage
 
 APP, APP_RESP = MessageType.MSG_APP, MessageType.MSG_APP_RESP
 VOTE, VOTE_RESP = MessageType.MSG_VOTE, MessageType.MSG_VOTE_RESP

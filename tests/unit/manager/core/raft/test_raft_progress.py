@@ -2,7 +2,7 @@
 
 import pytest
 
-from swarm.manager.core.raft import Inflights, Progress, ProgressState
+from swarm.manager.core.raft.progress import Inflights, Progress, ProgressState
 
 
 def test_a_window_is_full_by_count_and_freed_in_order():

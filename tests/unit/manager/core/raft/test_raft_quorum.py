@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from swarm.manager.core.raft import UNBOUNDED, JointConfig, MajorityConfig, VoteResult
+from swarm.manager.core.raft.quorum import UNBOUNDED, JointConfig, MajorityConfig, VoteResult
 
 IDS = st.integers(min_value=1, max_value=9)
 CONFIGS = st.frozensets(IDS, max_size=7)
@@ -74,12 +74,6 @@ def test_an_empty_or_equal_half_changes_nothing(config, acked):
     alone = MajorityConfig(config).committed_index(acked)
     assert JointConfig(config).committed_index(acked) == alone
     assert JointConfig(config, config).committed_index(acked) == alone
-
-
-@given(CONFIGS, CONFIGS, ACKS)
-def test_acknowledgements_may_come_from_a_function(incoming, outgoing, acked):
-    joint = JointConfig(incoming, outgoing)
-    assert joint.committed_index(acked.get) == joint.committed_index(acked)
 
 
 @given(CONFIGS.filter(bool), CONFIGS.filter(bool), ACKS, VOTES)

@@ -10,24 +10,26 @@ from collections import deque
 
 import pytest
 
-from swarm.manager.core.raft import (
+from swarm.api import (
     CONF_CHANGE_ADD_LEARNER_NODE,
     CONF_CHANGE_ADD_NODE,
     CONF_CHANGE_REMOVE_NODE,
     ENTRY_CONF_CHANGE,
     ConfChange,
     ConfChangeSingle,
-    Config,
     ConfState,
     Entry,
-    MemoryStorage,
     Message,
     MessageType,
+    Snapshot,
+)
+from swarm.manager.core.raft import (
+    Config,
+    MemoryStorage,
     ProposalDropped,
     RawNode,
     Ready,
     Role,
-    Snapshot,
     StepPeerNotFound,
 )
 

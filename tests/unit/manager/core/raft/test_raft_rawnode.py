@@ -4,29 +4,31 @@ import random
 
 import pytest
 
-from swarm.manager.core.raft import (
+from swarm.api import (
     CONF_CHANGE_ADD_LEARNER_NODE,
     CONF_CHANGE_ADD_NODE,
     CONF_CHANGE_REMOVE_NODE,
     ConfChange,
     ConfChangeSingle,
-    Config,
     ConfState,
     Entry,
     HardState,
-    MemoryStorage,
     Message,
     MessageType,
-    ProgressState,
+    Snapshot,
+)
+from swarm.manager.core.raft import (
+    Config,
+    MemoryStorage,
     ProposalDropped,
     RawNode,
-    ReadOnlyOption,
     Role,
-    Snapshot,
-    SnapshotTemporarilyUnavailable,
     StepLocalMessage,
     StepPeerNotFound,
 )
+from swarm.manager.core.raft.config import ReadOnlyOption
+from swarm.manager.core.raft.errors import SnapshotTemporarilyUnavailable
+from swarm.manager.core.raft.progress import ProgressState
 
 
 def change(*singles: tuple[int, int], **fields) -> ConfChange:
@@ -95,7 +97,7 @@ class TestStart:
         storage = bootstrapped([1, 2], term=4, vote=2, commit=3)
         storage.append([Entry(term=3, index=2), Entry(term=4, index=3, data=b"x")])
         node = RawNode(Config(id=1, storage=storage, rng=random.Random(1), applied=2))
-        status = node.basic_status()
+        status = node.status()
         assert (status.term, status.vote, status.commit, status.applied) == (4, 2, 3, 2)
         ready = node.ready()
         assert [entry.data for entry in ready.committed_entries] == [b"x"]
@@ -106,13 +108,13 @@ class TestStart:
         node = RawNode(
             Config(id=1, storage=bootstrapped([1, 2], term=4, commit=9), rng=random.Random(1))
         )
-        assert node.basic_status().commit == 1
+        assert node.status().commit == 1
 
     def test_what_was_applied_is_committed(self):
         storage = bootstrapped([1, 2], term=4, commit=2)
         storage.append([Entry(term=4, index=2), Entry(term=4, index=3)])
         node = RawNode(Config(id=1, storage=storage, rng=random.Random(1), applied=3))
-        assert (node.basic_status().commit, node.basic_status().applied) == (3, 3)
+        assert (node.status().commit, node.status().applied) == (3, 3)
 
     def test_state_ahead_of_the_log_is_refused(self):
         with pytest.raises(ValueError, match="applied 5 is beyond the last entry 1"):
@@ -123,7 +125,7 @@ class TestStart:
         for _ in range(50):
             node.tick()
         assert not node.has_ready()
-        assert node.basic_status().role is Role.FOLLOWER
+        assert node.status().role is Role.FOLLOWER
 
     def test_a_learner_does_not_campaign(self, make_group):
         group = make_group([1, 2], learners=[3])
@@ -351,15 +353,15 @@ class TestReady:
                 given += [entry.index for entry in ready.committed_entries]
                 node.persisted(ready)
         assert given == [3, 4, 5]
-        assert node.basic_status().applied == 2
+        assert node.status().applied == 2
         node.applied(4)
         node.applied(5)
-        assert node.basic_status().applied == 5
+        assert node.status().applied == 5
 
     def test_an_older_word_of_what_is_applied_changes_nothing(self):
         node, _ = single()
         node.applied(1)
-        assert node.basic_status().applied == 2
+        assert node.status().applied == 2
 
 
 class TestMembership:
@@ -456,7 +458,7 @@ class TestMembership:
         leader.propose_conf_change(change((REMOVE, 3)))
         leader.transfer_leader(3)
         group.settle()
-        assert leader.basic_status().lead_transferee == 0
+        assert leader.status().lead_transferee == 0
         assert leader.propose(b"again")
 
     def test_leaving_waits_while_leadership_is_transferred(self, make_group):
@@ -568,7 +570,7 @@ class TestReads:
         node = RawNode(Config(id=1, storage=storage, rng=random.Random(1)))
         node.campaign()
         node.advance(node.ready())
-        assert node.basic_status().role is Role.LEADER
+        assert node.status().role is Role.LEADER
         node.read_index(b"r")
         states = []
         while node.has_ready():
@@ -696,7 +698,7 @@ class TestSnapshots:
         assert ready.snapshot == snapshot
         storage.apply_snapshot(snapshot)
         node.advance(ready)
-        assert (storage.last_index(), node.basic_status().applied) == (5, 5)
+        assert (storage.last_index(), node.status().applied) == (5, 5)
         assert [m.index for m in ready.messages] == [5]
 
     @pytest.mark.parametrize("written_first", [True, False])
@@ -709,16 +711,16 @@ class TestSnapshots:
         node.step(Message(type=MessageType.MSG_SNAP, from_=1, to=2, term=2, snapshot=snapshot))
         ready = node.ready()
         node.campaign()
-        assert node.basic_status().role is Role.FOLLOWER
+        assert node.status().role is Role.FOLLOWER
         storage.apply_snapshot(snapshot)
         done = [lambda: node.persisted(ready), lambda: node.applied(5)]
         first, second = done if written_first else reversed(done)
         first()
         node.campaign()
-        assert node.basic_status().role is Role.FOLLOWER
+        assert node.status().role is Role.FOLLOWER
         second()
         node.campaign()
-        assert node.basic_status().role is Role.CANDIDATE
+        assert node.status().role is Role.CANDIDATE
 
     def test_entries_after_one_may_come_in_the_same_ready(self):
         storage = bootstrapped([1, 2])
@@ -767,9 +769,9 @@ class TestTransfer:
         group = make_group([1, 2, 3])
         leader = group.elect(1).node
         leader.transfer_leader(2)
-        assert leader.basic_status().lead_transferee == 2
+        assert leader.status().lead_transferee == 2
         leader.transfer_leader(3)
-        assert leader.basic_status().lead_transferee == 3
+        assert leader.status().lead_transferee == 3
 
     def test_a_transfer_back_to_the_leader_ends_the_one_under_way(self, make_group):
         group = make_group([1, 2, 3])
@@ -778,16 +780,16 @@ class TestTransfer:
         leader.transfer_leader(3)
         group.settle()
         leader.transfer_leader(1)
-        assert leader.basic_status().lead_transferee == 0
+        assert leader.status().lead_transferee == 0
         assert leader.propose(b"taken again")
         leader.transfer_leader(1)
-        assert leader.basic_status().role is Role.LEADER
+        assert leader.status().role is Role.LEADER
 
     def test_learners_are_given_no_leadership(self, make_group):
         group = make_group([1, 2], learners=[3])
         leader = group.elect(1).node
         leader.transfer_leader(3)
-        assert leader.basic_status().lead_transferee == 0
+        assert leader.status().lead_transferee == 0
 
     def test_it_has_an_election_timeout_from_when_it_was_asked_for(self, make_group):
         group = make_group([1, 2, 3], election_tick=5)
@@ -796,6 +798,6 @@ class TestTransfer:
         group.tick(1, 4)
         leader.transfer_leader(3)
         group.tick(1, 4)
-        assert leader.basic_status().lead_transferee == 3
+        assert leader.status().lead_transferee == 3
         group.tick(1)
-        assert leader.basic_status().lead_transferee == 0
+        assert leader.status().lead_transferee == 0

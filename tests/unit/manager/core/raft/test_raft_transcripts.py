@@ -27,7 +27,7 @@ from pathlib import Path
 
 import pytest
 
-from swarm.manager.core.raft import (
+from swarm.api import (
     CONF_CHANGE_ADD_LEARNER_NODE,
     CONF_CHANGE_ADD_NODE,
     CONF_CHANGE_REMOVE_NODE,
@@ -37,18 +37,15 @@ from swarm.manager.core.raft import (
     ENTRY_CONF_CHANGE,
     ConfChange,
     ConfChangeSingle,
-    Config,
     ConfState,
     Entry,
-    MemoryStorage,
     Message,
     MessageType,
-    RaftError,
-    RawNode,
-    ReadOnlyOption,
-    Ready,
     Snapshot,
 )
+from swarm.manager.core.raft import Config, MemoryStorage, RawNode, Ready
+from swarm.manager.core.raft.config import ReadOnlyOption
+from swarm.manager.core.raft.errors import RaftError
 
 STORIES = Path(__file__).parents[4] / "transcripts"
 REGENERATE = bool(os.environ.get("SWARM_REGENERATE"))
@@ -345,7 +342,7 @@ class Story:
     def do_states(self) -> list[str]:
         lines: list[str] = []
         for id_, actor in self.actors.items():
-            status = actor.node.basic_status()
+            status = actor.node.status()
             voter = id_ in actor.node.raft.tracker.config.voters.ids()
             lines.append(
                 f"{id_}: {status.role.value} ({'voter' if voter else 'no voter'}) "
