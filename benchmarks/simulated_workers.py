@@ -14,7 +14,8 @@ import grpc.aio
 
 from swarm import api
 from swarm.api.v1.dispatcher_pb2_grpc import DispatcherStub
-from swarm.node.joining import JoinError, join_cluster
+from swarm.node.errors import JoinError
+from swarm.node.joining import join_cluster
 from swarm.node.listeners import CHANNEL_OPTIONS
 from swarm.security.certificates import Request, create_request
 from swarm.security.node_keys import NodeBundle

@@ -10,6 +10,7 @@ from typing import TypeVar
 import grpc.aio
 
 from swarm import api
+from swarm.daemon.background import Background
 from swarm.manager.manager import Manager
 
 log = logging.getLogger(__name__)
@@ -27,7 +28,7 @@ class Agents:
     def __init__(self, manager: Manager, open_channel: OpenChannel) -> None:
         self._manager = manager
         self.open_channel = open_channel
-        self._asking: set[asyncio.Task[object]] = set()
+        self._asking = Background()
 
     def addresses(self) -> dict[str, str]:
         """Return the agent address of every ready node, by node id."""
@@ -59,10 +60,7 @@ class Agents:
                     said = " ".join((error.details() or "").split())[:_ERROR_LENGTH_MAX]
                     log.warning("node %s failed to do what a manager asked: %s", node_id, said)
 
-        asking = [asyncio.create_task(ask(*place)) for place in addresses.items()]
-        for task in asking:
-            self._asking.add(task)
-            task.add_done_callback(self._asking.discard)
+        asking = [self._asking.spawn(ask(*place)) for place in addresses.items()]
         if asking:
             await asyncio.wait(asking, timeout=within_s)
         return dict(answers)

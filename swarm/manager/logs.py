@@ -9,6 +9,7 @@ import time
 from collections import deque
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Sequence
 from contextlib import aclosing
+from copy import copy
 from dataclasses import dataclass, field
 
 import grpc.aio
@@ -38,6 +39,8 @@ _CLOCK_SKEW_NS = 10 * 10**9
 # to reconnect.
 _ROUND_S = 1.0
 _RESUBSCRIBE_WINDOW_S = 10.0
+
+_BatchQueue = asyncio.Queue[api.LogBatch | None]
 
 
 @dataclass(frozen=True, slots=True)
@@ -98,10 +101,11 @@ class _Reader:
         while self.held and self._subscriptions < enough:
             part = self.held.popleft()
             for task_id, position_ns in part.positions.items():
-                rest = api.LogOptions()
-                rest.CopyFrom(self.options)
-                if position_ns:
-                    rest.tail, rest.since_ns = -1, position_ns + 1
+                rest = (
+                    _without_tail(self.options, position_ns + 1)
+                    if position_ns
+                    else copy(self.options)
+                )
                 if not rest.follow and not rest.until_ns:
                     rest.until_ns = self.began_ns + _CLOCK_SKEW_NS
                 self.subscribe(_Subscription(part.session, {task_id: position_ns}), rest)
@@ -112,7 +116,7 @@ class _Round:
     """One round of log subscriptions, with the task ids that existed at a store version."""
 
     tasks: set[str]
-    revision: int
+    store_version: int
     began: float = field(default_factory=time.monotonic)
 
 
@@ -188,7 +192,7 @@ class LogBroker:
         self, tasks: Sequence[api.Task], options: api.LogOptions
     ) -> AsyncGenerator[api.LogBatch, None]:
         """Yield logs from all managers. An unreachable manager or node yields an error batch."""
-        queue: asyncio.Queue[api.LogBatch | None] = asyncio.Queue(_QUEUE_MAX)
+        queue: _BatchQueue = asyncio.Queue(_QUEUE_MAX)
         begun = [task.id for task in tasks if _is_accepted(task)]
         sources = self._start_sources(begun, options, queue)
         try:
@@ -215,27 +219,27 @@ class LogBroker:
         """
         positions: dict[str, int] = {}
         said: set[str] = set()
-        restless_until = 0.0
+        resubscribe_until = 0.0
         first = True
         while True:
             asked = {task.id for task in tasks_now() if _is_accepted(task)}
             this = _Round(asked, self._manager.store.store_version)
-            queue: asyncio.Queue[api.LogBatch | None] = asyncio.Queue(_QUEUE_MAX)
+            queue: _BatchQueue = asyncio.Queue(_QUEUE_MAX)
             sources = self._start_from(this.tasks, positions, options, first, queue)
             errors = set[str]()
             handed_out = dict(positions)
             if first and options.tail == 0:
                 # With --tail 0, later subscriptions must skip the old lines too.
-                options = _from_the_beginning(options)
+                options = _without_tail(options)
                 options.since_ns = max(options.since_ns, time.time_ns())
             first = False
             try:
-                while not _is_over(this, restless_until) and len(sources) <= _SOURCES_MAX:
+                while not _is_over(this, resubscribe_until) and len(sources) <= _SOURCES_MAX:
                     if new := self._new_tasks(this, tasks_now):
                         sources = [source for source in sources if not source.done()]
-                        sources += self._start_sources(new, _from_the_beginning(options), queue)
+                        sources += self._start_sources(new, _without_tail(options), queue)
                     all_read = queue.empty() and all(source.done() for source in sources)
-                    if all_read and time.monotonic() >= restless_until and has_ended():
+                    if all_read and time.monotonic() >= resubscribe_until and has_ended():
                         return
                     batch = await _poll_queue(queue)
                     if batch is None:
@@ -244,7 +248,7 @@ class LogBroker:
                         errors.add(batch.error)
                         if batch.error not in said:
                             yield api.LogBatch(error=batch.error)
-                            restless_until = time.monotonic() + _RESUBSCRIBE_WINDOW_S
+                            resubscribe_until = time.monotonic() + _RESUBSCRIBE_WINDOW_S
                     lines = [line for line in batch.lines if _is_new(line, handed_out)]
                     positions.update((line.task_id, line.timestamp_ns) for line in lines)
                     if lines:
@@ -259,16 +263,14 @@ class LogBroker:
         positions: dict[str, int],
         options: api.LogOptions,
         first: bool,
-        queue: "asyncio.Queue[api.LogBatch | None]",
+        queue: _BatchQueue,
     ) -> "list[asyncio.Task[None]]":
         """Subscribe to each task from its last received line, or else from the beginning."""
-        whole = options if first else _from_the_beginning(options)
+        whole = options if first else _without_tail(options)
         sources = self._start_sources([i for i in asked if i not in positions], whole, queue)
         known = {task_id: positions[task_id] for task_id in asked if task_id in positions}
         for together in _group_by_idle_time(known):
-            rest = api.LogOptions()
-            rest.CopyFrom(options)
-            rest.tail, rest.since_ns = -1, min(positions[task_id] for task_id in together)
+            rest = _without_tail(options, min(positions[task_id] for task_id in together))
             sources += self._start_sources(together, rest, queue)
         return sources
 
@@ -277,19 +279,16 @@ class LogBroker:
 
         This runs for every batch, so it skips the search if the store is unchanged.
         """
-        revision = self._manager.store.store_version
-        if revision == this.revision:
+        store_version = self._manager.store.store_version
+        if store_version == this.store_version:
             return []
-        this.revision = revision
+        this.store_version = store_version
         new = [task.id for task in tasks_now() if task.id not in this.tasks and _is_accepted(task)]
         this.tasks.update(new)
         return new
 
     def _start_sources(
-        self,
-        task_ids: Sequence[str],
-        options: api.LogOptions,
-        queue: "asyncio.Queue[api.LogBatch | None]",
+        self, task_ids: Sequence[str], options: api.LogOptions, queue: _BatchQueue
     ) -> "list[asyncio.Task[None]]":
         if not task_ids:
             return []
@@ -320,10 +319,7 @@ class LogBroker:
             await channel.close()
 
     async def _fill_queue(
-        self,
-        batches: AsyncIterator[api.LogBatch],
-        queue: "asyncio.Queue[api.LogBatch | None]",
-        address: str,
+        self, batches: AsyncIterator[api.LogBatch], queue: _BatchQueue, address: str
     ) -> None:
         """Copy batches into the queue, followed by None.
 
@@ -342,10 +338,10 @@ class LogBroker:
         await queue.put(None)
 
 
-def _is_over(this: _Round, restless_until: float) -> bool:
+def _is_over(this: _Round, resubscribe_until: float) -> bool:
     """Return True if it is time to resubscribe because agents may be reconnecting."""
     now = time.monotonic()
-    return now < restless_until and now - this.began > _ROUND_S
+    return now < resubscribe_until and now - this.began > _ROUND_S
 
 
 def _group_by_idle_time(positions: dict[str, int]) -> Iterable[list[str]]:
@@ -367,10 +363,10 @@ def _is_accepted(task: api.Task) -> bool:
     return task.status.state > api.TASK_STATE_ASSIGNED
 
 
-def _from_the_beginning(options: api.LogOptions) -> api.LogOptions:
-    whole = api.LogOptions()
-    whole.CopyFrom(options)
-    whole.tail = -1
+def _without_tail(options: api.LogOptions, since_ns: int = 0) -> api.LogOptions:
+    """Return a copy of the options that asks for all lines, from `since_ns` on if it is given."""
+    whole = copy(options)
+    whole.tail, whole.since_ns = -1, since_ns or options.since_ns
     return whole
 
 
@@ -380,7 +376,7 @@ async def _stop_sources(sources: "Sequence[asyncio.Task[None]]") -> None:
     await asyncio.gather(*sources, return_exceptions=True)
 
 
-async def _poll_queue(queue: "asyncio.Queue[api.LogBatch | None]") -> api.LogBatch | None:
+async def _poll_queue(queue: _BatchQueue) -> api.LogBatch | None:
     """Return the next batch, or None if a source has ended or the wait timed out."""
     try:
         async with asyncio.timeout(_ROUND_S):

@@ -9,13 +9,14 @@ import logging
 import secrets
 import time
 from collections import deque
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from typing import TypeVar
+from typing import Any
 
 import grpc.aio
 
 from swarm import api
+from swarm.daemon.background import Background
 from swarm.daemon.disk import NoSpaceError
 from swarm.manager.core import effects as fx
 from swarm.manager.core import events as ev
@@ -25,11 +26,8 @@ from swarm.manager.core.state_machine import ManagerCore
 from swarm.manager.core.store import Store, UnknownOperation
 from swarm.manager.garbage import NewRows, freeze_heap
 from swarm.manager.raft_disk import RaftDisk
-from swarm.manager.relay import RelayStream
-from swarm.manager.transport import Transport
+from swarm.manager.transport import RelayStream, Transport
 from swarm.manager.watches import Watches
-
-_T = TypeVar("_T")
 
 log = logging.getLogger(__name__)
 
@@ -83,61 +81,55 @@ class Manager:
         # The members that were reachable before each of the last few ticks.
         self._reachable_before: deque[frozenset[int]] = deque()
         self.new_rows = NewRows()
-        self._disk = disk
+        self.disk = disk
         self._stopped = stopped
         self._fatal = fatal
-        self._open_channel = open_channel
         self._transport = Transport(
             core.raft_id,
             address,
             lambda: self.incarnation,
             open_channel,
-            self._on_unreachable,
+            lambda raft_id: self.submit(ev.PeerUnreachable(raft_id)),
             self._on_rejected,
         )
         self._relay = RelayStream(self.member_address, open_channel)
         self._events: deque[ev.Event] = deque()
         self._scheduled = False
         self._token = 0
-        self._waiting: dict[int, asyncio.Future[fx.Answer]] = {}
-        self._reading: dict[int, asyncio.Future[None]] = {}
-        self._joining: dict[int, asyncio.Future[fx.JoinAnswer]] = {}
+        self._waiter_by_token: dict[int, asyncio.Future[Any]] = {}
         self._sessions: dict[str, AgentSession] = {}
         # Maps a node id to its sessions, newest last. A reconnecting node briefly has several.
         self._sessions_of: dict[str, list[AgentSession]] = {}
         self._role_changed = asyncio.Event()
-        self._tasks: set[asyncio.Task[None]] = set()
-        self._ticker: asyncio.Task[None] | None = None
+        self._tasks = Background()
         self._is_stopped = False
 
     # Starting and stopping
 
     async def start(self, known_members: Sequence[api.Member] = ()) -> None:
         """Start the manager. It talks to `known_members` until its log lists the members."""
-        self._disk.start(
+        self.disk.start(
             lambda number: self.submit(ev.Persisted(number)),
             lambda enough: self.submit(ev.DiskSpace(enough)),
             self._fatal,
         )
         self._transport.set_members([*known_members, *self.store.members()])
-        self._ticker = asyncio.create_task(self._run_ticker(), name="raft-tick")
+        self._tasks.spawn(self._run_ticker())
         self.submit(ev.Tick())
         freeze_heap()
 
     async def stop(self) -> None:
         """Stop immediately. To transfer leadership, call `resign` first."""
         self._is_stopped = True
-        if self._ticker is not None:
-            self._ticker.cancel()
         for session in list(self._sessions.values()):
             self._end_session(session, "this manager is stopping")
-        for task in list(self._tasks):
-            task.cancel()
-        await asyncio.gather(*self._tasks, return_exceptions=True)
-        self._fail_waiting("this manager is stopping")
+        await self._tasks.cancel()
+        for future in self._waiter_by_token.values():
+            if not future.done():
+                future.set_exception(Unavailable("this manager is stopping"))
         await self._relay.close()
         await self._transport.close()
-        await self._disk.close()
+        await self.disk.close()
 
     async def resign(self, timeout_s: float = 3.0) -> None:
         """Transfer leadership if this manager is the leader and another voter is reachable."""
@@ -152,8 +144,7 @@ class Manager:
 
     def _has_transferee(self) -> bool:
         reachable = self.reachable_members() or frozenset[int]()
-        voters = [m.raft_id for m in self.store.members() if not m.removed and not m.learner]
-        return any(raft_id in reachable for raft_id in voters if raft_id != self.core.raft_id)
+        return any(m.raft_id in reachable and m.raft_id != self.core.raft_id for m in self.voters())
 
     async def _run_ticker(self) -> None:
         loop = asyncio.get_running_loop()
@@ -194,37 +185,34 @@ class Manager:
         cluster = self.store.cluster()
         return cluster.incarnation if cluster is not None else 0
 
+    def voters(self) -> list[api.Member]:
+        return [m for m in self.store.members() if not m.removed and not m.learner]
+
     def member_address(self, raft_id: int) -> str:
         member = self.store.member(raft_id)
         return member.address if member is not None and not member.removed else ""
 
     async def propose(self, transaction: api.Transaction) -> api.Verdict:
         """Commit a transaction and return its result once it is applied, or raise Unavailable."""
-        token, future = self._add_waiter(self._waiting)
-        self.submit(ev.Propose(token, transaction))
-        answer = await future
+        answer: fx.Answer = await self._ask_core(lambda token: ev.Propose(token, transaction))
         if answer.verdict is None:
             raise Unavailable(answer.refused or "leadership changed while it was under way")
         return answer.verdict
 
     async def read(self, timeout_s: float) -> None:
         """Wait until the store contains everything that was committed before this call."""
-        token, future = self._add_waiter(self._reading)
-        self.submit(ev.Read(token))
         try:
             async with asyncio.timeout(timeout_s):
-                await future
+                await self._ask_core(ev.Read)
         except TimeoutError:
             raise Unavailable(self.no_leader_message()) from None
-        finally:
-            self._reading.pop(token, None)
 
     async def join_raft(self, node_id: str, address: str, join_address: str) -> int:
         """Add a node to the Raft group and return its new raft id."""
-        token, future = self._add_waiter(self._joining)
         raft_id = secrets.randbits(63) | 1
-        self.submit(ev.JoinRaft(token, node_id, address, join_address, raft_id))
-        answer = await future
+        answer: fx.JoinAnswer = await self._ask_core(
+            lambda token: ev.JoinRaft(token, node_id, address, join_address, raft_id)
+        )
         if answer.refused:
             raise Unavailable(answer.refused)
         return answer.raft_id
@@ -282,10 +270,6 @@ class Manager:
 
     def receive_relay(self, batch: api.RelayBatch) -> None:
         self.submit(ev.Relayed(batch))
-
-    @property
-    def disk(self) -> RaftDisk:
-        return self._disk
 
     def open_session(self, node_id: str) -> AgentSession:
         session = AgentSession(secrets.token_hex(8), node_id, asyncio.Queue())
@@ -350,13 +334,13 @@ class Manager:
     def _perform_effect(self, effect: fx.Effect) -> None:
         match effect:
             case fx.Persist():
-                self._disk.persist(effect)
+                self.disk.persist(effect)
             case fx.Send(messages):
                 self._transport.send(messages)
-            case fx.Answer(token):
-                self._resolve_waiter(self._waiting, token, effect)
-            case fx.ReadReady(token):
-                self._resolve_waiter(self._reading, token, None)
+            case fx.Answer(token) | fx.ReadReady(token) | fx.JoinAnswer(token):
+                future = self._waiter_by_token.get(token)
+                if future is not None and not future.done():
+                    future.set_result(effect)
             case fx.Changed():
                 self.watches.publish(effect)
                 self.new_rows.count_rows(len(effect.changes))
@@ -376,14 +360,12 @@ class Manager:
                 self._on_role_changed(effect)
             case fx.MembersChanged(members):
                 self._transport.set_members(members)
-            case fx.JoinAnswer(token):
-                self._resolve_waiter(self._joining, token, effect)
             case fx.SendSnapshot(message):
-                self._spawn(self._send_snapshot(message))
+                self._tasks.spawn(self._send_snapshot(message))
             case fx.SaveSnapshot():
-                self._spawn(self._save_snapshot(effect))
+                self._tasks.spawn(self._save_snapshot(effect))
             case fx.CompactLog(index):
-                self._disk.compact(index)
+                self.disk.compact(index)
             case fx.Yield():
                 asyncio.get_running_loop().call_soon(self.submit, ev.Resume())
             case fx.Notice(text, error):
@@ -402,7 +384,7 @@ class Manager:
         session.outgoing.put_nowait(None)
 
     async def _send_snapshot(self, message: api.Message) -> None:
-        pieces = self._disk.read_snapshot(message.snapshot.index)
+        pieces = self.disk.files.read_snapshot(message.snapshot.index)
         try:
             ok = await self._transport.send_snapshot(message, pieces)
         except Exception:
@@ -416,7 +398,7 @@ class Manager:
 
     async def _save_snapshot(self, effect: fx.SaveSnapshot) -> None:
         try:
-            await self._disk.save_snapshot(effect)
+            await self.disk.save_snapshot(effect)
         except NoSpaceError as error:
             self.submit(ev.SnapshotFailed(f"no snapshot was saved: {error}"))
             return
@@ -427,35 +409,17 @@ class Manager:
 
     # Pending requests and callbacks
 
-    def _add_waiter(
-        self, waiting: "dict[int, asyncio.Future[_T]]"
-    ) -> "tuple[int, asyncio.Future[_T]]":
+    async def _ask_core(self, make_event: Callable[[int], ev.Event]) -> Any:
+        """Submit an event with a new token, and return the effect that answers it."""
         if self._is_stopped:
             raise Unavailable("this manager is stopping")
-        self._token += 1
-        future: asyncio.Future[_T] = asyncio.get_running_loop().create_future()
-        waiting[self._token] = future
-        return self._token, future
-
-    def _resolve_waiter(
-        self, waiting: "dict[int, asyncio.Future[_T]]", token: int, value: _T
-    ) -> None:
-        future = waiting.pop(token, None)
-        if future is not None and not future.done():
-            future.set_result(value)
-
-    def _fail_waiting(self, reason: str) -> None:
-        for token in list(self._waiting):
-            self._resolve_waiter(self._waiting, token, fx.Answer(token, None, reason))
-        for token in list(self._joining):
-            self._resolve_waiter(self._joining, token, fx.JoinAnswer(token, 0, reason))
-        for future in self._reading.values():
-            if not future.done():
-                future.set_exception(Unavailable(reason))
-        self._reading.clear()
-
-    def _on_unreachable(self, raft_id: int) -> None:
-        self.submit(ev.PeerUnreachable(raft_id))
+        token = self._token = self._token + 1
+        future = self._waiter_by_token[token] = asyncio.get_running_loop().create_future()
+        self.submit(make_event(token))
+        try:
+            return await future
+        finally:
+            del self._waiter_by_token[token]
 
     def _on_rejected(self, raft_id: int, reason: str) -> None:
         log.warning("manager %x rejects our messages: %s", raft_id, reason)
@@ -468,8 +432,3 @@ class Manager:
                     "the cluster was recreated without this manager", superseded=True
                 )
             )
-
-    def _spawn(self, coroutine: Coroutine[None, None, None]) -> None:
-        task = asyncio.get_running_loop().create_task(coroutine)
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)

@@ -17,7 +17,6 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TypeVar
 
-from swarm import api
 from swarm.daemon.priority import prefer_this_process
 from swarm.manager.core.effects import Persist, SaveSnapshot
 from swarm.manager.core.raft import MemoryStorage
@@ -59,7 +58,7 @@ class RaftDisk:
     """
 
     def __init__(self, files: RaftFiles) -> None:
-        self._files = files
+        self.files = files
         self._queue: queue.SimpleQueue[Persist | int | None] = queue.SimpleQueue()
         self._held = WriteBatcher()
         self._thread: threading.Thread | None = None
@@ -70,13 +69,9 @@ class RaftDisk:
     @staticmethod
     def open(folder: Path, lock: KeyLock | None = None) -> Opened:
         """Load the log and the newest snapshot. Raise CorruptFileError if they are damaged."""
-        with gc_paused():
-            return RaftDisk._open(folder, lock)
-
-    @staticmethod
-    def _open(folder: Path, lock: KeyLock | None) -> Opened:
         folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-        opened = RaftFiles.open(folder, open_encrypter(folder, lock))
+        with gc_paused():
+            opened = RaftFiles.open(folder, open_encrypter(folder, lock))
         return Opened(RaftDisk(opened.files), opened.storage, opened.store)
 
     @staticmethod
@@ -84,10 +79,6 @@ class RaftDisk:
         """Write the initial snapshot and log of a new cluster."""
         folder.mkdir(mode=0o700, parents=True, exist_ok=True)
         RaftFiles.create(folder, open_encrypter(folder, lock), beginning)
-
-    def recreate_log(self, beginning: NewCluster) -> None:
-        """Replace the log with the initial snapshot of a new cluster."""
-        self._files.recreate_log(beginning)
 
     @staticmethod
     def create_empty(folder: Path, lock: KeyLock | None = None) -> None:
@@ -131,19 +122,13 @@ class RaftDisk:
                 time.sleep(_PAUSE_S)
 
         await self.on_snapshot_thread(
-            self._files.save_snapshot,
+            self.files.save_snapshot,
             effect.index,
             effect.term,
             effect.conf_state,
             paced_pieces(),
             effect.older,
         )
-
-    def read_snapshot(self, index: int) -> Iterator[bytes]:
-        return self._files.read_snapshot(index)
-
-    def begin_snapshot(self, snapshot: api.Snapshot) -> SnapshotWriter:
-        return self._files.begin_snapshot(snapshot)
 
     def discard_snapshot(self, writer: SnapshotWriter) -> None:
         """Discard a partial snapshot after its queued writes have finished.
@@ -170,7 +155,7 @@ class RaftDisk:
             await asyncio.to_thread(self._thread.join)
         self._is_closed = True
         await asyncio.to_thread(self._snapshot_thread.shutdown)
-        self._files.log.close()
+        self.files.log.close()
 
     def _write_loop(
         self,
@@ -182,10 +167,10 @@ class RaftDisk:
         prefer_this_process()
         try:
             while (work := self._drain_queue()) is not None:
-                number = self._files.write(work)
+                number = self.files.write(work)
                 if number:
                     loop.call_soon_threadsafe(on_persisted, number)
-                enough = self._files.log.reserve_segment()
+                enough = self.files.log.reserve_segment()
                 if enough != self._had_room:
                     self._had_room = enough
                     loop.call_soon_threadsafe(on_room, enough)

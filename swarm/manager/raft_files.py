@@ -129,10 +129,7 @@ class RaftFiles:
         older: int = 0,
     ) -> None:
         """Write a snapshot, and keep `older` previous ones (at least one)."""
-        with self.snapshots.open_writer(index, term, conf_state) as writer:
-            for piece in pieces:
-                writer.write(piece)
-            writer.commit()
+        self.snapshots.save(index, term, conf_state, pieces)
         self.snapshots.prune(1 + max(older, 1))
 
     def read_snapshot(self, index: int) -> Iterator[bytes]:

@@ -19,7 +19,6 @@ from dataclasses import dataclass
 from enum import IntEnum
 from fnmatch import fnmatch
 from pathlib import Path
-from types import TracebackType
 from typing import BinaryIO
 
 from swarm import api
@@ -37,7 +36,6 @@ from swarm.daemon.disk import (
     sync_file,
     write_all,
 )
-from swarm.manager.damage import recovery_hint
 from swarm.security.encryption import Encrypter
 from swarm.security.errors import SecurityError, WrongKeyError
 
@@ -256,12 +254,7 @@ class SnapshotWriter:
     def __enter__(self) -> "SnapshotWriter":
         return self
 
-    def __exit__(
-        self,
-        exc_type: type[BaseException] | None,
-        exc: BaseException | None,
-        traceback: TracebackType | None,
-    ) -> None:
+    def __exit__(self, *_: object) -> None:
         self.discard()
 
     def _write_frame(self, kind: _Kind, number: int, plaintext: bytes) -> None:
@@ -331,19 +324,11 @@ class SnapshotReader:
         if self._file.read(1):
             raise self._damage_error("there is more data after its end")
 
-    def close(self) -> None:
-        self._file.close()
-
     def __enter__(self) -> "SnapshotReader":
         return self
 
-    def __exit__(
-        self,
-        exc_type: type[BaseException] | None,
-        exc: BaseException | None,
-        traceback: TracebackType | None,
-    ) -> None:
-        self.close()
+    def __exit__(self, *_: object) -> None:
+        self._file.close()
 
     def _read_subject(self) -> SnapshotInfo:
         if self._read_bytes(len(_MAGIC)) != _MAGIC:
@@ -389,3 +374,13 @@ class SnapshotReader:
 
 def _seal_context(index: int, term: int, kind: int, number: int) -> bytes:
     return _CONTEXT.pack(b"swarmsnp", index, term, kind, number)
+
+
+def recovery_hint(raft_folder: Path) -> str:
+    """Return advice on recovering from a damaged Raft log or snapshot, for error messages."""
+    return (
+        f"Move {raft_folder} away. On another manager, run `swarmctl node demote` for this "
+        "node, start swarmd here, then run `swarmctl node promote`. If most managers are "
+        "lost, run `swarmctl init --force-new-cluster` on one that works, or restore a "
+        "backup with `swarmctl cluster restore`."
+    )

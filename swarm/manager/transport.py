@@ -1,4 +1,4 @@
-"""Sends Raft messages between managers, in batches over one stream per peer.
+"""Sends Raft messages and agent reports between managers, in batches over one stream per peer.
 
 Raft tolerates lost messages, so a full outbox drops them instead of blocking. Only Raft's timeouts
 decide whether a peer has failed.
@@ -17,7 +17,9 @@ import grpc
 import grpc.aio
 
 from swarm import api
+from swarm.api.v1.managers_pb2_grpc import ManagersStub
 from swarm.api.v1.raft_pb2_grpc import RaftStub
+from swarm.daemon.background import Background
 
 log = logging.getLogger(__name__)
 
@@ -39,6 +41,7 @@ INCARNATION_METADATA = "swarm-incarnation"
 ADDRESS_METADATA = "swarm-raft-address"
 
 OpenChannel = Callable[[str], grpc.aio.Channel]
+_RELAY_BATCHES_MAX = 64
 
 
 def next_pause_s(last_s: float, lived_s: float) -> float:
@@ -198,7 +201,7 @@ class Transport:
         # Maps a raft id to the address that the member announced, if it differs from the stored
         # one.
         self.moved: dict[int, str] = {}
-        self._closing: set[asyncio.Task[None]] = set()
+        self._closing = Background()
 
     def call_metadata(self) -> tuple[tuple[str, str], ...]:
         """Return the gRPC metadata that identifies this manager."""
@@ -239,7 +242,7 @@ class Transport:
         for raft_id, peer in list(self._peers.items()):
             if raft_id not in wanted or wanted[raft_id].address != peer.address:
                 del self._peers[raft_id]
-                self._close_later(peer)
+                self._closing.spawn(peer.close())
         for raft_id, member in wanted.items():
             if raft_id not in self._peers:
                 self._peers[raft_id] = _Peer(member, self)
@@ -281,15 +284,9 @@ class Transport:
             return False
         return receipt.accepted
 
-    def _close_later(self, peer: _Peer) -> None:
-        task = asyncio.create_task(peer.close())
-        self._closing.add(task)
-        task.add_done_callback(self._closing.discard)
-
     async def close(self) -> None:
         self.set_members(())
-        while self._closing:
-            await asyncio.gather(*self._closing, return_exceptions=True)
+        await self._closing.wait()
 
 
 async def _snapshot_chunks(
@@ -302,3 +299,61 @@ async def _snapshot_chunks(
         checksum = zlib.crc32(piece, checksum)
         yield api.SnapshotChunk(data=piece)
     yield api.SnapshotChunk(last=True, checksum=checksum)
+
+
+class RelayStream:
+    """The stream on which a follower forwards its agents' reports to the leader.
+
+    Batches for an unreachable leader are dropped. Old heartbeats are useless, and statuses are
+    resent until they are committed.
+    """
+
+    def __init__(self, address_of: Callable[[int], str], open_channel: OpenChannel) -> None:
+        self._address_of = address_of
+        self._open_channel = open_channel
+        self._leader = 0
+        self._waiting: asyncio.Queue[api.RelayBatch] = asyncio.Queue(_RELAY_BATCHES_MAX)
+        self._task: asyncio.Task[None] | None = None
+        self._pause_s = 0.0
+
+    def send(self, leader: int, batch: api.RelayBatch) -> None:
+        """Queue a batch for the leader, or drop it if the queue is full."""
+        if leader != self._leader or self._task is None or self._task.done():
+            self._open_stream(leader)
+        try:
+            self._waiting.put_nowait(batch)
+        except asyncio.QueueFull:
+            pass
+
+    def reconnect(self) -> None:
+        self._leader = 0
+
+    def _open_stream(self, leader: int) -> None:
+        if self._task is not None:
+            self._task.cancel()
+        self._leader = leader
+        self._waiting = asyncio.Queue(_RELAY_BATCHES_MAX)
+        self._task = asyncio.create_task(
+            self._send_batches(self._address_of(leader), self._waiting), name="relay"
+        )
+
+    async def _send_batches(self, address: str, waiting: "asyncio.Queue[api.RelayBatch]") -> None:
+        if not address:
+            return
+        began = time.monotonic()
+        channel = self._open_channel(address)
+        try:
+            call = ManagersStub(channel).Relay()
+            while True:
+                await call.write(await waiting.get())
+        except (grpc.aio.AioRpcError, asyncio.InvalidStateError):
+            pass  # the next batch reconnects after the backoff
+        finally:
+            await channel.close()
+        self._pause_s = next_pause_s(self._pause_s, time.monotonic() - began)
+        await asyncio.sleep(self._pause_s)
+
+    async def close(self) -> None:
+        if self._task is not None:
+            self._task.cancel()
+            await asyncio.gather(self._task, return_exceptions=True)

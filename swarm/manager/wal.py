@@ -134,23 +134,12 @@ class Wal:
         self._pending_hard_state: api.HardState | None = None
         self._pending: list[tuple[int, int, bytes]] = []
         # These describe the last entry on disk. `last_index` also counts unsynced entries.
-        self._synced_index = 0
+        self.synced_index = 0
         self._synced_term = 0
         self._failure: FatalDiskError | None = None
         self._said_no_room = False
         self.last_index = 0
         self.has_room = False
-
-    @property
-    def synced_index(self) -> int:
-        """The index of the last entry that is durable."""
-        return self._synced_index
-
-    @property
-    def room_bytes(self) -> int:
-        """The number of bytes that can be written without allocating more disk space."""
-        left = self._open.capacity - self._open.offset
-        return left + (self._next.size_bytes if self._next.is_ready else 0)
 
     # Writing
 
@@ -254,7 +243,7 @@ class Wal:
                 break
             count += 1
         taken = self._pending[:count]
-        index, term = self._synced_index, self._synced_term
+        index, term = self.synced_index, self._synced_term
         if taken:
             index, term, _ = taken[-1]
         hard_state = self._pending_hard_state
@@ -263,7 +252,7 @@ class Wal:
             hard_state = self._clamp_commit(hard_state, index)
         self._write_record(pack_batch(hard_state, [blob for _, _, blob in taken]))
         del self._pending[:count]
-        self._synced_index, self._synced_term = index, term
+        self.synced_index, self._synced_term = index, term
         if hard_state is not None:
             self._hard_state = hard_state
         if not self._pending:
@@ -273,7 +262,7 @@ class Wal:
         size = encoded_size(len(plaintext) + self._encrypter.overhead)
         if self._open.offset + size > self._open.capacity or self._has_many_records():
             header = SegmentHeader(
-                self._open.sequence + 1, self._synced_index + 1, self._synced_term
+                self._open.sequence + 1, self.synced_index + 1, self._synced_term
             )
             self._start_segment(header, size)
         self._append_record(self._open, RecordType.BATCH, plaintext)
@@ -320,9 +309,9 @@ class Wal:
         self._finish_open()
         self._open = segment
         self._segments.append(Segment(header.sequence, header.first_index, path))
-        self._synced_index, self._synced_term = header.first_index - 1, header.previous_term
+        self.synced_index, self._synced_term = header.first_index - 1, header.previous_term
         if not self._pending:
-            self.last_index = self._synced_index
+            self.last_index = self.synced_index
         self.reserve_segment()
 
     def _finish_open(self) -> None:
@@ -347,7 +336,7 @@ class Wal:
         )
         self._number = replay.number
         self._hard_state = replay.hard_state
-        self._synced_index, self._synced_term = replay.last_index, replay.last_term
+        self.synced_index, self._synced_term = replay.last_index, replay.last_term
         self.last_index = replay.last_index
         if replay.torn_bytes:
             log.warning("%s: cut off a record that a crash left half written", last.path)

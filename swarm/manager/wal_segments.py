@@ -74,10 +74,6 @@ class NextSegment:
         """Whether the next segment has been allocated."""
         return self._fd >= 0
 
-    @property
-    def size_bytes(self) -> int:
-        return self._size_bytes
-
     def allocate_file(self, size_bytes: int = 0) -> None:
         """Allocate the next segment with at least `size_bytes`, or raise NoSpaceError."""
         size_bytes = max(size_bytes, self._size_bytes)

@@ -11,15 +11,13 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from pathlib import Path
 
+from swarm.node.errors import AddressError
+
 JOIN_PORT = 2377
 LOOPBACK = "127.0.0.1"
 # These IPv4 and IPv6 addresses are reserved for documentation. We use them to find the default
 # route.
 ROUTE_PROBES = "192.0.2.1:9", "[2001:db8::1]:9"
-
-
-class AddressError(Exception):
-    """An address is invalid or can't be resolved. The message says what to use instead."""
 
 
 @dataclass(frozen=True, slots=True)

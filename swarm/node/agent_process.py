@@ -40,10 +40,6 @@ class AgentProcess:
     def start(self) -> None:
         self._supervisor = asyncio.create_task(self._supervise(), name="agent")
 
-    @property
-    def pid(self) -> int:
-        return self._process.pid if self._process is not None else 0
-
     def set_managers(self, addresses: list[str]) -> None:
         self._config["managers"] = addresses
         self._send_command({"cmd": "managers", "addresses": addresses})
@@ -79,18 +75,18 @@ class AgentProcess:
                     self._process.kill()
                 await self._supervisor
 
-    async def _wait_for(self, keeper: asyncio.Task[None], *, stop_tasks: bool) -> None:
+    async def _wait_for(self, supervisor: asyncio.Task[None], *, stop_tasks: bool) -> None:
         """Wait for the agent to exit, but no longer than a healthy agent would need."""
         clock = asyncio.get_running_loop().time
         began = clock()
-        while not keeper.done():
+        while not supervisor.done():
             if stop_tasks:
                 until = max([began, *self._tasks_end_at.values()]) + _STOP_TASKS_MARGIN_S
             else:
                 until = began + _STOP_TIMEOUT_S
             if clock() >= until:
                 return
-            await asyncio.wait({keeper}, timeout=until - clock())
+            await asyncio.wait({supervisor}, timeout=until - clock())
 
     async def _supervise(self) -> None:
         backoff_s = _BACKOFF_FIRST_S

@@ -5,6 +5,9 @@ node.json last, because that file marks the node as part of a cluster.
 """
 
 import asyncio
+import logging
+import os
+import platform
 import secrets
 import shutil
 import sys
@@ -18,9 +21,11 @@ from swarm.manager.core.store import RandomIds, Store
 from swarm.manager.core.validate import cluster
 from swarm.manager.core.validate.node import new_node
 from swarm.manager.raft_disk import Opened, RaftDisk
+from swarm.model.generic_resources import parse_generic_resources
+from swarm.model.limits import FROM_NODE
+from swarm.model.message_limits import clamp_message
 from swarm.node.addresses import Addresses
 from swarm.node.config import NodeConfig
-from swarm.node.description import describe_node
 from swarm.node.state import StateFolder, StoredState
 from swarm.security.certificates import (
     NODE_LIFETIME,
@@ -35,6 +40,8 @@ from swarm.security.certificates import (
 from swarm.security.key_lock import generate_unlock_key
 from swarm.security.node_keys import NodeBundle, NodeKeys
 from swarm.security.tokens import generate_token
+
+log = logging.getLogger(__name__)
 
 
 def create_cluster(
@@ -96,7 +103,7 @@ def restore_cluster(
     `position` is the log position at which the backup was taken. Raise NothingToRecover if the
     backup contains no cluster, and SecurityError if its keys are invalid.
     """
-    now, now_ns = datetime.now(UTC), time.time_ns()
+    now = datetime.now(UTC)
     old = store.cluster()
     if old is None:
         raise NothingToRecover("it contains no cluster")
@@ -105,23 +112,10 @@ def restore_cluster(
     keys = create_request()
     node_id = node_id_of(keys.csr_pem)
     raft_id = new_raft_id()
-    node = new_node(
-        node_id,
-        api.NODE_ROLE_MANAGER,
-        describe_node(config),
-        api.NODE_AVAILABILITY_ACTIVE,
-        addresses.advertise_host,
-        now_ns,
+    member = member_of(node_id, raft_id, addresses)
+    _create_log(
+        folder, _recover_store(store, position.index, position.term, member, addresses, config)
     )
-    beginning = recovery.new_cluster(
-        store,
-        index=position.index,
-        term=position.term,
-        member=member_of(node_id, raft_id, addresses),
-        node=node,
-        now_ns=now_ns,
-    )
-    _create_log(folder, beginning)
     expiry_ns = old.spec.certificate_expiry_ns
     bundle = _first_bundle(folder, root, keys, old.id, expiry_ns, now)
     return _first_state(config, addresses, request, bundle, raft_id), bundle
@@ -151,24 +145,32 @@ def _recreate_log(
     last = storage.last_index()
     entries = storage.entries(storage.first_index(), last + 1, sys.maxsize)
     recovery.apply_all(store, conf_state, entries)
+    term = max(hard_state.term, storage.term(last))
+    member = member_of(node_id, raft_id, addresses)
+    opened.disk.files.recreate_log(_recover_store(store, last, term, member, addresses, config))
+
+
+def _recover_store(
+    store: Store,
+    index: int,
+    term: int,
+    member: api.Member,
+    addresses: Addresses,
+    config: NodeConfig,
+) -> NewCluster:
+    """Return the first snapshot of a cluster with this store and `member` as its only manager."""
     now_ns = time.time_ns()
     node = new_node(
-        node_id,
+        member.node_id,
         api.NODE_ROLE_MANAGER,
         describe_node(config),
         api.NODE_AVAILABILITY_ACTIVE,
         addresses.advertise_host,
         now_ns,
     )
-    beginning = recovery.new_cluster(
-        store,
-        index=last,
-        term=max(hard_state.term, storage.term(last)),
-        member=member_of(node_id, raft_id, addresses),
-        node=node,
-        now_ns=now_ns,
+    return recovery.new_cluster(
+        store, index=index, term=term, member=member, node=node, now_ns=now_ns
     )
-    opened.disk.recreate_log(beginning)
 
 
 def new_raft_id() -> int:
@@ -255,3 +257,21 @@ def _first_state(
         raft_id=raft_id,
         managers=(addresses.node_address,),
     )
+
+
+def describe_node(config: NodeConfig) -> api.NodeDescription:
+    """Return the description with which this machine enters a cluster."""
+    description = api.NodeDescription(
+        hostname=config.hostname,
+        platform=api.Platform(architecture=platform.machine(), os=platform.system().lower()),
+        resources=api.Resources(
+            nano_cpus=int((config.cpus or os.cpu_count() or 1) * 1e9),
+            memory_bytes=config.memory_bytes
+            or os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE"),
+            generic=parse_generic_resources(config.node_generic_resource),
+        ),
+        engine=api.EngineDescription(labels=config.labels),
+    )
+    if excess := clamp_message(description, FROM_NODE):
+        log.warning("Managers don't accept all that this node reports about itself: %s", excess)
+    return description

@@ -5,20 +5,26 @@ problem means that swarmd can't work.
 """
 
 import asyncio
+import ctypes
 import os
+import platform
 import shutil
+import statistics
+import subprocess
 import tempfile
+import time
 from collections.abc import Iterator
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from enum import StrEnum
+from functools import partial
 from pathlib import Path
 
 from swarm.daemon.sockets.unix_path import is_listening
-from swarm.node import machine
-from swarm.node.addresses import AddressError, resolve_addresses
+from swarm.node.addresses import resolve_addresses
 from swarm.node.config import NodeConfig
-from swarm.node.listeners import ListenError, check_ports_free
+from swarm.node.errors import AddressError, ListenError
+from swarm.node.listeners import check_ports_free
 from swarm.worker.runtime.port import Identity, RuntimeFailed
 from swarm.worker.runtime.select import AUTO, RuntimeConfig, choose_runtime
 
@@ -27,6 +33,11 @@ _SPACE_LEAST, _SPACE_COMFORTABLE = _GIB // 2, 4 * _GIB
 # A vote must be synced to disk, so elections fail if fsync takes nearly as long as the election
 # timeout (0.7 s).
 _FSYNC_SLOW_MS, _FSYNC_TOO_SLOW_MS = 10.0, 300.0
+_STA_UNSYNC = 0x40  # the "clock unsynchronized" flag of adjtimex(2)
+_STATUS_OFFSET = 40  # offset of `status` in struct timex on 64-bit Linux
+_TIMEX_BYTES = 256  # larger than sizeof(struct timex)
+_FSYNCS = 30
+_RECORD_BYTES = 4096
 
 
 class Severity(StrEnum):
@@ -37,18 +48,23 @@ class Severity(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    verdict: Severity
+    severity: Severity
     about: str
     text: str
+
+
+_ok = partial(Finding, Severity.OK)
+_warning = partial(Finding, Severity.WARNING)
+_problem = partial(Finding, Severity.PROBLEM)
 
 
 def check_machine(config: NodeConfig) -> tuple[str, bool]:
     """Run all checks, which takes a few seconds. Return the report and whether they passed."""
     found = list(run_checks(config))
     width = max(len(finding.about) for finding in found)
-    lines = [f"{f.verdict:<8} {f.about:<{width}}  {f.text}" for f in found]
-    problems = sum(f.verdict is Severity.PROBLEM for f in found)
-    warnings = sum(f.verdict is Severity.WARNING for f in found)
+    lines = [f"{f.severity:<8} {f.about:<{width}}  {f.text}" for f in found]
+    problems = sum(f.severity is Severity.PROBLEM for f in found)
+    warnings = sum(f.severity is Severity.WARNING for f in found)
     lines.append(f"\n{_count_text(problems, 'problem')}, {_count_text(warnings, 'warning')}")
     return "\n".join(lines), not problems
 
@@ -61,7 +77,7 @@ def run_checks(config: NodeConfig) -> Iterator[Finding]:
     yield _check_user()
     yield from _check_kernel()
     yield _check_cgroups()
-    yield _check_clock(datetime.now(UTC), machine.is_clock_synchronised())
+    yield _check_clock(datetime.now(UTC), is_clock_synchronised())
     yield from _check_disk(config.state_dir)
     yield _check_address(config)
     yield _check_ports(config)
@@ -70,9 +86,8 @@ def run_checks(config: NodeConfig) -> Iterator[Finding]:
 
 def _check_user() -> Finding:
     if os.geteuid() == 0:
-        return Finding(Severity.OK, "user", "root")
-    return Finding(
-        Severity.WARNING,
+        return _ok("user", "root")
+    return _warning(
         "user",
         "You are not root. Run swarmd and this check as root, or allow this user to use "
         "Docker or Podman. Otherwise tasks run as plain processes, without isolation.",
@@ -80,15 +95,15 @@ def _check_user() -> Finding:
 
 
 def _check_kernel() -> Iterator[Finding]:
-    if machine.has_module("overlay"):
-        yield Finding(Severity.OK, "kernel", "overlay file systems")
+    if has_module("overlay"):
+        yield _ok("kernel", "overlay file systems")
     else:
         yield _lacks_module("overlay", "images can't be unpacked in layers")
     if os.geteuid() != 0 or shutil.which("ip") is None:
         return
     for kind in ("veth", "bridge"):
-        if machine.has_link_type(kind):
-            yield Finding(Severity.OK, "kernel", f"network links of type {kind}")
+        if has_link_type(kind):
+            yield _ok("kernel", f"network links of type {kind}")
         else:
             yield _lacks_module(kind, "containers can't have their own network")
     yield _check_nftables(shutil.which("nft"))
@@ -96,9 +111,8 @@ def _check_kernel() -> Iterator[Finding]:
 
 def _check_nftables(nft: str | None) -> Finding:
     if nft is not None:
-        return Finding(Severity.OK, "kernel", "nftables")
-    return Finding(
-        Severity.WARNING,
+        return _ok("kernel", "nftables")
+    return _warning(
         "kernel",
         "nft is not installed. Without it, runc containers can't reach other machines, and "
         "services can't find each other by name. Install nftables.",
@@ -106,8 +120,7 @@ def _check_nftables(nft: str | None) -> Finding:
 
 
 def _lacks_module(name: str, why: str) -> Finding:
-    return Finding(
-        Severity.WARNING,
+    return _warning(
         "kernel",
         f"The module {name} is missing, so {why}. Try `modprobe {name}`. If that fails, "
         "install your distribution's full kernel package.",
@@ -115,59 +128,52 @@ def _lacks_module(name: str, why: str) -> Finding:
 
 
 def _check_cgroups() -> Finding:
-    version, controllers = machine.cgroup_controllers()
+    version, controllers = cgroup_controllers()
     if not version:
-        return Finding(
-            Severity.WARNING,
+        return _warning(
             "cgroups",
             "Control groups are not mounted, so runc and limits for CPU and memory don't "
             "work. Run `mount -t cgroup2 none /sys/fs/cgroup`.",
         )
     missing = sorted({"cpu", "memory", "pids"} - controllers)
     if missing:
-        return Finding(
-            Severity.WARNING,
+        return _warning(
             "cgroups",
             f"Version {version} without {', '.join(missing)}, so these limits don't work. If "
             "memory is missing, boot with `cgroup_enable=memory`.",
         )
-    return Finding(Severity.OK, "cgroups", f"version {version}, with cpu, memory and pids")
+    return _ok("cgroups", f"version {version}, with cpu, memory and pids")
 
 
 def _check_clock(now: datetime, synchronised: bool | None) -> Finding:
     installed = datetime.fromtimestamp(Path(__file__).stat().st_mtime, UTC)
     if now < installed:
-        return Finding(
-            Severity.PROBLEM,
+        return _problem(
             "clock",
             f"The clock is wrong ({now:%Y-%m-%d %H:%M} UTC), so certificates are not valid "
             "yet. Set it with `timedatectl set-ntp true`.",
         )
     if synchronised is None:
-        return Finding(
-            Severity.WARNING,
-            "clock",
-            "Not known whether the clock is synchronised. Check with `timedatectl`.",
+        return _warning(
+            "clock", "Not known whether the clock is synchronised. Check with `timedatectl`."
         )
     if not synchronised:
-        return Finding(
-            Severity.WARNING,
+        return _warning(
             "clock",
             "The clock is not synchronised, and certificates need the right time. Install "
             "chrony or systemd-timesyncd.",
         )
-    return Finding(Severity.OK, "clock", "synchronised")
+    return _ok("clock", "synchronised")
 
 
 def _check_disk(state_dir: Path) -> Iterator[Finding]:
-    folder = machine.nearest_existing(state_dir)
+    folder = nearest_existing(state_dir)
     free = shutil.disk_usage(folder).free
     yield _check_space(folder, free)
     try:
-        median_ms, slowest_ms = machine.fsync_ms(folder)
+        median_ms, slowest_ms = fsync_ms(folder)
     except OSError as error:
-        yield Finding(
-            Severity.PROBLEM,
+        yield _problem(
             "disk",
             f"Can't write to {folder}: {error.strerror}. Run this as the user that runs "
             "swarmd, or choose another --state-dir.",
@@ -179,66 +185,58 @@ def _check_disk(state_dir: Path) -> Iterator[Finding]:
 def _check_space(folder: Path, free: int) -> Finding:
     text = f"{free / _GIB:.1f} GiB free in {folder}"
     if free < _SPACE_LEAST:
-        return Finding(
-            Severity.PROBLEM,
+        return _problem(
             "space",
             f"{text}. That is too little for a manager. Free some space, or choose another "
             "--state-dir.",
         )
     if free < _SPACE_COMFORTABLE:
-        return Finding(Severity.WARNING, "space", f"{text}. That is enough for only a few images.")
-    return Finding(Severity.OK, "space", text)
+        return _warning("space", f"{text}. That is enough for only a few images.")
+    return _ok("space", text)
 
 
 def _check_fsync(folder: Path, median_ms: float, slowest_ms: float) -> Finding:
     text = f"fsync in {folder} takes {median_ms:.1f} ms, and at most {slowest_ms:.1f} ms"
     if median_ms > _FSYNC_TOO_SLOW_MS:
-        return Finding(
-            Severity.PROBLEM,
+        return _problem(
             "disk",
             f"{text}. That is too slow for a manager. Choose a local disk with --state-dir, "
             "or use this node as a worker.",
         )
     if median_ms > _FSYNC_SLOW_MS:
-        return Finding(
-            Severity.WARNING,
+        return _warning(
             "disk",
             f"{text}. Every change to the cluster takes at least that long. An SSD takes 1 ms.",
         )
-    return Finding(Severity.OK, "disk", text)
+    return _ok("disk", text)
 
 
 def _check_address(config: NodeConfig) -> Finding:
     try:
         addresses = resolve_addresses(config.listen_addr, config.advertise_addr)
     except AddressError as error:
-        return Finding(Severity.PROBLEM, "address", str(error))
+        return _problem("address", str(error))
     if addresses.advertise_host.startswith("127."):
-        return Finding(
-            Severity.WARNING,
+        return _warning(
             "address",
             f"Other nodes can't reach {addresses.advertise_host}. Choose another address "
             "with --advertise-addr.",
         )
-    return Finding(Severity.OK, "address", f"other nodes use {addresses.advertise_host}")
+    return _ok("address", f"other nodes use {addresses.advertise_host}")
 
 
 def _check_ports(config: NodeConfig) -> Finding:
     if is_listening(config.socket):
-        return Finding(Severity.OK, "ports", f"swarmd is already running, on {config.socket}")
+        return _ok("ports", f"swarmd is already running, on {config.socket}")
     try:
         addresses = resolve_addresses(config.listen_addr, config.advertise_addr)
         check_ports_free(addresses)
     except AddressError:
-        return Finding(
-            Severity.WARNING, "ports", "Not checked, because there is a problem with the address."
-        )
+        return _warning("ports", "Not checked, because there is a problem with the address.")
     except ListenError as error:
-        return Finding(Severity.PROBLEM, "ports", f"{error} Workers don't need these ports.")
+        return _problem("ports", f"{error} Workers don't need these ports.")
     ports = f"{addresses.join_port} and {addresses.node_port}"
-    return Finding(
-        Severity.OK, "ports", f"{ports} are free. On a manager, open them in the firewall."
-    )
+    return _ok("ports", f"{ports} are free. On a manager, open them in the firewall.")
 
 
 def _check_runtimes(wanted: str, state_dir: Path) -> Iterator[Finding]:
@@ -248,20 +246,18 @@ def _check_runtimes(wanted: str, state_dir: Path) -> Iterator[Finding]:
     for name in AUTO if wanted == "auto" else (wanted,):
         version, reason = asyncio.run(_probe_runtime(name, folder))
         if reason:
-            yield Finding(Severity.OK, "runtime", f"{name} is not available: {reason}")
+            yield _ok("runtime", f"{name} is not available: {reason}")
         else:
             works.append(name)
             text = f"{name} works{f', {version}' if version else ''}"
-            yield Finding(Severity.OK, "runtime", text)
+            yield _ok("runtime", text)
     if not works:
-        yield Finding(
-            Severity.PROBLEM,
+        yield _problem(
             "runtime",
             f"No runtime works that --runtime {wanted} allows. Install Docker, Podman or runc.",
         )
     elif works == ["process"]:
-        yield Finding(
-            Severity.WARNING,
+        yield _warning(
             "runtime",
             "Tasks would run as plain processes, without isolation. Install Docker, Podman "
             "or runc.",
@@ -284,3 +280,85 @@ async def _probe_runtime(name: str, place: Path | None) -> tuple[str, str]:
             return choice.version, ""
         finally:
             await choice.runtime.close()
+
+
+def has_module(name: str, root: Path = Path("/")) -> bool:
+    """Return True if the kernel module is loaded, built in, or available for loading."""
+    if (root / "sys/module" / name).exists():
+        return True
+    if name in _file_systems(root):
+        return True
+    modules = root / "lib/modules" / platform.release()
+    wanted = {f"{name}.ko", *(f"{name}.ko.{packed}" for packed in ("xz", "zst", "gz"))}
+    for index in ("modules.builtin", "modules.dep"):
+        try:
+            lines = (modules / index).read_text().splitlines()
+        except OSError:
+            continue
+        if any(line.partition(":")[0].rpartition("/")[2] in wanted for line in lines):
+            return True
+    return False
+
+
+def _file_systems(root: Path) -> set[str]:
+    try:
+        return {line.split()[-1] for line in (root / "proc/filesystems").read_text().splitlines()}
+    except OSError:
+        return set()
+
+
+def has_link_type(kind: str) -> bool:
+    """Return True if the kernel can create network links of this type.
+
+    This needs root. A test link is created in a temporary namespace, which also works on kernels
+    without modules.
+    """
+    command = ["unshare", "--net", "ip", "link", "add", "swarm-check", "type", kind]
+    try:
+        return subprocess.run(command, capture_output=True, check=False).returncode == 0
+    except OSError:
+        return False
+
+
+def cgroup_controllers(root: Path = Path("/sys/fs/cgroup")) -> tuple[int, set[str]]:
+    """Return the cgroup version (0 if none is mounted) and the available controllers."""
+    try:
+        return 2, set((root / "cgroup.controllers").read_text().split())
+    except OSError:
+        pass
+    try:
+        found = {name for entry in root.iterdir() for name in entry.name.split(",")}
+    except OSError:
+        return 0, set()
+    return (1, found) if found else (0, set())
+
+
+def is_clock_synchronised() -> bool | None:
+    """Return whether NTP has synchronised the kernel's clock, or None if that is unknown."""
+    buffer = ctypes.create_string_buffer(_TIMEX_BYTES)
+    try:
+        state = ctypes.CDLL(None).adjtimex(buffer)
+    except (OSError, AttributeError):
+        return None
+    if state < 0:
+        return None
+    status = int.from_bytes(buffer.raw[_STATUS_OFFSET : _STATUS_OFFSET + 4], "little")
+    return not status & _STA_UNSYNC
+
+
+def fsync_ms(folder: Path) -> tuple[float, float]:
+    """Return the median and maximum time of small synced writes, in milliseconds."""
+    times: list[float] = []
+    with tempfile.TemporaryFile(dir=folder) as file:
+        for _ in range(_FSYNCS):
+            file.write(os.urandom(_RECORD_BYTES))
+            file.flush()
+            began = time.perf_counter()
+            os.fdatasync(file.fileno())
+            times.append((time.perf_counter() - began) * 1000)
+    return statistics.median(times), max(times)
+
+
+def nearest_existing(path: Path) -> Path:
+    """Return the path if it exists, or else its nearest existing parent."""
+    return next(folder for folder in (path, *path.parents) if folder.exists())

@@ -10,17 +10,21 @@ import re
 import socket
 import tomllib
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field, fields
+from dataclasses import dataclass, field, fields, replace
 from pathlib import Path
 from typing import Any, cast
 
 from swarm.model.generic_resources import parse_generic_resources
-from swarm.node.addresses import JOIN_PORT, AddressError, split_host_port
+from swarm.node.addresses import JOIN_PORT, split_host_port
+from swarm.node.errors import AddressError
 
 _HOSTNAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,63}")
 RUNTIMES = ("auto", "docker", "oci", "process")
 # These settings take several values, which are separated by commas in environment variables.
 _LISTS = ("label", "node_generic_resource")
+# SIGHUP can change only the log level and what the node reports about itself. Other settings need a
+# restart.
+_CHANGEABLE = ("label", "labels", "log_level", "cpus", "memory_bytes", "node_generic_resource")
 
 
 class ConfigError(Exception):
@@ -124,7 +128,7 @@ def _validate_settings(values: dict[str, Any]) -> NodeConfig:
         try:
             split_host_port(str(values.get(name) or ""), JOIN_PORT)
         except AddressError as error:
-            raise ConfigError(f"{name.replace('_', '-')}: {error}") from None
+            raise ConfigError(f"{_flag_name(name)}: {error}") from None
     return NodeConfig(
         state_dir=Path(str(values.get("state_dir") or default_state_dir())).absolute(),
         socket=Path(str(values.get("socket") or default_socket())).absolute(),
@@ -148,8 +152,7 @@ def _read_int(values: Mapping[str, Any], name: str, default: int) -> int:
     try:
         return int(values.get(name, default))
     except (TypeError, ValueError):
-        flag = name.replace("_", "-")
-        raise ConfigError(f"{flag} '{values[name]}' is not a whole number") from None
+        raise ConfigError(f"{_flag_name(name)} '{values[name]}' is not a whole number") from None
 
 
 def _not_negative(values: Mapping[str, Any], name: str, kind: type[int] | type[float]) -> float:
@@ -160,14 +163,13 @@ def _not_negative(values: Mapping[str, Any], name: str, kind: type[int] | type[f
             return number
     except (TypeError, ValueError):
         pass
-    flag = name.replace("_", "-")
-    raise ConfigError(f"{flag} '{values[name]}' is not a number above 0")
+    raise ConfigError(f"{_flag_name(name)} '{values[name]}' is not a number above 0")
 
 
 def _read_list(values: Mapping[str, Any], name: str) -> tuple[str, ...]:
     given = values.get(name, ())
     if isinstance(given, str) or not isinstance(given, Sequence):
-        raise ConfigError(f'{name.replace("_", "-")} must be a list of "KEY=VALUE"')
+        raise ConfigError(f'{_flag_name(name)} must be a list of "KEY=VALUE"')
     return tuple(str(text) for text in cast("Sequence[object]", given))
 
 
@@ -179,3 +181,28 @@ def _parse_labels(texts: tuple[str, ...]) -> dict[str, str]:
             raise ConfigError(f"label '{text}': takes KEY=VALUE")
         labels[key] = value
     return labels
+
+
+@dataclass(frozen=True, slots=True)
+class Reloaded:
+    """The configuration after a reload, and the flag names of the settings that differed."""
+
+    config: NodeConfig
+    changed: tuple[str, ...]
+    needs_restart: tuple[str, ...]
+
+
+def reload_config(running: NodeConfig, wanted: NodeConfig) -> Reloaded:
+    different = [
+        f.name for f in fields(NodeConfig) if getattr(running, f.name) != getattr(wanted, f.name)
+    ]
+    taken = {name: getattr(wanted, name) for name in different if name in _CHANGEABLE}
+    return Reloaded(
+        replace(running, **taken),
+        tuple(_flag_name(name) for name in taken if name != "labels"),
+        tuple(_flag_name(name) for name in different if name not in _CHANGEABLE),
+    )
+
+
+def _flag_name(name: str) -> str:
+    return name.replace("_", "-")

@@ -3,43 +3,29 @@
 import asyncio
 import logging
 import os
-from collections.abc import AsyncGenerator, AsyncIterator
-from contextlib import aclosing, suppress
+from collections.abc import AsyncGenerator, AsyncIterator, Generator
+from contextlib import aclosing, contextmanager, suppress
 from typing import Any
 
 from swarm import api
 from swarm.api.v1.daemon_pb2_grpc import DaemonServicer
-from swarm.daemon.disk import CorruptFileError, FatalDiskError, NoSpaceError
 from swarm.manager.api.authorization import CONTROL_METHODS, STREAMED_METHODS
 from swarm.manager.api.interceptor import Context
 from swarm.manager.backup import BackupError, BackupReader
 from swarm.manager.core.recovery import NothingToRecover
 from swarm.manager.core.validate import ErrorCode, InvalidRequest
-from swarm.manager.manager import Unavailable
-from swarm.node.addresses import AddressError
-from swarm.node.identity import LOCKED, NodeError
-from swarm.node.joining import JoinError
-from swarm.node.listeners import ListenError
+from swarm.manager.manager import Manager, Unavailable
+from swarm.node.errors import (
+    DISK_ERRORS,
+    AddressError,
+    NodeError,
+)
+from swarm.node.identity import LOCKED
 from swarm.node.manager_server import ManagerServer
 from swarm.node.node import Node
-from swarm.node.state import StateError
 from swarm.version import VERSION
 
 log = logging.getLogger(__name__)
-
-_USER_ERRORS = (
-    BackupError,
-    NothingToRecover,
-    NodeError,
-    JoinError,
-    AddressError,
-    ListenError,
-    NoSpaceError,
-    FatalDiskError,
-    CorruptFileError,
-    StateError,
-    OSError,
-)
 
 NOT_A_MANAGER = (
     "This node is not a swarm manager. Worker nodes can't be used to view or modify cluster state. "
@@ -55,12 +41,17 @@ class DaemonApi(DaemonServicer):
     def __init__(self, node: Node) -> None:
         self._node = node
 
+    @property
+    def _manager(self) -> Manager:
+        assert self._node.manager_server is not None
+        return self._node.manager_server.manager
+
     async def Init(self, request: api.InitRequest, context: Context) -> api.InitResponse:  # type: ignore[override]
         with _as_request_errors():
             await self._node.init(request)
         cluster = await self._read_cluster()
         return api.InitResponse(
-            node_id=self._node.membership.state.node_id,
+            node_id=self._node.identity.state.node_id,
             worker_token=cluster.secrets.worker_token,
             manager_token=cluster.secrets.manager_token,
             join_address=self._join_address(),
@@ -69,17 +60,13 @@ class DaemonApi(DaemonServicer):
 
     async def _read_cluster(self) -> api.Cluster:
         """Wait until the first manager has become leader, then return the cluster object."""
-        role = self._node.manager_server
-        assert role is not None
-        await role.manager.read(10.0)
-        cluster = role.manager.store.cluster()
+        await self._manager.read(10.0)
+        cluster = self._manager.store.cluster()
         assert cluster is not None
         return cluster
 
     def _join_address(self) -> str:
-        role = self._node.manager_server
-        assert role is not None
-        member = role.manager.store.member(self._node.membership.state.raft_id)
+        member = self._manager.store.member(self._node.identity.state.raft_id)
         return member.join_address if member is not None else ""
 
     async def Restore(  # type: ignore[override]
@@ -88,18 +75,16 @@ class DaemonApi(DaemonServicer):
         node = self._node
         settings = (await anext(aiter(request_iterator))).settings
         with _as_request_errors():
-            node.membership.refuse_if_exists()
+            node.identity.refuse_if_exists()
             opener = BackupReader(settings.passphrase)
             async for request in request_iterator:
                 await asyncio.to_thread(opener.feed, request.data)
             backup = opener.finish()
             await node.restore(settings, backup.store, backup.header)
         cluster = await self._read_cluster()
-        role = node.manager_server
-        assert role is not None
-        store = role.manager.store
+        store = self._manager.store
         return api.RestoreResponse(
-            node_id=node.membership.state.node_id,
+            node_id=node.identity.state.node_id,
             cluster_id=cluster.id,
             join_address=self._join_address(),
             services=len(store.services()),
@@ -110,9 +95,9 @@ class DaemonApi(DaemonServicer):
     async def Join(self, request: api.JoinRequest, context: Context) -> api.JoinResponse:  # type: ignore[override]
         with _as_request_errors():
             await self._node.join(request)
-        is_manager = self._node.membership.is_manager
+        is_manager = self._node.identity.is_manager
         return api.JoinResponse(
-            node_id=self._node.membership.state.node_id,
+            node_id=self._node.identity.state.node_id,
             role=api.NODE_ROLE_MANAGER if is_manager else api.NODE_ROLE_WORKER,
         )
 
@@ -127,36 +112,36 @@ class DaemonApi(DaemonServicer):
         return api.LeaveResponse()
 
     async def Info(self, request: api.InfoRequest, context: Context) -> api.InfoResponse:  # type: ignore[override]
-        node, membership = self._node, self._node.membership
+        node, identity = self._node, self._node.identity
         info = api.InfoResponse(
             state=api.LOCAL_NODE_STATE_INACTIVE,
-            hostname=membership.config.hostname,
-            state_dir=str(membership.config.state_dir),
+            hostname=identity.config.hostname,
+            state_dir=str(identity.config.state_dir),
             version=VERSION,
-            runtime=node.runtime or ("" if node.runtime_reason else membership.config.runtime),
+            runtime=node.runtime or ("" if node.runtime_reason else identity.config.runtime),
             runtime_reason=node.runtime_reason,
-            error=membership.problem,
+            error=identity.problem,
             pid=os.getpid(),
         )
-        if not membership.exists:
+        if not identity.exists:
             return info
-        info.node_id, info.cluster_id = membership.state.node_id, membership.state.cluster_id
+        info.node_id, info.cluster_id = identity.state.node_id, identity.state.cluster_id
         # A locked manager should report its state even if its address can't be resolved.
         with suppress(AddressError):
-            info.node_address = membership.known_addresses.advertise_host
-        info.manager_addresses.extend(membership.state.managers)
+            info.node_address = identity.known_addresses.advertise_host
+        info.manager_addresses.extend(identity.state.managers)
         info.state = api.LOCAL_NODE_STATE_ACTIVE
-        if membership.is_manager:
+        if identity.is_manager:
             info.role = api.NODE_ROLE_MANAGER
-            if membership.is_locked:
+            if identity.is_locked:
                 info.state = api.LOCAL_NODE_STATE_LOCKED
             elif node.manager_server is None:
                 lost = node.needs_help
                 info.state = api.LOCAL_NODE_STATE_ERROR if lost else api.LOCAL_NODE_STATE_PENDING
             else:
-                info.raft_id = membership.state.raft_id
+                info.raft_id = identity.state.raft_id
                 info.leader_raft_id = node.manager_server.manager.core.leader
-        elif membership.problem:
+        elif identity.problem:
             info.state = api.LOCAL_NODE_STATE_ERROR
         return info
 
@@ -180,22 +165,22 @@ class ControlOnSocket:
 
     def _stream_handler(self, name: str) -> Any:
         async def call(request: Any, context: Context) -> AsyncIterator[Any]:
-            role = self._require_server()
-            answers = getattr(role.control, name)(request, context)
-            async with aclosing(_stream_until(role.has_ended, answers)) as answers:
+            server = self._require_server()
+            answers = getattr(server.control, name)(request, context)
+            async with aclosing(_stream_until(server.has_ended, answers)) as answers:
                 async for answer in answers:
                     yield answer
 
         return call
 
     def _require_server(self) -> ManagerServer:
-        role = self._node.manager_server
-        if role is None:
-            membership = self._node.membership
-            reason = NOT_A_MANAGER if membership.exists else NOT_IN_A_SWARM
-            reason = LOCKED if membership.is_locked else reason
+        server = self._node.manager_server
+        if server is None:
+            identity = self._node.identity
+            reason = NOT_A_MANAGER if identity.exists else NOT_IN_A_SWARM
+            reason = LOCKED if identity.is_locked else reason
             raise InvalidRequest(reason, ErrorCode.FAILED_PRECONDITION)
-        return role
+        return server
 
 
 async def _stream_until(ended: asyncio.Event, answers: AsyncGenerator[Any]) -> AsyncGenerator[Any]:
@@ -222,11 +207,10 @@ async def _stream_until(ended: asyncio.Event, answers: AsyncGenerator[Any]) -> A
                 await asyncio.gather(coming, return_exceptions=True)
 
 
-class _as_request_errors:  # noqa: N801 - reads as a statement where it is used
+@contextmanager
+def _as_request_errors() -> Generator[None]:
     """Convert expected node errors to a gRPC status with the same message."""
-
-    def __enter__(self) -> None: ...
-
-    def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
-        if isinstance(error, _USER_ERRORS):
-            raise InvalidRequest(str(error), ErrorCode.FAILED_PRECONDITION) from error
+    try:
+        yield
+    except (BackupError, NothingToRecover, NodeError, *DISK_ERRORS) as error:
+        raise InvalidRequest(str(error), ErrorCode.FAILED_PRECONDITION) from error

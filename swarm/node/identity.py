@@ -3,7 +3,6 @@
 import logging
 from datetime import UTC, datetime
 
-from swarm.daemon.disk import CorruptFileError, FatalDiskError, NoSpaceError
 from swarm.node.addresses import (
     JOIN_PORT,
     LOOPBACK,
@@ -17,7 +16,8 @@ from swarm.node.addresses import (
     split_host_port,
 )
 from swarm.node.config import NodeConfig
-from swarm.node.state import StateError, StateFolder, StoredState
+from swarm.node.errors import DISK_ERRORS, NodeError, StateError
+from swarm.node.state import StateFolder, StoredState
 from swarm.security.certificates import Role, check_pair, check_validity, load_certificates
 from swarm.security.encryption import rewrite_key
 from swarm.security.errors import SecurityError
@@ -25,17 +25,12 @@ from swarm.security.node_keys import NodeBundle, NodeKeys
 
 log = logging.getLogger(__name__)
 
-DISK_ERRORS = (CorruptFileError, FatalDiskError, NoSpaceError, OSError)
 _MANAGERS_REMEMBERED = 7
 
 LOCKED = (
     "Swarm is encrypted and needs to be unlocked before it can be used. Please use `swarmctl swarm "
     "unlock` to unlock it."
 )
-
-
-class NodeError(Exception):
-    """This node can't fulfil a request. The message tells the user what to do."""
 
 
 class NodeIdentity:

@@ -18,7 +18,8 @@ from swarm import api
 from swarm.api.v1.join_pb2_grpc import CertificatesStub, JoinStub
 from swarm.api.v1.managers_pb2_grpc import ManagersStub
 from swarm.manager.api.join import TOO_MANY
-from swarm.node.addresses import JOIN_PORT, AddressError, Addresses, join_host_port, split_host_port
+from swarm.node.addresses import JOIN_PORT, Addresses, join_host_port, split_host_port
+from swarm.node.errors import AddressError, JoinError
 from swarm.node.listeners import CHANNEL_OPTIONS
 from swarm.security.certificates import (
     BACKDATE,
@@ -54,10 +55,6 @@ _RETRYABLE_CODES = (
     grpc.StatusCode.UNIMPLEMENTED,
 )
 _NO_MANAGER = "no manager is known"
-
-
-class JoinError(Exception):
-    """A request to the managers failed. The message tells the user what to do."""
 
 
 class _ManagerBusyError(JoinError):

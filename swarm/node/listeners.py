@@ -6,7 +6,7 @@ Every node serves a unix socket, and a manager also serves two TCP ports.
 import errno
 import logging
 import socket
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from pathlib import Path
 
 import grpc
@@ -30,6 +30,7 @@ from swarm.manager.api.join import CertificatesApi, JoinApi
 from swarm.manager.api.managers import ManagersApi
 from swarm.manager.api.raft import RaftApi
 from swarm.node.addresses import Addresses, join_host_port
+from swarm.node.errors import ListenError
 from swarm.worker.network.port_holder import holder_of
 
 log = logging.getLogger(__name__)
@@ -58,10 +59,6 @@ CHANNEL_OPTIONS = (
 )
 
 
-class ListenError(Exception):
-    """An address can't be listened on. The message tells the user what to do."""
-
-
 def _create_server(
     interceptors: Sequence[grpc.aio.ServerInterceptor],
     options: Sequence[tuple[str, int]],
@@ -75,12 +72,9 @@ def _create_server(
     server = grpc.aio.server(
         interceptors=interceptors, options=options, maximum_concurrent_rpcs=calls_max
     )
-    server.add_registered_method_handlers = _register_nothing  # type: ignore[method-assign]
+    # gRPC also adds every method as a generic handler, so registration can be skipped.
+    server.add_registered_method_handlers = lambda *_: None  # type: ignore[method-assign]
     return server
-
-
-def _register_nothing(service_name: str, method_handlers: object) -> None:
-    """Skip registration, because gRPC also adds the same methods as generic handlers."""
 
 
 async def serve_socket(
@@ -94,9 +88,7 @@ async def serve_socket(
     server = _create_server((interceptor,), _SERVER_OPTIONS)
     add_DaemonServicer_to_server(daemon, server)
     add_ControlServicer_to_server(ControlWithCalls(control, interceptor.check), server)  # type: ignore[arg-type]
-    _bind_port(server, f"unix:{path}", credentials, str(path))
-    await server.start()
-    return server
+    return await _start_server(server, f"unix:{path}", credentials)
 
 
 async def serve_node_port(
@@ -122,9 +114,7 @@ async def serve_node_port(
     if daemon is not None:
         add_DaemonServicer_to_server(daemon, server)
     address = join_host_port(addresses.listen_host, addresses.node_port)
-    _bind_port(server, address, credentials, address)
-    await server.start()
-    return server
+    return await _start_server(server, address, credentials)
 
 
 async def serve_join_port(
@@ -143,9 +133,7 @@ async def serve_join_port(
     server = _create_server((errors,), options, calls_max=_JOIN_CALLS_MAX)
     add_JoinServicer_to_server(join, server)
     address = join_host_port(addresses.listen_host, addresses.join_port)
-    _bind_port(server, address, credentials, address)
-    await server.start()
-    return server
+    return await _start_server(server, address, credentials)
 
 
 def check_ports_free(addresses: Addresses) -> None:
@@ -193,18 +181,20 @@ def _cannot_listen(host: str, port: int, error: OSError) -> ListenError:
     return ListenError(f"Can't listen on {shown}: {why}. {recovery_hint}")
 
 
-def _bind_port(
-    server: grpc.aio.Server, address: str, credentials: grpc.ServerCredentials, shown: str
-) -> None:
-    """Bind the server, or raise ListenError if the port was taken after it was checked."""
-    bind: Callable[[str, grpc.ServerCredentials], int] = server.add_secure_port
+async def _start_server(
+    server: grpc.aio.Server, address: str, credentials: grpc.ServerCredentials
+) -> grpc.aio.Server:
+    """Start the server, or raise ListenError if the port was taken after it was checked."""
     try:
-        bound = bind(address, credentials)
+        bound = server.add_secure_port(address, credentials)
     except RuntimeError as error:
         log.debug("%s: %s", address, error)
         bound = 0
     if not bound:
+        shown = address.removeprefix("unix:")
         raise ListenError(
             f"Can't listen on {shown}. Another process uses it, or it is not an address of "
             "this machine. Choose another with --listen-addr."
         )
+    await server.start()
+    return server

@@ -15,6 +15,7 @@ import tempfile
 from contextlib import suppress
 from pathlib import Path
 
+from swarm.daemon.background import Background
 from swarm.daemon.sockets.listener import Listener
 from swarm.daemon.sockets.relay import Relay
 from swarm.daemon.sockets.unix_path import PATH_BYTES_MAX, check_path, listen_at
@@ -38,7 +39,7 @@ class LocalSocket:
         self._count = 0
         self._listener: Listener | None = None
         self._relays: set[Relay] = set()
-        self._connecting: set[asyncio.Task[None]] = set()
+        self._connecting = Background()
 
     def check(self) -> None:
         """Raise OSError if the socket path is unusable or the group doesn't exist."""
@@ -53,17 +54,13 @@ class LocalSocket:
         if self._listener is not None:
             self._listener.close()
             self._path.unlink(missing_ok=True)
-        for task in list(self._connecting):
-            task.cancel()
-        await asyncio.gather(*self._connecting, return_exceptions=True)
+        await self._connecting.cancel()
         for relay in list(self._relays):
             relay.close()
         shutil.rmtree(self._folder, ignore_errors=True)
 
     def _on_accept(self, user: socket.socket) -> None:
-        task = asyncio.get_running_loop().create_task(self._serve_client(user))
-        self._connecting.add(task)
-        task.add_done_callback(self._connecting.discard)
+        self._connecting.spawn(self._serve_client(user))
 
     async def _serve_client(self, user: socket.socket) -> None:
         try:

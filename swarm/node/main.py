@@ -16,8 +16,8 @@ import click
 from swarm.daemon.priority import prefer_this_process, prefer_this_session
 from swarm.daemon.sockets.listener import allow_many_connections
 from swarm.node import config as settings
-from swarm.node.config import ConfigError, NodeConfig
-from swarm.node.reload import reload_config
+from swarm.node.config import ConfigError, NodeConfig, reload_config
+from swarm.node.errors import EXPECTED_ERRORS, StateError
 from swarm.node.systemd import Supervisor
 
 if TYPE_CHECKING:
@@ -139,8 +139,8 @@ def _run_daemon(config: NodeConfig, given: Mapping[str, Any]) -> None:
     supervisor = Supervisor(os.environ)
     try:
         lock = _lock_state_dir(config.state_dir)
-    except (StateFolderTaken, OSError) as error:
-        sys.exit(_print_error(_error_text(error) if isinstance(error, OSError) else str(error)))
+    except (StateError, OSError) as error:
+        sys.exit(_print_error(_error_text(error)))
     logging.basicConfig(
         level=config.log_level.upper(),
         format="%(asctime)s %(levelname)s %(message)s",
@@ -160,16 +160,12 @@ async def _run_node(config: NodeConfig, given: Mapping[str, Any], supervisor: Su
     # gRPC reads these variables on import. It is imported late so that a wrong flag is reported
     # quickly.
     os.environ.update(GRPC_SETTINGS | os.environ)
-    from swarm.daemon.disk import CorruptFileError, FatalDiskError, NoSpaceError
     from swarm.manager.api.authorization import check_certificates, refuse_nobody
     from swarm.manager.api.interceptor import Interceptor
-    from swarm.node.addresses import AddressError
     from swarm.node.daemon_api import ControlOnSocket, DaemonApi
-    from swarm.node.listeners import ListenError, serve_socket
+    from swarm.node.listeners import serve_socket
     from swarm.node.local_socket import LocalSocket
     from swarm.node.node import Node
-    from swarm.node.state import StateError
-    from swarm.security.errors import SecurityError
     from swarm.security.tls import local_server_credentials
 
     stop = asyncio.Event()
@@ -209,17 +205,7 @@ async def _run_node(config: NodeConfig, given: Mapping[str, Any], supervisor: Su
         if not stop.is_set():
             supervisor.notify_ready(f"answers on {config.socket}")
         await stop.wait()
-    except (
-        AddressError,
-        CorruptFileError,
-        FatalDiskError,
-        ListenError,
-        NoSpaceError,
-        SecurityError,
-        StateError,
-    ) as error:
-        return _print_error(str(error))
-    except OSError as error:
+    except EXPECTED_ERRORS as error:
         return _print_error(_error_text(error))
     finally:
         # Stop the node first, so that leadership is transferred before clients are disconnected.
@@ -236,10 +222,9 @@ async def _run_node(config: NodeConfig, given: Mapping[str, Any], supervisor: Su
 def _reload_settings(node: "Node", given: Mapping[str, Any]) -> None:
     """Reload the configuration. If it is invalid, log an error and keep the old one."""
     try:
-        reloaded = reload_config(node.membership.config, settings.load_config(given, os.environ))
+        reloaded = reload_config(node.identity.config, settings.load_config(given, os.environ))
     except (ConfigError, OSError) as error:
-        reason = _error_text(error) if isinstance(error, OSError) else str(error)
-        log.error("SIGHUP: The settings were not changed: %s", reason)
+        log.error("SIGHUP: The settings were not changed: %s", _error_text(error))
         return
     logging.getLogger().setLevel(reloaded.config.log_level.upper())
     node.apply_config(reloaded.config)
@@ -254,28 +239,24 @@ def _print_error(reason: str, exit_code: int = 1) -> int:
     return exit_code
 
 
-def _error_text(error: OSError) -> str:
-    return f"{error.filename}: {error.strerror}" if error.filename else str(error)
-
-
-class StateFolderTaken(Exception):  # noqa: N818 - an outcome, not a fault
-    """The state folder is in use by another swarmd, can't be locked, or isn't a folder."""
+def _error_text(error: Exception) -> str:
+    if isinstance(error, OSError) and error.filename:
+        return f"{error.filename}: {error.strerror}"
+    return str(error)
 
 
 def _lock_state_dir(folder: Path) -> Any:
-    """Lock the state folder against other daemons, or raise StateFolderTaken."""
+    """Lock the state folder against other daemons, or raise StateError."""
     try:
         folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     except FileExistsError:
-        raise StateFolderTaken(
-            f"{folder} is not a folder. Choose another with --state-dir."
-        ) from None
+        raise StateError(f"{folder} is not a folder. Choose another with --state-dir.") from None
     handle = (folder / "lock").open("a")
     try:
         fcntl.flock(handle, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except BlockingIOError:
         handle.close()
-        raise StateFolderTaken(
+        raise StateError(
             f"Another swarmd already uses {folder}. Stop it, or choose another folder with "
             "--state-dir."
         ) from None
@@ -283,7 +264,7 @@ def _lock_state_dir(folder: Path) -> Any:
         # Some network file systems don't support locks. That doesn't mean that another swarmd is
         # running.
         handle.close()
-        raise StateFolderTaken(
+        raise StateError(
             f"Can't lock {folder} ({error.strerror}). Choose a folder on a local disk with "
             "--state-dir."
         ) from None

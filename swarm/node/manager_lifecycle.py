@@ -1,29 +1,55 @@
-"""Starts and stops this node's manager as the node joins and leaves the Raft group."""
+"""Starts and stops this node's manager as the node joins and leaves the Raft group.
+
+    from      event                                                      to
+    STOPPED   the server starts, after joining the group if necessary    RUNNING
+    STOPPED   the log is missing, or belongs to a replaced cluster       BLOCKED
+    RUNNING   swarmd stops                                               STOPPED
+    RUNNING   the cluster is recreated without this manager              BLOCKED
+    any       the node is demoted, or the group removes it               REMOVED
+    REMOVED   the log and the raft id are deleted                        STOPPED
+    any       --force-new-cluster rewrites the log, or the node leaves   STOPPED
+
+A running server always stops first. A node with a manager's certificate keeps trying to get from
+STOPPED or REMOVED to RUNNING. Only an operator can end the BLOCKED state.
+"""
 
 import asyncio
 import logging
 from collections.abc import Callable
+from enum import Enum, auto
 
 from swarm import api
 from swarm.api.v1.daemon_pb2_grpc import DaemonServicer
+from swarm.daemon.background import Background
 from swarm.manager.core.recovery import NothingToRecover
 from swarm.manager.core.store import UnknownOperation
 from swarm.manager.manager import RemovedFromCluster
 from swarm.manager.raft_disk import RaftDisk
-from swarm.node.addresses import AddressError, Addresses
-from swarm.node.background import Background
+from swarm.node.addresses import Addresses
 from swarm.node.bootstrap import new_raft_id, recreate_cluster
-from swarm.node.identity import DISK_ERRORS, NodeError, NodeIdentity
-from swarm.node.joining import JoinError, join_raft
-from swarm.node.listeners import ListenError, check_ports_free
+from swarm.node.errors import (
+    EXPECTED_ERRORS,
+    NodeError,
+    StateError,
+)
+from swarm.node.identity import NodeIdentity
+from swarm.node.joining import join_raft
+from swarm.node.listeners import check_ports_free
 from swarm.node.manager_server import ManagerServer
-from swarm.node.state import StateError
-from swarm.security.errors import SecurityError
 
 log = logging.getLogger(__name__)
 
 _RETRY_S = 0.25
 _RETRY_MAX_S = 10.0
+
+
+class ManagerState(Enum):
+    """The state of this node's manager. The module's docstring lists the transitions."""
+
+    STOPPED = auto()  # the node is a worker, is in no cluster, or hasn't started its manager yet
+    RUNNING = auto()
+    BLOCKED = auto()  # the manager must not run under its raft id
+    REMOVED = auto()  # the log must still be deleted, which can fail on a full disk
 
 
 class ManagerLifecycle:
@@ -35,19 +61,18 @@ class ManagerLifecycle:
 
     def __init__(
         self,
-        membership: NodeIdentity,
+        identity: NodeIdentity,
         changing: asyncio.Lock,
         background: Background,
-        let_go: Callable[[ManagerServer, RemovedFromCluster], None],
+        on_removed: Callable[[ManagerServer, RemovedFromCluster], None],
     ) -> None:
-        self._membership = membership
+        self._identity = identity
         self._changing = changing
         self._background = background
-        self._on_removed = let_go
-        self.role: ManagerServer | None = None
-        self.is_up = asyncio.Event()
-        self.is_barred = False
-        self._is_let_go = False
+        self._on_removed = on_removed
+        self.server: ManagerServer | None = None
+        self.state = ManagerState.STOPPED
+        self._state_changed = asyncio.Event()
         # The manager also serves this API to remote administrators. It must be set before the
         # start.
         self.daemon_api: DaemonServicer | None = None
@@ -56,12 +81,21 @@ class ManagerLifecycle:
         self._stop_task: asyncio.Task[None] | None = None
         self._known_members: list[api.Member] = []
 
+    def _set_state(self, state: ManagerState) -> None:
+        self.state = state
+        self._state_changed.set()
+        self._state_changed.clear()
+
+    async def wait_until_running(self) -> None:
+        while self.state is not ManagerState.RUNNING:
+            await self._state_changed.wait()
+
     def manager_addresses(self) -> list[str]:
         """Return the HOST:PORT addresses of all known managers."""
-        return self._voter_addresses() or list(self._membership.state.managers)
+        return self._voter_addresses() or list(self._identity.state.managers)
 
     def other_addresses(self) -> list[str]:
-        own = self._membership.known_addresses.node_address
+        own = self._identity.known_addresses.node_address
         return [address for address in self.manager_addresses() if address != own]
 
     def save_addresses(self) -> bool:
@@ -70,13 +104,13 @@ class ManagerLifecycle:
         Return True if they have changed.
         """
         known = self._voter_addresses()
-        if not known or set(known) == set(self._membership.state.managers):
+        if not known or set(known) == set(self._identity.state.managers):
             return False
-        self._membership.set_managers(tuple(known))
+        self._identity.set_managers(tuple(known))
         return True
 
     def _voter_addresses(self) -> list[str]:
-        return self.role.manager_addresses() if self.role is not None else []
+        return self.server.manager_addresses() if self.server is not None else []
 
     # Joining the Raft group
 
@@ -85,19 +119,19 @@ class ManagerLifecycle:
 
         Raise ListenError if its ports are taken, and SecurityError if its keys are unusable.
         """
-        if self._membership.state.new_raft_id and self._membership.folder.has_log:
+        if self._identity.state.new_raft_id and self._identity.folder.has_log:
             log.warning("An interrupted --force-new-cluster is completed now.")
             try:
                 await self._recreate_cluster()
             except NothingToRecover as error:
                 # The manager keeps its old identity, as it would have without the interruption.
                 log.warning("This manager's log can't be used for a new cluster: %s", error)
-                self._membership.update_state(new_raft_id=0)
-        if self._membership.state.superseded:
+                self._identity.update_state(new_raft_id=0)
+        if self._identity.state.superseded:
             self._block_manager(
                 "The cluster was recreated without this manager. Run `swarmctl leave "
                 "--force` here, then join again with a token. Until then, its old log stays "
-                f"in {self._membership.folder.raft}."
+                f"in {self._identity.folder.raft}."
             )
         else:
             await self._rejoin_group()
@@ -108,9 +142,9 @@ class ManagerLifecycle:
         A member that has lost its log is blocked instead. With an empty log, it could vote for a
         candidate that lacks committed entries.
         """
-        folder, raft_id = self._membership.folder, self._membership.state.raft_id
+        folder, raft_id = self._identity.folder, self._identity.state.raft_id
         if raft_id and not folder.has_log:
-            hostname = self._membership.config.hostname
+            hostname = self._identity.config.hostname
             self._block_manager(
                 f"This manager's log is missing from {folder.raft}. Run `swarmctl node "
                 f"demote {hostname}` and then `swarmctl node promote {hostname}` on another "
@@ -120,44 +154,41 @@ class ManagerLifecycle:
             return
         if raft_id:
             await self._start_server()
-        if self.role is None:
+        if self.server is None:
             self.start_manager()
 
     def _block_manager(self, reason: str) -> None:
-        self.is_barred = True
-        self._membership.problems["manager"] = reason
+        self._set_state(ManagerState.BLOCKED)
+        self._identity.problems["manager"] = reason
         log.error("%s", reason)
 
     async def _start_server(self) -> None:
         """Open the Raft log and start the manager under the stored raft id."""
 
-        def stopped(let_go: RemovedFromCluster) -> None:
-            self._on_removed(role, let_go)
-
-        membership = self._membership
+        identity = self._identity
         try:
-            role = ManagerServer(
-                membership.config,
-                membership.folder,
-                membership.resolve_addresses(),
-                membership.state.raft_id,
-                lambda: membership.bundle,
-                stopped,
+            server: ManagerServer = ManagerServer(
+                identity.config,
+                identity.folder,
+                identity.resolve_addresses(),
+                identity.state.raft_id,
+                lambda: identity.bundle,
+                lambda removal: self._on_removed(server, removal),
                 self.daemon_api,
             )
         except UnknownOperation as error:
             # This happens if swarmd was downgraded after a newer version wrote the log.
-            raise StateError(f"{membership.folder.raft} can't be used. {error}") from None
-        if role.is_blank and not self._known_members:
+            raise StateError(f"{identity.folder.raft} can't be used. {error}") from None
+        if server.is_blank and not self._known_members:
             # The manager stopped before it received anything from the leader, so its raft id can
             # safely be dropped.
-            await role.close()
+            await server.close()
             self.forget_group()
             return
-        await role.start(self._known_members)
-        self.role = role
-        membership.problems.pop("manager", None)
-        self.is_up.set()
+        await server.start(self._known_members)
+        self.server = server
+        identity.problems.pop("manager", None)
+        self._set_state(ManagerState.RUNNING)
 
     def start_manager(self) -> None:
         """Join the Raft group in the background, and retry until that succeeds."""
@@ -165,22 +196,16 @@ class ManagerLifecycle:
             self._start_task = self._background.spawn(self._retry_start())
 
     async def _retry_start(self) -> None:
-        problems = self._membership.problems
+        problems = self._identity.problems
         pause_s = _RETRY_S
         while True:
             async with self._changing:
-                if not self._membership.is_manager or self.role is not None or self.is_barred:
+                can_start = self.state in (ManagerState.STOPPED, ManagerState.REMOVED)
+                if not self._identity.is_manager or not can_start:
                     return
                 try:
                     await self._join_group()
-                except (
-                    AddressError,
-                    JoinError,
-                    ListenError,
-                    SecurityError,
-                    StateError,
-                    *DISK_ERRORS,
-                ) as error:
+                except EXPECTED_ERRORS as error:
                     if problems.get("manager") != str(error):
                         log.warning("This node is not a working manager yet: %s", error)
                     problems["manager"] = str(error)
@@ -188,41 +213,41 @@ class ManagerLifecycle:
             pause_s = min(2 * pause_s, _RETRY_MAX_S)
 
     async def _join_group(self) -> None:
-        membership = self._membership
-        if self._is_let_go:
+        identity = self._identity
+        if self.state is ManagerState.REMOVED:
             self.forget_group()
-        if not membership.state.raft_id:
-            addresses = membership.resolve_addresses()
+        if not identity.state.raft_id:
+            addresses = identity.resolve_addresses()
             # Check that this node can serve before the other managers start to count on it.
             await asyncio.to_thread(check_ports_free, addresses)
             await asyncio.to_thread(
-                RaftDisk.create_empty, membership.folder.raft, membership.folder.lock
+                RaftDisk.create_empty, identity.folder.raft, identity.folder.lock
             )
-            answer = await join_raft(membership.bundle, self.other_addresses(), addresses)
+            answer = await join_raft(identity.bundle, self.other_addresses(), addresses)
             self._known_members = list(answer.members)
-            membership.update_state(raft_id=answer.raft_id)
+            identity.update_state(raft_id=answer.raft_id)
         await self._start_server()
 
     # Forcing a new cluster
 
     def check_force(self) -> None:
         """Raise NodeError unless --force-new-cluster is allowed on this node."""
-        if not self._membership.exists:
+        if not self._identity.exists:
             raise NodeError(
                 "This node is not part of a swarm. Create a new one with `swarmctl init`, "
                 "or restore a backup with `swarmctl cluster restore`."
             )
-        if not self._membership.is_manager:
+        if not self._identity.is_manager:
             raise NodeError(
                 "This node is a worker, and --force-new-cluster works only on a manager. If "
                 "no manager is left, restore a backup with `swarmctl cluster restore`."
             )
-        if not self._membership.state.raft_id or not self._membership.folder.has_log:
+        if not self._identity.state.raft_id or not self._identity.folder.has_log:
             raise NodeError(
                 "This manager has no log. Use --force-new-cluster on another manager, or "
                 "run `swarmctl leave --force` and then `swarmctl cluster restore` here."
             )
-        if self.role is not None and self.role.has_quorum:
+        if self.server is not None and self.server.has_quorum:
             raise NodeError(
                 "Most managers are still working, so you don't need a new cluster. Remove "
                 "lost managers with `swarmctl node demote` and `swarmctl node rm --force`."
@@ -234,8 +259,8 @@ class ManagerLifecycle:
         If the ports are taken or the log can't be rewritten, restore the previous state and raise
         the error.
         """
-        before = self._membership.state
-        self._membership.update_state(
+        before = self._identity.state
+        self._identity.update_state(
             new_raft_id=new_raft_id(), listen_addr=listen, advertise_addr=advertise
         )
         await self.stop(resign=False)
@@ -249,7 +274,7 @@ class ManagerLifecycle:
                 # swarmd is stopping while a thread still writes the new log. The next start
                 # completes the change.
                 raise
-            self._membership.restore_state(before)
+            self._identity.restore_state(before)
             await self._resume_or_retry()
             raise
         try:
@@ -261,25 +286,25 @@ class ManagerLifecycle:
 
     async def _recreate_cluster(self) -> None:
         """Rewrite the log for the new raft id in node.json. This can be repeated after a crash."""
-        membership = self._membership
-        addresses, raft_id = membership.resolve_addresses(), membership.state.new_raft_id
+        identity = self._identity
+        addresses, raft_id = identity.resolve_addresses(), identity.state.new_raft_id
         await recreate_cluster(
-            membership.folder, membership.state.node_id, raft_id, addresses, membership.config
+            identity.folder, identity.state.node_id, raft_id, addresses, identity.config
         )
-        membership.update_state(
+        identity.update_state(
             raft_id=raft_id,
             new_raft_id=0,
             superseded=False,
             managers=(addresses.node_address,),
         )
-        self.is_barred = False
-        membership.problems.pop("manager", None)
+        self._set_state(ManagerState.STOPPED)
+        identity.problems.pop("manager", None)
 
     async def _resume_or_retry(self) -> None:
         try:
             await self.resume_manager()
-        except (AddressError, ListenError, SecurityError, StateError, *DISK_ERRORS) as error:
-            self._membership.problems["manager"] = str(error)
+        except EXPECTED_ERRORS as error:
+            self._identity.problems["manager"] = str(error)
             log.error("%s", error)
             self.start_manager()
 
@@ -291,10 +316,10 @@ class ManagerLifecycle:
         If the caller is cancelled, the shutdown continues and the next call waits for it to release
         the ports.
         """
-        role, self.role = self.role, None
-        self.is_up.clear()
-        if role is not None:
-            self._stop_task = asyncio.create_task(role.stop(resign=resign))
+        server, self.server = self.server, None
+        if server is not None:
+            self._set_state(ManagerState.STOPPED)
+            self._stop_task = asyncio.create_task(server.stop(resign=resign))
         if self._stop_task is not None:
             await asyncio.wait({self._stop_task})
             ended, self._stop_task = self._stop_task, None
@@ -304,26 +329,25 @@ class ManagerLifecycle:
         """Stop the manager and delete its log, so that the node continues as a worker."""
         managers = self.other_addresses()
         await self.stop(resign=False)
-        self._is_let_go = True
+        self._set_state(ManagerState.REMOVED)
         self.forget_group()
-        self._membership.set_managers(tuple(managers) or self._membership.state.managers)
+        self._identity.set_managers(tuple(managers) or self._identity.state.managers)
 
     async def mark_superseded(self) -> None:
         """Block this manager because the cluster was recreated without it.
 
         Its log may hold changes that the new cluster lacks, so only an operator may delete it.
         """
-        self._membership.update_state(superseded=True)
+        self._identity.update_state(superseded=True)
         await self.stop(resign=False)
         await self.resume_manager()
 
     def forget_group(self) -> None:
         """Delete the Raft log and the raft id, which is never used again."""
-        self._membership.forget_raft()
+        self._identity.forget_raft()
         self.reset()
 
     def reset(self) -> None:
         """Forget everything that is held in memory about the Raft group."""
         self._known_members = []
-        self.is_barred = self._is_let_go = False
-        self.is_up.clear()
+        self._set_state(ManagerState.STOPPED)

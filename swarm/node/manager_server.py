@@ -179,8 +179,7 @@ class ManagerServer:
     @property
     def has_quorum(self) -> bool:
         """Whether the cluster has several voting managers and a leader."""
-        voters = [m for m in self.manager.store.members() if not m.removed and not m.learner]
-        return len(voters) > 1 and bool(self.manager.core.leader)
+        return len(self.manager.voters()) > 1 and bool(self.manager.core.leader)
 
     def reconnect_peers(self) -> None:
         """Reconnect to the other managers with the node's renewed certificate."""
@@ -242,8 +241,9 @@ class ManagerServer:
 
     def manager_addresses(self) -> list[str]:
         """Return the addresses of all voting managers, with this one first."""
-        members = [m for m in self.manager.store.members() if not m.removed and not m.learner]
-        members.sort(key=lambda m: m.raft_id != self.manager.core.raft_id)
+        members = sorted(
+            self.manager.voters(), key=lambda m: m.raft_id != self.manager.core.raft_id
+        )
         return [m.address for m in members]
 
     async def _stop_servers(self) -> None:

@@ -10,25 +10,38 @@ import random
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from datetime import UTC, datetime
+from functools import partial
 from typing import Any
 
 from swarm import api
 from swarm.api.v1.daemon_pb2_grpc import DaemonServicer
+from swarm.daemon.background import Background
 from swarm.manager.core.store import Store
 from swarm.manager.core.validate import InvalidRequest
 from swarm.manager.manager import RemovedFromCluster, Unavailable
 from swarm.node.addresses import Addresses, address_towards, is_unspecified
 from swarm.node.agent_process import AgentProcess
-from swarm.node.background import Background
-from swarm.node.bootstrap import create_cluster, placeholder_identity, restore_cluster
+from swarm.node.bootstrap import (
+    create_cluster,
+    describe_node,
+    placeholder_identity,
+    restore_cluster,
+)
 from swarm.node.config import NodeConfig
-from swarm.node.description import describe_node
-from swarm.node.identity import DISK_ERRORS, LOCKED, NodeError, NodeIdentity
-from swarm.node.joining import JoinError, addresses_of, join_cluster, renew_certificate
-from swarm.node.listeners import ListenError, check_listen_host, check_ports_free
-from swarm.node.manager_lifecycle import ManagerLifecycle
+from swarm.node.errors import (
+    DISK_ERRORS,
+    EXPECTED_ERRORS,
+    JoinError,
+    ListenError,
+    NodeError,
+    StateError,
+)
+from swarm.node.identity import LOCKED, NodeIdentity
+from swarm.node.joining import addresses_of, join_cluster, renew_certificate
+from swarm.node.listeners import check_listen_host, check_ports_free
+from swarm.node.manager_lifecycle import ManagerLifecycle, ManagerState
 from swarm.node.manager_server import ManagerServer
-from swarm.node.state import StateError, StoredState
+from swarm.node.state import StateFolder, StoredState
 from swarm.security.certificates import Request, create_request, is_valid, renewal_time
 from swarm.security.errors import SecurityError
 from swarm.security.node_keys import NodeBundle
@@ -49,27 +62,28 @@ class Node:
 
     def __init__(self, config: NodeConfig) -> None:
         """Load the node's state. Raise StateError if it is damaged or unreadable."""
-        self.membership = NodeIdentity(config)
+        self.identity = NodeIdentity(config)
         self.runtime = ""
         self.runtime_reason = ""
         self._changing = asyncio.Lock()
         self._background = Background()
         self._lifecycle = ManagerLifecycle(
-            self.membership, self._changing, self._background, self._on_removed
+            self.identity, self._changing, self._background, self._on_removed
         )
         self._agent: AgentProcess | None = None
         self._requests: set[asyncio.Task[None]] = set()
-        self._is_ending = False
+        self._is_stopping = False
 
     @property
     def manager_server(self) -> ManagerServer | None:
         """The running manager, or None if this node isn't active in the Raft group."""
-        return self._lifecycle.role
+        return self._lifecycle.server
 
     @property
     def needs_help(self) -> bool:
         """Whether the node has a problem that an operator must fix."""
-        return self._lifecycle.is_barred or "certificate" in self.membership.problems
+        is_blocked = self._lifecycle.state is ManagerState.BLOCKED
+        return is_blocked or "certificate" in self.identity.problems
 
     def set_daemon_api(self, daemon_api: DaemonServicer) -> None:
         """Set the node API that a manager serves remotely. Call this before `start`."""
@@ -83,8 +97,11 @@ class Node:
         With `force_new_cluster`, the cluster is built from this manager's log. Failures raise
         NodeError, AddressError or ListenError.
         """
-        begin = self._force_new_cluster if request.force_new_cluster else self._init_cluster
-        await self._run_shielded(begin(request))
+        if request.force_new_cluster:
+            await self._run_shielded(self._force_new_cluster(request))
+        else:
+            create = partial(create_cluster, request=request)
+            await self._run_shielded(self._bootstrap_cluster(request, create))
 
     async def restore(
         self, settings: api.RestoreSettings, store: Store, position: api.SnapshotHeader
@@ -93,7 +110,8 @@ class Node:
 
         Failures raise NodeError, AddressError, ListenError or NothingToRecover.
         """
-        await self._run_shielded(self._restore_backup(settings, store, position))
+        create = partial(restore_cluster, request=settings, store=store, position=position)
+        await self._run_shielded(self._bootstrap_cluster(settings, create))
 
     async def join(self, request: api.JoinRequest) -> None:
         """Join a cluster with a token. Failures raise NodeError, JoinError or SecurityError."""
@@ -115,7 +133,7 @@ class Node:
 
         Raise NodeError while swarmd is stopping, because the agent may already be gone.
         """
-        if self._is_ending:
+        if self._is_stopping:
             work.close()
             raise NodeError("swarmd is stopping. Start it again, then repeat your command.")
         task = asyncio.get_running_loop().create_task(work)
@@ -128,50 +146,38 @@ class Node:
         if not task.cancelled():
             task.exception()  # avoids asyncio's warning if the client has disconnected
 
-    async def _init_cluster(self, request: api.InitRequest) -> None:
-        async with self._changing:
-            at = self._addresses_to_begin_with(request)
-            config, folder = self.membership.config, self.membership.folder
-            await self._bootstrap_cluster(at, lambda: create_cluster(config, folder, at, request))
-
-    async def _restore_backup(
-        self, settings: api.RestoreSettings, store: Store, position: api.SnapshotHeader
-    ) -> None:
-        async with self._changing:
-            at = self._addresses_to_begin_with(settings)
-            config, folder = self.membership.config, self.membership.folder
-            await self._bootstrap_cluster(
-                at, lambda: restore_cluster(config, folder, at, settings, store, position)
-            )
-
-    def _addresses_to_begin_with(self, request: api.InitRequest | api.RestoreSettings) -> Addresses:
-        self.membership.refuse_if_exists()
-        return self.membership.addresses_with(request.listen_address, request.advertise_address)
-
     async def _bootstrap_cluster(
-        self, addresses: Addresses, create: Callable[[], tuple[StoredState, NodeBundle]]
+        self,
+        request: api.InitRequest | api.RestoreSettings,
+        create: Callable[[NodeConfig, StateFolder, Addresses], tuple[StoredState, NodeBundle]],
     ) -> None:
         """Start the first manager of a new cluster, and clean up if that fails."""
-        await asyncio.to_thread(check_ports_free, addresses)
-        try:
-            # Remove any files that are left over from a previous cluster.
-            await self._forget_cluster()
-            state, bundle = await asyncio.to_thread(create)
-            await self._start_member(state, bundle)
-        except BaseException:
-            await self._tear_down()
-            self.membership.keys.remove()
-            raise
+        identity = self.identity
+        async with self._changing:
+            identity.refuse_if_exists()
+            addresses = identity.addresses_with(request.listen_address, request.advertise_address)
+            await asyncio.to_thread(check_ports_free, addresses)
+            try:
+                # Remove any files that are left over from a previous cluster.
+                await self._forget_cluster()
+                state, bundle = await asyncio.to_thread(
+                    create, identity.config, identity.folder, addresses
+                )
+                await self._start_member(state, bundle)
+            except BaseException:
+                await self._tear_down()
+                identity.keys.remove()
+                raise
 
     async def _force_new_cluster(self, request: api.InitRequest) -> None:
-        membership = self.membership
+        identity = self.identity
         async with self._changing:
-            membership.refuse_if_locked()
+            identity.refuse_if_locked()
             self._lifecycle.check_force()
-            old = membership.known_addresses
-            listen = request.listen_address or membership.listen_addr()
-            advertise = request.advertise_address or membership.state.advertise_addr
-            addresses = membership.addresses_with(listen, advertise)
+            old = identity.known_addresses
+            listen = request.listen_address or identity.listen_addr()
+            advertise = request.advertise_address or identity.state.advertise_addr
+            addresses = identity.addresses_with(listen, advertise)
             await self._lifecycle.force_new_cluster(listen, advertise, addresses)
             if addresses != old:
                 await self._stop_agent()
@@ -180,9 +186,9 @@ class Node:
                 self._send_managers()
 
     async def _join_cluster(self, request: api.JoinRequest) -> None:
-        membership = self.membership
+        identity = self.identity
         async with self._changing:
-            membership.refuse_if_exists()
+            identity.refuse_if_exists()
             if not request.remote_addresses:
                 raise NodeError("Give the address of a manager, as HOST[:PORT].")
             addresses, advertise = await asyncio.to_thread(self._addresses_to_join_with, request)
@@ -193,7 +199,7 @@ class Node:
                 api.JoinClusterRequest(
                     token=request.token,
                     csr_pem=keys.csr_pem,
-                    description=describe_node(membership.config),
+                    description=describe_node(identity.config),
                     availability=request.availability,
                     address=addresses.advertise_host,
                     cannot_manage=await asyncio.to_thread(_port_conflict, addresses),
@@ -203,20 +209,20 @@ class Node:
             state = StoredState(
                 cluster_id=answer.cluster_id,
                 node_id=answer.node_id,
-                listen_addr=request.listen_address or membership.config.listen_addr,
+                listen_addr=request.listen_address or identity.config.listen_addr,
                 advertise_addr=advertise,
                 managers=addresses_of(answer.managers, request.remote_addresses),
             )
             try:
                 # Remove any files that are left over from a previous cluster.
                 await self._forget_cluster()
-                membership.keys.save(bundle, now=datetime.now(UTC))
+                identity.keys.save(bundle, now=datetime.now(UTC))
                 await self._start_member(state, bundle)
             except BaseException:
                 # Keep the key, so that a repeated join gets the same node id.
                 await self._tear_down()
                 raise
-        if membership.is_manager:
+        if identity.is_manager:
             await self._wait_until_manager()
 
     def _addresses_to_join_with(self, request: api.JoinRequest) -> tuple[Addresses, str]:
@@ -225,14 +231,14 @@ class Node:
         An address is stored if the user asked for it, or if the managers aren't reached through the
         machine's default address.
         """
-        advertise = request.advertise_address or self.membership.config.advertise_addr
-        usual = self.membership.addresses_with(request.listen_address, advertise)
+        advertise = request.advertise_address or self.identity.config.advertise_addr
+        usual = self.identity.addresses_with(request.listen_address, advertise)
         if advertise or not is_unspecified(usual.listen_host):
             return usual, request.advertise_address
         found = address_towards(request.remote_addresses)
         if not found or found == usual.advertise_host:
             return usual, ""
-        return self.membership.addresses_with(request.listen_address, found), found
+        return self.identity.addresses_with(request.listen_address, found), found
 
     def _keys_to_join_with(self) -> Request:
         """Return a certificate request, reusing the key of an interrupted join.
@@ -240,41 +246,41 @@ class Node:
         The node id depends on the key, so a new key would leave an orphaned node in the cluster.
         """
         try:
-            return create_request(self.membership.keys.load().key_pem)
+            return create_request(self.identity.keys.load().key_pem)
         except SecurityError:
-            return self.membership.keys.pending_request()
+            return self.identity.keys.pending_request()
 
     async def _wait_until_manager(self) -> None:
         try:
             async with asyncio.timeout(_JOIN_TIMEOUT_S):
-                await self._lifecycle.is_up.wait()
+                await self._lifecycle.wait_until_running()
         except TimeoutError:
             raise NodeError(
                 "This node has joined, but isn't a working manager yet: "
-                f"{self.membership.problem or 'no manager has let it in'}. It keeps trying. "
+                f"{self.identity.problem or 'no manager has let it in'}. It keeps trying. "
                 "See `swarmctl info`."
             ) from None
 
     async def _unlock_keys(self, unlock_key: str) -> None:
-        membership = self.membership
+        identity = self.identity
         async with self._changing:
-            if not membership.exists:
+            if not identity.exists:
                 raise NodeError("This node is not part of a swarm")
-            if not membership.is_locked:
+            if not identity.is_locked:
                 raise NodeError("swarm is not locked")
-            lock = membership.folder.lock
+            lock = identity.folder.lock
             try:
                 lock.unlock(unlock_key)
             except SecurityError as error:
                 raise NodeError(str(error)) from None
-            membership.problems.pop("manager", None)
+            identity.problems.pop("manager", None)
             try:
-                await self._start_member(membership.state, membership.load_bundle())
+                await self._start_member(identity.state, identity.load_bundle())
             except BaseException:
                 await self._background.cancel()
                 await self._lifecycle.stop()
                 lock.lock()
-                membership.problems["manager"] = LOCKED
+                identity.problems["manager"] = LOCKED
                 raise
 
     async def _leave_cluster(self, *, force: bool) -> None:
@@ -282,19 +288,19 @@ class Node:
         await self._background.cancel()
         async with self._changing:
             self._check_leave(force=force)
-            if self.membership.is_locked:
+            if self.identity.is_locked:
                 # A locked node's tasks are still running, and only an agent can stop them.
-                state = self.membership.state
-                self.membership.set_identity(state, placeholder_identity(state))
+                state = self.identity.state
+                self.identity.set_identity(state, placeholder_identity(state))
                 self._start_agent()
             await self._tear_down()
-            self.membership.keys.remove()
+            self.identity.keys.remove()
             log.info("left the swarm")
 
     def _check_leave(self, *, force: bool) -> None:
-        if not self.membership.exists:
+        if not self.identity.exists:
             raise NodeError("This node is not part of a swarm")
-        if self.membership.is_manager and not force:
+        if self.identity.is_manager and not force:
             raise NodeError(
                 "You are attempting to leave the swarm on a node that is participating as a "
                 "manager. Demote it first with `swarmctl node demote`, or use `--force` if "
@@ -308,25 +314,25 @@ class Node:
 
         Failures raise StateError, SecurityError, ListenError or a disk error.
         """
-        if not self.membership.exists:
+        if not self.identity.exists:
             log.info("This node is not part of a swarm. Use `swarmctl init` or `swarmctl join`.")
             return
-        self.membership.forget_configured_address()
-        if self.membership.is_locked:
-            self.membership.problems["manager"] = LOCKED
+        self.identity.forget_configured_address()
+        if self.identity.is_locked:
+            self.identity.problems["manager"] = LOCKED
             log.warning("%s", LOCKED)
             return
-        await self._start_member(self.membership.state, self.membership.load_bundle())
+        await self._start_member(self.identity.state, self.identity.load_bundle())
 
     def apply_config(self, config: NodeConfig) -> None:
         """Apply settings that were reloaded after SIGHUP."""
-        self.membership.config = config
+        self.identity.config = config
         if self._agent is not None:
             self._agent.change_settings(_settings_of_agent(config))
 
     async def stop(self) -> None:
         """Stop the agent and the manager. Tasks keep running."""
-        self._is_ending = True
+        self._is_stopping = True
         for request in list(self._requests):
             request.cancel()
         await asyncio.gather(*self._requests, return_exceptions=True)
@@ -337,10 +343,10 @@ class Node:
             await asyncio.gather(self._stop_agent(), self._lifecycle.stop())
 
     async def _start_member(self, state: StoredState, bundle: NodeBundle) -> None:
-        self.membership.set_identity(state, bundle)
-        if self.membership.is_manager:
+        self.identity.set_identity(state, bundle)
+        if self.identity.is_manager:
             await self._lifecycle.resume_manager()
-        elif state.raft_id or self.membership.folder.raft.exists():
+        elif state.raft_id or self.identity.folder.raft.exists():
             # A worker must not keep any Raft files, because they contain the cluster's root key and
             # secrets.
             self._lifecycle.forget_group()
@@ -363,17 +369,17 @@ class Node:
         Deleting images can take minutes, and systemd's watchdog kills swarmd if the event loop
         blocks for 30 seconds.
         """
-        await asyncio.to_thread(self.membership.folder.forget_all)
-        self.membership.forget_cluster()
+        await asyncio.to_thread(self.identity.folder.forget_all)
+        self.identity.forget_cluster()
 
     # The agent
 
     def _start_agent(self) -> None:
-        config, state = self.membership.config, self.membership.state
-        addresses = self.membership.resolve_addresses()
+        config, state = self.identity.config, self.identity.state
+        addresses = self.identity.resolve_addresses()
         settings: dict[str, Any] = {
-            "state_dir": str(self.membership.folder.worker),
-            "bundle": self.membership.bundle.to_texts(),
+            "state_dir": str(self.identity.folder.worker),
+            "bundle": self.identity.bundle.to_texts(),
             "cluster_id": state.cluster_id,
             "node_id": state.node_id,
             "managers": self._managers_for_agent(),
@@ -401,11 +407,11 @@ class Node:
         The store may list an outdated address for this machine, which may be the only manager.
         """
         known = self._lifecycle.manager_addresses()
-        own = self.membership.known_addresses.own_node_address()
+        own = self.identity.known_addresses.own_node_address()
         return known if self.manager_server is None or own in known else [own, *known]
 
     def _on_agent_event(self, event: dict[str, Any]) -> None:
-        problems = self.membership.problems
+        problems = self.identity.problems
         match event.get("event"):
             case "runtime":
                 self.runtime = str(event.get("name", ""))
@@ -422,7 +428,7 @@ class Node:
             case "session":
                 problems.pop("agent", None)
                 if self.manager_server is None:
-                    self.membership.remember_manager(str(event.get("manager", "")))
+                    self.identity.remember_manager(str(event.get("manager", "")))
             case "warning":
                 log.warning("%s", event.get("message"))
             case _:
@@ -432,16 +438,17 @@ class Node:
 
     async def _change_role(self, role: str) -> None:
         """Switch to the role that the managers have assigned to this node."""
-        membership = self.membership
+        identity = self.identity
         async with self._changing:
-            if not membership.exists or membership.bundle.identity.role == f"swarm-{role}":
+            if not identity.exists or identity.bundle.identity.role == f"swarm-{role}":
                 return
             try:
                 await self._renew_certificate()
-            except (JoinError, SecurityError, StateError, *DISK_ERRORS) as error:
+            except EXPECTED_ERRORS as error:
                 log.warning("%s", error)
                 return
-            if role == "worker" and membership.is_manager and self._lifecycle.is_barred:
+            is_blocked = self._lifecycle.state is ManagerState.BLOCKED
+            if role == "worker" and identity.is_manager and is_blocked:
                 # The blocked manager was demoted and promoted again, so it rejoins under a new raft
                 # id.
                 await self._step_down()
@@ -452,14 +459,14 @@ class Node:
 
         A worker is never locked. A manager that isn't running keeps its current lock.
         """
-        role = self.manager_server
-        if role is not None:
-            unlock_key = role.unlock_key()
+        server = self.manager_server
+        if server is not None:
+            unlock_key = server.unlock_key()
         else:
-            unlock_key = "" if self.membership.is_worker else None
+            unlock_key = "" if self.identity.is_worker else None
         if unlock_key is not None:
             try:
-                self.membership.set_unlock_key(unlock_key)
+                self.identity.set_unlock_key(unlock_key)
             except (SecurityError, *DISK_ERRORS) as error:
                 log.warning("This manager's keys can't be encrypted again: %s", error)
 
@@ -468,22 +475,22 @@ class Node:
         self._sync_autolock()
         self._send_managers()
 
-    def _on_removed(self, role: ManagerServer, let_go: RemovedFromCluster) -> None:
+    def _on_removed(self, server: ManagerServer, removal: RemovedFromCluster) -> None:
         """React to this manager's removal from the Raft group."""
-        if let_go.superseded:
-            self._background.spawn(self._after_supersession(role))
+        if removal.superseded:
+            self._background.spawn(self._after_supersession(server))
         else:
-            self._background.spawn(self._after_removal(role, let_go.reason))
+            self._background.spawn(self._after_removal(server, removal.reason))
 
-    async def _after_supersession(self, role: ManagerServer) -> None:
+    async def _after_supersession(self, server: ManagerServer) -> None:
         """Block the manager of a replaced cluster. The agent follows the new managers."""
         async with self._changing:
-            if self.manager_server is role:
+            if self.manager_server is server:
                 await self._lifecycle.mark_superseded()
 
-    async def _after_removal(self, role: ManagerServer, reason: str) -> None:
+    async def _after_removal(self, server: ManagerServer, reason: str) -> None:
         async with self._changing:
-            if self.manager_server is not role:
+            if self.manager_server is not server:
                 return
             log.warning("%s", reason)
             try:
@@ -502,7 +509,7 @@ class Node:
             try:
                 async with self._changing:
                     await self._renew_certificate()
-            except (JoinError, SecurityError, StateError, *DISK_ERRORS) as error:
+            except EXPECTED_ERRORS as error:
                 log.warning("%s", error)
                 await asyncio.sleep(_RENEWAL_RETRY_S)
 
@@ -512,27 +519,27 @@ class Node:
         This polls the wall clock, because the event loop's clock ignores time changes and
         suspension. A certificate that isn't valid yet was signed while a clock was ahead.
         """
-        certificate_pem = self.membership.bundle.certificate_pem
+        certificate_pem = self.identity.bundle.certificate_pem
         due = renewal_time(certificate_pem, random.SystemRandom().random())
         wait_s = _RENEWAL_PAUSE_MIN_S
         while wait_s > 0:
             await asyncio.sleep(min(wait_s, _CLOCK_CHECK_S))
             now = datetime.now(UTC)
-            is_good = self.membership.check_certificate(now)
+            is_good = self.identity.check_certificate(now)
             wait_s = (due - now).total_seconds() if is_good else 0.0
 
     async def _renew_certificate(self) -> None:
         """Get a new certificate, and start or stop the manager to match its role."""
-        was_manager = self.membership.is_manager
-        self.membership.save_bundle(await self._next_certificate())
+        was_manager = self.identity.is_manager
+        self.identity.save_bundle(await self._next_certificate())
         if self._agent is not None:
-            self._agent.set_bundle(self.membership.bundle.to_texts())
+            self._agent.set_bundle(self.identity.bundle.to_texts())
         if self.manager_server is not None:
             self.manager_server.reconnect_peers()
-        if self.membership.is_manager and not was_manager:
+        if self.identity.is_manager and not was_manager:
             log.info("promoted to manager")
             self._lifecycle.start_manager()
-        elif was_manager and not self.membership.is_manager:
+        elif was_manager and not self.identity.is_manager:
             log.info("demoted to worker")
             await self._step_down()
 
@@ -542,17 +549,17 @@ class Node:
         A manager whose certificate has expired signs a new one itself. Otherwise a cluster could
         never recover after being switched off for months.
         """
-        bundle, role = self.membership.bundle, self.manager_server
-        if role is not None and not is_valid(bundle.certificate_pem, now=datetime.now(UTC)):
+        bundle, server = self.identity.bundle, self.manager_server
+        if server is not None and not is_valid(bundle.certificate_pem, now=datetime.now(UTC)):
             log.warning("This manager's certificate has expired. It renews the certificate itself.")
             try:
-                return role.sign_own_certificate()
+                return server.sign_own_certificate()
             except InvalidRequest as error:
                 raise JoinError(str(error)) from None
         # Ask the other managers first, because this one may just have been removed.
         managers = self._lifecycle.other_addresses()
-        if role is not None:
-            managers.append(self.membership.known_addresses.node_address)
+        if server is not None:
+            managers.append(self.identity.known_addresses.node_address)
         return await renew_certificate(bundle, managers)
 
     async def _maintenance_loop(self) -> None:
@@ -560,17 +567,17 @@ class Node:
             async with self._changing:
                 self._sync_autolock()
             await asyncio.sleep(_MAINTENANCE_S)
-            membership, role = self.membership, self.manager_server
-            if role is not None and not membership.has_no_network:
+            identity, server = self.identity, self.manager_server
+            if server is not None and not identity.has_no_network:
                 with suppress(Unavailable):
-                    await role.update_addresses(
-                        membership.known_addresses, is_given=membership.is_address_given
+                    await server.update_addresses(
+                        identity.known_addresses, is_given=identity.is_address_given
                     )
-            is_lost = self.manager_server is not None and "agent" in self.membership.problems
+            is_lost = self.manager_server is not None and "agent" in self.identity.problems
             if self._lifecycle.save_addresses() or is_lost:
                 # If the agent has no session, the machine may have moved to another network.
                 self._send_managers()
-            if self.membership.has_no_network:
+            if self.identity.has_no_network:
                 # Shield the agent's restart, or a concurrent `leave` could find no agent to stop
                 # the tasks.
                 await self._run_shielded(self._look_for_network())
@@ -580,12 +587,12 @@ class Node:
 
         The network may come up after swarmd, or DHCP may assign a different address.
         """
-        membership = self.membership
+        identity = self.identity
         async with self._changing:
-            if membership.exists and await asyncio.to_thread(membership.has_new_address):
+            if identity.exists and await asyncio.to_thread(identity.has_new_address):
                 await self._stop_agent()
                 self._start_agent()
-                log.info("this node's address is %s", membership.known_addresses.advertise_host)
+                log.info("this node's address is %s", identity.known_addresses.advertise_host)
 
 
 def _settings_of_agent(config: NodeConfig) -> dict[str, Any]:

@@ -10,11 +10,8 @@ from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
 
 from swarm.daemon.disk import write_durably
+from swarm.node.errors import StateError
 from swarm.security.key_lock import KeyLock
-
-
-class StateError(Exception):
-    """The state folder is unusable. The message says how to recover."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -257,7 +257,7 @@ class Process:
         description = describe(self._config, self._choice)
         if self._images is not None:
             description.images.CopyFrom(self._images.reported)
-        # `swarm.node.description` has already warned about values that exceed the limits.
+        # `describe_node` has already warned about values that exceed the limits.
         clamp_message(description, FROM_NODE)
         return description
 

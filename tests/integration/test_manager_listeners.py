@@ -33,7 +33,8 @@ from swarm.node.addresses import Addresses
 from swarm.node.bootstrap import create_cluster
 from swarm.node.config import NodeConfig
 from swarm.node.daemon_api import ControlOnSocket
-from swarm.node.joining import JoinError, join_cluster
+from swarm.node.errors import JoinError
+from swarm.node.joining import join_cluster
 from swarm.node.manager_server import ManagerServer
 from swarm.node.node import Node
 from swarm.node.state import StateFolder
@@ -509,10 +510,10 @@ async def test_manager_renews_its_own_expired_certificate(
     node = Node(manager.config)
     old = expired(manager.bundle.certificate_pem, manager.root)
     manager.bundle = NodeBundle(manager.bundle.key_pem, old, manager.bundle.root_pem)
-    node.membership.set_identity(manager.state, manager.bundle)
-    node._lifecycle.role = manager.role
+    node.identity.set_identity(manager.state, manager.bundle)
+    node._lifecycle.server = manager.role
     await node._renew_certificate()
-    manager.bundle = node.membership.bundle
+    manager.bundle = node.identity.bundle
     assert validity_of(manager.bundle.certificate_pem)[1] > datetime.now(UTC) + timedelta(days=80)
     async with manager.channel(manager.bundle) as channel:
         ask = CertificatesStub(channel).RenewCertificate

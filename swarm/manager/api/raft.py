@@ -52,7 +52,7 @@ class RaftApi(RaftServicer):
             raise InvalidRequest("the snapshot is not the caller's", ErrorCode.INVALID)
         disk = self._manager.disk
         try:
-            writer = await disk.on_snapshot_thread(disk.begin_snapshot, message.snapshot)
+            writer = await disk.on_snapshot_thread(disk.files.begin_snapshot, message.snapshot)
             try:
                 store = await self._receive_snapshot(request_iterator, writer)
             except BaseException:

@@ -9,7 +9,8 @@ from typing import Any
 
 from swarm import api
 from swarm.node.addresses import JOIN_PORT
-from swarm.node.joining import JoinError, join_cluster
+from swarm.node.errors import JoinError
+from swarm.node.joining import join_cluster
 from swarm.security.certificates import KeyPair, create_request
 from swarm.security.node_keys import NodeBundle
 from tests.daemons import Daemon, Daemons

@@ -9,7 +9,7 @@ import grpc.aio
 
 from swarm import api
 from swarm.api.v1.managers_pb2_grpc import ManagersServicer, add_ManagersServicer_to_server
-from swarm.manager.relay import RelayStream
+from swarm.manager.transport import RelayStream
 
 
 class Leader(ManagersServicer):

@@ -53,7 +53,8 @@ def test_a_new_log_is_empty_and_has_room(tmp_path: Path, encrypter: Encrypter) -
     assert (hard_state, found) == (api.HardState(), [])
     assert wal.has_room
     assert wal.last_index == 0
-    assert SEGMENT < wal.room_bytes < 2 * SEGMENT
+    assert 0 < wal._open.offset < wal._open.capacity == SEGMENT
+    assert wal._next.is_ready
     wal.close()
 
 

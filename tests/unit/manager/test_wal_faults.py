@@ -244,7 +244,7 @@ def test_a_lost_end_of_committed_entries_is_refused(tmp_path: Path, encrypter: E
     wal.append(None, [entry(1), entry(2)])
     wal.sync()
     # Simulate a log with lost entries, which append() would never write.
-    wal._synced_index = wal.last_index = 9
+    wal.synced_index = wal.last_index = 9
     wal.append(api.HardState(term=1, commit=9), [])
     wal.close()
     with pytest.raises(CorruptFileError, match="entry 9 is missing"):

@@ -11,7 +11,6 @@ from collections.abc import Iterable
 import pytest
 
 from swarm.node.addresses import (
-    AddressError,
     Addresses,
     address_towards,
     is_local_address,
@@ -19,6 +18,7 @@ from swarm.node.addresses import (
     resolve_addresses,
     split_host_port,
 )
+from swarm.node.errors import AddressError
 
 
 @pytest.mark.parametrize(

@@ -11,8 +11,9 @@ from swarm import api
 from swarm.node.addresses import Addresses
 from swarm.node.bootstrap import create_cluster
 from swarm.node.config import NodeConfig
+from swarm.node.errors import ListenError
 from swarm.node.identity import NodeIdentity
-from swarm.node.listeners import ListenError, check_ports_free
+from swarm.node.listeners import check_ports_free
 from swarm.node.node import Node
 from swarm.node.state import StoredState
 from swarm.security.certificates import (
@@ -34,10 +35,10 @@ def config(tmp_path: Path) -> NodeConfig:
 def test_manager_advertises_config_unless_init_overrides(
     config: NodeConfig, asked: str, after: str
 ) -> None:
-    membership = NodeIdentity(config)
+    identity = NodeIdentity(config)
     request = api.InitRequest(advertise_address=asked)
-    at = membership.addresses_with("", asked)
-    membership.set_identity(*create_cluster(config, membership.folder, at, request))
+    at = identity.addresses_with("", asked)
+    identity.set_identity(*create_cluster(config, identity.folder, at, request))
     later = NodeIdentity(replace(config, advertise_addr="127.0.0.3"))
     assert later.resolve_addresses().advertise_host == after
 
@@ -63,7 +64,7 @@ async def test_address_copied_from_config_is_dropped(
     monkeypatch.setattr(NodeIdentity, "load_bundle", lambda _: None)
     monkeypatch.setattr(node, "_start_member", lambda *_: asyncio.sleep(0))
     await node.start()
-    assert node.membership.resolve_addresses().advertise_host == "127.0.0.2"
+    assert node.identity.resolve_addresses().advertise_host == "127.0.0.2"
     later = NodeIdentity(replace(config, advertise_addr="127.0.0.3"))
     assert later.resolve_addresses().advertise_host == "127.0.0.3"
 

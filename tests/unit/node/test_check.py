@@ -11,14 +11,14 @@ from pathlib import Path
 
 import pytest
 
-from swarm.node import check, machine
+from swarm.node import check
 from swarm.node.check import Severity
 
 GIB = 1 << 30
 
 
 @pytest.mark.parametrize(
-    ("finding", "verdict", "said"),
+    ("finding", "severity", "said"),
     [
         (check._check_space(Path("/x"), 100 << 20), "problem", "Free some space"),
         (check._check_space(Path("/x"), 1 * GIB), "warning", "1.0 GiB free in /x"),
@@ -34,8 +34,8 @@ GIB = 1 << 30
         (check._check_nftables(None), "warning", "Install nftables"),
     ],
 )
-def test_what_is_made_of_facts(finding: check.Finding, verdict: str, said: str) -> None:
-    assert (finding.verdict, said in finding.text) == (Severity(verdict), True)
+def test_what_is_made_of_facts(finding: check.Finding, severity: str, said: str) -> None:
+    assert (finding.severity, said in finding.text) == (Severity(severity), True)
 
 
 def test_modules_that_are_loaded_built_in_or_on_the_disk(tmp_path: Path) -> None:
@@ -46,7 +46,7 @@ def test_modules_that_are_loaded_built_in_or_on_the_disk(tmp_path: Path) -> None
     (tmp_path / "sys/module/nf_tables").mkdir(parents=True)
     (tmp_path / "proc").mkdir()
     (tmp_path / "proc/filesystems").write_text("nodev\toverlay\n\text4\n")
-    found = [name for name in NAMES if machine.has_module(name, tmp_path)]
+    found = [name for name in NAMES if check.has_module(name, tmp_path)]
     assert found == ["veth", "bridge", "nf_tables", "overlay"]
 
 
@@ -56,10 +56,10 @@ NAMES = ("veth", "bridge", "nf_tables", "overlay", "btrfs", "llc")
 def test_control_groups_of_both_versions(tmp_path: Path) -> None:
     (tmp_path / "cpu,cpuacct").mkdir()
     (tmp_path / "memory").mkdir()
-    assert machine.cgroup_controllers(tmp_path) == (1, {"cpu", "cpuacct", "memory"})
+    assert check.cgroup_controllers(tmp_path) == (1, {"cpu", "cpuacct", "memory"})
     (tmp_path / "cgroup.controllers").write_text("cpu io memory pids\n")
-    assert machine.cgroup_controllers(tmp_path) == (2, {"cpu", "io", "memory", "pids"})
-    assert machine.cgroup_controllers(tmp_path / "none") == (0, set())
+    assert check.cgroup_controllers(tmp_path) == (2, {"cpu", "io", "memory", "pids"})
+    assert check.cgroup_controllers(tmp_path / "none") == (0, set())
 
 
 def run_check(*flags: str) -> subprocess.CompletedProcess[str]:

@@ -15,13 +15,8 @@ from swarm import api
 from swarm.api.v1.join_pb2_grpc import JoinServicer, add_JoinServicer_to_server
 from swarm.node import joining
 from swarm.node.addresses import Addresses
-from swarm.node.joining import (
-    JoinError,
-    addresses_of,
-    explain_failure,
-    join_raft,
-    renew_certificate,
-)
+from swarm.node.errors import JoinError
+from swarm.node.joining import addresses_of, explain_failure, join_raft, renew_certificate
 from swarm.security.certificates import (
     KeyPair,
     Role,

@@ -13,9 +13,10 @@ import pytest
 from swarm import api
 from swarm.node.config import NodeConfig
 from swarm.node.daemon_api import DaemonApi
-from swarm.node.identity import NodeError, NodeIdentity
+from swarm.node.errors import NodeError, StateError
+from swarm.node.identity import NodeIdentity
 from swarm.node.node import Node
-from swarm.node.state import StateError, StateFolder, StoredState
+from swarm.node.state import StateFolder, StoredState
 from swarm.security.certificates import (
     Role,
     create_request,
@@ -37,10 +38,10 @@ def config(tmp_path: Path) -> NodeConfig:
         root, keys.csr_pem, node_id=node_id, cluster_id="c1", role=Role.WORKER, now=now
     )
     config = NodeConfig(tmp_path / "state", tmp_path / "sock")
-    membership = NodeIdentity(config)
+    identity = NodeIdentity(config)
     bundle = NodeBundle(keys.key_pem, certificate, root.certificate_pem)
-    membership.keys.save(bundle, now=now)
-    membership.set_identity(StoredState("c1", node_id), bundle)
+    identity.keys.save(bundle, now=now)
+    identity.set_identity(StoredState("c1", node_id), bundle)
     return config
 
 
@@ -58,14 +59,14 @@ def test_start_removes_plaintext_key_left_by_crash(
     config: NodeConfig,
 ) -> None:
     """A leftover unencrypted key would otherwise stay on disk until the next renewal."""
-    membership, unlock_key = NodeIdentity(config), generate_unlock_key()
-    membership.set_identity(membership.state, membership.load_bundle())
+    identity, unlock_key = NodeIdentity(config), generate_unlock_key()
+    identity.set_identity(identity.state, identity.load_bundle())
     shutil.copytree(config.state_dir / "certificates" / "000001", config.state_dir / "before")
-    membership.set_unlock_key(unlock_key)
+    identity.set_unlock_key(unlock_key)
     (config.state_dir / "before").rename(config.state_dir / "certificates" / "000001")
     again = NodeIdentity(config)
     again.folder.lock.unlock(unlock_key)
-    assert again.load_bundle() == membership.bundle
+    assert again.load_bundle() == identity.bundle
     keys = (config.state_dir / "certificates").rglob("*.key")
     assert not [path for path in keys if b"PRIVATE KEY" in path.read_bytes()]
 
@@ -73,10 +74,10 @@ def test_start_removes_plaintext_key_left_by_crash(
 async def test_locked_manager_without_address_answers_info(
     config: NodeConfig,
 ) -> None:
-    membership = NodeIdentity(config)
-    state = replace(membership.state, listen_addr="no.such.invalid")
-    membership.set_identity(state, membership.load_bundle())
-    membership.set_unlock_key(generate_unlock_key())
+    identity = NodeIdentity(config)
+    state = replace(identity.state, listen_addr="no.such.invalid")
+    identity.set_identity(state, identity.load_bundle())
+    identity.set_unlock_key(generate_unlock_key())
     node = Node(config)
     await node.start()
     info = await DaemonApi(node).Info(api.InfoRequest(), cast("Any", None))
@@ -88,7 +89,7 @@ async def test_demoted_worker_removes_its_old_log(
 ) -> None:
     """swarmd may be killed while a demoted manager is deleting its Raft files."""
     node = Node(config)
-    key = node.membership.folder.raft / "key"
+    key = node.identity.folder.raft / "key"
     key.parent.mkdir()
     key.write_text("of the swarm's secrets")
     monkeypatch.setattr(node, "_start_agent", lambda: None)
@@ -121,14 +122,14 @@ def test_a_leave_that_was_cut_off_is_brought_to_its_end(
             raise KeyboardInterrupt
         remove(path)
 
-    membership = NodeIdentity(config)
-    for folder in (membership.folder.raft, membership.folder.worker):
+    identity = NodeIdentity(config)
+    for folder in (identity.folder.raft, identity.folder.worker):
         folder.mkdir()
         (folder / "file").write_text("of the swarm")
     remove = shutil.rmtree
     monkeypatch.setattr("swarm.node.state.shutil.rmtree", rmtree)
     with pytest.raises(KeyboardInterrupt):
-        membership.forget_cluster()
+        identity.forget_cluster()
     monkeypatch.undo()
     again = NodeIdentity(config)
     assert not again.exists
@@ -151,5 +152,5 @@ async def test_a_node_with_many_images_lives_while_it_leaves(
     lives.set()
     await leaving
     assert all(waited)
-    assert not node.membership.exists
+    assert not node.identity.exists
     await node.stop()

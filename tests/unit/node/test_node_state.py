@@ -6,7 +6,8 @@ from pathlib import Path
 import pytest
 
 from swarm.daemon.disk import NoSpaceError
-from swarm.node.state import StateError, StateFolder, StoredState
+from swarm.node.errors import StateError
+from swarm.node.state import StateFolder, StoredState
 from swarm.worker.runtime.oci.runtime import OciRuntime
 from swarm.worker.runtime.port import Identity
 

@@ -9,9 +9,11 @@ import pytest
 
 from swarm import api
 from swarm.node import node as module
-from swarm.node.addresses import AddressError, Addresses
+from swarm.node.addresses import Addresses
 from swarm.node.config import NodeConfig
 from swarm.node.daemon_api import DaemonApi
+from swarm.node.errors import AddressError
+from swarm.node.manager_lifecycle import ManagerState
 from swarm.node.node import Node
 from swarm.node.state import StoredState
 from swarm.security.certificates import (
@@ -45,9 +47,7 @@ def worker(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Node:
     monkeypatch.setattr(module, "_RENEWAL_PAUSE_MIN_S", 0.01)
     monkeypatch.setattr(module, "_CLOCK_CHECK_S", 0.01, raising=False)
     node = Node(NodeConfig(tmp_path, tmp_path / "sock", listen_addr="127.0.0.1"))
-    node.membership.set_identity(
-        StoredState("c1", node_id_of(KEYS.csr_pem)), bundle_of(Role.WORKER)
-    )
+    node.identity.set_identity(StoredState("c1", node_id_of(KEYS.csr_pem)), bundle_of(Role.WORKER))
     return node
 
 
@@ -90,8 +90,8 @@ async def test_corrected_clock_clears_certificate_problem(
     worker: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A machine without a hardware clock must clear the error once its time is set."""
-    membership = worker.membership
-    membership.keys.save(membership.bundle, now=datetime.now(UTC))
+    identity = worker.identity
+    identity.keys.save(identity.bundle, now=datetime.now(UTC))
 
     class AtBoot(datetime):
         @classmethod
@@ -100,18 +100,18 @@ async def test_corrected_clock_clears_certificate_problem(
 
     with monkeypatch.context() as at_boot:
         at_boot.setattr("swarm.node.identity.datetime", AtBoot)
-        membership.load_bundle()
-    assert "Check this machine's clock" in membership.problem
+        identity.load_bundle()
+    assert "Check this machine's clock" in identity.problem
     with pytest.raises(TimeoutError):
         async with asyncio.timeout(0.3):
             await worker._renewal_loop()
-    assert not membership.problem
+    assert not identity.problem
 
 
 async def test_renewal_works_while_interface_has_no_address(
     worker: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    worker.membership.resolve_addresses()  # starting the agent would do this
+    worker.identity.resolve_addresses()  # starting the agent would do this
 
     def gone(*_: object) -> Addresses:
         raise AddressError("'eth1' is not an IP address, a network interface or a known host name")
@@ -131,7 +131,7 @@ async def test_renewal_with_manager_role_starts_manager(
     brought_up: list[bool] = []
     monkeypatch.setattr(worker._lifecycle, "start_manager", lambda: brought_up.append(True))
     await renewed(worker, monkeypatch, Role.MANAGER)
-    assert worker.membership.is_manager
+    assert worker.identity.is_manager
     assert brought_up == [True]
 
 
@@ -139,15 +139,17 @@ async def test_blocked_manager_rejoins_after_quick_promotion(
     worker: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """`swarmctl info` recommends demoting and promoting a manager that has lost its log."""
-    worker.membership.set_identity(
+    worker.identity.set_identity(
         StoredState("c1", node_id_of(KEYS.csr_pem), raft_id=7), bundle_of(Role.MANAGER)
     )
     management = worker._lifecycle
     await management.resume_manager()
-    assert management.is_barred
+    assert management.state is ManagerState.BLOCKED
     brought_up: list[bool] = []
     monkeypatch.setattr(
-        management, "start_manager", lambda: brought_up.append(management.is_barred)
+        management,
+        "start_manager",
+        lambda: brought_up.append(management.state is ManagerState.BLOCKED),
     )
 
     async def renew(*_: object) -> NodeBundle:
@@ -156,8 +158,8 @@ async def test_blocked_manager_rejoins_after_quick_promotion(
     monkeypatch.setattr(module, "renew_certificate", renew)
     await worker._change_role("worker")
     assert brought_up == [False]
-    assert worker.membership.state.raft_id == 0
-    assert not worker.membership.problem
+    assert worker.identity.state.raft_id == 0
+    assert not worker.identity.problem
 
 
 async def test_late_network_gives_node_its_address(
@@ -176,11 +178,11 @@ async def test_late_network_gives_node_its_address(
     monkeypatch.setattr("swarm.node.addresses._outgoing_address", lambda _: outgoing[-1])
     monkeypatch.setattr(module, "_MAINTENANCE_S", 0.001)
     node = Node(NodeConfig(tmp_path, tmp_path / "sock"))
-    node.membership.set_identity(StoredState("c1", "n1"), bundle_of(Role.WORKER))
+    node.identity.set_identity(StoredState("c1", "n1"), bundle_of(Role.WORKER))
     started: asyncio.Queue[str] = asyncio.Queue()
 
     def start() -> None:
-        started.put_nowait(node.membership.resolve_addresses().advertise_host)
+        started.put_nowait(node.identity.resolve_addresses().advertise_host)
 
     monkeypatch.setattr(node, "_start_agent", start)
     start()
@@ -205,7 +207,7 @@ async def test_late_network_gives_node_its_address(
         outgoing.append("10.0.0.7")  # the old address returns between two checks
         await asyncio.sleep(0.02)
         assert started.empty()
-        assert node.membership.known_addresses.advertise_host == "10.0.0.7"
+        assert node.identity.known_addresses.advertise_host == "10.0.0.7"
         outgoing.append("10.0.0.9")
         async with asyncio.timeout(5):
             assert await started.get() == "10.0.0.9"
@@ -217,7 +219,7 @@ async def test_leave_waits_for_demoted_manager_to_stop(
     worker: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The manager must release its ports before the machine can join again."""
-    worker.membership.set_identity(
+    worker.identity.set_identity(
         StoredState("c1", node_id_of(KEYS.csr_pem), raft_id=7), bundle_of(Role.MANAGER)
     )
     ending = asyncio.Event()
@@ -244,13 +246,13 @@ async def test_leave_waits_for_demoted_manager_to_stop(
 
     manager = Manager()
     monkeypatch.setattr(module, "renew_certificate", renew)
-    worker._lifecycle.role = cast("Any", manager)
+    worker._lifecycle.server = cast("Any", manager)
     worker._background.spawn(worker._change_role("worker"))
     async with asyncio.timeout(5):
         await ending.wait()
         await worker.leave(force=False)
     assert manager.has_ended
-    assert not worker.membership.exists
+    assert not worker.identity.exists
 
 
 async def test_leave_during_address_change_stops_tasks(
@@ -276,7 +278,7 @@ async def test_leave_during_address_change_stops_tasks(
     monkeypatch.setattr(module, "_MAINTENANCE_S", 0.001)
     monkeypatch.setattr(module, "AgentProcess", Agent)
     node = Node(NodeConfig(tmp_path, tmp_path / "sock"))
-    node.membership.set_identity(StoredState("c1", "n1"), bundle_of(Role.WORKER))
+    node.identity.set_identity(StoredState("c1", "n1"), bundle_of(Role.WORKER))
     node._start_agent()
     node._background.spawn(node._maintenance_loop())
     outgoing.append("10.0.0.7")
@@ -304,23 +306,23 @@ async def test_interrupted_demotion_needs_unlock_key_once(
     """Workers never receive the unlock key, so a demoted manager must remove its lock."""
     monkeypatch.setattr(module, "AgentProcess", NoAgent)
     key = generate_unlock_key()
-    worker.membership.set_unlock_key(key)
-    again = Node(worker.membership.config)
+    worker.identity.set_unlock_key(key)
+    again = Node(worker.identity.config)
     await again.start()
-    assert again.membership.is_locked
+    assert again.identity.is_locked
     await again.unlock(key)
-    assert not again.membership.problem
+    assert not again.identity.problem
     await again.stop()
-    assert not Node(worker.membership.config).membership.is_locked
+    assert not Node(worker.identity.config).identity.is_locked
 
 
 async def test_a_manager_that_is_let_go_for_its_silence_stays_locked(worker: Node) -> None:
     """The node still has a manager's certificate, which gives access to all cluster data."""
-    membership = worker.membership
-    membership.set_identity(membership.state, bundle_of(Role.MANAGER))
-    membership.set_unlock_key(generate_unlock_key())
+    identity = worker.identity
+    identity.set_identity(identity.state, bundle_of(Role.MANAGER))
+    identity.set_unlock_key(generate_unlock_key())
     await worker._step_down()
-    assert Node(membership.config).membership.is_locked
-    membership.save_bundle(bundle_of(Role.WORKER))
+    assert Node(identity.config).identity.is_locked
+    identity.save_bundle(bundle_of(Role.WORKER))
     await worker._step_down()
-    assert not Node(membership.config).membership.is_locked
+    assert not Node(identity.config).identity.is_locked

@@ -7,13 +7,14 @@ from pathlib import Path
 
 import pytest
 
-from swarm.node.main import StateFolderTaken, _lock_state_dir
+from swarm.node.errors import StateError
+from swarm.node.main import _lock_state_dir
 
 
 def test_a_second_daemon_is_refused(tmp_path: Path) -> None:
     with (
         _lock_state_dir(tmp_path),
-        pytest.raises(StateFolderTaken, match="Another swarmd already uses"),
+        pytest.raises(StateError, match="Another swarmd already uses"),
     ):
         _lock_state_dir(tmp_path)
     _lock_state_dir(tmp_path).close()
@@ -28,5 +29,5 @@ def test_a_file_system_without_locks_is_named_as_such(
         raise OSError(errno.ENOLCK, os.strerror(errno.ENOLCK))
 
     monkeypatch.setattr(fcntl, "flock", flock)
-    with pytest.raises(StateFolderTaken, match=r"No locks available.*local disk"):
+    with pytest.raises(StateError, match=r"No locks available.*local disk"):
         _lock_state_dir(tmp_path)

@@ -8,8 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from swarm.node.config import load_config
-from swarm.node.reload import reload_config
+from swarm.node.config import load_config, reload_config
 from swarm.node.systemd import Supervisor
 
 

@@ -91,7 +91,7 @@ class _Draft:
         self.learners = set(config.learners)
         self.learners_next = set(config.learners_next)
         self.auto_leave = config.auto_leave
-        self.progress = {node: copy(progress) for node, progress in tracker.progress.items()}
+        self.progress = {node: progress.clone() for node, progress in tracker.progress.items()}
         self._tracker = tracker
         self._last_index = last_index
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 import enum
 from collections import deque
 from dataclasses import dataclass, field
@@ -149,6 +150,10 @@ class Progress:
     def is_paused(self) -> bool:
         """Return True if the leader must wait for an answer before it sends more entries."""
         return self.paused or self.state is ProgressState.SNAPSHOT
+
+    def clone(self) -> Progress:
+        """Return a shallow copy that shares the window of unacknowledged appends."""
+        return copy.copy(self)
 
     def _reset_state(self, state: ProgressState) -> None:
         self.paused = False

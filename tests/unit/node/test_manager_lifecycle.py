@@ -15,10 +15,11 @@ from swarm.manager.snapshots import Snapshots
 from swarm.node import manager_lifecycle as management
 from swarm.node import node as node_module
 from swarm.node.config import NodeConfig
+from swarm.node.errors import ListenError, StateError
 from swarm.node.identity import NodeIdentity
-from swarm.node.listeners import ListenError
+from swarm.node.manager_lifecycle import ManagerState
 from swarm.node.node import Node
-from swarm.node.state import StateError, StoredState
+from swarm.node.state import StoredState
 from swarm.security.encryption import open_encrypter
 
 
@@ -43,11 +44,11 @@ async def test_manager_removed_with_full_disk_rejoins(
 ) -> None:
     """A full disk may be the very reason why the manager was removed."""
     node = Node(NodeConfig(tmp_path, tmp_path / "sock", listen_addr="127.0.0.1"))
-    node.membership.set_identity(StoredState("c1", "n1", raft_id=1), cast("Any", SimpleNamespace()))
-    role = node._lifecycle.role = cast("Any", Role())
+    node.identity.set_identity(StoredState("c1", "n1", raft_id=1), cast("Any", SimpleNamespace()))
+    role = node._lifecycle.server = cast("Any", Role())
 
     tries: list[StoredState] = []
-    save = node.membership.folder.save
+    save = node.identity.folder.save
 
     def little_room(state: StoredState) -> None:
         tries.append(state)
@@ -58,11 +59,11 @@ async def test_manager_removed_with_full_disk_rejoins(
     joined: asyncio.Future[int] = asyncio.get_running_loop().create_future()
 
     async def join(*_: object) -> None:
-        joined.set_result(node.membership.state.raft_id)
+        joined.set_result(node.identity.state.raft_id)
         await asyncio.sleep(60)
 
     monkeypatch.setattr(NodeIdentity, "is_manager", True)
-    monkeypatch.setattr(node.membership.folder, "save", little_room)
+    monkeypatch.setattr(node.identity.folder, "save", little_room)
     monkeypatch.setattr(node, "_change_role", lambda _: asyncio.sleep(0))
     monkeypatch.setattr(management, "join_raft", join)
     monkeypatch.setattr(management, "check_ports_free", lambda _: None)
@@ -78,20 +79,18 @@ async def test_force_new_cluster_on_full_disk_changes_nothing(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     node = Node(NodeConfig(tmp_path, tmp_path / "sock", listen_addr="127.0.0.1"))
-    node.membership.set_identity(StoredState("c1", "n1", raft_id=1), cast("Any", SimpleNamespace()))
-    role = node._lifecycle.role = cast("Any", Role())
+    node.identity.set_identity(StoredState("c1", "n1", raft_id=1), cast("Any", SimpleNamespace()))
+    role = node._lifecycle.server = cast("Any", Role())
 
     def no_room(_: StoredState) -> None:
         raise NoSpaceError("there is no space for node.json")
 
-    monkeypatch.setattr(node.membership.folder, "save", no_room)
+    monkeypatch.setattr(node.identity.folder, "save", no_room)
     with pytest.raises(NoSpaceError):
-        await node._lifecycle.force_new_cluster(
-            "127.0.0.1", "", node.membership.resolve_addresses()
-        )
+        await node._lifecycle.force_new_cluster("127.0.0.1", "", node.identity.resolve_addresses())
     assert node.manager_server is role
     assert not role.stopped
-    assert node.membership.state.raft_id == 1
+    assert node.identity.state.raft_id == 1
 
 
 async def test_interrupted_recreation_without_log_gives_hint(
@@ -99,13 +98,13 @@ async def test_interrupted_recreation_without_log_gives_hint(
 ) -> None:
     node = Node(NodeConfig(tmp_path, tmp_path / "sock", listen_addr="127.0.0.1"))
     state = StoredState("c1", "n1", raft_id=1, new_raft_id=3)
-    node.membership.set_identity(state, cast("Any", SimpleNamespace(to_texts=dict)))
+    node.identity.set_identity(state, cast("Any", SimpleNamespace(to_texts=dict)))
     await node._lifecycle.resume_manager()
-    assert node._lifecycle.is_barred
-    assert "This manager's log is missing from" in node.membership.problem
+    assert node._lifecycle.state is ManagerState.BLOCKED
+    assert "This manager's log is missing from" in node.identity.problem
     # After a demotion and promotion, the next start must not force a new cluster.
     node._lifecycle.forget_group()
-    assert node.membership.state.new_raft_id == 0
+    assert node.identity.state.new_raft_id == 0
 
 
 async def test_a_state_that_cannot_be_read_for_a_while_is_tried_again(
@@ -113,12 +112,12 @@ async def test_a_state_that_cannot_be_read_for_a_while_is_tried_again(
 ) -> None:
     """A manager can fail to start temporarily, for example with too many open files."""
     node = Node(NodeConfig(tmp_path, tmp_path / "sock", listen_addr="127.0.0.1"))
-    node.membership.set_identity(StoredState("c1", "n1"), cast("Any", SimpleNamespace()))
+    node.identity.set_identity(StoredState("c1", "n1"), cast("Any", SimpleNamespace()))
     tries: list[str] = []
     came_back = asyncio.Event()
 
     async def enter() -> None:
-        tries.append(node.membership.problem)
+        tries.append(node.identity.problem)
         if len(tries) == 1:
             raise StateError("cannot read node.json: Too many open files")
         came_back.set()
@@ -162,8 +161,8 @@ async def test_agent_finds_own_manager_after_address_change(
     monkeypatch.setattr(node_module, "_MAINTENANCE_S", 0.01)
     node = Node(NodeConfig(tmp_path, tmp_path / "sock", listen_addr=listen))
     state = StoredState("c1", "n1", advertise_addr=advertise, raft_id=1, managers=tuple(members))
-    node.membership.set_identity(state, cast("Any", SimpleNamespace(to_texts=dict)))
-    node._lifecycle.role = cast("Any", Members())
+    node.identity.set_identity(state, cast("Any", SimpleNamespace(to_texts=dict)))
+    node._lifecycle.server = cast("Any", Members())
     node._start_agent()
     assert given == [[*own, *members]]
     # The machine moves to another network while swarmd is running.
@@ -178,8 +177,8 @@ async def test_agent_finds_own_manager_after_address_change(
 async def test_a_manager_that_is_older_than_its_state_says_so(tmp_path: Path) -> None:
     """A downgraded swarmd must report a clear error instead of a traceback."""
     node = Node(NodeConfig(tmp_path, tmp_path / "sock", listen_addr="127.0.0.1"))
-    node.membership.set_identity(StoredState("c1", "n1", raft_id=1), cast("Any", SimpleNamespace()))
-    raft = node.membership.folder.raft
+    node.identity.set_identity(StoredState("c1", "n1", raft_id=1), cast("Any", SimpleNamespace()))
+    raft = node.identity.folder.raft
     RaftDisk.create_empty(raft)
     newer = api.SnapshotPiece(header=api.SnapshotHeader(index=5, term=1, format=FORMAT + 1))
     Snapshots(raft / "snapshots", open_encrypter(raft)).save(
@@ -195,8 +194,8 @@ async def test_manager_resumes_after_failed_recreation(
     """A briefly occupied port blocks both the new cluster and the old manager's restart."""
     node = Node(NodeConfig(tmp_path, tmp_path / "sock", listen_addr="127.0.0.1"))
     state = StoredState("c1", "n1", raft_id=1)
-    node.membership.set_identity(state, cast("Any", SimpleNamespace(to_texts=dict)))
-    RaftDisk.create_empty(node.membership.folder.raft)
+    node.identity.set_identity(state, cast("Any", SimpleNamespace(to_texts=dict)))
+    RaftDisk.create_empty(node.identity.folder.raft)
     came_back = asyncio.Event()
     starts: list[int] = []
 
@@ -204,7 +203,7 @@ async def test_manager_resumes_after_failed_recreation(
         raise ListenError("another process has it")
 
     async def start() -> None:
-        starts.append(node.membership.state.raft_id)
+        starts.append(node.identity.state.raft_id)
         if len(starts) == 1:
             raise ListenError("another process has it")
         came_back.set()
@@ -214,13 +213,11 @@ async def test_manager_resumes_after_failed_recreation(
     monkeypatch.setattr(management, "check_ports_free", taken)
     monkeypatch.setattr(node._lifecycle, "_start_server", start)
     with pytest.raises(ListenError):
-        await node._lifecycle.force_new_cluster(
-            "127.0.0.1", "", node.membership.resolve_addresses()
-        )
+        await node._lifecycle.force_new_cluster("127.0.0.1", "", node.identity.resolve_addresses())
     async with asyncio.timeout(5):
         await came_back.wait()
     assert starts == [1, 1]
-    assert node.membership.state == state
+    assert node.identity.state == state
     await node._background.cancel()
 
 
@@ -232,7 +229,7 @@ async def test_interrupted_recreation_finishes_at_next_start(
     With it, the manager would have no leader and would tell its peers that they are superseded.
     """
     node = Node(NodeConfig(tmp_path, tmp_path / "sock", listen_addr="127.0.0.1"))
-    node.membership.set_identity(StoredState("c1", "n1", raft_id=1), cast("Any", SimpleNamespace()))
+    node.identity.set_identity(StoredState("c1", "n1", raft_id=1), cast("Any", SimpleNamespace()))
     began = asyncio.Event()
 
     async def begin_anew(*_: object) -> None:
@@ -241,15 +238,15 @@ async def test_interrupted_recreation_finishes_at_next_start(
 
     monkeypatch.setattr(management, "check_ports_free", lambda _: None)
     monkeypatch.setattr(management, "recreate_cluster", begin_anew)
-    at = node.membership.resolve_addresses()
+    at = node.identity.resolve_addresses()
     force = asyncio.create_task(node._lifecycle.force_new_cluster("127.0.0.1", "", at))
     async with asyncio.timeout(5):
         await began.wait()
     force.cancel()
     with pytest.raises(asyncio.CancelledError):
         await force
-    assert NodeIdentity(node.membership.config).state.new_raft_id
-    assert node.membership.state.raft_id == 1
+    assert NodeIdentity(node.identity.config).state.new_raft_id
+    assert node.identity.state.raft_id == 1
 
 
 async def test_interrupted_recreation_of_empty_log_is_dropped(
@@ -258,15 +255,15 @@ async def test_interrupted_recreation_of_empty_log_is_dropped(
     """swarmd must still start if the manager had joined but never received a log."""
     node = Node(NodeConfig(tmp_path, tmp_path / "sock", listen_addr="127.0.0.1"))
     state = StoredState("c1", "n1", raft_id=1, new_raft_id=3)
-    node.membership.set_identity(state, cast("Any", SimpleNamespace(to_texts=dict)))
-    RaftDisk.create_empty(node.membership.folder.raft)
+    node.identity.set_identity(state, cast("Any", SimpleNamespace(to_texts=dict)))
+    RaftDisk.create_empty(node.identity.folder.raft)
     started: list[int] = []
 
     async def start() -> None:
-        started.append(node.membership.state.raft_id)
+        started.append(node.identity.state.raft_id)
 
     monkeypatch.setattr(node._lifecycle, "_start_server", start)
     monkeypatch.setattr(node._lifecycle, "start_manager", lambda: None)
     await node._lifecycle.resume_manager()
     assert started == [1]
-    assert NodeIdentity(node.membership.config).state.new_raft_id == 0
+    assert NodeIdentity(node.identity.config).state.new_raft_id == 0

@@ -20,10 +20,13 @@ class Background:
 
     async def cancel(self) -> None:
         """Cancel all background tasks and wait for them to finish."""
-        tasks = list(self._tasks)
-        for task in tasks:
+        for task in self._tasks:
             task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await self.wait()
+
+    async def wait(self) -> None:
+        """Wait for the background tasks that are running now."""
+        await asyncio.gather(*self._tasks, return_exceptions=True)
 
     def _done(self, task: "asyncio.Task[None]") -> None:
         self._tasks.discard(task)

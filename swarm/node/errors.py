@@ -1,0 +1,28 @@
+"""The failures that a node reports to its user as a message, without a traceback."""
+
+from swarm.daemon.disk import CorruptFileError, FatalDiskError, NoSpaceError
+from swarm.security.errors import SecurityError
+
+
+class NodeError(Exception):
+    """This node can't fulfil a request. The message tells the user what to do."""
+
+
+class AddressError(NodeError):
+    """An address is invalid or can't be resolved. The message says what to use instead."""
+
+
+class JoinError(NodeError):
+    """A request to the managers failed. The message tells the user what to do."""
+
+
+class ListenError(NodeError):
+    """An address can't be listened on. The message tells the user what to do."""
+
+
+class StateError(NodeError):
+    """The state folder is unusable. The message says how to recover."""
+
+
+DISK_ERRORS = (CorruptFileError, FatalDiskError, NoSpaceError, OSError)
+EXPECTED_ERRORS = (NodeError, SecurityError, *DISK_ERRORS)
