@@ -20,8 +20,7 @@ from typing import Any
 from swarm import api
 from swarm.api.v1.dispatcher_pb2_grpc import DispatcherStub
 from swarm.worker.attach import attach, execute
-from swarm.worker.core import effects as do
-from swarm.worker.core import events as ev
+from swarm.worker.core import effects, events
 from swarm.worker.core.state_machine import AgentCore
 from swarm.worker.database import Database, DatabaseError
 from swarm.worker.images.node import NodeImages
@@ -49,12 +48,12 @@ class Stopping:
 
 
 NodeNotice = (
-    do.SessionUp
-    | do.SessionDown
-    | do.RoleChanged
-    | do.RootChanged
-    | do.AllStopped
-    | do.Warn
+    effects.SessionUp
+    | effects.SessionDown
+    | effects.RoleChanged
+    | effects.RootChanged
+    | effects.AllStopped
+    | effects.Warn
     | Stopping
 )
 
@@ -100,13 +99,13 @@ class Agent:
         self._names = dependencies.names
         if self._names is not None:
             self._names.serve_with(self._ports)
-        self._inbox: deque[ev.Event] = deque()
+        self._inbox: deque[events.Event] = deque()
         self._delivering = False
         self._timer: asyncio.TimerHandle | None = None
         self._running: dict[asyncio.Task[None], tuple[str, str]] = {}
         self._closed = False
 
-    def deliver(self, event: ev.Event) -> None:
+    def deliver(self, event: events.Event) -> None:
         """Pass an event to the state machine and perform the resulting effects."""
         self._inbox.append(event)
         if self._delivering or self._closed:
@@ -152,77 +151,77 @@ class Agent:
 
     def _on_timer(self) -> None:
         self._timer = None
-        self.deliver(ev.Wake())
+        self.deliver(events.Wake())
 
     def _send_warning(self, message: str) -> None:
-        self._notify(do.Warn(message))
+        self._notify(effects.Warn(message))
 
-    def _perform_effect(self, effect: do.Effect) -> None:
+    def _perform_effect(self, effect: effects.Effect) -> None:
         match effect:
-            case do.Save():
+            case effects.Save():
                 self._spawn("save", "", self._save_rows(effect))
-            case do.ListRuntime():
+            case effects.ListRuntime():
                 self._spawn("list", "", self._list_tasks())
-            case do.ListVolumes(remove):
+            case effects.ListVolumes(remove):
                 self._spawn("volumes", "", self._list_volumes(remove))
-            case do.Connect(session, address):
+            case effects.Connect(session, address):
                 self._streams.connect(session, address)
-            case do.Send(session, message):
+            case effects.Send(session, message):
                 self._streams.send(session, message)
-            case do.Disconnect(session):
+            case effects.Disconnect(session):
                 self._streams.disconnect(session)
-            case do.UpdateIngress(complete, services):
+            case effects.UpdateIngress(complete, services):
                 news = self._ingress_news.changed_services(complete=complete, services=services)
                 self._proxy.update(news)
                 if self._names is not None:
                     self._names.update(news)
-            case do.KeepImages(keep, forget):
+            case effects.KeepImages(keep, forget):
                 if self._images is not None:
                     self._images.keep(keep, forget)
-            case do.ReadLogs(subscription_id=subscription_id):
+            case effects.ReadLogs(subscription_id=subscription_id):
                 self._spawn("logs", subscription_id, self._read_logs(effect))
-            case do.StopLogs(subscription_id):
+            case effects.StopLogs(subscription_id):
                 self._cancel_work("logs", subscription_id)
-            case do.Attach(request=request):
+            case effects.Attach(request=request):
                 self._spawn("attach", request.id, self._attach_client(effect))
-            case do.Detach(attach_id):
+            case effects.Detach(attach_id):
                 self._cancel_work("attach", attach_id)
             case (
-                do.SessionUp()
-                | do.SessionDown()
-                | do.RoleChanged()
-                | do.RootChanged()
-                | do.AllStopped()
-                | do.Warn()
+                effects.SessionUp()
+                | effects.SessionDown()
+                | effects.RoleChanged()
+                | effects.RootChanged()
+                | effects.AllStopped()
+                | effects.Warn()
             ):
                 self._notify(effect)
             case _:
                 self._perform_on_task(effect)
 
-    def _perform_on_task(self, effect: do.TaskEffect) -> None:
+    def _perform_on_task(self, effect: effects.TaskEffect) -> None:
         match effect:
-            case do.Prepare(run):
+            case effects.Prepare(run):
                 self._spawn("prepare", run.task_id, self._prepare_task(effect)).add_done_callback(
                     lambda task: self._prepare_ended(run.task_id, task)
                 )
-            case do.CancelPrepare(task_id):
+            case effects.CancelPrepare(task_id):
                 self._cancel_work("prepare", task_id)
-            case do.Start(task_id):
+            case effects.Start(task_id):
                 self._spawn("start", task_id, self._start_task(effect))
-            case do.Wait(task_id):
+            case effects.Wait(task_id):
                 self._spawn("wait", task_id, self._wait_task(task_id))
-            case do.WatchHealth(task_id):
+            case effects.WatchHealth(task_id):
                 self._spawn("health", task_id, self._watch_health(task_id))
-            case do.Stop(task_id, grace_s):
+            case effects.Stop(task_id, grace_s):
                 self._notify(Stopping(task_id, grace_s))
                 self._spawn("stop", task_id, self._stop_task(task_id, grace_s))
-            case do.Remove(task_id):
+            case effects.Remove(task_id):
                 self._cancel_work("health", task_id)
                 self._cancel_work("wait", task_id)
                 self._spawn("remove", task_id, self._remove_task(task_id))
-            case do.OpenPorts():
+            case effects.OpenPorts():
                 self._spawn("ports", effect.task_id, self._open_ports(effect))
-            case do.ClosePorts():
+            case effects.ClosePorts():
                 self._spawn("ports", effect.task_id, self._close_ports(effect))
 
     def _spawn(self, kind: str, key: str, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
@@ -236,23 +235,23 @@ class Agent:
             if name == (kind, key):
                 task.cancel()
 
-    async def _save_rows(self, effect: do.Save) -> None:
+    async def _save_rows(self, effect: effects.Save) -> None:
         try:
             await self._loop.run_in_executor(
                 self._disk, self._database.save, effect.puts, effect.deletes
             )
         except DatabaseError as error:
-            self.deliver(ev.SaveFailed(effect.ticket, str(error)))
+            self.deliver(events.SaveFailed(effect.ticket, str(error)))
         else:
-            self.deliver(ev.Saved(effect.ticket))
+            self.deliver(events.Saved(effect.ticket))
 
     async def _list_tasks(self) -> None:
         try:
             found = await self._runtime.list()
         except Exception as error:
-            self.deliver(ev.RuntimeListFailed(_error_text(error)))
+            self.deliver(events.RuntimeListFailed(_error_text(error)))
         else:
-            self.deliver(ev.RuntimeListed(found))
+            self.deliver(events.RuntimeListed(found))
 
     async def _list_volumes(self, remove: Sequence[str]) -> None:
         volumes = self._runtime.volumes
@@ -264,11 +263,11 @@ class Agent:
                     await asyncio.wait_for(volumes.remove(name), VOLUME_REMOVAL_S)
             found = await volumes.on_disk()
         except Exception as error:
-            self.deliver(ev.VolumesListFailed(_error_text(error)))
+            self.deliver(events.VolumesListFailed(_error_text(error)))
         else:
-            self.deliver(ev.VolumesListed(found))
+            self.deliver(events.VolumesListed(found))
 
-    async def _prepare_task(self, effect: do.Prepare) -> None:
+    async def _prepare_task(self, effect: effects.Prepare) -> None:
         run = effect.run
         try:
             if self._images is not None:
@@ -278,9 +277,9 @@ class Agent:
             volumes = await self._runtime.volumes.on_disk(names) if names else ()
         except Exception as error:
             refused = isinstance(error, RuntimeRefused) and not await self._repair_image(run, error)
-            self.deliver(ev.PrepareFailed(run.task_id, _error_text(error), refused))
+            self.deliver(events.PrepareFailed(run.task_id, _error_text(error), refused))
         else:
-            self.deliver(ev.Prepared(run.task_id, volumes))
+            self.deliver(events.Prepared(run.task_id, volumes))
 
     async def _repair_image(self, run: TaskRun, error: RuntimeRefused) -> bool:
         """Evict the task's image if it is damaged, and return True if a retry may succeed."""
@@ -296,68 +295,68 @@ class Agent:
         This is a callback because an asyncio task can be cancelled before its first line runs.
         """
         if task.cancelled():
-            self.deliver(ev.PrepareFailed(task_id, "cancelled"))
+            self.deliver(events.PrepareFailed(task_id, "cancelled"))
 
-    async def _start_task(self, effect: do.Start) -> None:
+    async def _start_task(self, effect: effects.Start) -> None:
         task_id = effect.task_id
         try:
             started = await self._runtime.start(task_id)
         except Exception as error:
             refused = isinstance(error, RuntimeRefused)
             exit_code = error.exit_code if isinstance(error, RuntimeFailed) else None
-            self.deliver(ev.StartFailed(task_id, _error_text(error), refused, exit_code))
+            self.deliver(events.StartFailed(task_id, _error_text(error), refused, exit_code))
         else:
             if self._names is not None:
                 await self._names.task_started(task_id, started.address, effect.nameservers)
-            self.deliver(ev.TaskStarted(task_id, started))
+            self.deliver(events.TaskStarted(task_id, started))
 
     async def _wait_task(self, task_id: str) -> None:
         try:
             end = await self._runtime.wait(task_id)
         except Exception as error:
-            self.deliver(ev.WaitFailed(task_id, _error_text(error)))
+            self.deliver(events.WaitFailed(task_id, _error_text(error)))
         else:
-            self.deliver(ev.Exited(task_id, end))
+            self.deliver(events.Exited(task_id, end))
 
     async def _watch_health(self, task_id: str) -> None:
         try:
             async for health in self._runtime.health(task_id):
-                self.deliver(ev.HealthReported(task_id, health))
+                self.deliver(events.HealthReported(task_id, health))
         except Exception as error:
-            self.deliver(ev.HealthFailed(task_id, _error_text(error)))
+            self.deliver(events.HealthFailed(task_id, _error_text(error)))
 
     async def _stop_task(self, task_id: str, grace_s: float) -> None:
         try:
             await self._runtime.stop(task_id, grace_s=grace_s)
         except Exception as error:
-            self.deliver(ev.StopFailed(task_id, _error_text(error)))
+            self.deliver(events.StopFailed(task_id, _error_text(error)))
         else:
             self._notify(Stopping(task_id, 0))
-            self.deliver(ev.Stopped(task_id))
+            self.deliver(events.Stopped(task_id))
 
     async def _remove_task(self, task_id: str) -> None:
         try:
             await self._runtime.remove(task_id)
         except Exception as error:
-            self.deliver(ev.RemoveFailed(task_id, _error_text(error)))
+            self.deliver(events.RemoveFailed(task_id, _error_text(error)))
         else:
             if self._names is not None:
                 await self._names.task_removed(task_id)
-            self.deliver(ev.Removed(task_id))
+            self.deliver(events.Removed(task_id))
 
-    async def _open_ports(self, effect: do.OpenPorts) -> None:
+    async def _open_ports(self, effect: effects.OpenPorts) -> None:
         try:
             endpoints = await self._ports.open(effect.task_id, effect.ports)
         except (PortError, OSError) as error:
-            self.deliver(ev.PortsFailed(effect.task_id, str(error)))
+            self.deliver(events.PortsFailed(effect.task_id, str(error)))
         else:
-            self.deliver(ev.PortsOpened(effect.task_id, endpoints))
+            self.deliver(events.PortsOpened(effect.task_id, endpoints))
 
-    async def _close_ports(self, effect: do.ClosePorts) -> None:
+    async def _close_ports(self, effect: effects.ClosePorts) -> None:
         await self._ports.close(effect.task_id, effect.drain_s, cut=effect.cut)
-        self.deliver(ev.PortsDrained(effect.task_id))
+        self.deliver(events.PortsDrained(effect.task_id))
 
-    async def _read_logs(self, effect: do.ReadLogs) -> None:
+    async def _read_logs(self, effect: effects.ReadLogs) -> None:
         async def send(batch: api.LogBatch) -> None:
             await self._streams.send_log(effect.session, api.AgentMessage(logs=batch))
 
@@ -373,9 +372,9 @@ class Agent:
             )
         except ExceptionGroup as group:
             problem = f"task {effect.task_id}: {_error_text(group.exceptions[0])}"
-        self.deliver(ev.LogsEnded(effect.subscription_id, effect.task_id, problem))
+        self.deliver(events.LogsEnded(effect.subscription_id, effect.task_id, problem))
 
-    async def _attach_client(self, effect: do.Attach) -> None:
+    async def _attach_client(self, effect: effects.Attach) -> None:
         channel = self._streams.open_side_channel(effect.session)
         if channel is not None:
             async with channel:

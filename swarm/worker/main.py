@@ -38,8 +38,7 @@ from swarm.security.errors import SecurityError
 from swarm.security.node_keys import NodeBundle
 from swarm.security.tls import manager_channel
 from swarm.worker.agent import Agent, AgentDependencies, NodeNotice, Stopping
-from swarm.worker.core import effects as do
-from swarm.worker.core import events as ev
+from swarm.worker.core import effects, events
 from swarm.worker.core.state_machine import TASK, AgentConfig, AgentCore
 from swarm.worker.database import Database, DatabaseError
 from swarm.worker.images.layout import Layout
@@ -107,21 +106,21 @@ class EventWriter:
 
     def write_notice(self, report: NodeNotice) -> None:
         match report:
-            case do.SessionUp(address):
+            case effects.SessionUp(address):
                 self.write_event(event="session", manager=address)
-            case do.SessionDown(reason, refused):
+            case effects.SessionDown(reason, refused):
                 self.write_event(event="no_session", reason=reason, refused=refused)
-            case do.RoleChanged(role):
+            case effects.RoleChanged(role):
                 name = "manager" if role == api.NODE_ROLE_MANAGER else "worker"
                 self.write_event(event="role", role=name)
-            case do.RootChanged(pem):
+            case effects.RootChanged(pem):
                 self.write_event(event="root", pem=pem.decode())
-            case do.Warn(message):
+            case effects.Warn(message):
                 log.warning("%s", message)
                 self.write_event(event="warning", message=message)
             case Stopping(task_id, within_s):
                 self.write_event(event="stopping", task_id=task_id, within_s=within_s)
-            case do.AllStopped():
+            case effects.AllStopped():
                 self.write_event(event="stopped")
 
     def close(self) -> None:
@@ -202,7 +201,7 @@ class Process:
             choice.runtime,
             lambda: self._bundle,
             self._images_changed,
-            lambda: self._deliver_event(ev.VolumesRemoved()),
+            lambda: self._deliver_event(events.VolumesRemoved()),
         )
         images.managers = lambda: core.managers
         await images.start(config.listen_host, config.advertise_host)
@@ -227,7 +226,7 @@ class Process:
         commands = asyncio.create_task(self._read_commands(stdin))
         try:
             agent.deliver(
-                ev.Loaded(
+                events.Loaded(
                     rows=database.load(),
                     managers=config.managers,
                     certificate_role=_node_role(self._bundle),
@@ -246,9 +245,9 @@ class Process:
                 await names.close()
 
     def _images_changed(self) -> None:
-        self._deliver_event(ev.Described(self._describe_node()))
+        self._deliver_event(events.Described(self._describe_node()))
 
-    def _deliver_event(self, event: ev.Event) -> None:
+    def _deliver_event(self, event: events.Event) -> None:
         if self._agent is not None:
             self._agent.deliver(event)
 
@@ -268,18 +267,20 @@ class Process:
             if not bridge:
                 return None
             redirect = Redirect(self._config.cluster_id, self._config.node_id, bridge)
-            names = StackNames(redirect, lambda message: self._on_notice(do.Warn(message)))
+            names = StackNames(redirect, lambda message: self._on_notice(effects.Warn(message)))
             await names.start()
         except (RuntimeFailed, RedirectError, OSError) as error:
             self._on_notice(
-                do.Warn(f"Services of a stack can't find each other by name on this node: {error}")
+                effects.Warn(
+                    f"Services of a stack can't find each other by name on this node: {error}"
+                )
             )
             return None
         return names
 
     def _on_notice(self, report: NodeNotice) -> None:
         self._events.write_notice(report)
-        if isinstance(report, do.AllStopped):
+        if isinstance(report, effects.AllStopped):
             self._end.set()
 
     async def _read_commands(self, stdin: asyncio.StreamReader) -> None:
@@ -299,12 +300,12 @@ class Process:
             case "settings":
                 self._apply_settings(command["settings"])
             case "managers":
-                self._agent.deliver(ev.ManagersGiven(list(command["addresses"])))
+                self._agent.deliver(events.ManagersGiven(list(command["addresses"])))
             case "stop_all":
-                self._agent.deliver(ev.StopAll())
+                self._agent.deliver(events.StopAll())
             case "stop":
                 if command.get("goodbye"):
-                    self._agent.deliver(ev.Deregister())
+                    self._agent.deliver(events.Deregister())
                 self._end.set()
             case other:
                 log.warning("unknown command %r", other)
@@ -312,7 +313,9 @@ class Process:
     def _set_bundle(self, bundle: NodeBundle) -> None:
         self._bundle = bundle
         assert self._agent is not None
-        self._agent.deliver(ev.CertificateRenewed(_node_role(self._bundle), self._bundle.root_pem))
+        self._agent.deliver(
+            events.CertificateRenewed(_node_role(self._bundle), self._bundle.root_pem)
+        )
 
     def _apply_settings(self, settings: dict[str, Any]) -> None:
         """Apply settings that swarmd has reloaded. The keys are field names of Config."""
@@ -320,7 +323,7 @@ class Process:
         assert self._choice is not None
         self._config = replace(self._config, **settings)
         logging.getLogger().setLevel(self._config.log_level.upper())
-        self._agent.deliver(ev.Described(self._describe_node()))
+        self._agent.deliver(events.Described(self._describe_node()))
 
 
 def _runtime_with_tasks(database: Database, chosen: Path) -> str:

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from functools import cache, partial
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, TypeVar
 
 from google.protobuf.descriptor import FieldDescriptor
 from google.protobuf.message import Message
@@ -25,7 +25,8 @@ M = TypeVar("M", bound=Message)
 _INTEGER_BITS = {FieldDescriptor.CPPTYPE_INT32: 31, FieldDescriptor.CPPTYPE_UINT32: 32}
 
 
-class _Converter(NamedTuple):
+@dataclass(frozen=True, slots=True)
+class _Converter:
     encode: Callable[[Any], Any]
     decode: Callable[[Json, str], Any]
 
@@ -146,11 +147,11 @@ def _repeated_converter(field: FieldDescriptor, options: schema.Field) -> _Conve
         return _Converter(list[str], values.get_texts)
     if field.message_type is api.GenericResource.DESCRIPTOR:
         return _Converter(generic_to_json, _get_generic)
-    encode, decode = _single_converter(field, options)
+    single = _single_converter(field, options)
     get_items = values.get_objects if field.message_type else values.get_list
     return _Converter(
-        lambda items: [encode(item) for item in items],
-        lambda source, key: [decode({key: item}, key) for item in get_items(source, key)],
+        lambda items: [single.encode(item) for item in items],
+        lambda source, key: [single.decode({key: item}, key) for item in get_items(source, key)],
     )
 
 

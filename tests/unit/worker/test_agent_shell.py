@@ -17,8 +17,7 @@ from swarm.api.v1.dispatcher_pb2_grpc import (
     add_DispatcherServicer_to_server,
 )
 from swarm.worker.agent import Agent, AgentDependencies, NodeNotice, Stopping
-from swarm.worker.core import effects as do
-from swarm.worker.core import events as ev
+from swarm.worker.core import effects, events
 from swarm.worker.core.state_machine import AgentCore
 from swarm.worker.database import Database
 from swarm.worker.images.node import NodeImages
@@ -31,14 +30,14 @@ from tests.task_runs import make_run
 class Core:
     """A fake state machine that returns `effects` for the first event only."""
 
-    def __init__(self, *effects: do.Effect) -> None:
-        self.effects = list(effects)
-        self.heard: asyncio.Queue[ev.Event] = asyncio.Queue()
+    def __init__(self, *first: effects.Effect) -> None:
+        self.effects = list(first)
+        self.heard: asyncio.Queue[events.Event] = asyncio.Queue()
 
-    def handle(self, event: ev.Event, _now: float, _now_ns: int) -> list[do.Effect]:
+    def handle(self, event: events.Event, _now: float, _now_ns: int) -> list[effects.Effect]:
         self.heard.put_nowait(event)
-        effects, self.effects = self.effects, []
-        return effects
+        pending, self.effects = self.effects, []
+        return pending
 
     def next_wakeup(self) -> None:
         return None
@@ -64,11 +63,11 @@ def an_agent(
 
 
 async def test_what_is_given_up_before_it_began_has_an_end_too(tmp_path: Path) -> None:
-    core = Core(do.Prepare(make_run("t1", "t1", "any")), do.CancelPrepare("t1"))
+    core = Core(effects.Prepare(make_run("t1", "t1", "any")), effects.CancelPrepare("t1"))
     agent = an_agent(core, tmp_path, FakeRuntime())
-    agent.deliver(ev.Wake())
-    assert await core.heard.get() == ev.Wake()
-    assert await asyncio.wait_for(core.heard.get(), 5) == ev.PrepareFailed("t1", "cancelled")
+    agent.deliver(events.Wake())
+    assert await core.heard.get() == events.Wake()
+    assert await asyncio.wait_for(core.heard.get(), 5) == events.PrepareFailed("t1", "cancelled")
     await agent.close()
 
 
@@ -81,23 +80,23 @@ async def test_what_comes_after_a_defect_is_done_all_the_same(
         raise KeyError("web")
 
     monkeypatch.setattr(IngressProxy, "update", fail)
-    core = Core(do.UpdateIngress(True, []), do.Save(1, [], []))
+    core = Core(effects.UpdateIngress(True, []), effects.Save(1, [], []))
     agent = an_agent(core, tmp_path, FakeRuntime())
-    agent.deliver(ev.Wake())
-    assert await core.heard.get() == ev.Wake()
-    assert await asyncio.wait_for(core.heard.get(), 5) == ev.Saved(1)
+    agent.deliver(events.Wake())
+    assert await core.heard.get() == events.Wake()
+    assert await asyncio.wait_for(core.heard.get(), 5) == events.Saved(1)
     await agent.close()
 
 
 async def test_it_says_how_long_a_task_may_take_to_end(tmp_path: Path) -> None:
     """A node that leaves the cluster needs the grace period to know how long to wait."""
     reports: list[NodeNotice] = []
-    core = Core(do.Stop("t1", 600.0))
+    core = Core(effects.Stop("t1", 600.0))
     agent = an_agent(core, tmp_path, FakeRuntime(), report=reports.append)
-    agent.deliver(ev.Wake())
+    agent.deliver(events.Wake())
     assert reports == [Stopping("t1", 600.0)]
-    assert await core.heard.get() == ev.Wake()
-    assert await asyncio.wait_for(core.heard.get(), 5) == ev.Stopped("t1")
+    assert await core.heard.get() == events.Wake()
+    assert await asyncio.wait_for(core.heard.get(), 5) == events.Stopped("t1")
     assert reports[1:] == [Stopping("t1", 0)]
     await agent.close()
 
@@ -114,11 +113,11 @@ async def test_locally_damaged_image_does_not_reject_task(tmp_path: Path, damage
 
     runtime = FakeRuntime()
     runtime.refusals["t1"] = RuntimeRefused("a layer cannot be unpacked", "image")
-    core = Core(do.Prepare(make_run("t1", "t1", "any")))
+    core = Core(effects.Prepare(make_run("t1", "t1", "any")))
     agent = an_agent(core, tmp_path, runtime, Images())
-    agent.deliver(ev.Wake())
-    assert await core.heard.get() == ev.Wake()
-    failed = ev.PrepareFailed("t1", "a layer cannot be unpacked", refused=not damaged)
+    agent.deliver(events.Wake())
+    assert await core.heard.get() == events.Wake()
+    failed = events.PrepareFailed("t1", "a layer cannot be unpacked", refused=not damaged)
     assert await asyncio.wait_for(core.heard.get(), 5) == failed
     await agent.close()
 
@@ -158,13 +157,15 @@ async def test_client_can_detach_while_stdin_is_blocked(tmp_path: Path) -> None:
     add_DispatcherServicer_to_server(Manager(), server)
     server.add_insecure_port(address)
     await server.start()
-    core = Core(do.Connect(1, address), do.Attach(1, api.AttachRequest(id="a1", task_id="t1")))
+    core = Core(
+        effects.Connect(1, address), effects.Attach(1, api.AttachRequest(id="a1", task_id="t1"))
+    )
     agent = an_agent(core, tmp_path, Runtime())
     try:
-        agent.deliver(ev.Wake())
+        agent.deliver(events.Wake())
         await asyncio.wait_for(typing.wait(), 5)
-        core.effects.append(do.Detach("a1"))
-        agent.deliver(ev.Wake())
+        core.effects.append(effects.Detach("a1"))
+        agent.deliver(events.Wake())
         await asyncio.wait_for(let_go.wait(), 5)
     finally:
         await agent.close()

@@ -28,7 +28,7 @@ def container(text: str) -> str:
     [
         "",
         "replicated { replicas: 0 }",
-        "global {} update { parallelism: 0 max_failure_ratio: 1 order: UPDATE_ORDER_START_FIRST }",
+        "global_service {} update { parallelism: 0 max_failure_ratio: 1 order: UPDATE_ORDER_START_FIRST }",
         container('env: ["A=b", "EMPTY=", "PASSED"] hosts: "10.0.0.1 db database"'),
         container('hostname: "{{.Node.Hostname}}-x" user: "1000:1000" dir: "/srv"'),
         container('hostname: "shop_web-1"'),
@@ -105,7 +105,7 @@ def test_good(text: str) -> None:
         ('task { placement { constraints: "x" } }', "expected KEY==VALUE"),
         ('task { placement { preferences { spread_descriptor: "x" } } }', "placement preference"),
         (
-            "global {} task { placement { max_replicas_per_node: 1 } }",
+            "global_service {} task { placement { max_replicas_per_node: 1 } }",
             "only be used with replicated or replicated-job mode",
         ),
         (
