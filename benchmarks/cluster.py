@@ -25,8 +25,8 @@ from benchmarks.network import Network
 from swarm import api
 from swarm.api.v1.control_pb2_grpc import ControlStub
 from swarm.api.v1.daemon_pb2_grpc import DaemonStub
+from swarm.worker.runtime.monitored.power_failure import kill_node
 from swarm.worker.runtime.oci.root import unmount_below
-from swarm.worker.runtime.powercut import kill_node
 
 T = TypeVar("T")
 

@@ -17,7 +17,7 @@ from pathlib import Path
 from benchmarks import processes
 from benchmarks.docker_api import EngineApi
 from benchmarks.network import Namespace
-from swarm.worker.runtime.demo import write_demo_image
+from swarm.worker.runtime.builtin_images.demo import write_demo_image
 
 _START_TIMEOUT_S = 30.0
 _PROGRAMS = ("dockerd", "containerd", "runc", "docker", "unshare", "nsenter", "ip")

@@ -23,7 +23,7 @@ from swarm import api
 from swarm.api.v1.control_pb2_grpc import ControlStub
 from swarm.api.v1.daemon_pb2_grpc import DaemonStub
 from swarm.local.tasks import remove_all
-from swarm.worker.runtime.powercut import kill_node
+from swarm.worker.runtime.monitored.power_failure import kill_node
 
 READY_TIMEOUT_S = 20.0
 CALL_TIMEOUT_S = 20.0
@@ -262,8 +262,8 @@ class Daemon:
 
     def task_processes(self) -> dict[str, list[int]]:
         """Return the pids of this node's running tasks, by task id."""
+        from swarm.worker.runtime.monitored.task_dir import TaskDir
         from swarm.worker.runtime.processes import is_alive
-        from swarm.worker.runtime.task_dir import TaskDir
 
         folder = self.state_dir / "worker" / "runtime" / "process" / "tasks"
         found: dict[str, list[int]] = {}

@@ -15,7 +15,7 @@ from typing import ClassVar
 
 from swarm.worker.images.layout import Layout
 from swarm.worker.images.store import ImageStore
-from swarm.worker.runtime.demo import write_demo_image
+from swarm.worker.runtime.builtin_images.demo import write_demo_image
 
 LOGIN = "Basic " + base64.b64encode(b"me:secret").decode()
 TOKEN = "a-token"

@@ -26,6 +26,7 @@ from swarm.local import cluster as clusters
 from swarm.local import partition, record
 from swarm.local.errors import LocalError
 from swarm.local.record import LocalCluster
+from swarm.model.runtimes import RUNTIME_HELP
 
 _COLUMNS = (
     Column("Name", "NAME"),
@@ -46,7 +47,7 @@ _runtime_option = click.option(
     "--runtime",
     type=STRING,
     default="auto",
-    help='Run containers with "auto", "docker", "oci" or "process"',
+    help=RUNTIME_HELP,
 )
 _dir_option = click.option(
     "--dir",

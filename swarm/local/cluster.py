@@ -16,10 +16,10 @@ from pathlib import Path
 from swarm.local import addresses, members, partition, processes, record, tasks
 from swarm.local.errors import LocalError
 from swarm.local.record import MANAGER, WORKER, LocalCluster, LocalNode
-from swarm.worker.runtime import powercut
+from swarm.worker.runtime.monitored import power_failure
 from swarm.worker.runtime.oci.root import unmount_below
-from swarm.worker.runtime.port import Identity, RuntimeFailed
-from swarm.worker.runtime.select import Choice, RuntimeConfig, choose_runtime, explain_choice
+from swarm.worker.runtime.port import Identity, RuntimeConfig, RuntimeFailed
+from swarm.worker.runtime.select import Choice, choose_runtime, explain_choice
 
 Say = Callable[[str], None]
 
@@ -283,7 +283,7 @@ def _remove_everything(folder: Path) -> None:
             partition.heal(cluster)
         for node in nodes:
             places[node.runtime_dir] = tasks.identity_of(node.state_dir)
-            powercut.kill_node(node.runtime_dir)
+            power_failure.kill_node(node.runtime_dir)
         problems = tasks.remove_all(places, cluster.docker_host if cluster else "")
     if problems:
         raise LocalError(

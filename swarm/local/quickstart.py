@@ -23,7 +23,9 @@ from swarm.local import members
 from swarm.local.errors import LocalError
 from swarm.local.record import LocalCluster
 from swarm.local.stage import Stage, port_flag
-from swarm.worker.runtime.demo import DEMO_NAME, has_static_busybox
+from swarm.model.runtimes import RUNTIME_HELP
+from swarm.worker.runtime.builtin_images.demo import DEMO_NAME, has_static_busybox
+from swarm.worker.runtime.select import driver_class
 
 SERVICE = "web"
 BUSYBOX = "busybox-static"
@@ -35,7 +37,7 @@ _MANAGERS, _WORKERS = 3, 2
 def main() -> int:
     parser = argparse.ArgumentParser(prog="quickstart")
     parser.add_argument("--dir", required=True, type=Path, help="the cluster's folder")
-    parser.add_argument("--runtime", default="auto", help="auto, docker, oci or process")
+    parser.add_argument("--runtime", default="auto", help=RUNTIME_HELP)
     given = parser.parse_args()
     signal.signal(signal.SIGTERM, _interrupt)
     folder = Path(os.path.abspath(given.dir))  # noqa: PTH100 - also without `..`
@@ -116,7 +118,7 @@ def _run_apt(*words: str) -> bool:
 
 def _run_demo(stage: Stage) -> str:
     """Run the demo and return the URL at which its service can be reached."""
-    if stage.cluster.runtime == "process":
+    if not driver_class(stage.cluster.runtime).capabilities.runs_containers:
         _say("No container runtime works here, so tasks are plain processes without isolation.")
     stage.swarmctl("node", "ls")
     flag = port_flag(stage.cluster)

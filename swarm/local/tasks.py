@@ -13,26 +13,24 @@ from collections.abc import Mapping
 from pathlib import Path
 
 from swarm.local.record import LocalNode
+from swarm.model.runtimes import DRIVERS
 from swarm.worker.network.redirect import Redirect, RedirectError
-from swarm.worker.runtime.oci.runtime import OciRuntime
-from swarm.worker.runtime.port import Identity, Runtime, RuntimeFailed
-from swarm.worker.runtime.powercut import kill_node
-from swarm.worker.runtime.process import ProcessRuntime
+from swarm.worker.runtime.monitored.power_failure import kill_node
+from swarm.worker.runtime.port import Identity, Runtime, RuntimeConfig, RuntimeFailed
+from swarm.worker.runtime.select import driver_class
 
 
 def cut_power(node: LocalNode, docker_host: str) -> None:
     """Kill all tasks of a node whose daemon is already dead, or raise RuntimeFailed."""
     kill_node(node.runtime_dir)
-    asyncio.run(_remove_redirect(node.runtime_dir, identity_of(node.state_dir)))
-    if (node.runtime_dir / "docker").is_dir():
-        asyncio.run(_kill_containers(node, docker_host))
-
-
-async def _kill_containers(node: LocalNode, docker_host: str) -> None:
     identity = identity_of(node.state_dir)
-    if identity is None:
-        return
-    runtime = _docker_runtime(node.runtime_dir, identity, docker_host)
+    asyncio.run(_remove_redirect(node.runtime_dir, identity))
+    for runtime in _used_runtimes(node.runtime_dir, identity, docker_host):
+        if runtime.capabilities.has_engine:
+            asyncio.run(_kill_containers(runtime))
+
+
+async def _kill_containers(runtime: Runtime) -> None:
     try:
         found = await runtime.list()
         await asyncio.gather(*(runtime.kill(task.task_id) for task in found))
@@ -54,7 +52,7 @@ def remove_all(places: Mapping[Path, Identity | None], docker_host: str) -> list
 
 async def _remove_redirect(folder: Path, identity: Identity | None) -> list[str]:
     """Remove the nftables rules that a killed agent left behind, and return any errors."""
-    has_containers = (folder / "docker").is_dir() or (folder / "oci").is_dir()
+    has_containers = any(driver.capabilities.runs_containers for driver in _used_drivers(folder))
     if identity is None or not has_containers or not shutil.which("nft"):
         return []
     try:
@@ -77,23 +75,18 @@ async def _remove_in(folder: Path, identity: Identity | None, docker_host: str) 
     return problems
 
 
+def _used_drivers(folder: Path) -> list[type[Runtime]]:
+    return [driver_class(name) for name in DRIVERS if (folder / name).is_dir()]
+
+
 def _used_runtimes(folder: Path, identity: Identity | None, docker_host: str) -> list[Runtime]:
-    """Return a driver for each runtime that has state in `folder`."""
-    found: list[Runtime] = []
-    if identity is not None and (folder / "docker").is_dir():
-        found.append(_docker_runtime(folder, identity, docker_host))
-    if identity is not None and (folder / "oci").is_dir() and shutil.which("ip"):
-        found.append(OciRuntime(identity, folder / "oci"))
-    if (folder / "process").is_dir():
-        found.append(ProcessRuntime(folder / "process"))
-    return found
-
-
-def _docker_runtime(folder: Path, identity: Identity, docker_host: str) -> Runtime:
-    # Imported lazily, because Docker's HTTP client is slow to load and rarely needed.
-    from swarm.worker.runtime.docker.runtime import DockerRuntime
-
-    return DockerRuntime(identity, docker_host, folder / "docker")
+    """Return the runtimes with state in `folder`. Containers can't be found without an identity."""
+    config = RuntimeConfig(folder, identity or Identity("", ""), docker_host)
+    return [
+        driver.from_config(config)
+        for driver in _used_drivers(folder)
+        if identity is not None or not driver.capabilities.runs_containers
+    ]
 
 
 def identity_of(state_dir: Path) -> Identity | None:

@@ -21,12 +21,13 @@ from functools import partial
 from pathlib import Path
 
 from swarm.daemon.sockets.unix_path import is_listening
+from swarm.model.runtimes import DRIVERS
 from swarm.node.addresses import resolve_addresses
 from swarm.node.config import NodeConfig
 from swarm.node.errors import AddressError, ListenError
 from swarm.node.listeners import check_ports_free
-from swarm.worker.runtime.port import Identity, RuntimeFailed
-from swarm.worker.runtime.select import AUTO, RuntimeConfig, choose_runtime
+from swarm.worker.runtime.port import Identity, RuntimeConfig, RuntimeFailed
+from swarm.worker.runtime.select import choose_runtime, driver_class
 
 _GIB = 1 << 30
 _SPACE_LEAST, _SPACE_COMFORTABLE = _GIB // 2, 4 * _GIB
@@ -243,7 +244,7 @@ def _check_runtimes(wanted: str, state_dir: Path) -> Iterator[Finding]:
     """Run a test container with each runtime, in the state folder if possible."""
     folder = state_dir if os.access(state_dir, os.W_OK) else None
     works: list[str] = []
-    for name in AUTO if wanted == "auto" else (wanted,):
+    for name in DRIVERS if wanted == "auto" else (wanted,):
         version, reason = asyncio.run(_probe_runtime(name, folder))
         if reason:
             yield _ok("runtime", f"{name} is not available: {reason}")
@@ -256,7 +257,7 @@ def _check_runtimes(wanted: str, state_dir: Path) -> Iterator[Finding]:
             "runtime",
             f"No runtime works that --runtime {wanted} allows. Install Docker, Podman or runc.",
         )
-    elif works == ["process"]:
+    elif not any(driver_class(name).capabilities.runs_containers for name in works):
         yield _warning(
             "runtime",
             "Tasks would run as plain processes, without isolation. Install Docker, Podman "

@@ -15,11 +15,11 @@ from pathlib import Path
 from typing import Any, cast
 
 from swarm.model.generic_resources import parse_generic_resources
+from swarm.model.runtimes import RUNTIMES
 from swarm.node.addresses import JOIN_PORT, split_host_port
 from swarm.node.errors import AddressError
 
 _HOSTNAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,63}")
-RUNTIMES = ("auto", "docker", "oci", "process")
 # These settings take several values, which are separated by commas in environment variables.
 _LISTS = ("label", "node_generic_resource")
 # SIGHUP can change only the log level and what the node reports about itself. Other settings need a

@@ -15,6 +15,7 @@ import click
 
 from swarm.daemon.priority import prefer_this_process, prefer_this_session
 from swarm.daemon.sockets.listener import allow_many_connections
+from swarm.model.runtimes import RUNTIME_HELP
 from swarm.node import config as settings
 from swarm.node.config import ConfigError, NodeConfig, reload_config
 from swarm.node.errors import EXPECTED_ERRORS, StateError
@@ -69,9 +70,7 @@ class _Group(_Command, click.Group):
 @click.option(
     "--hostname", metavar="NAME", help="Set the name of this node (default: the machine's)"
 )
-@click.option(
-    "--runtime", metavar="NAME", help='Run containers with "auto", "docker", "oci" or "process"'
-)
+@click.option("--runtime", metavar="NAME", help=RUNTIME_HELP)
 @click.option(
     "--label", multiple=True, metavar="K=V", help="Set a label, to choose nodes with --constraint"
 )

@@ -45,8 +45,8 @@ from swarm.worker.images.layout import Layout
 from swarm.worker.images.node import NodeImages
 from swarm.worker.network.redirect import Redirect, RedirectError
 from swarm.worker.network.stack_names import StackNames
-from swarm.worker.runtime.port import Identity, RuntimeFailed
-from swarm.worker.runtime.select import Choice, RuntimeConfig, choose_runtime, explain_choice
+from swarm.worker.runtime.port import Identity, RuntimeConfig, RuntimeFailed
+from swarm.worker.runtime.select import Choice, choose_runtime, explain_choice
 
 log = logging.getLogger(__name__)
 
@@ -215,7 +215,7 @@ class Process:
             # Docker pulls images while preparing a task, so a low limit would let a slow registry
             # block other tasks.
             parallel_prepares=(
-                IMAGES_AWAITED if choice.runtime.name == "docker" else config.parallel_starts
+                IMAGES_AWAITED if choice.runtime.capabilities.has_engine else config.parallel_starts
             ),
             images=images,
             names=names,
@@ -355,7 +355,7 @@ def _runtime_reason(asked_for: str, choice: Choice) -> str:
         return "this node already has tasks in it"
     if asked_for == "auto":
         return explain_choice(choice) or "the first choice"
-    if choice.runtime.name == "process":
+    if not choice.runtime.capabilities.runs_containers:
         return "chosen with --runtime, tasks run as plain processes, without isolation"
     return "chosen with --runtime"
 

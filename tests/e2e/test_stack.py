@@ -16,7 +16,7 @@ from pathlib import Path
 import pytest
 from local_clusters import Local, Locals, until
 
-from swarm.worker.runtime.demo import write_demo_image
+from swarm.worker.runtime.builtin_images.demo import write_demo_image
 
 pytestmark = [
     pytest.mark.long,

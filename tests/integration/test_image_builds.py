@@ -14,12 +14,12 @@ from typing import Any
 import pytest
 
 from swarm import api
-from swarm.worker.images.builders import BuildahBuilder, Builder, EngineBuilder
+from swarm.worker.images.builders import BuildahBuilder, Builder
 from swarm.worker.images.fetcher import ImageFetcher
 from swarm.worker.images.layout import Layout
 from swarm.worker.images.serving import load_bases
 from swarm.worker.images.store import ImageStore
-from swarm.worker.runtime.demo import write_demo_image
+from swarm.worker.runtime.builtin_images.demo import write_demo_image
 from swarm.worker.runtime.docker.runtime import DockerRuntime
 from swarm.worker.runtime.port import Identity, RuntimeRefused
 
@@ -132,7 +132,7 @@ async def _both_build(dockerd: Path, tmp_path: Path) -> None:
     base = tmp_path / "base.tar"
     await write_demo_image(base, BASE)
     runtime = DockerRuntime(Identity("c", "n"), str(dockerd), tmp_path / "scratch")
-    engine = EngineBuilder(runtime.images, runtime.client)
+    engine = runtime.images
     buildah = BuildahBuilder(tmp_path / "buildah")
     (tmp_path / "buildah").mkdir()
     try:

@@ -25,7 +25,7 @@ from swarm.security.certificates import (
     node_id_of,
 )
 from swarm.security.node_keys import NodeBundle
-from swarm.worker.runtime.image_archive import Entry, write_archive
+from swarm.worker.runtime.builtin_images.archive import Entry, write_archive
 
 pytestmark = pytest.mark.skipif(
     sys.platform != "linux" or os.geteuid() != 0, reason="namespaces, as root"

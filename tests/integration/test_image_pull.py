@@ -28,10 +28,10 @@ from swarm.worker.images.layout import Layout
 from swarm.worker.images.node import NodeImages
 from swarm.worker.images.registry import pull
 from swarm.worker.images.store import ImageStore
-from swarm.worker.runtime.demo import write_demo_image
-from swarm.worker.runtime.fake import FakeRuntime
+from swarm.worker.runtime.builtin_images.demo import write_demo_image
 from swarm.worker.runtime.oci.runtime import OciRuntime
 from swarm.worker.runtime.port import Identity, RuntimeFailed, RuntimeRefused
+from tests.fake_runtime import FakeRuntime
 from tests.task_runs import make_run
 
 pytestmark = pytest.mark.skipif(shutil.which("skopeo") is None, reason="skopeo")

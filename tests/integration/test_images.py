@@ -16,7 +16,7 @@ from local_clusters import Local, Locals, until
 from registry import serve_registry
 
 from swarm.client.registry_logins import registry_auth
-from swarm.worker.runtime.demo import write_demo_image
+from swarm.worker.runtime.builtin_images.demo import write_demo_image
 
 pytestmark = pytest.mark.skipif(
     sys.platform != "linux" or os.geteuid() != 0, reason="oci needs root"

@@ -17,7 +17,7 @@ from database_image import DATABASE, write_database_image
 from swarm import api
 from swarm.worker.core.run import NodeFacts, task_labels, task_run
 from swarm.worker.logs import send_logs
-from swarm.worker.runtime.demo import DEMO_REFERENCE, write_demo_image
+from swarm.worker.runtime.builtin_images.demo import DEMO_REFERENCE, write_demo_image
 from swarm.worker.runtime.docker.runtime import DockerRuntime
 from swarm.worker.runtime.oci.runtime import OciRuntime
 from swarm.worker.runtime.port import (
@@ -114,19 +114,18 @@ async def fetch(host: str, port: int) -> bytes:
 
 
 async def test_probe(runtime: Runtime):
-    probe = await runtime.probe()
-    assert probe.works, probe.reason
-    assert probe.version
+    version = await runtime.probe()
+    assert version
     assert await runtime.list() == []
 
 
 async def test_probe_without_an_engine(tmp_path: Path):
     runtime = DockerRuntime(Identity("c", "n"), str(tmp_path / "nothing.sock"), tmp_path)
-    probe = await runtime.probe()
+    with pytest.raises(RuntimeFailed) as failed:
+        await runtime.probe()
     await runtime.close()
-    assert not probe.works
-    assert "nothing.sock" in probe.reason
-    assert "\n" not in probe.reason
+    assert "nothing.sock" in str(failed.value)
+    assert "\n" not in str(failed.value)
 
 
 @pytest.mark.parametrize(
@@ -222,7 +221,9 @@ async def engine_volumes(runtime: DockerRuntime | OciRuntime) -> list[str]:
     """Return the names of all Docker volumes, so that tests can detect leaked ones."""
     if not isinstance(runtime, DockerRuntime):
         return []
-    return sorted(found["Name"] for found in (await runtime.client.volumes.list())["Volumes"] or ())
+    return sorted(
+        found["Name"] for found in (await runtime._docker.volumes.list())["Volumes"] or ()
+    )
 
 
 async def test_life_of_a_task(runtime: Runtime):

@@ -15,8 +15,10 @@ from pathlib import Path
 import pytest
 
 from swarm import api
-from swarm.worker.runtime.demo import DEMO_REFERENCE
-from swarm.worker.runtime.image_archive import Entry, write_archive
+from swarm.worker.runtime.builtin_images.archive import Entry, write_archive
+from swarm.worker.runtime.builtin_images.demo import DEMO_REFERENCE
+from swarm.worker.runtime.builtin_images.probe import PROGRAMS, build_elf
+from swarm.worker.runtime.monitored.power_failure import kill_node
 from swarm.worker.runtime.oci import bundle, network
 from swarm.worker.runtime.oci.network import NodeNetwork
 from swarm.worker.runtime.oci.runtime import OciRuntime
@@ -30,8 +32,6 @@ from swarm.worker.runtime.port import (
     RuntimeRefused,
     TaskRun,
 )
-from swarm.worker.runtime.powercut import kill_node
-from swarm.worker.runtime.probe_image import PROGRAMS, build_elf
 from swarm.worker.runtime.processes import ProcessId, wait_gone
 from tests.task_runs import make_run
 
@@ -160,7 +160,7 @@ async def test_two_nodes_on_one_machine_have_different_subnets(
     one, two = await runtime.start("t"), await other.start("t")
     assert one.address.rsplit(".", 1)[0] != two.address.rsplit(".", 1)[0]
     await other.remove("t")
-    assert runtime._tasks.is_running("t")
+    assert runtime.is_running("t")
     await other.close()
 
 
@@ -266,8 +266,8 @@ async def test_terminal_and_exec(runtime: OciRuntime):
 async def test_a_killed_monitor_takes_its_container_along(runtime: OciRuntime):
     await runtime.prepare(sh("t", "sleep 600"))
     started = await runtime.start("t")
-    monitor = runtime._tasks.task_dir("t").read_monitor()
-    process = runtime._tasks.task_dir("t").read_started()
+    monitor = runtime.task_dir("t").read_monitor()
+    process = runtime.task_dir("t").read_started()
     assert monitor is not None
     assert process is not None
     os.kill(monitor.pid, signal.SIGKILL)
@@ -282,7 +282,7 @@ async def test_a_power_cut_and_the_agent_after_it(
 ):
     await runtime.prepare(sh("t", "sleep 600"))
     await runtime.start("t")
-    process = runtime._tasks.task_dir("t").read_started()
+    process = runtime.task_dir("t").read_started()
     assert process is not None
     assert await asyncio.to_thread(kill_node, tmp_path) == 1
     await asyncio.wait_for(wait_gone(ProcessId(*process.process)), 10)
@@ -295,7 +295,7 @@ async def test_a_power_cut_and_the_agent_after_it(
 
 async def test_what_was_half_prepared_is_prepared_anew(runtime: OciRuntime):
     await runtime.prepare(sh("t", "echo hi"))
-    (runtime._tasks.task_dir("t").path / "run.json").unlink()
+    (runtime.task_dir("t").path / "run.json").unlink()
     assert [found.state for found in await runtime.list()] == [ContainerState.CREATED]
     await runtime.prepare(sh("t", "echo hi"))
     await runtime.start("t")

@@ -16,6 +16,8 @@ import pytest
 
 from swarm import api
 from swarm.worker.runtime.monitor.identity import process_identity
+from swarm.worker.runtime.monitored.power_failure import kill_node
+from swarm.worker.runtime.monitored.task_dir import TaskDir
 from swarm.worker.runtime.port import (
     ContainerState,
     ExecOptions,
@@ -27,10 +29,8 @@ from swarm.worker.runtime.port import (
     TaskFile,
     TaskRun,
 )
-from swarm.worker.runtime.powercut import kill_node
-from swarm.worker.runtime.process import ProcessRuntime
+from swarm.worker.runtime.process.runtime import ProcessRuntime
 from swarm.worker.runtime.processes import ProcessId, is_alive, wait_gone
-from swarm.worker.runtime.task_dir import TaskDir
 from tests.task_runs import make_run
 
 
@@ -62,8 +62,7 @@ async def first_line(runtime: ProcessRuntime, task_id: str) -> bytes:
 
 
 async def test_probe_runs_a_process_and_leaves_nothing(runtime: ProcessRuntime, tmp_path: Path):
-    probe = await runtime.probe()
-    assert probe.works
+    await runtime.probe()
     assert list((tmp_path / "process" / "tasks").iterdir()) == []
 
 
@@ -192,7 +191,7 @@ import asyncio, os, signal
 from pathlib import Path
 from swarm import api
 from swarm.worker.runtime.port import TaskRun
-from swarm.worker.runtime.process import ProcessRuntime
+from swarm.worker.runtime.process.runtime import ProcessRuntime
 async def main():
     runtime = ProcessRuntime(Path({str(tmp_path / "process")!r}))
     for task_id, tail in (("short", "exit 5"), ("long", "read x")):
@@ -238,7 +237,7 @@ def _start_time(pid: int) -> int:
 async def test_a_killed_spawner_is_started_again(runtime: ProcessRuntime):
     await runtime.prepare(sh("t1", "read x", open_stdin=True))
     await runtime.start("t1")
-    spawner = runtime._tasks._spawner._process
+    spawner = runtime._spawner._process
     assert spawner is not None
     spawner.kill()
     await spawner.wait()

@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from swarm.worker.runtime import demo
-from swarm.worker.runtime.port import Identity, RuntimeFailed, RuntimeRefused
-from swarm.worker.runtime.select import RuntimeConfig, choose_runtime
+from swarm.worker.runtime.builtin_images import demo
+from swarm.worker.runtime.port import Identity, RuntimeConfig, RuntimeFailed, RuntimeRefused
+from swarm.worker.runtime.select import choose_runtime
 
 
 def config(tmp_path: Path, **fields: str) -> RuntimeConfig:
@@ -48,7 +48,7 @@ async def test_a_named_one_that_does_not_work_is_an_error(tmp_path: Path):
 
 
 async def test_an_unknown_name_lists_the_known(tmp_path: Path):
-    with pytest.raises(RuntimeFailed, match="auto, docker, oci, process, fake"):
+    with pytest.raises(RuntimeFailed, match="auto, docker, oci, process"):
         await choose_runtime("rocket", config(tmp_path))
 
 

@@ -31,9 +31,9 @@ from swarm.worker.agent import Agent, AgentDependencies
 from swarm.worker.core.events import Loaded
 from swarm.worker.core.state_machine import AgentCore
 from swarm.worker.database import Database, DatabaseError
-from swarm.worker.runtime.fake import FakeRuntime
+from swarm.worker.runtime.monitored.power_failure import kill_node
 from swarm.worker.runtime.port import HealthStatus, RuntimeFailed, RuntimeRefused
-from swarm.worker.runtime.powercut import kill_node
+from tests.fake_runtime import FakeRuntime
 
 CLUSTER = "c" * 25
 

@@ -18,7 +18,7 @@ from swarm.model.container_values import (
 from swarm.model.stacks import NAMES_SERVER, search_domain, stack_of
 from swarm.worker.core.secrets_configs import Dependencies, task_files
 from swarm.worker.core.template import Values, expand
-from swarm.worker.runtime.demo import is_demo
+from swarm.worker.runtime.builtin_images.demo import is_demo
 from swarm.worker.runtime.port import (
     NODE_LABEL,
     TASK_LABEL,

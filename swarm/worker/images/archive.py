@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import asyncio
 import io
 import json
 import lzma
 import tarfile
 import zlib
-from collections.abc import Sequence
+from collections.abc import AsyncIterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, BinaryIO, cast
@@ -15,6 +16,7 @@ from typing import Any, BinaryIO, cast
 from swarm.model import reference as references
 from swarm.worker.images.layout import (
     CONFIG_TYPE,
+    COPY_BYTES,
     INDEX_TYPES,
     JSON_BYTES_MAX,
     LAYER_TYPE,
@@ -233,3 +235,9 @@ def _add(tar: tarfile.TarFile, name: str, data: bytes) -> None:
     info = tarfile.TarInfo(name)
     info.size = len(data)
     tar.addfile(info, io.BytesIO(data))
+
+
+async def read_chunks(archive: Path) -> AsyncIterator[bytes]:
+    with await asyncio.to_thread(archive.open, "rb") as file:
+        while data := await asyncio.to_thread(file.read, COPY_BYTES):
+            yield data

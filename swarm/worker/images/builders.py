@@ -3,21 +3,25 @@
 from __future__ import annotations
 
 import asyncio
-import json
 import os
 import re
 import shutil
 from asyncio.subprocess import PIPE, STDOUT
 from collections.abc import AsyncIterator, Mapping
 from pathlib import Path
-from typing import Any, Protocol, cast
+from typing import Protocol, cast
 
 from swarm import api
 from swarm.build.archives import UnusableArchive, unpack
 from swarm.model.reference import parse
 from swarm.worker.images.room import tree_bytes
-from swarm.worker.runtime.port import RuntimeFailed, RuntimeRefused
-from swarm.worker.runtime.subprocess_exec import kill_process_tree
+from swarm.worker.runtime.monitored.subprocess_exec import kill_process_tree
+from swarm.worker.runtime.port import (
+    Images,
+    Runtime,
+    RuntimeFailed,
+    RuntimeRefused,
+)
 
 LINE_BYTES_MAX = 1 << 20
 READ_BYTES = 64 * 1024
@@ -50,73 +54,16 @@ class Builder(Protocol):
         ...
 
 
-class EngineBuilder:
-    """Builds images with the Docker Engine's `POST /build` endpoint."""
+class ImageEngine(Images, Builder, Protocol):
+    """The image store of a runtime with the `has_engine` capability, which pulls and builds."""
 
-    def __init__(self, images: Any, client: Any) -> None:
-        self._images = images
-        self._client = client
+    async def pull(self, reference: str, registry_auth: str) -> None: ...
 
-    async def load_base(self, name: str, archive: Path) -> None:
-        del name
-        await self._images.load(archive)
+    async def save(self, reference: str, archive: Path) -> None: ...
 
-    async def build(
-        self, settings: api.BuildSettings, context: Path, result: Path
-    ) -> AsyncIterator[str]:
-        image = ""
-        async for piece in self._post_build(settings, context):
-            if "stream" in piece:
-                yield str(piece["stream"])
-            elif "aux" in piece:
-                image = str(cast("dict[str, Any]", piece["aux"]).get("ID", image))
-            elif "error" in piece:
-                raise RuntimeRefused(" ".join(str(piece["error"]).split()))
-            elif "status" in piece:
-                yield f"{piece['status']} {piece.get('progress', '')}".strip() + "\n"
-        if not image:
-            raise RuntimeFailed("Docker ended the build without a result.")
-        await self._images.save(image, result)
 
-    async def _post_build(
-        self, settings: api.BuildSettings, context: Path
-    ) -> AsyncIterator[dict[str, Any]]:
-        import aiohttp
-
-        params = {
-            "dockerfile": settings.dockerfile or "Dockerfile",
-            "buildargs": json.dumps(dict(settings.build_args)),
-            "labels": json.dumps(dict(settings.labels)),
-            "target": settings.target,
-            "nocache": str(settings.no_cache).lower(),
-            "rm": "true",
-            "forcerm": "true",
-        }
-        url = f"{self._client.docker_host}/build"
-        try:
-            with context.open("rb") as body:
-                async with self._client.session.post(
-                    url,
-                    params=params,
-                    data=body,
-                    headers={"Content-Type": "application/x-tar"},
-                    timeout=aiohttp.ClientTimeout(total=None),
-                ) as answer:
-                    if answer.status >= 400:
-                        said: dict[str, Any] = await answer.json()
-                        raise RuntimeRefused(" ".join(str(said.get("message", said)).split()))
-                    async for line in answer.content:
-                        if line.strip():
-                            yield json.loads(line)
-        except (aiohttp.ClientError, OSError, ValueError) as error:
-            raise RuntimeFailed(
-                f"The connection to Docker was lost during the build: {error}"
-            ) from None
-
-    async def prune(self, *, every: bool) -> int:
-        """Do nothing, because Docker's build cache is shared with its other users."""
-        del every
-        return 0
+def image_engine(runtime: Runtime) -> ImageEngine | None:
+    return cast("ImageEngine", runtime.images) if runtime.capabilities.has_engine else None
 
 
 class BuildahBuilder:
@@ -253,10 +200,10 @@ def _clean_error(last: str, context: Path) -> str:
     return text.replace(f"{context}/", "").replace(str(context), "the build context")
 
 
-def builder_of(runtime: Any, folder: Path) -> Builder:
+def builder_of(runtime: Runtime, folder: Path) -> Builder:
     """Return this node's image builder, or raise RuntimeFailed if it has none."""
-    if runtime.name == "docker":
-        return EngineBuilder(runtime.images, runtime.client)
+    if engine := image_engine(runtime):
+        return engine
     if shutil.which("buildah") is not None and os.geteuid() == 0:
         folder.mkdir(parents=True, exist_ok=True, mode=0o700)
         return BuildahBuilder(folder)

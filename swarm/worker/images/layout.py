@@ -20,7 +20,7 @@ from typing import Any, BinaryIO, TypeVar
 from swarm.model import reference as references
 from swarm.worker.images.pieces import piece_list
 from swarm.worker.images.room import BLOCK_BYTES, check_more
-from swarm.worker.runtime.image_archive import ARCHITECTURES
+from swarm.worker.runtime.builtin_images.archive import ARCHITECTURES
 from swarm.worker.uninterrupted import uninterrupted
 
 MANIFEST_TYPE = "application/vnd.oci.image.manifest.v1+json"
@@ -66,7 +66,7 @@ class Layout:
     """An OCI image layout whose blobs are written atomically, so that it survives crashes."""
 
     def __init__(self, directory: Path) -> None:
-        self._directory = directory
+        self.directory = directory
         self._blobs = directory / "blobs" / "sha256"
         # This lock keeps garbage collection from deleting new blobs before they are in the index.
         self._changing = asyncio.Lock()
@@ -92,10 +92,6 @@ class Layout:
                 self._expected.subtract(names)
                 self._expected = +self._expected
 
-    @property
-    def directory(self) -> Path:
-        return self._directory
-
     def blob_path(self, digest: str) -> Path:
         """Return a blob's path, or raise ImageDamaged if the digest isn't a valid SHA-256."""
         kind, _, value = digest.partition(":")
@@ -108,7 +104,7 @@ class Layout:
 
     def partial_path(self, digest: str) -> Path:
         """Return the path at which a blob is stored while it is being downloaded."""
-        return self._directory / "partial" / self.blob_path(digest).name
+        return self.directory / "partial" / self.blob_path(digest).name
 
     def partial_bytes(self, digest: str) -> int:
         """Return the disk space that a partly downloaded blob uses."""
@@ -119,7 +115,7 @@ class Layout:
 
     def piece_list(self, digest: str) -> bytes:
         """Return the digests of a blob's pieces, computing and caching them on first use."""
-        path = self._directory / "pieces" / self.blob_path(digest).name
+        path = self.directory / "pieces" / self.blob_path(digest).name
         try:
             return path.read_bytes()
         except FileNotFoundError:
@@ -132,10 +128,10 @@ class Layout:
         return pieces
 
     def has_piece_list(self, digest: str) -> bool:
-        return (self._directory / "pieces" / self.blob_path(digest).name).exists()
+        return (self.directory / "pieces" / self.blob_path(digest).name).exists()
 
     def write_piece_list(self, digest: str, pieces: bytes) -> None:
-        path = self._directory / "pieces" / self.blob_path(digest).name
+        path = self.directory / "pieces" / self.blob_path(digest).name
         path.parent.mkdir(parents=True, exist_ok=True)
         fresh = path.with_suffix(f".{os.getpid()}.{threading.get_ident()}")
         with fresh.open("wb") as file:
@@ -204,7 +200,7 @@ class Layout:
 
     def read_index(self) -> list[Descriptor]:
         try:
-            return json.loads((self._directory / "index.json").read_bytes())["manifests"]
+            return json.loads((self.directory / "index.json").read_bytes())["manifests"]
         except FileNotFoundError:
             return []
 
@@ -226,19 +222,19 @@ class Layout:
 
     def write_index(self, manifests: list[Descriptor]) -> None:
         """Replace `index.json` atomically, and make it and its blobs durable."""
-        self._directory.mkdir(parents=True, exist_ok=True)
-        layout = self._directory / "oci-layout"
+        self.directory.mkdir(parents=True, exist_ok=True)
+        layout = self.directory / "oci-layout"
         if not layout.exists():
             layout.write_text('{"imageLayoutVersion": "1.0.0"}')
-        fresh = self._directory / "index.json.new"
+        fresh = self.directory / "index.json.new"
         with fresh.open("w") as file:
             file.write(json.dumps({"schemaVersion": 2, "manifests": manifests}, indent=1))
             file.flush()
             os.fsync(file.fileno())
         if self._blobs.is_dir():
             _sync_folder(self._blobs)
-        fresh.rename(self._directory / "index.json")
-        _sync_folder(self._directory)
+        fresh.rename(self.directory / "index.json")
+        _sync_folder(self.directory)
 
     def pin_image(self, descriptor: Descriptor) -> None:
         """Mark an image as the cluster's, which keeps it until `unpin_images` is called."""
@@ -360,7 +356,7 @@ class Layout:
         `before` is in Unix seconds. Blobs that a running download needs are kept.
         """
         return sum(
-            self._remove_blob(path, before) for path in _list_files(self._directory / "partial")
+            self._remove_blob(path, before) for path in _list_files(self.directory / "partial")
         )
 
     def _remove_blob(self, path: Path, before: float = math.inf) -> int:
@@ -370,7 +366,7 @@ class Layout:
                 return 0
             taken = _disk_bytes(path)
             path.unlink()
-            (self._directory / "pieces" / path.name).unlink(missing_ok=True)
+            (self.directory / "pieces" / path.name).unlink(missing_ok=True)
             return taken
 
 

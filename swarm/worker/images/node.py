@@ -19,8 +19,7 @@ from swarm.worker.images.layout import ImageDamaged, Layout
 from swarm.worker.images.registry import can_pull, pull
 from swarm.worker.images.serving import ImageServer
 from swarm.worker.images.store import ImageStore
-from swarm.worker.runtime.demo import is_demo
-from swarm.worker.runtime.oci.runtime import OciRuntime
+from swarm.worker.runtime.builtin_images.demo import is_demo
 from swarm.worker.runtime.port import Images, Runtime, RuntimeFailed, RuntimeRefused, TaskRun
 
 log = logging.getLogger(__name__)
@@ -126,7 +125,7 @@ class NodeImages:
     async def _remove_images(self, digests: set[str]) -> None:
         try:
             await self.store.remove_images(digests)
-            await self._prune_layers()
+            await self._runtime.images.prune(every=False)
         except OSError as error:
             log.warning(
                 "Images that were removed from the cluster can't be deleted here: %s",
@@ -136,16 +135,11 @@ class NodeImages:
     async def _collect_garbage(self) -> None:
         while True:
             try:
-                await self.store.remove_stale(_PARTIAL_KEPT_S)
-                await self._prune_layers()
+                await self.store.prune(_PARTIAL_KEPT_S)
+                await self._runtime.images.prune(every=False)
             except OSError as error:
                 log.warning("Unfinished images can't be deleted here: %s", error.strerror or error)
             await asyncio.sleep(_GC_INTERVAL_S)
-
-    async def _prune_layers(self) -> None:
-        """Delete unpacked layers that no image or task needs any more."""
-        if isinstance(self._runtime, OciRuntime):
-            await self._runtime.images.prune(every=False)
 
     async def provide_image(self, run: TaskRun) -> TaskRun:
         """Make the task's image available to the runtime, and return the task to run.
@@ -153,7 +147,7 @@ class NodeImages:
         The cluster's images come from other nodes, and all others from their registry. Raise
         RuntimeRefused or RuntimeFailed on failure.
         """
-        if self._runtime.name not in ("oci", "docker") or is_demo(run.container.image):
+        if not self._runtime.capabilities.runs_containers or is_demo(run.container.image):
             return run
         name, _, digest = run.container.image.partition("@")
         if not digest:
@@ -168,7 +162,7 @@ class NodeImages:
             digest = ""
         if not digest:
             return await self._from_registry(run)
-        if self._runtime.name == "oci":
+        if not self._runtime.capabilities.has_engine:
             return run.with_image(f"{name}@{digest}")
         return run.with_image(await self.load_into(self._runtime.images, name, digest))
 
@@ -204,7 +198,7 @@ class NodeImages:
 
     async def _from_registry(self, run: TaskRun) -> TaskRun:
         """Pull the image with skopeo for this node only, unless the runtime pulls it itself."""
-        if self._runtime.name != "oci" or not can_pull():
+        if self._runtime.capabilities.has_engine or not can_pull():
             return run
         async with self._pulling.setdefault(run.container.image, asyncio.Lock()):
             digest = self.store.pulled_digest(run.container.image)
@@ -249,16 +243,16 @@ class NodeImages:
         asked = [
             asyncio.create_task(self._ask_manager(address, wanted)) for address in self.managers()
         ]
-        waiting, patience_s = set(asked), None
+        waiting, timeout_s = set(asked), None
         try:
             while waiting:
                 done, waiting = await asyncio.wait(
-                    waiting, timeout=patience_s, return_when=asyncio.FIRST_COMPLETED
+                    waiting, timeout=timeout_s, return_when=asyncio.FIRST_COMPLETED
                 )
                 if not done:
                     break  # Don't wait for a dead manager, whose request takes seconds to time out.
                 if not all(isinstance(task.exception(), ConnectionError) for task in done):
-                    patience_s = _OTHERS_ANSWER_S
+                    timeout_s = _OTHERS_ANSWER_S
         finally:
             for task in waiting:
                 task.cancel()

@@ -11,12 +11,15 @@ from asyncio.subprocess import PIPE
 from collections.abc import Generator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Any
 
-from swarm.model.reference import is_loopback, parse
-from swarm.worker.images.registry_auth import decode_login
+from swarm.model.reference import is_loopback, parse, server_of
+from swarm.worker.images.builders import image_engine
 from swarm.worker.images.room import DISK_FULL_HINT, room_bytes
-from swarm.worker.runtime.port import RuntimeFailed, RuntimeRefused
+from swarm.worker.runtime.port import (
+    Runtime,
+    RuntimeFailed,
+    RuntimeRefused,
+)
 
 _LOGIN_WORDS = ("unauthorized", "authentication required", "invalid username/password")
 _MISSING_WORDS = ("manifest unknown", "name unknown", "not found", "statuscode: 404")
@@ -32,15 +35,15 @@ def can_pull() -> bool:
     return shutil.which("skopeo") is not None
 
 
-async def pull(runtime: Any, reference: str, registry_auth: str, archive: Path) -> None:
+async def pull(runtime: Runtime, reference: str, registry_auth: str, archive: Path) -> None:
     """Pull an image from its registry into an archive.
 
     Raise RuntimeRefused for a missing image or refused login, and RuntimeFailed for an unreachable
     registry.
     """
-    if runtime.name == "docker":
-        await runtime.images.pull(reference, registry_auth)
-        await runtime.images.save(reference, archive)
+    if engine := image_engine(runtime):
+        await engine.pull(reference, registry_auth)
+        await engine.save(reference, archive)
     elif can_pull():
         await _skopeo_copy(reference, registry_auth, archive)
     else:
@@ -134,3 +137,24 @@ def _skopeo_auths(reference: str, registry_auth: str) -> dict[str, dict[str, str
         return {registry: {"identitytoken": token}}
     pair = f"{login.get('username', '')}:{login.get('password', '')}"
     return {registry: {"auth": base64.b64encode(pair.encode()).decode()}}
+
+
+def decode_login(reference: str, registry_auth: str) -> dict[str, str]:
+    """Decode a login into `username` and `password`, or `identitytoken`.
+
+    Return an empty dict if the login is for a different registry than the image's, so that
+    credentials don't leak. Raise RuntimeRefused if it can't be decoded.
+    """
+    if not registry_auth:
+        return {}
+    try:
+        padded = registry_auth + "=" * (-len(registry_auth) % 4)
+        login: dict[str, str] = json.loads(base64.urlsafe_b64decode(padded))
+        server = login.get("serveraddress", "")
+    except (ValueError, AttributeError):
+        raise RuntimeRefused(
+            "The registry login can't be read. Run `swarmctl login` again.", "registry_auth"
+        ) from None
+    if server and server_of(server) != server_of(parse(reference).name):
+        return {}
+    return login

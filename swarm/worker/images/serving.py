@@ -32,6 +32,7 @@ from swarm.security.node_keys import NodeBundle
 from swarm.security.roles import authorize, caller_from_auth_context
 from swarm.security.tickets import TicketCheck
 from swarm.security.tls import node_server_credentials
+from swarm.worker.images.archive import read_chunks
 from swarm.worker.images.builders import Builder, builder_of
 from swarm.worker.images.fetcher import TICKET, ImageFetcher, UnknownImage
 from swarm.worker.images.layout import ImageDamaged
@@ -39,14 +40,12 @@ from swarm.worker.images.pieces import is_piece, read_piece
 from swarm.worker.images.registry import pull
 from swarm.worker.images.store import ImageStore
 from swarm.worker.measuring import TaskNode
-from swarm.worker.runtime.demo import is_demo, write_demo_image
-from swarm.worker.runtime.oci.runtime import OciRuntime
+from swarm.worker.runtime.builtin_images.demo import is_demo, write_demo_image
 from swarm.worker.runtime.port import Runtime, RuntimeFailed, RuntimeRefused
 from swarm.worker.volumes import VolumeNode
 
 log = logging.getLogger(__name__)
 
-CHUNK_BYTES = 1 << 20
 # At most this many pieces are read from disk at once. Further requests wait.
 _READS_MAX = 8
 # Pieces that arrive within this interval are announced to peers in one message.
@@ -168,12 +167,12 @@ class _Peer(ImagePeerServicer):
         self, request: api.WatchPiecesRequest, context: Context
     ) -> AsyncIterator[api.WatchPiecesResponse]:
         async with self._guard(context, "ImagePeer", "WatchPieces"):
-            told: dict[str, set[int]] = {}
+            announced: dict[str, set[int]] = {}
             whole: set[str] = set()
             answered = False
             while True:
-                told_before = self._store.told
-                here = [self._new_pieces(blob, told, whole) for blob in request.blobs]
+                notifications = self._store.notifications
+                here = [self._new_pieces(blob, announced, whole) for blob in request.blobs]
                 news = [one for one in here if one is not None]
                 if news or not answered:
                     yield api.WatchPiecesResponse(here=news)
@@ -184,12 +183,12 @@ class _Peer(ImagePeerServicer):
                     await asyncio.Event().wait()
                 async with self._store.news:
                     # Don't wait if more pieces arrived while the last response was being sent.
-                    if self._store.told == told_before:
+                    if self._store.notifications == notifications:
                         await self._store.news.wait()
                 await asyncio.sleep(_BATCH_DELAY_S)
 
     def _new_pieces(
-        self, blob: str, told: dict[str, set[int]], whole: set[str]
+        self, blob: str, announced: dict[str, set[int]], whole: set[str]
     ) -> api.PiecesHere | None:
         if blob in whole:
             return None
@@ -197,7 +196,7 @@ class _Peer(ImagePeerServicer):
             whole.add(blob)
             return api.PiecesHere(blob=blob, whole=True)
         partial = self._store.partial.get(blob)
-        before = told.setdefault(blob, set())
+        before = announced.setdefault(blob, set())
         fresh = partial.here - before if partial is not None else set[int]()
         before |= fresh
         return api.PiecesHere(blob=blob, pieces=sorted(fresh)) if fresh else None
@@ -211,7 +210,6 @@ class _Peer(ImagePeerServicer):
                 return api.PieceListResponse(digests=partial.pieces)
             pieces = await asyncio.to_thread(self._store.layout.piece_list, request.blob)
             return api.PieceListResponse(digests=pieces)
-        raise AssertionError("the guard ends the call")
 
     async def ReadPiece(
         self, request: api.ReadPieceRequest, context: Context
@@ -224,7 +222,6 @@ class _Peer(ImagePeerServicer):
                     await asyncio.to_thread(self._store.layout.make_piece_list, request.blob)
                 raise ImageDamaged(f"its blob {request.blob} is damaged")
             return api.ReadPieceResponse(data=data)
-        raise AssertionError("the guard ends the call")
 
 
 class _Node(ImageNodeServicer):
@@ -242,11 +239,9 @@ class _Node(ImageNodeServicer):
     async def Prune(self, request: api.PruneNodeRequest, context: Context) -> api.PruneNodeResponse:
         async with self._guard(context, "ImageNode", "Prune"):
             freed = await self._store.prune()
-            if isinstance(self._runtime, OciRuntime):
-                freed += await self._runtime.images.prune(every=request.all)
+            freed += await self._runtime.images.prune(every=request.all)
             freed += await self._prune_builder(every=request.all)
             return api.PruneNodeResponse(reclaimed_bytes=freed)
-        raise AssertionError("the guard ends the call")
 
     async def _prune_builder(self, *, every: bool) -> int:
         folder = self._builder_folder()
@@ -284,7 +279,6 @@ class _Node(ImageNodeServicer):
                     portions, archive, first.size_bytes, "the image archive"
                 )
             return api.LoadImageResponse(images=await self._store.load(archive))
-        raise AssertionError("the guard ends the call")
 
     async def Save(
         self, request: api.SaveImageRequest, context: Context
@@ -299,12 +293,8 @@ class _Node(ImageNodeServicer):
             async with self._store.scratch_dir() as folder:
                 archive = folder / "archive.tar"
                 await self._store.save(list(images.items()), archive)
-                file = await asyncio.to_thread(archive.open, "rb")
-                try:
-                    while data := await asyncio.to_thread(file.read, CHUNK_BYTES):
-                        yield api.SaveImageResponse(data=data)
-                finally:
-                    file.close()
+                async for data in read_chunks(archive):
+                    yield api.SaveImageResponse(data=data)
 
     async def Pull(
         self, request: api.PullImageRequest, context: Context
@@ -345,7 +335,6 @@ class _Node(ImageNodeServicer):
             await self._fetcher.ensure_image(request.digest)
             config = await asyncio.to_thread(self._store.read_config, request.digest)
             return api.ImageConfigResponse(config=config)
-        raise AssertionError("the guard ends the call")
 
 
 async def load_bases(

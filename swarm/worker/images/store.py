@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 import shutil
 import tempfile
 import time
@@ -43,7 +44,7 @@ class ImageStore:
         self.partial: dict[str, PartialBlob] = {}
         self.news = asyncio.Condition()
         # Counts notifications, so that a watcher can tell whether it has missed one.
-        self.told = 0
+        self.notifications = 0
 
     @asynccontextmanager
     async def scratch_dir(self) -> AsyncGenerator[Path]:
@@ -86,23 +87,15 @@ class ImageStore:
         finally:
             await asyncio.to_thread(file.close)
 
-    async def prune(self) -> int:
-        """Delete unreferenced blobs and abandoned downloads, and return the bytes freed."""
+    async def prune(self, age_s: float = -math.inf) -> int:
+        """Delete unreferenced blobs and partial downloads, and return the bytes freed.
 
-        def prune() -> int:
-            return self.layout.remove_unreachable() + self.layout.remove_partial()
-
-        return await self.layout.run_locked(prune)
-
-    async def remove_stale(self, age_s: float) -> None:
-        """Delete unreferenced blobs and partial downloads that are older than `age_s`."""
+        With `age_s`, delete only the files that are older than that.
+        """
         before = time.time() - age_s
-
-        def forget() -> None:
-            self.layout.remove_partial(before)
-            self.layout.remove_unreachable(before)
-
-        await self.layout.run_locked(forget)
+        return await self.layout.run_locked(
+            lambda: self.layout.remove_partial(before) + self.layout.remove_unreachable(before)
+        )
 
     async def load(self, archive: Path, names: Sequence[str] | None = None) -> list[api.Image]:
         """Import a `docker save` or OCI archive, with `names` overriding its image names.
@@ -268,7 +261,7 @@ class ImageStore:
     async def notify_watchers(self) -> None:
         """Wake up the streams that announce new pieces and blobs to peers."""
         async with self.news:
-            self.told += 1
+            self.notifications += 1
             self.news.notify_all()
 
 

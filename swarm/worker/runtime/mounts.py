@@ -9,8 +9,10 @@ from __future__ import annotations
 
 import hashlib
 import posixpath
+import re
 from collections.abc import Mapping, Sequence
 from copy import deepcopy
+from pathlib import Path
 from typing import Any
 
 from swarm import api
@@ -64,3 +66,20 @@ def volume_names(mounts: Sequence[api.Mount]) -> list[str]:
     return [
         mount.source for mount in mounts if mount.type == api.MOUNT_TYPE_VOLUME and mount.source
     ]
+
+
+def read_host_mounts() -> dict[Path, str]:
+    """Map this machine's mount points to their file system types (proc(5), mountinfo)."""
+    table = Path("/proc/self/mountinfo")
+    mounts: dict[Path, str] = {}
+    for line in table.read_text(errors="surrogateescape").splitlines() if table.exists() else ():
+        # The kernel writes spaces and other special characters in paths as octal escapes.
+        path = re.sub(r"\\([0-7]{3})", lambda code: chr(int(code[1], 8)), line.split(" ")[4])
+        mounts[Path(path)] = line.partition(" - ")[2].split(" ")[0]
+    return mounts
+
+
+def file_system_type(path: Path) -> str:
+    """Return the type of the file system that contains the path, or "" if it is unknown."""
+    mounts = read_host_mounts()
+    return next((mounts[parent] for parent in (path, *path.parents) if parent in mounts), "")

@@ -15,10 +15,13 @@ from copy import deepcopy
 from dataclasses import dataclass, field, replace
 from enum import Enum
 from pathlib import Path
-from typing import Literal, NamedTuple, Protocol
+from typing import TYPE_CHECKING, ClassVar, Literal, NamedTuple, Protocol, Self
 
 from swarm import api
-from swarm.worker.runtime.volumes import Volumes
+from swarm.worker.runtime.volumes import NoVolumes, Volumes
+
+if TYPE_CHECKING:
+    from swarm.worker.images.layout import Layout
 
 
 class RuntimeRefused(Exception):  # noqa: N818 - it is the verdict REJECTED
@@ -48,6 +51,12 @@ class Port(NamedTuple):
 
     target: int
     protocol: Literal["tcp", "udp", "sctp"] = "tcp"
+
+    @classmethod
+    def parse(cls, text: str) -> Port:
+        """Parse Docker's notation for a port, such as "80/tcp"."""
+        target, _, protocol = text.partition("/")
+        return cls._make((int(target), protocol))
 
 
 class Endpoint(NamedTuple):
@@ -208,15 +217,6 @@ class Stats:
 
 
 @dataclass(frozen=True, slots=True)
-class Probe:
-    """The result of running a test container, with the `reason` if that failed."""
-
-    works: bool
-    reason: str = ""
-    version: str = ""
-
-
-@dataclass(frozen=True, slots=True)
 class ExecOptions:
     command: tuple[str, ...]
     env: tuple[str, ...] = ()
@@ -282,6 +282,37 @@ class Images(Protocol):
         """
         ...
 
+    async def prune(self, *, every: bool) -> int:  # noqa: ARG002 - overrides use it
+        """Delete unused data that the driver derived from images, and return the bytes freed."""
+        return 0
+
+
+@dataclass(frozen=True, slots=True)
+class Capabilities:
+    """The features of a runtime driver. Other code checks these, never a driver's name or class."""
+
+    # Tasks run from their images and are isolated from the host.
+    runs_containers: bool = False
+    # A separate daemon owns the containers, and stores, pulls and builds images. The driver's
+    # `images` must then be an `ImageEngine`. Other drivers read images from `RuntimeConfig.layout`.
+    has_engine: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class RuntimeConfig:
+    """The node's settings from which runtime drivers are created."""
+
+    # Each driver keeps its files in a subfolder with its own name.
+    state_dir: Path
+    identity: Identity
+    # The path or URL of Docker's socket. The default is $DOCKER_HOST or a standard socket.
+    docker_host: str = ""
+    # The OCI runtime program. The default is runc or crun, whichever works.
+    oci_runtime: str = ""
+    # NAT lets containers of the oci runtime reach other machines.
+    nat: bool = True
+    layout: Layout | None = None
+
 
 class Runtime(Protocol):
     """The interface that every runtime driver implements.
@@ -289,24 +320,30 @@ class Runtime(Protocol):
     Methods raise only RuntimeRefused or RuntimeFailed.
     """
 
-    @property
-    def name(self) -> str:
-        """The driver's name, as given to `--runtime`."""
-        ...
+    # The driver's key in `swarm.model.runtimes.DRIVERS`.
+    name: ClassVar[str]
+    capabilities: ClassVar[Capabilities] = Capabilities()
+
+    @classmethod
+    def from_config(cls, config: RuntimeConfig) -> Self: ...
 
     @property
     def images(self) -> Images: ...
 
     @property
-    def volumes(self) -> Volumes: ...
+    def volumes(self) -> Volumes:
+        return NoVolumes()
 
-    async def probe(self) -> Probe:
-        """Run and remove a test container, and report a failure in the result without raising."""
+    async def probe(self) -> str:
+        """Run and remove a test container, and return the runtime's version.
+
+        Raise RuntimeFailed with the reason if the runtime doesn't work on this node.
+        """
         ...
 
     async def bridge(self) -> str:
         """Return the name of the tasks' bridge interface, or "" if there is none."""
-        ...
+        return ""
 
     async def prepare(self, run: TaskRun) -> Sequence[str]:
         """Create the task's container unless it exists, and return the names of its volumes.
@@ -336,7 +373,7 @@ class Runtime(Protocol):
 
     async def kill(self, task_id: str) -> None:
         """Stop the task with SIGKILL, without a grace period."""
-        ...
+        await self.stop(task_id, grace_s=0)
 
     async def signal(self, task_id: str, signal: str = "") -> None:
         """Send a signal, by default the stop signal, to the task's main process.

@@ -1,41 +1,20 @@
-"""The table of runtime drivers, and the selection of one for a node."""
+"""Selection of a node's runtime driver: the one that was named, or the first that works."""
 
 from __future__ import annotations
 
-from collections.abc import Callable
+import pkgutil
 from dataclasses import dataclass
-from pathlib import Path
 
-from swarm.worker.images.layout import Layout
-from swarm.worker.runtime.fake import FakeRuntime
-from swarm.worker.runtime.oci.runtime import OciRuntime
-from swarm.worker.runtime.port import Identity, Runtime, RuntimeFailed
-from swarm.worker.runtime.process import ProcessRuntime
-
-AUTO = ("docker", "oci", "process")
-
-
-@dataclass(frozen=True, slots=True)
-class RuntimeConfig:
-    """Where the drivers keep their files and find their engines.
-
-    `docker_host` is a path or URL of the engine's socket, "" for $DOCKER_HOST or the usual one.
-    `oci_runtime` is the program ("" for runc or crun, whichever works). With `nat`, containers of
-    the oci runtime reach beyond this machine. `layout` is where the node has its images.
-    """
-
-    state_dir: Path
-    identity: Identity
-    docker_host: str = ""
-    oci_runtime: str = ""
-    nat: bool = True
-    layout: Layout | None = None
+from swarm.model.runtimes import DRIVERS, RUNTIMES
+from swarm.worker.runtime.port import Runtime, RuntimeConfig, RuntimeFailed
 
 
 @dataclass(frozen=True, slots=True)
 class Choice:
-    """`reasons` holds a line for each runtime that was passed over. `stays`: this node has tasks on
-    it, so no other was looked at."""
+    """The selected runtime, with one entry in `reasons` for each runtime that was skipped.
+
+    `stays` is True if no other runtime was tried because this one already has tasks.
+    """
 
     runtime: Runtime
     reasons: list[str]
@@ -51,7 +30,7 @@ def explain_choice(choice: Choice) -> str:
     if not choice.reasons:
         return ""
     why = " and ".join(reason.partition(": ")[2].rstrip(".") for reason in choice.reasons)
-    if choice.runtime.name == "process":
+    if not choice.runtime.capabilities.runs_containers:
         return f"{why}, so tasks run as plain processes, without isolation"
     program = choice.version.partition(" ")[0] or choice.runtime.name
     return f"{why}, so {program} runs the containers"
@@ -64,30 +43,17 @@ async def choose_runtime(name: str, config: RuntimeConfig, with_tasks: str = "")
     one, because any other would report the running tasks as lost. Raise RuntimeFailed if no runtime
     works.
     """
-    makers: dict[str, Callable[[], Runtime]] = {
-        "docker": lambda: _docker(config),
-        "oci": lambda: OciRuntime(
-            config.identity,
-            config.state_dir / "oci",
-            config.oci_runtime,
-            nat=config.nat,
-            layout=config.layout,
-        ),
-        "process": lambda: ProcessRuntime(config.state_dir / "process"),
-        "fake": FakeRuntime,
-    }
-    if name != "auto" and name not in makers:
-        names = ", ".join(["auto", *makers])
-        raise RuntimeFailed(f'Unknown runtime "{name}". Use one of {names}.')
+    if name not in RUNTIMES:
+        raise RuntimeFailed(f'Unknown runtime "{name}". Use one of {", ".join(RUNTIMES)}.')
     reasons: list[str] = []
-    stays = name == "auto" and with_tasks in AUTO
-    for candidate in (with_tasks,) if stays else AUTO if name == "auto" else (name,):
-        runtime = makers[candidate]()
-        probe = await runtime.probe()
-        if probe.works:
-            return Choice(runtime, reasons, probe.version, stays)
+    stays = name == "auto" and with_tasks in DRIVERS
+    for candidate in (with_tasks,) if stays else DRIVERS if name == "auto" else (name,):
+        runtime = driver_class(candidate).from_config(config)
+        try:
+            return Choice(runtime, reasons, await runtime.probe(), stays)
+        except RuntimeFailed as error:
+            reasons.append(f"{candidate}: {error}")
         await runtime.close()
-        reasons.append(f"{candidate}: {probe.reason}")
     if stays:
         raise RuntimeFailed(
             f"{reasons[0]}. This node still has tasks in it, so repair it, or choose another "
@@ -96,8 +62,5 @@ async def choose_runtime(name: str, config: RuntimeConfig, with_tasks: str = "")
     raise RuntimeFailed("no runtime works on this node: " + "; ".join(reasons))
 
 
-def _docker(config: RuntimeConfig) -> Runtime:
-    # Loading its HTTP client takes as long as all the rest of an agent.
-    from swarm.worker.runtime.docker.runtime import DockerRuntime
-
-    return DockerRuntime(config.identity, config.docker_host, config.state_dir / "docker")
+def driver_class(name: str) -> type[Runtime]:
+    return pkgutil.resolve_name(DRIVERS[name])

@@ -11,6 +11,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
+from swarm.worker.runtime.mounts import file_system_type
 from swarm.worker.runtime.port import RuntimeFailed, RuntimeRefused, TaskFile
 
 MEMORY_FILE_SYSTEMS = ("tmpfs", "ramfs")
@@ -73,9 +74,8 @@ class TaskFiles:
                     directory.parent.rmdir()
 
     def _find_tmpfs(self) -> Path:
-        mounts = _mounts()
         for root in memory_folders():
-            if os.access(root, os.W_OK) and _file_system(root, mounts) in MEMORY_FILE_SYSTEMS:
+            if os.access(root, os.W_OK) and file_system_type(root) in MEMORY_FILE_SYSTEMS:
                 return root
         raise RuntimeRefused(
             "Secrets and configs need a file system in memory. Mount a tmpfs on /run.", "files"
@@ -138,19 +138,3 @@ def memory_folders() -> list[Path]:
     """Return the directories that are usually on a tmpfs, without checking that they are."""
     own = os.environ.get("XDG_RUNTIME_DIR", "")
     return [Path(name) for name in ("/run", own, "/dev/shm") if name]  # noqa: S108 - it is a tmpfs
-
-
-def _mounts() -> dict[Path, str]:
-    """Mount points and their file systems (proc(5), mountinfo)."""
-    mounts: dict[Path, str] = {}
-    for line in Path("/proc/self/mountinfo").read_text().splitlines():
-        before, _, after = line.partition(" - ")
-        mounts[Path(before.split()[4])] = after.split()[0]
-    return mounts
-
-
-def _file_system(path: Path, mounts: dict[Path, str]) -> str:
-    for parent in (path, *path.parents):
-        if parent in mounts:
-            return mounts[parent]
-    return ""

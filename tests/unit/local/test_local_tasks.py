@@ -8,7 +8,7 @@ import sys
 from pathlib import Path
 
 from swarm.local import tasks
-from swarm.worker.runtime.process import ProcessRuntime
+from swarm.worker.runtime.process.runtime import ProcessRuntime
 from swarm.worker.runtime.processes import ProcessId, is_alive
 from tests.task_runs import make_run
 

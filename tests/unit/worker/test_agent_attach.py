@@ -16,8 +16,8 @@ from swarm.api.v1.dispatcher_pb2_grpc import (
 )
 from swarm.daemon.keepalive import CHANNEL_KEEPALIVE
 from swarm.worker.attach import Call, attach
-from swarm.worker.runtime.fake import FakeRuntime
 from swarm.worker.runtime.port import Attachment, LogLine
+from tests.fake_runtime import FakeRuntime
 
 
 class Loud:

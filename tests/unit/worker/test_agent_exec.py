@@ -12,13 +12,13 @@ import pytest
 from swarm import api
 from swarm.worker import attach
 from swarm.worker.attach import Call, execute
-from swarm.worker.runtime.fake import FakeRuntime, FakeTask
 from swarm.worker.runtime.port import (
     ExecOptions,
     ExecProcess,
     LogLine,
     RuntimeFailed,
 )
+from tests.fake_runtime import FakeRuntime, FakeTask
 from tests.task_runs import make_run
 
 REQUEST = api.AttachRequest(id="a1", task_id="t1", exec=api.ExecCommand(command=["ls"], tty=True))

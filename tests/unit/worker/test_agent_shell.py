@@ -22,8 +22,8 @@ from swarm.worker.core.state_machine import AgentCore
 from swarm.worker.database import Database
 from swarm.worker.images.node import NodeImages
 from swarm.worker.network.proxy import IngressProxy
-from swarm.worker.runtime.fake import FakeRuntime
 from swarm.worker.runtime.port import Attachment, LogLine, RuntimeRefused, TaskRun
+from tests.fake_runtime import FakeRuntime
 from tests.task_runs import make_run
 
 

@@ -1,8 +1,9 @@
-"""Loading, saving and pulling images through the Docker Engine API."""
+"""Loading, saving, pulling and building images through the Docker Engine API."""
 
 from __future__ import annotations
 
 import asyncio
+import json
 from collections.abc import AsyncIterator
 from contextlib import AbstractAsyncContextManager
 from pathlib import Path
@@ -11,7 +12,11 @@ from typing import Any, cast
 import aiohttp
 from aiodocker import Docker, DockerError
 
-from swarm.worker.images.registry_auth import decode_login
+from swarm import api
+from swarm.worker.images.archive import read_chunks
+from swarm.worker.images.builders import ImageEngine
+from swarm.worker.images.layout import COPY_BYTES
+from swarm.worker.images.registry import decode_login
 from swarm.worker.runtime.docker.errors import (
     CONNECTION_STATUS,
     NO_ROOM_WORDS,
@@ -21,26 +26,22 @@ from swarm.worker.runtime.docker.errors import (
 )
 from swarm.worker.runtime.port import RuntimeFailed, RuntimeRefused
 
-CHUNK_BYTES = 1024 * 1024
 
-
-class DockerImages:
-    """The `Images` interface, backed by Docker's own image store."""
+class DockerImages(ImageEngine):
+    """Docker's image store and builder, which are never pruned because other users share them."""
 
     def __init__(self, docker: Docker) -> None:
         self._docker = docker
 
     async def has(self, reference: str) -> bool:
-        return await self._inspect(reference) is not None
-
-    async def _inspect(self, reference: str) -> dict[str, Any] | None:
         async with engine_errors(f'look for image "{reference}"'):
             try:
-                return await self._docker.images.inspect(reference)
+                await self._docker.images.inspect(reference)
             except DockerError as error:
                 if error.status in (400, 404):
-                    return None
+                    return False
                 raise
+        return True
 
     async def load(self, archive: Path) -> list[str]:
         references: list[str] = []
@@ -48,7 +49,7 @@ class DockerImages:
             # aiodocker has no type annotations for `import_image`.
             pieces = cast(
                 "AsyncIterator[dict[str, Any]]",
-                self._docker.images.import_image(_read_chunks(archive), stream=True),
+                self._docker.images.import_image(read_chunks(archive), stream=True),
             )
             async for piece in pieces:
                 said = str(piece.get("stream", ""))
@@ -78,7 +79,7 @@ class DockerImages:
         async with engine_errors(f'save image "{reference}"'), exported as content:
             file = await asyncio.to_thread(archive.open, "wb")
             try:
-                async for piece in content.iter_chunked(CHUNK_BYTES):
+                async for piece in content.iter_chunked(COPY_BYTES):
                     await asyncio.to_thread(file.write, piece)
             finally:
                 await asyncio.to_thread(file.close)
@@ -98,11 +99,56 @@ class DockerImages:
         except (DockerError, aiohttp.ClientError, OSError) as error:
             raise pull_error(reference, error) from None
 
+    async def load_base(self, name: str, archive: Path) -> None:
+        del name
+        await self.load(archive)
 
-async def _read_chunks(path: Path) -> AsyncIterator[bytes]:
-    file = await asyncio.to_thread(path.open, "rb")
-    try:
-        while piece := await asyncio.to_thread(file.read, CHUNK_BYTES):
-            yield piece
-    finally:
-        await asyncio.to_thread(file.close)
+    async def build(
+        self, settings: api.BuildSettings, context: Path, result: Path
+    ) -> AsyncIterator[str]:
+        image = ""
+        async for piece in self._post_build(settings, context):
+            if "stream" in piece:
+                yield str(piece["stream"])
+            elif "aux" in piece:
+                image = str(cast("dict[str, Any]", piece["aux"]).get("ID", image))
+            elif "error" in piece:
+                raise RuntimeRefused(" ".join(str(piece["error"]).split()))
+            elif "status" in piece:
+                yield f"{piece['status']} {piece.get('progress', '')}".strip() + "\n"
+        if not image:
+            raise RuntimeFailed("Docker ended the build without a result.")
+        await self.save(image, result)
+
+    async def _post_build(
+        self, settings: api.BuildSettings, context: Path
+    ) -> AsyncIterator[dict[str, Any]]:
+        params = {
+            "dockerfile": settings.dockerfile or "Dockerfile",
+            "buildargs": json.dumps(dict(settings.build_args)),
+            "labels": json.dumps(dict(settings.labels)),
+            "target": settings.target,
+            "nocache": str(settings.no_cache).lower(),
+            "rm": "true",
+            "forcerm": "true",
+        }
+        url = f"{self._docker.docker_host}/build"
+        try:
+            with context.open("rb") as body:
+                async with self._docker.session.post(
+                    url,
+                    params=params,
+                    data=body,
+                    headers={"Content-Type": "application/x-tar"},
+                    timeout=aiohttp.ClientTimeout(total=None),
+                ) as answer:
+                    if answer.status >= 400:
+                        said: dict[str, Any] = await answer.json()
+                        raise RuntimeRefused(" ".join(str(said.get("message", said)).split()))
+                    async for line in answer.content:
+                        if line.strip():
+                            yield json.loads(line)
+        except (aiohttp.ClientError, OSError, ValueError) as error:
+            raise RuntimeFailed(
+                f"The connection to Docker was lost during the build: {error}"
+            ) from None

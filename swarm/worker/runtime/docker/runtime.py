@@ -10,14 +10,15 @@ import time
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import Any
+from typing import Any, Self
 
 import aiohttp
 from aiodocker import Docker, DockerError
 from aiodocker.containers import DockerContainer
 from aiodocker.execs import Exec
 
-from swarm.worker.runtime.demo import ensure_demo_image, is_demo
+from swarm.worker.runtime.builtin_images.demo import ensure_demo_image, is_demo
+from swarm.worker.runtime.builtin_images.probe import PROBE_TIMEOUT_S, ensure_probe_image, run_probe
 from swarm.worker.runtime.docker import state
 from swarm.worker.runtime.docker.container_config import container_config
 from swarm.worker.runtime.docker.errors import (
@@ -36,6 +37,7 @@ from swarm.worker.runtime.port import (
     NODE_LABEL,
     TASK_LABEL,
     Attachment,
+    Capabilities,
     ExecOptions,
     ExecProcess,
     Exit,
@@ -45,19 +47,18 @@ from swarm.worker.runtime.port import (
     Identity,
     LogLine,
     LogQuery,
-    Probe,
+    Runtime,
+    RuntimeConfig,
     RuntimeFailed,
     RuntimeRefused,
     Started,
     Stats,
     TaskRun,
 )
-from swarm.worker.runtime.probe_image import run_probe
 from swarm.worker.runtime.task_files import MountedFile, TaskFiles
 from swarm.worker.uninterrupted import uninterrupted
 
 SOCKETS = ("/var/run/docker.sock", "/run/podman/podman.sock")
-PROBE_TIMEOUT_S = 30.0
 # Containers join this Docker network by default.
 BRIDGE_NETWORK = "bridge"
 # Podman doesn't report the interface of its default network, but uses this name for it.
@@ -69,7 +70,7 @@ REMOVAL_WAIT_S = 10.0
 HOLD_S = 10.0
 
 
-class DockerRuntime:
+class DockerRuntime(Runtime):
     """A runtime driver that talks to the Docker Engine over its socket.
 
     `host` is a path or URL. If it is empty, $DOCKER_HOST or a standard socket is used. `scratch` is
@@ -77,6 +78,7 @@ class DockerRuntime:
     """
 
     name = "docker"
+    capabilities = Capabilities(runs_containers=True, has_engine=True)
 
     def __init__(self, identity: Identity, host: str, scratch: Path) -> None:
         self._identity = identity
@@ -92,6 +94,10 @@ class DockerRuntime:
         # client.
         self._held: dict[str, DockerAttachment] = {}
 
+    @classmethod
+    def from_config(cls, config: RuntimeConfig) -> Self:
+        return cls(config.identity, config.docker_host, config.state_dir / cls.name)
+
     @property
     def _docker(self) -> Docker:
         if self._client is None:
@@ -105,11 +111,6 @@ class DockerRuntime:
         return self._client
 
     @property
-    def client(self) -> Docker:
-        """The underlying aiodocker client, for calls that the `Runtime` interface doesn't cover."""
-        return self._docker
-
-    @property
     def images(self) -> DockerImages:
         return DockerImages(self._docker)
 
@@ -117,18 +118,20 @@ class DockerRuntime:
     def volumes(self) -> DockerVolumes:
         return DockerVolumes(self._docker, self._identity.cluster_id, self._scratch / "volumes")
 
-    async def probe(self) -> Probe:
+    async def probe(self) -> str:
         try:
             async with asyncio.timeout(PROBE_TIMEOUT_S):
                 async with engine_errors("reach Docker"):
                     version = await self._docker.version()
                 task_id = f"probe-{self._identity.node_id}-{os.getpid()}"
-                await run_probe(self, task_id, self._scratch)
+                await run_probe(self, task_id, await ensure_probe_image(self.images, self._scratch))
         except TimeoutError:
-            return Probe(False, f"Docker did not start a container within {PROBE_TIMEOUT_S:g} s")
-        except (RuntimeRefused, RuntimeFailed, OSError) as error:
-            return Probe(False, str(error))
-        return Probe(True, "", f"{version.get('Version', '')} (API {version.get('ApiVersion')})")
+            raise RuntimeFailed(
+                f"Docker did not start a container within {PROBE_TIMEOUT_S:g} s"
+            ) from None
+        except (RuntimeRefused, OSError) as error:
+            raise RuntimeFailed(str(error)) from None
+        return f"{version.get('Version', '')} (API {version.get('ApiVersion')})"
 
     async def bridge(self) -> str:
         async with engine_errors("read Docker's network settings"):
@@ -138,21 +141,20 @@ class DockerRuntime:
 
     async def prepare(self, run: TaskRun) -> Sequence[str]:
         files = await uninterrupted(asyncio.to_thread(self._files.write, run.task_id, run.files))
-        image = (
-            await self._provide_demo(run.container.image)
-            if is_demo(run.container.image)
-            else run.container.image
-        )
+        image = run.container.image
+        if is_demo(image):
+            async with self._demo:
+                image = await ensure_demo_image(self.images, image, self._scratch)
         try:
-            return await uninterrupted(self._ensure_created(run, files, image))
-        except DockerError as error:
-            if error.status != 404 or is_demo(run.container.image):
-                raise _creation_error(error) from None
-            await self.images.pull(run.container.image, run.registry_auth)
             try:
                 return await uninterrupted(self._ensure_created(run, files, image))
-            except DockerError as again:
-                raise _creation_error(again) from None
+            except DockerError as error:
+                if error.status != 404 or is_demo(image):
+                    raise
+            await self.images.pull(image, run.registry_auth)
+            return await uninterrupted(self._ensure_created(run, files, image))
+        except DockerError as error:
+            raise _creation_error(error) from None
         except (aiohttp.ClientError, OSError) as error:
             raise RuntimeFailed(f"cannot create a container: {describe_error(error)}") from None
 
@@ -188,11 +190,6 @@ class DockerRuntime:
         if (labels.get(CLUSTER_LABEL), labels.get(NODE_LABEL), labels.get(TASK_LABEL)) != ours:
             raise RuntimeFailed(f'Another container already has the name "{run.name}".')
         self._container_ids[run.task_id] = found["Id"]
-
-    async def _provide_demo(self, reference: str) -> str:
-        await asyncio.to_thread(self._scratch.mkdir, parents=True, exist_ok=True)
-        async with self._demo:
-            return await ensure_demo_image(self.images, reference, self._scratch)
 
     async def start(self, task_id: str) -> Started:
         container = await self._get_container(task_id)
@@ -235,7 +232,7 @@ class DockerRuntime:
 
     async def _attach_early(self, task_id: str, container: DockerContainer) -> None:
         found = await self._inspect(container)
-        self._held[task_id] = await _attach(container, found["Config"])
+        self._held[task_id] = await DockerAttachment.open(container, found["Config"])
         loop = asyncio.get_running_loop()
         loop.call_later(HOLD_S, lambda: loop.create_task(self._release_held(task_id)))
 
@@ -250,7 +247,11 @@ class DockerRuntime:
             return held
         container = await self._get_container(task_id)
         found = await self._inspect(container)
-        return await _attach(container, found["Config"]) if found["State"]["Running"] else None
+        return (
+            await DockerAttachment.open(container, found["Config"])
+            if found["State"]["Running"]
+            else None
+        )
 
     async def wait(self, task_id: str) -> Exit:
         while True:
@@ -293,9 +294,6 @@ class DockerRuntime:
                 await container.wait()
         except TimeoutError:
             return
-
-    async def kill(self, task_id: str) -> None:
-        await self.stop(task_id, "", 0)
 
     async def signal(self, task_id: str, signal: str = "") -> None:
         container = await self._get_container(task_id)
@@ -461,12 +459,6 @@ class DockerRuntime:
             *labels,
         ]
         return await self._docker.containers.list(all=True, filters=json.dumps({"label": wanted}))
-
-
-async def _attach(container: DockerContainer, config: Mapping[str, Any]) -> DockerAttachment:
-    return await DockerAttachment.open(
-        container, tty=bool(config.get("Tty")), stdin=bool(config.get("OpenStdin"))
-    )
 
 
 def engine_url(host: str) -> str:

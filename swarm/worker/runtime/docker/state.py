@@ -28,10 +28,7 @@ def parse_started(shown: dict[str, Any]) -> Started:
     address = _ip_address(shown)
     pid = state.get("Pid") or 0
     ports: dict[str, Any] = shown["Config"].get("ExposedPorts") or {}
-    endpoints: dict[Port, Endpoint] = {}
-    for key in ports if address else ():
-        target, _, protocol = key.partition("/")
-        endpoints[_port(target, protocol)] = Endpoint(address, int(target))
+    endpoints = {port: Endpoint(address, port.target) for port in map(Port.parse, ports) if address}
     return Started(
         container_id=shown["Id"],
         pid=pid,
@@ -40,10 +37,6 @@ def parse_started(shown: dict[str, Any]) -> Started:
         endpoints=endpoints,
         netns=f"/proc/{pid}/ns/net" if pid else "",
     )
-
-
-def _port(target: str, protocol: str) -> Port:
-    return Port(int(target), protocol)  # pyright: ignore[reportArgumentType] - the engine's word
 
 
 def _ip_address(shown: dict[str, Any]) -> str:

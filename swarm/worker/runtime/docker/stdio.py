@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import AsyncIterator
+from typing import Any
 
 from aiodocker.containers import DockerContainer
 from aiodocker.execs import Exec
@@ -91,7 +92,8 @@ class DockerAttachment(_Connection):
         self.stdin = stdin
 
     @classmethod
-    async def open(cls, container: DockerContainer, *, tty: bool, stdin: bool) -> DockerAttachment:
+    async def open(cls, container: DockerContainer, config: dict[str, Any]) -> DockerAttachment:
+        tty, stdin = bool(config.get("Tty")), bool(config.get("OpenStdin"))
         stream = container.attach(
             stdin=stdin, stdout=True, stderr=True, detach_keys=_NO_DETACH_KEYS
         )

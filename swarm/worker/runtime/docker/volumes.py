@@ -13,11 +13,11 @@ from aiodocker import Docker, DockerError
 from swarm import api
 from swarm.worker.runtime.docker.errors import describe_error, engine_errors
 from swarm.worker.runtime.docker.logs import unix_ns
+from swarm.worker.runtime.mounts import file_system_type
 from swarm.worker.runtime.port import CLUSTER_LABEL, RuntimeRefused
 from swarm.worker.runtime.volumes import Volume, node_volume
 
 _ANONYMOUS_NAME = re.compile(r"[0-9a-f]{64}")
-_MOUNTS = Path("/proc/self/mountinfo")
 # Network and in-memory file systems, whose data doesn't tie a task to this node.
 _NOT_ON_DISK = re.compile(
     r"nfs\d?|cifs|smb\w*|ceph|glusterfs|lustre|beegfs|afs|ocfs2|gfs2|9p|virtiofs|fuse\..*|tmpfs|ramfs"
@@ -115,13 +115,5 @@ def _is_local(shown: Mapping[str, Any]) -> bool:
         return False
     kind = options.get("type", "")
     if kind in ("none", "bind") or "bind" in options.get("o", "").split(","):
-        kind = _file_system_of(options.get("device", ""))
+        kind = file_system_type(Path(options.get("device", "")))
     return not _NOT_ON_DISK.fullmatch(kind)
-
-
-def _file_system_of(path: str) -> str:
-    """Return the type of the file system that contains the path, or "" if it is unknown."""
-    lines = _MOUNTS.read_text(errors="surrogateescape").splitlines() if _MOUNTS.exists() else ()
-    places = {line.split(" ")[4]: line.partition(" - ")[2].split(" ")[0] for line in lines}
-    parents = (str(parent) for parent in (Path(path), *Path(path).parents))
-    return next((places[parent] for parent in parents if parent in places), "")

@@ -12,8 +12,8 @@ import time
 from collections.abc import Iterable
 
 from swarm.worker.runtime.monitor import prctl
+from swarm.worker.runtime.monitor.clients import AttachedClients
 from swarm.worker.runtime.monitor.directory import Directory
-from swarm.worker.runtime.monitor.guests import AttachedClients
 from swarm.worker.runtime.monitor.identity import process_identity
 from swarm.worker.runtime.monitor.log import Log
 from swarm.worker.runtime.monitor.relay import Relay, noop_handler
@@ -85,11 +85,11 @@ def _supervise_task(directory: Directory, speaker: int) -> None:
     )
     _notify_agent(directory, speaker)
     log = Log(directory.file("log"), launch["log_bytes_max"], launch["log_files_max"])
-    guests = AttachedClients(listener, stdio.stdin, launch["tty"], launch["attach_first"])
-    code = Relay(task, stdio.streams, log, guests).run()
+    clients = AttachedClients(listener, stdio.stdin, launch["tty"], launch["attach_first"])
+    code = Relay(task, stdio.streams, log, clients).run()
     log.close()
     _write_exit(directory, code, _was_oom(launch["oom_files"]))
-    guests.close()
+    clients.close()
 
 
 def _write_exit(

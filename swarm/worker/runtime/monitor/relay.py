@@ -7,8 +7,8 @@ import selectors
 import signal
 import time
 
+from swarm.worker.runtime.monitor.clients import AttachedClients
 from swarm.worker.runtime.monitor.frames import READ_BYTES
-from swarm.worker.runtime.monitor.guests import AttachedClients
 from swarm.worker.runtime.monitor.log import LineSplitter, Log
 
 
@@ -16,13 +16,13 @@ class Relay:
     """Copies a task's output to its log and attached clients, and reaps child processes."""
 
     def __init__(
-        self, task: int, streams: dict[int, bytes], log: Log, guests: AttachedClients
+        self, task: int, streams: dict[int, bytes], log: Log, clients: AttachedClients
     ) -> None:
         self._task = task
         self._log = log
-        self._guests = guests
+        self._clients = clients
         self._code: int | None = None
-        self._selector = guests.selector
+        self._selector = clients.selector
         woken, waking = os.pipe()
         os.set_blocking(woken, False)
         os.set_blocking(waking, False)
@@ -41,7 +41,7 @@ class Relay:
         """Relay output until the task exits, and return its exit code (128 + n for signal n)."""
         self._reap_children()  # The task may have exited before the SIGCHLD handler was installed.
         while self._code is None:
-            self._set_reading(self._guests.have_room())
+            self._set_reading(self._clients.have_room())
             for key, mask in self._selector.select(self._timeout_s()):
                 key.data(key.fd, mask)
             for lines in self._streams.values():
@@ -53,7 +53,7 @@ class Relay:
         return self._code
 
     def _timeout_s(self) -> float | None:
-        timeouts = [self._guests.timeout_s(), *(s.timeout_s() for s in self._streams.values())]
+        timeouts = [self._clients.timeout_s(), *(s.timeout_s() for s in self._streams.values())]
         return min((timeout for timeout in timeouts if timeout is not None), default=None)
 
     def _set_reading(self, wanted: bool) -> None:
@@ -83,7 +83,7 @@ class Relay:
             data = b""
         if data:
             self._log.append(lines.feed(data, time.time_ns()))
-            self._guests.send_output(lines.stream, data)
+            self._clients.send_output(lines.stream, data)
             return True
         self._close_stream(descriptor)
         return False

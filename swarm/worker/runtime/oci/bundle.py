@@ -13,7 +13,7 @@ from typing import Any
 
 from swarm import api
 from swarm.model.stacks import NAMES_SERVER
-from swarm.worker.runtime.demo import is_static
+from swarm.worker.runtime.builtin_images.demo import is_static
 from swarm.worker.runtime.oci import cgroup, user
 from swarm.worker.runtime.oci.container import (
     BindMount,

@@ -6,6 +6,7 @@ import asyncio
 import dataclasses
 import json
 import os
+import re
 import shutil
 import sys
 import tempfile
@@ -15,12 +16,11 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
+from swarm.worker.runtime.monitored.subprocess_exec import SubprocessExec
 from swarm.worker.runtime.oci import user
 from swarm.worker.runtime.oci.container import user_config
 from swarm.worker.runtime.oci.root import read_inside
-from swarm.worker.runtime.oci.start_errors import start_failure
 from swarm.worker.runtime.port import ExecOptions, RuntimeFailed, merge_env
-from swarm.worker.runtime.subprocess_exec import SubprocessExec
 
 START_POLL_S = 0.01
 
@@ -42,6 +42,24 @@ with open(begun + ".pid") as file:
 os.rename(begun + ".pid", begun)
 sys.exit(wait(pid))
 """
+
+# runc logs `time="…" level=error msg="runc run failed: …"`, while crun writes plain text with an
+# optional timestamp.
+_LOGRUS = re.compile(r'\blevel=\w+ msg="((?:[^"\\]|\\.)*)"')
+_CRUN_MISSING = re.compile(r"executable file [`'\"]?(.+?)[`'\"]? not found in \$PATH.*")
+# These prefixes are stripped from error messages, because they only describe runc's internals.
+_PREFIXES = (
+    "runc run failed: ",
+    "exec failed: ",
+    "unable to start container process: ",
+    "error during container init: ",
+)
+# Like Docker (moby daemon/errors.go), map these messages to the exit codes that a shell uses.
+_NOT_EXECUTABLE = ("permission denied", "is a directory", "exec format error")
+_NOT_FOUND = ("executable file not found", "no such file or directory", "not a directory")
+EXIT_NOT_EXECUTABLE = 126
+EXIT_NOT_FOUND = 127
+EXIT_NOT_STARTED = 128
 
 
 @dataclasses.dataclass(frozen=True, slots=True)
@@ -173,3 +191,18 @@ def _process_config(container: Container, options: ExecOptions) -> dict[str, Any
 
 def _runc_env() -> dict[str, str]:
     return {"PATH": os.environ.get("PATH", os.defpath)}
+
+
+def start_failure(line: str) -> RuntimeFailed:
+    """Convert the OCI runtime's last line of output into an error with an exit code."""
+    logged = _LOGRUS.search(line)
+    text = re.sub(r"\\(.)", r"\1", logged[1]) if logged else line
+    for place in _PREFIXES:
+        text = text.removeprefix(place)
+    text = _CRUN_MISSING.sub(r'exec: "\1": executable file not found in $PATH', text)
+    lower = text.lower()
+    if any(words in lower for words in _NOT_EXECUTABLE):
+        return RuntimeFailed(text, EXIT_NOT_EXECUTABLE)
+    if any(words in lower for words in _NOT_FOUND):
+        return RuntimeFailed(text, EXIT_NOT_FOUND)
+    return RuntimeFailed(text, EXIT_NOT_STARTED)

@@ -4,17 +4,16 @@ from __future__ import annotations
 
 import ctypes
 import os
-import re
 import shutil
 import stat
 from pathlib import Path
 
+from swarm.worker.runtime.mounts import read_host_mounts
 from swarm.worker.runtime.port import RuntimeFailed, RuntimeRefused
 
 OPTIONS_BYTES_MAX = 4095  # The options of mount(2) must fit into one memory page.
 MNT_DETACH = 2
 LINKS_MAX = 40
-_MOUNTS = Path("/proc/self/mountinfo")
 
 _libc = ctypes.CDLL(None, use_errno=True)
 
@@ -39,19 +38,10 @@ def unmount(target: Path) -> None:
 
 def unmount_below(folder: Path) -> None:
     """Unmount everything below the folder, deepest mount point first."""
-    if not _MOUNTS.exists():
-        return
-    prefix = f"{folder.resolve()}/"
-    fields = (line.split(" ") for line in _MOUNTS.read_text(errors="surrogateescape").splitlines())
-    places = [_unescaped(field[4]) for field in fields]
-    for place in sorted(places, key=len, reverse=True):
-        if place.startswith(prefix):
-            unmount(Path(place))
-
-
-def _unescaped(place: str) -> str:
-    """Decode the octal escapes that /proc/self/mountinfo uses for characters such as spaces."""
-    return re.sub(r"\\([0-7]{3})", lambda found: chr(int(found[1], 8)), place)
+    folder = folder.resolve()
+    for path in sorted(read_host_mounts(), reverse=True):
+        if folder in path.parents:
+            unmount(path)
 
 
 def resolve_inside(root: Path, path: str) -> Path:

@@ -8,44 +8,43 @@ import shutil
 from asyncio.subprocess import DEVNULL, PIPE
 from collections.abc import Sequence
 from pathlib import Path
-from typing import Any
+from typing import Any, Self
 
 from swarm import api
 from swarm.model.docker.codec import from_json
 from swarm.model.docker.json_values import ApiError
 from swarm.worker.images.layout import Layout, StoredImage
-from swarm.worker.runtime import healthcheck
-from swarm.worker.runtime.demo import ensure_demo_image, is_demo
-from swarm.worker.runtime.monitored import MonitoredTasks
-from swarm.worker.runtime.monitored_options import launch_options, run_options
-from swarm.worker.runtime.monitored_runtime import MonitoredRuntime
+from swarm.worker.runtime.builtin_images.demo import ensure_demo_image, is_demo
+from swarm.worker.runtime.builtin_images.probe import PROBE_TIMEOUT_S, ensure_probe_image, run_probe
+from swarm.worker.runtime.monitored import healthcheck
+from swarm.worker.runtime.monitored.options import launch_options, run_options
+from swarm.worker.runtime.monitored.runtime import MonitoredRuntime
+from swarm.worker.runtime.monitored.task_dir import NEVER, TaskDir
 from swarm.worker.runtime.mounts import container_mounts, volume_names
 from swarm.worker.runtime.oci import bundle, cgroup, execution
+from swarm.worker.runtime.oci.execution import start_failure
 from swarm.worker.runtime.oci.images import OciImages
 from swarm.worker.runtime.oci.network import NodeNetwork
 from swarm.worker.runtime.oci.root import unmount
-from swarm.worker.runtime.oci.start_errors import start_failure
 from swarm.worker.runtime.oci.volumes import OciVolumes
 from swarm.worker.runtime.port import (
+    Capabilities,
     Endpoint,
     ExecOptions,
     ExecProcess,
     Identity,
     Port,
-    Probe,
+    RuntimeConfig,
     RuntimeFailed,
     RuntimeRefused,
     Started,
     Stats,
     TaskRun,
 )
-from swarm.worker.runtime.probe_image import run_probe
-from swarm.worker.runtime.task_dir import NEVER, TaskDir
 from swarm.worker.runtime.task_files import TaskFiles
 from swarm.worker.uninterrupted import uninterrupted
 
 PROGRAMS = ("runc", "crun")
-PROBE_TIMEOUT_S = 30.0
 
 
 class OciRuntime(MonitoredRuntime):
@@ -56,6 +55,7 @@ class OciRuntime(MonitoredRuntime):
     """
 
     name = "oci"
+    capabilities = Capabilities(runs_containers=True)
 
     def __init__(
         self,
@@ -69,7 +69,7 @@ class OciRuntime(MonitoredRuntime):
         self._directory = state_dir
         self._programs = (program,) if program else PROGRAMS
         self._program = next((name for name in self._programs if shutil.which(name)), "")
-        super().__init__(MonitoredTasks(state_dir / "tasks", self._end_leftovers))
+        super().__init__(state_dir / "tasks")
         self._images = OciImages(state_dir, self._layers_in_use, layout)
         # The volumes folder is kept when the node leaves its cluster (see `node.state`).
         self._volumes = OciVolumes(
@@ -79,8 +79,15 @@ class OciRuntime(MonitoredRuntime):
         self._files = TaskFiles(identity.cluster_id, identity.node_id)
         self._preparing: dict[str, asyncio.Lock] = {}
         self._demo = asyncio.Lock()
-        runs = {task.task_id: task.read_run() or {} for task in self._tasks.task_dirs()}
+        runs = {task.task_id: task.read_run() or {} for task in self.task_dirs()}
         self._network.restore_addresses({key: run["address"] for key, run in runs.items() if run})
+
+    @classmethod
+    def from_config(cls, config: RuntimeConfig) -> Self:
+        state_dir = config.state_dir / cls.name
+        return cls(
+            config.identity, state_dir, config.oci_runtime, nat=config.nat, layout=config.layout
+        )
 
     @property
     def images(self) -> OciImages:
@@ -90,9 +97,9 @@ class OciRuntime(MonitoredRuntime):
     def volumes(self) -> OciVolumes:
         return self._volumes
 
-    async def probe(self) -> Probe:
+    async def probe(self) -> str:
         if os.geteuid() != 0:
-            return Probe(False, "swarmd is not running as root")
+            raise RuntimeFailed("swarmd is not running as root")
         reasons: list[str] = []
         for program in self._programs:
             if shutil.which(program) is None:
@@ -101,13 +108,14 @@ class OciRuntime(MonitoredRuntime):
             self._program = program
             try:
                 async with asyncio.timeout(PROBE_TIMEOUT_S):
-                    await run_probe(self, f"probe{os.getpid()}", self._directory)
-                    return Probe(True, "", await self._read_version())
+                    spec = await ensure_probe_image(self._images, self._directory)
+                    await run_probe(self, f"probe{os.getpid()}", spec)
+                    return await self._read_version()
             except TimeoutError:
                 reasons.append(f"{program} did not start a container within {PROBE_TIMEOUT_S:g} s")
             except (RuntimeRefused, RuntimeFailed, OSError) as error:
                 reasons.append(f"{program}: {error}")
-        return Probe(False, " and ".join(reasons))
+        raise RuntimeFailed(" and ".join(reasons))
 
     async def _read_version(self) -> str:
         process = await asyncio.create_subprocess_exec(self._program, "--version", stdout=PIPE)
@@ -118,7 +126,7 @@ class OciRuntime(MonitoredRuntime):
         return self._network.bridge
 
     async def prepare(self, run: TaskRun) -> Sequence[str]:
-        task = self._tasks.task_dir(run.task_id)
+        task = self.task_dir(run.task_id)
         async with self._preparing.setdefault(run.task_id, asyncio.Lock()):
             made = task.read_run()
             if made is not None:
@@ -144,7 +152,6 @@ class OciRuntime(MonitoredRuntime):
 
     async def _get_image(self, reference: str) -> StoredImage:
         if is_demo(reference):
-            self._directory.mkdir(parents=True, exist_ok=True)
             async with self._demo:
                 reference = await ensure_demo_image(self._images, reference, self._directory)
         return await self._images.get_image(reference)
@@ -152,12 +159,12 @@ class OciRuntime(MonitoredRuntime):
     async def _create_bundle(
         self, run: TaskRun, layers: list[Path], image: dict[str, Any], record: dict[str, Any]
     ) -> None:
-        task = self._tasks.task_dir(run.task_id)
+        task = self.task_dir(run.task_id)
         task.path.mkdir(parents=True, mode=0o700, exist_ok=True)
         address = await self._network.attach(run.task_id)
 
         def build() -> None:
-            around = bundle.BundleInputs(
+            inputs = bundle.BundleInputs(
                 directory=task.path,
                 volumes=self._volumes.directory,
                 layers=layers,
@@ -169,7 +176,7 @@ class OciRuntime(MonitoredRuntime):
                 cgroup=self._cgroup_path(run.task_id),
             )
             self._volumes.claim(run.container.mounts)
-            bundle.write_bundle(run, around)
+            bundle.write_bundle(run, inputs)
             names = [layer.name for layer in layers]
             task.write_run({**record, "address": address, "layers": names})
 
@@ -177,20 +184,17 @@ class OciRuntime(MonitoredRuntime):
             await asyncio.to_thread(build)
 
     async def start(self, task_id: str) -> Started:
-        task = self._tasks.task_dir(task_id)
-
-        async def launch() -> dict[str, Any]:
-            return self._launch_record(task)
+        task = self.task_dir(task_id)
 
         try:
-            started = await self._tasks.start(task_id, launch)
+            started = await self.start_monitor(task_id)
         except RuntimeFailed as error:
             raise start_failure(str(error)) from None
         run = task.read_run() or {}
         address: str = run["address"]
         return Started(
             container_id=task_id,
-            pid=started.process.pid if self._tasks.is_running(task_id) else 0,
+            pid=started.process.pid if self.is_running(task_id) else 0,
             started_at_ns=started.started_at_ns,
             address=address,
             endpoints={
@@ -220,56 +224,51 @@ class OciRuntime(MonitoredRuntime):
         return [self._program, "--root", str(self._directory / "containers")]
 
     async def remove(self, task_id: str) -> None:
-        await self._tasks.cancel_or_kill(task_id)
+        await self.cancel_or_kill(task_id)
         await self._tear_down(task_id)
 
     async def _tear_down(self, task_id: str) -> None:
-        task = self._tasks.task_dir(task_id)
-        launched = task.read_launch() is not None
-        await asyncio.gather(
-            self._delete_container(task_id) if launched else _nothing(),
-            self._network.detach(task_id),
-        )
-        if launched:
+        task = self.task_dir(task_id)
+        if task.read_launch() is None:
+            await self._network.detach(task_id)
+        else:
+            await asyncio.gather(self._end_leftovers(task), self._network.detach(task_id))
             await asyncio.to_thread(cgroup.remove_group, self._cgroup_path(task_id))
         await asyncio.to_thread(unmount, task.path / "rootfs")
         await asyncio.to_thread(self._files.remove, task_id)
-        await self._tasks.remove_dir(task_id)
+        await self.remove_dir(task_id)
         self._preparing.pop(task_id, None)
 
-    async def _delete_container(self, task_id: str) -> None:
+    async def _end_leftovers(self, task: TaskDir) -> None:
         """Kill the container's processes and remove its cgroup, if the container exists."""
-        monitor = self._tasks.task_dir(task_id).read_monitor()
+        monitor = task.read_monitor()
         if monitor is not None and monitor.start_time == NEVER:
             # The machine has rebooted. runc identifies processes only by PID and start time, so
             # `runc delete` could kill an unrelated process.
-            state = self._directory / "containers" / task_id
+            state = self._directory / "containers" / task.task_id
             await asyncio.to_thread(shutil.rmtree, state, ignore_errors=True)
             return
         process = await asyncio.create_subprocess_exec(
-            *self._runc_argv(), "delete", "--force", task_id, stdout=DEVNULL, stderr=DEVNULL
+            *self._runc_argv(), "delete", "--force", task.task_id, stdout=DEVNULL, stderr=DEVNULL
         )
         await process.wait()
-
-    async def _end_leftovers(self, task: TaskDir) -> None:
-        await self._delete_container(task.task_id)
 
     def _cgroup_path(self, task_id: str) -> str:
         return cgroup.group_path(self._network.netns_name(task_id))
 
     def _layers_in_use(self) -> set[str]:
-        runs = [task.read_run() or {} for task in self._tasks.task_dirs()]
+        runs = [task.read_run() or {} for task in self.task_dirs()]
         return {name for run in runs for name in run.get("layers", ())}
 
     def _users_of_volumes(self) -> dict[str, list[str]]:
         users: dict[str, list[str]] = {}
-        for task in self._tasks.task_dirs():
+        for task in self.task_dirs():
             for name in (task.read_run() or {}).get("volumes", ()):
                 users.setdefault(name, []).append(task.task_id)
         return users
 
     async def stats(self, task_id: str) -> Stats:
-        self._tasks.running_process(task_id)
+        self.running_process(task_id)
         return await asyncio.to_thread(cgroup.read_stats, self._cgroup_path(task_id))
 
     async def exec(self, task_id: str, options: ExecOptions) -> ExecProcess:
@@ -283,18 +282,14 @@ class OciRuntime(MonitoredRuntime):
 
     def _exec_target(self, task_id: str) -> execution.Container:
         """Return the task's container for `exec`, or raise RuntimeFailed if it isn't running."""
-        self._tasks.running_process(task_id)
-        task = self._tasks.task_dir(task_id)
+        self.running_process(task_id)
+        task = self.task_dir(task_id)
         groups = (task.read_run() or {}).get("groups", ())
         return execution.Container(self._runc_argv(), task_id, task.path, tuple(groups))
 
     async def close(self) -> None:
         await super().close()
         await self._network.close()
-
-
-async def _nothing() -> None:
-    return
 
 
 def _run_record(run: TaskRun, image: dict[str, Any]) -> dict[str, Any]:

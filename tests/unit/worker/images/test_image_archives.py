@@ -17,7 +17,7 @@ import pytest
 from swarm.worker.images.archive import load_archive, name_loaded, save_archives
 from swarm.worker.images.layout import ImageDamaged, Layout
 from swarm.worker.images.store import ImageStore
-from swarm.worker.runtime.image_archive import Entry, write_archive
+from swarm.worker.runtime.builtin_images.archive import Entry, write_archive
 from swarm.worker.runtime.port import RuntimeRefused
 
 ENTRIES = [Entry("etc"), Entry("etc/x", b"content", mode=0o644)]
@@ -61,7 +61,7 @@ async def test_blobs_of_incomplete_image_expire(archive: Path, layout: Layout):
     new, _ = layout.write_blob(io.BytesIO(b"new"))
     for digest in (old, *(blob.digest for blob in whole.blobs)):
         os.utime(layout.blob_path(digest), (0, 0))
-    await ImageStore(layout).remove_stale(3600)
+    await ImageStore(layout).prune(3600)
     assert not layout.has_blob(old)
     assert layout.has_blob(new)
     assert all(layout.has_blob(blob.digest) for blob in whole.blobs)

@@ -40,8 +40,8 @@ from swarm.worker.images.layout import Layout
 from swarm.worker.images.node import NodeImages
 from swarm.worker.images.serving import ImageServer
 from swarm.worker.images.store import ImageStore
-from swarm.worker.runtime.fake import FakeRuntime
 from swarm.worker.runtime.port import RuntimeFailed
+from tests.fake_runtime import FakeRuntime
 
 NO_MANIFEST = b"no JSON"
 NOBODYS = "sha256:" + "d" * 64

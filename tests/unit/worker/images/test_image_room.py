@@ -40,9 +40,9 @@ from swarm.worker.images.layout import Layout
 from swarm.worker.images.room import NoRoom, reserve_bytes, room_bytes
 from swarm.worker.images.serving import ImageServer
 from swarm.worker.images.store import ImageStore
-from swarm.worker.runtime.fake import FakeRuntime
-from swarm.worker.runtime.image_archive import Entry, write_archive
+from swarm.worker.runtime.builtin_images.archive import Entry, write_archive
 from swarm.worker.runtime.port import RuntimeFailed, RuntimeRefused
+from tests.fake_runtime import FakeRuntime
 
 MIB = 1 << 20
 _NOBODY = 65534
@@ -270,6 +270,6 @@ async def test_prune_removes_stale_downloads_but_not_active(
 
 async def test_what_did_not_arrive_goes_after_a_while(store: ImageStore) -> None:
     old, fresh = leave(store.layout, b"o", 100), leave(store.layout, b"f", 10)
-    await store.remove_stale(50)
+    await store.prune(50)
     assert not store.layout.partial_path(old).exists()
     assert store.layout.partial_path(fresh).exists()

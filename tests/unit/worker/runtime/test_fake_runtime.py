@@ -7,7 +7,6 @@ import asyncio
 import pytest
 
 from swarm import api
-from swarm.worker.runtime.fake import FakeRuntime
 from swarm.worker.runtime.port import (
     ContainerState,
     HealthStatus,
@@ -18,6 +17,7 @@ from swarm.worker.runtime.port import (
     RuntimeFailed,
     RuntimeRefused,
 )
+from tests.fake_runtime import FakeRuntime
 from tests.task_runs import make_run
 
 

@@ -8,11 +8,16 @@ import time
 from pathlib import Path
 
 from swarm import api
-from swarm.worker.runtime.healthcheck import HealthState, check_command, merge_checks, watch_health
 from swarm.worker.runtime.monitor.identity import start_time
+from swarm.worker.runtime.monitored.healthcheck import (
+    HealthState,
+    check_command,
+    merge_checks,
+    watch_health,
+)
+from swarm.worker.runtime.monitored.subprocess_exec import SubprocessExec, run_check
 from swarm.worker.runtime.port import Exit, HealthStatus
 from swarm.worker.runtime.processes import ProcessId, wait_gone
-from swarm.worker.runtime.subprocess_exec import SubprocessExec, run_check
 
 S = 1_000_000_000
 IMAGE = api.HealthCheck(test=("CMD", "probe"), interval_ns=7 * S, retries=9)

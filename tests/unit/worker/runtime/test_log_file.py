@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from swarm.worker.runtime.log_file import parse_record, read_log
 from swarm.worker.runtime.monitor.log import LINE_BYTES_MAX, LONG_LINE_BYTES, LineSplitter, Log
+from swarm.worker.runtime.monitored.log_file import parse_record, read_log
 from swarm.worker.runtime.port import LogLine, LogQuery
 
 

@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from swarm.worker.runtime import monitor_attachment
 from swarm.worker.runtime.monitor import frames
-from swarm.worker.runtime.monitor_attachment import MonitorAttachment
+from swarm.worker.runtime.monitored import attachment as monitor_attachment
+from swarm.worker.runtime.monitored.attachment import MonitorAttachment
 
 
 async def test_who_typed_more_than_a_task_reads_can_leave(

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from swarm.worker.runtime.monitored_options import (
+from swarm.worker.runtime.monitored.options import (
     LOG_BYTES_MAX,
     LOG_FILES_MAX,
     log_limits,

@@ -16,16 +16,15 @@ from typing import Any
 import pytest
 
 from swarm import api
-from swarm.worker.runtime.log_file import parse_record
 from swarm.worker.runtime.monitor import start
 from swarm.worker.runtime.monitor.identity import start_time
 from swarm.worker.runtime.monitor.log import Log
-from swarm.worker.runtime.monitored import MonitoredTasks
+from swarm.worker.runtime.monitored.log_file import parse_record
+from swarm.worker.runtime.monitored.spawner import Spawner
+from swarm.worker.runtime.monitored.task_dir import TaskDir
 from swarm.worker.runtime.port import LogQuery, RuntimeFailed
-from swarm.worker.runtime.process import ProcessRuntime
+from swarm.worker.runtime.process.runtime import ProcessRuntime
 from swarm.worker.runtime.processes import ProcessId, wait_gone
-from swarm.worker.runtime.spawner import Spawner
-from swarm.worker.runtime.task_dir import TaskDir
 from tests.task_runs import make_run
 
 ROOT = Path(__file__).parents[4]
@@ -40,7 +39,7 @@ async def test_killing_monitor_during_start_kills_task(tmp_path: Path) -> None:
     fifo = tmp_path / "says"
     os.mkfifo(fifo)
 
-    async def launch() -> dict[str, Any]:
+    def launch(_: TaskDir) -> dict[str, Any]:
         """Return launch settings for a fake OCI runtime that reports its PID and then hangs."""
         return {
             "kind": "oci",
@@ -50,11 +49,13 @@ async def test_killing_monitor_during_start_kills_task(tmp_path: Path) -> None:
             "open_stdin": False,
         }
 
-    tasks = MonitoredTasks(tmp_path / "tasks", end_leftovers)
+    tasks = ProcessRuntime(tmp_path)
+    tasks._end_leftovers = end_leftovers
     task = tasks.task_dir("t1")
     task.path.mkdir(parents=True)
     task.write_run({})
-    starting = asyncio.create_task(tasks.start("t1", launch))
+    tasks._launch_record = launch
+    starting = asyncio.create_task(tasks.start_monitor("t1"))
     pid = int(await asyncio.to_thread(fifo.read_text))
     program = ProcessId(pid, start_time(pid))
     found = task.read_monitor()
@@ -74,9 +75,7 @@ async def test_late_monitor_does_not_start_cancelled_task(
 ) -> None:
     """The monitor was launched by an agent that crashed immediately afterwards."""
 
-    async def nothing(_: TaskDir) -> None: ...
-
-    tasks, spawner = MonitoredTasks(tmp_path / "tasks", nothing), Spawner()
+    tasks, spawner = ProcessRuntime(tmp_path), Spawner()
     task = tasks.task_dir("t1")
     task.path.mkdir(parents=True)
     task.write_run({})
@@ -150,12 +149,11 @@ async def test_a_task_that_was_not_started_is_removed_from_a_full_disk(
 
 
 async def test_an_agent_ends_though_a_task_is_slow_to_start(tmp_path: Path) -> None:
-    async def end_leftovers(_: TaskDir) -> None: ...
 
     fifo = tmp_path / "says"
     os.mkfifo(fifo)
 
-    async def launch() -> dict[str, Any]:
+    def launch(_: TaskDir) -> dict[str, Any]:
         return {
             "kind": "oci",
             "argv": ["/bin/sh", "-c", f"echo on > {fifo}; exec sleep 60"],
@@ -164,11 +162,12 @@ async def test_an_agent_ends_though_a_task_is_slow_to_start(tmp_path: Path) -> N
             "open_stdin": False,
         }
 
-    tasks = MonitoredTasks(tmp_path / "tasks", end_leftovers)
+    tasks = ProcessRuntime(tmp_path)
     task = tasks.task_dir("t1")
     task.path.mkdir(parents=True)
     task.write_run({})
-    starting = asyncio.create_task(tasks.start("t1", launch))
+    tasks._launch_record = launch
+    starting = asyncio.create_task(tasks.start_monitor("t1"))
     await asyncio.to_thread(fifo.read_text)
     starting.cancel()
     await asyncio.gather(starting, return_exceptions=True)
@@ -262,19 +261,18 @@ async def test_a_task_that_has_become_another_users_is_said_to_be_that(
 async def test_a_start_says_that_the_disk_is_full(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def nothing(_: TaskDir | None = None) -> dict[str, Any]:
-        return {}
 
     def full(*_: object) -> None:
         raise OSError(errno.ENOSPC, "No space left on device")
 
-    tasks = MonitoredTasks(tmp_path / "tasks", nothing)
+    tasks = ProcessRuntime(tmp_path)
     task = tasks.task_dir("t1")
     task.path.mkdir(parents=True)
     task.write_run({})
+    tasks._launch_record = lambda _: {}
     monkeypatch.setattr(TaskDir, "write_launch", full)
     with pytest.raises(RuntimeFailed, match="cannot start the task: No space left on device"):
-        await tasks.start("t1", nothing)
+        await tasks.start_monitor("t1")
 
 
 def test_log_recovers_after_rotation_on_full_disk(

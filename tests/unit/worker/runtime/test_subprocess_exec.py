@@ -10,8 +10,8 @@ from typing import cast
 
 import pytest
 
+from swarm.worker.runtime.monitored.subprocess_exec import SubprocessExec
 from swarm.worker.runtime.port import LogLine
-from swarm.worker.runtime.subprocess_exec import SubprocessExec
 
 
 async def started(*argv: str, tty: bool = False, control: bool = True) -> SubprocessExec:

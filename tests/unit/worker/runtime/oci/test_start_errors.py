@@ -2,7 +2,7 @@
 
 import pytest
 
-from swarm.worker.runtime.oci.start_errors import start_failure
+from swarm.worker.runtime.oci.execution import start_failure
 
 MISSING = 'exec: "nosuch": executable file not found in $PATH'
 

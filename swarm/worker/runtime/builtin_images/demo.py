@@ -12,7 +12,7 @@ import struct
 import tempfile
 from pathlib import Path
 
-from swarm.worker.runtime.image_archive import Entry, write_archive
+from swarm.worker.runtime.builtin_images.archive import Entry, write_archive
 from swarm.worker.runtime.port import Images, RuntimeFailed
 
 DEMO_NAME = "swarm/demo"
@@ -62,7 +62,12 @@ async def write_demo_image(archive: Path, reference: str = DEMO_REFERENCE) -> No
 
     Raise RuntimeFailed if this machine has no static busybox.
     """
-    busybox = await asyncio.to_thread(_require_busybox)
+    busybox = await asyncio.to_thread(_find_busybox)
+    if busybox is None:
+        raise RuntimeFailed(
+            "The demo image needs a static busybox on this machine. Install the package "
+            "busybox-static."
+        )
     listing = await asyncio.create_subprocess_exec(
         busybox, "--list", stdout=asyncio.subprocess.PIPE
     )
@@ -81,12 +86,12 @@ async def write_demo_image(archive: Path, reference: str = DEMO_REFERENCE) -> No
 async def ensure_demo_image(images: Images, reference: str, scratch: Path) -> str:
     """Build and load the demo image if it is missing, and return its name without a digest.
 
-    `scratch` must be an existing directory. Raise RuntimeFailed if this machine has no static
-    busybox.
+    Raise RuntimeFailed if this machine has no static busybox.
     """
     name = reference.partition("@")[0].removeprefix("docker.io/")
     name = DEMO_REFERENCE if name == DEMO_NAME else name
     if not await images.has(name):
+        await asyncio.to_thread(scratch.mkdir, parents=True, exist_ok=True)
         with tempfile.TemporaryDirectory(dir=scratch) as directory:
             archive = Path(directory) / "demo.tar"
             await write_demo_image(archive, name)
@@ -98,22 +103,9 @@ def has_static_busybox() -> bool:
     return _find_busybox() is not None
 
 
-def _require_busybox() -> Path:
-    found = _find_busybox()
-    if found is None:
-        raise RuntimeFailed(
-            "The demo image needs a static busybox on this machine. Install the package "
-            "busybox-static."
-        )
-    return found
-
-
 def _find_busybox() -> Path | None:
-    for name in BUSYBOX_PATHS:
-        path = Path(name)
-        if path.is_file() and is_static(path):
-            return path
-    return None
+    paths = map(Path, BUSYBOX_PATHS)
+    return next((path for path in paths if path.is_file() and is_static(path)), None)
 
 
 def is_static(path: Path) -> bool:

@@ -1,60 +1,76 @@
-"""Starting, stopping and listing of tasks that are supervised by monitor processes."""
+"""The base class of the process and oci runtimes, which both use monitor processes."""
 
 from __future__ import annotations
 
 import asyncio
 import os
 import shutil
-import signal
-from collections.abc import Awaitable, Callable
+from abc import abstractmethod
+from collections.abc import AsyncIterator
+from contextlib import suppress
 from pathlib import Path
+from signal import SIGKILL
 from typing import Any
 
+from google.protobuf.json_format import ParseDict
+
+from swarm import api
+from swarm.worker.runtime.monitored import healthcheck
+from swarm.worker.runtime.monitored.attachment import MonitorAttachment
+from swarm.worker.runtime.monitored.log_file import read_log
+from swarm.worker.runtime.monitored.options import stop_signal_number
+from swarm.worker.runtime.monitored.spawner import Spawner
+from swarm.worker.runtime.monitored.subprocess_exec import run_check
+from swarm.worker.runtime.monitored.task_dir import TaskDir, TaskProcess
 from swarm.worker.runtime.port import (
+    Attachment,
     ContainerState,
+    ExecProcess,
     Exit,
     Found,
+    Health,
+    LogLine,
+    LogQuery,
+    Runtime,
     RuntimeFailed,
     RuntimeRefused,
 )
 from swarm.worker.runtime.processes import is_alive, send_signal, wait_gone
-from swarm.worker.runtime.spawner import Spawner
-from swarm.worker.runtime.task_dir import TaskDir, TaskProcess
 
 ADOPT_POLL_S = 0.02
 KILL_WAIT_S = 10.0
 
 
-class MonitoredTasks:
-    """The tasks in one state directory.
+class MonitoredRuntime(Runtime):
+    """Implements the `Runtime` methods that need only a task's monitor and status files."""
 
-    `end_leftovers` kills the remaining processes of a task whose monitor has died.
-    """
-
-    def __init__(
-        self, directory: Path, end_leftovers: Callable[[TaskDir], Awaitable[None]]
-    ) -> None:
-        self._directory = directory
-        self._end_leftovers = end_leftovers
+    def __init__(self, directory: Path) -> None:
+        self._tasks_dir = directory
         self._spawner = Spawner()
         # Limit concurrent starts to the number of CPUs, because starting a task is CPU-bound.
         self._starting = asyncio.Semaphore(max(2, os.cpu_count() or 2))
         self._locks: dict[str, asyncio.Lock] = {}
 
+    @abstractmethod
+    def _launch_record(self, task: TaskDir) -> dict[str, Any]:
+        """Return the contents of `launch.json`, which tells the monitor how to start the task."""
+
+    @abstractmethod
+    async def _end_leftovers(self, task: TaskDir) -> None:
+        """Kill the remaining processes of a task whose monitor has died."""
+
     def task_dir(self, task_id: str) -> TaskDir:
         if not task_id or "/" in task_id or task_id.startswith("."):
             raise RuntimeRefused(f"{task_id!r} cannot be a task's id", "task_id")
-        return TaskDir(self._directory / task_id)
+        return TaskDir(self._tasks_dir / task_id)
 
     def task_dirs(self) -> list[TaskDir]:
-        if not self._directory.is_dir():
+        if not self._tasks_dir.is_dir():
             return []
-        return [TaskDir(path) for path in sorted(self._directory.iterdir()) if path.is_dir()]
+        return [TaskDir(path) for path in sorted(self._tasks_dir.iterdir()) if path.is_dir()]
 
-    async def start(
-        self, task_id: str, launch: Callable[[], Awaitable[dict[str, Any]]]
-    ) -> TaskProcess:
-        """Start a prepared task with the settings from `launch`, unless it was already started."""
+    async def start_monitor(self, task_id: str) -> TaskProcess:
+        """Start a prepared task under a new monitor, unless it was already started."""
         task = self.task_dir(task_id)
         if task.read_run() is None:
             raise RuntimeFailed(f"task {task_id} is not prepared on this node")
@@ -63,7 +79,7 @@ class MonitoredTasks:
                 async with self._starting:
                     try:
                         if task.read_launch() is None:
-                            task.write_launch(await launch())
+                            task.write_launch(self._launch_record(task))
                     except OSError as error:
                         raise RuntimeFailed(f"cannot start the task: {error.strerror}") from None
                     await self._spawner.launch(task.path)
@@ -102,7 +118,7 @@ class MonitoredTasks:
         await self._end_leftovers(task)
         return task.write_lost() if task.exists() else Exit(None, 0, False, "the task was removed")
 
-    async def stop(self, task_id: str, number: int, grace_s: float) -> None:
+    async def stop(self, task_id: str, signal: str = "", grace_s: float = 10.0) -> None:
         """Signal the task, kill it after the grace period, and wait for it to exit."""
         task = self.task_dir(task_id)
         if not task.exists():
@@ -114,23 +130,17 @@ class MonitoredTasks:
             started = await self._wait_started(task)
         except RuntimeFailed:
             return
-        if grace_s > 0 and number != signal.SIGKILL:
+        number = _signal_number(task, signal)
+        if grace_s > 0 and number != SIGKILL:
             _signal_task(task, started, number)
-            try:
+            with suppress(TimeoutError):
                 await asyncio.wait_for(self.wait(task_id), grace_s)
-            except TimeoutError:
-                pass
-            else:
                 return
-        _signal_task(task, started, signal.SIGKILL)
+        _signal_task(task, started, SIGKILL)
         try:
             await asyncio.wait_for(self.wait(task_id), KILL_WAIT_S)
         except TimeoutError:
             raise RuntimeFailed(f"Task {task_id} doesn't stop, even with SIGKILL.") from None
-
-    def signal(self, task_id: str, number: int) -> None:
-        """Send a signal to the task, or raise RuntimeFailed if it isn't running."""
-        _signal_task(self.task_dir(task_id), self.running_process(task_id), number)
 
     async def cancel_or_kill(self, task_id: str) -> None:
         """Kill the task, or prevent it from ever starting.
@@ -142,7 +152,7 @@ class MonitoredTasks:
             if task.forbid_start():
                 return
             await asyncio.sleep(ADOPT_POLL_S)
-        await self.stop(task_id, signal.SIGKILL, 0)
+        await self.kill(task_id)
 
     async def remove_dir(self, task_id: str) -> None:
         """Wait for the task's monitor to exit, then delete the task's directory."""
@@ -163,6 +173,30 @@ class MonitoredTasks:
             raise RuntimeFailed(f"Task {task_id} is not running on this node.")
         return started
 
+    async def signal(self, task_id: str, signal: str = "") -> None:
+        task = self.task_dir(task_id)
+        number = _signal_number(task, signal)
+        _signal_task(task, self.running_process(task_id), number)
+
+    def logs(self, task_id: str, query: LogQuery) -> AsyncIterator[LogLine]:
+        task = self.task_dir(task_id)
+        if not task.exists():
+            raise RuntimeFailed(f"Task {task_id} is not on this node.")
+        return read_log(
+            task.log,
+            query,
+            ended=lambda: not task.exists() or task.state() is ContainerState.EXITED,
+        )
+
+    async def attach(self, task_id: str) -> Attachment | None:
+        task = self.task_dir(task_id)
+        launch = task.read_launch()
+        if launch is None:
+            raise RuntimeFailed(f"Task {task_id} was not started on this node.")
+        return await MonitorAttachment.open(
+            task.path, tty=launch["tty"], stdin=launch["tty"] or launch["open_stdin"]
+        )
+
     async def list(self) -> list[Found]:
         found: list[Found] = []
         for task in self.task_dirs():
@@ -174,8 +208,33 @@ class MonitoredTasks:
             )
         return found
 
+    async def health(self, task_id: str) -> AsyncIterator[Health]:
+        started = self.task_dir(task_id).read_started()
+        run = self.task_dir(task_id).read_run()
+        if started is None or run is None:
+            raise RuntimeFailed(f"Task {task_id} was not started on this node.")
+        check = ParseDict(run["healthcheck"], api.HealthCheck()) if run["healthcheck"] else None
+        shell = tuple(run.get("shell", healthcheck.SHELL))
+
+        async def once(command: tuple[str, ...]) -> tuple[int, bytes]:
+            return await run_check(await self._start_check(task_id, command))
+
+        async for health in healthcheck.watch_health(
+            check, started.started_at_ns, once, lambda: self.wait(task_id), shell
+        ):
+            yield health
+
+    @abstractmethod
+    async def _start_check(self, task_id: str, command: tuple[str, ...]) -> ExecProcess:
+        """Start a health check command in the task."""
+
     async def close(self) -> None:
         await self._spawner.close()
+
+
+def _signal_number(task: TaskDir, signal: str) -> int:
+    """Return the number of `signal`, defaulting to the task's stop signal and then SIGTERM."""
+    return stop_signal_number(signal or (task.read_run() or {}).get("stop_signal") or "SIGTERM")
 
 
 def _signal_task(task: TaskDir, started: TaskProcess, number: int) -> None:

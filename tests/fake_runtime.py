@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import AsyncIterator, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
+from typing import Self
 
 from swarm.worker.runtime.port import (
     Attachment,
@@ -17,16 +18,17 @@ from swarm.worker.runtime.port import (
     Found,
     Health,
     HealthStatus,
+    Images,
     LogLine,
     LogQuery,
-    Probe,
+    Runtime,
+    RuntimeConfig,
     RuntimeFailed,
     RuntimeRefused,
     Started,
     Stats,
     TaskRun,
 )
-from swarm.worker.runtime.volumes import NoVolumes
 
 
 @dataclass
@@ -41,7 +43,7 @@ class FakeTask:
     output: list[LogLine] = field(default_factory=list[LogLine])
 
 
-class FakeRuntime:
+class FakeRuntime(Runtime):
     """A runtime driver that runs nothing and lets tests inject failures by task ID.
 
     `prepare` raises the errors in `refusals` and `failures`, and `start` raises those in
@@ -57,9 +59,12 @@ class FakeRuntime:
         self.start_failures: dict[str, RuntimeFailed] = {}
         self.deaf: set[str] = set()
         self.calls: list[tuple[str, str]] = []
-        self.images = FakeImages()
-        self.volumes = NoVolumes()
+        self._images = FakeImages()
         self.now_ns = 1
+
+    @classmethod
+    def from_config(cls, config: RuntimeConfig) -> Self:
+        return cls()
 
     def finish(self, task_id: str, exit_code: int | None = 0, message: str = "") -> None:
         """Make a running task exit with the given code."""
@@ -71,11 +76,12 @@ class FakeRuntime:
     def set_health(self, task_id: str, status: HealthStatus) -> None:
         self._get_task(task_id).health.put_nowait(Health(status))
 
-    async def probe(self) -> Probe:
-        return Probe(True)
-
-    async def bridge(self) -> str:
+    async def probe(self) -> str:
         return ""
+
+    @property
+    def images(self) -> FakeImages:
+        return self._images
 
     async def prepare(self, run: TaskRun) -> Sequence[str]:
         self.calls.append(("prepare", run.task_id))
@@ -198,7 +204,7 @@ def _task_state(task: FakeTask) -> ContainerState:
     return ContainerState.RUNNING if task.started is not None else ContainerState.CREATED
 
 
-class FakeImages:
+class FakeImages(Images):
     """A fake image store, in which loading an archive adds an image named after the file."""
 
     def __init__(self) -> None:

@@ -9,8 +9,8 @@ import time
 from contextlib import suppress
 from pathlib import Path
 
+from swarm.worker.runtime.monitored.task_dir import TaskDir
 from swarm.worker.runtime.processes import ProcessId, is_alive, open_pidfd, process_tree
-from swarm.worker.runtime.task_dir import TaskDir
 
 GONE_TIMEOUT_S = 10.0
 
@@ -22,13 +22,7 @@ def kill_node(state_dir: Path) -> int:
     tasks are removed. Wait for the processes to die, and return the number of tasks that were
     running.
     """
-    directories = [state_dir / kind / "tasks" for kind in ("process", "oci")]
-    tasks = [
-        TaskDir(path)
-        for directory in directories
-        if directory.is_dir()
-        for path in directory.iterdir()
-    ]
+    tasks = map(TaskDir, state_dir.glob("*/tasks/*"))
     roots: list[ProcessId] = []
     running = 0
     for task in tasks:

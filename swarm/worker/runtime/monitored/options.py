@@ -8,7 +8,7 @@ from google.protobuf.json_format import MessageToDict
 
 from swarm import api
 from swarm.model.signals import signal_number
-from swarm.worker.runtime import healthcheck
+from swarm.worker.runtime.monitored import healthcheck
 from swarm.worker.runtime.port import RuntimeRefused, TaskRun
 
 LOG_BYTES_MAX = 10 * 1024 * 1024

@@ -21,21 +21,23 @@ import socket
 import sys
 from collections.abc import Iterable, Sequence
 from pathlib import Path, PurePosixPath
-from typing import Any, NamedTuple, TypedDict
+from typing import Any, NamedTuple, Self, TypedDict
 
 from swarm import api
 from swarm.model.file_target import CONFIGS_FOLDER, SECRETS_FOLDER
-from swarm.worker.runtime import demo_server
-from swarm.worker.runtime.demo import is_demo
-from swarm.worker.runtime.monitored import MonitoredTasks
-from swarm.worker.runtime.monitored_options import launch_options, run_options
-from swarm.worker.runtime.monitored_runtime import MonitoredRuntime
+from swarm.worker.runtime.builtin_images.demo import is_demo
+from swarm.worker.runtime.builtin_images.probe import PROBE_TIMEOUT_S, run_probe
+from swarm.worker.runtime.monitored.options import launch_options, run_options
+from swarm.worker.runtime.monitored.runtime import MonitoredRuntime
+from swarm.worker.runtime.monitored.subprocess_exec import SubprocessExec, start_detached
+from swarm.worker.runtime.monitored.task_dir import TaskDir
 from swarm.worker.runtime.port import (
     Endpoint,
     ExecOptions,
     ExecProcess,
+    Images,
     Port,
-    Probe,
+    RuntimeConfig,
     RuntimeFailed,
     RuntimeRefused,
     Started,
@@ -44,15 +46,12 @@ from swarm.worker.runtime.port import (
     TaskRun,
     merge_env,
 )
+from swarm.worker.runtime.process import demo_server
 from swarm.worker.runtime.processes import ProcessId, process_tree
-from swarm.worker.runtime.subprocess_exec import SubprocessExec, start_detached
-from swarm.worker.runtime.task_dir import TaskDir
 from swarm.worker.runtime.task_files import TaskFiles
-from swarm.worker.runtime.volumes import NoVolumes
 
 INHERITED_ENV = ("PATH", "HOME", "USER", "LANG", "TZ", "TMPDIR")
 HOST = "127.0.0.1"
-PROBE_TASK = "probe"
 FILE_VARIABLES = {"secrets": "SECRETS_DIR", "configs": "CONFIGS_DIR"}
 
 
@@ -77,43 +76,28 @@ class ProcessRuntime(MonitoredRuntime):
 
     def __init__(self, state_dir: Path) -> None:
         directory = state_dir / "tasks"
-        super().__init__(MonitoredTasks(directory, _end_leftovers))
-        self._images = ProcessImages()
+        super().__init__(directory)
         self._files = TaskFiles(str(directory.absolute()))
+
+    @classmethod
+    def from_config(cls, config: RuntimeConfig) -> Self:
+        return cls(config.state_dir / cls.name)
 
     @property
     def images(self) -> ProcessImages:
-        return self._images
+        return ProcessImages()
 
-    @property
-    def volumes(self) -> NoVolumes:
-        return NoVolumes()
-
-    async def probe(self) -> Probe:
-        task_id = f"{PROBE_TASK}{os.getpid()}"
-        run = TaskRun(
-            task_id, PROBE_TASK, api.ContainerSpec(command=(sys.executable, "-I", "-S", "-c", ""))
-        )
+    async def probe(self) -> str:
+        spec = api.ContainerSpec(command=(sys.executable, "-I", "-S", "-c", ""))
         try:
-            await self.prepare(run)
-            await self.start(task_id)
-            ended = await asyncio.wait_for(self.wait(task_id), 10)
-        except (RuntimeRefused, RuntimeFailed, OSError, TimeoutError) as error:
-            return Probe(False, f"cannot start a process: {error}")
-        finally:
-            await self.remove(task_id)
-        if ended.exit_code != 0:
-            return Probe(
-                False,
-                f"a test process ended with exit code {ended.exit_code} {ended.message}".strip(),
-            )
-        return Probe(True, "no isolation, because tasks are plain processes")
-
-    async def bridge(self) -> str:
+            async with asyncio.timeout(PROBE_TIMEOUT_S):
+                await run_probe(self, f"probe{os.getpid()}", spec)
+        except (RuntimeRefused, RuntimeFailed, OSError) as error:
+            raise RuntimeFailed(f"cannot start a process: {error}") from None
         return ""
 
     async def prepare(self, run: TaskRun) -> Sequence[str]:
-        task = self._tasks.task_dir(run.task_id)
+        task = self.task_dir(run.task_id)
         if task.read_run() is not None:
             return ()
         content = _run_record(run)
@@ -139,16 +123,13 @@ class ProcessRuntime(MonitoredRuntime):
         return [f"{FILE_VARIABLES[folder]}={directory / folder}" for folder in folders]
 
     async def start(self, task_id: str) -> Started:
-        async def launch() -> dict[str, Any]:
-            return self._launch_record(self._tasks.task_dir(task_id))
-
-        started = await self._tasks.start(task_id, launch)
-        ports: dict[str, int] = (self._tasks.task_dir(task_id).read_launch() or {})["ports"]
+        started = await self.start_monitor(task_id)
+        ports: dict[str, int] = (self.task_dir(task_id).read_launch() or {})["ports"]
         return Started(
             container_id=task_id,
-            pid=started.process.pid if self._tasks.is_running(task_id) else 0,
+            pid=started.process.pid if self.is_running(task_id) else 0,
             started_at_ns=started.started_at_ns,
-            endpoints={_port(key): Endpoint(HOST, number) for key, number in ports.items()},
+            endpoints={Port.parse(key): Endpoint(HOST, number) for key, number in ports.items()},
         )
 
     def _launch_record(self, task: TaskDir) -> dict[str, Any]:
@@ -172,12 +153,21 @@ class ProcessRuntime(MonitoredRuntime):
         }
 
     async def remove(self, task_id: str) -> None:
-        await self._tasks.cancel_or_kill(task_id)
+        await self.cancel_or_kill(task_id)
         await asyncio.to_thread(self._files.remove, task_id)
-        await self._tasks.remove_dir(task_id)
+        await self.remove_dir(task_id)
+
+    async def _end_leftovers(self, task: TaskDir) -> None:
+        """Kill the processes that remain in a task's session after its monitor has died."""
+        child = task.read_child()
+        if child is None:
+            return
+        for process in await asyncio.to_thread(_session_pids, child):
+            with contextlib.suppress(ProcessLookupError):
+                os.kill(process, signal.SIGKILL)
 
     async def stats(self, task_id: str) -> Stats:
-        process = self._tasks.running_process(task_id).process
+        process = self.running_process(task_id).process
         return await asyncio.to_thread(_read_stats, process.pid)
 
     async def exec(self, task_id: str, options: ExecOptions) -> ExecProcess:
@@ -198,16 +188,16 @@ class ProcessRuntime(MonitoredRuntime):
 
     def _exec_context(self, task_id: str, options: ExecOptions) -> _ExecContext:
         """Return the task's environment, directory and user, overridden by `options`."""
-        self._tasks.running_process(task_id)
-        launch = self._tasks.task_dir(task_id).read_launch() or {}
+        self.running_process(task_id)
+        launch = self.task_dir(task_id).read_launch() or {}
         user = User(*launch["user"]) if launch["user"] else None
         if options.user:
-            user = _resolve_user(options.user, "user")
+            user = _resolve_user(options.user)
         env = merge_env(launch["env"], options.env)
         return _ExecContext(env=env, cwd=options.working_dir or launch["working_dir"], user=user)
 
 
-class ProcessImages:
+class ProcessImages(Images):
     """An image store that has only the demo image, which a bundled script stands in for."""
 
     async def has(self, reference: str) -> bool:
@@ -225,7 +215,7 @@ def _run_record(run: TaskRun) -> dict[str, Any]:
     for file in run.files:
         _file_name(file)
     record = run_options(run)
-    user = _resolve_user(run.container.user, "user") if run.container.user else None
+    user = _resolve_user(run.container.user) if run.container.user else None
     env = _task_env(run, user)
     return {
         **record,
@@ -315,7 +305,7 @@ def _parse_rlimit(name: str, soft: int, hard: int) -> tuple[int, int, int]:
     return number, soft, hard
 
 
-def _resolve_user(text: str, field: str) -> User | None:
+def _resolve_user(text: str) -> User | None:
     """Resolve `name|uid[:group|gid]` on the host, or return None if no switch is needed.
 
     Raise RuntimeRefused if the user doesn't exist or swarmd isn't allowed to switch to it.
@@ -327,19 +317,19 @@ def _resolve_user(text: str, field: str) -> User | None:
         groups = tuple(os.getgrouplist(entry.pw_name, gid))
     except KeyError:
         if not name.isdigit():
-            raise RuntimeRefused(f'This machine has no user "{name}".', field) from None
+            raise RuntimeRefused(f'This machine has no user "{name}".', "user") from None
         uid, gid, groups = int(name), 0, ()
     if group:
         try:
             gid = int(group) if group.isdigit() else grp.getgrnam(group).gr_gid
         except KeyError:
-            raise RuntimeRefused(f'This machine has no group "{group}".', field) from None
+            raise RuntimeRefused(f'This machine has no group "{group}".', "user") from None
         groups = (gid,)
     if os.geteuid() == 0:
         return User(uid, gid, groups)
     if uid != os.geteuid():
         raise RuntimeRefused(
-            f'The task can\'t run as user "{text}", because swarmd is not running as root.', field
+            f'The task can\'t run as user "{text}", because swarmd is not running as root.', "user"
         )
     return None
 
@@ -351,11 +341,6 @@ def _home_and_name(uid: int) -> tuple[str, str]:
     except KeyError:
         return "/", str(uid)
     return entry.pw_dir, entry.pw_name
-
-
-def _port(key: str) -> Port:
-    target, _, protocol = key.partition("/")
-    return Port(int(target), protocol)  # pyright: ignore[reportArgumentType] - as it was written
 
 
 def _free_ports(targets: Iterable[str]) -> dict[str, int]:
@@ -376,16 +361,6 @@ def _free_ports(targets: Iterable[str]) -> dict[str, int]:
                     return int(tcp.getsockname()[1])
 
         return {target: bind_free() for target in dict.fromkeys(targets)}
-
-
-async def _end_leftovers(task: TaskDir) -> None:
-    """Kill the processes that remain in a task's session after its monitor has died."""
-    child = task.read_child()
-    if child is None:
-        return
-    for process in await asyncio.to_thread(_session_pids, child):
-        with contextlib.suppress(ProcessLookupError):
-            os.kill(process, signal.SIGKILL)
 
 
 def _session_pids(child: ProcessId) -> list[int]:

@@ -7,7 +7,7 @@ import json
 import os
 import time
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Any, cast
 
@@ -37,14 +37,8 @@ class TaskDir:
 
     def __init__(self, path: Path) -> None:
         self.path = path
-
-    @property
-    def task_id(self) -> str:
-        return self.path.name
-
-    @property
-    def log(self) -> Path:
-        return self.path / "log"
+        self.task_id = path.name
+        self.log = path / "log"
 
     def exists(self) -> bool:
         return self.path.is_dir()
@@ -90,21 +84,11 @@ class TaskDir:
 
     def write_lost(self) -> Exit:
         """Record that the task's exit status is unknown because its monitor was killed."""
-        lost = Exit(
-            None,
-            time.time_ns(),
-            False,
-            "its exit code is unknown, because its monitor process was killed",
-        )
-        content = {
-            "exit_code": lost.exit_code,
-            "finished_at_ns": lost.finished_at_ns,
-            "oom": lost.oom,
-            "message": lost.message,
-        }
+        message = "its exit code is unknown, because its monitor process was killed"
+        lost = Exit(None, time.time_ns(), message=message)
         # If the disk is full, the dead monitor is simply detected again next time.
         with suppress(OSError):
-            self._write_json("exit.json", content)
+            self._write_json("exit.json", asdict(lost))
         return lost
 
     def state(self) -> ContainerState:

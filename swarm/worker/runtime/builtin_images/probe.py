@@ -8,11 +8,12 @@ import struct
 from pathlib import Path
 
 from swarm import api
-from swarm.worker.runtime.demo import write_demo_image
-from swarm.worker.runtime.image_archive import Entry, write_archive
+from swarm.worker.runtime.builtin_images.archive import Entry, write_archive
+from swarm.worker.runtime.builtin_images.demo import write_demo_image
 from swarm.worker.runtime.port import Images, Runtime, RuntimeFailed, TaskRun
 
 PROBE_REFERENCE = "swarm/probe:latest"
+PROBE_TIMEOUT_S = 30.0
 LOAD_ADDRESS = 0x400000
 HEADERS_BYTES = 64 + 56
 
@@ -23,26 +24,23 @@ PROGRAMS = {
 }
 
 
-async def run_probe(runtime: Runtime, task_id: str, scratch: Path) -> None:
-    """Run a test container, and raise RuntimeRefused or RuntimeFailed unless it succeeds."""
-    await asyncio.to_thread(scratch.mkdir, parents=True, exist_ok=True)
-    image, command = await _ensure_image(runtime.images, scratch)
+async def run_probe(runtime: Runtime, task_id: str, container: api.ContainerSpec) -> None:
+    """Run a test task, and raise RuntimeRefused or RuntimeFailed unless it succeeds."""
     try:
-        await runtime.prepare(
-            TaskRun(task_id, task_id, api.ContainerSpec(image=image, command=command))
-        )
+        await runtime.prepare(TaskRun(task_id, task_id, container))
         await runtime.start(task_id)
         ended = await runtime.wait(task_id)
     finally:
         await runtime.remove(task_id)
     if ended.exit_code != 0:
         raise RuntimeFailed(
-            f"a test container ended with exit code {ended.exit_code} {ended.message}".strip()
+            f"a test task ended with exit code {ended.exit_code} {ended.message}".strip()
         )
 
 
-async def _ensure_image(images: Images, scratch: Path) -> tuple[str, tuple[str, ...]]:
-    """Load the probe image if it is missing, and return its reference and command."""
+async def ensure_probe_image(images: Images, scratch: Path) -> api.ContainerSpec:
+    """Load the probe image if it is missing, and return a spec that runs it."""
+    await asyncio.to_thread(scratch.mkdir, parents=True, exist_ok=True)
     program = PROGRAMS.get(platform.machine())
     if not await images.has(PROBE_REFERENCE):
         archive = scratch / "probe.tar"
@@ -52,7 +50,7 @@ async def _ensure_image(images: Images, scratch: Path) -> tuple[str, tuple[str, 
             entry = Entry("true", build_elf(*program))
             write_archive(archive, PROBE_REFERENCE, [entry], {"Cmd": ["/true"]})
         await images.load(archive)
-    return PROBE_REFERENCE, ("/true",) if program else ("/bin/true",)
+    return api.ContainerSpec(image=PROBE_REFERENCE, command=["/true" if program else "/bin/true"])
 
 
 def build_elf(machine: int, code: bytes) -> bytes:

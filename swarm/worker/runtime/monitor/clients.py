@@ -53,7 +53,7 @@ class AttachedClients:
         """Return True if every client's buffer has room for more output."""
         if self._held is not None and len(self._held) >= WAITING_BYTES_MAX:
             return False
-        return all(len(guest.unsent) < WAITING_BYTES_MAX for guest in self._clients.values())
+        return all(len(client.unsent) < WAITING_BYTES_MAX for client in self._clients.values())
 
     def timeout_s(self) -> float | None:
         """Return how long to keep waiting for the first client, or None if none is expected."""
@@ -69,9 +69,9 @@ class AttachedClients:
         shown = encode_frame(stream, data)
         if self._held is not None:
             self._held += shown
-        for guest in list(self._clients.values()):
-            guest.unsent += shown
-            self._flush_client(guest)
+        for client in list(self._clients.values()):
+            client.unsent += shown
+            self._flush_client(client)
 
     def close(self) -> None:
         """Stop accepting clients after the task has exited.
@@ -80,15 +80,15 @@ class AttachedClients:
         without losing data.
         """
         self._listener.close()
-        for guest in self._clients.values():
-            if guest.unsent and os.fork() == 0:
+        for client in self._clients.values():
+            if client.unsent and os.fork() == 0:
                 signal.signal(signal.SIGTERM, signal.SIG_DFL)
-                kept = guest.connection.fileno()
+                kept = client.connection.fileno()
                 os.closerange(0, kept)
                 os.closerange(kept + 1, 1024)
-                guest.connection.setblocking(True)
+                client.connection.setblocking(True)
                 try:
-                    guest.connection.sendall(guest.unsent)
+                    client.connection.sendall(client.unsent)
                 finally:
                     os._exit(0)
 
@@ -98,40 +98,40 @@ class AttachedClients:
         except OSError:
             return  # The client disconnected before it was accepted.
         connection.setblocking(False)
-        guest = Client(connection, encode_frame(WELCOME) + (self._held or b""))
+        client = Client(connection, encode_frame(WELCOME) + (self._held or b""))
         self._held = None
-        self._clients[connection.fileno()] = guest
+        self._clients[connection.fileno()] = client
         self.selector.register(connection, selectors.EVENT_READ, self._handle_event)
-        self._flush_client(guest)
+        self._flush_client(client)
 
     def _handle_event(self, descriptor: int, mask: int) -> None:
-        guest = self._clients.get(descriptor)
-        if guest is not None and mask & selectors.EVENT_WRITE:
-            self._flush_client(guest)
+        client = self._clients.get(descriptor)
+        if client is not None and mask & selectors.EVENT_WRITE:
+            self._flush_client(client)
         if descriptor in self._clients and mask & selectors.EVENT_READ:
             self._read_client(self._clients[descriptor])
 
-    def _flush_client(self, guest: Client) -> None:
+    def _flush_client(self, client: Client) -> None:
         try:
-            guest.unsent = guest.unsent[guest.connection.send(guest.unsent) :]
+            client.unsent = client.unsent[client.connection.send(client.unsent) :]
         except BlockingIOError:
             pass
         except OSError:
-            self._drop_client(guest)
+            self._drop_client(client)
             return
-        self._update_selector(guest)
+        self._update_selector(client)
 
-    def _read_client(self, guest: Client) -> None:
+    def _read_client(self, client: Client) -> None:
         try:
-            data = guest.connection.recv(READ_BYTES)
+            data = client.connection.recv(READ_BYTES)
         except BlockingIOError:
             return
         except OSError:
             data = b""
         if not data:
-            self._drop_client(guest)
+            self._drop_client(client)
             return
-        frames, guest.received = split_frames(guest.received + data)
+        frames, client.received = split_frames(client.received + data)
         for kind, content in frames:
             if kind == STDIN and self._stdin is not None and not self._input_ended:
                 self._input += content
@@ -160,26 +160,26 @@ class AttachedClients:
         if self._input_ended and not self._input and not self._tty:
             os.close(self._stdin)
             self._stdin = None
-        for guest in list(self._clients.values()):
-            self._update_selector(guest)
+        for client in list(self._clients.values()):
+            self._update_selector(client)
 
-    def _update_selector(self, guest: Client) -> None:
+    def _update_selector(self, client: Client) -> None:
         """Poll a client for reads while the input buffer has room, and for pending writes."""
         events = selectors.EVENT_READ if len(self._input) < WAITING_BYTES_MAX else 0
-        events |= selectors.EVENT_WRITE if guest.unsent else 0
-        known = guest.connection in self.selector.get_map()
+        events |= selectors.EVENT_WRITE if client.unsent else 0
+        known = client.connection in self.selector.get_map()
         if events and known:
-            self.selector.modify(guest.connection, events, self._handle_event)
+            self.selector.modify(client.connection, events, self._handle_event)
         elif events:
-            self.selector.register(guest.connection, events, self._handle_event)
+            self.selector.register(client.connection, events, self._handle_event)
         elif known:
-            self.selector.unregister(guest.connection)
+            self.selector.unregister(client.connection)
 
-    def _drop_client(self, guest: Client) -> None:
-        self._clients.pop(guest.connection.fileno(), None)
-        if guest.connection in self.selector.get_map():
-            self.selector.unregister(guest.connection)
-        guest.connection.close()
+    def _drop_client(self, client: Client) -> None:
+        self._clients.pop(client.connection.fileno(), None)
+        if client.connection in self.selector.get_map():
+            self.selector.unregister(client.connection)
+        client.connection.close()
         if not self._clients:
             # Close stdin now, because a client that was killed never sends STDIN_END.
             self._end_stdin()

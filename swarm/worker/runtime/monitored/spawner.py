@@ -100,13 +100,9 @@ class Spawner:
                 or self._process.returncode is not None
                 or self._reader.done()
             ):
+                package_root = str(Path(swarm.__file__).parents[1])
                 self._process = await asyncio.create_subprocess_exec(
-                    sys.executable,
-                    "-I",
-                    "-S",
-                    "-c",
-                    PROGRAM,
-                    str(Path(swarm.__file__).parents[1]),
+                    *(sys.executable, "-I", "-S", "-c", PROGRAM, package_root),
                     stdin=PIPE,
                     stdout=PIPE,
                     stderr=DEVNULL,

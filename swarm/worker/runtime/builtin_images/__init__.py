@@ -1,0 +1,1 @@
+"""The demo and probe images, which every node can build without a registry."""

@@ -1,0 +1,1 @@
+"""The runtime driver that runs tasks as plain processes, without isolation."""
