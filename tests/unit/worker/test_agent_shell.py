@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Callable
-from dataclasses import replace
 from pathlib import Path
 from typing import Any, cast
 
@@ -105,7 +104,7 @@ async def test_it_says_how_long_a_task_may_take_to_end(tmp_path: Path) -> None:
 async def test_locally_damaged_image_does_not_reject_task(tmp_path: Path, damaged: bool) -> None:
     class Images:
         async def provide_image(self, run: TaskRun) -> TaskRun:
-            return replace(run, image="here@digest")
+            return run.with_image("here@digest")
 
         async def evict_if_damaged(self, reference: str) -> bool:
             assert reference == "here@digest"
