@@ -33,7 +33,6 @@ _NONZERO_EXIT = "task: non-zero exit"
 @click.command(
     "attach",
     cls=DockerCommand,
-    usage="[OPTIONS] CONTAINER",
     help="Attach local standard input, output, and error streams to a running container",
     unsupported=("--sig-proxy",),
 )

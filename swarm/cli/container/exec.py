@@ -27,7 +27,7 @@ _DISCONNECT_HINT = "If the container's node is up, the command was stopped."
     usage="[OPTIONS] CONTAINER COMMAND [ARG...]",
     help="Execute a command in a running container",
     trailing_command=True,
-    unsupported=("--detach-keys=value", "--privileged"),
+    unsupported=("--detach-keys", "--privileged"),
 )
 @docker_bool_option("--detach", "-d", help="Detached mode: run command in the background")
 @click.option("--env", "-e", type=ENV, multiple=True, help="Set environment variables")

@@ -89,7 +89,6 @@ def _print_pending_reason(client: Client, service_id: str) -> None:
 @click.command(
     "ps",
     cls=DockerCommand,
-    usage="[OPTIONS]",
     help="List containers started with `swarmctl run`",
     unsupported=("--size", "-s"),
 )
@@ -174,11 +173,7 @@ def state_of(view: api.ServiceView, task: api.TaskView | None) -> str:
 
 
 @click.command(
-    "rm",
-    cls=DockerCommand,
-    usage="[OPTIONS] CONTAINER [CONTAINER...]",
-    help="Remove one or more containers",
-    unsupported=("--link", "-l"),
+    "rm", cls=DockerCommand, help="Remove one or more containers", unsupported=("--link", "-l")
 )
 @docker_bool_option("--force", "-f", help="Force the removal of a running container (uses SIGKILL)")
 @docker_bool_option(
@@ -266,11 +261,7 @@ def remove_if_exists(client: Client, service_id: str) -> None:
 
 
 def _container_row(
-    view: api.ServiceView,
-    task: api.TaskView | None,
-    nodes: Mapping[str, str],
-    *,
-    no_trunc: bool,
+    view: api.ServiceView, task: api.TaskView | None, nodes: Mapping[str, str], *, no_trunc: bool
 ) -> dict[str, object]:
     container = view.spec.task.container
     command = " ".join([*container.command, *container.args])

@@ -19,11 +19,7 @@ from swarm.model.tasks import is_terminal
 
 
 @click.command(
-    "logs",
-    cls=DockerCommand,
-    usage="[OPTIONS] CONTAINER",
-    help="Fetch the logs of a container",
-    unsupported=("--details",),
+    "logs", cls=DockerCommand, help="Fetch the logs of a container", unsupported=("--details",)
 )
 @container_log_flags
 @click.argument("reference", metavar="CONTAINER")

@@ -18,10 +18,9 @@ from swarm.model.tasks import is_terminal
 @click.command(
     "start",
     cls=DockerCommand,
-    usage="CONTAINER [CONTAINER...]",
     help="Start one or more stopped containers",
     unsupported=(
-        "--attach", "-a", "--checkpoint=value", "--checkpoint-dir=value", "--detach-keys=value",
+        "--attach", "-a", "--checkpoint", "--checkpoint-dir", "--detach-keys",
         "--interactive", "-i",
     ),
 )  # fmt: skip
@@ -34,9 +33,8 @@ def start(session: Session, references: tuple[str, ...]) -> None:
 @click.command(
     "restart",
     cls=DockerCommand,
-    usage="CONTAINER [CONTAINER...]",
     help="Restart one or more containers",
-    unsupported=("--signal=value", "-s=value", "--time=value", "--timeout=value", "-t=value"),
+    unsupported=("--signal", "-s", "--time", "--timeout", "-t"),
 )
 @click.argument("references", metavar="CONTAINER", nargs=-1, required=True)
 @click.pass_obj
@@ -73,7 +71,6 @@ def _force_new_task(spec: api.ServiceSpec) -> api.ServiceSpec:
 @click.command(
     "wait",
     cls=DockerCommand,
-    usage="CONTAINER [CONTAINER...]",
     help="Block until one or more containers stop, then print their exit codes",
 )
 @click.argument("references", metavar="CONTAINER", nargs=-1, required=True)
@@ -109,10 +106,7 @@ def _wait_for_exit(client: Client, service_id: str, task_id: str) -> api.Task:
 
 
 @click.command(
-    "port",
-    cls=DockerCommand,
-    usage="CONTAINER [PRIVATE_PORT[/PROTO]]",
-    help="List port mappings or a specific mapping for the container",
+    "port", cls=DockerCommand, help="List port mappings or a specific mapping for the container"
 )
 @click.argument("reference", metavar="CONTAINER")
 @click.argument("private_port", metavar="PRIVATE_PORT[/PROTO]", required=False)

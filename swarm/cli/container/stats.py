@@ -34,7 +34,6 @@ _COLUMNS = (
 @click.command(
     "stats",
     cls=DockerCommand,
-    usage="[OPTIONS] [CONTAINER...]",
     help="Display a live stream of container(s) resource usage statistics",
     unsupported=("--all", "-a"),
 )

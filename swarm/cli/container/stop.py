@@ -27,12 +27,7 @@ _FOREVER_NS = 10 * 365 * 24 * 3600 * NS_PER_SECOND
 _DISCONNECT_HINT = "The signal may have been sent."
 
 
-@click.command(
-    "stop",
-    cls=DockerCommand,
-    usage="[OPTIONS] CONTAINER [CONTAINER...]",
-    help="Stop one or more running containers",
-)
+@click.command("stop", cls=DockerCommand, help="Stop one or more running containers")
 @click.option("--signal", "-s", type=STRING, help="Signal to send to the container")
 @click.option(
     "--time",
@@ -88,12 +83,7 @@ def grace_of(container: api.ContainerSpec, timeout_s: int | None) -> int:
     return min(grace_ns, _FOREVER_NS) if grace_ns >= 0 else _FOREVER_NS
 
 
-@click.command(
-    "kill",
-    cls=DockerCommand,
-    usage="[OPTIONS] CONTAINER [CONTAINER...]",
-    help="Kill one or more running containers",
-)
+@click.command("kill", cls=DockerCommand, help="Kill one or more running containers")
 @click.option(
     "--signal", "-s", type=STRING, default="SIGKILL", help="Signal to send to the container"
 )

@@ -75,7 +75,7 @@ class _DockerSyntax(click.Command):
         super().__init__(*args, **kwargs)
         self.usage = usage
         self.aliases = tuple(aliases)
-        self.unsupported = tuple(word.partition("=")[0] for word in unsupported)
+        self.unsupported = tuple(unsupported)
 
     def get_usage(self, ctx: click.Context) -> str:
         usage = help_text.default_usage(self) if self.usage is None else self.usage

@@ -118,7 +118,7 @@ _PORT = Value("port", parse_publish)
 _SPREAD = Value("pref", values.parse_spread)
 _UNITS = "(ns|us|ms|s|m|h)"
 
-UNSUPPORTED_IN_BOTH = ("--credential-spec=value", "--isolation=value")
+UNSUPPORTED_IN_BOTH = ("--credential-spec", "--isolation")
 
 
 def _rollout_flags(name: str, verb: str, done: str, actions: str) -> tuple[Flag, ...]:

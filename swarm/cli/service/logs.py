@@ -69,12 +69,7 @@ log_flags = option_group(
 )
 
 
-@click.command(
-    "logs",
-    cls=DockerCommand,
-    usage="[OPTIONS] SERVICE|TASK",
-    help="Fetch the logs of a service or task",
-)
+@click.command("logs", cls=DockerCommand, help="Fetch the logs of a service or task")
 @log_flags
 @click.argument("reference", metavar="SERVICE|TASK")
 @click.pass_obj
@@ -172,9 +167,7 @@ def _parse_tail(text: str) -> int:
 
 
 def follow_logs(
-    client: Client,
-    references: Sequence[str],
-    options: api.LogOptions,
+    client: Client, references: Sequence[str], options: api.LogOptions
 ) -> Iterator[api.ServiceLogsResponse]:
     """Yield log lines as they arrive.
 

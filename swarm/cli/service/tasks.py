@@ -55,11 +55,7 @@ COLUMNS = (
 
 
 def list_tasks(
-    client: Client,
-    request: api.ListTasksRequest,
-    *,
-    filter: Sequence[str],
-    **flags: Any,
+    client: Client, request: api.ListTasksRequest, *, filter: Sequence[str], **flags: Any
 ) -> None:
     filters = parse_filters(filter, FILTERS)
     if "node" in filters:

@@ -98,7 +98,7 @@ def _parse_revision(text: str) -> int:
     cls=DockerCommand,
     usage="[OPTIONS] SERVICE",
     help="Update a service",
-    unsupported=(*UNSUPPORTED_IN_BOTH, "--network-add=value", "--network-rm=value"),
+    unsupported=(*UNSUPPORTED_IN_BOTH, "--network-add", "--network-rm"),
 )
 @spec_flags(UPDATE)
 @docker_bool_option("--rollback", help="Rollback to previous specification")

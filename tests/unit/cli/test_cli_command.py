@@ -29,7 +29,7 @@ def root(host: str | None) -> None:
     SEEN.append({"host": host})
 
 
-@root.group("service", help="Manage Swarm services", unsupported=("logs", "--context=value"))
+@root.group("service", help="Manage Swarm services", unsupported=("logs", "--context"))
 def service() -> None:
     pass
 
@@ -47,7 +47,7 @@ def ls(**options: Any) -> None:
     "create",
     usage="[OPTIONS] IMAGE [COMMAND] [ARG...]",
     trailing_command=True,
-    unsupported=("--isolation=value",),
+    unsupported=("--isolation",),
     help="Create a new service",
 )
 @click.option("--name", type=flags.STRING, help="Service name")
