@@ -11,8 +11,7 @@ from swarm.simulation.files import check_row
 from swarm.simulation.invariants.files import check_given, check_held
 from swarm.simulation.loop import Restartable
 from swarm.simulation.violation import Violation
-from swarm.worker.core import effects as do
-from swarm.worker.core import events as happened
+from swarm.worker.core import effects, events
 from swarm.worker.core.state_machine import AgentCore
 
 if TYPE_CHECKING:
@@ -49,11 +48,11 @@ class AgentStream:
         self._from_agent(lambda: self.manager.session_message(self._session_id, message))
 
     def to_agent(self, message: api.ManagerMessage) -> None:
-        self._from_manager(lambda: self._tell_agent(happened.Received(self._session, message)))
+        self._from_manager(lambda: self._tell_agent(events.Received(self._session, message)))
 
     def close_from_manager(self, reason: str) -> None:
         """Close the stream after the messages already sent have been delivered."""
-        self._from_manager(lambda: self._tell_agent(happened.SessionClosed(self._session, reason)))
+        self._from_manager(lambda: self._tell_agent(events.SessionClosed(self._session, reason)))
         self.broken = True
 
     def agent_gone(self) -> None:
@@ -108,10 +107,10 @@ class AgentStream:
         self._loop.after(
             delay,
             self._tell_agent,
-            happened.SessionClosed(self._session, "the connection broke"),
+            events.SessionClosed(self._session, "the connection broke"),
         )
 
-    def _tell_agent(self, event: happened.Event) -> None:
+    def _tell_agent(self, event: events.Event) -> None:
         if self._agent.epoch == self._agent_epoch:
             self._agent.submit(event)
 
@@ -135,7 +134,7 @@ class AgentHost(Restartable):
         # The (incarnation, store version) of the last assignments that this process applied.
         self._position = (0, 0)
         self._paused = False
-        self._backlog: list[happened.Event] = []
+        self._backlog: list[events.Event] = []
         # The monotonic time at which each stopping task's ports were closed, by task ID.
         self._closed_at: dict[str, float] = {}
         self._resumed_at = float("-inf")
@@ -149,8 +148,8 @@ class AgentHost(Restartable):
         self._position = (0, 0)
         self.cluster.note(self.name, "agent starts")
         self.submit(
-            happened.Loaded(
-                rows=[happened.Row(*place, value) for place, value in self.rows.items()],
+            events.Loaded(
+                rows=[events.Row(*place, value) for place, value in self.rows.items()],
                 managers=self.machine.known_managers,
                 certificate_role=self.machine.role,
                 root_certificate_pem=b"root",
@@ -215,9 +214,9 @@ class AgentHost(Restartable):
         backlog, self._backlog = self._backlog, []
         for event in backlog:
             self.submit(event)
-        self.submit(happened.Wake())
+        self.submit(events.Wake())
 
-    def submit(self, event: happened.Event) -> None:
+    def submit(self, event: events.Event) -> None:
         if self._paused:
             self._backlog.append(event)
             return
@@ -227,14 +226,14 @@ class AgentHost(Restartable):
         loop, clock = self.cluster.loop, self.machine.clock
         self.cluster.note(self.name, "agent >", event)
         try:
-            effects = core.handle(event, clock.monotonic(loop.now), clock.unix_ns(loop.now))
+            requested = core.handle(event, clock.monotonic(loop.now), clock.unix_ns(loop.now))
         except Violation:
             raise
         except Exception as error:
             raise Violation("core does not fail", f"agent {self.name}: {error!r}") from error
         check_held(self.name, core)
         check_given(self.name, core)
-        for effect in effects:
+        for effect in requested:
             self.cluster.note(self.name, "  agent <", effect)
             self._perform_effect(effect)
         position = core.position
@@ -261,53 +260,53 @@ class AgentHost(Restartable):
     def _on_wakeup(self, epoch: int, at: float) -> None:
         if epoch == self.epoch and at == self._wake_at:
             self._wake_at = None
-            self.submit(happened.Wake())
+            self.submit(events.Wake())
 
-    def _submit_after(self, delay: float, event: happened.Event) -> None:
+    def _submit_after(self, delay: float, event: events.Event) -> None:
         self.call_later(delay, self.submit, event)
 
-    def _perform_effect(self, effect: do.Effect) -> None:
+    def _perform_effect(self, effect: effects.Effect) -> None:
         containers = self.containers
         match effect:
-            case do.Save():
+            case effects.Save():
                 self.call_later(self._rng.uniform(0.001, 0.01), self._save_rows, effect)
-            case do.Connect(session, address):
+            case effects.Connect(session, address):
                 self._open_stream(session, address)
-            case do.Send(session, message):
+            case effects.Send(session, message):
                 stream = self._streams.get(session)
                 if stream is not None:
                     stream.to_manager(message)
-            case do.Disconnect(session):
+            case effects.Disconnect(session):
                 stream = self._streams.pop(session, None)
                 if stream is not None:
                     stream.agent_gone()
-            case do.ListRuntime():
+            case effects.ListRuntime():
                 self.call_later(
                     self._rng.uniform(0.001, 0.1),
-                    lambda: self.submit(happened.RuntimeListed(containers.list_containers())),
+                    lambda: self.submit(events.RuntimeListed(containers.list_containers())),
                 )
-            case do.Prepare(run):
+            case effects.Prepare(run):
                 self._submit_after(*containers.prepare(run))
-            case do.Start(task_id):
+            case effects.Start(task_id):
                 now_ns = self.machine.clock.unix_ns(self.cluster.loop.now)
                 self._submit_after(*containers.start(task_id, now_ns))
-            case do.Wait(task_id):
+            case effects.Wait(task_id):
                 containers.wait(task_id, lambda event: self._submit_after(0.001, event))
-            case do.WatchHealth(task_id):
+            case effects.WatchHealth(task_id):
                 report = containers.health_report(task_id)
                 if report is not None:
                     self._submit_after(*report)
-            case do.Stop(task_id, grace_s):
+            case effects.Stop(task_id, grace_s):
                 self._check_grace(task_id, grace_s)
                 delay = containers.stop_takes_s(grace_s)
                 self.cluster.loop.after(delay, self._finish_stop, self.epoch, task_id)
-            case do.Remove(task_id):
+            case effects.Remove(task_id):
                 containers.remove(task_id)
-                self._submit_after(self._rng.uniform(0.001, 0.1), happened.Removed(task_id))
-            case do.ListVolumes(remove):
+                self._submit_after(self._rng.uniform(0.001, 0.1), events.Removed(task_id))
+            case effects.ListVolumes(remove):
                 found = containers.remove_volumes(remove)
-                self._submit_after(self._rng.uniform(0.001, 0.1), happened.VolumesListed(found))
-            case do.OpenPorts(task_id, ports):
+                self._submit_after(self._rng.uniform(0.001, 0.1), events.VolumesListed(found))
+            case effects.OpenPorts(task_id, ports):
                 endpoints = [
                     api.PortEndpoint(
                         target_port=p.port.target, host=self.name, port=self._pick_port(p)
@@ -315,8 +314,8 @@ class AgentHost(Restartable):
                     for p in ports
                 ]
                 self.listening[task_id] = endpoints
-                self._submit_after(0.001, happened.PortsOpened(task_id, endpoints))
-            case do.UpdateIngress(complete, services):
+                self._submit_after(0.001, events.PortsOpened(task_id, endpoints))
+            case effects.UpdateIngress(complete, services):
                 if complete:
                     self.ingress.clear()
                 for service in services:
@@ -324,17 +323,17 @@ class AgentHost(Restartable):
                         self.ingress[service.service_id] = service
                     else:
                         self.ingress.pop(service.service_id, None)
-            case do.ClosePorts(task_id, drain_s, _):
+            case effects.ClosePorts(task_id, drain_s, _):
                 self.listening.pop(task_id, None)
                 self._closed_at[task_id] = self.machine.clock.monotonic(self.cluster.loop.now)
                 busy_s = self._rng.uniform(0.0, min(drain_s, 0.5))
-                self._submit_after(busy_s, happened.PortsDrained(task_id))
-            case do.RoleChanged(role):
+                self._submit_after(busy_s, events.PortsDrained(task_id))
+            case effects.RoleChanged(role):
                 self.machine.role_changed(role)
             case _:
                 pass
 
-    def _pick_port(self, port: do.TaskPort) -> int:
+    def _pick_port(self, port: effects.TaskPort) -> int:
         """Choose a listening port, reusing the task's previous port if it is still free."""
         is_free = self._ports_rng.random() >= PORT_TAKEN
         return (
@@ -359,18 +358,18 @@ class AgentHost(Restartable):
                 f"{self.name} would kill task {task_id} after {whole_s:.2f} s",
             )
 
-    def _save_rows(self, save: do.Save) -> None:
+    def _save_rows(self, save: effects.Save) -> None:
         for kind, key, value in save.puts:
             check_row(self.name, kind, value)
             self.rows[kind, key] = value
         for place in save.deletes:
             self.rows.pop(place, None)
-        self.submit(happened.Saved(save.ticket))
+        self.submit(events.Saved(save.ticket))
 
     def _finish_stop(self, epoch: int, task_id: str) -> None:
         """Stop a container that was signalled, even if the agent has crashed since."""
         self.containers.end_container(task_id, 143)
-        self.call_in_epoch(epoch, self.submit, happened.Stopped(task_id))
+        self.call_in_epoch(epoch, self.submit, events.Stopped(task_id))
 
     def _open_stream(self, session: int, address: str) -> None:
         cluster = self.cluster
@@ -379,12 +378,12 @@ class AgentHost(Restartable):
             return  # The connection attempt hangs during a partition.
         manager = machine.manager if machine is not None else None
         if manager is None or not manager.running:
-            self._submit_after(0.003, happened.SessionClosed(session, "connection refused"))
+            self._submit_after(0.003, events.SessionClosed(session, "connection refused"))
             return
         store = manager.store
         if store.cluster() is not None and store.node(self.name) is None:
             self._submit_after(
-                0.003, happened.SessionClosed(session, "this node was removed", refused=True)
+                0.003, events.SessionClosed(session, "this node was removed", refused=True)
             )
             return
         session_id = f"s{cluster.new_number()}"

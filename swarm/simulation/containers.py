@@ -13,7 +13,7 @@ from swarm import api
 from swarm.simulation.files import check_task_files
 from swarm.simulation.loop import Loop, Signal
 from swarm.simulation.violation import Violation
-from swarm.worker.core import events as happened
+from swarm.worker.core import events
 from swarm.worker.runtime.mounts import container_mounts, volume_names
 from swarm.worker.runtime.port import (
     ContainerState,
@@ -32,7 +32,7 @@ BROKEN_IMAGE = "image:broken"
 # Containers with this image exit on their own, usually with status 0.
 JOB_IMAGE = "image:job"
 
-Notify = Callable[[happened.Event], None]
+Notify = Callable[[events.Event], None]
 
 
 @dataclass(slots=True)
@@ -110,29 +110,29 @@ class Containers:
 
     # Runtime calls return their duration in seconds and the event to send to the agent afterwards.
 
-    def prepare(self, run: TaskRun) -> tuple[float, happened.Event]:
+    def prepare(self, run: TaskRun) -> tuple[float, events.Event]:
         check_task_files(run.task_id, run.files)
         delay = self.rng.uniform(0.01, 0.3)
         if self.rng.random() < self.behaviour.prepare_fails:
             refused = self.rng.random() < 0.3
-            return delay, happened.PrepareFailed(run.task_id, "no such image", refused)
+            return delay, events.PrepareFailed(run.task_id, "no such image", refused)
         self.by_task.setdefault(run.task_id, Container(run))
         mounted = [
             self.volumes.setdefault(mount.source, node_volume(mount.source, mount.volume_labels))
             for mount in container_mounts(run, {}, self.name)
             if mount.type == api.MOUNT_TYPE_VOLUME and mount.source
         ]
-        return delay, happened.Prepared(run.task_id, mounted)
+        return delay, events.Prepared(run.task_id, mounted)
 
-    def start(self, task_id: str, now_ns: int) -> tuple[float, happened.Event]:
+    def start(self, task_id: str, now_ns: int) -> tuple[float, events.Event]:
         delay = self.rng.uniform(0.01, 0.2)
         container = self.by_task.get(task_id)
         if task_id in self._known_ended:
             raise Violation("a finished task is never restarted", f"task {task_id} on {self.name}")
         if container is None:
-            return delay, happened.StartFailed(task_id, "no such container")
+            return delay, events.StartFailed(task_id, "no such container")
         if container.started is not None:
-            return delay, happened.TaskStarted(task_id, container.started)
+            return delay, events.TaskStarted(task_id, container.started)
         self._note_start(task_id)
         if self._start is not None:
             self._start.set()
@@ -142,7 +142,7 @@ class Containers:
             or container.run.container.image == BROKEN_IMAGE
         ):
             container.state, container.exit = ContainerState.EXITED, Exit(127, now_ns)
-            return delay, happened.StartFailed(task_id, "exec format error")
+            return delay, events.StartFailed(task_id, "exec format error")
         self._number += 1
         endpoints = {
             port: Endpoint("127.0.0.1", 20_000 + (self._number * 10 + offset) % 20_000)
@@ -159,26 +159,26 @@ class Containers:
             code = 0 if self.rng.random() < 0.3 else 1
             life_s = self.rng.uniform(0.0, self.behaviour.exits_within_s)
             self.loop.after(life_s, self._end_by_itself, task_id, code)
-        return delay, happened.TaskStarted(task_id, container.started)
+        return delay, events.TaskStarted(task_id, container.started)
 
     def wait(self, task_id: str, tell: Notify) -> None:
         container = self.by_task.get(task_id)
         if container is None:
-            tell(happened.WaitFailed(task_id, "no such container"))
+            tell(events.WaitFailed(task_id, "no such container"))
         elif container.exit is not None:
-            tell(happened.Exited(task_id, container.exit))
+            tell(events.Exited(task_id, container.exit))
         else:
             self._waiting[task_id] = tell
 
-    def health_report(self, task_id: str) -> tuple[float, happened.Event] | None:
+    def health_report(self, task_id: str) -> tuple[float, events.Event] | None:
         container = self.by_task.get(task_id)
         if container is None:
-            return 0.01, happened.HealthFailed(task_id, "no such container")
+            return 0.01, events.HealthFailed(task_id, "no such container")
         if not container.run.container.HasField("health_check"):
-            return 0.001, happened.HealthReported(task_id, Health(HealthStatus.NONE))
+            return 0.001, events.HealthReported(task_id, Health(HealthStatus.NONE))
         delay = max(0.001, container.healthy_at - self.loop.now)
         status = HealthStatus.HEALTHY if container.ever_healthy else HealthStatus.UNHEALTHY
-        return delay, happened.HealthReported(task_id, Health(status))
+        return delay, events.HealthReported(task_id, Health(status))
 
     def stop_takes_s(self, grace_s: float) -> float:
         """Return how many seconds a container takes to exit after the stop signal."""
@@ -226,7 +226,7 @@ class Containers:
         container.exit = Exit(code, 0)
         tell = self._waiting.pop(task_id, None)
         if tell is not None:
-            tell(happened.Exited(task_id, container.exit))
+            tell(events.Exited(task_id, container.exit))
 
     def _end_by_itself(self, task_id: str, code: int) -> None:
         """Make a container exit, unless fault injection has stopped in the meantime."""

@@ -22,7 +22,7 @@ from swarm.simulation.disk import Disk
 from swarm.simulation.loop import Clock, Wait, spawn
 from swarm.simulation.manager_host import ManagerHost
 from swarm.simulation.specs import gpus_of
-from swarm.worker.core import events as happened
+from swarm.worker.core import events as agent_events
 
 if TYPE_CHECKING:
     from swarm.simulation.cluster import Cluster
@@ -170,7 +170,7 @@ class Machine:
             return  # The node was removed from the cluster.
         if outcome.answer != self.role:
             self.role = outcome.answer
-            self.agent.submit(happened.CertificateRenewed(self.role, b"root"))
+            self.agent.submit(agent_events.CertificateRenewed(self.role, b"root"))
         if self.role == api.NODE_ROLE_MANAGER and self.manager is None:
             yield from self._join_raft()
         elif self.role == api.NODE_ROLE_WORKER and self.manager is not None:

@@ -20,7 +20,7 @@ from swarm.simulation.new_cluster import force_new_cluster
 from swarm.simulation.specs import leave_zone, quarter_of
 from swarm.simulation.violation import Violation
 from swarm.simulation.workload import Client
-from swarm.worker.core import events as happened
+from swarm.worker.core import events as agent_events
 
 if TYPE_CHECKING:
     from swarm.simulation.cluster import Cluster
@@ -138,7 +138,7 @@ class Nemesis:
         addresses = [machines[name].address for name in self._cluster.manager_names()]
         for machine in machines.values():
             machine.known_managers = addresses
-            machine.agent.submit(happened.ManagersGiven(addresses))
+            machine.agent.submit(agent_events.ManagersGiven(addresses))
 
     def _set_resources(self, machine: Machine, *, less: bool) -> None:
         resources = quarter_of(machine.whole) if less else machine.whole

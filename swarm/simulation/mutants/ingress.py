@@ -11,7 +11,7 @@ from swarm.manager.core.dispatcher.ingress import IngressTable
 from swarm.manager.core.dispatcher.sessions import Sessions
 from swarm.manager.core.store import View
 from swarm.simulation.patching import Real, mutant
-from swarm.worker.core import effects as do
+from swarm.worker.core import effects as agent_effects
 from swarm.worker.core.state_machine import AgentCore
 
 
@@ -46,8 +46,8 @@ def ingress_of_old_snapshot(real: Real, self: Sessions, view: View, now: float) 
 def ingress_added_to_old(real: Real, self: AgentCore, assignments: Any) -> None:
     """Merge a full ingress table into the agent's old table instead of replacing it."""
     real(self, assignments)
-    if assignments.complete and isinstance(self._out[-1], do.UpdateIngress):
-        self._out[-1] = do.UpdateIngress(False, self._out[-1].services)
+    if assignments.complete and isinstance(self._out[-1], agent_effects.UpdateIngress):
+        self._out[-1] = agent_effects.UpdateIngress(False, self._out[-1].services)
 
 
 @mutant(IngressTable.entries_since)
