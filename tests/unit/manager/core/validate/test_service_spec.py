@@ -28,8 +28,10 @@ def container(text: str) -> str:
     [
         "",
         "replicated { replicas: 0 }",
-        "global_service {} "
-        "update { parallelism: 0 max_failure_ratio: 1 order: UPDATE_ORDER_START_FIRST }",
+        (
+            "global_service {} "
+            "update { parallelism: 0 max_failure_ratio: 1 order: UPDATE_ORDER_START_FIRST }"
+        ),
         container('env: ["A=b", "EMPTY=", "PASSED"] hosts: "10.0.0.1 db database"'),
         container('hostname: "{{.Node.Hostname}}-x" user: "1000:1000" dir: "/srv"'),
         container('hostname: "shop_web-1"'),
