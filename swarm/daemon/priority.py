@@ -21,7 +21,7 @@ def prefer_this_session() -> None:
     try:
         _SESSION.write_text(str(_NICE))
     except OSError:
-        log.info("no right to a higher priority: heartbeats compete with tasks")
+        log.info("Can't raise the CPU priority, so busy tasks may delay heartbeats.")
 
 
 def prefer_this_process() -> None:
@@ -31,4 +31,4 @@ def prefer_this_process() -> None:
         os.sched_setscheduler(0, policy, os.sched_param(0))
         os.setpriority(os.PRIO_PROCESS, 0, _NICE)
     except (OSError, AttributeError):
-        log.info("no right to a higher priority: heartbeats compete with tasks")
+        log.info("Can't raise the CPU priority, so busy tasks may delay heartbeats.")

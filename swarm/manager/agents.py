@@ -1,15 +1,18 @@
-"""Calls the agents on many nodes on behalf of a user. Any manager can do this."""
+"""Calls the agents on many nodes on behalf of a user, as for `stats` and `volume ls`."""
 
 from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Mapping
+import time
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Mapping, Sequence
 from typing import TypeVar
 
 import grpc.aio
 
 from swarm import api
+from swarm.api.v1.usage_pb2_grpc import TaskNodeStub
+from swarm.api.v1.volume_pb2_grpc import VolumeNodeStub
 from swarm.daemon.background import Background
 from swarm.manager.manager import Manager
 
@@ -20,6 +23,13 @@ _ERROR_LENGTH_MAX = 500
 
 Answer = TypeVar("Answer")
 OpenChannel = Callable[[str, str], grpc.aio.Channel]
+_USAGE_PERIOD_S = 1.0
+# A node that takes longer to answer is left out of the current sample.
+_USAGE_TIMEOUT_S = 2.0
+# Concurrent calls are limited so that they don't starve Raft on the event loop.
+_CONCURRENT_USAGE_CALLS = 100
+# The timeout is short because a user is waiting. A slow node finishes deleting in the background.
+_VOLUME_TIMEOUT_S = 4.0
 
 
 class Agents:
@@ -64,3 +74,97 @@ class Agents:
         if asking:
             await asyncio.wait(asking, timeout=within_s)
         return dict(answers)
+
+
+class Usages:
+    """Polls the nodes for their tasks' resource usage while a client is watching."""
+
+    def __init__(self, agents: Agents) -> None:
+        self._agents = agents
+
+    async def follow(
+        self, tasks_now: Callable[[], Sequence[api.Task] | None]
+    ) -> AsyncGenerator[list[api.TaskUsage], None]:
+        """Yield usage samples forever. If `tasks_now` returns None, sample all running tasks."""
+        channels: dict[tuple[str, str], grpc.aio.Channel] = {}
+        clock = asyncio.get_running_loop().time
+        turns = asyncio.Semaphore(_CONCURRENT_USAGE_CALLS)
+
+        async def ask(place: tuple[str, str], task_ids: list[str]) -> list[api.TaskUsage]:
+            async with turns:
+                if place not in channels:
+                    channels[place] = self._agents.open_channel(*place)
+                return await _measure_usage(channels[place], place[1], task_ids)
+
+        try:
+            while True:
+                began = clock()
+                wanted = self._by_node(tasks_now())
+                for place in channels.keys() - wanted.keys():
+                    await channels.pop(place).close()
+                answers = await asyncio.gather(*(ask(*one) for one in wanted.items()))
+                yield [usage for answer in answers for usage in answer]
+                await asyncio.sleep(began + _USAGE_PERIOD_S - clock())
+        finally:
+            for channel in channels.values():
+                await channel.close()
+
+    def _by_node(self, tasks: Iterable[api.Task] | None) -> Mapping[tuple[str, str], list[str]]:
+        """Group task ids by the address and id of their node. An empty list means all tasks."""
+        places = {node_id: (at, node_id) for node_id, at in self._agents.addresses().items()}
+        if tasks is None:
+            return {place: [] for place in places.values()}
+        wanted: dict[tuple[str, str], list[str]] = {}
+        for task in tasks:
+            if task.node_id in places:
+                wanted.setdefault(places[task.node_id], []).append(task.id)
+        return wanted
+
+
+async def _measure_usage(
+    channel: grpc.aio.Channel, node_id: str, task_ids: list[str]
+) -> list[api.TaskUsage]:
+    try:
+        request = api.MeasureRequest(task_ids=task_ids)
+        answer = await TaskNodeStub(channel).Measure(request, timeout=_USAGE_TIMEOUT_S)
+    except grpc.aio.AioRpcError:
+        return []
+    for usage in answer.tasks:
+        usage.node_id = node_id
+    return list(answer.tasks)
+
+
+class NodeVolumes:
+    """Lists and removes named volumes by calling the nodes that hold them."""
+
+    def __init__(self, agents: Agents) -> None:
+        self._agents = agents
+
+    async def list(self) -> dict[str, Sequence[api.Volume]]:
+        """Return the volumes of every node that answers, by node id."""
+
+        async def ask(channel: grpc.aio.Channel, node_id: str) -> Sequence[api.Volume]:
+            request = api.NodeVolumesRequest()
+            answer = await VolumeNodeStub(channel).List(request, timeout=_VOLUME_TIMEOUT_S)
+            for volume in answer.volumes:
+                volume.node_id = node_id
+            return answer.volumes
+
+        return await self._agents.ask(self._agents.addresses(), ask, _VOLUME_TIMEOUT_S)
+
+    async def remove(self, names: Mapping[str, Sequence[str]]) -> list[api.VolumeRemoval]:
+        """Remove the volumes listed for each node id. Return the results that arrive in time."""
+        began = time.monotonic()
+
+        async def ask(channel: grpc.aio.Channel, node_id: str) -> Sequence[api.VolumeRemoval]:
+            if time.monotonic() > began + _VOLUME_TIMEOUT_S:
+                return ()  # too late, because a service may be using these volumes by now
+            request = api.RemoveNodeVolumesRequest(names=names[node_id])
+            answer = await VolumeNodeStub(channel).Remove(request, timeout=_VOLUME_TIMEOUT_S)
+            for removal in answer.removals:
+                removal.node_id = node_id
+            return answer.removals
+
+        addresses = {key: at for key, at in self._agents.addresses().items() if key in names}
+        answers = await self._agents.ask(addresses, ask, _VOLUME_TIMEOUT_S)
+        return [removal for removals in answers.values() for removal in removals]

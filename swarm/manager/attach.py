@@ -28,6 +28,7 @@ _ASK_AGAIN_S = 0.2
 _ANSWER_S = 2.0
 
 _T = TypeVar("_T")
+OutputStream = AsyncGenerator[api.AttachOutput, None]
 InputQueue = asyncio.Queue[api.AttachInput | None]
 
 
@@ -47,7 +48,7 @@ class AttachBroker:
     def __init__(self, manager: Manager, open_channel: Callable[[str], grpc.aio.Channel]) -> None:
         self._manager = manager
         self._open_channel = open_channel
-        self._pairs: dict[str, _Attachment] = {}
+        self._attachments: dict[str, _Attachment] = {}
 
     # Calls from agents
 
@@ -56,30 +57,28 @@ class AttachBroker:
     ) -> AsyncIterator[api.AttachInput]:
         """Pass the agent's output to the client, and yield its input until it detaches."""
         first = await anext(shown, None)
-        pair = self._pairs.get(first.attached.attach_id) if first is not None else None
-        if first is None or pair is None or pair.session.node_id != node_id:
+        attachment = self._attachments.get(first.attached.attach_id) if first is not None else None
+        if first is None or attachment is None or attachment.session.node_id != node_id:
             return
-        pair.answered = True
-        await pair.shown.put(first)
-        showing = asyncio.create_task(_fill_queue(shown, pair.shown))
+        attachment.answered = True
+        await attachment.shown.put(first)
+        showing = asyncio.create_task(_fill_queue(shown, attachment.shown))
         try:
-            while (message := await pair.typed.get()) is not None:
+            while (message := await attachment.typed.get()) is not None:
                 yield message
         finally:
             showing.cancel()
-            _close_queue(pair.shown)
+            _close_queue(attachment.shown)
 
     def session_closed(self, session: AgentSession) -> None:
         """End the session's unanswered attachments, so that they retry at another manager."""
-        for pair in self._pairs.values():
-            if pair.session is session and not pair.answered:
-                pair.shown.put_nowait(None)
+        for attachment in self._attachments.values():
+            if attachment.session is session and not attachment.answered:
+                attachment.shown.put_nowait(None)
 
     # Calls from clients and other managers
 
-    async def attach_local(
-        self, start: api.AttachStart, typed: InputQueue
-    ) -> AsyncGenerator[api.AttachOutput, None]:
+    async def attach_local(self, start: api.AttachStart, typed: InputQueue) -> OutputStream:
         """Attach through a local agent session, and yield an empty frame and then the output.
 
         `start.reference` must be a task id. Raise InvalidRequest if the task's agent isn't
@@ -92,19 +91,19 @@ class AttachBroker:
                 ErrorCode.NOT_FOUND,
             )
         attach_id = secrets.token_hex(8)
-        pair = self._pairs[attach_id] = _Attachment(session, typed)
+        attachment = self._attachments[attach_id] = _Attachment(session, typed)
         request = api.AttachRequest(id=attach_id, task_id=start.reference)
         if start.HasField("exec"):
             request.exec.CopyFrom(start.exec)
         session.outgoing.put_nowait(api.ManagerMessage(attach=request))
         try:
             yield api.AttachOutput()
-            while (output := await pair.shown.get()) is not None:
+            while (output := await attachment.shown.get()) is not None:
                 yield output
         finally:
-            del self._pairs[attach_id]
+            del self._attachments[attach_id]
             session.outgoing.put_nowait(api.ManagerMessage(detach=attach_id))
-            if pair.answered:
+            if attachment.answered:
                 _close_queue(typed)
 
     async def serve_manager(
@@ -125,7 +124,7 @@ class AttachBroker:
 
     async def attach_task(
         self, start: api.AttachStart, inputs: AsyncIterator[api.AttachInput]
-    ) -> AsyncGenerator[api.AttachOutput, None]:
+    ) -> OutputStream:
         """Attach to a task through the manager that holds its agent's session.
 
         This waits for the task to start. Raise Unavailable if no such manager is found in time, or
@@ -142,9 +141,16 @@ class AttachBroker:
                     continue
                 answered = False
                 async with aclosing(outputs):
-                    async for output in _until_lost(outputs):
-                        answered = True
-                        yield output
+                    try:
+                        async for output in outputs:
+                            answered = True
+                            yield output
+                    except grpc.aio.AioRpcError:
+                        # Until the agent has answered, another manager can be tried.
+                        if answered:
+                            raise Unavailable(
+                                "The connection between the managers and the node was lost."
+                            ) from None
                 if answered:
                     return
                 lost_at = time.monotonic()
@@ -156,9 +162,7 @@ class AttachBroker:
         task = self._manager.store.task(task_id)
         return self._manager.session_of(task.node_id) if task is not None else None
 
-    async def _find_session(
-        self, start: api.AttachStart, typed: InputQueue
-    ) -> AsyncGenerator[api.AttachOutput, None] | None:
+    async def _find_session(self, start: api.AttachStart, typed: InputQueue) -> OutputStream | None:
         """Return the output stream of the first manager that can reach the task, or None."""
         if self._session_of(start.reference) is not None:
             sources = [self.attach_local(start, typed)]
@@ -186,7 +190,7 @@ class AttachBroker:
 
     async def _attach_remote(
         self, address: str, start: api.AttachStart, typed: InputQueue
-    ) -> AsyncGenerator[api.AttachOutput, None]:
+    ) -> OutputStream:
         async with self._open_channel(address) as channel:
             call = ManagersStub(channel).Attach()
             await call.write(api.AttachInput(start=start))
@@ -202,30 +206,11 @@ class AttachBroker:
                 call.cancel()
 
 
-async def _probe_source(
-    source: AsyncGenerator[api.AttachOutput, None],
-) -> AsyncGenerator[api.AttachOutput, None] | None:
+async def _probe_source(source: OutputStream) -> OutputStream | None:
     try:
         return source if await anext(source, None) is not None else None
     except (InvalidRequest, grpc.aio.AioRpcError):
         return None
-
-
-async def _until_lost(outputs: AsyncIterator[api.AttachOutput]) -> AsyncIterator[api.AttachOutput]:
-    """Yield the output, and raise Unavailable if the connection breaks midway.
-
-    A failure before the first frame ends the stream silently, so that the caller can retry.
-    """
-    answered = False
-    try:
-        async for output in outputs:
-            answered = True
-            yield output
-    except grpc.aio.AioRpcError:
-        if answered:
-            raise Unavailable(
-                "The connection between the managers and the node was lost."
-            ) from None
 
 
 async def _forward_input(

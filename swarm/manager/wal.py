@@ -215,7 +215,7 @@ class Wal:
             self._run_io("removing", segment.path, self._disk.unlink, segment.path)
         if unneeded:
             del self._segments[: len(unneeded)]
-            self._run_io("fsync of", self._folder, self._fsync_folder)
+            self._run_io("fsync of", self._folder, fsync_folder, self._folder, self._disk)
         return len(unneeded)
 
     def close(self) -> None:
@@ -305,7 +305,7 @@ class Wal:
         segment = _OpenSegment(fd, path, header.sequence, 0, capacity, self._number + 1)
         self._append_record(segment, RecordType.SEGMENT, plaintext)
         self._run_io("renaming", path, self._disk.rename, beside, path)
-        self._run_io("making durable", path, self._fsync_folder)
+        self._run_io("making durable", path, fsync_folder, self._folder, self._disk)
         self._finish_open()
         self._open = segment
         self._segments.append(Segment(header.sequence, header.first_index, path))
@@ -341,7 +341,7 @@ class Wal:
         if replay.torn_bytes:
             log.warning("%s: cut off a record that a crash left half written", last.path)
         self._run_io("writing", last.path, self._write_again, replay.newest, replay.torn_bytes)
-        self._run_io("fsync of", self._folder, self._fsync_folder)
+        self._run_io("fsync of", self._folder, fsync_folder, self._folder, self._disk)
         self.reserve_segment()
 
     def _write_again(self, records: bytes, torn_bytes: int) -> None:
@@ -355,9 +355,6 @@ class Wal:
         self._disk.fdatasync(self._open.fd)
 
     # Disk failures
-
-    def _fsync_folder(self) -> None:
-        fsync_folder(self._folder, self._disk)
 
     def _run_io(self, doing: str, path: Path, action: Callable[..., object], *args: object) -> None:
         """Run a disk operation. If it fails, the log refuses all further writes."""

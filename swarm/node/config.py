@@ -10,7 +10,7 @@ import re
 import socket
 import tomllib
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field, fields, replace
+from dataclasses import dataclass, fields, replace
 from pathlib import Path
 from typing import Any, cast
 
@@ -24,7 +24,7 @@ _HOSTNAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,63}")
 _LISTS = ("label", "node_generic_resource")
 # SIGHUP can change only the log level and what the node reports about itself. Other settings need a
 # restart.
-_CHANGEABLE = ("label", "labels", "log_level", "cpus", "memory_bytes", "node_generic_resource")
+_CHANGEABLE = ("label", "log_level", "cpus", "memory_bytes", "node_generic_resource")
 
 
 class ConfigError(Exception):
@@ -53,7 +53,10 @@ class NodeConfig:
     memory_bytes: int = 0
     # Each resource is KIND=COUNT, or KIND=NAME for a named device.
     node_generic_resource: tuple[str, ...] = ()
-    labels: Mapping[str, str] = field(default_factory=dict[str, str])
+
+    @property
+    def labels(self) -> dict[str, str]:
+        return {key: value for key, _, value in (text.partition("=") for text in self.label)}
 
 
 def default_state_dir() -> Path:
@@ -72,7 +75,7 @@ def default_socket() -> Path:
 
 def load_config(flags: Mapping[str, Any], environment: Mapping[str, str]) -> NodeConfig:
     """Merge flags, environment and configuration file. Raise ConfigError for a bad setting."""
-    names = {f.name for f in fields(NodeConfig)} - {"labels"}
+    names = {f.name for f in fields(NodeConfig)}
     values: dict[str, Any] = {}
     path = flags.get("config") or environment.get("SWARMD_CONFIG")
     if path:
@@ -119,6 +122,9 @@ def _validate_settings(values: dict[str, Any]) -> NodeConfig:
             "and start with a letter or digit."
         )
     labels = _read_list(values, "label")
+    for text in labels:
+        if not text.partition("=")[0]:
+            raise ConfigError(f"label '{text}': takes KEY=VALUE")
     generic = _read_list(values, "node_generic_resource")
     try:
         parse_generic_resources(generic)
@@ -144,7 +150,6 @@ def _validate_settings(values: dict[str, Any]) -> NodeConfig:
         cpus=_not_negative(values, "cpus", float),
         memory_bytes=int(_not_negative(values, "memory_bytes", int)),
         node_generic_resource=generic,
-        labels=_parse_labels(labels),
     )
 
 
@@ -173,16 +178,6 @@ def _read_list(values: Mapping[str, Any], name: str) -> tuple[str, ...]:
     return tuple(str(text) for text in cast("Sequence[object]", given))
 
 
-def _parse_labels(texts: tuple[str, ...]) -> dict[str, str]:
-    labels: dict[str, str] = {}
-    for text in texts:
-        key, _, value = text.partition("=")
-        if not key:
-            raise ConfigError(f"label '{text}': takes KEY=VALUE")
-        labels[key] = value
-    return labels
-
-
 @dataclass(frozen=True, slots=True)
 class Reloaded:
     """The configuration after a reload, and the flag names of the settings that differed."""
@@ -199,7 +194,7 @@ def reload_config(running: NodeConfig, wanted: NodeConfig) -> Reloaded:
     taken = {name: getattr(wanted, name) for name in different if name in _CHANGEABLE}
     return Reloaded(
         replace(running, **taken),
-        tuple(_flag_name(name) for name in taken if name != "labels"),
+        tuple(_flag_name(name) for name in taken),
         tuple(_flag_name(name) for name in different if name not in _CHANGEABLE),
     )
 

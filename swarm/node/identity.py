@@ -83,10 +83,6 @@ class NodeIdentity:
         found = (self.problems.get(part) for part in ("certificate", "manager", "agent"))
         return next((text for text in found if text), "")
 
-    def refuse_if_locked(self) -> None:
-        if self.is_locked:
-            raise NodeError(LOCKED)
-
     def refuse_if_exists(self) -> None:
         """Raise NodeError if this node already belongs to a cluster."""
         if self.exists:

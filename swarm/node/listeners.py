@@ -5,7 +5,6 @@ Every node serves a unix socket, and a manager also serves two TCP ports.
 
 import errno
 import logging
-import socket
 from collections.abc import Sequence
 from pathlib import Path
 
@@ -22,6 +21,7 @@ from swarm.api.v1.join_pb2_grpc import (
 from swarm.api.v1.managers_pb2_grpc import add_ManagersServicer_to_server
 from swarm.api.v1.raft_pb2_grpc import add_RaftServicer_to_server
 from swarm.daemon.keepalive import SERVER_KEEPALIVE
+from swarm.daemon.sockets.listener import bind
 from swarm.manager.api.calls import ControlWithCalls
 from swarm.manager.api.control import ControlApi
 from swarm.manager.api.dispatcher import DispatcherApi
@@ -139,15 +139,7 @@ async def serve_join_port(
 def check_ports_free(addresses: Addresses) -> None:
     """Raise ListenError unless both manager ports are free. This may block briefly."""
     for port in (addresses.node_port, addresses.join_port):
-        family = socket.AF_INET6 if ":" in addresses.listen_host else socket.AF_INET
-        with socket.socket(family, socket.SOCK_STREAM) as probe:
-            # Like gRPC, ignore connections that a previous process left in TIME_WAIT.
-            probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-            try:
-                probe.bind((addresses.listen_host, port))
-                probe.listen()
-            except OSError as error:
-                raise _cannot_listen(addresses.listen_host, port, error) from None
+        _probe_port(addresses.listen_host, port)
 
 
 def check_listen_host(addresses: Addresses) -> None:
@@ -155,12 +147,14 @@ def check_listen_host(addresses: Addresses) -> None:
 
     Workers need the address too, for their published ports.
     """
-    family = socket.AF_INET6 if ":" in addresses.listen_host else socket.AF_INET
-    with socket.socket(family, socket.SOCK_STREAM) as probe:
-        try:
-            probe.bind((addresses.listen_host, 0))
-        except OSError as error:
-            raise _cannot_listen(addresses.listen_host, addresses.join_port, error) from None
+    _probe_port(addresses.listen_host, addresses.join_port, any_port=True)
+
+
+def _probe_port(host: str, port: int, *, any_port: bool = False) -> None:
+    try:
+        bind(host, 0 if any_port else port).close()
+    except OSError as error:
+        raise _cannot_listen(host, port, error) from None
 
 
 def _cannot_listen(host: str, port: int, error: OSError) -> ListenError:

@@ -12,7 +12,7 @@ import grpc.aio
 
 from swarm import api
 from swarm.api.v1.daemon_pb2_grpc import DaemonServicer
-from swarm.manager.agents import Agents
+from swarm.manager.agents import Agents, NodeVolumes, Usages
 from swarm.manager.api.authorization import RAFT_METHODS, check_certificates, check_nothing
 from swarm.manager.api.control import ControlApi
 from swarm.manager.api.dispatcher import DispatcherApi
@@ -29,8 +29,6 @@ from swarm.manager.image_nodes import ImageNodes
 from swarm.manager.logs import LogBroker
 from swarm.manager.manager import Manager, RemovedFromCluster, Unavailable
 from swarm.manager.raft_disk import RaftDisk
-from swarm.manager.usage import Usages
-from swarm.manager.volumes import NodeVolumes
 from swarm.node.addresses import LOOPBACK, Addresses, is_local_address
 from swarm.node.config import NodeConfig
 from swarm.node.listeners import (

@@ -172,7 +172,8 @@ class Node:
     async def _force_new_cluster(self, request: api.InitRequest) -> None:
         identity = self.identity
         async with self._changing:
-            identity.refuse_if_locked()
+            if identity.is_locked:
+                raise NodeError(LOCKED)
             self._lifecycle.check_force()
             old = identity.known_addresses
             listen = request.listen_address or identity.listen_addr()

@@ -33,23 +33,14 @@ class StoredState:
 class StateFolder:
     def __init__(self, folder: Path) -> None:
         self.folder = folder
+        self.raft = folder / "raft"
+        self.worker = folder / "worker"
+        # The oci runtime keeps its named volumes in this folder.
+        self.volumes = self.worker / "runtime" / "oci" / "volumes"
         self.lock = KeyLock(folder)
         self._path = folder / "node.json"
         # node.json is renamed to this path while the cluster's files are being deleted.
         self._forgotten = folder / "node.json.forgotten"
-
-    @property
-    def raft(self) -> Path:
-        return self.folder / "raft"
-
-    @property
-    def worker(self) -> Path:
-        return self.folder / "worker"
-
-    @property
-    def volumes(self) -> Path:
-        """The folder in which the oci runtime keeps named volumes."""
-        return self.worker / "runtime" / "oci" / "volumes"
 
     @property
     def has_log(self) -> bool:

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 from swarm import api
 from swarm.manager.core.orchestrator.jobs import is_complete
 from swarm.manager.core.orchestrator.update_status import in_progress, is_paused
-from swarm.manager.core.raft.entries import NO_LIMIT
+from swarm.manager.core.raft.storage import NO_LIMIT
 from swarm.manager.core.scheduler.constraint import matches, parse_all
 from swarm.manager.core.scheduler.demand import amounts_of, demand_of, names_of
 from swarm.manager.core.store import Store, View

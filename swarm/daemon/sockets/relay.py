@@ -35,8 +35,8 @@ class _Side(asyncio.Protocol):
         self._early = b""
 
     @property
-    def is_open(self) -> bool:
-        return self.transport is not None and not self.transport.is_closing()
+    def open_transport(self) -> asyncio.Transport | None:
+        return None if self.transport is None or self.transport.is_closing() else self.transport
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         # Some event loops' transports don't inherit from asyncio.Transport.
@@ -66,19 +66,16 @@ class _Side(asyncio.Protocol):
             self.other.write(data)
 
     def write(self, data: bytes) -> None:
-        if self.is_open:
-            assert self.transport is not None
-            self.transport.write(data)
+        if transport := self.open_transport:
+            transport.write(data)
 
     def pause_reading(self) -> None:
-        if self.is_open:
-            assert self.transport is not None
-            self.transport.pause_reading()
+        if transport := self.open_transport:
+            transport.pause_reading()
 
     def resume_reading(self) -> None:
-        if self.is_open:
-            assert self.transport is not None
-            self.transport.resume_reading()
+        if transport := self.open_transport:
+            transport.resume_reading()
 
     def pause_writing(self) -> None:
         self.other.pause_reading()
@@ -87,9 +84,8 @@ class _Side(asyncio.Protocol):
         self.other.resume_reading()
 
     def eof_received(self) -> bool:
-        if self.other.is_open:
-            assert self.other.transport is not None
-            self.other.transport.write_eof()
+        if transport := self.other.open_transport:
+            transport.write_eof()
         self.relay.eofs += 1
         if self.relay.eofs == 2:
             self.relay.close()
@@ -120,7 +116,7 @@ class Relay:
         self.eofs = 0
         self.spoke_at = time.monotonic()
         self._lost = 0
-        self._on_end = on_end
+        self._on_end: Callable[[Relay], None] = on_end
 
     async def join(self, client: socket.socket, backend: socket.socket) -> None:
         """Start relaying between two sockets. Raise OSError if one is already closed."""
@@ -169,12 +165,9 @@ class Relay:
             self._notify_end()
 
     def _notify_end(self) -> None:
-        on_end, self._on_end = self._on_end, _do_nothing
+        on_end = self._on_end
+        self._on_end = lambda _: None
         on_end(self)
-
-
-def _do_nothing(_: Relay) -> None:
-    pass
 
 
 def _keep_alive(sock: socket.socket) -> None:

@@ -6,13 +6,13 @@ from dataclasses import dataclass, field
 from typing import TypeVar
 
 from swarm import api
+from swarm.manager.agents import Usages
 from swarm.manager.api.interceptor import Context
 from swarm.manager.api.requests import ControlRequests, cooperative_iter
 from swarm.manager.api.views import task_view
 from swarm.manager.core.store import View
 from swarm.manager.core.validate import InvalidRequest, resolve
 from swarm.manager.logs import LogBroker
-from swarm.manager.usage import Usages
 from swarm.model.restart import has_run
 from swarm.model.tasks import is_terminal
 

@@ -4,10 +4,10 @@ from collections import defaultdict
 from dataclasses import dataclass
 
 from swarm import api
+from swarm.manager.agents import NodeVolumes
 from swarm.manager.api.interceptor import Context
 from swarm.manager.api.requests import ControlRequests, on_leader
 from swarm.manager.core.validate import abandoned_volumes, volumes
-from swarm.manager.volumes import NodeVolumes
 
 
 @dataclass

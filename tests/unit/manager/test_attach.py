@@ -21,7 +21,7 @@ class Broker:
 
     given_up = False
 
-    async def anywhere(self, *_: object) -> AsyncGenerator[api.AttachOutput, None]:
+    async def attach_task(self, *_: object) -> AsyncGenerator[api.AttachOutput, None]:
         try:
             await asyncio.sleep(60)
             yield api.AttachOutput()

@@ -8,10 +8,9 @@ from typing import Any, cast
 import pytest
 
 from swarm import api
-from swarm.manager.agents import Agents
+from swarm.manager.agents import Agents, Usages
 from swarm.manager.api.tasks import TaskMethods
 from swarm.manager.core.store import Draft, Store
-from swarm.manager.usage import Usages
 
 
 class Channel:

@@ -9,11 +9,11 @@ from typing import TYPE_CHECKING, Any, cast
 import pytest
 
 from swarm import api
-from swarm.manager import volumes
+from swarm.manager import agents
+from swarm.manager.agents import NodeVolumes
 from swarm.manager.api.volumes import VolumeMethods
 from swarm.manager.core.store import Draft, Store
 from swarm.manager.core.validate import InvalidRequest
-from swarm.manager.volumes import NodeVolumes
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
@@ -100,6 +100,6 @@ async def test_node_reached_late_is_not_asked_to_remove_volumes(
             await asyncio.sleep(2 * within_s)
             return {key: await call(None, key) for key in addresses}
 
-    monkeypatch.setattr(volumes, "_ANSWER_S", 0.01)
-    monkeypatch.setattr(volumes, "VolumeNodeStub", lambda _: pytest.fail("it was asked"))
+    monkeypatch.setattr(agents, "_VOLUME_TIMEOUT_S", 0.01)
+    monkeypatch.setattr(agents, "VolumeNodeStub", lambda _: pytest.fail("it was asked"))
     assert await NodeVolumes(cast("Any", Busy())).remove({"n1": ["old"]}) == []

@@ -6,9 +6,14 @@ from collections import deque
 from collections.abc import Sequence
 
 from swarm import api
-from swarm.manager.core.raft.entries import NO_LIMIT, count_fitting, entry_size, payload_size
 from swarm.manager.core.raft.errors import Compacted, RaftCorrupt, Unavailable
-from swarm.manager.core.raft.storage import Storage
+from swarm.manager.core.raft.storage import (
+    NO_LIMIT,
+    Storage,
+    count_fitting,
+    entry_size,
+    payload_size,
+)
 from swarm.manager.core.raft.unstable import Unstable
 
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from swarm import api
-from swarm.manager.core.raft.entries import payload_size
 from swarm.manager.core.raft.errors import (
     Compacted,
     SnapshotTemporarilyUnavailable,
@@ -13,6 +12,7 @@ from swarm.manager.core.raft.errors import (
 )
 from swarm.manager.core.raft.progress import Progress, ProgressState
 from swarm.manager.core.raft.raft import Raft
+from swarm.manager.core.raft.storage import payload_size
 
 
 def append_entries(raft: Raft, entries: Sequence[api.Entry]) -> bool:

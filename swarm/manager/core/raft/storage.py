@@ -8,8 +8,9 @@ from itertools import accumulate
 from typing import Protocol
 
 from swarm import api
-from swarm.manager.core.raft.entries import count_fitting
 from swarm.manager.core.raft.errors import Compacted, RaftCorrupt, SnapshotOutOfDate, Unavailable
+
+NO_LIMIT = 2**64 - 1
 
 
 class Storage(Protocol):
@@ -159,3 +160,27 @@ class MemoryStorage:
         term = self.term(index)
         del self._size_up_to[: index - offset]
         self._entries[: index - offset + 1] = [api.Entry(index=index, term=term)]
+
+
+def entry_size(entry: api.Entry) -> int:
+    """Return an entry's encoded size, without the cost of having protobuf encode it."""
+    size = length = len(entry.data)
+    for field in (entry.term, entry.index, entry.type, length):
+        if field:  # protobuf omits zero, and writes other values as a tag and a varint
+            size += 1 + (field.bit_length() + 6) // 7
+    return size
+
+
+def payload_size(entries: Sequence[api.Entry]) -> int:
+    """Return the total size of the entries' data in bytes."""
+    return sum([len(entry.data) for entry in entries])
+
+
+def count_fitting(entries: Sequence[api.Entry], max_size: int) -> int:
+    """Return how many leading entries fit in `max_size` bytes. The first one always fits."""
+    size = 0
+    for count, entry in enumerate(entries):
+        size += entry_size(entry)
+        if size > max_size and count:
+            return count
+    return len(entries)

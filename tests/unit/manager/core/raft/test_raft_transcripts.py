@@ -1,8 +1,7 @@
-"""Consensus as stories: tests/transcripts/*.txt, run and compared line by line.
+"""Runs the Raft scenarios in tests/transcripts/*.txt and compares their output line by line.
 
-A story is a list of blocks, separated by empty lines: comments, a command, perhaps lines of
-input, `----`, and what must come of it. `SWARM_REGENERATE=1 pytest <this file>` writes what does
-come of it into the files; read the difference before you commit it.
+Each block of a transcript has a command, optional input, `----` and the expected output.
+`SWARM_REGENERATE=1 pytest <this file>` rewrites the output. Review the diff before you commit it.
 
     nodes 3 voters=(1,2,3) [learners=(4)] [index=2] [async] [pre_vote] ... options of Config
     campaign|tick|ready|write|apply|restart <id> [ticks]
