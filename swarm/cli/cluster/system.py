@@ -16,7 +16,6 @@ from swarm.cli.framework.pruning import confirm_prune, prune_filter, prune_flags
 from swarm.cli.framework.session import Session
 from swarm.cli.output.inspect import print_inspect
 from swarm.client import SwarmError
-from swarm.model.docker.template_types import ZERO_VALUES
 from swarm.model.units import NANO_CPUS, NS_PER_SECOND, bytes_size, format_duration, human_duration
 from swarm.version import VERSION
 
@@ -43,7 +42,7 @@ def info(session: Session, format: str | None) -> None:
 def _print_formatted(shown: Json, format: str) -> None:
     """Print one object as JSON or through a template, without wrapping it in an array."""
     # Docker spells this field APIVersion in templates but ApiVersion in JSON.
-    absent = {**ZERO_VALUES, "APIVersion": _API_VERSION}
+    absent = {"APIVersion": _API_VERSION}
     print_inspect([shown], format="{{json .}}" if format == "json" else format, absent=absent)
 
 

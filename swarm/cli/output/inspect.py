@@ -7,7 +7,6 @@ from collections.abc import Mapping, Sequence
 
 from swarm.cli.framework.errors import EXIT_TEMPLATE, CliError
 from swarm.gotemplate import Template, TemplateError, to_json
-from swarm.model.docker.template_types import ZERO_VALUES, with_go_types
 
 _JSON = "json"
 
@@ -17,19 +16,19 @@ def print_inspect(
     errors: Sequence[str] = (),
     *,
     format: str | None = None,
-    absent: Mapping[str, object] = ZERO_VALUES,
+    absent: Mapping[str, object] | None = None,
 ) -> None:
     """Print objects as an indented JSON array, as compact JSON, or through a template.
 
     Afterwards, raise one CliError for `errors` (such as failed lookups) and any template failures.
-    `absent` holds the values that a template sees for keys missing from the JSON.
+    `absent` holds extra values that a template sees for keys missing from the JSON.
     """
     template = parse_template(format) if format and format != _JSON else None
     failed = list(errors)
     if template is None:
         text = _json_array(objects, compact=format == _JSON)
     else:
-        text, more = _by_template(template, objects, absent)
+        text, more = _by_template(template, objects, absent or {})
         failed += more
     sys.stdout.write(text)
     if failed:
@@ -46,6 +45,10 @@ def parse_template(source: str) -> Template:
 def _by_template(
     template: Template, objects: Sequence[object], absent: Mapping[str, object]
 ) -> tuple[str, list[str]]:
+    # Only templates need this module, and it loads protobuf.
+    from swarm.model.docker.template_types import ZERO_VALUES, with_go_types
+
+    absent = {**ZERO_VALUES, **absent}
     lines: list[str] = []
     failed: list[str] = []
     for item in objects:
