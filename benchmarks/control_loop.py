@@ -106,7 +106,7 @@ class ControlLoop:
         payload = api.LogPayload(proposed_at_ns=_NOW_NS, transactions=transactions)
         applied, taken = _time_cpu(lambda: self.store.apply(self._index, _TERM, payload))
         self.applied.append(taken)
-        self._verdicts = applied.verdicts
+        self._results = applied.results
         self._new_rows.count_rows(len(applied.changes))
         return list(applied.changes)
 
@@ -121,7 +121,7 @@ class ControlLoop:
             self.reconciled.append(taken)
             for number, piece in enumerate(output.proposals):
                 changes = self.apply_entry(piece)
-                self._reconciler.proposal_done(piece, self._verdicts, self.store)
+                self._reconciler.proposal_done(piece, self._results, self.store)
                 if number + 1 < len(output.proposals):
                     self._reconciler.handle(changes, self.store, self._now, _NOW_NS)
             if not output.proposals:

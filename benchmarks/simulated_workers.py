@@ -70,7 +70,7 @@ class _Worker:
                 description=_describe_node(self.hostname),
                 address="127.0.0.1",
                 incarnation=self._incarnation,
-                revision=self._revision,
+                store_version=self._revision,
             )
         )
         while True:
@@ -82,7 +82,7 @@ class _Worker:
             yield message
 
     def _on_assignments(self, assignments: api.Assignments) -> None:
-        self._incarnation, self._revision = assignments.incarnation, assignments.revision
+        self._incarnation, self._revision = assignments.incarnation, assignments.store_version
         self.running.difference_update(assignments.removed_task_ids)
         updates: list[api.TaskStatusUpdate] = []
         for task in assignments.tasks:

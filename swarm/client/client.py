@@ -255,10 +255,10 @@ class Cluster(_Calls):
         return self._connection.follow(lambda s: s.control.Watch, request)
 
     def events(self, request: api.EventsRequest) -> Iterator[api.EventsResponse]:
-        """Stream cluster events. `request.after_revision` advances, so a failover repeats none."""
+        """Stream cluster events. `request` tracks the position, so a failover repeats none."""
         for response in self._connection.follow(lambda s: s.control.Events, request):
             yield response
-            request.after_revision = response.revision or request.after_revision
+            request.after_store_version = response.store_version or request.after_store_version
 
     def backup(self, passphrase: str) -> Iterator[api.BackupResponse]:
         """Stream an encrypted backup. After a failover it starts over, with `begins` set."""

@@ -192,12 +192,12 @@ class Manager:
         member = self.store.member(raft_id)
         return member.address if member is not None and not member.removed else ""
 
-    async def propose(self, transaction: api.Transaction) -> api.Verdict:
+    async def propose(self, transaction: api.Transaction) -> api.Result:
         """Commit a transaction and return its result once it is applied, or raise Unavailable."""
         answer: fx.Answer = await self._ask_core(lambda token: ev.Propose(token, transaction))
-        if answer.verdict is None:
+        if answer.result is None:
             raise Unavailable(answer.refused or "leadership changed while it was under way")
-        return answer.verdict
+        return answer.result
 
     async def read(self, timeout_s: float) -> None:
         """Wait until the store contains everything that was committed before this call."""
@@ -237,7 +237,7 @@ class Manager:
         moved.CopyFrom(member)
         moved.address, moved.join_address = address, join_address
         change = api.Change(replace=api.Object(member=moved), expected_version=member.meta.version)
-        if (await self.propose(api.Transaction(changes=[change]))).code != api.VERDICT_OK:
+        if (await self.propose(api.Transaction(changes=[change]))).code != api.RESULT_OK:
             return  # the member changed concurrently, and the caller retries later
         log.info("manager %x is now at %s (before: %s)", member.raft_id, address, member.address)
 

@@ -82,8 +82,8 @@ def create_cluster(
     )
     store = Store()
     payload = api.LogPayload(proposed_at_ns=time.time_ns(), transactions=[transaction])
-    (verdict,) = store.apply(1, 1, payload).verdicts
-    assert verdict.code == api.VERDICT_OK, verdict.message
+    (result,) = store.apply(1, 1, payload).results
+    assert result.code == api.RESULT_OK, result.message
     conf_state = api.ConfState(voters=[raft_id])
     _create_log(folder, NewCluster(1, 1, conf_state, store.snapshot(1, 1, conf_state)))
     bundle = _first_bundle(folder, root, keys, cluster_id, request.certificate_expiry_ns, now)

@@ -89,7 +89,7 @@ class DaemonApi(DaemonServicer):
             join_address=self._join_address(),
             services=len(store.services()),
             nodes=len(store.nodes()),
-            revision=backup.header.revision,
+            store_version=backup.header.store_version,
         )
 
     async def Join(self, request: api.JoinRequest, context: Context) -> api.JoinResponse:  # type: ignore[override]

@@ -134,8 +134,8 @@ class Cluster:
             transaction.changes.append(api.Change(create=api.Object(member=member)))
         store = Store()
         payload = api.LogPayload(proposed_at_ns=EPOCH_NS, transactions=[transaction])
-        (verdict,) = store.apply(1, 1, payload).verdicts
-        assert verdict.code == api.VERDICT_OK, verdict.message
+        (result,) = store.apply(1, 1, payload).results
+        assert result.code == api.RESULT_OK, result.message
         return NewCluster(1, 1, conf_state, store.snapshot(1, 1, conf_state))
 
     def managers(self) -> list[ManagerHost]:

@@ -43,7 +43,7 @@ class Done:
     For a read, `answer` holds the result.
     """
 
-    revision: int
+    store_version: int
     answer: Any = None
 
 
@@ -117,7 +117,7 @@ def _commit_locally(host: ManagerHost, request: Change) -> Steps:
     """Build and propose the request's transaction, retrying on conflicts."""
     done = requests.earlier_success(host.store, request.request_id) if request.removes else None
     if done is not None:
-        return Done(done.revision)
+        return Done(done.store_version)
 
     def build() -> api.Transaction:
         ids = requests.RequestIds(request.request_id)
@@ -129,14 +129,14 @@ def _commit_locally(host: ManagerHost, request: Change) -> Steps:
         while True:
             transaction = attempts.send((yield from _propose_attempt(host, transaction)))
     except StopIteration as done:
-        return Done(done.value.revision)
+        return Done(done.value.store_version)
 
 
 def _propose_attempt(host: ManagerHost, transaction: api.Transaction) -> Steps:
     answer = yield Wait(host.submit_request(lambda token: ev.Propose(token, transaction)))
-    if answer.verdict is None:
+    if answer.result is None:
         raise Unavailable(answer.refused or "leadership changed while it was under way")
-    return answer.verdict
+    return answer.result
 
 
 def _forward_to_leader(host: ManagerHost, request: Change, leader: ForwardToLeader) -> Steps:

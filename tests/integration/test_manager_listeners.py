@@ -664,7 +664,9 @@ async def test_a_watch_begins_with_what_is_and_goes_on_without_a_gap(manager: On
         change = await watch.read()
         assert [e.object.service.name for e in change.events] == ["second"]
         watch.cancel()
-        resumed = stub.Watch(api.WatchRequest(tables=[3], after_revision=beginning.revision))
+        resumed = stub.Watch(
+            api.WatchRequest(tables=[3], after_store_version=beginning.store_version)
+        )
         missed = await resumed.read()
         assert [e.object.service.name for e in missed.events] == ["second"]
         resumed.cancel()

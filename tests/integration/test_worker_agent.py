@@ -110,7 +110,7 @@ class Dispatcher(DispatcherServicer):
             }
         return api.ManagerMessage(
             assignments=api.Assignments(
-                incarnation=1, revision=self.revision, complete=complete, **fields
+                incarnation=1, store_version=self.revision, complete=complete, **fields
             )
         )
 
@@ -319,7 +319,7 @@ async def test_an_agent_killed_finds_its_tasks_and_starts_none_twice(dispatcher,
     assert ended.err == "task: non-zero exit (7)"
     assert ended.container.exit_code == 7
     await agent.until_event("session")
-    assert dispatcher.hellos[-1].revision == dispatcher.revision
+    assert dispatcher.hellos[-1].store_version == dispatcher.revision
     (tmp_path / "go-stays").touch()
     stays = await dispatcher.until_state("stays", api.TASK_STATE_FAILED)
     assert stays.container.pid in (0, pid)

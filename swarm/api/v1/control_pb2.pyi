@@ -2712,13 +2712,13 @@ class EventsRequest(_message.Message):
 
     SINCE_NS_FIELD_NUMBER: _builtins.int
     UNTIL_NS_FIELD_NUMBER: _builtins.int
-    AFTER_REVISION_FIELD_NUMBER: _builtins.int
+    AFTER_STORE_VERSION_FIELD_NUMBER: _builtins.int
     KINDS_FIELD_NUMBER: _builtins.int
     since_ns: _builtins.int
     """Include retained events since this Unix time. 0 streams only new events."""
     until_ns: _builtins.int
     """The stream ends at this Unix time. 0 means never."""
-    after_revision: _builtins.int
+    after_store_version: _builtins.int
     """Resume after this store version. This overrides since_ns."""
     @_builtins.property
     def kinds(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
@@ -2729,12 +2729,12 @@ class EventsRequest(_message.Message):
         *,
         since_ns: _builtins.int = ...,
         until_ns: _builtins.int = ...,
-        after_revision: _builtins.int = ...,
+        after_store_version: _builtins.int = ...,
         kinds: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["after_revision", b"after_revision", "kinds", b"kinds", "since_ns", b"since_ns", "until_ns", b"until_ns"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["after_store_version", b"after_store_version", "kinds", b"kinds", "since_ns", b"since_ns", "until_ns", b"until_ns"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2764,13 +2764,13 @@ class ClusterEvent(_message.Message):
         def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
         def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-    REVISION_FIELD_NUMBER: _builtins.int
+    STORE_VERSION_FIELD_NUMBER: _builtins.int
     AT_NS_FIELD_NUMBER: _builtins.int
     KIND_FIELD_NUMBER: _builtins.int
     ACTION_FIELD_NUMBER: _builtins.int
     ID_FIELD_NUMBER: _builtins.int
     ATTRIBUTES_FIELD_NUMBER: _builtins.int
-    revision: _builtins.int
+    store_version: _builtins.int
     at_ns: _builtins.int
     kind: _builtins.str
     action: _builtins.str
@@ -2781,7 +2781,7 @@ class ClusterEvent(_message.Message):
     def __init__(
         self,
         *,
-        revision: _builtins.int = ...,
+        store_version: _builtins.int = ...,
         at_ns: _builtins.int = ...,
         kind: _builtins.str = ...,
         action: _builtins.str = ...,
@@ -2790,7 +2790,7 @@ class ClusterEvent(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["action", b"action", "at_ns", b"at_ns", "attributes", b"attributes", "id", b"id", "kind", b"kind", "revision", b"revision"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["action", b"action", "at_ns", b"at_ns", "attributes", b"attributes", "id", b"id", "kind", b"kind", "store_version", b"store_version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2802,10 +2802,10 @@ class EventsResponse(_message.Message):
 
     EVENTS_FIELD_NUMBER: _builtins.int
     MISSED_FIELD_NUMBER: _builtins.int
-    REVISION_FIELD_NUMBER: _builtins.int
+    STORE_VERSION_FIELD_NUMBER: _builtins.int
     missed: _builtins.bool
     """True if some of the requested events are too old and no longer retained."""
-    revision: _builtins.int
+    store_version: _builtins.int
     """All events up to this store version have been sent, so a client can resume here. 0 if unset."""
     @_builtins.property
     def events(self) -> _containers.RepeatedCompositeFieldContainer[Global___ClusterEvent]: ...
@@ -2814,11 +2814,11 @@ class EventsResponse(_message.Message):
         *,
         events: _abc.Iterable[Global___ClusterEvent] | None = ...,
         missed: _builtins.bool = ...,
-        revision: _builtins.int = ...,
+        store_version: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["events", b"events", "missed", b"missed", "revision", b"revision"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["events", b"events", "missed", b"missed", "store_version", b"store_version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2832,10 +2832,10 @@ class WatchRequest(_message.Message):
 
     TABLES_FIELD_NUMBER: _builtins.int
     SERVICE_ID_FIELD_NUMBER: _builtins.int
-    AFTER_REVISION_FIELD_NUMBER: _builtins.int
+    AFTER_STORE_VERSION_FIELD_NUMBER: _builtins.int
     service_id: _builtins.str
     """If set, services, revisions and tasks are limited to this service."""
-    after_revision: _builtins.int
+    after_store_version: _builtins.int
     """Resume after this store version. With 0, the stream starts with the current objects."""
     @_builtins.property
     def tables(self) -> _containers.RepeatedScalarFieldContainer[_store_pb2.Table.ValueType]: ...
@@ -2844,11 +2844,11 @@ class WatchRequest(_message.Message):
         *,
         tables: _abc.Iterable[_store_pb2.Table.ValueType] | None = ...,
         service_id: _builtins.str = ...,
-        after_revision: _builtins.int = ...,
+        after_store_version: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["after_revision", b"after_revision", "service_id", b"service_id", "tables", b"tables"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["after_store_version", b"after_store_version", "service_id", b"service_id", "tables", b"tables"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2883,10 +2883,10 @@ Global___WatchEvent: _TypeAlias = WatchEvent  # noqa: Y015
 class WatchResponse(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
-    REVISION_FIELD_NUMBER: _builtins.int
+    STORE_VERSION_FIELD_NUMBER: _builtins.int
     EVENTS_FIELD_NUMBER: _builtins.int
     CURRENT_FIELD_NUMBER: _builtins.int
-    revision: _builtins.int
+    store_version: _builtins.int
     current: _builtins.bool
     """True in the response that completes the initial listing."""
     @_builtins.property
@@ -2894,13 +2894,13 @@ class WatchResponse(_message.Message):
     def __init__(
         self,
         *,
-        revision: _builtins.int = ...,
+        store_version: _builtins.int = ...,
         events: _abc.Iterable[Global___WatchEvent] | None = ...,
         current: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["current", b"current", "events", b"events", "revision", b"revision"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["current", b"current", "events", b"events", "store_version", b"store_version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

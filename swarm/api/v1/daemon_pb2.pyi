@@ -277,14 +277,14 @@ class RestoreResponse(_message.Message):
     JOIN_ADDRESS_FIELD_NUMBER: _builtins.int
     SERVICES_FIELD_NUMBER: _builtins.int
     NODES_FIELD_NUMBER: _builtins.int
-    REVISION_FIELD_NUMBER: _builtins.int
+    STORE_VERSION_FIELD_NUMBER: _builtins.int
     node_id: _builtins.str
     cluster_id: _builtins.str
     join_address: _builtins.str
     """HOST:PORT of the join listener."""
     services: _builtins.int
     nodes: _builtins.int
-    revision: _builtins.int
+    store_version: _builtins.int
     def __init__(
         self,
         *,
@@ -293,11 +293,11 @@ class RestoreResponse(_message.Message):
         join_address: _builtins.str = ...,
         services: _builtins.int = ...,
         nodes: _builtins.int = ...,
-        revision: _builtins.int = ...,
+        store_version: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "join_address", b"join_address", "node_id", b"node_id", "nodes", b"nodes", "revision", b"revision", "services", b"services"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "join_address", b"join_address", "node_id", b"node_id", "nodes", b"nodes", "services", b"services", "store_version", b"store_version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

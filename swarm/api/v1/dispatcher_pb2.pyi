@@ -34,12 +34,12 @@ class SessionHello(_message.Message):
     DESCRIPTION_FIELD_NUMBER: _builtins.int
     ADDRESS_FIELD_NUMBER: _builtins.int
     INCARNATION_FIELD_NUMBER: _builtins.int
-    REVISION_FIELD_NUMBER: _builtins.int
+    STORE_VERSION_FIELD_NUMBER: _builtins.int
     address: _builtins.str
     """Address other nodes reach this one at, without a port."""
     incarnation: _builtins.int
     """The version of the agent's last assignments. A lagging manager waits until it has caught up."""
-    revision: _builtins.int
+    store_version: _builtins.int
     @_builtins.property
     def description(self) -> _node_pb2.NodeDescription: ...
     def __init__(
@@ -48,11 +48,11 @@ class SessionHello(_message.Message):
         description: _node_pb2.NodeDescription | None = ...,
         address: _builtins.str = ...,
         incarnation: _builtins.int = ...,
-        revision: _builtins.int = ...,
+        store_version: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["description", b"description"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "description", b"description", "incarnation", b"incarnation", "revision", b"revision"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "description", b"description", "incarnation", b"incarnation", "store_version", b"store_version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -373,7 +373,7 @@ class Assignments(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     INCARNATION_FIELD_NUMBER: _builtins.int
-    REVISION_FIELD_NUMBER: _builtins.int
+    STORE_VERSION_FIELD_NUMBER: _builtins.int
     COMPLETE_FIELD_NUMBER: _builtins.int
     TASKS_FIELD_NUMBER: _builtins.int
     REMOVED_TASK_IDS_FIELD_NUMBER: _builtins.int
@@ -384,7 +384,7 @@ class Assignments(_message.Message):
     REMOVED_LOGIN_IDS_FIELD_NUMBER: _builtins.int
     REMOVED_SERVICE_IDS_FIELD_NUMBER: _builtins.int
     incarnation: _builtins.int
-    revision: _builtins.int
+    store_version: _builtins.int
     """The store version that the assignments are based on. Agents reject older versions."""
     complete: _builtins.bool
     """If true, this message replaces all assignments. Otherwise it holds only the changes."""
@@ -416,7 +416,7 @@ class Assignments(_message.Message):
         self,
         *,
         incarnation: _builtins.int = ...,
-        revision: _builtins.int = ...,
+        store_version: _builtins.int = ...,
         complete: _builtins.bool = ...,
         tasks: _abc.Iterable[_task_pb2.Task] | None = ...,
         removed_task_ids: _abc.Iterable[_builtins.str] | None = ...,
@@ -429,7 +429,7 @@ class Assignments(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["complete", b"complete", "incarnation", b"incarnation", "ingress", b"ingress", "removed_config_ids", b"removed_config_ids", "removed_login_ids", b"removed_login_ids", "removed_secret_ids", b"removed_secret_ids", "removed_service_ids", b"removed_service_ids", "removed_task_ids", b"removed_task_ids", "revision", b"revision", "revisions", b"revisions", "tasks", b"tasks"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["complete", b"complete", "incarnation", b"incarnation", "ingress", b"ingress", "removed_config_ids", b"removed_config_ids", "removed_login_ids", b"removed_login_ids", "removed_secret_ids", b"removed_secret_ids", "removed_service_ids", b"removed_service_ids", "removed_task_ids", b"removed_task_ids", "revisions", b"revisions", "store_version", b"store_version", "tasks", b"tasks"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

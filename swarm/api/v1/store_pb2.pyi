@@ -60,36 +60,36 @@ TABLE_CONFIG: Table.ValueType  # 21
 TABLE_IMAGE: Table.ValueType  # 30
 Global___Table: _TypeAlias = Table  # noqa: Y015
 
-class _VerdictCode:
+class _ResultCode:
     ValueType = _typing.NewType("ValueType", _builtins.int)
     V: _TypeAlias = ValueType  # noqa: Y015
 
-class _VerdictCodeEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_VerdictCode.ValueType], _builtins.type):
+class _ResultCodeEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_ResultCode.ValueType], _builtins.type):
     DESCRIPTOR: _descriptor.EnumDescriptor
-    VERDICT_OK: _VerdictCode.ValueType  # 0
-    VERDICT_EXISTS: _VerdictCode.ValueType  # 1
-    VERDICT_NOT_FOUND: _VerdictCode.ValueType  # 2
-    VERDICT_VERSION: _VerdictCode.ValueType  # 3
-    VERDICT_NAME_TAKEN: _VerdictCode.ValueType  # 4
-    VERDICT_PORT_TAKEN: _VerdictCode.ValueType  # 5
-    VERDICT_STALE_TERM: _VerdictCode.ValueType  # 6
-    VERDICT_IN_USE: _VerdictCode.ValueType  # 20
+    RESULT_OK: _ResultCode.ValueType  # 0
+    RESULT_EXISTS: _ResultCode.ValueType  # 1
+    RESULT_NOT_FOUND: _ResultCode.ValueType  # 2
+    RESULT_VERSION: _ResultCode.ValueType  # 3
+    RESULT_NAME_TAKEN: _ResultCode.ValueType  # 4
+    RESULT_PORT_TAKEN: _ResultCode.ValueType  # 5
+    RESULT_STALE_TERM: _ResultCode.ValueType  # 6
+    RESULT_IN_USE: _ResultCode.ValueType  # 20
     """The object can't be removed because services use it."""
-    VERDICT_PRECONDITION: _VerdictCode.ValueType  # 21
+    RESULT_PRECONDITION: _ResultCode.ValueType  # 21
 
-class VerdictCode(_VerdictCode, metaclass=_VerdictCodeEnumTypeWrapper): ...
+class ResultCode(_ResultCode, metaclass=_ResultCodeEnumTypeWrapper): ...
 
-VERDICT_OK: VerdictCode.ValueType  # 0
-VERDICT_EXISTS: VerdictCode.ValueType  # 1
-VERDICT_NOT_FOUND: VerdictCode.ValueType  # 2
-VERDICT_VERSION: VerdictCode.ValueType  # 3
-VERDICT_NAME_TAKEN: VerdictCode.ValueType  # 4
-VERDICT_PORT_TAKEN: VerdictCode.ValueType  # 5
-VERDICT_STALE_TERM: VerdictCode.ValueType  # 6
-VERDICT_IN_USE: VerdictCode.ValueType  # 20
+RESULT_OK: ResultCode.ValueType  # 0
+RESULT_EXISTS: ResultCode.ValueType  # 1
+RESULT_NOT_FOUND: ResultCode.ValueType  # 2
+RESULT_VERSION: ResultCode.ValueType  # 3
+RESULT_NAME_TAKEN: ResultCode.ValueType  # 4
+RESULT_PORT_TAKEN: ResultCode.ValueType  # 5
+RESULT_STALE_TERM: ResultCode.ValueType  # 6
+RESULT_IN_USE: ResultCode.ValueType  # 20
 """The object can't be removed because services use it."""
-VERDICT_PRECONDITION: VerdictCode.ValueType  # 21
-Global___VerdictCode: _TypeAlias = VerdictCode  # noqa: Y015
+RESULT_PRECONDITION: ResultCode.ValueType  # 21
+Global___ResultCode: _TypeAlias = ResultCode  # noqa: Y015
 
 @_typing.final
 class Object(_message.Message):
@@ -236,7 +236,7 @@ class Change(_message.Message):
 Global___Change: _TypeAlias = Change  # noqa: Y015
 
 @_typing.final
-class Guard(_message.Message):
+class Precondition(_message.Message):
     """Requires that an object exists with this version. Otherwise the transaction is rejected."""
 
     DESCRIPTOR: _descriptor.Descriptor
@@ -260,7 +260,7 @@ class Guard(_message.Message):
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-Global___Guard: _TypeAlias = Guard  # noqa: Y015
+Global___Precondition: _TypeAlias = Precondition  # noqa: Y015
 
 @_typing.final
 class Transaction(_message.Message):
@@ -270,18 +270,18 @@ class Transaction(_message.Message):
 
     REQUEST_ID_FIELD_NUMBER: _builtins.int
     WHO_FIELD_NUMBER: _builtins.int
-    GUARDS_FIELD_NUMBER: _builtins.int
+    PRECONDITIONS_FIELD_NUMBER: _builtins.int
     CHANGES_FIELD_NUMBER: _builtins.int
-    REFUSAL_FIELD_NUMBER: _builtins.int
+    REJECTION_FIELD_NUMBER: _builtins.int
     request_id: _builtins.str
     """Chosen by the client. A repeated id gets the first result. An empty id is not deduplicated."""
     who: _builtins.str
     @_builtins.property
-    def guards(self) -> _containers.RepeatedCompositeFieldContainer[Global___Guard]: ...
+    def preconditions(self) -> _containers.RepeatedCompositeFieldContainer[Global___Precondition]: ...
     @_builtins.property
     def changes(self) -> _containers.RepeatedCompositeFieldContainer[Global___Change]: ...
     @_builtins.property
-    def refusal(self) -> Global___Verdict:
+    def rejection(self) -> Global___Result:
         """If set, the transaction only records this rejection as the request's result, unless the request
         already has a result.
         """
@@ -291,13 +291,13 @@ class Transaction(_message.Message):
         *,
         request_id: _builtins.str = ...,
         who: _builtins.str = ...,
-        guards: _abc.Iterable[Global___Guard] | None = ...,
+        preconditions: _abc.Iterable[Global___Precondition] | None = ...,
         changes: _abc.Iterable[Global___Change] | None = ...,
-        refusal: Global___Verdict | None = ...,
+        rejection: Global___Result | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["refusal", b"refusal"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["rejection", b"rejection"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["changes", b"changes", "guards", b"guards", "refusal", b"refusal", "request_id", b"request_id", "who", b"who"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["changes", b"changes", "preconditions", b"preconditions", "rejection", b"rejection", "request_id", b"request_id", "who", b"who"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -336,35 +336,35 @@ class LogPayload(_message.Message):
 Global___LogPayload: _TypeAlias = LogPayload  # noqa: Y015
 
 @_typing.final
-class Verdict(_message.Message):
+class Result(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     CODE_FIELD_NUMBER: _builtins.int
     MESSAGE_FIELD_NUMBER: _builtins.int
-    REVISION_FIELD_NUMBER: _builtins.int
-    REFUSED_FIELD_NUMBER: _builtins.int
-    code: Global___VerdictCode.ValueType
+    STORE_VERSION_FIELD_NUMBER: _builtins.int
+    REJECTED_FIELD_NUMBER: _builtins.int
+    code: Global___ResultCode.ValueType
     message: _builtins.str
     """The error message for the user if the transaction was rejected."""
-    revision: _builtins.int
+    store_version: _builtins.int
     """The store version after the transaction."""
-    refused: _builtins.bool
+    rejected: _builtins.bool
     """True if validation rejected the request. Such a request is not attempted again."""
     def __init__(
         self,
         *,
-        code: Global___VerdictCode.ValueType = ...,
+        code: Global___ResultCode.ValueType = ...,
         message: _builtins.str = ...,
-        revision: _builtins.int = ...,
-        refused: _builtins.bool = ...,
+        store_version: _builtins.int = ...,
+        rejected: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["code", b"code", "message", b"message", "refused", b"refused", "revision", b"revision"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["code", b"code", "message", b"message", "rejected", b"rejected", "store_version", b"store_version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-Global___Verdict: _TypeAlias = Verdict  # noqa: Y015
+Global___Result: _TypeAlias = Result  # noqa: Y015
 
 @_typing.final
 class MemberChange(_message.Message):
@@ -395,30 +395,30 @@ class MemberChange(_message.Message):
 Global___MemberChange: _TypeAlias = MemberChange  # noqa: Y015
 
 @_typing.final
-class RememberedVerdict(_message.Message):
+class RememberedResult(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     REQUEST_ID_FIELD_NUMBER: _builtins.int
-    VERDICT_FIELD_NUMBER: _builtins.int
+    RESULT_FIELD_NUMBER: _builtins.int
     AT_NS_FIELD_NUMBER: _builtins.int
     request_id: _builtins.str
     at_ns: _builtins.int
     @_builtins.property
-    def verdict(self) -> Global___Verdict: ...
+    def result(self) -> Global___Result: ...
     def __init__(
         self,
         *,
         request_id: _builtins.str = ...,
-        verdict: Global___Verdict | None = ...,
+        result: Global___Result | None = ...,
         at_ns: _builtins.int = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["verdict", b"verdict"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["result", b"result"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["at_ns", b"at_ns", "request_id", b"request_id", "verdict", b"verdict"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["at_ns", b"at_ns", "request_id", b"request_id", "result", b"result"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-Global___RememberedVerdict: _TypeAlias = RememberedVerdict  # noqa: Y015
+Global___RememberedResult: _TypeAlias = RememberedResult  # noqa: Y015
 
 @_typing.final
 class SnapshotPiece(_message.Message):
@@ -428,23 +428,23 @@ class SnapshotPiece(_message.Message):
 
     HEADER_FIELD_NUMBER: _builtins.int
     OBJECTS_FIELD_NUMBER: _builtins.int
-    VERDICTS_FIELD_NUMBER: _builtins.int
+    RESULTS_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def header(self) -> Global___SnapshotHeader: ...
     @_builtins.property
     def objects(self) -> _containers.RepeatedCompositeFieldContainer[Global___Object]: ...
     @_builtins.property
-    def verdicts(self) -> _containers.RepeatedCompositeFieldContainer[Global___RememberedVerdict]: ...
+    def results(self) -> _containers.RepeatedCompositeFieldContainer[Global___RememberedResult]: ...
     def __init__(
         self,
         *,
         header: Global___SnapshotHeader | None = ...,
         objects: _abc.Iterable[Global___Object] | None = ...,
-        verdicts: _abc.Iterable[Global___RememberedVerdict] | None = ...,
+        results: _abc.Iterable[Global___RememberedResult] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "objects", b"objects", "verdicts", b"verdicts"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "objects", b"objects", "results", b"results"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -457,13 +457,13 @@ class SnapshotHeader(_message.Message):
     FORMAT_FIELD_NUMBER: _builtins.int
     INDEX_FIELD_NUMBER: _builtins.int
     TERM_FIELD_NUMBER: _builtins.int
-    REVISION_FIELD_NUMBER: _builtins.int
+    STORE_VERSION_FIELD_NUMBER: _builtins.int
     FEATURE_LEVEL_FIELD_NUMBER: _builtins.int
     CONF_STATE_FIELD_NUMBER: _builtins.int
     format: _builtins.int
     index: _builtins.int
     term: _builtins.int
-    revision: _builtins.int
+    store_version: _builtins.int
     feature_level: _builtins.int
     @_builtins.property
     def conf_state(self) -> _raft_pb2.ConfState: ...
@@ -473,13 +473,13 @@ class SnapshotHeader(_message.Message):
         format: _builtins.int = ...,
         index: _builtins.int = ...,
         term: _builtins.int = ...,
-        revision: _builtins.int = ...,
+        store_version: _builtins.int = ...,
         feature_level: _builtins.int = ...,
         conf_state: _raft_pb2.ConfState | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["conf_state", b"conf_state"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["conf_state", b"conf_state", "feature_level", b"feature_level", "format", b"format", "index", b"index", "revision", b"revision", "term", b"term"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["conf_state", b"conf_state", "feature_level", b"feature_level", "format", b"format", "index", b"index", "store_version", b"store_version", "term", b"term"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

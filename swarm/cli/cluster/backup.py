@@ -111,7 +111,7 @@ def restore(
         )
         answer = session.client.daemon.restore(_restore_requests(source, settings))
     click.echo(
-        f"Restored swarm {answer.cluster_id} from revision {answer.revision}: "
+        f"Restored swarm {answer.cluster_id} from revision {answer.store_version}: "
         f"{answer.services} services, {answer.nodes} nodes.\nThis node ({answer.node_id}) is "
         f"now its only manager, at {answer.join_address}.\nKeep the old managers switched "
         "off. Find nodes that are down with 'swarmctl node ls', and remove the ones that "

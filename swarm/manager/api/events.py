@@ -28,14 +28,14 @@ class EventMethods(ControlRequests):
             yield api.EventsResponse(missed=missed)
             for start in range(0, len(past), _PAGE):
                 yield self._build_response(past[start : start + _PAGE], request)
-            yield api.EventsResponse(revision=reached)
+            yield api.EventsResponse(store_version=reached)
             while (left_s := _left_s(request)) is None or left_s > 0:
                 changes = await _next_changes(watch, left_s)
                 if changes is None:
                     raise Unavailable("The events came faster than they were read. Start again.")
                 answer = self._build_response(changes, request)
                 if answer.events:
-                    answer.revision = changes[-1].revision
+                    answer.store_version = changes[-1].store_version
                     yield answer
         finally:
             self.manager.watches.close(watch)
@@ -43,13 +43,13 @@ class EventMethods(ControlRequests):
     def _past_changes(self, request: api.EventsRequest) -> tuple[Sequence[StoreChange], bool]:
         """Return the requested past changes, and whether some of them are no longer retained."""
         store = self.store
-        if request.after_revision:
-            changes = store.changes_since(request.after_revision)
+        if request.after_store_version:
+            changes = store.changes_since(request.after_store_version)
             return changes or (), changes is None
         if not request.since_ns:
             return (), False
         kept = store.changes_kept()
-        forgotten = store.store_version > len({change.revision for change in kept})
+        forgotten = store.store_version > len({change.store_version for change in kept})
         missed = forgotten and (not kept or kept[0].at_ns > request.since_ns)
         return [change for change in kept if change.at_ns >= request.since_ns], missed
 

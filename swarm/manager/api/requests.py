@@ -60,7 +60,7 @@ class ControlRequests:
         timeout_s = READ_TIMEOUT_S if remaining is None else max(0.0, remaining - _ANSWER_S)
         await self.manager.read(min(timeout_s, READ_TIMEOUT_S))
 
-    async def commit(self, request_id: str, build: Callable[[], api.Transaction]) -> api.Verdict:
+    async def commit(self, request_id: str, build: Callable[[], api.Transaction]) -> api.Result:
         """Propose the transaction from `build`, with the retries of `core.requests.commit`."""
         attempts = requests.commit(request_id, lambda: self.store, build)
         try:
@@ -68,7 +68,7 @@ class ControlRequests:
             while True:
                 transaction = attempts.send(await self.manager.propose(transaction))
         except StopIteration as done:
-            return cast("api.Verdict", done.value)
+            return cast("api.Result", done.value)
 
     def is_done(self, request_id: str) -> bool:
         """Return True if an earlier attempt of this request has already succeeded."""

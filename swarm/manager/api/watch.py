@@ -35,18 +35,18 @@ class WatchMethods(ControlRequests):
     def _initial_pages(self, request: api.WatchRequest) -> Iterator[api.WatchResponse]:
         """Yield the changes that a resuming client missed, or else the current rows in pages."""
         store = self.store
-        if request.after_revision:
-            missed = store.changes_since(request.after_revision)
+        if request.after_store_version:
+            missed = store.changes_since(request.after_store_version)
             if missed is not None:
                 answer = _build_response(missed, request)
-                answer.revision, answer.current = store.store_version, True
+                answer.store_version, answer.current = store.store_version, True
                 yield answer
                 return
-        revision, rows = store.store_version, list(_current_rows(store, request))
+        version, rows = store.store_version, list(_current_rows(store, request))
         for start in range(0, max(1, len(rows)), _PAGE):
             events = [api.WatchEvent(object=to_object(row)) for row in rows[start : start + _PAGE]]
             is_last = start + _PAGE >= len(rows)
-            yield api.WatchResponse(revision=revision, events=events, current=is_last)
+            yield api.WatchResponse(store_version=version, events=events, current=is_last)
 
 
 def to_object(row: StoreObject) -> api.Object:
@@ -85,7 +85,7 @@ def _build_response(changes: Sequence[StoreChange], request: api.WatchRequest) -
         ):
             continue
         answer.events.append(api.WatchEvent(object=to_object(item), deleted=change.new is None))
-        answer.revision = change.revision
+        answer.store_version = change.store_version
     return answer
 
 

@@ -26,7 +26,7 @@ def events_of(changes: Iterable[StoreChange], view: View) -> Iterator[api.Cluste
     for change in changes:
         event = _event_of(change, view)
         if event is not None:
-            event.revision, event.at_ns = change.revision, change.at_ns
+            event.store_version, event.at_ns = change.store_version, change.at_ns
             yield event
 
 

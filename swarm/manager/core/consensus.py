@@ -88,7 +88,7 @@ class AppliedEntry:
 
     index: int
     term: int
-    verdicts: Sequence[api.Verdict]
+    results: Sequence[api.Result]
     changes: Sequence[StoreChange]
     conf_change: api.ConfChange | None = None
 
@@ -342,10 +342,10 @@ class Consensus:
         if not entry.data:
             return AppliedEntry(entry.index, entry.term, (), ())
         payload = api.LogPayload.FromString(entry.data)
-        result = self.store.apply(entry.index, entry.term, payload)
-        if result.changes:
-            out.append(Changed(result.changes, self.store))
-        return AppliedEntry(entry.index, entry.term, result.verdicts, result.changes)
+        outcome = self.store.apply(entry.index, entry.term, payload)
+        if outcome.changes:
+            out.append(Changed(outcome.changes, self.store))
+        return AppliedEntry(entry.index, entry.term, outcome.results, outcome.changes)
 
     def _apply_conf_change(self, entry: api.Entry, out: list[Effect]) -> AppliedEntry:
         change = api.ConfChange.FromString(entry.data)
@@ -354,14 +354,14 @@ class Consensus:
         except ValueError:
             # Every manager rejects the same invalid change, so treat it as a no-op.
             change = api.ConfChange()
-        result = self.store.apply_member_change(entry.index, change, self.conf_state)
-        if result.changes:
-            out.append(Changed(result.changes, self.store))
+        outcome = self.store.apply_member_change(entry.index, change, self.conf_state)
+        if outcome.changes:
+            out.append(Changed(outcome.changes, self.store))
         out.append(MembersChanged(list(self.store.members())))
         me = self.store.member(self.raft_id)
         if me is not None and me.removed:
             out.append(Stop("this manager was removed from the cluster"))
-        return AppliedEntry(entry.index, entry.term, result.verdicts, result.changes, change)
+        return AppliedEntry(entry.index, entry.term, outcome.results, outcome.changes, change)
 
     def _restore_snapshot(self, snapshot: api.Snapshot, out: list[Effect]) -> None:
         """Replace the store with the one received in the leader's snapshot."""

@@ -63,12 +63,12 @@ class CompactLog:
 class Answer:
     """Reply to a `Propose` event.
 
-    If leadership was lost while the proposal was in flight, `verdict` is None and the outcome is
+    If leadership was lost while the proposal was in flight, `result` is None and the outcome is
     unknown. The client can retry with the same request id.
     """
 
     token: int
-    verdict: api.Verdict | None
+    result: api.Result | None
     # The error message if nothing was proposed. The client can safely try another manager.
     refused: str = ""
 

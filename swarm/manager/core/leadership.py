@@ -149,7 +149,7 @@ class Leadership:
             proposal = self._proposals.popleft()
             with self._catch_failure():
                 self._reconciler.proposal_done(
-                    proposal.transactions, entry.verdicts, self.consensus.store
+                    proposal.transactions, entry.results, self.consensus.store
                 )
             self._wake_at = self._wake_at if self._proposals else float("-inf")
         if entry.conf_change is not None:
@@ -210,7 +210,7 @@ class Leadership:
                 # Drop the oversized proposal. A retry would produce an entry of the same size.
                 out.append(Notice(str(error)))
                 self._proposals.remove(proposal)
-                done = [api.Verdict()] * len(proposal.transactions)
+                done = [api.Result()] * len(proposal.transactions)
                 self._reconciler.proposal_done(proposal.transactions, done, self.consensus.store)
                 self._wake_at = float("-inf")
                 continue

@@ -81,21 +81,19 @@ class Proposer:
 
     def reject_batch(self, tokens: Sequence[int], why: str) -> list[Answer]:
         """Return rejections for a batch of transactions that can never be proposed."""
-        verdict = api.Verdict(code=api.VERDICT_PRECONDITION, message=why, refused=True)
-        return self._answer_clients(tokens, [verdict] * len(tokens))
+        result = api.Result(code=api.RESULT_PRECONDITION, message=why, rejected=True)
+        return self._answer_clients(tokens, [result] * len(tokens))
 
-    def on_applied(self, index: int, verdicts: Sequence[api.Verdict]) -> list[Answer]:
+    def on_applied(self, index: int, results: Sequence[api.Result]) -> list[Answer]:
         """Return the replies for an applied entry, if this proposer created it."""
         if not self._in_flight or self._in_flight[0].index != index:
             return []
-        return self._answer_clients(self._in_flight.popleft().tokens, verdicts)
+        return self._answer_clients(self._in_flight.popleft().tokens, results)
 
-    def _answer_clients(
-        self, tokens: Sequence[int], verdicts: Sequence[api.Verdict]
-    ) -> list[Answer]:
+    def _answer_clients(self, tokens: Sequence[int], results: Sequence[api.Result]) -> list[Answer]:
         answers = [
-            Answer(token, verdict)
-            for token, verdict in zip(tokens, verdicts, strict=True)
+            Answer(token, result)
+            for token, result in zip(tokens, results, strict=True)
             if token != NOBODY
         ]
         self._awaited -= len(answers)

@@ -185,17 +185,17 @@ class Reconciler:
     def proposal_done(
         self,
         transactions: Sequence[api.Transaction],
-        verdicts: Sequence[api.Verdict] | None,
+        results: Sequence[api.Result] | None,
         view: View,
     ) -> None:
         """Record the outcome of a proposal and requeue the objects of rejected transactions.
 
-        `verdicts` is None if the proposal was dropped. Call this before passing the proposal's
+        `results` is None if the proposal was dropped. Call this before passing the proposal's
         changes to `handle`.
         """
         self._in_flight -= 1
         for number, transaction in enumerate(transactions):
-            if verdicts is None or verdicts[number].code != api.VERDICT_OK:
+            if results is None or results[number].code != api.RESULT_OK:
                 for row in _touched_rows(transaction):
                     with self._quarantine.guard(*subject_of(row)):
                         self._requeue_row(row, view)

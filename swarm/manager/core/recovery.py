@@ -54,7 +54,7 @@ def apply_all(
             done = store.apply_member_change(entry.index, change, conf_state)
         elif entry.data:
             done = store.apply(entry.index, entry.term, api.LogPayload.FromString(entry.data))
-        applied.append(AppliedEntry(entry.index, entry.term, done.verdicts, done.changes, change))
+        applied.append(AppliedEntry(entry.index, entry.term, done.results, done.changes, change))
     return applied
 
 
@@ -82,8 +82,8 @@ def new_cluster(
             api.Change(replace=api.Object(node=manager), expected_version=known.meta.version)
         )
     payload = api.LogPayload(proposed_at_ns=now_ns, transactions=[transaction])
-    (verdict,) = store.apply(index + 1, term, payload).verdicts
-    assert verdict.code == api.VERDICT_OK, verdict.message
+    (result,) = store.apply(index + 1, term, payload).results
+    assert result.code == api.RESULT_OK, result.message
     conf_state = api.ConfState(voters=[member.raft_id])
     context = api.MemberChange(member=member, proposed_at_ns=now_ns)
     change = api.ConfChange(context=context.SerializeToString())

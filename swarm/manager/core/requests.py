@@ -41,7 +41,7 @@ def _id_for(text: str) -> str:
 
 def commit(
     request_id: str, store: Callable[[], Store], build: Callable[[], api.Transaction]
-) -> Generator[api.Transaction, api.Verdict, api.Verdict]:
+) -> Generator[api.Transaction, api.Result, api.Result]:
     """Build and commit a transaction, rebuilding it after a version conflict.
 
     The generator yields each transaction to propose, receives its result, and returns the
@@ -51,23 +51,23 @@ def commit(
     Rejections that depend on the store's contents are committed too. Otherwise a delayed duplicate
     could succeed after the client was told that the request failed.
     """
-    verdict = api.Verdict()
+    result = api.Result()
     for attempt_id in _attempt_ids(request_id):
         known = store().request_result(attempt_id) if attempt_id else None
-        verdict = known or (yield _build_attempt(attempt_id, store, build))
-        if verdict.code == api.VERDICT_OK:
-            return verdict
-        if verdict.refused:
+        result = known or (yield _build_attempt(attempt_id, store, build))
+        if result.code == api.RESULT_OK:
+            return result
+        if result.rejected:
             break
-    raise rejection_error(verdict)
+    raise rejection_error(result)
 
 
-def earlier_success(store: Store, request_id: str) -> api.Verdict | None:
+def earlier_success(store: Store, request_id: str) -> api.Result | None:
     """Return the result of an earlier successful attempt of this request, if there is one."""
     if not request_id:
         return None
-    verdicts = map(store.request_result, _attempt_ids(request_id))
-    return next((v for v in verdicts if v is not None and v.code == api.VERDICT_OK), None)
+    results = map(store.request_result, _attempt_ids(request_id))
+    return next((v for v in results if v is not None and v.code == api.RESULT_OK), None)
 
 
 def _attempt_ids(request_id: str) -> list[str]:
@@ -89,7 +89,7 @@ def _build_attempt(
     except InvalidRequest as invalid:
         if not attempt_id or invalid.code is ErrorCode.INVALID:
             raise
-        transaction = api.Transaction(refusal=result_of(invalid))
+        transaction = api.Transaction(rejection=result_of(invalid))
     transaction.request_id = attempt_id
     return transaction
 

@@ -356,7 +356,7 @@ class ManagerCore:
 
     def _on_applied(self, entry: AppliedEntry, now: float, out: list[fx.Effect]) -> None:
         """Pass an applied entry to waiting clients, agent sessions and the reconciler."""
-        out.extend(self._proposer.on_applied(entry.index, entry.verdicts))
+        out.extend(self._proposer.on_applied(entry.index, entry.results))
         if entry.changes:
             self.sessions.apply_changes(entry.changes, self.store, now)
             self._report_failures(out)

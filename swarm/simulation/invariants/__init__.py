@@ -80,7 +80,7 @@ class Invariants:
         """Continue checking from the initial state of a forced new cluster."""
         self.log.on_new_cluster(beginning)
         self.raft.on_new_cluster(beginning.index)
-        self.refusals.begin(beginning.image.rows, beginning.image.header.revision)
+        self.refusals.begin(beginning.image.rows, beginning.image.header.store_version)
 
     def on_start(self, host: ManagerHost, hard_state: HardState) -> None:
         self.raft.on_start(host, hard_state)

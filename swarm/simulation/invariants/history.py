@@ -103,7 +103,7 @@ class History:
                 self._record_expiry(change.old)
             if isinstance(row, api.Service):
                 revision = row.revision if change.new is not None else 0
-                self._services.setdefault(row.id, []).append((change.revision, revision))
+                self._services.setdefault(row.id, []).append((change.store_version, revision))
 
     def _rolled_back(self, old: api.Service, new: api.Service) -> None:
         """Record an automatic rollback as a write that could have happened at any earlier time."""
@@ -147,13 +147,13 @@ class History:
             self._refused[request_id] = outcome.message
         elif isinstance(outcome, Done):
             self.counts["writes"] += 1
-            if self._effects.get(request_id) != outcome.revision:
+            if self._effects.get(request_id) != outcome.store_version:
                 raise Violation(
                     "an acknowledged write is committed",
                     f"{operation.name} {request_id} was answered with revision "
-                    f"{outcome.revision}, the log says {self._effects.get(request_id)}",
+                    f"{outcome.store_version}, the log says {self._effects.get(request_id)}",
                 )
-            self._check_order(operation, outcome.revision, is_write=True)
+            self._check_order(operation, outcome.store_version, is_write=True)
         else:
             self.counts["unknown"] += 1
 

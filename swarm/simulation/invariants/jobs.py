@@ -102,7 +102,7 @@ class ExpiryInvariants:
             elif (
                 isinstance(change.old, api.Service)
                 and change.new is None
-                and change.revision not in asked_for
+                and change.store_version not in asked_for
             ):
                 self._check_removal(change.old, change.at_ns)
 

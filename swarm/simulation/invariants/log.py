@@ -96,7 +96,7 @@ class CommittedLog:
         while self.last_index < index:
             self._entries.append(api.Entry(index=self.last_index + 1, term=term))
             self._terms.append(term)
-        self._empty_since, self._revision = index, beginning.image.header.revision
+        self._empty_since, self._revision = index, beginning.image.header.store_version
 
     def _record_entry(
         self, who: str, entry: api.Entry, applied: AppliedEntry, term: int
@@ -121,7 +121,7 @@ class CommittedLog:
         if entry.data:
             self._empty_since = index
         if entry.type == api.ENTRY_CONF_CHANGE:
-            self._revision = max([self._revision, *(c.revision for c in applied.changes)])
+            self._revision = max([self._revision, *(c.store_version for c in applied.changes)])
             return []
         return self._effects_of(entry, applied)
 
@@ -133,7 +133,7 @@ class CommittedLog:
         effects: TookEffect = []
         if not entry.data:
             return effects
-        made = {change.revision for change in applied.changes}
+        made = {change.store_version for change in applied.changes}
         payload = api.LogPayload.FromString(entry.data)
         if made and payload.only_in_term not in (0, entry.term):
             raise Violation(
@@ -141,17 +141,17 @@ class CommittedLog:
                 f"what was computed in term {payload.only_in_term} took effect in entry "
                 f"{entry.index} of term {entry.term}",
             )
-        for transaction, verdict in zip(payload.transactions, applied.verdicts, strict=True):
-            if payload.only_in_term and verdict.code == api.VERDICT_VERSION:
+        for transaction, result in zip(payload.transactions, applied.results, strict=True):
+            if payload.only_in_term and result.code == api.RESULT_VERSION:
                 rows = (change.replace for change in transaction.changes)
                 self.refused_nodes += [row.node for row in rows if row.HasField("node")]
-            if verdict.code != api.VERDICT_OK and transaction.request_id:
+            if result.code != api.RESULT_OK and transaction.request_id:
                 self.refused_requests[transaction.request_id] = None
-            fresh = verdict.code == api.VERDICT_OK and verdict.revision in made
-            if fresh and verdict.revision > self._revision:
-                self._revision = verdict.revision
+            fresh = result.code == api.RESULT_OK and result.store_version in made
+            if fresh and result.store_version > self._revision:
+                self._revision = result.store_version
                 if transaction.request_id:
-                    effects.append((transaction.request_id, verdict.revision))
+                    effects.append((transaction.request_id, result.store_version))
         return effects
 
     def compare_state(self, host: ManagerHost) -> None:

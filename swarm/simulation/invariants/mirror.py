@@ -76,4 +76,4 @@ def created_tasks(changes: Iterable[StoreChange]) -> list[api.Task]:
 
 def split_transactions(changes: Sequence[StoreChange]) -> list[list[StoreChange]]:
     """Group the changes of a log entry by the transaction that made them."""
-    return [list(group) for _, group in groupby(changes, lambda change: change.revision)]
+    return [list(group) for _, group in groupby(changes, lambda change: change.store_version)]

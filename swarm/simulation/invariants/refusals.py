@@ -51,9 +51,9 @@ class RejectionInvariants:
                 self._rows[change.table][row.id] = change.new
             else:
                 del self._rows[change.table][row.id]
-            self._revision = change.revision
+            self._revision = change.store_version
         self._newest.extend(entry.changes)
-        if any(verdict.code != api.VERDICT_OK for verdict in entry.verdicts):
+        if any(result.code != api.RESULT_OK for result in entry.results):
             self._to_compare = True
 
     def compare_store(self, store: Store) -> None:
@@ -124,4 +124,4 @@ def _describe_diff(
 
 def _change_key(change: StoreChange) -> tuple[int, int, str]:
     row = change.row
-    return change.revision, change.table, row.id
+    return change.store_version, change.table, row.id

@@ -70,27 +70,27 @@ def refusal_not_logged(
 
 @mutant(RequestMemory.remember_result)
 def refusal_not_remembered(
-    real: Real, self: RequestMemory, request_id: str, verdict: api.Verdict, at_ns: int
+    real: Real, self: RequestMemory, request_id: str, result: api.Result, at_ns: int
 ) -> None:
     """Remember only the results of successful requests."""
-    if verdict.code == api.VERDICT_OK:
-        real(self, request_id, verdict, at_ns)
+    if result.code == api.RESULT_OK:
+        real(self, request_id, result, at_ns)
 
 
 @mutant(requests.commit)
 def refusal_tried_again(
     real: Real, request_id: str, store: Callable[[], Store], build: Callable[[], api.Transaction]
-) -> Generator[api.Transaction, api.Verdict, api.Verdict]:
+) -> Generator[api.Transaction, api.Result, api.Result]:
     """Retry a request whose rejection is already in the log, as if it were a conflict."""
-    verdict = api.Verdict()
+    result = api.Result()
     for attempt_id in requests._attempt_ids(request_id):
         known = store().request_result(attempt_id) if attempt_id else None
-        verdict = known or (yield requests._build_attempt(attempt_id, store, build))
-        if verdict.code == api.VERDICT_OK:
-            return verdict
-        if verdict.refused and known is None:
+        result = known or (yield requests._build_attempt(attempt_id, store, build))
+        if result.code == api.RESULT_OK:
+            return result
+        if result.rejected and known is None:
             break
-    raise rejection_error(verdict)
+    raise rejection_error(result)
 
 
 @mutant(requests._build_attempt)
@@ -99,6 +99,6 @@ def missing_not_logged(
 ) -> api.Transaction:
     """Reject a request for a missing object without recording the rejection in the log."""
     built = real(attempt_id, store, build)
-    if built.refusal.code == api.VERDICT_NOT_FOUND:
-        raise rejection_error(built.refusal)
+    if built.rejection.code == api.RESULT_NOT_FOUND:
+        raise rejection_error(built.rejection)
     return built

@@ -74,7 +74,7 @@ def reservation_ignored(real: Real, spec: api.ServiceSpec) -> Demand:
 
 @mutant(Store.finish_loading)
 def request_forgotten_in_snapshot(
-    real: Real, self: Store, header: Any, verdicts: Iterable[Any]
+    real: Real, self: Store, header: Any, results: Iterable[Any]
 ) -> None:
     """Drop the remembered request results when loading a snapshot."""
     real(self, header, ())

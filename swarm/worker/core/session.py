@@ -87,7 +87,7 @@ SessionEvent = (
 class Session:
     """The agent's connection to one manager at a time.
 
-    `position` is the (incarnation, revision) of the last applied assignments. Older assignments are
+    `position` is the (incarnation, store version) of the last applied assignments. Older ones are
     rejected.
     """
 
@@ -229,13 +229,13 @@ class Session:
         self._answered = self._complete = False
         self._connect_at = None
         self._answer_by = now + self._times.answer_s
-        incarnation, revision = self.position
+        incarnation, store_version = self.position
         self._sent_description = self._description
         hello = api.SessionHello(
             description=self._description,
             address=self._address,
             incarnation=incarnation,
-            revision=revision,
+            store_version=store_version,
         )
         self._out.append(effects.Connect(self._session, address))
         self._out.append(effects.Send(self._session, api.AgentMessage(hello=hello)))
@@ -330,7 +330,7 @@ class Session:
             self._out.append(effects.RoleChanged(self._wanted_role))
 
     def _on_assignments(self, assignments: api.Assignments, now: float) -> None:
-        position = (assignments.incarnation, assignments.revision)
+        position = (assignments.incarnation, assignments.store_version)
         if position < self.position:
             self._give_up(f"manager {self._manager} has older data than this node", now)
         elif not (assignments.complete or self._complete):

@@ -231,7 +231,7 @@ class AgentCore:
                     known = [manager.address for manager in info.managers]
                 case "position":
                     position = api.Assignments.FromString(row.value)
-                    self._session.position = (position.incarnation, position.revision)
+                    self._session.position = (position.incarnation, position.store_version)
                 case volumes.REMOVED_SERVICE:
                     pass  # Volumes.handle loads these rows.
                 case _:
@@ -325,7 +325,7 @@ class AgentCore:
         self._dependencies.apply_assignments(assignments)
         self._volumes.services_removed(assignments.removed_service_ids, now)
         position = api.Assignments(
-            incarnation=assignments.incarnation, revision=assignments.revision
+            incarnation=assignments.incarnation, store_version=assignments.store_version
         )
         self._journal.put(POSITION, "", position.SerializeToString())
         for task in assignments.tasks:

@@ -60,7 +60,7 @@ async def _attack(settings: Settings, managers: list[Daemon]) -> tuple[dict[str,
         "version": [0],
         # Use the cluster's real incarnation number, as a legitimate agent would.
         "incarnation": [1],
-        "revision": [0],
+        "store_version": [0],
         "token": [tokens.worker],
         "cannot_manage": [""],
         "check_index": [],

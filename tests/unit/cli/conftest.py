@@ -406,12 +406,12 @@ class Manager(ControlServicer, DaemonServicer):
     def Watch(self, request: Any, context: Any) -> Iterator[Any]:
         self._enter("Watch", request, context)
         revision = self.cluster.revision
-        yield api.WatchResponse(revision=revision, current=True)
+        yield api.WatchResponse(store_version=revision, current=True)
         context.add_callback(self._wake)
         while self._news(context, revision):
             revision = self.cluster.revision
             event = api.WatchEvent(object=api.Object())
-            yield api.WatchResponse(revision=revision, events=[event])
+            yield api.WatchResponse(store_version=revision, events=[event])
         if self.stopped.is_set():
             context.abort(CODES.UNAVAILABLE, "shutting down")
 

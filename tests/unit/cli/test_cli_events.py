@@ -29,7 +29,7 @@ def told(cluster):
                 event("node", "update", "w1", name="beta", **{"state.new": "down"}),
             ]
         ),
-        api.EventsResponse(revision=9),
+        api.EventsResponse(store_version=9),
     ]
 
 

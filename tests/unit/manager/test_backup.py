@@ -51,7 +51,7 @@ def test_what_was_written_is_read_in_whatever_portions(store: Store) -> None:
         assert [found.store.digest(t) for t in TABLES] == [store.digest(t) for t in TABLES]
         assert found.store.request_result("r") == store.request_result("r")
         assert (found.header.index, found.header.term) == (7, 2)
-        assert found.header.revision == store.store_version
+        assert found.header.store_version == store.store_version
 
 
 def test_nothing_of_it_can_be_read_without_the_passphrase(store: Store) -> None:

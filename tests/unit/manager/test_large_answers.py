@@ -105,7 +105,7 @@ async def test_a_watch_makes_its_beginning_page_by_page(
     while not page.current:
         page = await anext(pages)
         ids += [event.object.task.id for event in page.events]
-        assert page.revision == 7
+        assert page.store_version == 7
     assert ids == [task.id for task in TASKS]
     manager.store.tasks = lambda: iter(())
     empty = methods.Watch(api.WatchRequest(tables=[api.TABLE_TASK]), cast("Any", None))

@@ -14,7 +14,7 @@ from swarm.api.v1.dispatcher_pb2_grpc import (
 from swarm.manager.api.interceptor import Interceptor
 from swarm.manager.core.effects import SessionSend
 
-ALONE = api.ManagerMessage(assignments=api.Assignments(complete=True, revision=7))
+ALONE = api.ManagerMessage(assignments=api.Assignments(complete=True, store_version=7))
 SHARED = api.ManagerMessage(
     assignments=api.Assignments(ingress=[api.IngressService(service_id="web")])
 )
@@ -40,5 +40,5 @@ async def test_an_agent_reads_one_message_of_both_parts() -> None:
     finally:
         await server.stop(None)
     assert alone == ALONE
-    expected = api.Assignments(complete=True, revision=7, ingress=SHARED.assignments.ingress)
+    expected = api.Assignments(complete=True, store_version=7, ingress=SHARED.assignments.ingress)
     assert both == api.ManagerMessage(assignments=expected)

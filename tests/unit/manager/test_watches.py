@@ -11,7 +11,7 @@ from swarm.manager.watches import Watches
 
 
 def changed(count: int, *, replaced: bool = False) -> Changed:
-    changes = [cast("Any", SimpleNamespace(revision=1))] * count
+    changes = [cast("Any", SimpleNamespace(store_version=1))] * count
     return Changed(changes, cast("Any", None), replaced=replaced)
 
 

@@ -20,7 +20,7 @@ from swarm.model.rate_limit import TokenBucket
 
 
 def test_message_within_limits_stays_as_it_is() -> None:
-    hello = api.SessionHello(address="10.0.0.1", revision=3)
+    hello = api.SessionHello(address="10.0.0.1", store_version=3)
     hello.description.engine.labels["zone"] = "a"
     before = hello.SerializeToString()
     assert clamp_message(hello, FROM_NODE) == ""

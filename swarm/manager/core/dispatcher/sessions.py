@@ -111,7 +111,9 @@ class Sessions:
         older = self._session_by_node.get(node_id)
         if older is not None:
             self.close_session(older.id)
-        session = _Session(session_id, node_id, hello.incarnation, hello.revision, Reports(node_id))
+        session = _Session(
+            session_id, node_id, hello.incarnation, hello.store_version, Reports(node_id)
+        )
         self._sessions[session_id] = self._session_by_node[node_id] = session
         self._schedule_flush(session, now)
         return older.id if older is not None else None
@@ -424,7 +426,7 @@ class Sessions:
             return None
         return api.Assignments(
             incarnation=_incarnation_of(view),
-            revision=view.store_version,
+            store_version=view.store_version,
             complete=complete,
             tasks=tasks,
             removed_task_ids=removed,

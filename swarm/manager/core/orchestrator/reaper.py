@@ -48,8 +48,8 @@ def prune_revisions(ctx: PassContext, committed: View, service_id: str) -> None:
     if not revisions:
         return
     service = committed.service(service_id)
-    guards = [precondition(service)] if service is not None else []
-    with ctx.draft.group(("prune", service_id), guards):
+    preconditions = [precondition(service)] if service is not None else []
+    with ctx.draft.group(("prune", service_id), preconditions):
         for revision in revisions:
             ctx.changes += 1
             ctx.draft.delete(api.TABLE_SERVICE_REVISION, revision_id(service_id, revision))

@@ -70,15 +70,15 @@ def reconcile_slot(
     if intent is Intent.UPDATE and update_status.is_paused(service):
         intent = Intent.CHECK
     before, stored = ctx.changes, slots.stored_tasks_of(ctx, key)
-    guards = [precondition(service)]
+    preconditions = [precondition(service)]
     if is_job(spec) or sum(map(is_desired_running, tasks)) > 1:
         # Reject the transaction if a stored task changes first. A stopping job task may still
         # complete and need no retry. A new task may fail, so that its predecessor must keep
         # running.
-        guards += [
+        preconditions += [
             precondition(task) for task in tasks if task.meta.version and not is_terminal(task)
         ]
-    with ctx.draft.group(key, guards):
+    with ctx.draft.group(key, preconditions):
         if spec.WhichOneof("mode") == "replicated":
             replicated.reconcile_slot(ctx, service, spec, key, intent, tasks)
         elif spec.WhichOneof("mode") == "global_service":

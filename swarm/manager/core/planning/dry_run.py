@@ -63,7 +63,7 @@ class DryRun:
         """Start collecting newly assigned tasks in `placed`."""
         self._recording = True
 
-    def commit(self, transaction: api.Transaction) -> api.Verdict:
+    def commit(self, transaction: api.Transaction) -> api.Result:
         """Apply a user's transaction to the store copy and return its result."""
         return self._apply_entry([_speed_up_updates(transaction)])[0]
 
@@ -96,7 +96,7 @@ class DryRun:
         services = map(self.store.service, self.store.dirty_services())
         return any(service is not None and in_progress(service) for service in services)
 
-    def _apply_entry(self, transactions: Sequence[api.Transaction]) -> Sequence[api.Verdict]:
+    def _apply_entry(self, transactions: Sequence[api.Transaction]) -> Sequence[api.Result]:
         payload = api.LogPayload(proposed_at_ns=self.now_ns, transactions=transactions)
         applied = self.store.apply(self.store.applied_index + 1, _TERM, payload)
         self._changes.extend(applied.changes)
@@ -106,7 +106,7 @@ class DryRun:
                 self._changed_tasks[change.new.id] = None
                 if self._recording and (_gets_node(change) or change.new.id in self.placed):
                     self.placed[change.new.id] = change.new
-        return applied.verdicts
+        return applied.results
 
     def _run_workers(self) -> bool:
         """Advance tasks towards their desired state. Return True if any task changed."""

@@ -148,9 +148,9 @@ def _commit_or_raise(dry_run: DryRun, transaction: api.Transaction) -> None:
     """Apply a transaction to the store copy. Raise InvalidRequest if it is rejected."""
     if no_room := check_capacity(dry_run.store, transaction):
         raise InvalidRequest(no_room)
-    verdict = dry_run.commit(transaction)
-    if verdict.code != api.VERDICT_OK:
-        raise rejection_error(verdict)
+    result = dry_run.commit(transaction)
+    if result.code != api.RESULT_OK:
+        raise rejection_error(result)
 
 
 def _update_service(view: View, asked: api.UpdateServiceRequest, now_ns: int) -> api.Transaction:

@@ -17,7 +17,7 @@ VERSIONS_KEPT_MAX = 10_000
 class StoreChange:
     """A row before and after a change. `old` is None on creation, `new` on deletion."""
 
-    revision: int
+    store_version: int
     table: api.Table.ValueType
     old: StoreObject | None
     new: StoreObject | None
@@ -36,7 +36,7 @@ class StoreChange:
 class Applied:
     """The outcome of a log entry: one result per transaction, and the row changes in order."""
 
-    verdicts: Sequence[api.Verdict]
+    results: Sequence[api.Result]
     changes: Sequence[StoreChange]
 
 
@@ -59,11 +59,11 @@ class RecentChanges:
         while len(self._versions) > VERSIONS_KEPT_MAX or self._bytes > self._bytes_max:
             self._bytes -= self._versions.popleft()[1]
 
-    def newest_changes(self, revisions: int) -> list[StoreChange] | None:
+    def newest_changes(self, versions: int) -> list[StoreChange] | None:
         """Return the changes of the last few store versions, or None if too few are kept."""
-        if not 0 <= revisions <= len(self._versions):
+        if not 0 <= versions <= len(self._versions):
             return None
-        rest = islice(self._versions, len(self._versions) - revisions, None)
+        rest = islice(self._versions, len(self._versions) - versions, None)
         return [change for changes, _ in rest for change in changes]
 
     def all_changes(self) -> list[StoreChange]:

@@ -91,13 +91,15 @@ class Draft(View):
                 self._groups.forget_row(row)
 
     @contextmanager
-    def group(self, name: Hashable, guards: Iterable[api.Guard] = ()) -> Generator[None]:
+    def group(
+        self, name: Hashable, preconditions: Iterable[api.Precondition] = ()
+    ) -> Generator[None]:
         """Put the changes made in this block into one transaction with these preconditions.
 
         Using a name again continues its group. Two groups that change the same object are merged.
         """
         outer = self._group
-        self._group = self._groups.open_group(name, guards)
+        self._group = self._groups.open_group(name, preconditions)
         try:
             yield
         finally:

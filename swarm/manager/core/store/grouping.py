@@ -18,14 +18,14 @@ class Groups:
         self._by_name: dict[Hashable, int] = {}
         self._group_by_row: dict[RowKey, int] = {}
         self._merged_into: list[int] = []
-        self._preconditions: list[dict[RowKey, api.Guard]] = []
+        self._preconditions: list[dict[RowKey, api.Precondition]] = []
 
-    def open_group(self, name: Hashable, guards: Iterable[api.Guard]) -> int:
+    def open_group(self, name: Hashable, preconditions: Iterable[api.Precondition]) -> int:
         group = self._by_name.get(name)
         if group is None:
             group = self._by_name[name] = self._new_group()
         group = self._find_root(group)
-        self._preconditions[group] |= {(one.table, one.id): one for one in guards}
+        self._preconditions[group] |= {(one.table, one.id): one for one in preconditions}
         return group
 
     def add_row(self, row: RowKey, group: int | None) -> None:
@@ -54,7 +54,7 @@ class Groups:
         rows_of: dict[int, list[RowKey]] = {}
         for row in changes:
             rows_of.setdefault(self._find_root(self._group_by_row[row]), []).append(row)
-        guarded_by = self._dependent_groups(rows_of)
+        required_by = self._dependent_groups(rows_of)
         first: list[api.Transaction] = []
         last: list[api.Transaction] = []
         for group, rows in rows_of.items():
@@ -65,23 +65,23 @@ class Groups:
             }
             transaction = api.Transaction(
                 who=who,
-                guards=(self._preconditions[group] | deleted).values(),
+                preconditions=(self._preconditions[group] | deleted).values(),
                 changes=[
                     _build_change(row, *changes[row])
                     for row in sorted(rows, key=deleted.__contains__)
                 ],
             )
-            breaks_guard = any(guarded_by.get(row, group) != group for row in rows)
-            (last if breaks_guard else first).append(transaction)
+            breaks_other = any(required_by.get(row, group) != group for row in rows)
+            (last if breaks_other else first).append(transaction)
         return first + last
 
     def _dependent_groups(self, groups: Iterable[int]) -> dict[RowKey, int]:
         """Map each row to the group that has a precondition on it, or to -1 if several do."""
-        guarded_by: dict[RowKey, int] = {}
+        required_by: dict[RowKey, int] = {}
         for group in groups:
             for row in self._preconditions[group]:
-                guarded_by[row] = -1 if row in guarded_by else group
-        return guarded_by
+                required_by[row] = -1 if row in required_by else group
+        return required_by
 
     def _new_group(self) -> int:
         self._merged_into.append(len(self._merged_into))

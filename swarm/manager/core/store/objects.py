@@ -82,9 +82,9 @@ def is_down(node: api.Node | None) -> bool:
     return node is None or node.status.state == api.NODE_STATE_DOWN
 
 
-def precondition(obj: StoreObject) -> api.Guard:
+def precondition(obj: StoreObject) -> api.Precondition:
     """Return a precondition that holds as long as the object exists unchanged."""
-    return api.Guard(table=table_of(obj), id=obj.id, version=obj.meta.version)
+    return api.Precondition(table=table_of(obj), id=obj.id, version=obj.meta.version)
 
 
 def files_of_container(container: api.ContainerSpec) -> Iterator[RowKey]:

@@ -25,7 +25,7 @@ class Remembered(NamedTuple):
     written: bytes
 
     @staticmethod
-    def from_message(message: api.RememberedVerdict) -> "Remembered":
+    def from_message(message: api.RememberedResult) -> "Remembered":
         return Remembered(message.at_ns, message.request_id, message.SerializeToString())
 
 
@@ -41,20 +41,20 @@ class RequestMemory:
     def __len__(self) -> int:
         return len(self._by_id)
 
-    def get(self, request_id: str) -> api.Verdict | None:
+    def get(self, request_id: str) -> api.Result | None:
         remembered = self._by_id.get(request_id)
         if remembered is None:
             return None
-        return api.RememberedVerdict.FromString(remembered.written).verdict
+        return api.RememberedResult.FromString(remembered.written).result
 
-    def remember_result(self, request_id: str, verdict: api.Verdict, at_ns: int) -> None:
+    def remember_result(self, request_id: str, result: api.Result, at_ns: int) -> None:
         """Record the result of a new request. Requests without an id are ignored."""
         if not request_id:
             return
         # Keep the timestamps monotonic even if the leaders' clocks differ.
         at_ns = max(self._clamp_time(at_ns), self._newest_ns())
         remembered = Remembered.from_message(
-            api.RememberedVerdict(request_id=request_id, verdict=verdict, at_ns=at_ns)
+            api.RememberedResult(request_id=request_id, result=result, at_ns=at_ns)
         )
         self._by_id[request_id] = remembered
         self._oldest_first.append(remembered)

@@ -22,7 +22,7 @@ class StoreImage:
 
     header: api.SnapshotHeader
     rows: Sequence[Sequence[StoreObject]]
-    verdicts: Sequence[Remembered]
+    results: Sequence[Remembered]
 
     def pieces(self) -> Iterator[api.SnapshotPiece]:
         """Yield the snapshot's header, then its objects, then the remembered request results.
@@ -35,9 +35,7 @@ class StoreImage:
         """Yield the snapshot pieces as bytes, ready to be written or sent."""
         yield api.SnapshotPiece(header=self.header).SerializeToString()
         yield from _pack_pieces(self._encode_rows())
-        yield from _pack_pieces(
-            _encode_field(_VERDICTS, verdict.written) for verdict in self.verdicts
-        )
+        yield from _pack_pieces(_encode_field(_RESULTS, result.written) for result in self.results)
 
     def _encode_rows(self) -> Iterator[bytes]:
         """Yield each row encoded as an element of `SnapshotPiece.objects`.
@@ -84,4 +82,4 @@ def _encode_varint(number: int) -> bytes:
 
 _HAS_LENGTH = 2
 _OBJECTS = _field_tag(api.SnapshotPiece, "objects")
-_VERDICTS = _field_tag(api.SnapshotPiece, "verdicts")
+_RESULTS = _field_tag(api.SnapshotPiece, "results")

@@ -34,9 +34,9 @@ _HELD_TABLES = tuple(kind.table for kind in KINDS if kind.ids_in_spec)
 
 
 class _Rejected(Exception):  # noqa: N818
-    def __init__(self, code: api.VerdictCode.ValueType, message: str) -> None:
+    def __init__(self, code: api.ResultCode.ValueType, message: str) -> None:
         super().__init__(message)
-        self.code: api.VerdictCode.ValueType = code
+        self.code: api.ResultCode.ValueType = code
         self.message = message
 
 
@@ -61,23 +61,23 @@ class Store(Tables):
         """
         self.applied_index = index
         if payload.only_in_term not in (0, term):
-            stale = api.Verdict(
-                code=api.VERDICT_STALE_TERM,
+            stale = api.Result(
+                code=api.RESULT_STALE_TERM,
                 message="the leader changed before this took effect",
-                revision=self._version,
+                store_version=self._version,
             )
             return Applied([stale] * len(payload.transactions), ())
         at_ns = payload.proposed_at_ns
         self._memory.forget_old(at_ns)
         changes: list[StoreChange] = []
-        verdicts: list[api.Verdict] = []
+        results: list[api.Result] = []
         for transaction in payload.transactions:
             try:
-                verdicts.append(self._apply_transaction(transaction, at_ns, changes))
+                results.append(self._apply_transaction(transaction, at_ns, changes))
             except UnknownOperation as error:
                 raise UnknownOperation(f"log entry {index}: {error}") from None
         self._refresh_derived()
-        return Applied(verdicts, changes)
+        return Applied(results, changes)
 
     def apply_member_change(
         self, index: int, conf_change: api.ConfChange, conf_state: api.ConfState
@@ -99,27 +99,27 @@ class Store(Tables):
         self._commit_changes(done, changes)
         if not conf_change.context:
             return Applied((), changes)
-        verdict = self._memory.get(context.request_id)
-        if verdict is None:
-            verdict = api.Verdict(code=api.VERDICT_OK, revision=self._version)
-            self._memory.remember_result(context.request_id, verdict, at_ns)
-        return Applied((verdict,), changes)
+        result = self._memory.get(context.request_id)
+        if result is None:
+            result = api.Result(code=api.RESULT_OK, store_version=self._version)
+            self._memory.remember_result(context.request_id, result, at_ns)
+        return Applied((result,), changes)
 
     @property
     def remembered_requests(self) -> int:
         """The number of requests whose results are kept for deduplication."""
         return len(self._memory)
 
-    def request_result(self, request_id: str) -> api.Verdict | None:
+    def request_result(self, request_id: str) -> api.Result | None:
         """Return the result of an earlier request, or None if it is unknown or has expired."""
         return self._memory.get(request_id)
 
-    def changes_since(self, revision: int) -> list[StoreChange] | None:
+    def changes_since(self, store_version: int) -> list[StoreChange] | None:
         """Return all changes after the given store version.
 
         Return None if that version is too old or not reached yet. The caller must then list again.
         """
-        return self._recent.newest_changes(self._version - revision)
+        return self._recent.newest_changes(self._version - store_version)
 
     def changes_kept(self) -> list[StoreChange]:
         """Return all changes that are retained for watches, oldest first."""
@@ -127,41 +127,41 @@ class Store(Tables):
 
     def _apply_transaction(
         self, transaction: api.Transaction, at_ns: int, changes: list[StoreChange]
-    ) -> api.Verdict:
+    ) -> api.Result:
         request_id = transaction.request_id
         if request_id and (first := self._memory.get(request_id)) is not None:
             return first
-        if transaction.HasField("refusal"):
-            refusal = api.Verdict(revision=self._version)
-            refusal.MergeFrom(transaction.refusal)
-            self._memory.remember_result(request_id, refusal, at_ns)
-            return refusal
+        if transaction.HasField("rejection"):
+            rejection = api.Result(store_version=self._version)
+            rejection.MergeFrom(transaction.rejection)
+            self._memory.remember_result(request_id, rejection, at_ns)
+            return rejection
         done: list[StoreChange] = []
         try:
             self._apply_changes(transaction, at_ns, done)
-        except _Rejected as refused:
+        except _Rejected as rejected:
             self._undo_changes(done)
-            verdict = api.Verdict(
-                code=refused.code, message=refused.message, revision=self._version
+            result = api.Result(
+                code=rejected.code, message=rejected.message, store_version=self._version
             )
         except Malformed as error:
             self._undo_changes(done)
-            code = api.VERDICT_PRECONDITION
-            verdict = api.Verdict(code=code, message=str(error), revision=self._version)
+            code = api.RESULT_PRECONDITION
+            result = api.Result(code=code, message=str(error), store_version=self._version)
         except UnknownOperation:
             self._undo_changes(done)
             raise
         else:
             self._commit_changes(done, changes)
-            verdict = api.Verdict(revision=self._version)
-        self._memory.remember_result(request_id, verdict, at_ns)
-        return verdict
+            result = api.Result(store_version=self._version)
+        self._memory.remember_result(request_id, result, at_ns)
+        return result
 
     def _apply_changes(
         self, transaction: api.Transaction, at_ns: int, done: list[StoreChange]
     ) -> None:
-        for guard in transaction.guards:
-            self._require_row(guard.table, guard.id, guard.version)
+        for required in transaction.preconditions:
+            self._require_row(required.table, required.id, required.version)
         deleted_tasks: dict[str, StoreObject] = {}
         for change in transaction.changes:
             operation = change.WhichOneof("operation")
@@ -194,7 +194,7 @@ class Store(Tables):
             for port in row.ports if row is not None else ():
                 if (rival := conflicting_service(self, port, change.new.id)) is not None:
                     message = port_taken(port_key(port), self._services[rival])
-                    raise _Rejected(api.VERDICT_PORT_TAKEN, message)
+                    raise _Rejected(api.RESULT_PORT_TAKEN, message)
 
     def _commit_changes(self, done: list[StoreChange], changes: list[StoreChange]) -> None:
         if done:
@@ -211,7 +211,7 @@ class Store(Tables):
     def _create_row(self, wrapped: api.Object, at_ns: int, done: list[StoreChange]) -> None:
         table, new = unwrap(wrapped)
         if new.id in self._rows[table]:
-            raise _Rejected(api.VERDICT_EXISTS, f"{noun_of(table)} {new.id} already exists")
+            raise _Rejected(api.RESULT_EXISTS, f"{noun_of(table)} {new.id} already exists")
         self._put_row(table, None, new, at_ns, done)
 
     def _replace_row(self, change: api.Change, at_ns: int, done: list[StoreChange]) -> None:
@@ -225,7 +225,7 @@ class Store(Tables):
         table, key = deletion.table, deletion.id
         old = self._require_row(table, key, version, any_version=not version)
         if message := self.in_use_message(old):
-            raise _Rejected(api.VERDICT_IN_USE, message)
+            raise _Rejected(api.RESULT_IN_USE, message)
         self._swap_row(table, key, old, None)
         done.append(StoreChange(self._version + 1, table, old, None, at_ns))
 
@@ -265,7 +265,7 @@ class Store(Tables):
     ) -> None:
         check_id(new)
         if message := self.name_conflict(new):
-            raise _Rejected(api.VERDICT_NAME_TAKEN, message)
+            raise _Rejected(api.RESULT_NAME_TAKEN, message)
         if table == api.TABLE_CLUSTER:
             _check_feature_level(cast("api.Cluster", new).feature_level)
         meta = new.meta
@@ -286,10 +286,10 @@ class Store(Tables):
         # An unknown table counts as empty, because its first row would have stopped this manager.
         obj = self._rows.get(table, {}).get(key)
         if obj is None:
-            raise _Rejected(api.VERDICT_NOT_FOUND, f"{noun_of(table)} {key} no longer exists")
+            raise _Rejected(api.RESULT_NOT_FOUND, f"{noun_of(table)} {key} no longer exists")
         if obj.meta.version != version and not any_version:
             raise _Rejected(
-                api.VERDICT_VERSION,
+                api.RESULT_VERSION,
                 f"update out of sequence: somebody else has changed {noun_of(table)} {key}. "
                 "Run the command again.",
             )
@@ -318,7 +318,7 @@ class Store(Tables):
             format=FORMAT,
             index=index,
             term=term,
-            revision=self._version,
+            store_version=self._version,
             feature_level=cluster.feature_level if cluster is not None else 0,
             conf_state=conf_state,
         )
@@ -332,17 +332,17 @@ class Store(Tables):
         for table, rows in zip(TABLES, image.rows, strict=True):
             for row in rows:
                 store.load_row(table, row)
-        store.finish_loading(image.header, image.verdicts)
+        store.finish_loading(image.header, image.results)
         return store
 
     def load_row(self, table: api.Table.ValueType, obj: StoreObject) -> None:
         """Add a row from a snapshot. The store must not be in use yet."""
         self._swap_row(table, obj.id, self._rows[table].get(obj.id), obj)
 
-    def finish_loading(self, header: api.SnapshotHeader, verdicts: Iterable[Remembered]) -> None:
+    def finish_loading(self, header: api.SnapshotHeader, results: Iterable[Remembered]) -> None:
         """Restore the snapshot's version and request results after all rows are loaded."""
-        self.applied_index, self._version = header.index, header.revision
-        self._memory = RequestMemory(verdicts)
+        self.applied_index, self._version = header.index, header.store_version
+        self._memory = RequestMemory(results)
         self._refresh_derived()
 
     @classmethod
@@ -364,7 +364,7 @@ class Restoration:
     def __init__(self, check_mutation: bool = False) -> None:
         self.header: api.SnapshotHeader | None = None
         self._store = Store(check_mutation)
-        self._verdicts: list[Remembered] = []
+        self._results: list[Remembered] = []
 
     def add(self, piece: api.SnapshotPiece) -> None:
         """Load one snapshot piece.
@@ -378,12 +378,12 @@ class Restoration:
         for wrapped in piece.objects:
             table, obj = unwrap(wrapped)
             self._store.load_row(table, obj)
-        self._verdicts += map(Remembered.from_message, piece.verdicts)
+        self._results += map(Remembered.from_message, piece.results)
 
     def finish(self) -> Store:
         if self.header is None:
             raise ValueError("the snapshot is empty")
-        self._store.finish_loading(self.header, self._verdicts)
+        self._store.finish_loading(self.header, self._results)
         return self._store
 
     def _read_header(self, header: api.SnapshotHeader) -> None:

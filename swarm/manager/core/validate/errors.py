@@ -45,28 +45,28 @@ def changed_since(noun: str, name: str, written: int, check_index: int) -> str:
 
 
 _CODES = {
-    api.VERDICT_EXISTS: ErrorCode.ALREADY_EXISTS,
-    api.VERDICT_NOT_FOUND: ErrorCode.NOT_FOUND,
-    api.VERDICT_VERSION: ErrorCode.CONFLICT,
-    api.VERDICT_NAME_TAKEN: ErrorCode.ALREADY_EXISTS,
-    api.VERDICT_PORT_TAKEN: ErrorCode.FAILED_PRECONDITION,
-    api.VERDICT_STALE_TERM: ErrorCode.CONFLICT,
-    api.VERDICT_IN_USE: ErrorCode.FAILED_PRECONDITION,
-    api.VERDICT_PRECONDITION: ErrorCode.FAILED_PRECONDITION,
+    api.RESULT_EXISTS: ErrorCode.ALREADY_EXISTS,
+    api.RESULT_NOT_FOUND: ErrorCode.NOT_FOUND,
+    api.RESULT_VERSION: ErrorCode.CONFLICT,
+    api.RESULT_NAME_TAKEN: ErrorCode.ALREADY_EXISTS,
+    api.RESULT_PORT_TAKEN: ErrorCode.FAILED_PRECONDITION,
+    api.RESULT_STALE_TERM: ErrorCode.CONFLICT,
+    api.RESULT_IN_USE: ErrorCode.FAILED_PRECONDITION,
+    api.RESULT_PRECONDITION: ErrorCode.FAILED_PRECONDITION,
 }
-_VERDICTS = {
-    ErrorCode.NOT_FOUND: api.VERDICT_NOT_FOUND,
-    ErrorCode.CONFLICT: api.VERDICT_VERSION,
-    ErrorCode.ALREADY_EXISTS: api.VERDICT_EXISTS,
-    ErrorCode.FAILED_PRECONDITION: api.VERDICT_PRECONDITION,
+_RESULTS = {
+    ErrorCode.NOT_FOUND: api.RESULT_NOT_FOUND,
+    ErrorCode.CONFLICT: api.RESULT_VERSION,
+    ErrorCode.ALREADY_EXISTS: api.RESULT_EXISTS,
+    ErrorCode.FAILED_PRECONDITION: api.RESULT_PRECONDITION,
 }
 
 
-def rejection_error(verdict: api.Verdict) -> InvalidRequest:
+def rejection_error(result: api.Result) -> InvalidRequest:
     """Convert the result of a rejected transaction to an exception."""
-    return InvalidRequest(verdict.message, _CODES.get(verdict.code, ErrorCode.CONFLICT))
+    return InvalidRequest(result.message, _CODES.get(result.code, ErrorCode.CONFLICT))
 
 
-def result_of(invalid: InvalidRequest) -> api.Verdict:
+def result_of(invalid: InvalidRequest) -> api.Result:
     """Convert an exception to a transaction result. Its code must not be ErrorCode.INVALID."""
-    return api.Verdict(code=_VERDICTS[invalid.code], message=invalid.message, refused=True)
+    return api.Result(code=_RESULTS[invalid.code], message=invalid.message, rejected=True)

@@ -30,7 +30,7 @@ def join(
     """Build a transaction that adds a node. A repeated join leaves the node unchanged."""
     present = view.node(node_id)
     if present is not None:
-        return api.Transaction(who=_author_of(node_id), guards=[precondition(present)])
+        return api.Transaction(who=_author_of(node_id), preconditions=[precondition(present)])
     node = new_node(node_id, role, description, availability, address, now_ns)
     return objects.create(node, _author_of(node_id))
 
@@ -70,9 +70,9 @@ def update(
     del now_ns  # timestamps come from the log entry
     node = check_version(view, node_id, version, check_index)
     check_labels("node labels", spec.annotations.labels)
-    guards: list[api.Guard] = []
+    preconditions: list[api.Precondition] = []
     if node.spec.role == api.NODE_ROLE_MANAGER and spec.role == api.NODE_ROLE_WORKER:
-        guards = _check_demotion(view, node, reachable_raft_ids)
+        preconditions = _check_demotion(view, node, reachable_raft_ids)
     changed = api.Node()
     changed.CopyFrom(node)
     changed.spec.CopyFrom(spec)
@@ -82,7 +82,7 @@ def update(
         raise InvalidRequest("--max-unavailable must be at least 1")
     return api.Transaction(
         who=who,
-        guards=guards,
+        preconditions=preconditions,
         changes=[api.Change(replace=api.Object(node=changed), expected_version=node.meta.version)],
     )
 
@@ -155,7 +155,7 @@ def remove(view: View, node_id: str, force: bool, who: str) -> api.Transaction:
 
 def _check_demotion(
     view: View, node: api.Node, reachable_raft_ids: Collection[int]
-) -> list[api.Guard]:
+) -> list[api.Precondition]:
     """Raise InvalidRequest if the demotion would leave no manager or no reachable quorum.
 
     Return preconditions that fail if a remaining manager is demoted concurrently.
@@ -168,9 +168,9 @@ def _check_demotion(
             "attempting to demote the last manager of the swarm. Promote another node first.",
             ErrorCode.FAILED_PRECONDITION,
         )
-    guards = [precondition(stays) for stays in staying]
+    preconditions = [precondition(stays) for stays in staying]
     if len(rest) == len(voters):
-        return guards  # the node is not a voter yet, so the quorum is unaffected
+        return preconditions  # the node is not a voter yet, so the quorum is unaffected
     reachable = sum(member.raft_id in reachable_raft_ids for member in rest)
     if reachable < len(rest) // 2 + 1:
         raise InvalidRequest(
@@ -179,7 +179,7 @@ def _check_demotion(
             "manager, or add one.",
             ErrorCode.FAILED_PRECONDITION,
         )
-    return guards
+    return preconditions
 
 
 def _staying_manager(view: View, member: api.Member) -> api.Node | None:

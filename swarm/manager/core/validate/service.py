@@ -39,7 +39,7 @@ def create(view: View, spec: api.ServiceSpec, ids: Ids, now_ns: int, who: str) -
         service = with_ports(view, service, spec)
     except PortUnavailable as error:
         raise InvalidRequest(str(error), ErrorCode.FAILED_PRECONDITION) from None
-    transaction = api.Transaction(who=who, guards=_preconditions_of(view, spec))
+    transaction = api.Transaction(who=who, preconditions=_preconditions_of(view, spec))
     # Build the messages in place. Constructors would copy them, and this is a hot path.
     transaction.changes.add().create.service.CopyFrom(service)
     row = transaction.changes.add().create.service_revision
@@ -180,15 +180,15 @@ def _replace_service(
             for number in prunable_revisions(view, service.id, coming=1)
             if number != service.task_revision
         ]
-    guards = _preconditions_of(view, spec)
+    preconditions = _preconditions_of(view, spec)
     # The tasks may reuse an old revision, which could be pruned before this transaction commits.
     tasks_run = view.revision_row(service.id, service.task_revision)
     if tasks_run is not None:
-        guards.append(precondition(tasks_run))
-    return api.Transaction(who=who, guards=guards, changes=changes)
+        preconditions.append(precondition(tasks_run))
+    return api.Transaction(who=who, preconditions=preconditions, changes=changes)
 
 
-def _preconditions_of(view: View, spec: api.ServiceSpec) -> list[api.Guard]:
+def _preconditions_of(view: View, spec: api.ServiceSpec) -> list[api.Precondition]:
     """Return preconditions that hold while the objects that the spec refers to are unchanged."""
     used = dict.fromkeys(objects_used_by(spec))
     rows = [view.get(KIND_BY_TABLE[table].row_type, key) for table, key in used]

@@ -134,7 +134,7 @@ class _Deployment:
     draft: Draft = field(init=False)
     done: list[api.StackChange] = field(default_factory=list[api.StackChange])
     changes: list[api.Change] = field(default_factory=list[api.Change])
-    guards: list[api.Guard] = field(default_factory=list[api.Guard])
+    preconditions: list[api.Precondition] = field(default_factory=list[api.Precondition])
     # These map the secret and config names in the Compose file to their versioned names.
     secrets: dict[str, str] = field(default_factory=dict[str, str])
     configs: dict[str, str] = field(default_factory=dict[str, str])
@@ -249,7 +249,7 @@ class _Deployment:
         self._add_part(objects.delete_row(row, self.who))
 
     def to_transaction(self) -> api.Transaction:
-        return api.Transaction(who=self.who, guards=self.guards, changes=self.changes)
+        return api.Transaction(who=self.who, preconditions=self.preconditions, changes=self.changes)
 
     def _check_ours(self, noun: str, name: str, stack: str | None) -> None:
         if stack == self.stack:
@@ -282,7 +282,9 @@ class _Deployment:
                 self.done[-1].after.CopyFrom(row.spec)
         self.changes += part.changes
         # Skip preconditions on rows that this transaction creates, because they don't exist yet.
-        self.guards += [g for g in part.guards if g.version and g not in self.guards]
+        self.preconditions += [
+            g for g in part.preconditions if g.version and g not in self.preconditions
+        ]
 
     def _record_row(self, row: object, action: api.StackAction.ValueType) -> None:
         if isinstance(row, api.Service):

@@ -17,7 +17,7 @@ class Log:
             proposed_at_ns=1_000 + self.index, transactions=[api.Transaction(changes=changes)]
         )
         applied = self.store.apply(self.index, 1, payload)
-        assert not applied.verdicts[0].code, applied.verdicts[0].message
+        assert not applied.results[0].code, applied.results[0].message
         told = list(events_of(applied.changes, self.store))
         assert all(event.at_ns == 1_000 + self.index for event in told)
         return [(event.kind, event.action, dict(event.attributes)) for event in told]

@@ -68,7 +68,7 @@ def test_decisions_that_all_fail_start_again_later(monkeypatch: pytest.MonkeyPat
     leader = Leader()
     with monkeypatch.context() as planted:
         planted.setattr(Reconciler, "_run_orchestrators", fail)
-        assert leader.create("web").verdict is not None, "users' changes are taken all the same"
+        assert leader.create("web").result is not None, "users' changes are taken all the same"
         assert 2 <= len(leader.pass_time(60)) <= 7, "said less and less often"
     leader.pass_time(60)
     assert len(list(leader.core.store.tasks())) == 1
@@ -79,7 +79,7 @@ def test_request_that_fails_is_its_callers_error(monkeypatch: pytest.MonkeyPatch
     with monkeypatch.context() as planted:
         planted.setattr(Proposer, "add", fail)
         assert "Value out of range" in leader.create("web").refused
-    assert leader.create("web").verdict is not None
+    assert leader.create("web").result is not None
 
 
 def test_exception_in_raft_ends_the_manager(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -203,10 +203,10 @@ def test_stored_delay_whose_sum_with_now_overflows_ends_nobody(leader: Leader) -
 def test_entry_that_peers_could_not_take_is_refused(leader: Leader) -> None:
     large = api.Transaction(changes=[api.Change(create=wrap(api.Node(id="x" * ENTRY_BYTES_MAX)))])
     leader.handle(ev.Propose(7, large))
-    verdict = leader.answers[7].verdict
-    assert verdict is not None
-    assert verdict.refused
-    assert "The change is too large" in verdict.message
+    result = leader.answers[7].result
+    assert result is not None
+    assert result.rejected
+    assert "The change is too large" in result.message
     leader.create("next")
 
 

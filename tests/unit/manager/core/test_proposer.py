@@ -18,12 +18,12 @@ def test_batch_shares_one_entry_with_separate_results() -> None:
     assert payload.proposed_at_ns == 7
     assert [t.request_id for t in payload.transactions] == ["1", "2", "3"]
     proposer.mark_proposed(10, tokens)
-    taken = api.Verdict(code=api.VERDICT_NAME_TAKEN)
-    answers = proposer.on_applied(10, [api.Verdict(), taken, api.Verdict()])
-    assert [(a.token, a.verdict.code if a.verdict else None) for a in answers] == [
-        (1, api.VERDICT_OK),
-        (2, api.VERDICT_NAME_TAKEN),
-        (3, api.VERDICT_OK),
+    taken = api.Result(code=api.RESULT_NAME_TAKEN)
+    answers = proposer.on_applied(10, [api.Result(), taken, api.Result()])
+    assert [(a.token, a.result.code if a.result else None) for a in answers] == [
+        (1, api.RESULT_OK),
+        (2, api.RESULT_NAME_TAKEN),
+        (3, api.RESULT_OK),
     ]
 
 
@@ -34,7 +34,7 @@ def test_transactions_queue_while_entry_is_in_flight() -> None:
     proposer.add(2, a_transaction("b"))
     proposer.add(3, a_transaction("c"))
     assert not proposer.wants_to_propose
-    proposer.on_applied(5, [api.Verdict()])
+    proposer.on_applied(5, [api.Result()])
     assert proposer.wants_to_propose
     assert proposer.next_batch(0)[1] == [2, 3]
 
@@ -80,14 +80,14 @@ def test_lost_leadership_answers_in_flight_and_queued() -> None:
     unknown, refused = proposer.lost_leadership()
     assert unknown == Answer(1, None)
     assert refused.token == 2
-    assert refused.refused
+    assert refused.rejected
     assert not proposer.wants_to_propose
-    assert proposer.on_applied(4, [api.Verdict()]) == []
+    assert proposer.on_applied(4, [api.Result()]) == []
 
 
 def test_an_entry_of_somebody_else_answers_nobody() -> None:
     proposer = Proposer()
     proposer.add(1, a_transaction("a"))
     proposer.mark_proposed(4, proposer.next_batch(0)[1])
-    assert proposer.on_applied(3, [api.Verdict()]) == []
-    assert len(proposer.on_applied(4, [api.Verdict()])) == 1
+    assert proposer.on_applied(3, [api.Result()]) == []
+    assert len(proposer.on_applied(4, [api.Result()])) == 1

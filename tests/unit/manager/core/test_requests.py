@@ -18,17 +18,17 @@ def creation(task_id: str = "task") -> api.Transaction:
 
 
 def end_of(
-    attempts: Generator[api.Transaction, api.Verdict, api.Verdict], verdict: api.Verdict
-) -> api.Verdict:
+    attempts: Generator[api.Transaction, api.Result, api.Result], result: api.Result
+) -> api.Result:
     with pytest.raises(StopIteration) as stopped:
-        attempts.send(verdict)
+        attempts.send(result)
     return stopped.value.value
 
 
-def apply(store: Store, transaction: api.Transaction) -> api.Verdict:
+def apply(store: Store, transaction: api.Transaction) -> api.Result:
     payload = api.LogPayload(proposed_at_ns=1, transactions=[transaction])
-    (verdict,) = store.apply(2, 1, payload).verdicts
-    return verdict
+    (result,) = store.apply(2, 1, payload).results
+    return result
 
 
 def test_the_same_request_makes_the_same_ids() -> None:
@@ -42,18 +42,18 @@ def test_each_attempt_has_its_own_id_until_one_succeeds() -> None:
     store = Store()
     attempts = requests.commit("r", lambda: store, creation)
     assert next(attempts).request_id == "r#0"
-    assert attempts.send(api.Verdict(code=api.VERDICT_VERSION)).request_id == "r#1"
-    assert end_of(attempts, api.Verdict(code=api.VERDICT_OK, revision=7)).revision == 7
+    assert attempts.send(api.Result(code=api.RESULT_VERSION)).request_id == "r#1"
+    assert end_of(attempts, api.Result(code=api.RESULT_OK, store_version=7)).store_version == 7
 
 
 def test_what_was_done_already_is_answered_and_not_proposed() -> None:
     store = Store()
-    verdict = apply(store, next(requests.commit("r", lambda: store, creation)))
-    assert verdict.code == api.VERDICT_OK
+    result = apply(store, next(requests.commit("r", lambda: store, creation)))
+    assert result.code == api.RESULT_OK
     with pytest.raises(StopIteration) as stopped:
         next(requests.commit("r", lambda: store, creation))
-    assert stopped.value.value == verdict
-    assert requests.earlier_success(store, "r") == verdict
+    assert stopped.value.value == result
+    assert requests.earlier_success(store, "r") == result
     assert requests.earlier_success(store, "other") is None
     assert requests.earlier_success(store, "") is None
 
@@ -66,11 +66,11 @@ def test_logged_rejection_survives_duplicate_request() -> None:
     store = Store()
     refused = requests.commit("r", lambda: store, missing)
     late_copy = next(requests.commit("r", lambda: store, creation))
-    verdict = apply(store, next(refused))
+    result = apply(store, next(refused))
     with pytest.raises(InvalidRequest, match="web not found") as raised:
-        refused.send(verdict)
+        refused.send(result)
     assert raised.value.code is ErrorCode.NOT_FOUND
-    assert apply(store, late_copy) == verdict
+    assert apply(store, late_copy) == result
     assert list(store.tasks()) == []
     with pytest.raises(InvalidRequest, match="web not found"):
         next(requests.commit("r", lambda: store, creation))
@@ -100,13 +100,13 @@ def test_the_store_of_the_moment_is_asked() -> None:
     stores.append(Store())
     done = creation()
     done.request_id = "r#1"
-    verdict = apply(stores[-1], done)
-    assert end_of(attempts, api.Verdict(code=api.VERDICT_VERSION)) == verdict
+    result = apply(stores[-1], done)
+    assert end_of(attempts, api.Result(code=api.RESULT_VERSION)) == result
 
 
 def test_too_many_conflicts_are_an_error_that_says_so() -> None:
     attempts = requests.commit("r", Store, creation)
-    conflict = api.Verdict(code=api.VERDICT_VERSION, message="somebody else was faster")
+    conflict = api.Result(code=api.RESULT_VERSION, message="somebody else was faster")
     ids = [next(attempts).request_id]
     ids += [attempts.send(conflict).request_id for _ in range(4)]
     assert ids == [f"r#{number}" for number in range(5)]

@@ -31,8 +31,8 @@ class Lone:
             member=api.Member(id=str(_ME), raft_id=_ME, node_id="n1"),
             now_ns=1,
         )
-        (verdict,) = store.apply(1, 1, api.LogPayload(transactions=[begin])).verdicts
-        assert verdict.code == api.VERDICT_OK
+        (result,) = store.apply(1, 1, api.LogPayload(transactions=[begin])).results
+        assert result.code == api.RESULT_OK
         snapshot = api.Snapshot(index=1, term=1, conf_state=conf_state)
         storage = storage_from(snapshot, api.HardState(term=1, commit=1), [])
         self.consensus = Consensus(_ME, storage, store, random.Random(1), b"nonce000")

@@ -304,7 +304,7 @@ class World:
         self.receive(
             assignments=api.Assignments(
                 incarnation=self.manager.incarnation,
-                revision=self.manager.revision,
+                store_version=self.manager.revision,
                 complete=True,
                 tasks=self.manager.tasks.values(),
                 revisions=self.manager.revisions.values(),
@@ -322,7 +322,7 @@ class World:
         self.receive(
             assignments=api.Assignments(
                 incarnation=self.manager.incarnation,
-                revision=self.manager.revision,
+                store_version=self.manager.revision,
                 tasks=tasks,
                 removed_task_ids=removed,
                 removed_service_ids=removed_services,

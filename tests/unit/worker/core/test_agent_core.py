@@ -223,7 +223,7 @@ def test_a_task_without_its_spec_ends_the_session(world):
     sessions = len(world.of(effects.Connect))
     world.receive(
         assignments=api.Assignments(
-            incarnation=1, revision=9, tasks=[api.Task(id="t1", service_id="x")]
+            incarnation=1, store_version=9, tasks=[api.Task(id="t1", service_id="x")]
         )
     )
     world.pass_time(2)
@@ -254,7 +254,7 @@ def test_a_service_that_publishes_nothing_any_more_is_forgotten(world):
     world.manager.revision += 1
     world.send_complete()
     gone = api.IngressService(service_id="s1")
-    world.receive(assignments=api.Assignments(incarnation=1, revision=9, ingress=[gone]))
+    world.receive(assignments=api.Assignments(incarnation=1, store_version=9, ingress=[gone]))
     world.settle()
     assert world.of(effects.UpdateIngress)[-1] == effects.UpdateIngress(False, [gone])
     assert ("ingress", "s1") not in world.rows

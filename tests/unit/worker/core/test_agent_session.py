@@ -19,7 +19,7 @@ def test_the_hello_says_what_was_taken_last(world):
     world.give(events.SessionClosed(world.manager.session, "reset"))
     world.pass_time(1)
     hellos = [m.hello for m in world.manager.heard if m.HasField("hello")]
-    assert [(h.incarnation, h.revision) for h in hellos] == [(0, 0), (1, 2)]
+    assert [(h.incarnation, h.store_version) for h in hellos] == [(0, 0), (1, 2)]
     assert hellos[0].address == "10.0.0.1"
     assert hellos[0].description.hostname == "host1"
 

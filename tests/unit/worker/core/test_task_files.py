@@ -214,7 +214,7 @@ def test_what_is_withdrawn_is_forgotten(world) -> None:
     world.manager.revision += 1
     world.receive(
         assignments=api.Assignments(
-            incarnation=1, revision=world.manager.revision, removed_secret_ids=["j"]
+            incarnation=1, store_version=world.manager.revision, removed_secret_ids=["j"]
         )
     )
     assert list(world.core.dependencies.secrets) == ["k"]

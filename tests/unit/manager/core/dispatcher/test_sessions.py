@@ -67,7 +67,7 @@ class Manager:
         self.apply([api.Transaction(changes=[api.Change(task_status=change)])])
 
     def open(self, node="a", session="s", incarnation=0, revision=0):
-        hello = api.SessionHello(incarnation=incarnation, revision=revision)
+        hello = api.SessionHello(incarnation=incarnation, store_version=revision)
         return self.sessions.open_session(session, node, hello, self.now)
 
     def flush(self, session="s"):
@@ -129,7 +129,7 @@ def test_first_the_info_then_everything(manager):
     assert info.root_certificate_pem == b"root"
     assignments = messages["assignments"]
     assert assignments.complete
-    assert (assignments.incarnation, assignments.revision) == (3, manager.store.store_version)
+    assert (assignments.incarnation, assignments.store_version) == (3, manager.store.store_version)
     assert [task.id for task in assignments.tasks] == ["t1", "t2"]
     assert [row.id for row in assignments.revisions] == ["web.1", "db.1"]
     assert [entry.service_id for entry in assignments.ingress] == ["web"]

@@ -74,7 +74,7 @@ class SmallCluster:
         draft = Draft(self.store)
         write(draft)
         applied = self.apply(draft.transactions("user"))
-        assert [v.code for v in applied.verdicts] == [api.VERDICT_OK] * len(applied.verdicts)
+        assert [v.code for v in applied.results] == [api.RESULT_OK] * len(applied.results)
         if hasattr(self, "reconciler"):
             self.commit(self.handle(applied.changes))
 
@@ -98,7 +98,7 @@ class SmallCluster:
                 changes = sum(len(t.changes) for t in transactions)
                 self.largest_proposal = max(self.largest_proposal, changes)
                 applied = self.apply(transactions, self.term)
-                self.reconciler.proposal_done(transactions, applied.verdicts, self.store)
+                self.reconciler.proposal_done(transactions, applied.results, self.store)
                 output = self.handle(applied.changes)
             if not entries:
                 output = self.handle()
@@ -113,7 +113,7 @@ class SmallCluster:
         entries, self.in_flight = self.in_flight, []
         for transactions in entries:
             applied = self.apply(transactions, self.term)
-            self.reconciler.proposal_done(transactions, applied.verdicts, self.store)
+            self.reconciler.proposal_done(transactions, applied.results, self.store)
             self.commit(self.handle(applied.changes))
         self.run()
 
@@ -214,7 +214,7 @@ class SmallCluster:
         version = self.store.service(name).meta.version
         (transaction,) = [validate.rollback(self.store, name, version, self.now_ns, "user")]
         applied = self.apply([transaction])
-        assert applied.verdicts[0].code == api.VERDICT_OK
+        assert applied.results[0].code == api.RESULT_OK
         self.commit(self.handle(applied.changes))
 
     def resume(self, name: str) -> None:

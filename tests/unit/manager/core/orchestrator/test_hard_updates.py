@@ -94,8 +94,8 @@ def test_a_slots_removal_outlives_two_refusals(cluster):
         entries, cluster.in_flight = cluster.in_flight, []
         for transactions in entries:
             applied = cluster.apply(transactions, cluster.term)
-            assert all(verdict.code for verdict in applied.verdicts), "its task has changed"
-            cluster.reconciler.proposal_done(transactions, applied.verdicts, cluster.store)
+            assert all(result.code for result in applied.results), "its task has changed"
+            cluster.reconciler.proposal_done(transactions, applied.results, cluster.store)
             cluster.commit(cluster.handle(applied.changes))
     cluster.deliver()
     cluster.obey()

@@ -265,5 +265,5 @@ def commit(cluster, change: api.PlannedChange) -> None:
             )
     assert isinstance(transaction, api.Transaction)
     applied = cluster.apply([transaction])
-    assert applied.verdicts[0].code == api.VERDICT_OK
+    assert applied.results[0].code == api.RESULT_OK
     cluster.commit(cluster.handle(applied.changes))

@@ -19,7 +19,7 @@ def think(cluster, changes=(), turns=15):
         changes = []
         for transactions in output.proposals:
             applied = cluster.apply(transactions, cluster.term)
-            cluster.reconciler.proposal_done(transactions, applied.verdicts, cluster.store)
+            cluster.reconciler.proposal_done(transactions, applied.results, cluster.store)
             changes += applied.changes
         if not changes and output.next_wakeup != cluster.now:
             cluster.now += 1

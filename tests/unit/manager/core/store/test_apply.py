@@ -38,7 +38,7 @@ def apply(store: Store, *transactions: api.Transaction, at_ns: int = NOW, only: 
 
 
 def codes(applied: Applied) -> list[int]:
-    return [verdict.code for verdict in applied.verdicts]
+    return [result.code for result in applied.results]
 
 
 def service(key: str, name: str, *ports: api.PortConfig) -> api.Service:
@@ -50,29 +50,29 @@ def test_what_was_computed_in_another_term_does_nothing() -> None:
     applied = apply(
         store, create(api.Node(id="n1"), request_id="r"), create(api.Node(id="n2")), only=6
     )
-    assert codes(applied) == [api.VERDICT_STALE_TERM] * 2
+    assert codes(applied) == [api.RESULT_STALE_TERM] * 2
     assert (applied.changes, store.store_version, store.request_result("r")) == ((), 0, None)
-    assert codes(apply(store, create(api.Node(id="n1")), only=7)) == [api.VERDICT_OK]
+    assert codes(apply(store, create(api.Node(id="n1")), only=7)) == [api.RESULT_OK]
 
 
 def test_repeated_request_gets_first_result_without_effect() -> None:
     store = Store()
     first = apply(store, create(api.Node(id="n1"), request_id="r"), create(api.Node(id="n2")))
     again = apply(store, create(api.Node(id="n3"), request_id="r"))
-    assert list(again.verdicts) == [first.verdicts[0]] == [store.request_result("r")]
-    assert again.verdicts[0].revision == 1
+    assert list(again.results) == [first.results[0]] == [store.request_result("r")]
+    assert again.results[0].store_version == 1
     assert (list(again.changes), store.node("n3")) == ([], None)
 
 
 def test_a_refused_request_stays_refused() -> None:
     store = Store()
     apply(store, create(api.Node(id="n1")))
-    assert codes(apply(store, create(api.Node(id="n1"), request_id="r"))) == [api.VERDICT_EXISTS]
+    assert codes(apply(store, create(api.Node(id="n1"), request_id="r"))) == [api.RESULT_EXISTS]
     apply(
         store,
         api.Transaction(changes=[api.Change(delete=api.Deletion(table=api.TABLE_NODE, id="n1"))]),
     )
-    assert codes(apply(store, create(api.Node(id="n1"), request_id="r"))) == [api.VERDICT_EXISTS]
+    assert codes(apply(store, create(api.Node(id="n1"), request_id="r"))) == [api.RESULT_EXISTS]
     assert store.node("n1") is None
 
 
@@ -81,7 +81,7 @@ def test_a_request_twice_in_one_entry_is_done_once() -> None:
     applied = apply(
         store, create(api.Node(id="n1"), request_id="r"), create(api.Node(id="n2"), request_id="r")
     )
-    assert codes(applied) == [api.VERDICT_OK, api.VERDICT_OK]
+    assert codes(applied) == [api.RESULT_OK, api.RESULT_OK]
     assert [node.id for node in store.nodes()] == ["n1"]
 
 
@@ -146,7 +146,7 @@ def test_all_or_nothing() -> None:
         create(api.Node(id="n1"), api.Task(id="t1", service_id="s1"), service("s2", "web")),
         create(api.Node(id="n2")),
     )
-    assert codes(applied) == [api.VERDICT_NAME_TAKEN, api.VERDICT_OK]
+    assert codes(applied) == [api.RESULT_NAME_TAKEN, api.RESULT_OK]
     assert [change.new and change.new.id for change in applied.changes] == ["n2"]
     assert (list(store.tasks()), store.store_version) == ([], 2)
     store.check()
@@ -162,8 +162,8 @@ def test_refused_deletion_keeps_the_order_of_tasks() -> None:
         api.Change(delete=api.Deletion(table=api.TABLE_TASK, id="t9")),
     ]
     for refused in missing:
-        (verdict,) = apply(store, api.Transaction(changes=[deletion, refused])).verdicts
-        assert verdict.code in (api.VERDICT_VERSION, api.VERDICT_NOT_FOUND)
+        (result,) = apply(store, api.Transaction(changes=[deletion, refused])).results
+        assert result.code in (api.RESULT_VERSION, api.RESULT_NOT_FOUND)
         assert [task.id for task in store.tasks_of_slot("s", 1)] == ["old", "new"]
         assert [task.id for task in store.tasks()] == ["old", "new"]
 
@@ -177,10 +177,10 @@ def test_versions_and_times_are_of_the_entry() -> None:
     assert (node.meta.version, node.meta.created_at_ns) == (2, NOW)
     assert node.meta.updated_at_ns == NOW + 5
     stale = apply(store, replace(api.Node(id="n1"), 1))
-    assert codes(stale) == [api.VERDICT_VERSION]
-    assert "update out of sequence" in stale.verdicts[0].message
-    assert codes(apply(store, replace(api.Node(id="n1"), 0))) == [api.VERDICT_VERSION]
-    assert codes(apply(store, create(api.Node(id="n1")))) == [api.VERDICT_EXISTS]
+    assert codes(stale) == [api.RESULT_VERSION]
+    assert "update out of sequence" in stale.results[0].message
+    assert codes(apply(store, replace(api.Node(id="n1"), 0))) == [api.RESULT_VERSION]
+    assert codes(apply(store, create(api.Node(id="n1")))) == [api.RESULT_EXISTS]
 
 
 def test_a_deletion_without_a_version_takes_any() -> None:
@@ -189,7 +189,7 @@ def test_a_deletion_without_a_version_takes_any() -> None:
     deletion = api.Deletion(table=api.TABLE_SERVICE, id="s1")
     wrong = api.Transaction(changes=[api.Change(delete=deletion, expected_version=9)])
     right = api.Transaction(changes=[api.Change(delete=deletion)])
-    assert codes(apply(store, wrong, right)) == [api.VERDICT_VERSION, api.VERDICT_OK]
+    assert codes(apply(store, wrong, right)) == [api.RESULT_VERSION, api.RESULT_OK]
 
 
 def test_ports_are_unique_per_protocol_in_ingress_mode() -> None:
@@ -201,12 +201,12 @@ def test_ports_are_unique_per_protocol_in_ingress_mode() -> None:
         create(service("s2", "dns", udp)),
         create(service("s3", "other", tcp)),
     )
-    assert codes(applied) == [api.VERDICT_OK, api.VERDICT_OK, api.VERDICT_PORT_TAKEN]
-    assert applied.verdicts[2].message.startswith(
+    assert codes(applied) == [api.RESULT_OK, api.RESULT_OK, api.RESULT_PORT_TAKEN]
+    assert applied.results[2].message.startswith(
         "port '80' is already in use by service 'web' (s1) as an ingress port"
     )
-    assert codes(apply(store, replace(service("s1", "web"), 1))) == [api.VERDICT_OK]
-    assert codes(apply(store, create(service("s3", "other", tcp)))) == [api.VERDICT_OK]
+    assert codes(apply(store, replace(service("s1", "web"), 1))) == [api.RESULT_OK]
+    assert codes(apply(store, create(service("s3", "other", tcp)))) == [api.RESULT_OK]
 
 
 def test_host_port_is_shared_but_ingress_port_is_exclusive() -> None:
@@ -219,17 +219,17 @@ def test_host_port_is_shared_but_ingress_port_is_exclusive() -> None:
         create(service("s2", "other", host)),
         create(service("s3", "everywhere", ingress)),
     )
-    assert codes(applied) == [api.VERDICT_OK, api.VERDICT_OK, api.VERDICT_PORT_TAKEN]
-    assert applied.verdicts[2].message.startswith(
+    assert codes(applied) == [api.RESULT_OK, api.RESULT_OK, api.RESULT_PORT_TAKEN]
+    assert applied.results[2].message.startswith(
         "port '80' is already in use by service 'web' (s1) as a host-published port"
     )
-    assert codes(apply(store, replace(service("s1", "web"), 1))) == [api.VERDICT_OK]
+    assert codes(apply(store, replace(service("s1", "web"), 1))) == [api.RESULT_OK]
     assert codes(apply(store, create(service("s3", "everywhere", ingress)))) == [
-        api.VERDICT_PORT_TAKEN
+        api.RESULT_PORT_TAKEN
     ]
-    assert codes(apply(store, replace(service("s2", "other"), 2))) == [api.VERDICT_OK]
-    assert codes(apply(store, create(service("s3", "everywhere", ingress)))) == [api.VERDICT_OK]
-    assert codes(apply(store, replace(service("s1", "web", host), 3))) == [api.VERDICT_PORT_TAKEN]
+    assert codes(apply(store, replace(service("s2", "other"), 2))) == [api.RESULT_OK]
+    assert codes(apply(store, create(service("s3", "everywhere", ingress)))) == [api.RESULT_OK]
+    assert codes(apply(store, replace(service("s1", "web", host), 3))) == [api.RESULT_PORT_TAKEN]
 
 
 @pytest.mark.parametrize(
@@ -249,7 +249,7 @@ def test_a_status_never_goes_back(old: tuple[int, int], new: tuple[int, int], ta
     status = api.TaskStatus(state=new[0], timestamp_ns=new[1])
     change = api.Change(task_status=api.TaskStatusChange(task_id="t1", status=status))
     applied = apply(store, api.Transaction(changes=[change]))
-    assert codes(applied) == [api.VERDICT_OK]
+    assert codes(applied) == [api.RESULT_OK]
     assert (len(applied.changes), store.store_version) == ((1, 2) if taken else (0, 1))
     task = store.task("t1")
     assert task is not None
@@ -262,7 +262,7 @@ def test_a_status_of_a_task_that_is_gone_is_dropped() -> None:
         task_status=api.TaskStatusChange(task_id="t1", status=api.TaskStatus(state=512))
     )
     applied = apply(store, api.Transaction(changes=[gone]))
-    assert (codes(applied), store.store_version) == ([api.VERDICT_OK], 0)
+    assert (codes(applied), store.store_version) == ([api.RESULT_OK], 0)
 
 
 @pytest.mark.parametrize(
@@ -279,7 +279,7 @@ def test_what_no_version_knows_is_refused(change: api.Change) -> None:
     store = Store(check_mutation=True)
     known = api.Change(create=wrap(api.Node(id="n1")))
     applied = apply(store, api.Transaction(changes=[known, change]))
-    assert codes(applied)[0] in (api.VERDICT_PRECONDITION, api.VERDICT_NOT_FOUND)
+    assert codes(applied)[0] in (api.RESULT_PRECONDITION, api.RESULT_NOT_FOUND)
     assert store.node("n1") is None
 
 
@@ -327,16 +327,16 @@ def test_members_follow_the_configuration() -> None:
     change(one, voters=[1])
     two = api.Member(raft_id=2, node_id="n2", address="b:1")
     joined = change(two, "r", voters=[1], learners=[2])
-    assert codes(joined) == [api.VERDICT_OK]
+    assert codes(joined) == [api.RESULT_OK]
     assert [(m.id, m.learner, m.removed) for m in store.members()] == [
         ("1", False, False),
         ("2", True, False),
     ]
-    assert codes(change(two, "r", voters=[1, 2])) == [api.VERDICT_OK]
+    assert codes(change(two, "r", voters=[1, 2])) == [api.RESULT_OK]
     assert store.member(2) is not None
     assert not store.member(2).learner  # type: ignore[union-attr]
     left = change(None, voters=[2])
-    assert left.verdicts == ()
+    assert left.results == ()
     assert [(m.raft_id, m.removed) for m in store.members()] == [(1, True), (2, False)]
     assert change(None, voters=[2]).changes == []
 
@@ -347,7 +347,7 @@ def test_a_watch_resumes_from_a_kept_revision_or_lists_anew() -> None:
         apply(store, create(api.Node(id=f"n{n}")))
     missed = store.changes_since(1)
     assert missed is not None
-    assert [(c.revision, c.new and c.new.id) for c in missed] == [(2, "n1"), (3, "n2")]
+    assert [(c.store_version, c.new and c.new.id) for c in missed] == [(2, "n1"), (3, "n2")]
     assert store.changes_since(3) == []
     assert store.changes_since(4) is None
     apply(store, *(create(api.Task(id=f"t{n}")) for n in range(VERSIONS_KEPT_MAX)))

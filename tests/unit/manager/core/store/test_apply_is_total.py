@@ -27,14 +27,14 @@ def serialised(message: Message) -> bytes:
 
 
 @pytest.mark.parametrize("seed", range(SEEDS))
-def test_any_transaction_gets_a_verdict(seed: int) -> None:
+def test_any_transaction_gets_a_result(seed: int) -> None:
     store = Store(check_mutation=True)
     some = Transactions(seed, store)
     accepted = 0
     for index in range(1, TRANSACTIONS + 1):
         payload, before = some.payload(), contents(store)
         applied = store.apply(index, 1, payload)
-        assert len(applied.verdicts) == len(payload.transactions)
+        assert len(applied.results) == len(payload.transactions)
         accepted += bool(applied.changes)
         if not applied.changes:
             assert contents(store) == before, "what is refused has no effect"
@@ -55,10 +55,10 @@ def test_any_change_of_members_can_be_applied(seed: int) -> None:
         store.check()
 
 
-def test_verdict_of_an_accepted_transaction_is_ok() -> None:
+def test_result_of_an_accepted_transaction_is_ok() -> None:
     store = Store()
     applied = store.apply(1, 1, api.LogPayload(transactions=[api.Transaction()]))
-    assert [verdict.code for verdict in applied.verdicts] == [api.VERDICT_OK]
+    assert [result.code for result in applied.results] == [api.RESULT_OK]
 
 
 def test_port_of_an_unknown_protocol_can_be_taken() -> None:
@@ -66,4 +66,4 @@ def test_port_of_an_unknown_protocol_can_be_taken() -> None:
     rows = [api.Service(id=name, name=name, ports=[port]) for name in "ab"]
     changes = [api.Change(create=wrap(row)) for row in rows]
     applied = store.apply(1, 1, api.LogPayload(transactions=[api.Transaction(changes=changes)]))
-    assert applied.verdicts[0].code == api.VERDICT_PORT_TAKEN
+    assert applied.results[0].code == api.RESULT_PORT_TAKEN

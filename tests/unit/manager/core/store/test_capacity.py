@@ -13,10 +13,10 @@ IDS = RandomIds(random.Random(1).getrandbits)
 
 
 def apply(store: Store, transaction: api.Transaction) -> None:
-    (verdict,) = store.apply(
+    (result,) = store.apply(
         store.applied_index + 1, 1, api.LogPayload(transactions=[transaction])
-    ).verdicts
-    assert not verdict.message
+    ).results
+    assert not result.message
 
 
 def wanting(store: Store, name: str, replicas: int = 0, completions: int = 0) -> api.Transaction:

@@ -20,9 +20,9 @@ BUCKETS = (
 
 def commit(store: Store, *transactions: api.Transaction) -> list[int]:
     payload = api.LogPayload(proposed_at_ns=10**18, transactions=transactions)
-    verdicts = store.apply(store.applied_index + 1, 1, payload).verdicts
+    results = store.apply(store.applied_index + 1, 1, payload).results
     store.check()
-    return [verdict.code for verdict in verdicts]
+    return [result.code for result in results]
 
 
 def store_with(*objects: StoreObject) -> Store:
@@ -30,7 +30,7 @@ def store_with(*objects: StoreObject) -> Store:
     draft = Draft(store)
     for obj in objects:
         draft.create(obj)
-    assert set(commit(store, *draft.transactions())) <= {api.VERDICT_OK}
+    assert set(commit(store, *draft.transactions())) <= {api.RESULT_OK}
     return store
 
 
@@ -130,7 +130,7 @@ def test_a_draft_shows_what_the_store_holds_once_it_is_applied(seed: int) -> Non
         before = shown(draft)
         over_draft = Draft(draft)
         assert shown(over_draft) == before
-        assert set(commit(store, *draft.transactions())) <= {api.VERDICT_OK}
+        assert set(commit(store, *draft.transactions())) <= {api.RESULT_OK}
         assert shown(store) == before
         # A new draft over the updated store has no changes.
         assert Draft(store).is_empty
@@ -190,13 +190,13 @@ def test_a_group_is_one_transaction_with_its_guards() -> None:
             draft.create(replaced)
     one, two = draft.transactions(who="reconciler")
     assert [len(tx.changes) for tx in (one, two)] == [2, 2]
-    assert all(precondition(stored) in tx.guards for tx in (one, two))
+    assert all(precondition(stored) in tx.preconditions for tx in (one, two))
 
     # A concurrent service update must reject the changes to both slots.
     update = Draft(store)
     update.replace(api.Service(id="s", name="web", revision=2, task_revision=2))
-    assert commit(store, *update.transactions()) == [api.VERDICT_OK]
-    assert commit(store, one, two) == [api.VERDICT_VERSION, api.VERDICT_VERSION]
+    assert commit(store, *update.transactions()) == [api.RESULT_OK]
+    assert commit(store, one, two) == [api.RESULT_VERSION, api.RESULT_VERSION]
     assert sorted(t.id for t in store.tasks()) == ["t1", "t2"]
 
 
@@ -212,7 +212,7 @@ def test_rejected_transaction_keeps_task_order_of_slot() -> None:
         meanwhile = Draft(store)
         meanwhile.replace(task(changed, slot=1, node_id="m"))
         commit(store, *meanwhile.transactions())
-        assert commit(store, *draft.transactions()) == [api.VERDICT_VERSION]
+        assert commit(store, *draft.transactions()) == [api.RESULT_VERSION]
         assert [t.id for t in store.tasks_of_slot("s", 1)] == ["t1", "t2", "t3"]
 
 
@@ -238,7 +238,7 @@ def test_a_change_of_what_others_guard_comes_last() -> None:
     draft.replace(api.Service(id="s", name="web", revision=2, task_revision=1))
     with draft.group("slot", [precondition(stored)]):
         draft.create(task("t1", slot=1))
-    assert commit(store, *draft.transactions()) == [api.VERDICT_OK, api.VERDICT_OK]
+    assert commit(store, *draft.transactions()) == [api.RESULT_OK, api.RESULT_OK]
     assert store.task("t1") is not None
 
 

@@ -78,51 +78,51 @@ class Model:
             )
         }
         self.revision = 0
-        self.verdicts: dict[str, tuple[int, int]] = {}
+        self.results: dict[str, tuple[int, int]] = {}
 
     def apply(self, tx: api.Transaction, at_ns: int) -> tuple[int, int]:
-        if tx.request_id in self.verdicts:
-            return self.verdicts[tx.request_id]
+        if tx.request_id in self.results:
+            return self.results[tx.request_id]
         before = copy.deepcopy(self.rows)
         code, changed = self.perform(tx, at_ns)
-        if code != api.VERDICT_OK:
+        if code != api.RESULT_OK:
             self.rows = before
         elif changed:
             self.revision += 1
         if tx.request_id:
-            self.verdicts[tx.request_id] = code, self.revision
+            self.results[tx.request_id] = code, self.revision
         return code, self.revision
 
     def perform(self, tx: api.Transaction, at_ns: int) -> tuple[int, bool]:
-        for guard in tx.guards:
-            row = self.rows[guard.table].get(guard.id)
+        for required in tx.preconditions:
+            row = self.rows[required.table].get(required.id)
             if row is None:
-                return api.VERDICT_NOT_FOUND, False
-            if row.meta.version != guard.version:
-                return api.VERDICT_VERSION, False
+                return api.RESULT_NOT_FOUND, False
+            if row.meta.version != required.version:
+                return api.RESULT_VERSION, False
         changed = False
         for change in tx.changes:
             code, effect = self.change(change, at_ns)
-            if code != api.VERDICT_OK:
+            if code != api.RESULT_OK:
                 return code, False
             changed = changed or effect
         services = self.rows[api.TABLE_SERVICE].values()
         if any(port_clash(one, other) for one in services for other in services if one != other):
-            return api.VERDICT_PORT_TAKEN, False
-        return api.VERDICT_OK, changed
+            return api.RESULT_PORT_TAKEN, False
+        return api.RESULT_OK, changed
 
     def change(self, change: api.Change, at_ns: int) -> tuple[int, bool]:
         match change.WhichOneof("operation"):
             case "delete":
                 row = self.rows[change.delete.table].get(change.delete.id)
                 if row is None:
-                    return api.VERDICT_NOT_FOUND, False
+                    return api.RESULT_NOT_FOUND, False
                 if change.expected_version not in (0, row.meta.version):
-                    return api.VERDICT_VERSION, False
+                    return api.RESULT_VERSION, False
                 if isinstance(row, api.Secret) and self.users(row.id):
-                    return api.VERDICT_IN_USE, False
+                    return api.RESULT_IN_USE, False
                 del self.rows[change.delete.table][change.delete.id]
-                return api.VERDICT_OK, True
+                return api.RESULT_OK, True
             case "task_status":
                 row = self.rows[api.TABLE_TASK].get(change.task_status.task_id)
                 new = change.task_status.status
@@ -130,9 +130,9 @@ class Model:
                     row.status.state,
                     row.status.timestamp_ns if new.state == row.status.state else -1,
                 ):
-                    return api.VERDICT_OK, False
+                    return api.RESULT_OK, False
                 if new == row.status:
-                    return api.VERDICT_OK, False
+                    return api.RESULT_OK, False
                 row = copy.deepcopy(row)
                 row.status.CopyFrom(new)
                 if new.state == api.TASK_STATE_RUNNING:
@@ -141,26 +141,26 @@ class Model:
             case "create":
                 obj = inner(change.create)
                 if obj.id in self.rows[table_of(obj)]:
-                    return api.VERDICT_EXISTS, False
+                    return api.RESULT_EXISTS, False
                 return self.put(obj, at_ns, at_ns)
             case _:
                 obj = inner(change.replace)
                 row = self.rows[table_of(obj)].get(obj.id)
                 if row is None:
-                    return api.VERDICT_NOT_FOUND, False
+                    return api.RESULT_NOT_FOUND, False
                 if change.expected_version != row.meta.version:
-                    return api.VERDICT_VERSION, False
+                    return api.RESULT_VERSION, False
                 return self.put(obj, row.meta.created_at_ns, at_ns)
 
     def put(self, obj: Any, created: int, updated: int) -> tuple[int, bool]:
         if isinstance(obj, api.Service):
             for other in self.rows[api.TABLE_SERVICE].values():
                 if other.id != obj.id and other.name == obj.name:
-                    return api.VERDICT_NAME_TAKEN, False
+                    return api.RESULT_NAME_TAKEN, False
         if isinstance(obj, api.Secret):
             for other in self.rows[api.TABLE_SECRET].values():
                 if other.id != obj.id and name_of(other) == name_of(obj):
-                    return api.VERDICT_NAME_TAKEN, False
+                    return api.RESULT_NAME_TAKEN, False
         obj.meta.version = self.revision + 1
         obj.meta.created_at_ns, obj.meta.updated_at_ns = created, updated
         if table_of(obj) in (api.TABLE_NODE, api.TABLE_CLUSTER):
@@ -168,7 +168,7 @@ class Model:
             is_same = old is not None and old.spec == obj.spec
             obj.meta.spec_version = old.meta.spec_version if is_same else obj.meta.version
         self.rows[table_of(obj)][obj.id] = obj
-        return api.VERDICT_OK, True
+        return api.RESULT_OK, True
 
     def users(self, secret_id: str) -> list[str]:
         """Return the names of the services that use the secret."""
@@ -230,7 +230,7 @@ class StoreMachine(RuleBasedStateMachine):
                 kind = "create"
             tx.changes.append(self.change(kind, obj, version, rng))
             if rng.random() < 0.1:
-                tx.guards.append(api.Guard(table=table, id=obj.id, version=version))
+                tx.preconditions.append(api.Precondition(table=table, id=obj.id, version=version))
         return tx
 
     def change(self, kind: str, obj: Any, version: int, rng: Random) -> api.Change:
@@ -259,7 +259,7 @@ class StoreMachine(RuleBasedStateMachine):
         before = self.store.store_version
         applied = self.store.apply(self.index, 1, payload)
         expected = [self.model.apply(tx, self.now_ns) for tx in payload.transactions]
-        assert [(v.code, v.revision) for v in applied.verdicts] == expected
+        assert [(v.code, v.store_version) for v in applied.results] == expected
         assert self.store.changes_since(before) == list(applied.changes)
 
     @rule()

@@ -27,7 +27,7 @@ def test_pieces_are_small_and_hold_everything() -> None:
     assert len(pieces) > 5
     assert max(piece.ByteSize() for piece in pieces) <= PIECE_BYTES_MAX
     header = pieces[0].header
-    assert (header.index, header.term, header.revision) == (5, 2, 3000)
+    assert (header.index, header.term, header.store_version) == (5, 2, 3000)
     assert header.conf_state == conf_state
     wire = [api.SnapshotPiece.FromString(piece.SerializeToString()) for piece in pieces]
     restored = Store.restore(wire, check_mutation=True)

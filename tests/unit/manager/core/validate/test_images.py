@@ -34,7 +34,7 @@ def store() -> Store:
 
 def commit(store: Store, transaction: api.Transaction) -> None:
     applied = store.apply(store.store_version + 1, 1, api.LogPayload(transactions=[transaction]))
-    assert [verdict.code for verdict in applied.verdicts] == [api.VERDICT_OK]
+    assert [result.code for result in applied.results] == [api.RESULT_OK]
     store.check()
 
 
@@ -76,7 +76,7 @@ def test_two_clients_can_not_both_have_a_name(store: Store) -> None:
     commit(store, images.register(store, [image(A, "web:1")], "me"))
     rival = api.Transaction(changes=[api.Change(create=wrap(image(B, "web:1")))])
     applied = store.apply(store.store_version + 1, 1, api.LogPayload(transactions=[rival]))
-    assert applied.verdicts[0].code == api.VERDICT_NAME_TAKEN
+    assert applied.results[0].code == api.RESULT_NAME_TAKEN
     store.check()
 
 
@@ -115,12 +115,12 @@ def test_first_of_service_create_and_image_removal_wins(store: Store) -> None:
     first, second = Store(), Store()
     for store_ in (first, second):
         commit(store_, images.register(store_, [image(A, "web:1")], "me"))
-    assert verdicts(first, create, removal, pruning) == [
-        api.VERDICT_OK,
-        api.VERDICT_IN_USE,
-        api.VERDICT_IN_USE,
+    assert results(first, create, removal, pruning) == [
+        api.RESULT_OK,
+        api.RESULT_IN_USE,
+        api.RESULT_IN_USE,
     ]
-    assert verdicts(second, removal, create) == [api.VERDICT_OK, api.VERDICT_NOT_FOUND]
+    assert results(second, removal, create) == [api.RESULT_OK, api.RESULT_NOT_FOUND]
     assert not second.services()
 
 
@@ -162,11 +162,11 @@ def a_spec(name: str, image_: str) -> api.ServiceSpec:
     return spec
 
 
-def verdicts(store: Store, *transactions: api.Transaction) -> list[int]:
+def results(store: Store, *transactions: api.Transaction) -> list[int]:
     payload = api.LogPayload(transactions=transactions)
     applied = store.apply(store.store_version + 1, 1, payload)
     store.check()
-    return [verdict.code for verdict in applied.verdicts]
+    return [result.code for result in applied.results]
 
 
 def use(store: Store, container: api.ContainerSpec) -> None:

@@ -24,15 +24,15 @@ class Swarm:
         self.store = Store(check_mutation=True)
         self.ids = RandomIds(Random(1).getrandbits)
 
-    def apply(self, transaction: api.Transaction) -> api.Verdict:
+    def apply(self, transaction: api.Transaction) -> api.Result:
         payload = api.LogPayload(proposed_at_ns=10**18, transactions=[transaction])
-        (verdict,) = self.store.apply(self.store.applied_index + 1, 1, payload).verdicts
+        (result,) = self.store.apply(self.store.applied_index + 1, 1, payload).results
         self.store.check()
-        return verdict
+        return result
 
     def commit(self, transaction: api.Transaction) -> None:
-        verdict = self.apply(transaction)
-        assert not verdict.code, verdict.message
+        result = self.apply(transaction)
+        assert not result.code, result.message
 
     def secret(self, name: str, data: bytes = b"data") -> api.Secret:
         self.commit(secrets_configs.create(self.store, secret(name, data), self.ids, WHO))
@@ -122,7 +122,7 @@ def test_a_name_is_taken_once_for_each_noun(swarm: Swarm) -> None:
     with pytest.raises(InvalidRequest, match="secret key already exists") as refused:
         secrets_configs.create(swarm.store, secret("key"), swarm.ids, WHO)
     assert refused.value.code is ErrorCode.ALREADY_EXISTS
-    assert swarm.apply(racing).code == api.VERDICT_NAME_TAKEN
+    assert swarm.apply(racing).code == api.RESULT_NAME_TAKEN
     swarm.commit(swarm.remove("key"))
     swarm.secret("key")
 
@@ -176,9 +176,9 @@ def test_what_a_service_uses_stays(swarm: Swarm) -> None:
     with pytest.raises(InvalidRequest, match="in use by the following service: web") as refused:
         swarm.remove("key")
     assert refused.value.code is ErrorCode.FAILED_PRECONDITION
-    verdict = swarm.apply(racing)
-    assert verdict.code == api.VERDICT_IN_USE
-    assert "secret 'key' is in use by the following service: web" in verdict.message
+    result = swarm.apply(racing)
+    assert result.code == api.RESULT_IN_USE
+    assert "secret 'key' is in use by the following service: web" in result.message
     swarm.update(web())
     swarm.commit(swarm.remove("key"))
 
@@ -242,7 +242,7 @@ def test_a_service_loses_to_a_removal_that_came_first(swarm: Swarm) -> None:
     swarm.secret("key")
     racing = service.create(swarm.store, web("key"), swarm.ids, 0, WHO)
     swarm.commit(swarm.remove("key"))
-    assert swarm.apply(racing).code == api.VERDICT_NOT_FOUND
+    assert swarm.apply(racing).code == api.RESULT_NOT_FOUND
 
 
 def test_a_snapshot_has_them_and_what_is_known_of_them(swarm: Swarm) -> None:

@@ -20,7 +20,7 @@ class Cluster:
     def apply(self, transaction) -> None:
         self.index += 1
         applied = self.store.apply(self.index, 1, api.LogPayload(transactions=[transaction]))
-        assert [v.code for v in applied.verdicts] == [api.VERDICT_OK], applied.verdicts
+        assert [v.code for v in applied.results] == [api.RESULT_OK], applied.results
 
     def deploy(self, *parts, name="s", prune=False):
         request = api.DeployStackRequest(name=name, prune=prune, registry_auths=self.logins)

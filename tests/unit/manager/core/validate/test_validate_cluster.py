@@ -11,8 +11,8 @@ HOUR_NS = 3600 * 10**9
 
 def commit(store: Store, transaction: api.Transaction) -> None:
     payload = api.LogPayload(proposed_at_ns=10**18, transactions=[transaction])
-    (verdict,) = store.apply(store.applied_index + 1, 1, payload).verdicts
-    assert not verdict.code, verdict.message
+    (result,) = store.apply(store.applied_index + 1, 1, payload).results
+    assert not result.code, result.message
 
 
 @pytest.fixture

@@ -9,7 +9,7 @@ from swarm.manager.core.validate import ErrorCode, InvalidRequest, node
 
 def commit(store: Store, *transactions: api.Transaction) -> list[int]:
     payload = api.LogPayload(proposed_at_ns=10**18, transactions=transactions)
-    return [v.code for v in store.apply(store.applied_index + 1, 1, payload).verdicts]
+    return [v.code for v in store.apply(store.applied_index + 1, 1, payload).results]
 
 
 def swarm(managers: int, workers: int = 1, state: int = api.NODE_STATE_READY) -> Store:
@@ -41,13 +41,13 @@ def test_a_node_joins_with_the_role_of_its_token_once() -> None:
     store = Store(check_mutation=True)
     description = api.NodeDescription(hostname="h")
     args = ("n1", api.NODE_ROLE_MANAGER, description, api.NODE_AVAILABILITY_DRAIN, "10.0.0.1", 5)
-    assert commit(store, node.join(store, *args)) == [api.VERDICT_OK]
+    assert commit(store, node.join(store, *args)) == [api.RESULT_OK]
     joined = store.node("n1")
     assert joined is not None
     assert joined.role == joined.spec.role == api.NODE_ROLE_MANAGER
     assert joined.spec.availability == api.NODE_AVAILABILITY_DRAIN
     assert (joined.status.address, joined.status.changed_at_ns) == ("10.0.0.1", 5)
-    assert commit(store, node.join(store, *args)) == [api.VERDICT_OK]
+    assert commit(store, node.join(store, *args)) == [api.RESULT_OK]
     assert store.store_version == 1
 
 
@@ -55,7 +55,7 @@ def test_update_changes_what_a_user_may_set() -> None:
     store = swarm(1)
     spec = api.NodeSpec(role=api.NODE_ROLE_WORKER, availability=api.NODE_AVAILABILITY_DRAIN)
     spec.annotations.labels["zone"] = "north"
-    assert commit(store, update(store, "n2", spec, set())) == [api.VERDICT_OK]
+    assert commit(store, update(store, "n2", spec, set())) == [api.RESULT_OK]
     changed = store.node("n2")
     assert changed is not None
     assert (changed.spec, changed.description.hostname) == (spec, "host2")
@@ -64,7 +64,7 @@ def test_update_changes_what_a_user_may_set() -> None:
 def test_a_promotion_is_wanted_first_and_takes_effect_later() -> None:
     store = swarm(1)
     promoted = update(store, "n2", api.NodeSpec(role=api.NODE_ROLE_MANAGER), set())
-    assert commit(store, promoted) == [api.VERDICT_OK]
+    assert commit(store, promoted) == [api.RESULT_OK]
     changed = store.node("n2")
     assert changed is not None
     assert (changed.spec.role, changed.role) == (api.NODE_ROLE_MANAGER, api.NODE_ROLE_WORKER)
@@ -86,10 +86,10 @@ def test_node_report_does_not_conflict_with_update() -> None:
     reported.CopyFrom(read)
     reported.description.engine.engine_version = "2"
     change = api.Change(replace=api.Object(node=reported), expected_version=read.meta.version)
-    assert commit(store, api.Transaction(changes=[change])) == [api.VERDICT_OK]
+    assert commit(store, api.Transaction(changes=[change])) == [api.RESULT_OK]
     drained = api.NodeSpec(role=api.NODE_ROLE_WORKER, availability=api.NODE_AVAILABILITY_DRAIN)
     answer = node.update(store, "n2", read.meta.version, drained, set(), 0, "x")
-    assert commit(store, answer) == [api.VERDICT_OK]
+    assert commit(store, answer) == [api.RESULT_OK]
     with pytest.raises(InvalidRequest, match="update out of sequence"):
         node.update(store, "n2", read.meta.version, api.NodeSpec(), set(), 0, "x")
 
@@ -102,7 +102,7 @@ def test_the_last_manager_stays() -> None:
 
 def test_demoting_both_managers_keeps_one() -> None:
     store = swarm(2)
-    assert commit(store, demote(store, "n1", {1, 2})) == [api.VERDICT_OK]
+    assert commit(store, demote(store, "n1", {1, 2})) == [api.RESULT_OK]
     with pytest.raises(InvalidRequest, match="the last manager of the swarm"):
         demote(store, "n2", {1, 2})
 
@@ -110,7 +110,7 @@ def test_demoting_both_managers_keeps_one() -> None:
 def test_concurrent_demotions_keep_one_manager() -> None:
     store = swarm(2)
     both = [demote(store, node_id, {1, 2}) for node_id in ("n1", "n2")]
-    assert commit(store, *both) == [api.VERDICT_OK, api.VERDICT_VERSION]
+    assert commit(store, *both) == [api.RESULT_OK, api.RESULT_VERSION]
 
 
 @pytest.mark.parametrize(
@@ -130,7 +130,7 @@ def test_a_demotion_keeps_the_quorum(
 ) -> None:
     store = swarm(managers)
     if good:
-        assert commit(store, demote(store, demoted, reachable)) == [api.VERDICT_OK]
+        assert commit(store, demote(store, demoted, reachable)) == [api.RESULT_OK]
     else:
         with pytest.raises(InvalidRequest, match="loss of quorum") as refused:
             demote(store, demoted, reachable)
@@ -148,7 +148,7 @@ def test_a_node_that_is_ready_is_removed_by_force_alone() -> None:
     store = swarm(1)
     with pytest.raises(InvalidRequest, match="host2 is not down and can't be removed"):
         node.remove(store, "n2", False, "x")
-    assert commit(store, node.remove(store, "n2", True, "x")) == [api.VERDICT_OK]
+    assert commit(store, node.remove(store, "n2", True, "x")) == [api.RESULT_OK]
     assert store.node("n2") is None
     with pytest.raises(InvalidRequest, match="node n2 not found"):
         node.remove(store, "n2", True, "x")
@@ -164,7 +164,7 @@ def test_a_node_that_comes_back_meanwhile_is_not_removed() -> None:
     returned.CopyFrom(found)
     returned.status.state = api.NODE_STATE_READY
     back.replace(returned)
-    assert commit(store, *back.transactions(), removal) == [api.VERDICT_OK, api.VERDICT_VERSION]
+    assert commit(store, *back.transactions(), removal) == [api.RESULT_OK, api.RESULT_VERSION]
 
 
 def test_drain_names_services_whose_data_is_on_the_node() -> None:

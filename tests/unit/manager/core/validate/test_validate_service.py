@@ -32,15 +32,15 @@ class Swarm:
         self.store = Store(check_mutation=True)
         self.ids = RandomIds(Random(1).getrandbits)
 
-    def apply(self, transaction: api.Transaction) -> api.Verdict:
+    def apply(self, transaction: api.Transaction) -> api.Result:
         payload = api.LogPayload(proposed_at_ns=10**18, transactions=[transaction])
-        (verdict,) = self.store.apply(self.store.applied_index + 1, 1, payload).verdicts
+        (result,) = self.store.apply(self.store.applied_index + 1, 1, payload).results
         self.store.check()
-        return verdict
+        return result
 
     def commit(self, transaction: api.Transaction) -> None:
-        verdict = self.apply(transaction)
-        assert not verdict.code, verdict.message
+        result = self.apply(transaction)
+        assert not result.code, result.message
 
     def create(self, spec: api.ServiceSpec) -> api.Service:
         self.commit(service.create(self.store, spec, self.ids, 0, "uid 0"))
@@ -117,9 +117,9 @@ def test_a_name_is_had_once(swarm: Swarm) -> None:
 
 def test_concurrent_creates_conflict_when_applied(swarm: Swarm) -> None:
     both = [service.create(swarm.store, web(), swarm.ids, 0, "x") for _ in range(2)]
-    verdicts = swarm.store.apply(1, 1, api.LogPayload(transactions=both)).verdicts
-    assert [v.code for v in verdicts] == [0, api.VERDICT_NAME_TAKEN]
-    assert rejection_error(verdicts[1]).code is ErrorCode.ALREADY_EXISTS
+    results = swarm.store.apply(1, 1, api.LogPayload(transactions=both)).results
+    assert [v.code for v in results] == [0, api.RESULT_NAME_TAKEN]
+    assert rejection_error(results[1]).code is ErrorCode.ALREADY_EXISTS
 
 
 def test_scaling_keeps_the_tasks_and_an_image_replaces_them(swarm: Swarm) -> None:
@@ -165,7 +165,7 @@ def test_return_to_just_pruned_revision_is_retried(swarm: Swarm) -> None:
     draft.delete(api.TABLE_SERVICE_REVISION, f"{found.id}.1")
     for transaction in draft.transactions():
         swarm.commit(transaction)
-    assert swarm.apply(late).code == api.VERDICT_NOT_FOUND
+    assert swarm.apply(late).code == api.RESULT_NOT_FOUND
     swarm.commit(back())
     assert swarm.store.spec(created.id, swarm.named("web").task_revision) == swarm.spec()
 
@@ -341,9 +341,9 @@ def test_of_two_at_once_one_gets_the_port(swarm: Swarm) -> None:
     everywhere.endpoint.ports.add(target_port=80, published_port=8080)
     made = [service.create(swarm.store, spec, swarm.ids, 0, "x") for spec in (on_hosts, everywhere)]
     swarm.commit(made[0])
-    verdict = swarm.apply(made[1])
-    assert verdict.code == api.VERDICT_PORT_TAKEN
-    assert "in use by service 'hosts'" in verdict.message
+    result = swarm.apply(made[1])
+    assert result.code == api.RESULT_PORT_TAKEN
+    assert "in use by service 'hosts'" in result.message
 
 
 def test_what_an_update_can_not_change(swarm: Swarm) -> None:
