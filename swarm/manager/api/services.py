@@ -9,7 +9,7 @@ from swarm.manager.api.requests import ControlRequests, cooperative_iter, index_
 from swarm.manager.api.views import service_view
 from swarm.manager.core.scheduler.demand import demand_of
 from swarm.manager.core.scheduler.explain import why_no_node
-from swarm.manager.core.store import Ids
+from swarm.manager.core.store import Ids, redacted
 from swarm.manager.core.validate import resolve, service
 from swarm.manager.core.validate.service_spec import warnings_about
 from swarm.model.modes import is_per_node
@@ -44,6 +44,16 @@ class ServiceMethods(ControlRequests):
             # This runs in a thread because it may scan every node.
             answer.service.no_node = await asyncio.to_thread(why_no_node, nodes, demand)
         return answer
+
+    async def ServiceHistory(
+        self, request: api.ServiceHistoryRequest, context: Context
+    ) -> api.ServiceHistoryResponse:
+        await self.read(context)
+        store = self.store
+        found = resolve.service(store, request.reference)
+        rows = [store.revision_row(found.id, n) for n in store.revisions_of_service(found.id)]
+        kept = [row for row in rows if row is not None]
+        return api.ServiceHistoryResponse(service=redacted(found), revisions=kept)
 
     async def ListServices(
         self, request: api.ListServicesRequest, context: Context
