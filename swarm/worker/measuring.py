@@ -35,7 +35,6 @@ class TaskNode(TaskNodeServicer):
             ]
             usages = await asyncio.gather(*map(self._measure_task, task_ids))
             return api.MeasureResponse(tasks=[usage for usage in usages if usage is not None])
-        raise AssertionError("the guard ends the call")
 
     async def _measure_task(self, task_id: str) -> api.TaskUsage | None:
         """Return a task's resource usage, or None if it is no longer running."""

@@ -23,21 +23,7 @@ class VolumeNode(VolumeNodeServicer):
         self, request: api.NodeVolumesRequest, context: Context
     ) -> api.NodeVolumesResponse:
         async with self._guard(context, "VolumeNode", "List"):
-            return api.NodeVolumesResponse(
-                volumes=[
-                    api.Volume(
-                        name=volume.name,
-                        driver=volume.driver,
-                        mountpoint=volume.mountpoint,
-                        created_at_ns=volume.created_at_ns,
-                        labels=volume.labels,
-                        options=volume.options,
-                        in_use=volume.in_use,
-                    )
-                    for volume in await self._runtime.volumes.list()
-                ]
-            )
-        raise AssertionError("the guard ends the call")
+            return api.NodeVolumesResponse(volumes=await self._runtime.volumes.list())
 
     async def Remove(  # type: ignore[override]
         self, request: api.RemoveNodeVolumesRequest, context: Context
@@ -48,7 +34,6 @@ class VolumeNode(VolumeNodeServicer):
             finally:  # Report the removals even if the manager's call timed out.
                 self._removed()
             return api.RemoveNodeVolumesResponse(removals=removals)
-        raise AssertionError("the guard ends the call")
 
     async def _remove_volume(self, name: str) -> api.VolumeRemoval:
         try:

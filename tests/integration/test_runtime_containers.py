@@ -187,7 +187,7 @@ async def test_an_anonymous_volume_stays_with_its_slot(
     await runtime.images.load(tmp_path / "image.tar")
 
     async def ran(task_id: str, script: str, slot: int | None) -> list[bytes]:
-        run = dataclasses.replace(sh(task_id, script, slot=slot), image=DATABASE)
+        run = sh(task_id, script, slot=slot).with_image(DATABASE)
         names = await runtime.prepare(run)
         assert len(names) == (slot is not None)
         assert await runtime.prepare(run) == names

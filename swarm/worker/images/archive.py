@@ -28,6 +28,7 @@ from swarm.worker.images.layout import (
     Layout,
 )
 from swarm.worker.images.room import DISK_FULL_HINT, NoRoom, check_room, room_bytes
+from swarm.worker.runtime.builtin_images.archive import Entry, add_entry
 from swarm.worker.runtime.oci.unpack import open_decompressed
 
 MEMBERS_MAX = 100_000
@@ -158,7 +159,7 @@ def _copy_manifest(layout: Layout, source: _Archive, descriptor: Descriptor, nee
 
     An index may list platforms that the archive doesn't contain.
     """
-    path = f"blobs/{descriptor['digest'].replace(':', '/')}"
+    path = _blob_name(descriptor["digest"])
     layout.blob_path(descriptor["digest"])
     if not needed and path not in source.names:
         return
@@ -170,8 +171,7 @@ def _copy_manifest(layout: Layout, source: _Archive, descriptor: Descriptor, nee
         return
     for blob in inner:
         if not layout.has_blob(blob["digest"]):
-            name = f"blobs/{blob['digest'].replace(':', '/')}"
-            layout.write_blob(source.open(name), blob["digest"])
+            layout.write_blob(source.open(_blob_name(blob["digest"])), blob["digest"])
 
 
 def _short_names(names: list[str]) -> list[str]:
@@ -217,9 +217,9 @@ def save_archives(
     needed = sum(path.stat().st_size for path in blobs.values())
     check_room(archive.parent, needed, "the image archive")
     with tarfile.open(archive, "w") as tar:
-        _add(tar, "oci-layout", b'{"imageLayoutVersion": "1.0.0"}')
-        _add(tar, "index.json", json.dumps(index).encode())
-        _add(tar, "manifest.json", json.dumps(docker).encode())
+        add_entry(tar, Entry("oci-layout", b'{"imageLayoutVersion": "1.0.0"}', mode=0o644))
+        add_entry(tar, Entry("index.json", json.dumps(index).encode(), mode=0o644))
+        add_entry(tar, Entry("manifest.json", json.dumps(docker).encode(), mode=0o644))
         for digest, path in blobs.items():
             info = tarfile.TarInfo(_blob_name(digest))
             info.size = path.stat().st_size
@@ -229,12 +229,6 @@ def save_archives(
 
 def _blob_name(digest: str) -> str:
     return f"blobs/{digest.replace(':', '/')}"
-
-
-def _add(tar: tarfile.TarFile, name: str, data: bytes) -> None:
-    info = tarfile.TarInfo(name)
-    info.size = len(data)
-    tar.addfile(info, io.BytesIO(data))
 
 
 async def read_chunks(archive: Path) -> AsyncIterator[bytes]:

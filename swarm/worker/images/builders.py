@@ -16,12 +16,7 @@ from swarm.build.archives import UnusableArchive, unpack
 from swarm.model.reference import parse
 from swarm.worker.images.room import tree_bytes
 from swarm.worker.runtime.monitored.subprocess_exec import kill_process_tree
-from swarm.worker.runtime.port import (
-    Images,
-    Runtime,
-    RuntimeFailed,
-    RuntimeRefused,
-)
+from swarm.worker.runtime.port import Images, Runtime, RuntimeFailed, RuntimeRefused
 
 LINE_BYTES_MAX = 1 << 20
 READ_BYTES = 64 * 1024

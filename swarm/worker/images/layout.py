@@ -113,9 +113,12 @@ class Layout:
         except FileNotFoundError:
             return 0
 
+    def _pieces_path(self, digest: str) -> Path:
+        return self.directory / "pieces" / self.blob_path(digest).name
+
     def piece_list(self, digest: str) -> bytes:
         """Return the digests of a blob's pieces, computing and caching them on first use."""
-        path = self.directory / "pieces" / self.blob_path(digest).name
+        path = self._pieces_path(digest)
         try:
             return path.read_bytes()
         except FileNotFoundError:
@@ -128,18 +131,13 @@ class Layout:
         return pieces
 
     def has_piece_list(self, digest: str) -> bool:
-        return (self.directory / "pieces" / self.blob_path(digest).name).exists()
+        return self._pieces_path(digest).exists()
 
     def write_piece_list(self, digest: str, pieces: bytes) -> None:
-        path = self.directory / "pieces" / self.blob_path(digest).name
+        path = self._pieces_path(digest)
         path.parent.mkdir(parents=True, exist_ok=True)
         fresh = path.with_suffix(f".{os.getpid()}.{threading.get_ident()}")
-        with fresh.open("wb") as file:
-            file.write(pieces)
-            file.flush()
-            # Sync before the rename, or a power failure could leave an empty file.
-            os.fsync(file.fileno())
-        fresh.rename(path)
+        replace_file(path, pieces, fresh)
 
     def adopt_partial(self, digest: str) -> None:
         """Verify a fully downloaded blob, sync it, and move it into the blob store.
@@ -226,14 +224,10 @@ class Layout:
         layout = self.directory / "oci-layout"
         if not layout.exists():
             layout.write_text('{"imageLayoutVersion": "1.0.0"}')
-        fresh = self.directory / "index.json.new"
-        with fresh.open("w") as file:
-            file.write(json.dumps({"schemaVersion": 2, "manifests": manifests}, indent=1))
-            file.flush()
-            os.fsync(file.fileno())
         if self._blobs.is_dir():
             _sync_folder(self._blobs)
-        fresh.rename(self.directory / "index.json")
+        index = json.dumps({"schemaVersion": 2, "manifests": manifests}, indent=1)
+        replace_file(self.directory / "index.json", index.encode())
         _sync_folder(self.directory)
 
     def pin_image(self, descriptor: Descriptor) -> None:
@@ -376,6 +370,16 @@ def _disk_bytes(path: Path) -> int:
 
 def _list_files(folder: Path) -> list[Path]:
     return list(folder.iterdir()) if folder.is_dir() else []
+
+
+def replace_file(path: Path, data: bytes, temporary: Path | None = None) -> None:
+    """Replace a file atomically, syncing first so that a power failure can't leave it empty."""
+    temporary = temporary or path.with_name(f"{path.name}.new")
+    with temporary.open("wb") as file:
+        file.write(data)
+        file.flush()
+        os.fsync(file.fileno())
+    temporary.rename(path)
 
 
 def _sync_folder(folder: Path) -> None:

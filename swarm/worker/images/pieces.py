@@ -50,12 +50,11 @@ class PartialBlob:
     def open(self) -> None:
         """Create the file, or find the valid pieces that an earlier download left in it."""
         self.path.parent.mkdir(parents=True, exist_ok=True)
-        if not self.path.exists():
-            with self.path.open("wb") as file:
-                file.truncate(self._size)
-            return
-        with self.path.open("rb+") as file:
+        existed = self.path.exists()
+        with self.path.open("ab") as file:
             file.truncate(self._size)
+        if not existed:
+            return
         for number in range(len(self.pieces) // DIGEST_BYTES):
             if self.is_valid(number, read_piece(self.path, number)):
                 self.here.add(number)

@@ -15,11 +15,7 @@ from pathlib import Path
 from swarm.model.reference import is_loopback, parse, server_of
 from swarm.worker.images.builders import image_engine
 from swarm.worker.images.room import DISK_FULL_HINT, room_bytes
-from swarm.worker.runtime.port import (
-    Runtime,
-    RuntimeFailed,
-    RuntimeRefused,
-)
+from swarm.worker.runtime.port import Runtime, RuntimeFailed, RuntimeRefused
 
 _LOGIN_WORDS = ("unauthorized", "authentication required", "invalid username/password")
 _MISSING_WORDS = ("manifest unknown", "name unknown", "not found", "statuscode: 404")

@@ -11,7 +11,7 @@ from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, S
 from contextlib import asynccontextmanager
 from datetime import datetime
 from pathlib import Path
-from typing import IO, Any
+from typing import Any
 
 from swarm import api
 from swarm.model.reference import parse
@@ -79,7 +79,7 @@ class ImageStore:
         """
         check_room(target.parent, 2 * size_bytes, what)
         written = 0
-        file: IO[bytes] = await asyncio.to_thread(target.open, "wb")
+        file = await asyncio.to_thread(target.open, "wb")
         try:
             async for data in portions:
                 check_more(target.parent, len(data) + written, what)
@@ -184,16 +184,9 @@ class ImageStore:
 
     async def save(self, images: Sequence[tuple[str, list[str]]], archive: Path) -> None:
         """Export images, given as (digest, names) pairs, to an archive."""
-
-        def write() -> None:
-            save_archives(
-                self.layout,
-                [(self.get_descriptor(digest), names) for digest, names in images],
-                archive,
-            )
-
         try:
-            await asyncio.to_thread(write)
+            found = [(self.get_descriptor(digest), names) for digest, names in images]
+            await asyncio.to_thread(save_archives, self.layout, found, archive)
         except ImageDamaged as error:
             raise RuntimeFailed(f"cannot save the image: {error}") from None
         except OSError as error:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping
-from dataclasses import dataclass, field
 from typing import Protocol
 
 from swarm import api
@@ -15,23 +14,10 @@ SLOT_LABEL = "swarm.slot"
 # it.
 
 
-@dataclass(frozen=True, slots=True)
-class Volume:
-    """A named volume, which is `in_use` if any running or stopped container mounts it."""
-
-    name: str
-    driver: str
-    mountpoint: str
-    created_at_ns: int = 0  # This is 0 if the creation time is unknown.
-    labels: Mapping[str, str] = field(default_factory=dict[str, str])
-    options: Mapping[str, str] = field(default_factory=dict[str, str])
-    in_use: bool = False
-
-
 class Volumes(Protocol):
     """A runtime driver's volumes. Methods raise only RuntimeRefused or RuntimeFailed."""
 
-    async def list(self) -> list[Volume]:
+    async def list(self) -> list[api.Volume]:
         """Return the volumes that were created by this cluster's tasks."""
         ...
 
@@ -55,7 +41,7 @@ class Volumes(Protocol):
 class NoVolumes:
     """The `Volumes` implementation for drivers that don't support volumes."""
 
-    async def list(self) -> list[Volume]:
+    async def list(self) -> list[api.Volume]:
         return []
 
     async def on_disk(

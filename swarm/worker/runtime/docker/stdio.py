@@ -29,7 +29,7 @@ class _Connection:
 
     async def output(self) -> AsyncIterator[LogLine]:
         while True:
-            async with engine_errors("read what it writes"):
+            async with engine_errors("read the output"):
                 message = await self._stream.read_out()
             if message is None:
                 return
@@ -37,7 +37,7 @@ class _Connection:
             yield LogLine(stream, time.time_ns(), message.data)
 
     async def write(self, data: bytes) -> None:
-        async with engine_errors("write to its stdin"):
+        async with engine_errors("write to stdin"):
             await self._stream.write_in(data)
 
     async def close_stdin(self) -> None:

@@ -15,7 +15,7 @@ from swarm.worker.runtime.docker.errors import describe_error, engine_errors
 from swarm.worker.runtime.docker.logs import unix_ns
 from swarm.worker.runtime.mounts import file_system_type
 from swarm.worker.runtime.port import CLUSTER_LABEL, RuntimeRefused
-from swarm.worker.runtime.volumes import Volume, node_volume
+from swarm.worker.runtime.volumes import node_volume
 
 _ANONYMOUS_NAME = re.compile(r"[0-9a-f]{64}")
 # Network and in-memory file systems, whose data doesn't tie a task to this node.
@@ -37,7 +37,7 @@ class DockerVolumes:
         self._cluster_id = cluster_id
         self._adopted = adopted
 
-    async def list(self) -> list[Volume]:
+    async def list(self) -> list[api.Volume]:
         ours = f"{CLUSTER_LABEL}={self._cluster_id}"
         async with engine_errors("list volumes"):
             found = await self._list_matching({"label": [ours]})
@@ -95,9 +95,9 @@ class DockerVolumes:
         return None
 
 
-def _parse_volume(shown: dict[str, Any], *, in_use: bool) -> Volume:
+def _parse_volume(shown: dict[str, Any], *, in_use: bool) -> api.Volume:
     labels: dict[str, str] = shown.get("Labels") or {}
-    return Volume(
+    return api.Volume(
         name=shown["Name"],
         driver=shown["Driver"],
         mountpoint=shown["Mountpoint"],

@@ -11,13 +11,18 @@ import subprocess
 import time
 from collections.abc import Iterable
 
-from swarm.worker.runtime.monitor import prctl
 from swarm.worker.runtime.monitor.clients import AttachedClients
 from swarm.worker.runtime.monitor.directory import Directory
 from swarm.worker.runtime.monitor.identity import process_identity
 from swarm.worker.runtime.monitor.log import Log
 from swarm.worker.runtime.monitor.relay import Relay, noop_handler
-from swarm.worker.runtime.monitor.start import StartError, describe_error, start_task
+from swarm.worker.runtime.monitor.start import (
+    StartError,
+    become_subreaper,
+    describe_error,
+    set_name,
+    start_task,
+)
 
 
 def main() -> None:
@@ -47,8 +52,8 @@ def _become_monitor(directory: Directory) -> None:
         null = os.open(os.devnull, os.O_RDWR)
         for standard in (0, 1, 2):
             os.dup2(null, standard)
-        prctl.become_subreaper()
-        prctl.set_name(b"swarm-monitor")
+        become_subreaper()
+        set_name(b"swarm-monitor")
         if _claim_task(directory):
             _supervise_task(directory, speaker)
         status = 0

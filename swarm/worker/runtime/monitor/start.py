@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import ctypes
 import fcntl
 import os
 import pty
 import resource
+import signal
 import socket
 import subprocess
 import termios
@@ -14,7 +16,13 @@ from typing import Any, NamedTuple
 from swarm.worker.runtime.monitor.directory import Directory
 from swarm.worker.runtime.monitor.frames import READ_BYTES, STDERR, STDOUT
 from swarm.worker.runtime.monitor.identity import process_identity
-from swarm.worker.runtime.monitor.prctl import die_with_parent
+
+# These option numbers are defined in prctl(2).
+_SET_PDEATHSIG = 1
+_SET_NAME = 15
+_SET_CHILD_SUBREAPER = 36
+
+_libc = ctypes.CDLL(None)
 
 
 class StartError(Exception):
@@ -176,3 +184,18 @@ def _open_pipes(open_stdin: bool) -> tuple[tuple[int, int, int], Stdio]:
     out_ours, out_theirs = os.pipe()
     err_ours, err_theirs = os.pipe()
     return (stdin, out_theirs, err_theirs), Stdio({out_ours: STDOUT, err_ours: STDERR}, stdin_ours)
+
+
+def become_subreaper() -> None:
+    """Make this process the new parent of any of its descendants that become orphans."""
+    _libc.prctl(_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
+
+
+def set_name(name: bytes) -> None:
+    _libc.prctl(_SET_NAME, name, 0, 0, 0)
+
+
+def die_with_parent(parent: int) -> None:
+    _libc.prctl(_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0)
+    if os.getppid() != parent:  # The parent died before prctl took effect.
+        os.kill(os.getpid(), signal.SIGKILL)

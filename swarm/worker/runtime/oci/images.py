@@ -13,13 +13,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 from swarm.worker.images.archive import load_archive, name_loaded
-from swarm.worker.images.layout import (
-    Descriptor,
-    ImageDamaged,
-    Layout,
-    StoredImage,
-    is_pinned,
-)
+from swarm.worker.images.layout import Descriptor, ImageDamaged, Layout, StoredImage, is_pinned
 from swarm.worker.images.room import reserve_bytes, tree_bytes
 from swarm.worker.runtime.monitor.identity import boot_id
 from swarm.worker.runtime.oci import unpack

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import json
-import os
 import secrets
 import shutil
 import threading
@@ -15,11 +14,12 @@ from pathlib import Path
 from typing import Any
 
 from swarm import api
+from swarm.worker.images.layout import replace_file
 from swarm.worker.images.room import tree_bytes
 from swarm.worker.runtime.mounts import volume_names
 from swarm.worker.runtime.oci.bundle import VOLUME_NAME
 from swarm.worker.runtime.port import RuntimeFailed, RuntimeRefused
-from swarm.worker.runtime.volumes import Volume, node_volume
+from swarm.worker.runtime.volumes import node_volume
 
 
 class OciVolumes:
@@ -77,13 +77,7 @@ class OciVolumes:
             "created_at_ns": before.get("created_at_ns", time.time_ns()),
             "labels": dict(mount.volume_labels),
         }
-        path = self._record_path(mount.source)
-        fresh = path.with_name(f"{path.name}.new")
-        with fresh.open("w") as file:
-            file.write(json.dumps(record))
-            file.flush()
-            os.fsync(file.fileno())
-        fresh.replace(path)
+        replace_file(self._record_path(mount.source), json.dumps(record).encode())
 
     def _own_volumes(
         self, names: Collection[str] | None = None
@@ -108,13 +102,13 @@ class OciVolumes:
         except OSError as error:
             raise RuntimeFailed(f"cannot list volumes: {error}") from None
 
-    async def list(self) -> list[Volume]:
+    async def list(self) -> list[api.Volume]:
         used = self._in_use()
         return await asyncio.to_thread(self._list_volumes, used.keys())
 
-    def _list_volumes(self, used: Collection[str]) -> list[Volume]:
+    def _list_volumes(self, used: Collection[str]) -> list[api.Volume]:
         return [
-            Volume(
+            api.Volume(
                 name=path.name,
                 driver="local",
                 mountpoint=str(path),

@@ -124,7 +124,7 @@ async def test_children_die_if_monitor_dies_before_reporting(
 
 def test_child_exits_if_monitor_is_already_dead() -> None:
     code = (
-        "from swarm.worker.runtime.monitor import prctl; prctl.die_with_parent(0); print('lives')"
+        "from swarm.worker.runtime.monitor import start; start.die_with_parent(0); print('lives')"
     )
     done = subprocess.run([sys.executable, "-c", code], cwd=ROOT, capture_output=True)
     assert (done.returncode, done.stdout) == (-signal.SIGKILL, b"")
