@@ -78,7 +78,7 @@ async def test_image_is_shown_while_local_agent_is_stuck(
         cast("Any", SimpleNamespace(store=None)), cast("Any", None), cast("Any", None)
     )
     monkeypatch.setattr(methods, "read", lambda _: asyncio.sleep(0))
-    monkeypatch.setattr(methods, "_nodes", SimpleNamespace(local_agent=own))
+    monkeypatch.setattr(methods, "image_nodes", SimpleNamespace(local_agent=own))
     try:
         async with asyncio.timeout(5):
             answer = await methods.GetImage(api.GetImageRequest(reference="web"), cast("Any", None))
