@@ -143,8 +143,10 @@ class _Peer:
             sending = asyncio.ensure_future(self._send_batches(call))
             ended = asyncio.ensure_future(call.code())
             await asyncio.wait({sending, ended}, return_when=asyncio.FIRST_COMPLETED)
-            # A write fails slightly before the stream's status is available.
-            code = await asyncio.wait_for(ended, _STATUS_TIMEOUT_S)
+            # A write fails slightly before the stream's status is available. Avoid `wait_for`,
+            # which on Python 3.11 swallows the cancellation from `close` if `ended` is done.
+            async with asyncio.timeout(_STATUS_TIMEOUT_S):
+                code = await ended
             details = await call.details()
             raise grpc.aio.AioRpcError(
                 code, grpc.aio.Metadata(), grpc.aio.Metadata(), details=details

@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
 from typing import Any
+from unittest.mock import AsyncMock, Mock
 
 import grpc
 import grpc.aio
@@ -97,6 +98,21 @@ async def test_a_snapshot_that_is_refused_is_not_delivered(
 ) -> None:
     peer[0].refuses = True
     assert not await transport.send_snapshot(api.Message(to=2), iter([b"x" * 100_000] * 100))
+
+
+@pytest.mark.parametrize("turns", range(12))
+async def test_close_finishes_while_a_peer_rejects_the_stream(turns: int) -> None:
+    """A removed manager stops at the first rejection, and the next can arrive in any loop turn."""
+    call = AsyncMock(cancel=Mock())
+    call.code.return_value = grpc.StatusCode.FAILED_PRECONDITION
+    channel = Mock(close=AsyncMock())
+    channel.stream_unary.return_value = Mock(return_value=call)
+    transport = Transport(1, "", lambda: 1, lambda _: channel, lambda _: None, lambda *_: None)
+    transport.set_members([api.Member(raft_id=2, address="peer")])
+    for _ in range(turns):
+        await asyncio.sleep(0)
+    async with asyncio.timeout(5):
+        await transport.close()
 
 
 def test_backoff_resets_after_long_lived_stream() -> None:
