@@ -26,7 +26,7 @@ _PAYLOAD = "v" * 256
 class ProposingNode(Node):
     async def start(self) -> None:
         await super().start()
-        path = Path(self.membership.config.socket).with_name(SOCKET)
+        path = Path(self.identity.config.socket).with_name(SOCKET)
         self._proposals = await asyncio.start_unix_server(self._handle_client, path)
 
     async def _handle_client(
