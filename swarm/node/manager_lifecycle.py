@@ -164,7 +164,6 @@ class ManagerLifecycle:
 
     async def _start_server(self) -> None:
         """Open the Raft log and start the manager under the stored raft id."""
-
         identity = self._identity
         try:
             server: ManagerServer = ManagerServer(
