@@ -189,7 +189,7 @@ def test_a_container_joins_as_soon_as_whom_it_is_to_join_answers(tmp_path: Path)
 
 
 def test_entrypoint_moves_itself_to_a_child_cgroup(tmp_path: Path) -> None:
-    """cgroup v2 can enable controllers only in a cgroup that has no processes."""
+    """Cgroup v2 can enable controllers only in a cgroup that has no processes."""
     groups = tmp_path / "cgroup"
     groups.mkdir()
     for name, text in {

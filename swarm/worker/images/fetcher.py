@@ -256,7 +256,6 @@ class _Download:
         self._store.partial[digest] = partial
         return partial
 
-
     async def _find_peers(self) -> None:
         try:
             self._update_peers(await self._find(self._found.image.id))

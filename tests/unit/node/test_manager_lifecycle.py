@@ -252,7 +252,7 @@ async def test_interrupted_recreation_finishes_at_next_start(
 async def test_interrupted_recreation_of_empty_log_is_dropped(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """swarmd must still start if the manager had joined but never received a log."""
+    """Swarmd must still start if the manager had joined but never received a log."""
     node = Node(NodeConfig(tmp_path, tmp_path / "sock", listen_addr="127.0.0.1"))
     state = StoredState("c1", "n1", raft_id=1, new_raft_id=3)
     node.identity.set_identity(state, cast("Any", SimpleNamespace(to_texts=dict)))

@@ -87,7 +87,7 @@ async def test_locked_manager_without_address_answers_info(
 async def test_demoted_worker_removes_its_old_log(
     config: NodeConfig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """swarmd may be killed while a demoted manager is deleting its Raft files."""
+    """Swarmd may be killed while a demoted manager is deleting its Raft files."""
     node = Node(config)
     key = node.identity.folder.raft / "key"
     key.parent.mkdir()

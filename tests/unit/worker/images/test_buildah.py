@@ -56,7 +56,7 @@ async def test_cancelled_build_kills_its_processes(
 async def test_what_a_build_lays_aside_goes_with_its_context(
     tmp_path: Path, context: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """buildah doesn't remove its temporary files if a cancelled build kills it."""
+    """Buildah doesn't remove its temporary files if a cancelled build kills it."""
     monkeypatch.delenv("TMPDIR", raising=False)
     builder = pretend(monkeypatch, tmp_path, 'echo "$TMPDIR"; exit 1')
     lines = builder.build(api.BuildSettings(), context, tmp_path / "result")

@@ -74,7 +74,6 @@ async def test_late_monitor_does_not_start_cancelled_task(
     tmp_path: Path,
 ) -> None:
     """The monitor was launched by an agent that crashed immediately afterwards."""
-
     tasks, spawner = ProcessRuntime(tmp_path), Spawner()
     task = tasks.task_dir("t1")
     task.path.mkdir(parents=True)

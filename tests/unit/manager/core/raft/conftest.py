@@ -156,5 +156,5 @@ class Group:
 
 @pytest.fixture
 def make_group():
-    """Return a factory for groups, used as make_group([1, 2, 3], pre_vote=True)."""
+    """Build log entries for a test."""
     return Group
