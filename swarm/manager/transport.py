@@ -204,6 +204,7 @@ class Transport:
         # one.
         self.moved: dict[int, str] = {}
         self._closing = Background()
+        self._is_closed = False
 
     def call_metadata(self) -> tuple[tuple[str, str], ...]:
         """Return the gRPC metadata that identifies this manager."""
@@ -235,7 +236,7 @@ class Transport:
     def _sync_peers(self) -> None:
         for raft_id in self._members:
             self._introduced.pop(raft_id, None)
-        everybody = {**self._introduced, **self._members}
+        everybody = {} if self._is_closed else {**self._introduced, **self._members}
         wanted = {
             raft_id: member
             for raft_id, member in everybody.items()
@@ -287,7 +288,8 @@ class Transport:
         return receipt.accepted
 
     async def close(self) -> None:
-        self.set_members(())
+        self._is_closed = True
+        self._sync_peers()
         await self._closing.wait()
 
 

@@ -115,6 +115,16 @@ async def test_close_finishes_while_a_peer_rejects_the_stream(turns: int) -> Non
         await transport.close()
 
 
+async def test_closed_transport_keeps_no_introduced_peer(
+    peer: tuple[Peer, str], transport: Transport
+) -> None:
+    """The listeners stop after the transport, so a peer can still introduce itself."""
+    transport.introduce_peer(3, peer[1])
+    await transport.close()
+    transport.introduce_peer(2, peer[1])
+    assert not [task for task in asyncio.all_tasks() if task.get_name().startswith("raft-peer")]
+
+
 def test_backoff_resets_after_long_lived_stream() -> None:
     """Old failures must not slow a reconnect, because one second of silence starts an election."""
     pause_s, pauses = 0.0, list[float]()
