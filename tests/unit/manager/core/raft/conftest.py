@@ -156,5 +156,5 @@ class Group:
 
 @pytest.fixture
 def make_group():
-    """Build log entries for a test."""
+    """Return a factory that builds a Raft group from voter ids and options."""
     return Group
