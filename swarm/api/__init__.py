@@ -15,6 +15,7 @@ from swarm.api.v1.image_pb2 import *
 from swarm.api.v1.join_pb2 import *
 from swarm.api.v1.logs_pb2 import *
 from swarm.api.v1.managers_pb2 import *
+from swarm.api.v1.network_pb2 import *
 from swarm.api.v1.node_pb2 import *
 from swarm.api.v1.raft_pb2 import *
 from swarm.api.v1.secret_pb2 import *

@@ -7,6 +7,7 @@ from collections import abc as _abc
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
 from google.protobuf.internal import containers as _containers
+from swarm.api.v1 import network_pb2 as _network_pb2
 from swarm.api.v1 import types_pb2 as _types_pb2
 import builtins as _builtins
 import sys
@@ -141,6 +142,7 @@ class Cluster(_message.Message):
     INCARNATION_FIELD_NUMBER: _builtins.int
     FEATURE_LEVEL_FIELD_NUMBER: _builtins.int
     ADMIN_CERTIFICATES_FIELD_NUMBER: _builtins.int
+    NETWORK_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     root_certificate_pem: _builtins.bytes
     incarnation: _builtins.int
@@ -157,6 +159,8 @@ class Cluster(_message.Message):
     def admin_certificates(self) -> _containers.RepeatedCompositeFieldContainer[Global___AdminCertificate]:
         """The issued admin certificates, oldest first. Expired ones are dropped."""
 
+    @_builtins.property
+    def network(self) -> _network_pb2.NetworkSettings: ...
     def __init__(
         self,
         *,
@@ -168,10 +172,11 @@ class Cluster(_message.Message):
         incarnation: _builtins.int = ...,
         feature_level: _builtins.int = ...,
         admin_certificates: _abc.Iterable[Global___AdminCertificate] | None = ...,
+        network: _network_pb2.NetworkSettings | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["meta", b"meta", "secrets", b"secrets", "spec", b"spec"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["meta", b"meta", "network", b"network", "secrets", b"secrets", "spec", b"spec"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["admin_certificates", b"admin_certificates", "feature_level", b"feature_level", "id", b"id", "incarnation", b"incarnation", "meta", b"meta", "root_certificate_pem", b"root_certificate_pem", "secrets", b"secrets", "spec", b"spec"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["admin_certificates", b"admin_certificates", "feature_level", b"feature_level", "id", b"id", "incarnation", b"incarnation", "meta", b"meta", "network", b"network", "root_certificate_pem", b"root_certificate_pem", "secrets", b"secrets", "spec", b"spec"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

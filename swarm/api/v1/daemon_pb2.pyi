@@ -11,6 +11,7 @@ from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
 from google.protobuf.internal import containers as _containers
 from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
+from swarm.api.v1 import network_pb2 as _network_pb2
 from swarm.api.v1 import node_pb2 as _node_pb2
 import builtins as _builtins
 import sys
@@ -58,6 +59,8 @@ class InitRequest(_message.Message):
     FORCE_NEW_CLUSTER_FIELD_NUMBER: _builtins.int
     MAX_SNAPSHOTS_FIELD_NUMBER: _builtins.int
     AUTO_LOCK_FIELD_NUMBER: _builtins.int
+    NETWORK_FIELD_NUMBER: _builtins.int
+    DATA_PATH_ADDRESS_FIELD_NUMBER: _builtins.int
     advertise_address: _builtins.str
     """HOST[:PORT] or an interface name. If empty, swarmd's own settings apply."""
     listen_address: _builtins.str
@@ -70,6 +73,10 @@ class InitRequest(_message.Message):
     """Create a new cluster from this manager's log, to recover from a lost quorum."""
     max_snapshots: _builtins.int
     auto_lock: _builtins.bool
+    data_path_address: _builtins.str
+    """An address or interface for overlay traffic. If empty, the advertised address is used."""
+    @_builtins.property
+    def network(self) -> _network_pb2.NetworkSettings: ...
     def __init__(
         self,
         *,
@@ -83,10 +90,12 @@ class InitRequest(_message.Message):
         force_new_cluster: _builtins.bool = ...,
         max_snapshots: _builtins.int = ...,
         auto_lock: _builtins.bool = ...,
+        network: _network_pb2.NetworkSettings | None = ...,
+        data_path_address: _builtins.str = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["network", b"network"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["advertise_address", b"advertise_address", "auto_lock", b"auto_lock", "availability", b"availability", "certificate_expiry_ns", b"certificate_expiry_ns", "force_new_cluster", b"force_new_cluster", "heartbeat_period_ns", b"heartbeat_period_ns", "listen_address", b"listen_address", "max_snapshots", b"max_snapshots", "snapshot_interval", b"snapshot_interval", "task_history_limit", b"task_history_limit"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["advertise_address", b"advertise_address", "auto_lock", b"auto_lock", "availability", b"availability", "certificate_expiry_ns", b"certificate_expiry_ns", "data_path_address", b"data_path_address", "force_new_cluster", b"force_new_cluster", "heartbeat_period_ns", b"heartbeat_period_ns", "listen_address", b"listen_address", "max_snapshots", b"max_snapshots", "network", b"network", "snapshot_interval", b"snapshot_interval", "task_history_limit", b"task_history_limit"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -11,6 +11,7 @@ from swarm.api.v1 import attach_pb2 as _attach_pb2
 from swarm.api.v1 import config_pb2 as _config_pb2
 from swarm.api.v1 import image_pb2 as _image_pb2
 from swarm.api.v1 import logs_pb2 as _logs_pb2
+from swarm.api.v1 import network_pb2 as _network_pb2
 from swarm.api.v1 import node_pb2 as _node_pb2
 from swarm.api.v1 import secret_pb2 as _secret_pb2
 from swarm.api.v1 import service_pb2 as _service_pb2
@@ -244,22 +245,37 @@ class IngressBackend(_message.Message):
     TASK_ID_FIELD_NUMBER: _builtins.int
     NODE_ID_FIELD_NUMBER: _builtins.int
     ENDPOINTS_FIELD_NUMBER: _builtins.int
+    NODE_NUMBER_FIELD_NUMBER: _builtins.int
+    ADDRESSES_FIELD_NUMBER: _builtins.int
+    READY_FIELD_NUMBER: _builtins.int
+    SLOT_FIELD_NUMBER: _builtins.int
     task_id: _builtins.str
     node_id: _builtins.str
+    node_number: _builtins.int
+    ready: _builtins.bool
+    """The task runs, is healthy and isn't stopping, so it may get new connections."""
+    slot: _builtins.int
+    """The task's slot, which is part of its DNS name. It is 0 in a global service."""
     @_builtins.property
     def endpoints(self) -> _containers.RepeatedCompositeFieldContainer[_task_pb2.PortEndpoint]:
         """Every endpoint the task reported."""
 
+    @_builtins.property
+    def addresses(self) -> _containers.RepeatedCompositeFieldContainer[_network_pb2.NetworkAddress]: ...
     def __init__(
         self,
         *,
         task_id: _builtins.str = ...,
         node_id: _builtins.str = ...,
         endpoints: _abc.Iterable[_task_pb2.PortEndpoint] | None = ...,
+        node_number: _builtins.int = ...,
+        addresses: _abc.Iterable[_network_pb2.NetworkAddress] | None = ...,
+        ready: _builtins.bool = ...,
+        slot: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["endpoints", b"endpoints", "node_id", b"node_id", "task_id", b"task_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["addresses", b"addresses", "endpoints", b"endpoints", "node_id", b"node_id", "node_number", b"node_number", "ready", b"ready", "slot", b"slot", "task_id", b"task_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -278,6 +294,8 @@ class IngressService(_message.Message):
     STACK_FIELD_NUMBER: _builtins.int
     NAMES_FIELD_NUMBER: _builtins.int
     EACH_TASK_FIELD_NUMBER: _builtins.int
+    ADDRESSES_FIELD_NUMBER: _builtins.int
+    NETWORKS_FIELD_NUMBER: _builtins.int
     service_id: _builtins.str
     service_name: _builtins.str
     stack: _builtins.str
@@ -292,6 +310,14 @@ class IngressService(_message.Message):
     def backends(self) -> _containers.RepeatedCompositeFieldContainer[Global___IngressBackend]: ...
     @_builtins.property
     def names(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    @_builtins.property
+    def addresses(self) -> _containers.RepeatedCompositeFieldContainer[_network_pb2.NetworkAddress]:
+        """The service's virtual addresses."""
+
+    @_builtins.property
+    def networks(self) -> _containers.RepeatedCompositeFieldContainer[_network_pb2.NetworkReference]:
+        """The service's networks, with its aliases on each."""
+
     def __init__(
         self,
         *,
@@ -302,10 +328,12 @@ class IngressService(_message.Message):
         stack: _builtins.str = ...,
         names: _abc.Iterable[_builtins.str] | None = ...,
         each_task: _builtins.bool = ...,
+        addresses: _abc.Iterable[_network_pb2.NetworkAddress] | None = ...,
+        networks: _abc.Iterable[_network_pb2.NetworkReference] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["backends", b"backends", "each_task", b"each_task", "names", b"names", "ports", b"ports", "service_id", b"service_id", "service_name", b"service_name", "stack", b"stack"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["addresses", b"addresses", "backends", b"backends", "each_task", b"each_task", "names", b"names", "networks", b"networks", "ports", b"ports", "service_id", b"service_id", "service_name", b"service_name", "stack", b"stack"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -383,11 +411,18 @@ class Assignments(_message.Message):
     REMOVED_CONFIG_IDS_FIELD_NUMBER: _builtins.int
     REMOVED_LOGIN_IDS_FIELD_NUMBER: _builtins.int
     REMOVED_SERVICE_IDS_FIELD_NUMBER: _builtins.int
+    NETWORKS_FIELD_NUMBER: _builtins.int
+    REMOVED_NETWORK_IDS_FIELD_NUMBER: _builtins.int
+    NODES_FIELD_NUMBER: _builtins.int
+    REMOVED_NODE_IDS_FIELD_NUMBER: _builtins.int
+    DATA_PATH_PORT_FIELD_NUMBER: _builtins.int
     incarnation: _builtins.int
     store_version: _builtins.int
     """The store version that the assignments are based on. Agents reject older versions."""
     complete: _builtins.bool
     """If true, this message replaces all assignments. Otherwise it holds only the changes."""
+    data_path_port: _builtins.int
+    """The cluster's UDP port for VXLAN. It is set if `complete` is."""
     @_builtins.property
     def tasks(self) -> _containers.RepeatedCompositeFieldContainer[_task_pb2.Task]: ...
     @_builtins.property
@@ -412,6 +447,20 @@ class Assignments(_message.Message):
     def removed_service_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Ids of removed services. Their anonymous volumes are deleted once no container uses them."""
 
+    @_builtins.property
+    def networks(self) -> _containers.RepeatedCompositeFieldContainer[_network_pb2.Network]:
+        """New or changed networks. If no task of the node is on one, only its id, its subnet and the
+        flags of its spec are set.
+        """
+
+    @_builtins.property
+    def removed_network_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    @_builtins.property
+    def nodes(self) -> _containers.RepeatedCompositeFieldContainer[_network_pb2.PeerNode]:
+        """New or changed nodes, including the agent's own."""
+
+    @_builtins.property
+    def removed_node_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     def __init__(
         self,
         *,
@@ -426,10 +475,15 @@ class Assignments(_message.Message):
         removed_config_ids: _abc.Iterable[_builtins.str] | None = ...,
         removed_login_ids: _abc.Iterable[_builtins.str] | None = ...,
         removed_service_ids: _abc.Iterable[_builtins.str] | None = ...,
+        networks: _abc.Iterable[_network_pb2.Network] | None = ...,
+        removed_network_ids: _abc.Iterable[_builtins.str] | None = ...,
+        nodes: _abc.Iterable[_network_pb2.PeerNode] | None = ...,
+        removed_node_ids: _abc.Iterable[_builtins.str] | None = ...,
+        data_path_port: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["complete", b"complete", "incarnation", b"incarnation", "ingress", b"ingress", "removed_config_ids", b"removed_config_ids", "removed_login_ids", b"removed_login_ids", "removed_secret_ids", b"removed_secret_ids", "removed_service_ids", b"removed_service_ids", "removed_task_ids", b"removed_task_ids", "revisions", b"revisions", "store_version", b"store_version", "tasks", b"tasks"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["complete", b"complete", "data_path_port", b"data_path_port", "incarnation", b"incarnation", "ingress", b"ingress", "networks", b"networks", "nodes", b"nodes", "removed_config_ids", b"removed_config_ids", "removed_login_ids", b"removed_login_ids", "removed_network_ids", b"removed_network_ids", "removed_node_ids", b"removed_node_ids", "removed_secret_ids", b"removed_secret_ids", "removed_service_ids", b"removed_service_ids", "removed_task_ids", b"removed_task_ids", "revisions", b"revisions", "store_version", b"store_version", "tasks", b"tasks"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -9,6 +9,7 @@ from google.protobuf import message as _message
 from google.protobuf.internal import containers as _containers
 from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
 from swarm.api.v1 import image_pb2 as _image_pb2
+from swarm.api.v1 import network_pb2 as _network_pb2
 from swarm.api.v1 import types_pb2 as _types_pb2
 import builtins as _builtins
 import sys
@@ -234,6 +235,7 @@ class NodeDescription(_message.Message):
     ENGINE_FIELD_NUMBER: _builtins.int
     IMAGES_FIELD_NUMBER: _builtins.int
     VOLUMES_FIELD_NUMBER: _builtins.int
+    DATA_PATH_FIELD_NUMBER: _builtins.int
     hostname: _builtins.str
     @_builtins.property
     def platform(self) -> _types_pb2.Platform: ...
@@ -247,6 +249,8 @@ class NodeDescription(_message.Message):
     def volumes(self) -> _containers.RepeatedCompositeFieldContainer[Global___NodeVolume]:
         """The node's volumes, sorted by name. Tasks that mount one of them are placed on this node."""
 
+    @_builtins.property
+    def data_path(self) -> _network_pb2.DataPath: ...
     def __init__(
         self,
         *,
@@ -256,10 +260,11 @@ class NodeDescription(_message.Message):
         engine: Global___EngineDescription | None = ...,
         images: _image_pb2.NodeImages | None = ...,
         volumes: _abc.Iterable[Global___NodeVolume] | None = ...,
+        data_path: _network_pb2.DataPath | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["engine", b"engine", "images", b"images", "platform", b"platform", "resources", b"resources"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["data_path", b"data_path", "engine", b"engine", "images", b"images", "platform", b"platform", "resources", b"resources"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["engine", b"engine", "hostname", b"hostname", "images", b"images", "platform", b"platform", "resources", b"resources", "volumes", b"volumes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["data_path", b"data_path", "engine", b"engine", "hostname", b"hostname", "images", b"images", "platform", b"platform", "resources", b"resources", "volumes", b"volumes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -308,12 +313,15 @@ class Node(_message.Message):
     CERTIFICATE_PEM_FIELD_NUMBER: _builtins.int
     QUARANTINE_FIELD_NUMBER: _builtins.int
     ABANDONED_VOLUMES_FIELD_NUMBER: _builtins.int
+    NUMBER_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     """25 characters of base36, from the digest of the node's first public key."""
     role: Global___NodeRole.ValueType
     """The role in effect. It changes after the node leaves the Raft group, or before it joins."""
     certificate_pem: _builtins.bytes
     """The certificate issued last, for inspect's TLS information."""
+    number: _builtins.int
+    """A unique number from 1 to 32767. The addresses of the node's router are derived from it."""
     @_builtins.property
     def meta(self) -> _types_pb2.Meta: ...
     @_builtins.property
@@ -342,10 +350,11 @@ class Node(_message.Message):
         certificate_pem: _builtins.bytes = ...,
         quarantine: _types_pb2.Quarantine | None = ...,
         abandoned_volumes: _abc.Iterable[_builtins.str] | None = ...,
+        number: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["description", b"description", "meta", b"meta", "quarantine", b"quarantine", "spec", b"spec", "status", b"status"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["abandoned_volumes", b"abandoned_volumes", "certificate_pem", b"certificate_pem", "description", b"description", "id", b"id", "meta", b"meta", "quarantine", b"quarantine", "role", b"role", "spec", b"spec", "status", b"status"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["abandoned_volumes", b"abandoned_volumes", "certificate_pem", b"certificate_pem", "description", b"description", "id", b"id", "meta", b"meta", "number", b"number", "quarantine", b"quarantine", "role", b"role", "spec", b"spec", "status", b"status"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
