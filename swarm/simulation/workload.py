@@ -116,7 +116,7 @@ class Client:
         rows = found.answer
         history.end_read(
             operation,
-            found.revision,
+            found.store_version,
             {row[0]: row[3] for row in rows},
             {row[2].annotations.name: writer_of(row[2]) for row in rows},
         )

@@ -80,7 +80,7 @@ def test_lost_leadership_answers_in_flight_and_queued() -> None:
     unknown, refused = proposer.lost_leadership()
     assert unknown == Answer(1, None)
     assert refused.token == 2
-    assert refused.rejected
+    assert refused.refused
     assert not proposer.wants_to_propose
     assert proposer.on_applied(4, [api.Result()]) == []
 
