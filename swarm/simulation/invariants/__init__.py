@@ -119,9 +119,11 @@ class Invariants:
     def on_turn(self, host: ManagerHost, events: int, effects: Sequence[fx.Effect]) -> None:
         """Check a manager's state and effects after it has handled a batch of events."""
         self.checked += events
-        self.raft.on_turn(host, effects)
+        core = host.live_core
+        store = core.store
+        self.raft.on_turn(host, core, effects)
         check_entries(host.name, effects)
-        self.log.compare_state(host)
-        if host.store.applied_index == self.log.last_index:
-            self.refusals.compare_store(host.store)
-        self.states.on_turn(host)
+        self.log.compare_state(host, core)
+        if store.applied_index == self.log.last_index:
+            self.refusals.compare_store(store)
+        self.states.on_turn(host, core)

@@ -13,6 +13,7 @@ from swarm.manager.core import effects as fx
 from swarm.manager.core.consensus import AppliedEntry
 from swarm.manager.core.raft.tracker import TrackerConfig
 from swarm.manager.core.recovery import NewCluster
+from swarm.manager.core.state_machine import ManagerCore
 from swarm.manager.core.store import Store
 from swarm.manager.core.store.kinds import TABLES
 from swarm.model.limits import NODE_DESCRIPTION_BYTES_MAX
@@ -154,9 +155,8 @@ class CommittedLog:
                     effects.append((transaction.request_id, result.store_version))
         return effects
 
-    def compare_state(self, host: ManagerHost) -> None:
+    def compare_state(self, host: ManagerHost, core: ManagerCore) -> None:
         """Check that this manager's tables and membership match the others' at the same index."""
-        core = host.live_core
         index = core.consensus.applied_index
         config = core.consensus.node.raft.tracker.config
         compared = self._compared.get(host.raft_id)

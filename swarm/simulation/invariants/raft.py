@@ -10,6 +10,7 @@ from swarm import api
 from swarm.manager.core import effects as fx
 from swarm.manager.core.raft import Role
 from swarm.manager.core.raft.tracker import TrackerConfig
+from swarm.manager.core.state_machine import ManagerCore
 from swarm.simulation.invariants.log import CommittedLog
 from swarm.simulation.violation import Violation
 
@@ -91,8 +92,8 @@ class RaftInvariants:
         seen = self._seen[host.raft_id]
         seen.commit, seen.role = 0, Role.FOLLOWER
 
-    def on_turn(self, host: ManagerHost, effects: Sequence[fx.Effect]) -> None:
-        raft = host.live_core.consensus.node.raft
+    def on_turn(self, host: ManagerHost, core: ManagerCore, effects: Sequence[fx.Effect]) -> None:
+        raft = core.consensus.node.raft
         seen = self._seen[host.raft_id]
         if raft.term < seen.term or raft.log.committed < seen.commit:
             raise Violation(

@@ -10,6 +10,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from swarm.manager.core.raft import Role
+from swarm.manager.core.state_machine import ManagerCore
 
 if TYPE_CHECKING:
     from swarm.simulation.manager_host import ManagerHost
@@ -27,27 +28,27 @@ class States:
 
     def __init__(self) -> None:
         self.seen: set[int] = set()
-        self._looks: dict[int, _RaftState] = {}
+        self._states: dict[int, _RaftState] = {}
 
     def on_stop(self, host: ManagerHost) -> None:
-        self._looks.pop(host.raft_id, None)
+        self._states.pop(host.raft_id, None)
 
-    def on_turn(self, host: ManagerHost) -> None:
-        looks = _raft_state(host)
-        if self._looks.get(host.raft_id) == looks:
+    def on_turn(self, host: ManagerHost, core: ManagerCore) -> None:
+        state = _raft_state(core)
+        if self._states.get(host.raft_id) == state:
             return
-        self._looks[host.raft_id] = looks
-        all_looks = self._looks.values()
-        _, terms, lasts, commits, *_ = zip(*all_looks, strict=True)
+        self._states[host.raft_id] = state
+        states = self._states.values()
+        _, terms, lasts, commits, *_ = zip(*states, strict=True)
         term, last, commit = max(terms), max(lasts), min(commits)
         self.seen.add(
-            hash(tuple(sorted([_relative_state(one, term, last, commit) for one in all_looks])))
+            hash(tuple(sorted([_relative_state(one, term, last, commit) for one in states])))
             & 0xFFFFFFFF
         )
 
 
-def _raft_state(host: ManagerHost) -> _RaftState:
-    consensus = host.live_core.consensus
+def _raft_state(core: ManagerCore) -> _RaftState:
+    consensus = core.consensus
     raft, conf = consensus.node.raft, consensus.conf_state
     log = raft.log
     return (
@@ -63,8 +64,8 @@ def _raft_state(host: ManagerHost) -> _RaftState:
     )
 
 
-def _relative_state(looks: _RaftState, term: int, last: int, commit: int) -> tuple[int, ...]:
-    role, own_term, own_last, committed, applied, first, *config = looks
+def _relative_state(state: _RaftState, term: int, last: int, commit: int) -> tuple[int, ...]:
+    role, own_term, own_last, committed, applied, first, *config = state
     return (
         role,
         min(term - own_term, _LAG_MAX),
