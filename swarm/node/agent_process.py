@@ -102,7 +102,8 @@ class AgentProcess:
             if self._stopping.is_set():
                 await asyncio.sleep(backoff_s)
             with contextlib.suppress(TimeoutError):
-                await asyncio.wait_for(self._stopping.wait(), backoff_s)
+                async with asyncio.timeout(backoff_s):
+                    await self._stopping.wait()
             backoff_s = min(2 * backoff_s, _BACKOFF_MAX_S)
 
     def _is_finished(self) -> bool:

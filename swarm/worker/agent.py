@@ -260,7 +260,8 @@ class Agent:
                 # A volume that is in use is skipped, and a slow deletion continues in the
                 # background.
                 with suppress(RuntimeRefused, TimeoutError):
-                    await asyncio.wait_for(volumes.remove(name), VOLUME_REMOVAL_S)
+                    async with asyncio.timeout(VOLUME_REMOVAL_S):
+                        await volumes.remove(name)
             found = await volumes.on_disk()
         except Exception as error:
             self.deliver(events.VolumesListFailed(_error_text(error)))

@@ -116,7 +116,8 @@ async def watch_health(
 
 async def _run_once(run: Check, argv: tuple[str, ...], timeout_s: float) -> tuple[int, bytes]:
     try:
-        return await asyncio.wait_for(run(argv), timeout_s)
+        async with asyncio.timeout(timeout_s):
+            return await run(argv)
     except TimeoutError:
         return -1, f"health check exceeded its timeout of {timeout_s:g} s".encode()
     except RuntimeFailed as error:

@@ -134,11 +134,13 @@ class MonitoredRuntime(Runtime):
         if grace_s > 0 and number != SIGKILL:
             _signal_task(task, started, number)
             with suppress(TimeoutError):
-                await asyncio.wait_for(self.wait(task_id), grace_s)
+                async with asyncio.timeout(grace_s):
+                    await self.wait(task_id)
                 return
         _signal_task(task, started, SIGKILL)
         try:
-            await asyncio.wait_for(self.wait(task_id), KILL_WAIT_S)
+            async with asyncio.timeout(KILL_WAIT_S):
+                await self.wait(task_id)
         except TimeoutError:
             raise RuntimeFailed(f"Task {task_id} doesn't stop, even with SIGKILL.") from None
 
