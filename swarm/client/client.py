@@ -41,6 +41,7 @@ class Client(Connection):
         self.nodes = Nodes(self, "Node")
         self.secrets = SpecCollection[api.Secret, api.SecretSpec](self, "Secret")
         self.configs = SpecCollection[api.Config, api.ConfigSpec](self, "Config")
+        self.networks = Networks(self, "Network")
         self.stacks = Stacks(self)
         self.images = Images(self)
         self.volumes = Volumes(self)
@@ -136,6 +137,12 @@ class Nodes(Collection[api.NodeView]):
 
     def remove(self, reference: str, *, force: bool = False) -> None:
         self._call("RemoveNode", reference=reference, force=force)
+
+
+class Networks(Collection[api.Network]):
+    def create(self, spec: api.NetworkSpec) -> api.Network:
+        """Create an overlay network. The result has the subnet that the cluster chose."""
+        return self._call("CreateNetwork", spec=spec).network
 
 
 class Tasks(_Calls):

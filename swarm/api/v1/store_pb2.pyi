@@ -13,6 +13,7 @@ from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
 from swarm.api.v1 import cluster_pb2 as _cluster_pb2
 from swarm.api.v1 import config_pb2 as _config_pb2
 from swarm.api.v1 import image_pb2 as _image_pb2
+from swarm.api.v1 import network_pb2 as _network_pb2
 from swarm.api.v1 import node_pb2 as _node_pb2
 from swarm.api.v1 import raft_pb2 as _raft_pb2
 from swarm.api.v1 import secret_pb2 as _secret_pb2
@@ -42,6 +43,7 @@ class _TableEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Table.ValueType
     TABLE_SERVICE_REVISION: _Table.ValueType  # 4
     TABLE_TASK: _Table.ValueType  # 5
     TABLE_MEMBER: _Table.ValueType  # 6
+    TABLE_NETWORK: _Table.ValueType  # 7
     TABLE_SECRET: _Table.ValueType  # 20
     TABLE_CONFIG: _Table.ValueType  # 21
     TABLE_IMAGE: _Table.ValueType  # 30
@@ -55,6 +57,7 @@ TABLE_SERVICE: Table.ValueType  # 3
 TABLE_SERVICE_REVISION: Table.ValueType  # 4
 TABLE_TASK: Table.ValueType  # 5
 TABLE_MEMBER: Table.ValueType  # 6
+TABLE_NETWORK: Table.ValueType  # 7
 TABLE_SECRET: Table.ValueType  # 20
 TABLE_CONFIG: Table.ValueType  # 21
 TABLE_IMAGE: Table.ValueType  # 30
@@ -73,6 +76,8 @@ class _ResultCodeEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_ResultCode
     RESULT_NAME_TAKEN: _ResultCode.ValueType  # 4
     RESULT_PORT_TAKEN: _ResultCode.ValueType  # 5
     RESULT_STALE_TERM: _ResultCode.ValueType  # 6
+    RESULT_ADDRESS_TAKEN: _ResultCode.ValueType  # 7
+    """Another object has the subnet, the address or the node number."""
     RESULT_IN_USE: _ResultCode.ValueType  # 20
     """The object can't be removed because services use it."""
     RESULT_PRECONDITION: _ResultCode.ValueType  # 21
@@ -86,6 +91,8 @@ RESULT_VERSION: ResultCode.ValueType  # 3
 RESULT_NAME_TAKEN: ResultCode.ValueType  # 4
 RESULT_PORT_TAKEN: ResultCode.ValueType  # 5
 RESULT_STALE_TERM: ResultCode.ValueType  # 6
+RESULT_ADDRESS_TAKEN: ResultCode.ValueType  # 7
+"""Another object has the subnet, the address or the node number."""
 RESULT_IN_USE: ResultCode.ValueType  # 20
 """The object can't be removed because services use it."""
 RESULT_PRECONDITION: ResultCode.ValueType  # 21
@@ -101,6 +108,7 @@ class Object(_message.Message):
     SERVICE_REVISION_FIELD_NUMBER: _builtins.int
     TASK_FIELD_NUMBER: _builtins.int
     MEMBER_FIELD_NUMBER: _builtins.int
+    NETWORK_FIELD_NUMBER: _builtins.int
     SECRET_FIELD_NUMBER: _builtins.int
     CONFIG_FIELD_NUMBER: _builtins.int
     IMAGE_FIELD_NUMBER: _builtins.int
@@ -117,6 +125,8 @@ class Object(_message.Message):
     @_builtins.property
     def member(self) -> _node_pb2.Member: ...
     @_builtins.property
+    def network(self) -> _network_pb2.Network: ...
+    @_builtins.property
     def secret(self) -> _secret_pb2.Secret: ...
     @_builtins.property
     def config(self) -> _config_pb2.Config: ...
@@ -131,15 +141,16 @@ class Object(_message.Message):
         service_revision: _service_pb2.ServiceRevision | None = ...,
         task: _task_pb2.Task | None = ...,
         member: _node_pb2.Member | None = ...,
+        network: _network_pb2.Network | None = ...,
         secret: _secret_pb2.Secret | None = ...,
         config: _config_pb2.Config | None = ...,
         image: _image_pb2.Image | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["cluster", b"cluster", "config", b"config", "image", b"image", "kind", b"kind", "member", b"member", "node", b"node", "secret", b"secret", "service", b"service", "service_revision", b"service_revision", "task", b"task"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["cluster", b"cluster", "config", b"config", "image", b"image", "kind", b"kind", "member", b"member", "network", b"network", "node", b"node", "secret", b"secret", "service", b"service", "service_revision", b"service_revision", "task", b"task"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster", b"cluster", "config", b"config", "image", b"image", "kind", b"kind", "member", b"member", "node", b"node", "secret", b"secret", "service", b"service", "service_revision", b"service_revision", "task", b"task"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster", b"cluster", "config", b"config", "image", b"image", "kind", b"kind", "member", b"member", "network", b"network", "node", b"node", "secret", b"secret", "service", b"service", "service_revision", b"service_revision", "task", b"task"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_kind: _TypeAlias = _typing.Literal["cluster", "node", "service", "service_revision", "task", "member", "secret", "config", "image"]  # noqa: Y015
+    _WhichOneofReturnType_kind: _TypeAlias = _typing.Literal["cluster", "node", "service", "service_revision", "task", "member", "network", "secret", "config", "image"]  # noqa: Y015
     _WhichOneofArgType_kind: _TypeAlias = _typing.Literal["kind", b"kind"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_kind) -> _WhichOneofReturnType_kind | None: ...
 
@@ -206,7 +217,7 @@ class Change(_message.Message):
     expected_version: _builtins.int
     @_builtins.property
     def create(self) -> Global___Object:
-        """Rejected with EXISTS, NAME_TAKEN or PORT_TAKEN if a unique key is in use."""
+        """Rejected with EXISTS, NAME_TAKEN, PORT_TAKEN or ADDRESS_TAKEN if a unique key is in use."""
 
     @_builtins.property
     def replace(self) -> Global___Object:

@@ -1,0 +1,52 @@
+"""Names, defaults and address ranges of networks, shared by managers, agents and clients."""
+
+from collections.abc import Iterable
+
+from swarm import api
+
+# The predefined networks aren't stored. Each one's id is also its name.
+HOST = "host"
+NONE = "none"
+PREDEFINED = (HOST, NONE)
+
+INGRESS_NAME = "ingress"
+INGRESS_SUBNET = "10.255.0.0/16"
+# Tasks without a network get an address in this subnet from their agent. It never leaves the node.
+LOCAL_SUBNET = "10.213.0.0/16"
+# The nodes' routers have their own addresses here. RFC 2544 reserves the range for benchmarks.
+ROUTER_SUBNET = "198.18.0.0/15"
+
+DEFAULT_ADDRESS_POOL = "10.0.0.0/8"
+DEFAULT_SUBNET_LENGTH = 24
+DEFAULT_DATA_PATH_PORT = 2378
+# A node's number must fit into the host part of a /17 subnet.
+NODE_NUMBER_MAX = 32_767
+
+
+def fill_settings(settings: api.NetworkSettings) -> api.NetworkSettings:
+    """Return a copy of the cluster's network settings with the defaults filled in."""
+    return api.NetworkSettings(
+        address_pools=settings.address_pools or [DEFAULT_ADDRESS_POOL],
+        subnet_length=settings.subnet_length or DEFAULT_SUBNET_LENGTH,
+        data_path_port=settings.data_path_port or DEFAULT_DATA_PATH_PORT,
+    )
+
+
+def has_networks(data_path: api.DataPath) -> bool:
+    """Return True if the node with this data path can connect tasks to overlay networks."""
+    return bool(data_path.address) and not data_path.lacks
+
+
+def predefined_network_of(task: api.TaskSpec) -> str:
+    """Return HOST or NONE if the task uses that network, otherwise ""."""
+    return next((n.network_id for n in task.networks if n.network_id in PREDEFINED), "")
+
+
+def ip_of(address: api.NetworkAddress) -> str:
+    """Return the address without its prefix length, such as "10.0.1.31"."""
+    return address.address.partition("/")[0]
+
+
+def primary_ip_of(addresses: Iterable[api.NetworkAddress]) -> str:
+    """Return the IP address at which a task receives published ports, or "" if it has none."""
+    return next((ip_of(address) for address in addresses if address.primary), "")
