@@ -74,6 +74,23 @@ def resolve_addresses(listen: str, advertise: str) -> Addresses:
     return Addresses(listen_host, advertise_host, listen_port)
 
 
+def resolve_data_path(text: str) -> str:
+    """Resolve the host or interface for overlay traffic to an IP address, or raise AddressError."""
+    host, port = split_host_port(text, 0)
+    if port:
+        raise AddressError(
+            f"The data path address '{text}' can't have a port, because all nodes use the same "
+            "one. Choose it with `swarmctl init --data-path-port`."
+        )
+    address = _address_of(host)
+    if is_unspecified(address):
+        raise AddressError(
+            f"Other nodes can't reach the address '{text}'. Give this machine's IP "
+            "address with --data-path-addr."
+        )
+    return address
+
+
 def split_host_port(text: str, default_port: int) -> tuple[str, int]:
     """Parse HOST, HOST:PORT or [IPv6]:PORT. Raise AddressError if the text is invalid."""
     host, port = text, ""

@@ -12,6 +12,7 @@ import secrets
 import shutil
 import sys
 import time
+from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 
 from swarm import api
@@ -87,7 +88,8 @@ def create_cluster(
     conf_state = api.ConfState(voters=[raft_id])
     _create_log(folder, NewCluster(1, 1, conf_state, store.snapshot(1, 1, conf_state)))
     bundle = _first_bundle(folder, root, keys, cluster_id, request.certificate_expiry_ns, now)
-    return _first_state(config, addresses, request, bundle, raft_id), bundle
+    state = _first_state(config, addresses, request, bundle, raft_id)
+    return replace(state, data_path_addr=request.data_path_address), bundle
 
 
 def restore_cluster(

@@ -41,6 +41,8 @@ class NodeConfig:
     group: str = ""
     listen_addr: str = "0.0.0.0:2377"
     advertise_addr: str = ""
+    # Traffic between containers uses this host or interface. The default is the advertised address.
+    data_path_addr: str = ""
     hostname: str = ""
     runtime: str = "auto"
     label: tuple[str, ...] = ()
@@ -130,7 +132,7 @@ def _validate_settings(values: dict[str, Any]) -> NodeConfig:
         parse_generic_resources(generic)
     except ValueError as error:
         raise ConfigError(f"node-generic-resource: {error}") from None
-    for name in ("listen_addr", "advertise_addr"):
+    for name in ("listen_addr", "advertise_addr", "data_path_addr"):
         try:
             split_host_port(str(values.get(name) or ""), JOIN_PORT)
         except AddressError as error:
@@ -141,6 +143,7 @@ def _validate_settings(values: dict[str, Any]) -> NodeConfig:
         group=str(values.get("group") or ""),
         listen_addr=str(values.get("listen_addr") or "0.0.0.0:2377"),
         advertise_addr=str(values.get("advertise_addr") or ""),
+        data_path_addr=str(values.get("data_path_addr") or ""),
         hostname=hostname or socket.gethostname(),
         runtime=runtime,
         label=labels,

@@ -13,6 +13,7 @@ from swarm.node.addresses import (
     is_local_address,
     is_unspecified,
     resolve_addresses,
+    resolve_data_path,
     split_host_port,
 )
 from swarm.node.config import NodeConfig
@@ -131,6 +132,14 @@ class NodeIdentity:
         return resolve_addresses(
             listen or self.config.listen_addr, advertise or self.config.advertise_addr
         )
+
+    def resolve_data_path(self, requested: str) -> str:
+        """Resolve the requested address for overlay traffic, or else the configured one.
+
+        Return "" if neither is set. Raise AddressError if the address is invalid.
+        """
+        text = requested or self.config.data_path_addr
+        return resolve_data_path(text) if text else ""
 
     @property
     def is_address_given(self) -> bool:

@@ -68,6 +68,9 @@ class _Group(_Command, click.Group):
     "--advertise-addr", metavar="ADDR", help="Tell other nodes to use this address or interface"
 )
 @click.option(
+    "--data-path-addr", metavar="ADDR", help="Use this address or interface for overlay networks"
+)
+@click.option(
     "--hostname", metavar="NAME", help="Set the name of this node (default: the machine's)"
 )
 @click.option("--runtime", metavar="NAME", help=RUNTIME_HELP)

@@ -194,6 +194,7 @@ class Node:
                 raise NodeError("Give the address of a manager, as HOST[:PORT].")
             addresses, advertise = await asyncio.to_thread(self._addresses_to_join_with, request)
             await asyncio.to_thread(check_listen_host, addresses)
+            await asyncio.to_thread(identity.resolve_data_path, request.data_path_address)
             keys = self._keys_to_join_with()
             bundle, answer = await join_cluster(
                 request.remote_addresses,
@@ -212,6 +213,7 @@ class Node:
                 node_id=answer.node_id,
                 listen_addr=request.listen_address or identity.config.listen_addr,
                 advertise_addr=advertise,
+                data_path_addr=request.data_path_address,
                 managers=addresses_of(answer.managers, request.remote_addresses),
             )
             try:
@@ -388,6 +390,7 @@ class Node:
             "runtime": config.runtime,
             "listen_host": addresses.listen_host,
             "advertise_host": addresses.advertise_host,
+            "data_path_host": self.identity.resolve_data_path(state.data_path_addr),
             **_settings_of_agent(config),
         }
         self._agent = AgentProcess(settings, self._on_agent_event)

@@ -20,6 +20,7 @@ class StoredState:
     node_id: str = ""
     listen_addr: str = ""
     advertise_addr: str = ""
+    data_path_addr: str = ""
     # The raft id is 0 if the node isn't a member of the Raft group.
     raft_id: int = 0
     # While --force-new-cluster is in progress, this is the node's raft id in the new cluster.

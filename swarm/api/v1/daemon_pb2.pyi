@@ -179,10 +179,13 @@ class JoinRequest(_message.Message):
     ADVERTISE_ADDRESS_FIELD_NUMBER: _builtins.int
     LISTEN_ADDRESS_FIELD_NUMBER: _builtins.int
     AVAILABILITY_FIELD_NUMBER: _builtins.int
+    DATA_PATH_ADDRESS_FIELD_NUMBER: _builtins.int
     token: _builtins.str
     advertise_address: _builtins.str
     listen_address: _builtins.str
     availability: _node_pb2.NodeAvailability.ValueType
+    data_path_address: _builtins.str
+    """An address or interface for overlay traffic. If empty, the advertised address is used."""
     @_builtins.property
     def remote_addresses(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """HOST[:PORT] of managers' join listeners, tried in turn."""
@@ -195,10 +198,11 @@ class JoinRequest(_message.Message):
         advertise_address: _builtins.str = ...,
         listen_address: _builtins.str = ...,
         availability: _node_pb2.NodeAvailability.ValueType = ...,
+        data_path_address: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["advertise_address", b"advertise_address", "availability", b"availability", "listen_address", b"listen_address", "remote_addresses", b"remote_addresses", "token", b"token"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["advertise_address", b"advertise_address", "availability", b"availability", "data_path_address", b"data_path_address", "listen_address", b"listen_address", "remote_addresses", b"remote_addresses", "token", b"token"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
