@@ -1,0 +1,218 @@
+"""The facts that a node's router should have, kept up to date at the cost of each change only."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Hashable, Iterable, Iterator, Set
+from typing import NamedTuple, TypeVar
+
+from swarm import api
+from swarm.worker.core.network.facts import LOCAL_NETWORK, Fact, identify_fact, strip_prefix
+from swarm.worker.core.network.topology import LocalTask, Topology
+
+_Row = TypeVar("_Row")
+_Planner = Callable[[str], Iterator[Fact]]
+# A part of the plan is a `plan_…` method of the topology, and the id to call it with.
+_Part = tuple[_Planner, str]
+
+
+class Changes(NamedTuple):
+    """A change of the wanted facts. `steps(*changes)` returns the steps that make it."""
+
+    removed: set[Fact]
+    added: set[Fact]
+
+
+class Plan:
+    """The wanted facts of one router.
+
+    The facts depend only on the current `topology`, and not on the order in which the plan learned
+    of it. Callers may read `topology`, but change it only through this class.
+    """
+
+    def __init__(self, node_id: str) -> None:
+        self.topology = Topology(node_id)
+        self._wanted = _CountedFacts()
+        self._facts_by_part: dict[_Part, set[Fact]] = {}
+        # An input is an address, or the id of a node, network or task, that a part depends on.
+        self._inputs_by_part: dict[_Part, set[str]] = {}
+        self._parts_by_input: dict[str, set[_Part]] = {}
+        self._dirty: set[_Part] = {(self.topology.plan_network, LOCAL_NETWORK.id)}
+        self._ready_tasks_by_node: Counter[str] = Counter()
+
+    @property
+    def facts(self) -> Set[Fact]:
+        """All wanted facts. The set changes with the plan, so copy it to keep it."""
+        self._refresh_parts()
+        return self._wanted.facts
+
+    def take_changes(self) -> Changes:
+        """Return how the wanted facts have changed since the last call."""
+        self._refresh_parts()
+        changes, self._wanted.changes = self._wanted.changes, Changes(set(), set())
+        return changes
+
+    def list_balanced_nodes(self) -> list[api.PeerNode]:
+        """Return the other nodes that have a router and ready tasks, including silent nodes."""
+        return [
+            self.topology.nodes[node_id]
+            for node_id in sorted(self._ready_tasks_by_node)
+            if self.topology.choose_device(node_id)
+        ]
+
+    def apply_assignments(self, assignments: api.Assignments) -> None:
+        """Record the nodes, networks and services in a manager's message."""
+        known, complete = self.topology, assignments.complete
+        nodes = {node.node_id: node for node in assignments.nodes}
+        for node_id in {*nodes, *(known.nodes if complete else assignments.removed_node_ids)}:
+            self._store_row(known.nodes, node_id, nodes.get(node_id), known.plan_node)
+        networks = {network.id: network for network in assignments.networks}
+        removed = known.networks if complete else assignments.removed_network_ids
+        for network_id in {*networks, *removed}:
+            network = networks.get(network_id)
+            self._store_row(known.networks, network_id, network, known.plan_network)
+        services = {service.service_id: service for service in assignments.ingress}
+        for service_id in {*services, *(known.services if complete else ())}:
+            self._store_service(service_id, services.get(service_id))
+
+    def set_task(
+        self,
+        task_id: str,
+        addresses: Iterable[api.NetworkAddress],
+        host_ports: Iterable[api.PortConfig] = (),
+    ) -> None:
+        """Record a task of this node. Call this before its runtime creates its links."""
+        task = LocalTask(tuple(addresses), tuple(host_ports))
+        self._store_row(self.topology.tasks, task_id, task, self.topology.plan_task)
+
+    def remove_task(self, task_id: str) -> None:
+        """Forget a task of this node, so that its links are deleted."""
+        self._store_row(self.topology.tasks, task_id, None, self.topology.plan_task)
+
+    def set_leaving(self, addresses: Iterable[str]) -> None:
+        """Replace the addresses on this node that must get no new connections."""
+        leaving = frozenset(map(strip_prefix, addresses))
+        for address in leaving ^ self.topology.leaving_addresses:
+            self._dirty.add((self.topology.plan_leaving, address))
+            self._mark_dependents(address)
+        self.topology.leaving_addresses = leaving
+
+    def set_silent_nodes(self, node_ids: Iterable[str]) -> None:
+        """Replace the nodes whose tasks are avoided because the nodes don't answer pings."""
+        silent = frozenset(node_ids)
+        for node_id in silent ^ self.topology.silent_node_ids:
+            self._mark_dependents(node_id)
+        self.topology.silent_node_ids = silent
+
+    def _store_service(self, service_id: str, service: api.IngressService | None) -> None:
+        known = self.topology
+        if service is not None and not service.backends:
+            service = None  # A service without tasks needs no facts, just like a removed one.
+        self._ready_tasks_by_node.update(_list_ready_node_ids(service))
+        for node_id in _list_ready_node_ids(known.services.get(service_id)):
+            self._ready_tasks_by_node[node_id] -= 1
+            if not self._ready_tasks_by_node[node_id]:
+                del self._ready_tasks_by_node[node_id]
+        self._store_row(known.services, service_id, service, known.plan_service)
+
+    def _store_row(
+        self, rows: dict[str, _Row], row_id: str, row: _Row | None, planner: _Planner
+    ) -> None:
+        """Store a row, or delete it if it is None, and mark the parts that this affects."""
+        if rows.get(row_id) == row:
+            return
+        if row is None:
+            del rows[row_id]
+        else:
+            rows[row_id] = row
+        self._index_inputs((planner, row_id), set(self._list_inputs(row)))
+        self._dirty.add((planner, row_id))
+        self._mark_dependents(row_id)
+
+    def _list_inputs(self, row: object) -> Iterator[str]:
+        """Yield the ids and addresses whose changes can affect the facts of a row."""
+        own_id = self.topology.node_id
+        if isinstance(row, api.PeerNode):
+            yield own_id
+        elif isinstance(row, LocalTask):
+            yield from (strip_prefix(link.address) for link in row.addresses)
+        elif isinstance(row, api.IngressService):
+            yield own_id
+            for backend in row.backends:
+                yield backend.node_id
+                yield from (link.network_id for link in backend.addresses)
+                if backend.node_id == own_id:
+                    yield backend.task_id
+                    yield from (strip_prefix(link.address) for link in backend.addresses)
+
+    def _index_inputs(self, part: _Part, inputs: set[str]) -> None:
+        old = self._inputs_by_part.pop(part, set())
+        for name in inputs - old:
+            self._parts_by_input.setdefault(name, set()).add(part)
+        for name in old - inputs:
+            self._parts_by_input[name].remove(part)
+            if not self._parts_by_input[name]:
+                del self._parts_by_input[name]
+        if inputs:
+            self._inputs_by_part[part] = inputs
+
+    def _mark_dependents(self, name: str) -> None:
+        self._dirty.update(self._parts_by_input.get(name, ()))
+
+    def _refresh_parts(self) -> None:
+        dirty, self._dirty = self._dirty, set()
+        for part in dirty:
+            planner, row_id = part
+            old, new = self._facts_by_part.pop(part, set()), set(planner(row_id))
+            for fact in old - new:
+                self._wanted.count_fact(fact, -1)
+            for fact in new - old:
+                self._wanted.count_fact(fact, +1)
+            if new:
+                self._facts_by_part[part] = new
+
+
+def _list_ready_node_ids(service: api.IngressService | None) -> list[str]:
+    return [backend.node_id for backend in service.backends if backend.ready] if service else []
+
+
+class _CountedFacts:
+    """The facts that at least one part of the plan needs.
+
+    Parts can contradict each other. For example, a node that was down may still run a task whose
+    address now belongs to a task elsewhere. The kernel holds only one of the two routes, so the
+    fact whose text sorts last wins. In the example, this is the route through the other node.
+    """
+
+    def __init__(self) -> None:
+        self.facts: set[Fact] = set()
+        self.changes = Changes(set(), set())
+        self._counts_by_key: dict[Hashable, dict[Fact, int]] = {}
+
+    def count_fact(self, fact: Fact, difference: int) -> None:
+        """Add `difference` to the number of parts that need a fact."""
+        key = identify_fact(fact)
+        counts = self._counts_by_key.setdefault(key, {})
+        old = _choose_winner(counts)
+        if count := counts.pop(fact, 0) + difference:
+            counts[fact] = count
+        elif not counts:
+            del self._counts_by_key[key]
+        new = _choose_winner(counts)
+        if old is not None:
+            self.facts.remove(old)
+            _record_change(old, self.changes.removed, opposite=self.changes.added)
+        if new is not None:
+            self.facts.add(new)
+            _record_change(new, self.changes.added, opposite=self.changes.removed)
+
+
+def _choose_winner(rivals: dict[Fact, int]) -> Fact | None:
+    return max(rivals, key=repr) if len(rivals) > 1 else next(iter(rivals), None)
+
+
+def _record_change(fact: Fact, changed: set[Fact], *, opposite: set[Fact]) -> None:
+    if fact in opposite:
+        opposite.remove(fact)
+    else:
+        changed.add(fact)

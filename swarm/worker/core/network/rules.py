@@ -1,0 +1,212 @@
+"""The nftables tables of a router and of its machine, in the language of `nft`.
+
+The rules are the same for any number of services. Services only add elements to maps and sets, so
+a new connection always costs the same few lookups.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from typing import NamedTuple
+
+from swarm import api
+from swarm.worker.core.network.facts import LINK_PREFIX, Chain, Element, Fact, Fields, Step
+
+ROUTER_TABLE = "ip swarm"
+
+ROUTER_RULES = """
+table ip swarm {
+  # Each virtual address leads to the chain for its number of tasks: 10.0.1.2 : goto of_3
+  map vips { type ipv4_addr : verdict; }
+  # The tasks behind a virtual address are numbered from 0: 10.0.1.2 . 0 : 10.0.1.31
+  map slots { type ipv4_addr . mark : ipv4_addr; }
+  # Each published port leads to the chain for its number of tasks: tcp . 8080 : goto port_of_3
+  map ports { type inet_proto . inet_service : verdict; }
+  # The tasks behind a published port are numbered from 0: tcp . 8080 . 0 : 10.0.1.31 . 80
+  map port_slots { type inet_proto . inet_service . mark : ipv4_addr . inet_service; }
+  # Each network's subnet leads to the chain that decides what its tasks may reach.
+  map nets { type ipv4_addr : verdict; flags interval; }
+  # The MAC of another node's router leads to that node's mark.
+  map nodes { type ether_addr : mark; }
+  # Each link of a task on this node is listed with the address that it may send from.
+  set own { type ifname . ipv4_addr; }
+  # Each address of a task on this node is paired with itself, as nft can't compare two fields.
+  set selves { type ipv4_addr . ipv4_addr; }
+  # The tasks with these addresses are stopping or have just ended.
+  set leaving { type ipv4_addr; }
+  # These subnets belong to encrypted networks.
+  set secret { type ipv4_addr; flags interval; }
+
+  # Tasks see the client's own address, so answers need a mark to return through the right node.
+  chain way_back {
+    type filter hook prerouting priority mangle;
+    iifname { "vx0", "vxl" } ct state new ct mark set ether saddr map @nodes
+    iifname "t-*" ct direction reply ct mark != 0 meta mark set ct mark
+  }
+  # A tunnel's outer packet would inherit the mark and be routed by it.
+  chain unmark {
+    type filter hook postrouting priority mangle;
+    oifname "vx*" meta mark set 0
+  }
+  chain balance {
+    type nat hook prerouting priority dstnat;
+    iifname "up" meta l4proto . th dport vmap @ports
+    iifname "t-*" ip daddr vmap @vips
+  }
+  # A task can't use another task's address, not even to ask the router's DNS server.
+  chain check_sender {
+    type filter hook prerouting priority raw;
+    iifname "t-*" iifname . ip saddr != @own drop
+  }
+  chain forward {
+    type filter hook forward priority filter; policy drop;
+    # A client that gets no answer sends its SYN again, and then reaches another task.
+    ip daddr @leaving ct state new drop
+    # Encrypted networks never send or accept clear text, whatever the routes say.
+    oifname "vx0" ip saddr @secret drop
+    oifname "vx0" ip daddr @secret drop
+    iifname "vx0" ip daddr @secret drop
+    # Connections to an address that no task has fail immediately.
+    oifname "void" meta l4proto tcp reject with tcp reset
+    oifname "void" reject with icmp type host-unreachable
+    ct state established,related accept
+    # The machine reaches tasks only through published ports.
+    iifname "up" ct status dnat accept
+    iifname "up" drop
+    ip saddr vmap @nets
+    # A sender that is on no network is a client of another node's published port.
+    iifname "vx*" oifname "t-*" accept
+  }
+  chain outside {
+    type nat hook postrouting priority srcnat;
+    oifname "up" masquerade
+    # A task that reaches itself through a virtual address would drop packets from its own address.
+    ip saddr . ip daddr @selves masquerade
+  }
+}
+"""
+
+
+def host_table(mark: str) -> str:
+    """Return the family and name of a node's table in the machine's own namespace."""
+    return f"inet swarm_{mark}"
+
+
+def format_host_rules(
+    mark: str, *, device: str, router_address: str, listen_address: str, vxlan_port: int
+) -> str:
+    """Return the table that connects a router to the world outside its machine.
+
+    `device` is the machine's end of the link to the router, and `router_address` is at the other
+    end. Ports are published on the IPv4 address `listen_address`, or on all if it is empty.
+    """
+    is_for_node = f"ip daddr {listen_address}" if listen_address else "fib daddr type local"
+    is_published = "meta nfproto ipv4 meta l4proto . th dport @published"
+    return f"""
+table {host_table(mark)} {{
+  # The router has tasks for these ports. The agent's proxy serves all other published ports.
+  set published {{ type inet_proto . inet_service; }}
+  # The cluster's other machines send VXLAN packets from these addresses.
+  set machines {{ type ipv4_addr; }}
+  set machines6 {{ type ipv6_addr; }}
+  set subnets {{ type ipv4_addr; flags interval; }}
+
+  chain in {{
+    type nat hook prerouting priority dstnat;
+    iifname != "{device}" {is_published} {is_for_node} dnat ip to {router_address}
+  }}
+  chain out {{
+    type nat hook postrouting priority srcnat;
+    ip saddr {router_address} oifname != "{device}" masquerade
+    # The router would mistake a client for a task if its address is in a network's subnet.
+    ip saddr @subnets oifname "{device}" masquerade
+  }}
+  # VXLAN has no authentication, so only the cluster's machines may send to its port.
+  chain guard {{
+    type filter hook input priority filter;
+    udp dport {vxlan_port} ip saddr != @machines drop
+    udp dport {vxlan_port} ip6 saddr != @machines6 drop
+  }}
+  # A task's packets leave with the machine's address, so other nodes would trust them as VXLAN.
+  chain guard_others {{
+    type filter hook forward priority filter;
+    iifname "{device}" udp dport {vxlan_port} ct direction original drop
+  }}
+}}
+"""
+
+
+class Access(NamedTuple):
+    """The destinations that the tasks of a subnet may connect to."""
+
+    subnet: str
+    each_other: bool
+    outside: bool
+
+
+def name_network_chain(network: api.Network) -> str:
+    """Return a name such as "net_10.0.1.0_24_open", from which the chain's rules follow."""
+    kind = "ingress" if network.spec.ingress else "internal" if network.spec.internal else "open"
+    return f"net_{network.subnet.replace('/', '_')}_{kind}"
+
+
+def parse_network_chain(name: str) -> Access:
+    """Return the access that a chain named by `name_network_chain` grants."""
+    _, address, length, kind = name.split("_")
+    return Access(f"{address}/{length}", each_other=kind != "ingress", outside=kind != "internal")
+
+
+def chain_rules(name: str) -> list[str]:
+    """Return the rules of a `Chain` fact, or nothing if no such fact can have this name."""
+    # Services share chains, so a counter would give the same task to a client that calls two
+    # services alternately. The random number is kept in the mark, as a key can't contain `numgen`.
+    choose = "meta mark set numgen random mod"
+    match name.split("_"):
+        case ["of", count]:
+            return [f"{choose} {count}", "dnat to ip daddr . meta mark map @slots"]
+        case ["port", "of", count]:
+            slot = "meta l4proto . th dport . meta mark"
+            return [f"{choose} {count}", f"dnat ip to {slot} map @port_slots"]
+        case ["net", _, _, _]:
+            access = parse_network_chain(name)
+            return [
+                *([f"ip daddr {access.subnet} accept"] if access.each_other else []),
+                *(['oifname "up" accept'] if access.outside else []),
+                # The kernel limits the rate of ICMP errors, but not of resets.
+                "meta l4proto tcp reject with tcp reset",
+                "reject with icmp type admin-prohibited",
+            ]
+        case _:
+            return []
+
+
+def format_step(step: Step, table: str) -> str:
+    """Return the transaction for a step's chains and elements, in a table such as "ip swarm"."""
+    lines = [
+        *_format_elements("delete", step.removed, table),
+        *_format_elements("add", step.added, table),
+    ]
+    for fact in step.removed:
+        if isinstance(fact, Chain):
+            lines += [f"{verb} chain {table} {fact.name}" for verb in ("flush", "delete")]
+    for fact in step.added:
+        if isinstance(fact, Chain):
+            lines += [f"{verb} chain {table} {fact.name}" for verb in ("add", "flush")]
+            lines += [f"add rule {table} {fact.name} {rule}" for rule in chain_rules(fact.name)]
+    return "\n".join(lines)
+
+
+def _format_elements(verb: str, facts: Iterable[Fact], table: str) -> Iterator[str]:
+    texts_by_map: dict[str, list[str]] = {}
+    for fact in facts:
+        if isinstance(fact, Element):
+            value = f" : {_format_fields(fact.value)}" if fact.value and verb == "add" else ""
+            texts_by_map.setdefault(fact.map, []).append(_format_fields(fact.key) + value)
+    for name, texts in texts_by_map.items():
+        yield f"{verb} element {table} {name} {{ {', '.join(texts)} }}"
+
+
+def _format_fields(fields: Fields) -> str:
+    return " . ".join(
+        f'"{field}"' if field.startswith(LINK_PREFIX) else field for field in map(str, fields)
+    )

@@ -1,0 +1,216 @@
+"""An agent's knowledge of nodes, networks, services and tasks, and the facts that each needs."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, field
+
+from swarm import api
+from swarm.worker.core.network import facts
+from swarm.worker.core.network.facts import (
+    Chain,
+    Element,
+    Fact,
+    Forward,
+    Neighbour,
+    Peer,
+    Port,
+    Route,
+    Rule,
+    strip_prefix,
+)
+from swarm.worker.core.network.rules import name_network_chain
+
+
+@dataclass(frozen=True)
+class LocalTask:
+    """A task on this node, with one link for each address. `host_ports` lead to the primary one."""
+
+    addresses: Sequence[api.NetworkAddress]
+    host_ports: Sequence[api.PortConfig] = ()
+
+
+@dataclass
+class Topology:
+    """Everything that determines the facts of the router of the node `node_id`, indexed by id."""
+
+    node_id: str
+    nodes: dict[str, api.PeerNode] = field(default_factory=dict[str, api.PeerNode])
+    networks: dict[str, api.Network] = field(default_factory=dict[str, api.Network])
+    services: dict[str, api.IngressService] = field(default_factory=dict[str, api.IngressService])
+    tasks: dict[str, LocalTask] = field(default_factory=dict[str, LocalTask])
+    leaving_addresses: frozenset[str] = frozenset()
+    silent_node_ids: frozenset[str] = frozenset()
+
+    def choose_device(self, node_id: str, *, encrypted: bool = False) -> str | None:
+        """Return the device that leads to another node's router, or None if there is no way."""
+        own, other = self.nodes.get(self.node_id), self.nodes.get(node_id)
+        if own is None or other is None or own is other:
+            return None
+        if not (_has_router(own) and _has_router(other)):
+            return None
+        here, there = own.data_path, other.data_path
+        if here.machine == there.machine:
+            return facts.LAN
+        if (":" in here.address) != (":" in there.address):
+            return None  # A VXLAN device uses either IPv4 or IPv6.
+        if not encrypted:
+            return facts.VXLAN
+        return facts.ENCRYPTED_VXLAN if here.wireguard_key and there.wireguard_key else None
+
+    def plan_node(self, node_id: str) -> Iterator[Fact]:
+        """Yield the facts for reaching another node's router and for answering through it."""
+        device = self.choose_device(node_id)
+        if device is None:
+            return
+        node = self.nodes[node_id]
+        mark, table = facts.node_mark(node.number), facts.node_table(node.number)
+        yield from _plan_tunnel(node, device)
+        yield self._build_route(f"{facts.inner_address(node.number)}/32", node, device)
+        yield self._build_route("0.0.0.0/0", node, device, table)
+        yield Rule(mark, table)
+        yield Element("nodes", (facts.node_mac(node.number),), (mark,))
+        if device == facts.VXLAN:
+            address = node.data_path.address
+            yield Element("machines6" if ":" in address else "machines", (address,))
+
+    def plan_network(self, network_id: str) -> Iterator[Fact]:
+        """Yield the facts that isolate a network from the others."""
+        is_local = network_id == facts.LOCAL_NETWORK.id
+        network = facts.LOCAL_NETWORK if is_local else self.networks.get(network_id)
+        if network is None:
+            return
+        chain = name_network_chain(network)
+        yield Chain(chain)
+        yield Route(network.subnet, "", facts.VOID)
+        yield Element("nets", (network.subnet,), (f"jump {chain}",))
+        yield Element("subnets", (network.subnet,))
+        if network.spec.encrypted:
+            yield Element("secret", (network.subnet,))
+
+    def plan_task(self, task_id: str) -> Iterator[Fact]:
+        """Yield the facts for the links and host-mode ports of a task on this node."""
+        task = self.tasks.get(task_id)
+        if task is None:
+            return
+        for link in task.addresses:
+            device, address = (
+                facts.link_device(task_id, link.network_id),
+                strip_prefix(link.address),
+            )
+            yield Port(device)
+            yield Route(f"{address}/32", "", device)
+            yield Element("own", (device, address))
+            yield Element("selves", (address, address))
+            if link.primary and address not in self.leaving_addresses:
+                for port in task.host_ports:
+                    yield from _plan_port(port, [address])
+
+    def plan_leaving(self, address: str) -> Iterator[Fact]:
+        """Yield the fact that keeps new connections from an address, if its task is stopping."""
+        if address in self.leaving_addresses:
+            yield Element("leaving", (address,))
+
+    def plan_service(self, service_id: str) -> Iterator[Fact]:
+        """Yield the routes to a service's tasks, and the facts that spread connections over them."""
+        service = self.services.get(service_id)
+        if service is None:
+            return
+        for backend in service.backends:
+            yield from self._plan_routes(backend)
+        backends = self._choose_backends(service)
+        links = [
+            link for each in backends for link in each.addresses if self._has_route(each, link)
+        ]
+        for virtual in service.addresses:
+            targets = [link.address for link in links if link.network_id == virtual.network_id]
+            yield from _plan_virtual_address(strip_prefix(virtual.address), targets)
+        targets = [link.address for link in links if self._carries_ports(link)]
+        # If the router can't reach some task, the proxy serves the ports, so that all get a share.
+        if targets and len(targets) == len(backends):
+            for port in service.ports:
+                yield from _plan_port(port, targets)
+
+    def _plan_routes(self, backend: api.IngressBackend) -> Iterator[Fact]:
+        for link in backend.addresses:
+            if device := self._choose_link_device(backend, link):
+                node = self.nodes[backend.node_id]
+                yield self._build_route(f"{strip_prefix(link.address)}/32", node, device)
+                if device == facts.ENCRYPTED_VXLAN:
+                    yield from _plan_tunnel(node, device)
+
+    def _choose_backends(self, service: api.IngressService) -> list[api.IngressBackend]:
+        """Return the tasks that get new connections. Tasks on silent nodes are the last resort."""
+        ready = [each for each in service.backends if each.ready and not self._has_left(each)]
+        return [each for each in ready if each.node_id not in self.silent_node_ids] or ready
+
+    def _has_left(self, backend: api.IngressBackend) -> bool:
+        """Return True if a task of this node is stopping or gone, which managers learn later."""
+        return backend.node_id == self.node_id and any(
+            backend.task_id not in self.tasks
+            or strip_prefix(link.address) in self.leaving_addresses
+            for link in backend.addresses
+        )
+
+    def _has_route(self, backend: api.IngressBackend, link: api.NetworkAddress) -> bool:
+        if backend.node_id == self.node_id:
+            return (
+                link.network_id in self.networks and link in self.tasks[backend.task_id].addresses
+            )
+        return self._choose_link_device(backend, link) is not None
+
+    def _carries_ports(self, link: api.NetworkAddress) -> bool:
+        return link.primary and not self.networks[link.network_id].spec.encrypted
+
+    def _choose_link_device(
+        self, backend: api.IngressBackend, link: api.NetworkAddress
+    ) -> str | None:
+        network = self.networks.get(link.network_id)
+        if network is None:
+            return None
+        return self.choose_device(backend.node_id, encrypted=network.spec.encrypted)
+
+    def _build_route(
+        self, destination: str, node: api.PeerNode, device: str, table: int = facts.MAIN_TABLE
+    ) -> Route:
+        """Return a route through another node, with an MTU that both nodes can carry."""
+        mtu = min(
+            facts.overlay_mtu(end.data_path, encrypted=device == facts.ENCRYPTED_VXLAN)
+            for end in (self.nodes[self.node_id], node)
+        )
+        return Route(destination, facts.inner_address(node.number), device, table, mtu)
+
+
+def _has_router(node: api.PeerNode) -> bool:
+    return bool(node.number and node.data_path.address and not node.data_path.lacks)
+
+
+def _plan_tunnel(node: api.PeerNode, device: str) -> Iterator[Fact]:
+    """Yield the facts that carry a packet from a device of this router to another node's router."""
+    mac, path = facts.node_mac(node.number), node.data_path
+    yield Neighbour(facts.inner_address(node.number), mac, device)
+    if device == facts.VXLAN:
+        yield Forward(mac, path.address, node.number, device)
+    elif device == facts.ENCRYPTED_VXLAN:
+        address = facts.wireguard_address(node.number)
+        yield Forward(mac, address, node.number, device)
+        yield Peer(path.wireguard_key, (path.address, facts.wireguard_port(path.port)), address)
+
+
+def _plan_virtual_address(address: str, targets: list[str]) -> Iterator[Fact]:
+    if not targets:
+        return
+    yield Chain(f"of_{len(targets)}")
+    yield Element("vips", (address,), (f"goto of_{len(targets)}",))
+    # Sorting gives each task the same slot after a restart of the agent or a change of leader.
+    for slot, target in enumerate(sorted(targets)):
+        yield Element("slots", (address, slot), (strip_prefix(target),))
+
+
+def _plan_port(port: api.PortConfig, targets: list[str]) -> Iterator[Fact]:
+    key = ("udp" if port.protocol == api.PROTOCOL_UDP else "tcp", port.published_port)
+    yield Chain(f"port_of_{len(targets)}")
+    yield Element("published", key)
+    yield Element("ports", key, (f"goto port_of_{len(targets)}",))
+    for slot, target in enumerate(sorted(targets)):
+        yield Element("port_slots", (*key, slot), (strip_prefix(target), port.target_port))
