@@ -1,0 +1,1 @@
+"""Blocking calls to Linux's networking, with which `router.Router` builds a node's router."""

@@ -1,0 +1,90 @@
+"""Create network namespaces, and let a thread work inside one."""
+
+from __future__ import annotations
+
+import ctypes
+import os
+import threading
+from collections.abc import Generator, Mapping
+from contextlib import closing, contextmanager
+from pathlib import Path
+
+from swarm.worker.network.kernel.programs import run_program
+
+NAMESPACES = Path("/run/netns")
+CURRENT = Path("/proc/thread-self/ns/net")
+SYSCTLS = Path("/proc/sys/net")
+
+_CLONE_NEWNET = 0x40000000
+_libc = ctypes.CDLL(None, use_errno=True)
+
+
+class Namespace:
+    """An open network namespace. The kernel keeps it at least until `close` is called."""
+
+    def __init__(self, path: Path) -> None:
+        self._path = path
+        self.descriptor = os.open(path, os.O_RDONLY)
+
+    @classmethod
+    def ensure(cls, name: str) -> Namespace:
+        """Open the namespace that `ip netns` lists under this name, and create it if necessary."""
+        if not namespace_exists(name):
+            # A crash between creating the file and mounting the namespace leaves an empty file.
+            remove_namespace(name)
+            run_program("ip", "netns", "add", name)
+        return cls(NAMESPACES / name)
+
+    def restore_name(self) -> None:
+        """Undo an `ip netns delete`, so that the namespace outlives this process."""
+        if not self._path.exists():
+            with self.entered():
+                thread = str(threading.get_native_id())
+                run_program("ip", "netns", "attach", self._path.name, thread)
+
+    @contextmanager
+    def entered(self) -> Generator[None]:
+        """Move the calling thread into the namespace for a block, which must not `await`.
+
+        Sockets and processes that are created in the block stay in the namespace.
+        """
+        with closing(Namespace(CURRENT)) as previous:
+            _set_namespace(self.descriptor)
+            try:
+                yield
+            finally:
+                _set_namespace(previous.descriptor)
+
+    def set_sysctls(self, values: Mapping[str, int]) -> None:
+        """Change kernel settings, named by their paths below /proc/sys/net.
+
+        Settings of features that the kernel lacks, such as IPv6, are skipped.
+        """
+        with self.entered():
+            for name, value in values.items():
+                path = SYSCTLS / name
+                if path.exists() and int(path.read_text()) != value:
+                    path.write_text(str(value))
+
+    def close(self) -> None:
+        os.close(self.descriptor)
+        self.descriptor = -1
+
+
+def namespace_exists(name: str) -> bool:
+    """Return True if a namespace is mounted under this name."""
+    path = NAMESPACES / name
+    return path.exists() and path.stat().st_dev == CURRENT.stat().st_dev
+
+
+def remove_namespace(name: str) -> None:
+    """Remove a namespace's name if it exists. The kernel frees the namespace in the background."""
+    if (NAMESPACES / name).exists():
+        run_program("ip", "netns", "delete", name)
+
+
+def _set_namespace(descriptor: int) -> None:
+    # `os.setns` needs Python 3.12.
+    if _libc.setns(descriptor, _CLONE_NEWNET) != 0:
+        code = ctypes.get_errno()
+        raise OSError(code, f"can't enter a network namespace: {os.strerror(code)}")

@@ -1,0 +1,138 @@
+"""The devices and addresses of one network namespace, managed through pyroute2."""
+
+from __future__ import annotations
+
+import errno
+import ipaddress
+import os
+import socket
+from collections.abc import Collection, Generator
+from contextlib import contextmanager
+from typing import Any, NamedTuple
+
+from pyroute2.iproute.linux import IPRoute
+from pyroute2.netlink.exceptions import NetlinkDumpInterrupted, NetlinkError
+
+from swarm.worker.network.kernel.namespace import Namespace
+
+# The kernel answers with one of these if an object that we delete doesn't exist.
+MISSING = (errno.ENOENT, errno.ESRCH, errno.ENODEV, errno.EADDRNOTAVAIL)
+EXISTING = (errno.EEXIST,)
+
+
+class DeviceAddress(NamedTuple):
+    device_index: int
+    address: ipaddress.IPv4Interface | ipaddress.IPv6Interface
+
+
+@contextmanager
+def netlink_errors(action: str, ignore: Collection[int] = ()) -> Generator[None]:
+    """Turn pyroute2's errors into OSError, except for the error numbers in `ignore`."""
+    try:
+        yield
+    except NetlinkError as error:
+        code: int = error.args[0]
+        if code not in ignore:
+            raise OSError(code, f"{action}: {os.strerror(code)}") from None
+
+
+class Netlink:
+    """A routing socket in a namespace. Only the thread that created it may use it."""
+
+    def __init__(self, namespace: Namespace) -> None:
+        self.namespace = namespace
+        # pyroute2's own `netns=` forks the process, which is slow and can time out under load.
+        with namespace.entered():
+            self._socket: Any = IPRoute(groups=0)
+
+    def close(self) -> None:
+        self._socket.close()
+
+    @property
+    def port_id(self) -> int:
+        """The number with which the kernel labels notifications about this socket's changes."""
+        return self._socket.asyncore.socket.getsockname()[0]
+
+    def request(
+        self, noun: str, verb: str, *, ignore: Collection[int] = (), **arguments: object
+    ) -> Any:
+        """Do what `ip NOUN VERB` does, and return the kernel's messages.
+
+        Return None if the kernel's error number is in `ignore`. Raise OSError for other errors.
+        """
+        with netlink_errors(f"{noun} {verb}", ignore):
+            return getattr(self._socket, noun)(verb, **arguments)
+
+    def dump(self, noun: str, **arguments: object) -> list[Any]:
+        """Return the kernel's messages for `ip NOUN show`."""
+        while True:
+            with netlink_errors(f"{noun} show"):
+                try:
+                    return list(getattr(self._socket, noun)("dump", **arguments))
+                except NetlinkDumpInterrupted:
+                    continue  # Another program changed the list while we read it.
+
+    def list_devices(self) -> dict[int, str]:
+        """Return the names of all devices by index."""
+        with self.namespace.entered():
+            return dict(socket.if_nameindex())
+
+    def index_of(self, device: str) -> int:
+        """Return the index of a device. Raise OSError if it doesn't exist."""
+        if index := self.find_index(device):
+            return index
+        raise OSError(errno.ENODEV, f"the device {device} doesn't exist")
+
+    def find_index(self, device: str) -> int | None:
+        with self.namespace.entered():
+            try:
+                return socket.if_nametoindex(device)
+            except OSError:
+                return None
+
+    def read_device(self, device: str) -> Any:
+        """Return the kernel's message about a device, with attributes such as IFLA_MTU."""
+        return self.request("link", "get", index=self.index_of(device))[0]
+
+    def set_device(self, device: str, **settings: object) -> None:
+        self.request("link", "set", index=self.index_of(device), **settings)
+
+    def delete_device(self, device: str) -> None:
+        """Delete a device if it exists. Deleting one end of a veth link deletes both."""
+        if index := self.find_index(device):
+            self.request("link", "del", index=index, ignore=MISSING)
+
+    def supports_kind(self, kind: str) -> bool:
+        """Return True if the kernel can create devices of this kind, such as "vxlan"."""
+        # The kernel looks for the driver before it rejects the name, so nothing is created.
+        try:
+            self.request("link", "add", ifname="in/valid", kind=kind)
+        except OSError as error:
+            return error.errno != errno.EOPNOTSUPP
+        return True
+
+    def list_addresses(self) -> list[DeviceAddress]:
+        return [
+            DeviceAddress(
+                message["index"],
+                ipaddress.ip_interface(
+                    f"{message.get('IFA_LOCAL') or message.get('IFA_ADDRESS')}"
+                    f"/{message['prefixlen']}"
+                ),
+            )
+            for message in self.dump("addr")
+            if message["family"] in (socket.AF_INET, socket.AF_INET6)
+        ]
+
+    def add_address(self, device: str, address: str, **settings: object) -> None:
+        """Give a device an address such as "10.0.1.31/24", unless it has it already."""
+        interface = ipaddress.IPv4Interface(address)
+        self.request(
+            "addr",
+            "add",
+            index=self.index_of(device),
+            address=str(interface.ip),
+            prefixlen=interface.network.prefixlen,
+            ignore=EXISTING,
+            **settings,
+        )

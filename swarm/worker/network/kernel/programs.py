@@ -1,0 +1,30 @@
+"""Run the external programs that configure networking, such as `ip` and `iptables`."""
+
+import subprocess
+
+# These programs need milliseconds. The limit keeps a stuck one from blocking the router forever.
+TIMEOUT_S = 20.0
+
+
+def run_program(*command: str) -> str:
+    """Run a command and return its output. Raise OSError if it is missing, fails or hangs."""
+    try:
+        done = subprocess.run(
+            command,
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            text=True,
+            errors="replace",
+            timeout=TIMEOUT_S,
+            check=False,
+            # A daemon that the command starts must not get the signals of the agent's terminal.
+            start_new_session=True,
+        )
+    except FileNotFoundError:
+        raise OSError(f"the program `{command[0]}` is not installed") from None
+    except subprocess.TimeoutExpired:
+        raise OSError(f"`{' '.join(command)}` didn't end within {TIMEOUT_S:.0f} s") from None
+    if done.returncode != 0:
+        reason = " ".join(done.stderr.split()) or f"exit code {done.returncode}"
+        raise OSError(f"`{' '.join(command)}` failed: {reason}")
+    return done.stdout
