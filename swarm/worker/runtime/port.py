@@ -82,6 +82,41 @@ class TaskFile:
 
 
 @dataclass(frozen=True, slots=True)
+class TaskNetwork:
+    """The settings of a task's interface on one network."""
+
+    network_id: str
+    name: str
+    # The task's address with the subnet's prefix length, such as "10.0.1.31/24".
+    address: str
+    gateway: str
+    mtu: int
+    # Exactly one network of a task is primary. It has the default route and the published ports.
+    primary: bool = False
+
+
+class TaskLinks(Protocol):
+    """The part of the node's router that connects tasks to it. Its methods raise OSError."""
+
+    @property
+    def machine_address(self) -> str:
+        """The IP address at which tasks reach the machine that they run on."""
+        ...
+
+    async def create_link(self, device: str, network: TaskNetwork, peer: str, netns: str) -> None:
+        """Create a veth pair, and route the task's address to its end `device` in the router.
+
+        The other end is named `peer`, and is in the network namespace at the path `netns`. It has
+        the task's MAC and MTU, but is down and has no address. An existing `device` is replaced.
+        """
+        ...
+
+    async def delete_link(self, device: str) -> None:
+        """Delete both ends of a task's link, if it exists."""
+        ...
+
+
+@dataclass(frozen=True, slots=True)
 class TaskRun:
     """Everything that a driver needs to run one task. Drivers must not modify the messages."""
 
@@ -99,6 +134,11 @@ class TaskRun:
     # The slot that owns the task's anonymous volumes, which is 0 in a global service. If it is
     # None, the volumes are removed with the task.
     slot: int | None = None
+    # The networks that the task joins through the node's router. A task that has neither these nor
+    # a predefined network is on the runtime's own bridge.
+    networks: tuple[TaskNetwork, ...] = ()
+    # With "host", the task shares the machine's network. With "none", it has only loopback.
+    predefined_network: str = ""
 
     def with_image(self, image: str) -> TaskRun:
         container = deepcopy(self.container)
@@ -340,6 +380,10 @@ class Runtime(Protocol):
         Raise RuntimeFailed with the reason if the runtime doesn't work on this node.
         """
         ...
+
+    async def use_router(self, links: TaskLinks) -> str:  # noqa: ARG002 - overrides use it
+        """Get ready for tasks that have `networks`. Return why that is impossible, or else ""."""
+        return f"the {self.name} runtime can't connect tasks to networks"
 
     async def bridge(self) -> str:
         """Return the name of the tasks' bridge interface, or "" if there is none."""
