@@ -11,6 +11,7 @@ from collections.abc import Hashable, Iterator, Set
 from dataclasses import dataclass
 
 from swarm import api
+from swarm.model.networks import LOCAL_SUBNET
 
 UPLINK = "up"  # This device connects the router to its machine.
 VOID = "void"  # This device takes the packets for addresses that no task has.
@@ -25,7 +26,7 @@ MAIN_TABLE = 254  # Linux gives this number to its default routing table.
 NODE_MARK_MASK = 0xFFFF0000  # These bits of a packet's mark hold a node's number.
 
 # Tasks without a network of their own are on `local`, which never leaves their node.
-LOCAL_NETWORK = api.Network(id="local", subnet="10.213.0.0/16", gateway="10.213.0.1")
+LOCAL_NETWORK = api.Network(id="local", subnet=LOCAL_SUBNET, gateway="10.213.0.1")
 
 VXLAN_HEADER_BYTES = 50
 WIREGUARD_HEADER_BYTES = 60

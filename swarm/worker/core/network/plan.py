@@ -7,6 +7,7 @@ from collections.abc import Callable, Hashable, Iterable, Iterator, Set
 from typing import NamedTuple, TypeVar
 
 from swarm import api
+from swarm.model.networks import ip_of
 from swarm.worker.core.network.facts import LOCAL_NETWORK, Fact, identify_fact, strip_prefix
 from swarm.worker.core.network.topology import LocalTask, Topology
 
@@ -135,7 +136,7 @@ class Plan:
         if isinstance(row, api.PeerNode):
             yield own_id
         elif isinstance(row, LocalTask):
-            yield from (strip_prefix(link.address) for link in row.addresses)
+            yield from (ip_of(link) for link in row.addresses)
         elif isinstance(row, api.IngressService):
             yield own_id
             for backend in row.backends:
@@ -143,7 +144,7 @@ class Plan:
                 yield from (link.network_id for link in backend.addresses)
                 if backend.node_id == own_id:
                     yield backend.task_id
-                    yield from (strip_prefix(link.address) for link in backend.addresses)
+                    yield from (ip_of(link) for link in backend.addresses)
 
     def _index_inputs(self, part: _Part, inputs: set[str]) -> None:
         old = self._inputs_by_part.pop(part, set())

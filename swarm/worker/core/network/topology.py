@@ -6,6 +6,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 
 from swarm import api
+from swarm.model.networks import has_networks, ip_of
 from swarm.worker.core.network import facts
 from swarm.worker.core.network.facts import (
     Chain,
@@ -17,7 +18,6 @@ from swarm.worker.core.network.facts import (
     Port,
     Route,
     Rule,
-    strip_prefix,
 )
 from swarm.worker.core.network.rules import name_network_chain
 
@@ -94,10 +94,7 @@ class Topology:
         if task is None:
             return
         for link in task.addresses:
-            device, address = (
-                facts.link_device(task_id, link.network_id),
-                strip_prefix(link.address),
-            )
+            device, address = facts.link_device(task_id, link.network_id), ip_of(link)
             yield Port(device)
             yield Route(f"{address}/32", "", device)
             yield Element("own", (device, address))
@@ -112,7 +109,7 @@ class Topology:
             yield Element("leaving", (address,))
 
     def plan_service(self, service_id: str) -> Iterator[Fact]:
-        """Yield the routes to a service's tasks, and the facts that spread connections over them."""
+        """Yield the routes to a service's tasks, and the facts that balance among them."""
         service = self.services.get(service_id)
         if service is None:
             return
@@ -123,9 +120,9 @@ class Topology:
             link for each in backends for link in each.addresses if self._has_route(each, link)
         ]
         for virtual in service.addresses:
-            targets = [link.address for link in links if link.network_id == virtual.network_id]
-            yield from _plan_virtual_address(strip_prefix(virtual.address), targets)
-        targets = [link.address for link in links if self._carries_ports(link)]
+            targets = [ip_of(link) for link in links if link.network_id == virtual.network_id]
+            yield from _plan_virtual_address(ip_of(virtual), targets)
+        targets = [ip_of(link) for link in links if self._carries_ports(link)]
         # If the router can't reach some task, the proxy serves the ports, so that all get a share.
         if targets and len(targets) == len(backends):
             for port in service.ports:
@@ -135,7 +132,7 @@ class Topology:
         for link in backend.addresses:
             if device := self._choose_link_device(backend, link):
                 node = self.nodes[backend.node_id]
-                yield self._build_route(f"{strip_prefix(link.address)}/32", node, device)
+                yield self._build_route(f"{ip_of(link)}/32", node, device)
                 if device == facts.ENCRYPTED_VXLAN:
                     yield from _plan_tunnel(node, device)
 
@@ -147,8 +144,7 @@ class Topology:
     def _has_left(self, backend: api.IngressBackend) -> bool:
         """Return True if a task of this node is stopping or gone, which managers learn later."""
         return backend.node_id == self.node_id and any(
-            backend.task_id not in self.tasks
-            or strip_prefix(link.address) in self.leaving_addresses
+            backend.task_id not in self.tasks or ip_of(link) in self.leaving_addresses
             for link in backend.addresses
         )
 
@@ -182,7 +178,7 @@ class Topology:
 
 
 def _has_router(node: api.PeerNode) -> bool:
-    return bool(node.number and node.data_path.address and not node.data_path.lacks)
+    return bool(node.number) and has_networks(node.data_path)
 
 
 def _plan_tunnel(node: api.PeerNode, device: str) -> Iterator[Fact]:
@@ -204,7 +200,7 @@ def _plan_virtual_address(address: str, targets: list[str]) -> Iterator[Fact]:
     yield Element("vips", (address,), (f"goto of_{len(targets)}",))
     # Sorting gives each task the same slot after a restart of the agent or a change of leader.
     for slot, target in enumerate(sorted(targets)):
-        yield Element("slots", (address, slot), (strip_prefix(target),))
+        yield Element("slots", (address, slot), (target,))
 
 
 def _plan_port(port: api.PortConfig, targets: list[str]) -> Iterator[Fact]:
@@ -213,4 +209,4 @@ def _plan_port(port: api.PortConfig, targets: list[str]) -> Iterator[Fact]:
     yield Element("published", key)
     yield Element("ports", key, (f"goto port_of_{len(targets)}",))
     for slot, target in enumerate(sorted(targets)):
-        yield Element("port_slots", (*key, slot), (strip_prefix(target), port.target_port))
+        yield Element("port_slots", (*key, slot), (target, port.target_port))

@@ -1,0 +1,270 @@
+"""Tests of a router's wanted facts, the steps that lead to them, and packets' ways through them."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Iterator
+
+import pytest
+
+from swarm import api
+from swarm.worker.core.network import facts
+from swarm.worker.core.network.facts import Chain, Element, Fact, Route, Step, link_device, steps
+from swarm.worker.core.network.plan import Plan
+from swarm.worker.core.network.topology import Topology
+from swarm.worker.core.network.walk import (
+    OUTSIDE_ADDRESS,
+    Outcome,
+    RouterFacts,
+    walk_from_outside,
+    walk_from_task,
+)
+
+PORT = api.PortConfig(published_port=8080, target_port=80)
+
+
+def make_node(number: int, **path) -> api.PeerNode:
+    usual = {"address": f"192.0.2.{number}", "port": 2378, "mtu": 1500, "machine": f"m{number}"}
+    data_path = api.DataPath(**{**usual, "wireguard_key": bytes([number]), **path})
+    return api.PeerNode(node_id=f"n{number}", number=number, data_path=data_path)
+
+
+def make_network(number: int, **flags: bool) -> api.Network:
+    spec = api.NetworkSpec(**flags)
+    return api.Network(id=f"net{number}", subnet=f"10.0.{number}.0/24", spec=spec)
+
+
+def make_link(host: int, network: int = 1) -> api.NetworkAddress:
+    address = f"10.0.{network}.{host}/24"
+    return api.NetworkAddress(network_id=f"net{network}", address=address, primary=True)
+
+
+def make_web(*node_numbers: int) -> api.IngressService:
+    """Return a service at 10.0.1.100, whose task on node N is named tN and has 10.0.1.N."""
+    service = api.IngressService(service_id="web", ports=[PORT], addresses=[make_link(100)])
+    for n in node_numbers:
+        service.backends.add(task_id=f"t{n}", node_id=f"n{n}", addresses=[make_link(n)], ready=True)
+    return service
+
+
+def make_plans(second: api.PeerNode | None = None, **flags: bool) -> dict[str, Plan]:
+    """Return the plans of two nodes that each run a task of `web`, on a network with `flags`."""
+    assignments = api.Assignments(
+        nodes=[make_node(1), second or make_node(2)],
+        networks=[make_network(1, **flags), make_network(2)],
+        ingress=[make_web(1, 2)],
+    )
+    plans = {node_id: Plan(node_id) for node_id in ("n1", "n2")}
+    for number, plan in enumerate(plans.values(), 1):
+        plan.apply_assignments(assignments)
+        plan.set_task(f"t{number}", [make_link(number)])
+    return plans
+
+
+def index_plans(plans: dict[str, Plan], without: Fact | None = None) -> dict[str, RouterFacts]:
+    return {
+        node_id: RouterFacts(plan.topology.nodes[node_id], plan.facts - {without})
+        for node_id, plan in plans.items()
+    }
+
+
+def expect_tasks(*numbers: int) -> list[Outcome]:
+    return [Outcome(f"n{n}", link_device(f"t{n}", "net1"), f"10.0.1.{n}") for n in numbers]
+
+
+def walk_to_port(plans: dict[str, Plan]) -> list[Outcome]:
+    return walk_from_outside(index_plans(plans), "n1", "tcp", 8080)
+
+
+@pytest.mark.parametrize(
+    ("path", "encrypted", "device", "mtu"),
+    [
+        ({}, False, "vx0", 1450),
+        ({"mtu": 1400}, False, "vx0", 1350),
+        ({}, True, "vxe", 1390),
+        ({"machine": "m1"}, True, "vxl", 1450),
+    ],
+)
+def test_route_to_a_task_suits_both_nodes(path, encrypted, device, mtu) -> None:
+    plans = make_plans(make_node(2, **path), encrypted=encrypted)
+    assert Route("10.0.1.2/32", "198.19.0.2", device, mtu=mtu) in plans["n1"].facts
+    assert walk_from_task(index_plans(plans), "n1", "10.0.1.1", "10.0.1.100") == expect_tasks(1, 2)
+
+
+def test_encrypted_task_without_a_key_has_no_route() -> None:
+    routers = index_plans(make_plans(make_node(2, wireguard_key=b""), encrypted=True))
+    assert routers["n1"].find_route("10.0.1.2").device == "void"
+    assert walk_from_task(routers, "n1", "10.0.1.1", "10.0.1.100") == expect_tasks(1)
+
+
+@pytest.mark.parametrize(
+    ("flags", "reached"),
+    [
+        ({}, {"10.0.1.2", OUTSIDE_ADDRESS}),
+        ({"internal": True}, {"10.0.1.2"}),
+        ({"ingress": True}, {OUTSIDE_ADDRESS}),
+    ],
+)
+def test_task_reaches_only_what_its_network_allows(flags, reached) -> None:
+    plans = make_plans(**flags)
+    plans["n1"].set_task("other", [make_link(7, network=2)])
+    for target in ("10.0.1.2", "10.0.2.7", "198.19.0.2", OUTSIDE_ADDRESS):
+        (outcome,) = walk_from_task(index_plans(plans), "n1", "10.0.1.1", target)
+        assert (not outcome.fault) == (target in reached), outcome
+
+
+def test_walk_notices_each_missing_fact_of_a_tunnel() -> None:
+    plans = make_plans()
+    assert walk_to_port(plans) == expect_tasks(1, 2)
+    only_for_pings = Route("198.19.0.1/32", "198.19.0.1", "vx0", mtu=1450)
+    for fact in set(plans["n2"].topology.plan_node("n1")) - {only_for_pings}:
+        assert walk_from_outside(index_plans(plans, fact), "n1", "tcp", 8080)[1].fault, fact
+
+
+def test_port_stays_with_proxy_if_a_task_has_no_address() -> None:
+    plans, web = make_plans(), make_web(1, 2)
+    del web.backends[1].addresses[:]
+    plans["n1"].apply_assignments(api.Assignments(ingress=[web]))
+    assert walk_to_port(plans) == []
+
+
+def test_silent_node_is_used_only_as_the_last_resort() -> None:
+    plans = make_plans()
+    plans["n1"].set_silent_nodes(["n2"])
+    assert walk_to_port(plans) == expect_tasks(1)
+    assert plans["n1"].list_balanced_nodes() == [make_node(2)]
+    plans["n1"].set_leaving(["10.0.1.1"])
+    assert walk_to_port(plans) == expect_tasks(2)
+
+
+def test_host_mode_port_leads_to_its_task_until_it_leaves() -> None:
+    plans = make_plans()
+    port = api.PortConfig(protocol=api.PROTOCOL_UDP, published_port=53, target_port=5353)
+    plans["n1"].set_task("t1", [make_link(1)], [port])
+    assert walk_from_outside(index_plans(plans), "n1", "udp", 53) == expect_tasks(1)
+    assert walk_from_outside(index_plans(plans), "n2", "udp", 53) == []
+    plans["n1"].set_leaving(["10.0.1.1"])
+    assert walk_from_outside(index_plans(plans), "n1", "udp", 53) == []
+
+
+def test_reused_address_leads_to_its_new_task() -> None:
+    plans = make_plans()
+    plans["n1"].set_task("outdated", [make_link(2)])
+    assert walk_to_port(plans) == expect_tasks(1, 2)
+
+
+def test_change_of_one_service_plans_no_other(monkeypatch: pytest.MonkeyPatch) -> None:
+    planned, plan_service = [], Topology.plan_service
+
+    def record_service(topology: Topology, service_id: str) -> Iterator[Fact]:
+        planned.append(service_id)
+        return plan_service(topology, service_id)
+
+    monkeypatch.setattr(Topology, "plan_service", record_service)
+    plan = make_plans()["n1"]
+    other = api.IngressService(service_id="other", backends=[api.IngressBackend(node_id="n1")])
+    plan.apply_assignments(api.Assignments(ingress=[other]))
+    plan.take_changes()
+    planned.clear()
+    plan.apply_assignments(api.Assignments(ingress=[make_web(1), other], nodes=[make_node(3)]))
+    plan.set_silent_nodes(["n2"])
+    plan.set_leaving(["10.0.1.1"])
+    plan.remove_task("t1")
+    plan.take_changes()
+    assert planned == ["web"]
+
+
+def test_large_fill_keeps_each_address_with_its_slots() -> None:
+    want = {Element("vips", (f"a{n}",), ("goto of_6",)) for n in range(400)}
+    want |= {Element("slots", (f"a{n}", slot), ("b",)) for n in range(400) for slot in range(6)}
+    fill = steps(set(), want)
+    assert [len(step.added) for step in fill] == [994, 994, 812]
+    assert sum(len({element.key[0] for element in step.added}) for step in fill) == 400
+
+
+def draw_assignments(rng: random.Random) -> api.Assignments:
+    """Return a random message. Ids and addresses are few, so that they often collide."""
+    message = api.Assignments(complete=rng.random() < 0.05)
+    for number in (1, 2, 3):
+        if message.complete or rng.random() < 0.15:
+            odd = [{"mtu": 1400}, {"machine": "m1"}, {"lacks": "VXLAN"}, {"wireguard_key": b""}]
+            message.nodes.append(make_node(number, **rng.choice([{}, {}, *odd])))
+        elif rng.random() < 0.03:
+            message.removed_node_ids.append(f"n{number}")
+        if rng.random() < 0.2:
+            flags = rng.choice([{}, {"internal": True}, {"encrypted": True}])
+            message.networks.append(make_network(number, **flags))
+        elif rng.random() < 0.03:
+            message.removed_network_ids.append(f"net{number}")
+        if rng.random() < 0.2:
+            service = message.ingress.add(service_id=f"s{number}")
+            service.ports.add(published_port=number, target_port=80)
+            service.addresses.append(make_link(100 + number, rng.randint(1, 2)))
+            for task in rng.sample(range(5), rng.randint(0, 3)):
+                backend = service.backends.add(task_id=f"t{task}", node_id=f"n{rng.randint(1, 3)}")
+                backend.addresses.append(make_link(task, rng.randint(1, 2)))
+                backend.ready = rng.random() < 0.8
+    return message
+
+
+def change_randomly(plan: Plan, rng: random.Random) -> None:
+    task = rng.randrange(5)
+    match rng.randrange(8):
+        case 0 | 1:
+            plan.set_task(f"t{task}", [make_link(task, rng.randint(1, 2))], [PORT][: task % 2])
+        case 2:
+            plan.remove_task(f"t{task}")
+        case 3:
+            plan.set_leaving([f"10.0.1.{task}"])
+        case 4:
+            plan.set_silent_nodes(rng.sample(["n2", "n3"], rng.randint(0, 2)))
+        case _:
+            plan.apply_assignments(draw_assignments(rng))
+
+
+def plan_from_scratch(known: Topology) -> set[Fact]:
+    parts = [
+        *map(known.plan_node, known.nodes),
+        *map(known.plan_network, [*known.networks, "local"]),
+        *map(known.plan_service, known.services),
+        *map(known.plan_task, known.tasks),
+        *map(known.plan_leaving, known.leaving_addresses),
+    ]
+    wanted = sorted((fact for part in parts for fact in part), key=repr)
+    return set({facts.identify_fact(fact): fact for fact in wanted}.values())
+
+
+def perform_step(kernel: set[Fact], step: Step) -> None:
+    """Change `kernel`, and check that every element still has its chain, tasks and routes."""
+    assert kernel.issuperset(step.removed)
+    kernel.difference_update(step.removed)
+    kernel.update(step.added)
+    keys = set(map(facts.identify_fact, kernel))
+    assert len(keys) == len(kernel)
+    for fact in kernel:
+        match fact:
+            case Element("vips" | "ports" | "nets", _, (verdict,)):
+                assert Chain(verdict.split()[1]) in kernel
+            case Element("slots" | "port_slots", _, (address, *_)):
+                assert (Route, f"{address}/32", facts.MAIN_TABLE) in keys
+            case Element("published", key):
+                assert (Element, "ports", key) in keys
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_random_changes_match_a_plan_from_scratch(seed: int) -> None:
+    rng, plan, kernel = random.Random(seed), Plan("n1"), set()
+    for _ in range(200):
+        for _ in range(rng.randint(1, 3)):
+            change_randomly(plan, rng)
+        for step in steps(*plan.take_changes()):
+            perform_step(kernel, step)
+        assert kernel == plan.facts == plan_from_scratch(plan.topology)
+
+    plan.apply_assignments(api.Assignments(complete=True))
+    plan.set_leaving([])
+    for task_id in list(plan.topology.tasks):
+        plan.remove_task(task_id)
+    assert plan.facts == Plan("n1").facts
+    assert not plan._parts_by_input
+    assert not plan._ready_tasks_by_node
