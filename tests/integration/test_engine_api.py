@@ -386,7 +386,8 @@ def test_a_question_that_makes_no_sense_is_said_to_make_none(
 def test_a_body_that_makes_no_sense_is_refused(docker: Docker, body: str) -> None:
     response = docker.get("/services/create", "POST", body)
     assert response.status == 400
-    assert "valid" in json.loads(response.read())["message"]
+    expected = "TargetPort is out of range" if "TargetPort" in str(body) else "valid"
+    assert expected in json.loads(response.read())["message"]
 
 
 def test_the_socket_is_its_users_alone(docker: Docker) -> None:
