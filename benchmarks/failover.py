@@ -216,10 +216,7 @@ async def measure(arguments: argparse.Namespace, report: Report) -> None:
 
 async def _measure_docker_swarm(count: int, report: Report) -> None:
     times = await docker_swarm.lose_leaders(count, _REPLICAS)
-    for name, values in (
-        (FIRST_WRITE, times.first_write),
-        (REPLACED, times.replaced),
-    ):
+    for name, values in ((FIRST_WRITE, times.first_write), (REPLACED, times.replaced)):
         what = f"leader lost, SIGKILL: {name}"
         report.add(Row(what, SWARM, "s", values))
         report.compare(what, OURS, SWARM)

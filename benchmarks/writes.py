@@ -25,12 +25,7 @@ import grpc.aio
 
 from benchmarks import docker_swarm, etcd, processes
 from benchmarks.closed_loop import CREATIONS, UPDATES, Act, Workload, closed_loop, row_title
-from benchmarks.cluster import (
-    Cluster,
-    NodeProcess,
-    channel_to,
-    create_request,
-)
+from benchmarks.cluster import Cluster, NodeProcess, channel_to, create_request
 from benchmarks.report import ETCD, OURS, SWARM, Report, Row, run_benchmark
 from swarm import api
 from swarm.api.v1.control_pb2_grpc import ControlStub

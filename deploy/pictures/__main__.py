@@ -53,10 +53,7 @@ THEMES = {
 }
 FONTS_FROM_OUTSIDE = re.compile(r"@font-face \{.*?\}\s*", re.DOTALL)
 FILL = re.compile(r"\.(\w+) \{fill: #\w+\}")
-STILLS = {
-    "plan": "swarmctl service scale --plan web=6",
-    "explain": "swarmctl explain service db",
-}
+STILLS = {"plan": "swarmctl service scale --plan web=6", "explain": "swarmctl explain service db"}
 
 
 def main() -> None:

@@ -5,10 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 
 # Each theme lists the colours of the text, our bars and the other system's bars.
-_COLOURS = {
-    "light": ("#1f2328", "#0969da", "#afb8c1"),
-    "dark": ("#f0f6fc", "#4493f8", "#3d444d"),
-}
+_COLOURS = {"light": ("#1f2328", "#0969da", "#afb8c1"), "dark": ("#f0f6fc", "#4493f8", "#3d444d")}
 _WIDTH, _LABELS_WIDTH, _BARS_WIDTH = 760, 120, 540
 _TITLE_HEIGHT, _BAR_HEIGHT, _ROW_HEIGHT, _GAP = 12, 18, 24, 20
 

@@ -43,12 +43,7 @@ _COLUMNS = (
 local = DockerGroup("local", help="Manage a test cluster on this machine")
 
 
-_runtime_option = click.option(
-    "--runtime",
-    type=STRING,
-    default="auto",
-    help=RUNTIME_HELP,
-)
+_runtime_option = click.option("--runtime", type=STRING, default="auto", help=RUNTIME_HELP)
 _dir_option = click.option(
     "--dir",
     "folder",

@@ -75,13 +75,7 @@ _DOCKER_VERBS = (
     "manifest", "network", "pause", "plugin", "push", "rename", "search",
     "top", "trust", "unpause", "update",
 )  # fmt: skip
-_DOCKER_FLAGS = (
-    "--config",
-    "--debug",
-    "-D",
-    "--log-level",
-    "-l",
-)
+_DOCKER_FLAGS = ("--config", "--debug", "-D", "--log-level", "-l")
 
 
 @click.group(

@@ -13,10 +13,7 @@ import click
 from swarm import api
 from swarm.cli.framework.command import DockerCommand, DockerGroup
 from swarm.cli.framework.errors import CliError
-from swarm.cli.framework.flags import (
-    LIST,
-    STRING,
-)
+from swarm.cli.framework.flags import LIST, STRING
 from swarm.cli.framework.session import Session
 from swarm.cli.framework.verbs import inspect_command, list_command, remove_command
 from swarm.cli.output.moment import time_ago

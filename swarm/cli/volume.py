@@ -21,12 +21,7 @@ from swarm.cli.framework.flags import (
 from swarm.cli.framework.pruning import confirm_prune, prune_filter, prune_flags
 from swarm.cli.framework.session import Session
 from swarm.cli.output.inspect import print_inspect
-from swarm.cli.output.names import (
-    label_fields,
-    matches_name,
-    natural_key,
-    passes_filters,
-)
+from swarm.cli.output.names import label_fields, matches_name, natural_key, passes_filters
 from swarm.cli.output.tables import Column, print_list
 from swarm.client import Client, NotFoundError
 from swarm.model.docker.volume import volume_to_json

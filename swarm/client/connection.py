@@ -52,11 +52,7 @@ _TOO_LARGE = "message larger than max"
 _AMBIGUOUS = " is ambiguous ("
 _NOT_A_MANAGER = "This node is not a swarm manager"
 _RETRIED = frozenset(
-    {
-        grpc.StatusCode.UNAVAILABLE,
-        grpc.StatusCode.DEADLINE_EXCEEDED,
-        grpc.StatusCode.CANCELLED,
-    }
+    {grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED, grpc.StatusCode.CANCELLED}
 )
 _CHANNEL_OPTIONS = (
     ("grpc.initial_reconnect_backoff_ms", 100),
@@ -206,11 +202,7 @@ class Connection:
                 self._next_endpoint()
 
     def _call_with_retries(
-        self,
-        call: Callable[[Stubs, float], Response],
-        deadline_s: float,
-        *,
-        changes: bool = False,
+        self, call: Callable[[Stubs, float], Response], deadline_s: float, *, changes: bool = False
     ) -> Response:
         rounds = _Attempts(len(self.endpoints), time.monotonic() + deadline_s, self._answered)
         while True:

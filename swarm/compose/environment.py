@@ -27,11 +27,7 @@ class Environment:
     """
 
     def __init__(
-        self,
-        files: Files,
-        variables: Variables[str, str],
-        values: Values,
-        unset: dict[str, Place],
+        self, files: Files, variables: Variables[str, str], values: Values, unset: dict[str, Place]
     ) -> None:
         self._files = files
         self._variables = variables

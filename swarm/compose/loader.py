@@ -43,11 +43,7 @@ class Loader:
     """
 
     def __init__(
-        self,
-        read: Callable[[str], bytes],
-        environment: Variables[str, str],
-        folder: str,
-        home: str,
+        self, read: Callable[[str], bytes], environment: Variables[str, str], folder: str, home: str
     ) -> None:
         self._files = Files(read, folder)
         self._environment = environment

@@ -96,8 +96,7 @@ class _Sizes:
             size += self.count_values(child)
             if size > VALUES_MAX:
                 raise ComposeError(
-                    place,
-                    f"aliases expand to more than {VALUES_MAX} values. Use fewer anchors.",
+                    place, f"aliases expand to more than {VALUES_MAX} values. Use fewer anchors."
                 )
         self._open.discard(key)
         self._known[key] = size

@@ -31,11 +31,7 @@ def _update_node(request: Request) -> None:
     node = request.client.nodes.get(request.path["id"]).node
     spec = codec.from_json(api.NodeSpec, request.body)
     preserve_node_fields(spec, node.spec)
-    message = api.UpdateNodeRequest(
-        node_id=node.id,
-        version=request.get_int("version"),
-        spec=spec,
-    )
+    message = api.UpdateNodeRequest(node_id=node.id, version=request.get_int("version"), spec=spec)
     request.client.nodes.update(message)
 
 

@@ -64,7 +64,4 @@ def _inspect_task(request: Request) -> Json:
     return task_for_clients(request.client.tasks.get(request.path["id"]))
 
 
-ROUTES = (
-    Route("GET", "/tasks", _list_tasks),
-    Route("GET", "/tasks/{id}", _inspect_task),
-)
+ROUTES = (Route("GET", "/tasks", _list_tasks), Route("GET", "/tasks/{id}", _inspect_task))

@@ -280,12 +280,7 @@ class Execution:
     # Evaluating fields and methods
 
     def _eval_chain(
-        self,
-        dot: Any,
-        value: Any,
-        names: tuple[str, ...],
-        command: nodes.Command,
-        final: Any,
+        self, dot: Any, value: Any, names: tuple[str, ...], command: nodes.Command, final: Any
     ) -> Any:
         """Evaluate a chain of fields such as `.A.B`, passing any arguments to the last one."""
         of_map = False

@@ -80,8 +80,7 @@ def _init_and_join(cluster: LocalCluster) -> None:
 
     def join(node: LocalNode) -> None:
         request = api.JoinRequest(
-            token=tokens.get(node.role, made.worker_token),
-            remote_addresses=[made.join_address],
+            token=tokens.get(node.role, made.worker_token), remote_addresses=[made.join_address]
         )
         with Client(parse_endpoints([f"unix://{node.socket}"])) as client:
             client.daemon.join(request, timeout_s=_JOIN_TIMEOUT_S)

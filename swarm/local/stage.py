@@ -111,11 +111,7 @@ class Stage:
         return view.service.ports[0].published_port
 
     def _poll_until(
-        self,
-        look: Callable[[], T | None],
-        timeout_s: float,
-        problem: str,
-        poll_s: float = _POLL_S,
+        self, look: Callable[[], T | None], timeout_s: float, problem: str, poll_s: float = _POLL_S
     ) -> T:
         deadline = time.monotonic() + timeout_s
         while True:

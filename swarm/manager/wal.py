@@ -28,13 +28,7 @@ from swarm.daemon.disk import (
 )
 from swarm.manager.wal_records import RecordType, encode_record, encoded_size
 from swarm.manager.wal_replay import Replay, SegmentHeader, pack_batch, seal_context
-from swarm.manager.wal_segments import (
-    NextSegment,
-    Segment,
-    list_segments,
-    name_of,
-    position_for,
-)
+from swarm.manager.wal_segments import NextSegment, Segment, list_segments, name_of, position_for
 from swarm.security.encryption import Encrypter
 
 SEGMENT_BYTES = 64 << 20

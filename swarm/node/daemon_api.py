@@ -15,11 +15,7 @@ from swarm.manager.backup import BackupError, BackupReader
 from swarm.manager.core.recovery import NothingToRecover
 from swarm.manager.core.validate import ErrorCode, InvalidRequest
 from swarm.manager.manager import Manager, Unavailable
-from swarm.node.errors import (
-    DISK_ERRORS,
-    AddressError,
-    NodeError,
-)
+from swarm.node.errors import DISK_ERRORS, AddressError, NodeError
 from swarm.node.identity import LOCKED
 from swarm.node.manager_server import ManagerServer
 from swarm.node.node import Node

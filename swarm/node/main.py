@@ -193,11 +193,7 @@ async def _run_node(config: NodeConfig, given: Mapping[str, Any], supervisor: Su
         await node.start()
         interceptor = Interceptor(check_certificates(lambda: "", refuse_nobody))
         server = await serve_socket(
-            front.behind,
-            local_server_credentials(),
-            interceptor,
-            daemon_api,
-            ControlOnSocket(node),
+            front.behind, local_server_credentials(), interceptor, daemon_api, ControlOnSocket(node)
         )
         await front.start()
         log.info("swarmd is ready on %s", config.socket)

@@ -27,11 +27,7 @@ from swarm.manager.manager import RemovedFromCluster
 from swarm.manager.raft_disk import RaftDisk
 from swarm.node.addresses import Addresses
 from swarm.node.bootstrap import new_raft_id, recreate_cluster
-from swarm.node.errors import (
-    EXPECTED_ERRORS,
-    NodeError,
-    StateError,
-)
+from swarm.node.errors import EXPECTED_ERRORS, NodeError, StateError
 from swarm.node.identity import NodeIdentity
 from swarm.node.joining import join_raft
 from swarm.node.listeners import check_ports_free
@@ -291,10 +287,7 @@ class ManagerLifecycle:
             identity.folder, identity.state.node_id, raft_id, addresses, identity.config
         )
         identity.update_state(
-            raft_id=raft_id,
-            new_raft_id=0,
-            superseded=False,
-            managers=(addresses.node_address,),
+            raft_id=raft_id, new_raft_id=0, superseded=False, managers=(addresses.node_address,)
         )
         self._set_state(ManagerState.STOPPED)
         identity.problems.pop("manager", None)

@@ -31,12 +31,7 @@ from swarm.manager.manager import Manager, RemovedFromCluster, Unavailable
 from swarm.manager.raft_disk import RaftDisk
 from swarm.node.addresses import LOOPBACK, Addresses, is_local_address
 from swarm.node.config import NodeConfig
-from swarm.node.listeners import (
-    CHANNEL_OPTIONS,
-    check_ports_free,
-    serve_join_port,
-    serve_node_port,
-)
+from swarm.node.listeners import CHANNEL_OPTIONS, check_ports_free, serve_join_port, serve_node_port
 from swarm.node.state import StateFolder
 from swarm.security.certificates import create_request
 from swarm.security.node_keys import NodeBundle

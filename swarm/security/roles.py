@@ -77,11 +77,7 @@ def _caller_of(certificate_pem: bytes) -> Caller:
 
 
 def authorize(
-    caller: Caller,
-    method: str,
-    allowed: Mapping[str, Collection[Role]],
-    *,
-    cluster_id: str = "",
+    caller: Caller, method: str, allowed: Mapping[str, Collection[Role]], *, cluster_id: str = ""
 ) -> None:
     """Raise AccessDenied unless `allowed` lists the caller's role for the method.
 

@@ -105,9 +105,7 @@ class AgentStream:
 
     def _close_at_agent(self, delay: float) -> None:
         self._loop.after(
-            delay,
-            self._tell_agent,
-            events.SessionClosed(self._session, "the connection broke"),
+            delay, self._tell_agent, events.SessionClosed(self._session, "the connection broke")
         )
 
     def _tell_agent(self, event: events.Event) -> None:

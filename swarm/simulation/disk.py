@@ -59,11 +59,7 @@ class Disk(Restartable):
 
     def format(self, beginning: NewCluster) -> None:
         RaftFiles.create(
-            _FOLDER,
-            self._encrypter,
-            beginning,
-            disk=self._port,
-            segment_bytes=_SEGMENT_BYTES,
+            _FOLDER, self._encrypter, beginning, disk=self._port, segment_bytes=_SEGMENT_BYTES
         )
         self.system.process_ended()
 

@@ -47,9 +47,7 @@ class Result:
 
 
 def simulate(
-    seed: int,
-    allowed: Iterable[str] = EVERY_FAULT,
-    sink: Callable[[str], None] | None = None,
+    seed: int, allowed: Iterable[str] = EVERY_FAULT, sink: Callable[[str], None] | None = None
 ) -> tuple[Result, str]:
     """Run one seed. Return its result and the SHA-256 of the trace lines sent to `sink`."""
     trace = Trace(sink)

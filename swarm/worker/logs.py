@@ -63,10 +63,7 @@ async def send_logs(
 
 
 async def _read_lines(
-    runtime: port.Runtime,
-    task_id: str,
-    options: api.LogOptions,
-    lines: _LineQueue,
+    runtime: port.Runtime, task_id: str, options: api.LogOptions, lines: _LineQueue
 ) -> None:
     streams = [name for name in ("stdout", "stderr") if getattr(options, name)]
     query = port.LogQuery(

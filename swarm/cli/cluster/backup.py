@@ -21,9 +21,7 @@ from swarm.daemon.disk import FatalDiskError, fsync_folder, sync_file
 
 _CHUNK_BYTES = 256 << 10
 _PASSPHRASE_FILE = click.option(
-    "--passphrase-file",
-    type=STRING,
-    help="Read the passphrase from a file (default: ask for it)",
+    "--passphrase-file", type=STRING, help="Read the passphrase from a file (default: ask for it)"
 )
 
 

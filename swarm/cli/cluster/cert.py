@@ -63,9 +63,7 @@ def create(
         raise CliError("a certificate's expiry must be at least 1h")
     keys = create_request()
     request = api.CreateAdminCertificateRequest(
-        csr_pem=keys.csr_pem,
-        name=_user_name() if name is None else name,
-        lifetime_ns=expiry or 0,
+        csr_pem=keys.csr_pem, name=_user_name() if name is None else name, lifetime_ns=expiry or 0
     )
     answer = session.client.cluster.create_certificate(request)
     write_atomically(folder / CA_FILE, answer.root_certificate_pem, 0o644)

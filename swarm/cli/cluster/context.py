@@ -16,13 +16,7 @@ from swarm.cli.framework.session import Session
 from swarm.cli.output.tables import Column, print_list
 from swarm.cli.regular_file import write_atomically
 from swarm.client import contexts
-from swarm.client.endpoints import (
-    CA_FILE,
-    CERT_FILE,
-    KEY_FILE,
-    default_endpoint,
-    parse_endpoints,
-)
+from swarm.client.endpoints import CA_FILE, CERT_FILE, KEY_FILE, default_endpoint, parse_endpoints
 
 _FILES = {"ca": CA_FILE, "cert": CERT_FILE, "key": KEY_FILE}
 _TABLE = (

@@ -32,9 +32,7 @@ _SNAPSHOT_INTERVAL = 10_000
 
 _UNITS = "(ns|us|ms|s|m|h)"
 advertise_addr_option = click.option(
-    "--advertise-addr",
-    type=STRING,
-    help='Advertised address (format: "<ip|interface>[:port]")',
+    "--advertise-addr", type=STRING, help='Advertised address (format: "<ip|interface>[:port]")'
 )
 listen_addr_option = click.option(
     "--listen-addr",
@@ -73,9 +71,7 @@ _setting_flags = option_group(
         help=f"Dispatcher heartbeat period {_UNITS} (default 1s)",
     ),
     click.option(
-        "--max-snapshots",
-        type=UINT,
-        help="Number of additional Raft snapshots to retain",
+        "--max-snapshots", type=UINT, help="Number of additional Raft snapshots to retain"
     ),
     click.option(
         "--snapshot-interval",

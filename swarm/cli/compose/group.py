@@ -24,12 +24,7 @@ from swarm.cli.compose.deploy import (
     wait_for_services,
 )
 from swarm.cli.compose.down import down
-from swarm.cli.compose.files import (
-    ComposeOptions,
-    file_flags,
-    print_notes,
-    read_stack,
-)
+from swarm.cli.compose.files import ComposeOptions, file_flags, print_notes, read_stack
 from swarm.cli.compose.running import (
     exec_,
     finished_services,

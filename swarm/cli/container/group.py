@@ -22,18 +22,12 @@ VERBS = (
         "ls", "container.list:ps", "List containers started with `swarmctl run`", "list", "ps"
     ),
     lazy_verb(
-        "port",
-        "container.start:port",
-        "List port mappings or a specific mapping for the container",
+        "port", "container.start:port", "List port mappings or a specific mapping for the container"
     ),
     lazy_verb("prune", "container.list:prune", "Remove all stopped containers"),
     lazy_verb("restart", "container.start:restart", "Restart one or more containers"),
     lazy_verb("rm", "container.list:rm", "Remove one or more containers", "remove"),
-    lazy_verb(
-        "run",
-        "container.run:run",
-        "Create and run a new container from an image",
-    ),
+    lazy_verb("run", "container.run:run", "Create and run a new container from an image"),
     lazy_verb(
         "stats",
         "container.stats:stats",

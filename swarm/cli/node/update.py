@@ -129,8 +129,5 @@ def _update_request(
     except ApiError as error:
         raise CliError(str(error)) from error
     return api.UpdateNodeRequest(
-        node_id=found.id,
-        version=found.meta.version,
-        spec=found.spec,
-        check_index=check_index,
+        node_id=found.id, version=found.meta.version, spec=found.spec, check_index=check_index
     )

@@ -19,9 +19,7 @@ service = DockerGroup(
         lazy_verb("ps", "service.list:ps", "List the tasks of one or more services"),
         lazy_verb("rm", "service.update:rm", "Remove one or more services", "remove"),
         lazy_verb(
-            "rollback",
-            "service.update:rollback",
-            "Revert changes to a service's configuration",
+            "rollback", "service.update:rollback", "Revert changes to a service's configuration"
         ),
         lazy_verb("scale", "service.update:scale", "Scale one or multiple replicated services"),
         lazy_verb("update", "service.update:update", "Update a service"),

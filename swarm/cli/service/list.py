@@ -11,19 +11,10 @@ import click
 from swarm import api
 from swarm.cli.framework.command import DockerCommand
 from swarm.cli.framework.errors import CliError, find_each
-from swarm.cli.framework.flags import (
-    filter_option,
-    format_option,
-    parse_filters,
-    quiet_option,
-)
+from swarm.cli.framework.flags import filter_option, format_option, parse_filters, quiet_option
 from swarm.cli.framework.session import Session
 from swarm.cli.framework.verbs import inspect_command
-from swarm.cli.output.names import (
-    display_image,
-    matches_prefixes,
-    natural_key,
-)
+from swarm.cli.output.names import display_image, matches_prefixes, natural_key
 from swarm.cli.output.pretty import service_text
 from swarm.cli.output.tables import Column, print_list
 from swarm.cli.service.tasks import list_tasks, task_flags

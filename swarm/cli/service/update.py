@@ -160,15 +160,7 @@ def _report_update(
         )
 
 
-_ROLLBACK_FLAGS = (
-    "rollback",
-    "detach",
-    "quiet",
-    "wait_timeout",
-    "plan",
-    "check_index",
-    "format",
-)
+_ROLLBACK_FLAGS = ("rollback", "detach", "quiet", "wait_timeout", "plan", "check_index", "format")
 
 
 def _check_rollback_flags(ctx: click.Context) -> None:

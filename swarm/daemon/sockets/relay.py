@@ -15,11 +15,7 @@ WRITE_BUFFER_BYTES = 256 * 1024
 PAUSE_S = 0.5
 # TCP keepalive detects peers that vanish, such as a closed laptop. The other peer can't detect that
 # itself, because its probes only reach this proxy.
-_KEEPALIVE = (
-    (socket.TCP_KEEPIDLE, 60),
-    (socket.TCP_KEEPINTVL, 15),
-    (socket.TCP_KEEPCNT, 4),
-)
+_KEEPALIVE = ((socket.TCP_KEEPIDLE, 60), (socket.TCP_KEEPINTVL, 15), (socket.TCP_KEEPCNT, 4))
 
 
 class _Side(asyncio.Protocol):

@@ -20,11 +20,7 @@ from swarm.model.rate_limit import RateLimit, TokenBucket
 
 class DispatcherApi(DispatcherServicer):
     def __init__(
-        self,
-        manager: Manager,
-        logs: LogBroker,
-        attached: AttachBroker,
-        image_nodes: ImageNodes,
+        self, manager: Manager, logs: LogBroker, attached: AttachBroker, image_nodes: ImageNodes
     ) -> None:
         self._manager = manager
         self._logs = logs

@@ -85,10 +85,7 @@ class JoinApi(ControlRequests, JoinServicer):
                     request, timeout=_LEADER_TIMEOUT_S, metadata=((_PASSED_ON, "1"),)
                 )
             except grpc.aio.AioRpcError as error:
-                if error.code() in (
-                    grpc.StatusCode.UNAVAILABLE,
-                    grpc.StatusCode.DEADLINE_EXCEEDED,
-                ):
+                if error.code() in (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED):
                     raise Unavailable(error.details() or "") from None
                 raise
 

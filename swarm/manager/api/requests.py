@@ -11,10 +11,7 @@ from swarm.manager.api.forwarding import Forwarding, Request, Response
 from swarm.manager.api.interceptor import Context
 from swarm.manager.core import requests
 from swarm.manager.core.store import Ids, Store, redacted
-from swarm.manager.core.store.kinds import (
-    Row,
-    StoreObject,
-)
+from swarm.manager.core.store.kinds import Row, StoreObject
 from swarm.manager.core.validate import objects, resolve
 from swarm.manager.manager import Manager, Unavailable
 

@@ -7,11 +7,7 @@ from collections.abc import Mapping
 from swarm import api
 from swarm.model.docker.codec import to_json
 from swarm.model.docker.enum_names import LOCAL_NODE_STATE
-from swarm.model.docker.json_values import (
-    Json,
-    meta_to_json,
-    to_base64,
-)
+from swarm.model.docker.json_values import Json, meta_to_json, to_base64
 
 
 def cluster_to_json(cluster: api.Cluster, tls_info: Json | None = None) -> Json:

@@ -53,10 +53,7 @@ def published_ports(view: api.ServiceView) -> dict[str, list[dict[str, str]]]:
 
 def _restart_to_json(policy: api.RestartPolicy) -> Json:
     names = {api.RESTART_CONDITION_NONE: "no", api.RESTART_CONDITION_ON_FAILURE: "on-failure"}
-    return {
-        "Name": names.get(policy.condition, "always"),
-        "MaximumRetryCount": policy.max_attempts,
-    }
+    return {"Name": names.get(policy.condition, "always"), "MaximumRetryCount": policy.max_attempts}
 
 
 def _mount_to_json(mount: api.Mount) -> Json:

@@ -4,11 +4,7 @@ from __future__ import annotations
 
 from swarm import api
 from swarm.model.docker.codec import to_json
-from swarm.model.docker.json_values import (
-    Json,
-    meta_to_json,
-    without_empty,
-)
+from swarm.model.docker.json_values import Json, meta_to_json, without_empty
 
 
 def node_to_json(view: api.NodeView, tls_info: Json | None = None) -> Json:

@@ -7,16 +7,8 @@ from collections.abc import Iterable
 from swarm import api
 from swarm.model import defaults
 from swarm.model.docker.codec import from_json, to_json
-from swarm.model.docker.enum_names import (
-    UPDATE_STATE,
-)
-from swarm.model.docker.json_values import (
-    ApiError,
-    Json,
-    get_object,
-    meta_to_json,
-    rfc3339_nano,
-)
+from swarm.model.docker.enum_names import UPDATE_STATE
+from swarm.model.docker.json_values import ApiError, Json, get_object, meta_to_json, rfc3339_nano
 from swarm.model.modes import is_job
 
 _MODES = ("replicated", "global", "replicatedjob", "globaljob")
@@ -70,10 +62,7 @@ def _update_status_to_json(status: api.UpdateStatus) -> Json:
 def _endpoint_to_json(view: api.ServiceView) -> Json:
     if not view.service.ports:
         return {"Spec": {}}
-    return {
-        "Spec": to_json(view.spec.endpoint),
-        "Ports": ports_to_json(view.service.ports),
-    }
+    return {"Spec": to_json(view.spec.endpoint), "Ports": ports_to_json(view.service.ports)}
 
 
 def ports_to_json(ports: Iterable[api.PortConfig]) -> list[Json]:

@@ -12,11 +12,7 @@ from swarm import api
 from swarm.manager.core.orchestrator.update_status import config_of, monitor_ns
 from swarm.manager.core.store import StoreChange
 from swarm.model.tasks import SlotKey, is_desired_running, slot_key
-from swarm.simulation.invariants.mirror import (
-    EXITED_STATES,
-    Mirror,
-    split_transactions,
-)
+from swarm.simulation.invariants.mirror import EXITED_STATES, Mirror, split_transactions
 from swarm.simulation.loop import Loop
 from swarm.simulation.trace import short_id
 from swarm.simulation.violation import Violation

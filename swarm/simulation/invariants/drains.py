@@ -9,11 +9,7 @@ from swarm.manager.core.orchestrator.node_rules import is_immediate_drain, is_ro
 from swarm.manager.core.scheduler.demand import demand_of
 from swarm.manager.core.store import StoreChange
 from swarm.model.tasks import is_desired_running
-from swarm.simulation.invariants.mirror import (
-    Mirror,
-    created_tasks,
-    task_updates,
-)
+from swarm.simulation.invariants.mirror import Mirror, created_tasks, task_updates
 from swarm.simulation.trace import short_id
 from swarm.simulation.violation import Violation
 

@@ -20,9 +20,7 @@ from swarm import api
 from swarm.manager.core.store import StoreChange
 from swarm.simulation.control import Done, Outcome, Refused
 from swarm.simulation.invariants.log import TookEffect
-from swarm.simulation.invariants.mirror import (
-    Mirror,
-)
+from swarm.simulation.invariants.mirror import Mirror
 from swarm.simulation.linearizability import Op, Result, Value, check
 from swarm.simulation.linearizability import Operation as Recorded
 from swarm.simulation.loop import Loop

@@ -176,8 +176,7 @@ class CommittedLog:
         known = self._state_at.setdefault(index, state)
         if known != state:
             raise Violation(
-                "equal tables at an equal index",
-                f"{who} at {index}: {state} instead of {known}",
+                "equal tables at an equal index", f"{who} at {index}: {state} instead of {known}"
             )
 
 

@@ -16,11 +16,7 @@ from swarm.manager.core.orchestrator.node_rules import keeps_tasks
 from swarm.manager.core.scheduler.demand import NO_DEMAND, Demand, amounts_of, demand_of
 from swarm.manager.core.store import StoreChange
 from swarm.model.tasks import is_desired_running
-from swarm.simulation.invariants.mirror import (
-    Mirror,
-    created_tasks,
-    task_updates,
-)
+from swarm.simulation.invariants.mirror import Mirror, created_tasks, task_updates
 from swarm.simulation.trace import short_id
 from swarm.simulation.violation import Violation
 

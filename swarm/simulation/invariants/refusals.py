@@ -97,8 +97,7 @@ class RejectionInvariants:
             same = isinstance(again, Refused)
         if not same and isinstance(again, Done | Refused):
             raise Violation(
-                "a repeated request gets the same answer",
-                f"{request_id}: {first}, then {again}",
+                "a repeated request gets the same answer", f"{request_id}: {first}, then {again}"
             )
 
 

@@ -7,10 +7,7 @@ from collections.abc import Iterable, Sequence
 from swarm import api
 from swarm.manager.core.store import Store, StoreChange
 from swarm.model.tasks import SlotKey, slot_key
-from swarm.simulation.invariants.mirror import (
-    split_transactions,
-    task_updates,
-)
+from swarm.simulation.invariants.mirror import split_transactions, task_updates
 from swarm.simulation.trace import short_id, state
 from swarm.simulation.violation import Violation
 from swarm.worker.core.state_machine import AgentCore

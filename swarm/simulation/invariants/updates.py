@@ -13,12 +13,7 @@ from swarm.manager.core.orchestrator.update_status import (
 )
 from swarm.manager.core.store import StoreChange
 from swarm.model.tasks import SlotKey, is_desired_running, slot_key
-from swarm.simulation.invariants.mirror import (
-    EXITED_STATES,
-    Mirror,
-    created_tasks,
-    task_updates,
-)
+from swarm.simulation.invariants.mirror import EXITED_STATES, Mirror, created_tasks, task_updates
 from swarm.simulation.trace import short_id
 from swarm.simulation.violation import Violation
 

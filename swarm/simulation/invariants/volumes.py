@@ -7,9 +7,7 @@ from collections.abc import Sequence
 from swarm import api
 from swarm.manager.core.store import StoreChange
 from swarm.model.tasks import is_desired_running, is_terminal, slot_key
-from swarm.simulation.invariants.mirror import (
-    Mirror,
-)
+from swarm.simulation.invariants.mirror import Mirror
 from swarm.simulation.trace import short_id
 from swarm.simulation.violation import Violation
 

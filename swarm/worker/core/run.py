@@ -19,13 +19,7 @@ from swarm.model.stacks import NAMES_SERVER, search_domain, stack_of
 from swarm.worker.core.secrets_configs import Dependencies, task_files
 from swarm.worker.core.template import Values, expand
 from swarm.worker.runtime.builtin_images.demo import is_demo
-from swarm.worker.runtime.port import (
-    NODE_LABEL,
-    TASK_LABEL,
-    Port,
-    RuntimeRefused,
-    TaskRun,
-)
+from swarm.worker.runtime.port import NODE_LABEL, TASK_LABEL, Port, RuntimeRefused, TaskRun
 from swarm.worker.runtime.volumes import SERVICE_LABEL
 
 _PROTOCOL_NAMES: dict[int, Literal["tcp", "udp", "sctp"]] = {

@@ -139,11 +139,7 @@ def _removed_error(noun: str, name: str) -> RuntimeRefused:
 
 class _Expansion:
     def __init__(
-        self,
-        secrets: Sequence[_File],
-        configs: Sequence[_File],
-        values: Values,
-        env: Sequence[str],
+        self, secrets: Sequence[_File], configs: Sequence[_File], values: Values, env: Sequence[str]
     ) -> None:
         self._values = values
         self._functions = {

@@ -267,10 +267,7 @@ class _Node(ImageNodeServicer):
     async def Load(
         self, request_iterator: AsyncIterator[api.LoadImageRequest], context: Context
     ) -> api.LoadImageResponse:
-        async with (
-            self._guard(context, "ImageNode", "Load"),
-            self._store.scratch_dir() as folder,
-        ):
+        async with self._guard(context, "ImageNode", "Load"), self._store.scratch_dir() as folder:
             archive = folder / "archive.tar"
             first = await anext(aiter(request_iterator), api.LoadImageRequest())
             portions = _prepend(first.data, (request.data async for request in request_iterator))

@@ -8,12 +8,7 @@ from collections.abc import Collection, Sequence
 
 from swarm import api
 from swarm.manager.core.store import View
-from swarm.manager.core.store.ports import (
-    PortKey,
-    conflicting_service,
-    port_key,
-    port_taken,
-)
+from swarm.manager.core.store.ports import PortKey, conflicting_service, port_key, port_taken
 from swarm.model.messages import copy_with
 
 FIRST = 30_000
@@ -26,10 +21,7 @@ class PortUnavailable(Exception):  # noqa: N818  # an expected outcome
 
 
 def allocate_ports(
-    view: View,
-    wanted: Sequence[api.PortConfig],
-    start: int,
-    current: api.Service | None = None,
+    view: View, wanted: Sequence[api.PortConfig], start: int, current: api.Service | None = None
 ) -> list[api.PortConfig]:
     """Return the requested ports with a published port filled in for each ingress port.
 

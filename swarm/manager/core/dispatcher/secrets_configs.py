@@ -12,11 +12,7 @@ from collections.abc import Iterable, Iterator
 from swarm import api
 from swarm.manager.core.reverse_index import ReverseIndex
 from swarm.manager.core.scheduler.nodes import is_active
-from swarm.manager.core.store import (
-    RowKey,
-    View,
-    files_of_container,
-)
+from swarm.manager.core.store import RowKey, View, files_of_container
 
 # Larger payloads are split into several messages, so that they don't block the stream.
 MESSAGE_BYTES = 1 << 20

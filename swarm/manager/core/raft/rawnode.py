@@ -8,10 +8,7 @@ from dataclasses import dataclass, replace
 from swarm import api
 from swarm.manager.core.raft.config import Config
 from swarm.manager.core.raft.election import start_election
-from swarm.manager.core.raft.errors import (
-    StepLocalMessage,
-    StepPeerNotFound,
-)
+from swarm.manager.core.raft.errors import StepLocalMessage, StepPeerNotFound
 from swarm.manager.core.raft.follower import forget_leader
 from swarm.manager.core.raft.leader import peer_unreachable, snapshot_finished
 from swarm.manager.core.raft.membership import apply_conf_change, finish_restore

@@ -5,11 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from swarm import api
-from swarm.manager.core.raft.errors import (
-    Compacted,
-    SnapshotTemporarilyUnavailable,
-    Unavailable,
-)
+from swarm.manager.core.raft.errors import Compacted, SnapshotTemporarilyUnavailable, Unavailable
 from swarm.manager.core.raft.progress import Progress, ProgressState
 from swarm.manager.core.raft.raft import Raft
 from swarm.manager.core.raft.storage import payload_size

@@ -26,14 +26,7 @@ class Unstable:
     back the same entries (etcd-io/raft, async_storage_writes_append_aba_race).
     """
 
-    __slots__ = (
-        "_snapshot_handed_out",
-        "_writes",
-        "entries",
-        "handed_out",
-        "offset",
-        "snapshot",
-    )
+    __slots__ = ("_snapshot_handed_out", "_writes", "entries", "handed_out", "offset", "snapshot")
 
     def __init__(self, offset: int) -> None:
         self.offset = offset

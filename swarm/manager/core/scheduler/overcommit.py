@@ -24,8 +24,7 @@ def excess_tasks(view: View, nodes: NodeSet, node_id: str) -> frozenset[str]:
         return frozenset()
     room = _Room.of_node(info.node)
     oldest_first = sorted(
-        filter(is_active, view.tasks_of_node(node_id)),
-        key=lambda t: (t.meta.created_at_ns, t.id),
+        filter(is_active, view.tasks_of_node(node_id)), key=lambda t: (t.meta.created_at_ns, t.id)
     )
     return frozenset(
         task.id

@@ -299,11 +299,7 @@ class Scheduler:
         return assigned
 
     def _block_group(
-        self,
-        draft: Draft,
-        key: GroupKey,
-        tasks: OrderedDict[str, None],
-        known: dict[str, Reason],
+        self, draft: Draft, key: GroupKey, tasks: OrderedDict[str, None], known: dict[str, Reason]
     ) -> None:
         """Mark a group of tasks as unschedulable and record why each node rejects them.
 

@@ -26,10 +26,7 @@ from swarm.manager.core.store.objects import (
 )
 from swarm.manager.core.store.retention import KEPT_REVISIONS, prunable_revisions
 from swarm.manager.core.store.snapshot import FEATURE_LEVEL, StoreImage
-from swarm.manager.core.store.store import (
-    Restoration,
-    Store,
-)
+from swarm.manager.core.store.store import Restoration, Store
 from swarm.manager.core.store.view import View
 
 __all__ = [

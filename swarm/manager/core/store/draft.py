@@ -29,12 +29,7 @@ from swarm.manager.core.store.kinds import (
     table_of,
 )
 from swarm.manager.core.store.retention import needs_pruning
-from swarm.manager.core.store.task_index import (
-    is_delayed,
-    is_to_reap,
-    is_to_restart,
-    is_unassigned,
-)
+from swarm.manager.core.store.task_index import is_delayed, is_to_reap, is_to_restart, is_unassigned
 from swarm.manager.core.store.view import View
 from swarm.model.tasks import SlotKey, slot_key, slot_key_of
 
@@ -293,9 +288,7 @@ def _groups_of(task: api.Task) -> list[Hashable]:
 
 
 def _overlay_rows(
-    base: Collection[Row],
-    changed: Mapping[str, Row | None] | None,
-    belongs: Callable[[Row], bool],
+    base: Collection[Row], changed: Mapping[str, Row | None] | None, belongs: Callable[[Row], bool]
 ) -> Collection[Row]:
     """Merge the changes into the base rows, without copying if there are no changes."""
     return _merge_rows(base, changed, belongs) if changed else base

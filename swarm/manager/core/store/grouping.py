@@ -41,9 +41,7 @@ class Groups:
         del self._group_by_row[row]
 
     def build_transactions(
-        self,
-        changes: Mapping[RowKey, tuple[StoreObject | None, StoreObject | None]],
-        who: str,
+        self, changes: Mapping[RowKey, tuple[StoreObject | None, StoreObject | None]], who: str
     ) -> list[api.Transaction]:
         """Return one transaction per non-empty group, in the order of their first changes.
 

@@ -7,13 +7,7 @@ from google.protobuf.message import Message
 from google.protobuf.unknown_fields import UnknownFieldSet
 
 from swarm import api
-from swarm.manager.core.store.kinds import (
-    KIND_BY_TYPE,
-    RowKey,
-    StoreObject,
-    noun_of,
-    table_of,
-)
+from swarm.manager.core.store.kinds import KIND_BY_TYPE, RowKey, StoreObject, noun_of, table_of
 
 
 class UnknownOperation(Exception):  # noqa: N818

@@ -5,9 +5,7 @@ publish the same host-mode port on different nodes, unless it is also an ingress
 """
 
 from swarm import api
-from swarm.manager.core.store.kinds import (
-    by_port,
-)
+from swarm.manager.core.store.kinds import by_port
 from swarm.manager.core.store.view import View
 
 PortKey = tuple[api.Protocol.ValueType, int]

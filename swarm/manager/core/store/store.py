@@ -11,12 +11,7 @@ from google.protobuf.message import DecodeError
 
 from swarm import api
 from swarm.manager.core.store.changes import Applied, RecentChanges, StoreChange
-from swarm.manager.core.store.kinds import (
-    KINDS,
-    TABLES,
-    StoreObject,
-    noun_of,
-)
+from swarm.manager.core.store.kinds import KINDS, TABLES, StoreObject, noun_of
 from swarm.manager.core.store.objects import (
     Malformed,
     UnknownOperation,

@@ -5,9 +5,7 @@ from dataclasses import dataclass, field
 
 from swarm import api
 from swarm.manager.core.store import View, wrap
-from swarm.manager.core.store.kinds import (
-    KIND_BY_TYPE,
-)
+from swarm.manager.core.store.kinds import KIND_BY_TYPE
 from swarm.manager.core.validate.errors import ErrorCode, InvalidRequest
 from swarm.model.reference import InvalidReference, Reference, parse
 

@@ -2,13 +2,7 @@
 
 from swarm import api
 from swarm.manager.core.store import View, wrap
-from swarm.manager.core.store.kinds import (
-    KIND_BY_TYPE,
-    Row,
-    StoreObject,
-    noun_of,
-    table_of,
-)
+from swarm.manager.core.store.kinds import KIND_BY_TYPE, Row, StoreObject, noun_of, table_of
 from swarm.manager.core.validate.errors import ErrorCode, InvalidRequest
 
 

@@ -5,12 +5,7 @@ from typing import Any
 
 from swarm import api
 from swarm.manager.core.store import View
-from swarm.manager.core.store.kinds import (
-    KIND_BY_TYPE,
-    Row,
-    StoreObject,
-    noun_of,
-)
+from swarm.manager.core.store.kinds import KIND_BY_TYPE, Row, StoreObject, noun_of
 from swarm.manager.core.validate.errors import ErrorCode, InvalidRequest
 from swarm.model.tasks import is_desired_running
 

@@ -16,17 +16,10 @@ from typing import TypeVar
 from swarm import api
 from swarm.manager.core.orchestrator.depends_on import find_cycle
 from swarm.manager.core.store import Draft, Ids, View, files_of_container, noun_of, table_of
-from swarm.manager.core.store.kinds import (
-    KIND_BY_TABLE,
-)
+from swarm.manager.core.store.kinds import KIND_BY_TABLE
 from swarm.manager.core.store.objects import unwrap
 from swarm.manager.core.store.ports import PortKey, port_key
-from swarm.manager.core.validate import (
-    objects,
-    secrets_configs,
-    service,
-    stack_versions,
-)
+from swarm.manager.core.validate import objects, secrets_configs, service, stack_versions
 from swarm.manager.core.validate.errors import ErrorCode, InvalidRequest
 from swarm.model.stacks import STACK_LABEL
 

@@ -56,10 +56,7 @@ def parse_exit(shown: dict[str, Any]) -> Exit | None:
         # Docker could not start the container, so there is no exit code.
         return Exit(None, unix_ns(shown["Created"]), False, message)
     return Exit(
-        int(state["ExitCode"]),
-        unix_ns(state["FinishedAt"]),
-        bool(state.get("OOMKilled")),
-        message,
+        int(state["ExitCode"]), unix_ns(state["FinishedAt"]), bool(state.get("OOMKilled")), message
     )
 
 

@@ -19,12 +19,7 @@ class MonitorAttachment:
     """A connection to a task's standard streams through its monitor process."""
 
     def __init__(
-        self,
-        reader: asyncio.StreamReader,
-        writer: asyncio.StreamWriter,
-        *,
-        tty: bool,
-        stdin: bool,
+        self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, *, tty: bool, stdin: bool
     ) -> None:
         self._reader = reader
         self._writer = writer

@@ -58,8 +58,7 @@ def log_limits(driver: str, options: dict[str, str]) -> tuple[int, int]:
     unknown = sorted(set(options) - {"max-size", "max-file"})
     if unknown:
         raise RuntimeRefused(
-            f'Log option "{unknown[0]}" is not supported. Use max-size or max-file.',
-            "log_options",
+            f'Log option "{unknown[0]}" is not supported. Use max-size or max-file.', "log_options"
         )
     size, files = options.get("max-size", ""), options.get("max-file", "")
     return (

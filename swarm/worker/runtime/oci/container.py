@@ -300,7 +300,7 @@ def _seccomp_config(capabilities: Collection[str]) -> dict[str, Any]:
     for held in capabilities:
         denied.difference_update(CALLS_ALLOWED_BY.get(held, ()))
     rules: list[dict[str, Any]] = [
-        {"names": sorted(denied), "action": "SCMP_ACT_ERRNO", "errnoRet": 1},
+        {"names": sorted(denied), "action": "SCMP_ACT_ERRNO", "errnoRet": 1}
     ]
     if "CAP_SYS_ADMIN" not in capabilities:
         flag = {

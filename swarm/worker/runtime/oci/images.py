@@ -40,10 +40,7 @@ class OciImages:
     """
 
     def __init__(
-        self,
-        directory: Path,
-        layers_in_use: Callable[[], set[str]],
-        layout: Layout | None = None,
+        self, directory: Path, layers_in_use: Callable[[], set[str]], layout: Layout | None = None
     ) -> None:
         self._layers_in_use = layers_in_use
         self._layout = layout or Layout(directory / "images")
