@@ -12,14 +12,8 @@ from swarm.cli.framework.command import DockerGroup
 from swarm.cli.framework.session import Session
 from swarm.cli.service.plan import waiting_lines
 from swarm.client import Client, SwarmError
+from swarm.model import units
 from swarm.model.docker.enum_names import AVAILABILITY, NODE_STATE, TASK_STATE
-from swarm.model.units import (
-    NS_PER_SECOND,
-    bytes_size,
-    format_cpus,
-    format_duration,
-    human_duration,
-)
 
 _LOG_LINES = 5
 _LOG_LINE_LETTERS_MAX = 1000
@@ -116,14 +110,14 @@ def _failure_lines(slot: api.FailingSlot) -> Iterable[str]:
     now_ns = time.time_ns()
     for attempt in slot.attempts:
         status = attempt.status
-        ago = human_duration(max(0, now_ns - status.timestamp_ns)).lower()
+        ago = units.human_duration(max(0, now_ns - status.timestamp_ns)).lower()
         reason = status.err or status.message or TASK_STATE.name_of(status.state)
         code = status.container.exit_code if status.container.HasField("exit_code") else None
         shown = "" if code is None or f"({code})" in reason else f", exit code {code}"
         yield f"    {ago} ago on {attempt.hostname}: {' '.join(reason.split())}{shown}"
     if slot.next_attempt_at_ns:
-        seconds = -(-max(0, slot.next_attempt_at_ns - now_ns) // NS_PER_SECOND)
-        yield f"    It restarts in {format_duration(seconds * NS_PER_SECOND)}."
+        seconds = -(-max(0, slot.next_attempt_at_ns - now_ns) // units.NS_PER_SECOND)
+        yield f"    It restarts in {units.format_duration(seconds * units.NS_PER_SECOND)}."
     else:
         yield f"    {slot.outlook}"
 
@@ -145,6 +139,6 @@ def _last_lines(client: Client, task_id: str) -> list[str]:
 
 
 def _format_usage(use: api.ResourceUse) -> str:
-    show = {"CPUs": format_cpus, "memory": bytes_size}.get(use.kind, str)
+    show = {"CPUs": units.format_cpus, "memory": units.bytes_size}.get(use.kind, str)
     free = max(0, use.total - use.reserved)
     return f"{use.kind}: {show(use.reserved)} of {show(use.total)} reserved, {show(free)} free"

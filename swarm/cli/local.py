@@ -11,16 +11,9 @@ from pathlib import Path
 
 import click
 
+from swarm.cli.framework import flags
 from swarm.cli.framework.command import DockerGroup
 from swarm.cli.framework.errors import CliError
-from swarm.cli.framework.flags import (
-    STRING,
-    UINT,
-    docker_bool_option,
-    format_option,
-    metavar,
-    quiet_option,
-)
 from swarm.cli.output.tables import Column, print_list
 from swarm.local import cluster as clusters
 from swarm.local import partition, record
@@ -43,18 +36,18 @@ _COLUMNS = (
 local = DockerGroup("local", help="Manage a test cluster on this machine")
 
 
-_runtime_option = click.option("--runtime", type=STRING, default="auto", help=RUNTIME_HELP)
+_runtime_option = click.option("--runtime", type=flags.STRING, default="auto", help=RUNTIME_HELP)
 _dir_option = click.option(
     "--dir",
     "folder",
-    type=metavar("DIR"),
+    type=flags.metavar("DIR"),
     help="Use this folder (default $SWARM_LOCAL_DIR or ~/.local/state/swarm/local)",
 )
 
 
 @local.command("up", help="Start a test cluster on this machine")
-@click.option("--managers", type=UINT, default="3", help="Start this many managers")
-@click.option("--workers", type=UINT, default="2", help="Start this many workers")
+@click.option("--managers", type=flags.UINT, default="3", help="Start this many managers")
+@click.option("--workers", type=flags.UINT, default="2", help="Start this many workers")
 @_runtime_option
 @_dir_option
 def up(managers: int, workers: int, runtime: str, folder: str | None) -> None:
@@ -76,8 +69,8 @@ def down(folder: str | None) -> None:
 
 
 @local.command("ps", aliases=("ls",), help="List the nodes of the test cluster")
-@format_option()
-@quiet_option("Only display names")
+@flags.format_option()
+@flags.quiet_option("Only display names")
 @_dir_option
 def ps(format: str | None, quiet: bool, folder: str | None) -> None:
     with _as_cli_errors():
@@ -111,8 +104,8 @@ def env(folder: str | None) -> None:
 @local.command(
     "kill", usage="[OPTIONS] NODE [NODE...]", help="Stop nodes immediately, as a power failure does"
 )
-@docker_bool_option("--daemon-only", help="Keep the containers running")
-@docker_bool_option("--all", help="Stop all nodes")
+@flags.docker_bool_option("--daemon-only", help="Keep the containers running")
+@flags.docker_bool_option("--all", help="Stop all nodes")
 @_dir_option
 @click.argument("nodes", nargs=-1)
 def kill(nodes: tuple[str, ...], daemon_only: bool, all: bool, folder: str | None) -> None:
@@ -123,7 +116,7 @@ def kill(nodes: tuple[str, ...], daemon_only: bool, all: bool, folder: str | Non
 
 
 @local.command("start", usage="[OPTIONS] NODE [NODE...]", help="Start nodes that were killed")
-@docker_bool_option("--all", help="Start all nodes")
+@flags.docker_bool_option("--all", help="Start all nodes")
 @_dir_option
 @click.argument("nodes", nargs=-1)
 def start(nodes: tuple[str, ...], all: bool, folder: str | None) -> None:

@@ -7,17 +7,9 @@ from collections.abc import Callable, Mapping, Sequence
 import click
 
 from swarm import api
+from swarm.cli.framework import flags
 from swarm.cli.framework.command import DockerGroup
 from swarm.cli.framework.errors import CliError, act_on_each
-from swarm.cli.framework.flags import (
-    STRING,
-    docker_bool_option,
-    filter_option,
-    format_option,
-    inspect_format_option,
-    parse_filters,
-    quiet_option,
-)
 from swarm.cli.framework.pruning import confirm_prune, prune_filter, prune_flags
 from swarm.cli.framework.session import Session
 from swarm.cli.output.inspect import print_inspect
@@ -47,12 +39,12 @@ volume = DockerGroup("volume", help="Manage volumes", unsupported=("create", "up
 
 
 @volume.command("ls", aliases=("list",), help="List volumes")
-@filter_option()
-@format_option()
-@quiet_option("Only display volume names")
+@flags.filter_option()
+@flags.format_option()
+@flags.quiet_option("Only display volume names")
 @click.pass_obj
 def ls(session: Session, filter: tuple[str, ...], format: str | None, quiet: bool) -> None:
-    filters = parse_filters(filter, FILTERS)
+    filters = flags.parse_filters(filter, FILTERS)
     for value in filters.get("dangling", ()):
         if value not in (*_TRUE, *_FALSE):
             raise CliError(f"invalid filter 'dangling={value}'")
@@ -66,7 +58,7 @@ def ls(session: Session, filter: tuple[str, ...], format: str | None, quiet: boo
 
 
 @volume.command("inspect", help="Display detailed information on one or more volumes")
-@inspect_format_option()
+@flags.inspect_format_option()
 @click.argument("names", metavar="VOLUME", nargs=-1, required=True)
 @click.pass_obj
 def inspect(session: Session, names: tuple[str, ...], format: str | None) -> None:
@@ -78,8 +70,8 @@ def inspect(session: Session, names: tuple[str, ...], format: str | None) -> Non
 
 
 @volume.command("rm", aliases=("remove",), help="Remove one or more volumes from all nodes")
-@docker_bool_option("--force", "-f", help="Don't fail if a volume doesn't exist")
-@click.option("--node", type=STRING, help="Remove the volumes from this node only")
+@flags.docker_bool_option("--force", "-f", help="Don't fail if a volume doesn't exist")
+@click.option("--node", type=flags.STRING, help="Remove the volumes from this node only")
 @click.argument("names", metavar="VOLUME", nargs=-1, required=True)
 @click.pass_obj
 def rm(session: Session, names: tuple[str, ...], force: bool, node: str | None) -> None:
@@ -100,7 +92,7 @@ def rm(session: Session, names: tuple[str, ...], force: bool, node: str | None) 
 
 
 @volume.command("prune", help="Remove unused local volumes")
-@docker_bool_option("--all", "-a", help="Remove all unused volumes, not just anonymous ones")
+@flags.docker_bool_option("--all", "-a", help="Remove all unused volumes, not just anonymous ones")
 @prune_flags
 @click.pass_obj
 def prune(session: Session, all: bool, filter: tuple[str, ...], force: bool) -> None:
@@ -202,9 +194,9 @@ def matches_filters(found: api.Volume, filters: Mapping[str, Sequence[str]]) -> 
     epilog="The old volume and its data stay on their node. To use them again, add --undo.",
 )
 @click.option(
-    "--node", "nodes", type=STRING, multiple=True, help="Abandon only the volume on this node"
+    "--node", "nodes", type=flags.STRING, multiple=True, help="Abandon only the volume on this node"
 )
-@docker_bool_option("--undo", help="Let tasks use the volume again")
+@flags.docker_bool_option("--undo", help="Let tasks use the volume again")
 @click.argument("name", metavar="VOLUME")
 @click.pass_obj
 def abandon(session: Session, nodes: tuple[str, ...], undo: bool, name: str) -> None:

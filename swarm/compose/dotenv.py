@@ -6,15 +6,9 @@ import re
 from collections import ChainMap
 from collections.abc import Mapping, Sequence
 
+from swarm.compose import interpolation
 from swarm.compose.envfile import lines_of
 from swarm.compose.errors import ComposeError, Place
-from swarm.compose.interpolation import (
-    CHARACTERS_MAX,
-    InvalidTemplateError,
-    MissingVariableError,
-    TooLongError,
-    substitute,
-)
 
 _LINE = re.compile(r"\s*(?:export\s+)?([\w.\-\[\]]+)\s*(?:([=:])(.*))?", re.DOTALL)
 _ESCAPES = {"n": "\n", "r": "\r", "t": "\t", '"': '"', "\\": "\\"}
@@ -62,8 +56,8 @@ def parse(
             number += count
         found[name] = known[name] = _parse_value(value, seen, place, unset)
         size += len(known[name])
-        if size > CHARACTERS_MAX:
-            raise ComposeError(place, str(TooLongError()))
+        if size > interpolation.CHARACTERS_MAX:
+            raise ComposeError(place, str(interpolation.TooLongError()))
     return found
 
 
@@ -101,10 +95,12 @@ def _parse_value(
     else:
         value = literal = re.split(r"\s#", value, maxsplit=1)[0].rstrip()
     try:
-        return substitute(value, variables, lambda name: unset.setdefault(name, place))
-    except (MissingVariableError, TooLongError) as error:
+        return interpolation.substitute(
+            value, variables, lambda name: unset.setdefault(name, place)
+        )
+    except (interpolation.MissingVariableError, interpolation.TooLongError) as error:
         raise ComposeError(place, str(error)) from None
-    except InvalidTemplateError:
+    except interpolation.InvalidTemplateError:
         return literal
 
 

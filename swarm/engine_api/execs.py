@@ -19,26 +19,9 @@ from swarm import api
 from swarm.cli.container.exec import container_task
 from swarm.cli.framework.errors import CliError
 from swarm.client import Client, NotFoundError, SwarmError
+from swarm.engine_api import protocol
 from swarm.engine_api.containers import plain_reference
-from swarm.engine_api.protocol import (
-    MULTIPLEXED,
-    RAW,
-    STDERR,
-    STDOUT,
-    Hijack,
-    Request,
-    Response,
-    Route,
-    frame,
-)
-from swarm.model.docker.json_values import (
-    ApiError,
-    Json,
-    get_bool,
-    get_text,
-    get_texts,
-    reject_keys,
-)
+from swarm.model.docker import json_values
 
 _READ_BYTES = 32 * 1024
 # Reading from the client pauses once this many input frames are waiting to be sent.
@@ -67,7 +50,7 @@ class ExecInstance:
     def mark_started(self) -> None:
         """Claim the instance before running it. Raise ApiError if it was already started."""
         if not self._started.acquire(blocking=False):
-            raise ApiError("This command has already run. Create a new exec instance.")
+            raise json_values.ApiError("This command has already run. Create a new exec instance.")
 
     def resize(self, rows: int, columns: int) -> None:
         """Record the client's terminal size, and forward it if the command is attached."""
@@ -153,8 +136,8 @@ class ExecInstance:
         if self.command.tty:
             return output.stdout or output.stderr
         return b"".join(
-            frame(stream, data)
-            for stream, data in ((STDOUT, output.stdout), (STDERR, output.stderr))
+            protocol.frame(stream, data)
+            for stream, data in ((protocol.STDOUT, output.stdout), (protocol.STDERR, output.stderr))
             if data
         )
 
@@ -204,35 +187,37 @@ class ExecStore:
 _instances = ExecStore()
 
 
-def _create_exec(request: Request) -> Response:
+def _create_exec(request: protocol.Request) -> protocol.Response:
     body = request.body
-    reject_keys(body, ("Privileged",))
+    json_values.reject_keys(body, ("Privileged",))
     task = container_task(request.client, plain_reference(request.path["id"]))
     command = api.ExecCommand(
-        command=get_texts(body, "Cmd"),
-        env=get_texts(body, "Env"),
-        user=get_text(body, "User"),
-        working_dir=get_text(body, "WorkingDir"),
-        tty=get_bool(body, "Tty"),
-        stdin=get_bool(body, "AttachStdin"),
+        command=json_values.get_texts(body, "Cmd"),
+        env=json_values.get_texts(body, "Env"),
+        user=json_values.get_text(body, "User"),
+        working_dir=json_values.get_text(body, "WorkingDir"),
+        tty=json_values.get_bool(body, "Tty"),
+        stdin=json_values.get_bool(body, "AttachStdin"),
     )
-    return Response(201, {"Id": _instances.add(ExecInstance(task.id, command))})
+    return protocol.Response(201, {"Id": _instances.add(ExecInstance(task.id, command))})
 
 
-def _start_exec(request: Request) -> Hijack | None:
+def _start_exec(request: protocol.Request) -> protocol.Hijack | None:
     command = _instances.get(request.path["id"])
     command.mark_started()
     client = request.client.clone()
-    if get_bool(request.body, "Detach"):
+    if json_values.get_bool(request.body, "Detach"):
         command.command.detach = True
         with client:
             command.run(client)
         return None
-    content_type = RAW if command.command.tty else MULTIPLEXED
-    return Hijack(client, content_type, lambda connection: command.run_attached(client, connection))
+    content_type = protocol.RAW if command.command.tty else protocol.MULTIPLEXED
+    return protocol.Hijack(
+        client, content_type, lambda connection: command.run_attached(client, connection)
+    )
 
 
-def _inspect_exec(request: Request) -> Json:
+def _inspect_exec(request: protocol.Request) -> json_values.Json:
     command = _instances.get(request.path["id"])
     return {
         "ID": request.path["id"],
@@ -248,13 +233,13 @@ def _inspect_exec(request: Request) -> Json:
     }
 
 
-def _resize_exec(request: Request) -> None:
+def _resize_exec(request: protocol.Request) -> None:
     _instances.get(request.path["id"]).resize(request.get_int("h"), request.get_int("w"))
 
 
 ROUTES = (
-    Route("POST", "/containers/{id}/exec", _create_exec),
-    Route("POST", "/exec/{id}/start", _start_exec),
-    Route("GET", "/exec/{id}/json", _inspect_exec),
-    Route("POST", "/exec/{id}/resize", _resize_exec),
+    protocol.Route("POST", "/containers/{id}/exec", _create_exec),
+    protocol.Route("POST", "/exec/{id}/start", _start_exec),
+    protocol.Route("GET", "/exec/{id}/json", _inspect_exec),
+    protocol.Route("POST", "/exec/{id}/resize", _resize_exec),
 )

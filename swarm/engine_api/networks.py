@@ -11,17 +11,10 @@ from typing import Any
 
 from swarm.client import NotFoundError
 from swarm.engine_api.protocol import Request, Response, Route
-from swarm.model.docker.json_values import (
-    ApiError,
-    Json,
-    get_map,
-    get_object,
-    get_objects,
-    get_texts,
-)
+from swarm.model.docker import json_values
 from swarm.model.stacks import STACK_LABEL, short_name, stack_of
 
-_INGRESS: Json = {
+_INGRESS: json_values.Json = {
     "Name": "ingress",
     "Id": "ingress",
     "Created": "0001-01-01T00:00:00Z",
@@ -48,38 +41,40 @@ _FILTER_VALUES = {
 }
 
 
-def without_networks(spec: Json) -> tuple[Json, list[str]]:
+def without_networks(spec: json_values.Json) -> tuple[json_values.Json, list[str]]:
     """Return a service's spec without its stack's networks, and its aliases on them.
 
     Raise ApiError if the spec names any other network.
     """
-    stack = stack_of(get_map(spec, "Labels"))
+    stack = stack_of(json_values.get_map(spec, "Labels"))
     networks = _networks_of(spec)
     for network in networks:
         if not stack or not str(network.get("Target", "")).startswith(f"{stack}_"):
-            raise ApiError(
+            raise json_values.ApiError(
                 f"Network {network.get('Target', '')} is not supported yet. Services of a "
                 "stack can reach each other by name without one."
             )
-    aliases = dict.fromkeys(name for one in networks for name in get_texts(one, "Aliases"))
+    aliases = dict.fromkeys(
+        name for one in networks for name in json_values.get_texts(one, "Aliases")
+    )
     aliases.pop(short_name(stack, str(spec.get("Name", ""))), None)
     bare = {key: value for key, value in spec.items() if key != "Networks"}
-    task = get_object(spec, "TaskTemplate") or {}
+    task = json_values.get_object(spec, "TaskTemplate") or {}
     bare["TaskTemplate"] = {key: value for key, value in task.items() if key != "Networks"}
     return bare, list(aliases)
 
 
-def has_networks(spec: Json) -> bool:
+def has_networks(spec: json_values.Json) -> bool:
     """Return True if the spec names a network. `docker service update` normally sends none."""
     return bool(_networks_of(spec))
 
 
-def _networks_of(spec: Json) -> list[Json]:
-    task = get_object(spec, "TaskTemplate") or {}
-    return [*get_objects(spec, "Networks"), *get_objects(task, "Networks")]
+def _networks_of(spec: json_values.Json) -> list[json_values.Json]:
+    task = json_values.get_object(spec, "TaskTemplate") or {}
+    return [*json_values.get_objects(spec, "Networks"), *json_values.get_objects(task, "Networks")]
 
 
-def _list_networks(request: Request) -> list[Json]:
+def _list_networks(request: Request) -> list[json_values.Json]:
     filters = request.get_filters((*_FILTER_VALUES, "label"))
     is_chosen = all(value in filters.get(key, [value]) for key, value in _FILTER_VALUES.items())
     return [_INGRESS] if is_chosen and "label" not in filters else []
@@ -93,8 +88,8 @@ def _inspect_network(request: Request) -> Any:
 
 def _create_network(request: Request) -> Response:
     name = str(request.body.get("Name", ""))
-    if not get_map(request.body, "Labels").get(STACK_LABEL):
-        raise ApiError(
+    if not json_values.get_map(request.body, "Labels").get(STACK_LABEL):
+        raise json_values.ApiError(
             f"Network {name} is not supported yet. Services of a stack can reach each other "
             "by name without one."
         )
@@ -103,7 +98,7 @@ def _create_network(request: Request) -> Response:
 
 def _remove_network(request: Request) -> None:
     _inspect_network(request)
-    raise ApiError("Network ingress can't be removed, because published ports need it.")
+    raise json_values.ApiError("Network ingress can't be removed, because published ports need it.")
 
 
 ROUTES = (

@@ -10,18 +10,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from typing import Any
 
+from swarm.gotemplate import values
 from swarm.gotemplate.errors import TemplateError
-from swarm.gotemplate.values import (
-    Stringer,
-    as_mapping,
-    as_sequence,
-    float_text,
-    is_mapping,
-    is_nil,
-    is_sequence,
-    sorted_items,
-    type_name,
-)
 from swarm.model.units import quote
 
 MAX_WIDTH = 1_000_000
@@ -77,11 +67,11 @@ class Formatter:
             raise TemplateError(f"value nested deeper than {_MAX_DEPTH}")
         if isinstance(value, bytes) and directive.verb in "sqxX":
             return self.count_text(_pad_text(_format_bytes(value, directive), directive))
-        if is_sequence(value) and directive.verb != "T":
+        if values.is_sequence(value) and directive.verb != "T":
             return self._format_list(value, directive, depth)
-        if is_mapping(value) and directive.verb != "T":
+        if values.is_mapping(value) and directive.verb != "T":
             return self._format_map(value, directive, depth)
-        if depth and is_nil(value):
+        if depth and values.is_nil(value):
             return self.count_text("<nil>")
         return self.count_text(_pad_text(_format_scalar(value, directive), directive))
 
@@ -97,7 +87,7 @@ class Formatter:
             raise TemplateError(f"output is longer than {self._limit} characters")
 
     def _format_list(self, value: Any, directive: Directive, depth: int) -> str:
-        items = [self.format(item, directive, depth + 1) for item in as_sequence(value)]
+        items = [self.format(item, directive, depth + 1) for item in values.as_sequence(value)]
         self.reserve_chars(2 + len(items))
         if _is_go_syntax(directive):
             return f"[]interface {{}}{{{', '.join(items)}}}"
@@ -106,7 +96,7 @@ class Formatter:
     def _format_map(self, value: Any, directive: Directive, depth: int) -> str:
         items = [
             f"{self.format(key, directive, depth + 1)}:{self.format(item, directive, depth + 1)}"
-            for key, item in sorted_items(as_mapping(value))
+            for key, item in values.sorted_items(values.as_mapping(value))
         ]
         self.reserve_chars(5 + 2 * len(items))
         if _is_go_syntax(directive):
@@ -205,9 +195,9 @@ class _Printf:
         return self._template[self._position : self._position + 1]
 
     def _describe_extra(self, operand: Any) -> str:
-        if is_nil(operand):
+        if values.is_nil(operand):
             return "<nil>"
-        return f"{type_name(operand)}={self._formatter.format(operand)}"
+        return f"{values.type_name(operand)}={self._formatter.format(operand)}"
 
 
 def _is_go_syntax(directive: Directive) -> bool:
@@ -217,11 +207,11 @@ def _is_go_syntax(directive: Directive) -> bool:
 def _format_scalar(value: Any, directive: Directive) -> str:
     """Format a scalar value without padding."""
     if directive.verb == "T":
-        return type_name(value)
-    if is_nil(value):
+        return values.type_name(value)
+    if values.is_nil(value):
         return "<nil>" if directive.verb == "v" else f"%!{directive.verb}(<nil>)"
     text: str | None = None
-    if isinstance(value, Stringer) and directive.verb in "sv":
+    if isinstance(value, values.Stringer) and directive.verb in "sv":
         value = str(value)
     if isinstance(value, bool):
         text = _format_bool(value, directive)
@@ -234,7 +224,7 @@ def _format_scalar(value: Any, directive: Directive) -> str:
     elif directive.verb == "v":
         text = str(value)
     if text is None:
-        return f"%!{directive.verb}({type_name(value)}={_format_scalar(value, PLAIN)})"
+        return f"%!{directive.verb}({values.type_name(value)}={_format_scalar(value, PLAIN)})"
     return text
 
 
@@ -268,7 +258,7 @@ def _escape_rune(char: str) -> str:
 def _format_float(value: float, directive: Directive) -> str | None:
     verb = directive.verb
     if verb in "vg" or verb == "G":
-        text = float_text(abs(value), directive.precision)
+        text = values.float_text(abs(value), directive.precision)
     elif verb in "feEF":
         precision = 6 if directive.precision is None else directive.precision
         text = f"{abs(value):.{min(precision, 400)}{verb}}"

@@ -14,17 +14,8 @@ from functools import partial
 from typing import Any
 from urllib.parse import quote_plus
 
+from swarm.gotemplate import values
 from swarm.gotemplate.formatting import Formatter
-from swarm.gotemplate.values import (
-    TextMap,
-    as_mapping,
-    as_sequence,
-    is_mapping,
-    is_nil,
-    is_sequence,
-    is_true,
-    type_name,
-)
 
 _HTML = str.maketrans(
     {'"': "&#34;", "'": "&#39;", "&": "&amp;", "<": "&lt;", ">": "&gt;", "\0": "\ufffd"}
@@ -99,8 +90,8 @@ def _basic_kind(value: Any) -> str:
     if isinstance(value, bool):
         return "bool"
     if isinstance(value, int | float | str):
-        return type_name(value)
-    raise ValueError(_INCOMPATIBLE if is_nil(value) else _BAD_TYPE)
+        return values.type_name(value)
+    raise ValueError(_INCOMPATIBLE if values.is_nil(value) else _BAD_TYPE)
 
 
 def _eq(first: Any, *others: Any) -> bool:
@@ -110,11 +101,11 @@ def _eq(first: Any, *others: Any) -> bool:
 
 
 def _are_equal(first: Any, other: Any) -> bool:
-    if is_nil(first) or is_nil(other):
-        return is_nil(first) and is_nil(other)
+    if values.is_nil(first) or values.is_nil(other):
+        return values.is_nil(first) and values.is_nil(other)
     for value in (first, other):
-        if is_sequence(value) or is_mapping(value):
-            raise ValueError(f"non-comparable type {_to_text(value)}: {type_name(value)}")
+        if values.is_sequence(value) or values.is_mapping(value):
+            raise ValueError(f"non-comparable type {_to_text(value)}: {values.type_name(value)}")
     if _basic_kind(first) != _basic_kind(other):
         raise ValueError(_INCOMPATIBLE)
     return first == other
@@ -150,7 +141,7 @@ def _ge(first: Any, other: Any) -> bool:
 
 
 def _not(value: Any) -> bool:
-    return not is_true(value)
+    return not values.is_true(value)
 
 
 # Functions for length, indexing and slicing
@@ -159,15 +150,15 @@ def _not(value: Any) -> bool:
 def _len(value: Any) -> int:
     if isinstance(value, str):
         return len(value.encode("utf-8", "surrogatepass"))
-    if is_sequence(value) or is_mapping(value):
+    if values.is_sequence(value) or values.is_mapping(value):
         return len(value)
-    if is_nil(value):
+    if values.is_nil(value):
         raise ValueError("len of untyped nil")
-    raise ValueError(f"len of type {type_name(value)}")
+    raise ValueError(f"len of type {values.type_name(value)}")
 
 
 def _index(value: Any, *keys: Any) -> Any:
-    if is_nil(value):
+    if values.is_nil(value):
         raise ValueError("index of untyped nil")
     for key in keys:
         value = _get_item(value, key)
@@ -175,39 +166,39 @@ def _index(value: Any, *keys: Any) -> Any:
 
 
 def _get_item(value: Any, key: Any) -> Any:
-    if is_nil(value):
+    if values.is_nil(value):
         raise ValueError("index of nil pointer")
-    if is_mapping(value):
-        if is_nil(key):
+    if values.is_mapping(value):
+        if values.is_nil(key):
             raise ValueError("value is nil; should be of type string")
         if not isinstance(key, str):
-            raise ValueError(f"value has type {type_name(key)}; should be string")
-        return as_mapping(value).get(key, "" if isinstance(value, TextMap) else None)
-    if is_sequence(value):
-        return as_sequence(value)[_check_index(key, len(value) - 1)]
+            raise ValueError(f"value has type {values.type_name(key)}; should be string")
+        return values.as_mapping(value).get(key, "" if isinstance(value, values.TextMap) else None)
+    if values.is_sequence(value):
+        return values.as_sequence(value)[_check_index(key, len(value) - 1)]
     if isinstance(value, str):
         data = value.encode("utf-8", "surrogatepass")
         return data[_check_index(key, len(data) - 1)]
-    raise ValueError(f"can't index item of type {type_name(value)}")
+    raise ValueError(f"can't index item of type {values.type_name(value)}")
 
 
 def _check_index(key: Any, last: int) -> int:
-    if is_nil(key):
+    if values.is_nil(key):
         raise ValueError("cannot index slice/array with nil")
     if isinstance(key, bool) or not isinstance(key, int):
-        raise ValueError(f"cannot index slice/array with type {type_name(key)}")
+        raise ValueError(f"cannot index slice/array with type {values.type_name(key)}")
     if not 0 <= key <= last:
         raise ValueError(f"index out of range: {key}")
     return key
 
 
 def _slice(value: Any, *bounds: Any) -> Any:
-    if is_nil(value):
+    if values.is_nil(value):
         raise ValueError("slice of untyped nil")
     if len(bounds) > 3:
         raise ValueError(f"too many slice indexes: {len(bounds)}")
-    if not isinstance(value, str) and not is_sequence(value):
-        raise ValueError(f"can't slice item of type {type_name(value)}")
+    if not isinstance(value, str) and not values.is_sequence(value):
+        raise ValueError(f"can't slice item of type {values.type_name(value)}")
     if isinstance(value, str) and len(bounds) == 3:
         raise ValueError("cannot 3-index slice a string")
     whole: Any = value.encode("utf-8", "surrogatepass") if isinstance(value, str) else value
@@ -224,7 +215,7 @@ def _slice(value: Any, *bounds: Any) -> Any:
 
 def _print_escaped(formatter: Formatter, escape: Callable[[str], str], *operands: Any) -> str:
     """Format the operands like `print`, with nil as "<no value>", and escape the result."""
-    shown = ["<no value>" if is_nil(operand) else operand for operand in operands]
+    shown = ["<no value>" if values.is_nil(operand) else operand for operand in operands]
     return formatter.count_text(escape(formatter.sprint(*shown)))
 
 
@@ -293,8 +284,8 @@ class _Texts:
 
 def to_json(value: Any, indent: int | None = None) -> str:
     """Encode a value as JSON with Go's spacing, keeping key order and omitting methods."""
-    if is_mapping(value):
-        value = {key: item for key, item in as_mapping(value).items() if not callable(item)}
+    if values.is_mapping(value):
+        value = {key: item for key, item in values.as_mapping(value).items() if not callable(item)}
     separators = (",", ":") if indent is None else (",", ": ")
     return json.dumps(
         value, ensure_ascii=False, separators=separators, indent=indent, default=_json_default
@@ -305,6 +296,6 @@ def _json_default(value: Any) -> Any:
     """Convert the values that the json module can't encode, such as bytes and methods."""
     if isinstance(value, bytes):
         return base64.b64encode(value).decode()
-    if is_mapping(value):
-        return dict(as_mapping(value))
-    return None if is_nil(value) or callable(value) else str(value)
+    if values.is_mapping(value):
+        return dict(values.as_mapping(value))
+    return None if values.is_nil(value) or callable(value) else str(value)

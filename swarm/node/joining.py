@@ -21,14 +21,7 @@ from swarm.manager.api.join import TOO_MANY
 from swarm.node.addresses import JOIN_PORT, Addresses, join_host_port, split_host_port
 from swarm.node.errors import AddressError, JoinError
 from swarm.node.listeners import CHANNEL_OPTIONS
-from swarm.security.certificates import (
-    BACKDATE,
-    Request,
-    check_validity,
-    create_request,
-    is_valid,
-    verify_chain,
-)
+from swarm.security import certificates
 from swarm.security.clocks import clock_lead, clock_problem, lead_over_issuer, lead_text
 from swarm.security.errors import SecurityError, Unreachable
 from swarm.security.node_keys import NodeBundle
@@ -62,7 +55,7 @@ class _ManagerBusyError(JoinError):
 
 
 async def join_cluster(
-    remotes: Sequence[str], request: api.JoinClusterRequest, keys: Request
+    remotes: Sequence[str], request: api.JoinClusterRequest, keys: certificates.Request
 ) -> tuple[NodeBundle, api.JoinClusterResponse]:
     """Join through the first reachable manager, and return the node's new certificate.
 
@@ -82,7 +75,7 @@ async def join_cluster(
 
 
 async def _join_any(
-    remotes: Sequence[str], request: api.JoinClusterRequest, keys: Request
+    remotes: Sequence[str], request: api.JoinClusterRequest, keys: certificates.Request
 ) -> tuple[NodeBundle, api.JoinClusterResponse]:
     parse_token(request.token)
     unreachable: list[str] = []
@@ -139,7 +132,7 @@ def explain_failure(target: str, error: grpc.aio.AioRpcError) -> str:
 
 
 async def _join_at(
-    host: str, port: int, request: api.JoinClusterRequest, keys: Request
+    host: str, port: int, request: api.JoinClusterRequest, keys: certificates.Request
 ) -> tuple[NodeBundle, api.JoinClusterResponse]:
     token = parse_token(request.token)
     target = join_host_port(host, port)
@@ -148,13 +141,13 @@ async def _join_at(
     )
     now = datetime.now(UTC)
     lead = await asyncio.to_thread(clock_lead, host, port, presented, now=now)
-    if lead < -BACKDATE or (lead and not is_valid(presented, now=now)):
+    if lead < -certificates.BACKDATE or (lead and not certificates.is_valid(presented, now=now)):
         # The clocks differ so much that this node would reject its own new certificate.
         raise Unreachable(
             f"{lead_text(lead, target)}. Set the right time on both, then join again."
         )
-    check_validity(presented, now=now)
-    if lead > BACKDATE:
+    certificates.check_validity(presented, now=now)
+    if lead > certificates.BACKDATE:
         request = _as_worker_only(
             request,
             f"{lead_text(lead, target)}, so this node can't be a manager. Set the right time "
@@ -181,7 +174,7 @@ def _as_worker_only(request: api.JoinClusterRequest, reason: str) -> api.JoinClu
 
 async def renew_certificate(bundle: NodeBundle, managers: Sequence[str]) -> NodeBundle:
     """Get a certificate for the node's current role from any manager, or raise JoinError."""
-    keys = create_request(bundle.key_pem)
+    keys = certificates.create_request(bundle.key_pem)
     problem = _NO_MANAGER
     for address in managers:
         try:
@@ -195,11 +188,11 @@ async def renew_certificate(bundle: NodeBundle, managers: Sequence[str]) -> Node
         renewed = NodeBundle(keys.key_pem, answer.certificate_pem, answer.root_certificate_pem)
         now = datetime.now(UTC)
         try:
-            verify_chain(renewed.certificate_pem, renewed.root_pem, now=now)
+            certificates.verify_chain(renewed.certificate_pem, renewed.root_pem, now=now)
         except SecurityError as error:
             problem = f"{address}: {error}"
             lead = lead_over_issuer(renewed.certificate_pem, now=now)
-            if abs(lead) > BACKDATE:
+            if abs(lead) > certificates.BACKDATE:
                 # Another manager's clock may be right.
                 wrong = f"the clock of {address} or of this machine is wrong"
                 problem = f"{wrong}: {lead_text(lead, address)}"

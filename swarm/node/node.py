@@ -19,6 +19,7 @@ from swarm.daemon.background import Background
 from swarm.manager.core.store import Store
 from swarm.manager.core.validate import InvalidRequest
 from swarm.manager.manager import RemovedFromCluster, Unavailable
+from swarm.node import errors
 from swarm.node.addresses import Addresses, address_towards, is_unspecified
 from swarm.node.agent_process import AgentProcess
 from swarm.node.bootstrap import (
@@ -28,14 +29,6 @@ from swarm.node.bootstrap import (
     restore_cluster,
 )
 from swarm.node.config import NodeConfig
-from swarm.node.errors import (
-    DISK_ERRORS,
-    EXPECTED_ERRORS,
-    JoinError,
-    ListenError,
-    NodeError,
-    StateError,
-)
 from swarm.node.identity import LOCKED, NodeIdentity
 from swarm.node.joining import addresses_of, join_cluster, renew_certificate
 from swarm.node.listeners import check_listen_host, check_ports_free
@@ -135,7 +128,7 @@ class Node:
         """
         if self._is_stopping:
             work.close()
-            raise NodeError("swarmd is stopping. Start it again, then repeat your command.")
+            raise errors.NodeError("swarmd is stopping. Start it again, then repeat your command.")
         task = asyncio.get_running_loop().create_task(work)
         self._requests.add(task)
         task.add_done_callback(self._request_done)
@@ -173,7 +166,7 @@ class Node:
         identity = self.identity
         async with self._changing:
             if identity.is_locked:
-                raise NodeError(LOCKED)
+                raise errors.NodeError(LOCKED)
             self._lifecycle.check_force()
             old = identity.known_addresses
             listen = request.listen_address or identity.listen_addr()
@@ -191,7 +184,7 @@ class Node:
         async with self._changing:
             identity.refuse_if_exists()
             if not request.remote_addresses:
-                raise NodeError("Give the address of a manager, as HOST[:PORT].")
+                raise errors.NodeError("Give the address of a manager, as HOST[:PORT].")
             addresses, advertise = await asyncio.to_thread(self._addresses_to_join_with, request)
             await asyncio.to_thread(check_listen_host, addresses)
             keys = self._keys_to_join_with()
@@ -256,7 +249,7 @@ class Node:
             async with asyncio.timeout(_JOIN_TIMEOUT_S):
                 await self._lifecycle.wait_until_running()
         except TimeoutError:
-            raise NodeError(
+            raise errors.NodeError(
                 "This node has joined, but isn't a working manager yet: "
                 f"{self.identity.problem or 'no manager has let it in'}. It keeps trying. "
                 "See `swarmctl info`."
@@ -266,14 +259,14 @@ class Node:
         identity = self.identity
         async with self._changing:
             if not identity.exists:
-                raise NodeError("This node is not part of a swarm")
+                raise errors.NodeError("This node is not part of a swarm")
             if not identity.is_locked:
-                raise NodeError("swarm is not locked")
+                raise errors.NodeError("swarm is not locked")
             lock = identity.folder.lock
             try:
                 lock.unlock(unlock_key)
             except SecurityError as error:
-                raise NodeError(str(error)) from None
+                raise errors.NodeError(str(error)) from None
             identity.problems.pop("manager", None)
             try:
                 await self._start_member(identity.state, identity.load_bundle())
@@ -300,9 +293,9 @@ class Node:
 
     def _check_leave(self, *, force: bool) -> None:
         if not self.identity.exists:
-            raise NodeError("This node is not part of a swarm")
+            raise errors.NodeError("This node is not part of a swarm")
         if self.identity.is_manager and not force:
-            raise NodeError(
+            raise errors.NodeError(
                 "You are attempting to leave the swarm on a node that is participating as a "
                 "manager. Demote it first with `swarmctl node demote`, or use `--force` if "
                 "the other managers can do without it."
@@ -445,7 +438,7 @@ class Node:
                 return
             try:
                 await self._renew_certificate()
-            except EXPECTED_ERRORS as error:
+            except errors.EXPECTED_ERRORS as error:
                 log.warning("%s", error)
                 return
             is_blocked = self._lifecycle.state is ManagerState.BLOCKED
@@ -468,7 +461,7 @@ class Node:
         if unlock_key is not None:
             try:
                 self.identity.set_unlock_key(unlock_key)
-            except (SecurityError, *DISK_ERRORS) as error:
+            except (SecurityError, *errors.DISK_ERRORS) as error:
                 log.warning("This manager's keys can't be encrypted again: %s", error)
 
     async def _step_down(self) -> None:
@@ -496,7 +489,7 @@ class Node:
             log.warning("%s", reason)
             try:
                 await self._step_down()
-            except (StateError, *DISK_ERRORS) as error:
+            except (errors.StateError, *errors.DISK_ERRORS) as error:
                 log.warning("%s", error)  # the cleanup is retried before the manager rejoins
         await self._change_role("worker")
         # A manager that was removed only for being unreachable should rejoin. If it is being
@@ -510,7 +503,7 @@ class Node:
             try:
                 async with self._changing:
                     await self._renew_certificate()
-            except EXPECTED_ERRORS as error:
+            except errors.EXPECTED_ERRORS as error:
                 log.warning("%s", error)
                 await asyncio.sleep(_RENEWAL_RETRY_S)
 
@@ -556,7 +549,7 @@ class Node:
             try:
                 return server.sign_own_certificate()
             except InvalidRequest as error:
-                raise JoinError(str(error)) from None
+                raise errors.JoinError(str(error)) from None
         # Ask the other managers first, because this one may just have been removed.
         managers = self._lifecycle.other_addresses()
         if server is not None:
@@ -610,6 +603,6 @@ def _settings_of_agent(config: NodeConfig) -> dict[str, Any]:
 def _port_conflict(addresses: Addresses) -> str:
     try:
         check_ports_free(addresses)
-    except ListenError as error:
+    except errors.ListenError as error:
         return str(error)
     return ""

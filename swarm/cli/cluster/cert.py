@@ -10,15 +10,9 @@ from pathlib import Path
 import click
 
 from swarm import api
+from swarm.cli.framework import flags
 from swarm.cli.framework.command import DockerGroup
 from swarm.cli.framework.errors import CliError
-from swarm.cli.framework.flags import (
-    DURATION,
-    STRING,
-    docker_bool_option,
-    format_option,
-    quiet_option,
-)
 from swarm.cli.framework.session import Session
 from swarm.cli.output.tables import Column, print_list
 from swarm.cli.regular_file import write_atomically
@@ -39,13 +33,13 @@ cert = DockerGroup("cert", help="Manage administrators' certificates")
 
 @cert.command("create", help="Create a certificate to control the cluster from another machine")
 @click.option(
-    "--expiry", type=DURATION, help="Validity period (ns|us|ms|s|m|h) (default 8760h0m0s)"
+    "--expiry", type=flags.DURATION, help="Validity period (ns|us|ms|s|m|h) (default 8760h0m0s)"
 )
-@docker_bool_option("--force", "-f", help="Replace an existing certificate")
+@flags.docker_bool_option("--force", "-f", help="Replace an existing certificate")
 @click.option(
     "--out",
     "-o",
-    type=STRING,
+    type=flags.STRING,
     help="Write the files to this folder (default SWARM_CERT_PATH or ~/.swarm)",
 )
 @click.argument("name", required=False)
@@ -81,8 +75,8 @@ def create(
 
 
 @cert.command("ls", aliases=("list",), help="List the certificates that have not expired")
-@format_option()
-@quiet_option()
+@flags.format_option()
+@flags.quiet_option()
 @click.pass_obj
 def ls(session: Session, format: str | None, quiet: bool) -> None:
     view = session.client.cluster.get()

@@ -17,19 +17,9 @@ import click
 
 from swarm import api
 from swarm.cli import regular_file
+from swarm.cli.framework import flags
 from swarm.cli.framework.command import DockerGroup, lazy_verb
 from swarm.cli.framework.errors import CliError, try_each
-from swarm.cli.framework.flags import (
-    STRING,
-    docker_bool_option,
-    filter_choices,
-    filter_option,
-    format_option,
-    ignored_option,
-    no_trunc_option,
-    parse_filters,
-    quiet_option,
-)
 from swarm.cli.framework.pruning import confirm_prune, prune_filter, prune_flags
 from swarm.cli.framework.session import Session
 from swarm.cli.framework.verbs import inspect_command
@@ -65,12 +55,12 @@ image = DockerGroup(
 
 
 @image.command("ls", usage="[OPTIONS] [REPOSITORY[:TAG]]", aliases=("list",), help="List images")
-@ignored_option("--all", "-a", help="Show all images (default hides intermediate images)")
-@docker_bool_option("--digests", help="Show digests")
-@filter_option()
-@format_option()
-@no_trunc_option()
-@quiet_option()
+@flags.ignored_option("--all", "-a", help="Show all images (default hides intermediate images)")
+@flags.docker_bool_option("--digests", help="Show digests")
+@flags.filter_option()
+@flags.format_option()
+@flags.no_trunc_option()
+@flags.quiet_option()
 @click.argument("repository", required=False)
 @click.pass_obj
 def ls(
@@ -82,8 +72,8 @@ def ls(
     no_trunc: bool,
     quiet: bool,
 ) -> None:
-    filters = parse_filters(filter, FILTERS)
-    filters["dangling"] = filter_choices(filters, "dangling", ("0", "1", "false", "true"))
+    filters = flags.parse_filters(filter, FILTERS)
+    filters["dangling"] = flags.filter_choices(filters, "dangling", ("0", "1", "false", "true"))
     images = session.client.images.list()
     rows = [
         _to_row(row, name)
@@ -107,9 +97,13 @@ image.add_command(inspect_command("image", image_json))
 
 @image.command("load", help="Load an image from a tar archive or STDIN")
 @click.option(
-    "--input", "-i", "source", type=STRING, help="Read from tar archive file, instead of STDIN"
+    "--input",
+    "-i",
+    "source",
+    type=flags.STRING,
+    help="Read from tar archive file, instead of STDIN",
 )
-@ignored_option("--quiet", "-q", help="Suppress the load output")
+@flags.ignored_option("--quiet", "-q", help="Suppress the load output")
 @click.pass_obj
 def load(session: Session, source: str | None) -> None:
     if source is None and sys.stdin.isatty():
@@ -126,7 +120,7 @@ def load(session: Session, source: str | None) -> None:
 @image.command(
     "pull", help="Download an image from a registry", unsupported=("--all-tags", "-a", "--platform")
 )
-@docker_bool_option("--quiet", "-q", help="Suppress verbose output")
+@flags.docker_bool_option("--quiet", "-q", help="Suppress verbose output")
 @click.argument("reference", metavar="NAME[:TAG|@DIGEST]")
 @click.pass_obj
 def pull(session: Session, reference: str, quiet: bool) -> None:
@@ -145,7 +139,7 @@ def pull_image(session: Session, reference: str, *, quiet: bool) -> None:
 @image.command(
     "save", help="Save one or more images to a tar archive (streamed to STDOUT by default)"
 )
-@click.option("--output", "-o", type=STRING, help="Write to a file, instead of STDOUT")
+@click.option("--output", "-o", type=flags.STRING, help="Write to a file, instead of STDOUT")
 @click.argument("references", metavar="IMAGE", nargs=-1, required=True)
 @click.pass_obj
 def save(session: Session, references: tuple[str, ...], output: str | None) -> None:
@@ -166,8 +160,8 @@ def tag(session: Session, source: str, target: str) -> None:
 
 
 @image.command("rm", aliases=("remove",), help="Remove one or more images")
-@docker_bool_option("--force", "-f", help="Force removal of the image")
-@ignored_option("--no-prune", help="Do not delete untagged parents")
+@flags.docker_bool_option("--force", "-f", help="Force removal of the image")
+@flags.ignored_option("--no-prune", help="Do not delete untagged parents")
 @click.argument("references", metavar="IMAGE", nargs=-1, required=True)
 @click.pass_obj
 def rm(session: Session, references: tuple[str, ...], force: bool) -> None:
@@ -183,7 +177,7 @@ def rm(session: Session, references: tuple[str, ...], force: bool) -> None:
 
 
 @image.command("prune", help="Remove unused images")
-@docker_bool_option("--all", "-a", help="Remove all unused images, not just dangling ones")
+@flags.docker_bool_option("--all", "-a", help="Remove all unused images, not just dangling ones")
 @prune_flags
 @click.pass_obj
 def prune(session: Session, all: bool, filter: tuple[str, ...], force: bool) -> None:

@@ -6,16 +6,8 @@ from typing import Any
 
 import click
 
+from swarm.cli.framework import flags
 from swarm.cli.framework.errors import EXIT_USAGE, CliError
-from swarm.cli.framework.flags import (
-    STRING,
-    UINT,
-    Decorator,
-    Value,
-    docker_bool_option,
-    option_group,
-    quiet_option,
-)
 from swarm.cli.service.values import parse_positive_duration
 from swarm.model.units import NS_PER_SECOND
 
@@ -25,27 +17,29 @@ def _parse_timeout(text: str) -> int:
     return parse_positive_duration(f"{text}s" if text.isascii() and text.isdigit() else text)
 
 
-WAITING_TIME = Value("duration", _parse_timeout)
+WAITING_TIME = flags.Value("duration", _parse_timeout)
 
-detach_flag: Decorator[Any] = docker_bool_option(
+detach_flag: flags.Decorator[Any] = flags.docker_bool_option(
     "--detach", "-d", help="Exit immediately instead of waiting for the service to converge"
 )
-wait_timeout_flag: Decorator[Any] = click.option(
+wait_timeout_flag: flags.Decorator[Any] = click.option(
     "--wait-timeout",
     type=WAITING_TIME,
     help="Stop waiting after this time (default 5m in scripts, no limit in a terminal)",
 )
-waiting_flags = option_group(
-    detach_flag, quiet_option("Suppress progress output"), wait_timeout_flag
+waiting_flags = flags.option_group(
+    detach_flag, flags.quiet_option("Suppress progress output"), wait_timeout_flag
 )
-plan_flags = option_group(
-    docker_bool_option(
+plan_flags = flags.option_group(
+    flags.docker_bool_option(
         "--plan", help="Show what would change, without changing it (exit code 2: changes)"
     ),
     click.option(
-        "--check-index", type=UINT, help="Fail if anything changed since --plan printed this index"
+        "--check-index",
+        type=flags.UINT,
+        help="Fail if anything changed since --plan printed this index",
     ),
-    click.option("--format", type=STRING, help='Set the format of --plan ("json")'),
+    click.option("--format", type=flags.STRING, help='Set the format of --plan ("json")'),
 )
 
 

@@ -33,12 +33,7 @@ from swarm.cli.service.file_flag import parse_config, parse_secret
 from swarm.cli.service.mount_flag import parse_mount, parse_tmpfs, parse_volume
 from swarm.cli.service.port_flag import parse_publish
 from swarm.model import defaults
-from swarm.model.docker.enum_names import (
-    ENDPOINT_MODE,
-    FAILURE_ACTION,
-    RESTART_CONDITION,
-    UPDATE_ORDER,
-)
+from swarm.model.docker import enum_names
 from swarm.model.docker.restart import parse_restart
 from swarm.model.generic_resources import parse_reservation
 from swarm.model.units import NS_PER_SECOND, format_duration
@@ -134,12 +129,12 @@ def _rollout_flags(name: str, verb: str, done: str, actions: str) -> tuple[Flag,
              default=format_duration(defaults.UPDATE_MONITOR_NS)),
         Flag(f"--{name}-failure-action", f"{name}.failure_action", STRING, SERVICE,
              f"Action on {name} failure ({actions})",
-             default='"pause"', convert=FAILURE_ACTION.value_of),
+             default='"pause"', convert=enum_names.FAILURE_ACTION.value_of),
         Flag(f"--{name}-max-failure-ratio", f"{name}.max_failure_ratio", FLOAT, SERVICE,
              f"Failure rate to tolerate during the {name}", default=0),
         Flag(f"--{name}-order", f"{name}.order", STRING, SERVICE,
              f'{name.capitalize()} order ("start-first", "stop-first")',
-             default='"stop-first"', convert=UPDATE_ORDER.value_of),
+             default='"stop-first"', convert=enum_names.UPDATE_ORDER.value_of),
     )  # fmt: skip
 
 
@@ -216,7 +211,7 @@ FLAGS: tuple[Flag, ...] = (
              item="a published port", rm_by="target port", rm_parser=_PORT,
              convert=chain[Any].from_iterable, update=merge.ports),
     Flag("--endpoint-mode", "endpoint.mode", STRING, SERVICE, "Endpoint mode (vip or dnsrr)",
-         default='"vip"', convert=lambda text: ENDPOINT_MODE.value_of(text.lower())),
+         default='"vip"', convert=lambda text: enum_names.ENDPOINT_MODE.value_of(text.lower())),
     Flag("--hostname", "task.container.hostname", STRING, SERVICE, "Container hostname"),
     ListFlag("--host", "task.container.hosts", _HOST, SERVICE,
              "Set one or more custom host-to-IP mappings (host:ip)",
@@ -247,7 +242,7 @@ FLAGS: tuple[Flag, ...] = (
     Flag("--no-healthcheck", "", BOOL, ALL, "Disable any container-specified HEALTHCHECK"),
     Flag("--restart-condition", "task.restart.condition", STRING, SERVICE,
          'Restart when condition is met ("none", "on-failure", "any")',
-         default='"any"', convert=RESTART_CONDITION.value_of),
+         default='"any"', convert=enum_names.RESTART_CONDITION.value_of),
     Flag("--restart-delay", "task.restart.delay_ns", DURATION, SERVICE,
          f"Delay between restart attempts {_UNITS}",
          default=format_duration(defaults.RESTART_DELAY_NS)),

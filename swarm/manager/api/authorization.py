@@ -10,15 +10,9 @@ from typing import Final
 import grpc.aio
 
 from swarm.api.v1.control_pb2 import DESCRIPTOR
+from swarm.security import roles
 from swarm.security.certificates import Role
 from swarm.security.errors import AccessDenied
-from swarm.security.roles import (
-    Caller,
-    authorize,
-    caller_from_auth_context,
-    local_caller,
-    uid_of_peer,
-)
 
 _USERS: Final = frozenset({Role.LOCAL, Role.ADMIN})
 _ON_THE_NODE: Final = frozenset({Role.LOCAL})
@@ -67,11 +61,11 @@ RAFT_METHODS: Final = frozenset(name for name in ALLOWED if name.startswith("/sw
 FORWARDED_FOR: Final = "swarm-forwarded-for"
 
 
-def caller_of(context: "grpc.aio.ServicerContext[object, object]") -> Caller:
+def caller_of(context: "grpc.aio.ServicerContext[object, object]") -> roles.Caller:
     """Identify the caller by certificate or unix socket. Raise SecurityError if that fails."""
-    caller = caller_from_auth_context(context.auth_context())
+    caller = roles.caller_from_auth_context(context.auth_context())
     if caller.role is Role.LOCAL:
-        return local_caller(uid_of_peer(context.peer()))
+        return roles.local_caller(roles.uid_of_peer(context.peer()))
     return caller
 
 
@@ -88,7 +82,7 @@ def who_of(context: "grpc.aio.ServicerContext[object, object]") -> tuple[str, bo
 
 
 def check_certificates(
-    cluster_id: Callable[[], str], refuse: Callable[[Caller, str], Awaitable[str]]
+    cluster_id: Callable[[], str], refuse: Callable[[roles.Caller, str], Awaitable[str]]
 ) -> "Callable[[grpc.aio.ServicerContext[object, object], str], Awaitable[None]]":
     """Return an authorization check for an `Interceptor`.
 
@@ -98,7 +92,7 @@ def check_certificates(
 
     async def check(context: "grpc.aio.ServicerContext[object, object]", method: str) -> None:
         caller = caller_of(context)
-        authorize(caller, method, ALLOWED, cluster_id=cluster_id())
+        roles.authorize(caller, method, ALLOWED, cluster_id=cluster_id())
         refused = await refuse(caller, method)
         if refused:
             raise AccessDenied(refused)
@@ -106,7 +100,7 @@ def check_certificates(
     return check
 
 
-async def refuse_nobody(caller: Caller, method: str) -> str:  # noqa: ARG001
+async def refuse_nobody(caller: roles.Caller, method: str) -> str:  # noqa: ARG001
     """Deny no caller. This is for the unix socket, whose callers can't be removed nodes."""
     return ""
 

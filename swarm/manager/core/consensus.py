@@ -16,20 +16,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 
 from swarm import api
-from swarm.manager.core.effects import (
-    Changed,
-    CompactLog,
-    Effect,
-    MembersChanged,
-    Persist,
-    ReadReady,
-    RoleChanged,
-    SaveSnapshot,
-    Send,
-    SendSnapshot,
-    Stop,
-    Yield,
-)
+from swarm.manager.core import effects
 from swarm.manager.core.raft import (
     Config,
     MemoryStorage,
@@ -182,7 +169,7 @@ class Consensus:
         if wanted is None or (wanted.index, wanted.term) != key:
             del self._received[key]  # Raft ignored the stale snapshot, so free its memory.
 
-    def on_persisted(self, number: int, out: list[Effect]) -> None:
+    def on_persisted(self, number: int, out: list[effects.Effect]) -> None:
         """Finish the Readys up to `number`, and any following ones that need no fsync."""
         while self._unpersisted:
             ready = self._unpersisted[0].ready
@@ -191,7 +178,7 @@ class Consensus:
             self._unpersisted.popleft()
             self._finish_write(ready, out)
 
-    def on_snapshot_saved(self, index: int, out: list[Effect]) -> None:
+    def on_snapshot_saved(self, index: int, out: list[effects.Effect]) -> None:
         """Compact the log after a snapshot, keeping the entries that slow followers need."""
         self._saving_snapshot = False
         if index <= self.storage.snapshot().index:
@@ -203,7 +190,7 @@ class Consensus:
         compact_to = max(kept_from, self.storage.first_index() - 1)
         if compact_to >= self.storage.first_index():
             self.storage.compact(compact_to)
-        out.append(CompactLog(compact_to))
+        out.append(effects.CompactLog(compact_to))
 
     def _slowest_peer_index(self, index: int) -> int:
         """Return the log index of the slowest active follower, within the retention limit."""
@@ -263,25 +250,25 @@ class Consensus:
 
     # Ready processing
 
-    def process_readys(self, now: float, out: list[Effect]) -> list[AppliedEntry]:
+    def process_readys(self, now: float, out: list[effects.Effect]) -> list[AppliedEntry]:
         """Process a bounded number of Raft Readys and return the applied entries."""
         applied: list[AppliedEntry] = []
         self._start_read_rounds()
         readys = 0
         while self.node.has_ready():
             if readys == _READYS_PER_TURN or _changes_in(applied) > _CHANGES_PER_TURN:
-                out.append(Yield())
+                out.append(effects.Yield())
                 break
             self._process_ready(self.node.ready(), now, out, applied)
             readys += 1
             # Waiting reads may proceed if a leader was elected or a ReadIndex round has ended.
             self._start_read_rounds()
-        out += [ReadReady(token) for token in self._reads.pop_ready(self.applied_index)]
+        out += [effects.ReadReady(token) for token in self._reads.pop_ready(self.applied_index)]
         self._take_snapshot_if_due(out)
         return applied
 
     def _process_ready(
-        self, ready: Ready, now: float, out: list[Effect], applied: list[AppliedEntry]
+        self, ready: Ready, now: float, out: list[effects.Effect], applied: list[AppliedEntry]
     ) -> None:
         self._update_role(ready, out)
         self._send_messages(ready.messages, out)
@@ -294,16 +281,16 @@ class Consensus:
             applied += [self._apply_entry(entry, out) for entry in ready.committed_entries]
             self.node.applied(self.applied_index)
 
-    def _update_role(self, ready: Ready, out: list[Effect]) -> None:
+    def _update_role(self, ready: Ready, out: list[effects.Effect]) -> None:
         if ready.soft_state is None:
             return
         if ready.soft_state.lead != self.leader:
             self._reads.lost_leader()
         self.leader, self.role = ready.soft_state.lead, ready.soft_state.role
         if not self.leading:
-            out.append(RoleChanged(self.term, self.leader, leading=False))
+            out.append(effects.RoleChanged(self.term, self.leader, leading=False))
 
-    def _persist_ready(self, ready: Ready, now: float, out: list[Effect]) -> None:
+    def _persist_ready(self, ready: Ready, now: float, out: list[effects.Effect]) -> None:
         if ready.snapshot is not None:
             self.storage.apply_snapshot(ready.snapshot)
         if ready.entries:
@@ -312,7 +299,7 @@ class Consensus:
             self.storage.set_hard_state(ready.hard_state)
         if ready.entries or ready.hard_state is not None or ready.snapshot is not None:
             out.append(
-                Persist(
+                effects.Persist(
                     ready.number, ready.snapshot, ready.entries, ready.hard_state, ready.must_sync
                 )
             )
@@ -322,20 +309,20 @@ class Consensus:
         else:
             self._unpersisted.append(_Unpersisted(ready, now))
 
-    def _finish_write(self, ready: Ready, out: list[Effect]) -> None:
+    def _finish_write(self, ready: Ready, out: list[effects.Effect]) -> None:
         self._send_messages(ready.messages_after_append, out)
         self.node.persisted(ready)
 
-    def _send_messages(self, messages: Sequence[api.Message], out: list[Effect]) -> None:
+    def _send_messages(self, messages: Sequence[api.Message], out: list[effects.Effect]) -> None:
         if not messages:
             return
         plain = [m for m in messages if m.type != api.MSG_SNAP]
         if plain:
-            out.append(Send(plain))
+            out.append(effects.Send(plain))
         if len(plain) < len(messages):
-            out += [SendSnapshot(m) for m in messages if m.type == api.MSG_SNAP]
+            out += [effects.SendSnapshot(m) for m in messages if m.type == api.MSG_SNAP]
 
-    def _apply_entry(self, entry: api.Entry, out: list[Effect]) -> AppliedEntry:
+    def _apply_entry(self, entry: api.Entry, out: list[effects.Effect]) -> AppliedEntry:
         self.applied_index, self.applied_term = entry.index, entry.term
         if entry.type == api.ENTRY_CONF_CHANGE:
             return self._apply_conf_change(entry, out)
@@ -344,10 +331,10 @@ class Consensus:
         payload = api.LogPayload.FromString(entry.data)
         outcome = self.store.apply(entry.index, entry.term, payload)
         if outcome.changes:
-            out.append(Changed(outcome.changes, self.store))
+            out.append(effects.Changed(outcome.changes, self.store))
         return AppliedEntry(entry.index, entry.term, outcome.results, outcome.changes)
 
-    def _apply_conf_change(self, entry: api.Entry, out: list[Effect]) -> AppliedEntry:
+    def _apply_conf_change(self, entry: api.Entry, out: list[effects.Effect]) -> AppliedEntry:
         change = api.ConfChange.FromString(entry.data)
         try:
             self.conf_state = self.node.apply_conf_change(change)
@@ -356,14 +343,14 @@ class Consensus:
             change = api.ConfChange()
         outcome = self.store.apply_member_change(entry.index, change, self.conf_state)
         if outcome.changes:
-            out.append(Changed(outcome.changes, self.store))
-        out.append(MembersChanged(list(self.store.members())))
+            out.append(effects.Changed(outcome.changes, self.store))
+        out.append(effects.MembersChanged(list(self.store.members())))
         me = self.store.member(self.raft_id)
         if me is not None and me.removed:
-            out.append(Stop("this manager was removed from the cluster"))
+            out.append(effects.Stop("this manager was removed from the cluster"))
         return AppliedEntry(entry.index, entry.term, outcome.results, outcome.changes, change)
 
-    def _restore_snapshot(self, snapshot: api.Snapshot, out: list[Effect]) -> None:
+    def _restore_snapshot(self, snapshot: api.Snapshot, out: list[effects.Effect]) -> None:
         """Replace the store with the one received in the leader's snapshot."""
         store = self._received.pop((snapshot.index, snapshot.term))
         self._received.clear()
@@ -372,10 +359,10 @@ class Consensus:
         self.applied_index = self._snapshot_index = snapshot.index
         self.applied_term = snapshot.term
         self.node.applied(snapshot.index)
-        out.append(Changed((), store, replaced=True))
-        out.append(MembersChanged(list(store.members())))
+        out.append(effects.Changed((), store, replaced=True))
+        out.append(effects.MembersChanged(list(store.members())))
 
-    def _take_snapshot_if_due(self, out: list[Effect]) -> None:
+    def _take_snapshot_if_due(self, out: list[effects.Effect]) -> None:
         if self._saving_snapshot:
             return
         entries = self.applied_index - self._snapshot_index
@@ -388,7 +375,7 @@ class Consensus:
         cluster = self.store.cluster()
         older = cluster.spec.max_snapshots if cluster is not None else 0
         index, term = self.applied_index, self.applied_term
-        out.append(SaveSnapshot(index, term, self.conf_state, self.store_image(), older))
+        out.append(effects.SaveSnapshot(index, term, self.conf_state, self.store_image(), older))
 
     def store_image(self) -> StoreImage:
         """Return a snapshot of the store at the last applied index."""

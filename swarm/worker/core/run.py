@@ -8,13 +8,7 @@ from typing import Literal
 
 from swarm import api
 from swarm.gotemplate.values import StrictTextMap
-from swarm.model import defaults
-from swarm.model.container_values import (
-    check_bind_source,
-    check_hostname,
-    check_mount_target,
-    check_variable,
-)
+from swarm.model import container_values, defaults
 from swarm.model.stacks import NAMES_SERVER, search_domain, stack_of
 from swarm.worker.core.secrets_configs import Dependencies, task_files
 from swarm.worker.core.template import Values, expand
@@ -116,17 +110,17 @@ def _expand_templates(container: api.ContainerSpec, values: Values) -> None:
     """Expand the spec's templates in place, and raise ValueError if a result is invalid."""
     container.env[:] = [expand(entry, values) for entry in container.env]
     for entry in container.env:
-        check_variable(entry)
+        container_values.check_variable(entry)
     container.hostname = expand(container.hostname, values)
     if container.hostname:
-        check_hostname(container.hostname)
+        container_values.check_hostname(container.hostname)
     for mount in container.mounts:
         mount.source, mount.target = expand(mount.source, values), expand(mount.target, values)
         for texts in (mount.volume_options, mount.volume_labels):
             texts.update({key: expand(text, values) for key, text in texts.items()})
-        check_mount_target(mount.target)
+        container_values.check_mount_target(mount.target)
         if mount.type == api.MOUNT_TYPE_BIND:
-            check_bind_source(mount.source)
+            container_values.check_bind_source(mount.source)
 
 
 def task_labels(task: api.Task, node_id: str) -> dict[str, str]:

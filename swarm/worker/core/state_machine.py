@@ -14,7 +14,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 
 from swarm import api
-from swarm.worker.core import effects, events, volumes
+from swarm.worker.core import effects, events, task_messages, volumes
 from swarm.worker.core.concurrency_limit import ConcurrencyLimit
 from swarm.worker.core.journal import Journal
 from swarm.worker.core.outbox import Outbox
@@ -32,22 +32,6 @@ from swarm.worker.core.session import (
 )
 from swarm.worker.core.subscriptions import Attachments, Subscriptions
 from swarm.worker.core.task import Phase, TaskStateMachine, TaskTimes
-from swarm.worker.core.task_messages import (
-    AcquireLimit,
-    Admitted,
-    AgentRequest,
-    Assigned,
-    Compared,
-    Due,
-    ForgetTask,
-    LimitName,
-    ReleaseLimit,
-    ReportStatus,
-    SaveTask,
-    TaskInput,
-    TaskSaved,
-    Withdrawn,
-)
 from swarm.worker.core.timers import Retries, Wakeups
 from swarm.worker.core.volumes import Volumes
 from swarm.worker.runtime.port import Found
@@ -89,7 +73,7 @@ class AgentCore:
         self._dependencies = Dependencies()
         self._subscriptions = Subscriptions()
         self._attachments = Attachments()
-        self._limits: Mapping[LimitName, ConcurrencyLimit] = {
+        self._limits: Mapping[task_messages.LimitName, ConcurrencyLimit] = {
             "prepare": ConcurrencyLimit(self._config.parallel_prepares),
             "start": ConcurrencyLimit(self._config.parallel_starts),
             "remove": ConcurrencyLimit(self._config.parallel_removes),
@@ -168,7 +152,7 @@ class AgentCore:
             case events.Saved(ticket=ticket):
                 self._retries.note_success("save")
                 for task_id in self._journal.finish_save(ticket):
-                    self._step_task(task_id, TaskSaved(), now, now_ns)
+                    self._step_task(task_id, task_messages.TaskSaved(), now, now_ns)
             case events.SaveFailed(ticket=ticket, error=error):
                 self._save_failed(ticket, error, now)
             case events.RuntimeListed(found=found):
@@ -269,7 +253,9 @@ class AgentCore:
 
     def _match_container(self, task_id: str, now: float, now_ns: int) -> None:
         if self._found is not None:
-            self._step_task(task_id, Compared(self._found.pop(task_id, None)), now, now_ns)
+            self._step_task(
+                task_id, task_messages.Compared(self._found.pop(task_id, None)), now, now_ns
+            )
 
     def _remove_orphans(self, now: float, now_ns: int) -> None:
         """Remove this node's containers that belong to no known task."""
@@ -357,12 +343,12 @@ class AgentCore:
         elif complete and task.status.state <= machine.status.state:
             # Resend the status, because a manager restored from a backup may have lost it.
             self._session.put_status(task.id, machine.status)
-        self._step_task(task.id, Assigned(task), now, now_ns)
+        self._step_task(task.id, task_messages.Assigned(task), now, now_ns)
 
     def _withdraw_task(self, task_id: str, now: float, now_ns: int) -> None:
         self._assigned.pop(task_id, None)
         self._session.forget_status(task_id)
-        self._step_task(task_id, Withdrawn(), now, now_ns)
+        self._step_task(task_id, task_messages.Withdrawn(), now, now_ns)
 
     def _put_revision(self, revision: api.ServiceRevision) -> None:
         """Store a service revision, replacing any with the same number.
@@ -436,7 +422,9 @@ class AgentCore:
 
     # Driving the task state machines
 
-    def _step_task(self, task_id: str, event: TaskInput, now: float, now_ns: int) -> None:
+    def _step_task(
+        self, task_id: str, event: task_messages.TaskInput, now: float, now_ns: int
+    ) -> None:
         machine = self._tasks.get(task_id)
         if machine is None:
             return
@@ -449,22 +437,22 @@ class AgentCore:
         self._attach_waiting(task_id)
 
     def _handle_request(
-        self, machine: TaskStateMachine, output: effects.Effect | AgentRequest
+        self, machine: TaskStateMachine, output: effects.Effect | task_messages.AgentRequest
     ) -> None:
         match output:
-            case AcquireLimit(limit):
+            case task_messages.AcquireLimit(limit):
                 self._limits[limit].enter(machine.id)
-            case ReleaseLimit(limit):
+            case task_messages.ReleaseLimit(limit):
                 self._limits[limit].leave(machine.id)
-            case SaveTask(wait):
+            case task_messages.SaveTask(wait):
                 if machine.id in self._assigned:
                     self._journal.put(TASK, machine.id, machine.row())
                 if wait:
                     self._journal.add_waiter(machine.id)
-            case ReportStatus():
+            case task_messages.ReportStatus():
                 if machine.id in self._assigned:
                     self._session.put_status(machine.id, machine.status)
-            case ForgetTask():
+            case task_messages.ForgetTask():
                 self._forget_task(machine.id)
             case _:
                 self._out.append(output)
@@ -475,7 +463,7 @@ class AgentCore:
 
     def _wake_tasks(self, now: float, now_ns: int) -> None:
         while (task_id := self._wakeups.pop_due(now)) is not None:
-            self._step_task(task_id, Due(), now, now_ns)
+            self._step_task(task_id, task_messages.Due(), now, now_ns)
         at = self._retries.next_wakeup()
         if at is None or at > now:
             return
@@ -487,7 +475,7 @@ class AgentCore:
     def _admit_tasks(self, now: float, now_ns: int) -> None:
         for limit in self._limits.values():
             while (task_id := limit.admit_next()) is not None:
-                self._step_task(task_id, Admitted(), now, now_ns)
+                self._step_task(task_id, task_messages.Admitted(), now, now_ns)
 
     def _warn_of(self, event: events.TaskEvent) -> None:
         """Log failures that are retried, because they never appear in a task's status."""
@@ -528,7 +516,7 @@ class AgentCore:
         self._stopping_all = True
         self._has_all_assignments = True
         for task_id in list(self._tasks):
-            self._step_task(task_id, Withdrawn(), now, now_ns)
+            self._step_task(task_id, task_messages.Withdrawn(), now, now_ns)
         self._remove_orphans(now, now_ns)
         self._ingress.clear()
         self._out.append(effects.UpdateIngress(True, []))

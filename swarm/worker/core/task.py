@@ -24,7 +24,7 @@ from enum import Enum
 from swarm import api
 from swarm.model import defaults
 from swarm.model.stacks import stack_of
-from swarm.worker.core import effects, events
+from swarm.worker.core import effects, events, task_messages
 from swarm.worker.core.effects import ANY_PORT
 from swarm.worker.core.rotation import Rotation
 from swarm.worker.core.run import (
@@ -36,22 +36,6 @@ from swarm.worker.core.run import (
 )
 from swarm.worker.core.secrets_configs import Dependencies, needs_files
 from swarm.worker.core.status import exit_error, next_status
-from swarm.worker.core.task_messages import (
-    AcquireLimit,
-    Admitted,
-    AgentRequest,
-    Assigned,
-    Compared,
-    Due,
-    ForgetTask,
-    LimitName,
-    ReleaseLimit,
-    ReportStatus,
-    SaveTask,
-    TaskInput,
-    TaskSaved,
-    Withdrawn,
-)
 from swarm.worker.core.timers import Retries
 from swarm.worker.runtime.port import (
     ContainerState,
@@ -99,7 +83,7 @@ class Phase(Enum):
 _OVER = (Phase.ENDED, Phase.REMOVE_QUEUED, Phase.REMOVING, Phase.GONE)
 _STARTED = (Phase.STARTING, Phase.UP, *_OVER)
 _HEALTHY = (HealthStatus.NONE, HealthStatus.HEALTHY)
-_LIMIT_BY_PHASE: dict[Phase, LimitName] = {
+_LIMIT_BY_PHASE: dict[Phase, task_messages.LimitName] = {
     Phase.PREPARE_QUEUED: "prepare",
     Phase.PREPARE_SAVING: "prepare",
     Phase.PREPARING: "prepare",
@@ -138,7 +122,7 @@ class TaskStateMachine:
         self._dependencies = dependencies or Dependencies()
         self._node = node
         self._times = times
-        self._out: list[effects.Effect | AgentRequest] = []
+        self._out: list[effects.Effect | task_messages.AgentRequest] = []
         self._rotation = Rotation(task.id, times.announce_s)
         self._started: Started | None = None
         self._health: HealthStatus | None = None
@@ -184,8 +168,8 @@ class TaskStateMachine:
         return min((at for at in times if at is not None), default=None)
 
     def handle(
-        self, event: TaskInput, now: float, now_ns: int
-    ) -> list[effects.Effect | AgentRequest]:
+        self, event: task_messages.TaskInput, now: float, now_ns: int
+    ) -> list[effects.Effect | task_messages.AgentRequest]:
         self._out = []
         self._apply_event(event, now, now_ns)
         self._advance(now, now_ns)
@@ -193,20 +177,20 @@ class TaskStateMachine:
 
     # Applying events to the task's state
 
-    def _apply_event(self, event: TaskInput, now: float, now_ns: int) -> None:
+    def _apply_event(self, event: task_messages.TaskInput, now: float, now_ns: int) -> None:
         match event:
-            case Assigned(task):
+            case task_messages.Assigned(task):
                 self.served = True
                 self._on_assigned(task)
-            case Withdrawn():
+            case task_messages.Withdrawn():
                 self.withdrawn = True
-            case Compared(found):
+            case task_messages.Compared(found):
                 self._compared(found, now_ns)
-            case Admitted():
+            case task_messages.Admitted():
                 self._on_admitted(now_ns)
-            case TaskSaved():
+            case task_messages.TaskSaved():
                 self._on_saved(now_ns)
-            case Due():
+            case task_messages.Due():
                 self._retries.end_pauses(now)
             case events.Prepared():
                 self._on_prepared(now_ns)
@@ -257,7 +241,7 @@ class TaskStateMachine:
             changed = True
         self.task.start_after_ns = task.start_after_ns
         if changed:
-            self._out.append(SaveTask())
+            self._out.append(task_messages.SaveTask())
 
     def _compared(self, found: Found | None, now_ns: int) -> None:
         if self.phase is not Phase.UNKNOWN:
@@ -303,11 +287,11 @@ class TaskStateMachine:
         if self.phase is Phase.PREPARE_QUEUED:
             self.phase = Phase.PREPARE_SAVING
             self._set_state(api.TASK_STATE_PREPARING, "preparing", now_ns)
-            self._out.append(SaveTask(wait=True))
+            self._out.append(task_messages.SaveTask(wait=True))
         elif self.phase is Phase.START_QUEUED:
             self.phase = Phase.START_SAVING
             self._set_state(api.TASK_STATE_STARTING, "starting", now_ns)
-            self._out.append(SaveTask(wait=True))
+            self._out.append(task_messages.SaveTask(wait=True))
         elif self.phase is Phase.REMOVE_QUEUED:
             self.phase = Phase.REMOVING
             self._out.append(effects.Remove(self.id))
@@ -446,16 +430,16 @@ class TaskStateMachine:
         if self.phase is Phase.ENDED:
             self._clean_up()
         if self.phase is Phase.GONE and self._rotation.is_closed:
-            self._out.append(ForgetTask())
+            self._out.append(task_messages.ForgetTask())
 
     def _queue_next_step(self, now_ns: int) -> None:
         self._set_state(api.TASK_STATE_ACCEPTED, "accepted", now_ns)
         if self.phase is Phase.NEW and self._has_files:
             self.phase = Phase.PREPARE_QUEUED
-            self._out.append(AcquireLimit("prepare"))
+            self._out.append(task_messages.AcquireLimit("prepare"))
         elif self.phase is Phase.CREATED and self._wants_start:
             self.phase = Phase.START_QUEUED
-            self._out.append(AcquireLimit("start"))
+            self._out.append(task_messages.AcquireLimit("start"))
 
     def _cancel_startup(self, now_ns: int) -> None:
         """Report an unstarted task as shut down immediately, since its replacement may wait."""
@@ -535,7 +519,7 @@ class TaskStateMachine:
             return
         if self._touched:
             self.phase = Phase.REMOVE_QUEUED
-            self._out.append(AcquireLimit("remove"))
+            self._out.append(task_messages.AcquireLimit("remove"))
         else:
             self.phase = Phase.GONE
 
@@ -545,7 +529,7 @@ class TaskStateMachine:
         limit = _LIMIT_BY_PHASE.get(self.phase)
         self.phase = phase
         if limit is not None:
-            self._out.append(ReleaseLimit(limit))
+            self._out.append(task_messages.ReleaseLimit(limit))
 
     def _set_state(
         self,
@@ -571,5 +555,5 @@ class TaskStateMachine:
 
     def _put_status(self, status: api.TaskStatus) -> None:
         self.task.status.CopyFrom(status)
-        self._out.append(SaveTask())
-        self._out.append(ReportStatus())
+        self._out.append(task_messages.SaveTask())
+        self._out.append(task_messages.ReportStatus())

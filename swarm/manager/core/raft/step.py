@@ -3,13 +3,7 @@
 from __future__ import annotations
 
 from swarm import api
-from swarm.manager.core.raft.election import (
-    CAMPAIGN_TRANSFER,
-    handle_vote_request,
-    learn_commit,
-    reject_vote,
-    start_election,
-)
+from swarm.manager.core.raft import election
 from swarm.manager.core.raft.follower import step_candidate, step_follower
 from swarm.manager.core.raft.leader import abandon_transfer, check_quorum, step_leader
 from swarm.manager.core.raft.raft import NOBODY, Raft
@@ -25,7 +19,7 @@ _WITHOUT_TERM = (api.MSG_PROP, api.MSG_READ_INDEX)
 def step(raft: Raft, message: api.Message) -> None:
     """Handle one message. Raise ProposalDropped if it is a proposal that can't be accepted."""
     if message.type in _VOTE_RESPONSES and message.reject:
-        learn_commit(raft, message)
+        election.learn_commit(raft, message)
     if message.type not in _WITHOUT_TERM:
         if message.term > raft.term:
             if not _handle_higher_term(raft, message):
@@ -34,7 +28,7 @@ def step(raft: Raft, message: api.Message) -> None:
             _answer_lower_term(raft, message)
             return
     if message.type in _VOTE_REQUESTS:
-        handle_vote_request(raft, message)
+        election.handle_vote_request(raft, message)
     elif raft.role is Role.LEADER:
         step_leader(raft, message)
     elif raft.role is Role.FOLLOWER:
@@ -46,7 +40,7 @@ def step(raft: Raft, message: api.Message) -> None:
 def _handle_higher_term(raft: Raft, message: api.Message) -> bool:
     """Move to a message's higher term if required. Return False to ignore the message."""
     kind = message.type
-    if kind in _VOTE_REQUESTS and message.context != CAMPAIGN_TRANSFER and raft.in_lease():
+    if kind in _VOTE_REQUESTS and message.context != election.CAMPAIGN_TRANSFER and raft.in_lease():
         return False
     if kind == api.MSG_PRE_VOTE or (kind == api.MSG_PRE_VOTE_RESP and not message.reject):
         return True  # a pre-vote refers to a future term and doesn't change ours
@@ -57,7 +51,7 @@ def _handle_higher_term(raft: Raft, message: api.Message) -> bool:
 def _answer_lower_term(raft: Raft, message: api.Message) -> None:
     """Reply to a message from an older term if its sender would otherwise stay stuck."""
     if message.type == api.MSG_PRE_VOTE:
-        reject_vote(raft, message)
+        election.reject_vote(raft, message)
     elif message.type in (api.MSG_APP, api.MSG_HEARTBEAT) and (
         raft.config.check_quorum or raft.config.pre_vote
     ):
@@ -73,7 +67,7 @@ def tick(raft: Raft) -> None:
         _tick_leader(raft)
     elif raft.election_elapsed >= raft.randomized_election_timeout and raft.promotable():
         raft.election_elapsed = 0
-        start_election(raft)
+        election.start_election(raft)
 
 
 def _tick_leader(raft: Raft) -> None:

@@ -10,16 +10,11 @@ from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 
 from swarm import api
+from swarm.manager.core.scheduler import volume_affinity
 from swarm.manager.core.scheduler.constraint import Constraint, value_of
 from swarm.manager.core.scheduler.demand import Demand
 from swarm.manager.core.scheduler.filters import Reason, first_rejection
 from swarm.manager.core.scheduler.nodes import NodeInfo, NodeSet, is_available
-from swarm.manager.core.scheduler.volume_affinity import (
-    VolumeAffinity,
-    affinity_of,
-    affinity_rejections,
-    may_go_elsewhere,
-)
 from swarm.manager.core.scheduler.volumes import short_volume_name
 from swarm.manager.core.store import View
 from swarm.model.tasks import is_desired_running, slot_key
@@ -71,13 +66,13 @@ def _reason_kinds(message: str) -> tuple[list[str], str]:
 
 def advice_for(view: View, nodes: NodeSet, task: api.Task) -> str:
     """Return a hint on how to get a pending task scheduled, or "" if there is none."""
-    affinity = affinity_of(view, nodes, task)
-    if affinity is not None and not may_go_elsewhere(nodes, task, affinity):
+    affinity = volume_affinity.affinity_of(view, nodes, task)
+    if affinity is not None and not volume_affinity.may_go_elsewhere(nodes, task, affinity):
         return _volume_advice(view, affinity)
     return _start_first_advice(view, nodes, task)
 
 
-def _volume_advice(view: View, affinity: VolumeAffinity) -> str:
+def _volume_advice(view: View, affinity: volume_affinity.VolumeAffinity) -> str:
     """Describe where a pending task's volumes are and how to start it without them."""
     places = {
         short_volume_name(name): " or ".join(_describe_node(view, node_id) for node_id in node_ids)
@@ -126,12 +121,12 @@ def _start_first_advice(view: View, nodes: NodeSet, task: api.Task) -> str:
 
 def explain_for_task(view: View, nodes: NodeSet, task: api.Task, info: NodeInfo) -> str | None:
     """Return why a task can't run on a node, considering its volumes, or None if it can."""
-    affinity = affinity_of(view, nodes, task)
-    if affinity is not None and not may_go_elsewhere(nodes, task, affinity):
+    affinity = volume_affinity.affinity_of(view, nodes, task)
+    if affinity is not None and not volume_affinity.may_go_elsewhere(nodes, task, affinity):
         for name, node_ids in affinity.node_ids_by_volume.items():
             if info.node.id not in node_ids:
                 return f"doesn't have the task's volume {short_volume_name(name)}"
-        if info.node.id in affinity_rejections(view, nodes, task, affinity):
+        if info.node.id in volume_affinity.affinity_rejections(view, nodes, task, affinity):
             demand = nodes.demand(view, task.service_id, task.revision)
             return explain_rejection(info, task.service_id, demand) or _STILL_STOPPING
     return explain_rejection(

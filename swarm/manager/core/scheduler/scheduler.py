@@ -15,13 +15,8 @@ from typing import NamedTuple
 
 from swarm import api
 from swarm.manager.core.quarantine import Quarantine
+from swarm.manager.core.scheduler import explain
 from swarm.manager.core.scheduler.demand import Demand
-from swarm.manager.core.scheduler.explain import (
-    advice_for,
-    count_reasons,
-    explain_counts,
-    same_kinds,
-)
 from swarm.manager.core.scheduler.filters import (
     USAGE_REASONS,
     Reason,
@@ -341,20 +336,20 @@ class Scheduler:
             if key.revision == newest
             for node_id, reason in self._blocked[key].rejected.items()
         }
-        return newest, count_reasons(reasons.values())
+        return newest, explain.count_reasons(reasons.values())
 
     def _pending_reason(self, draft: Draft, service_id: str) -> api.PendingReason | None:
         revision, counts = self._newest_blocked(service_id)
         if not revision:
             return None
-        parts = [explain_counts(counts), self._pending_advice(draft, service_id, revision)]
+        parts = [explain.explain_counts(counts), self._pending_advice(draft, service_id, revision)]
         return api.PendingReason(revision=revision, message=": ".join(filter(None, parts)))
 
     def _pending_advice(self, draft: Draft, service_id: str, revision: int) -> str:
         """Return a hint for the revision's first blocked task, which represents the others."""
         keys = (key for key in self._blocked_of[service_id] if key.revision == revision)
         first = draft.task(next(iter(self._blocked[next(keys)].tasks)))
-        return advice_for(draft, self.nodes, first) if first is not None else ""
+        return explain.advice_for(draft, self.nodes, first) if first is not None else ""
 
 
 def _scheduling_order(view: View, queue: Collection[GroupKey]) -> list[GroupKey]:
@@ -398,7 +393,7 @@ def _write_reason(draft: Draft, service: api.Service, reason: api.PendingReason 
     elif (
         has
         and service.pending.revision == reason.revision
-        and same_kinds(service.pending.message, reason.message)
+        and explain.same_kinds(service.pending.message, reason.message)
     ):
         return
     changed = copy_with(service)

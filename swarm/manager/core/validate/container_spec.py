@@ -7,12 +7,7 @@ from ipaddress import ip_address
 from swarm import api
 from swarm.manager.core.validate.annotations import check_labels
 from swarm.manager.core.validate.errors import InvalidRequest
-from swarm.model.container_values import (
-    check_bind_source,
-    check_hostname,
-    check_mount_target,
-    check_variable,
-)
+from swarm.model import container_values
 from swarm.model.reference import InvalidReference, parse
 from swarm.model.signals import signal_number
 
@@ -52,7 +47,7 @@ def _check_image(image: str) -> None:
 
 def _check_env(env: Iterable[str]) -> None:
     for entry in env:
-        _apply_rule(check_variable, entry)
+        _apply_rule(container_values.check_variable, entry)
 
 
 def _apply_rule(rule: Callable[[str], None], value: str) -> None:
@@ -76,9 +71,9 @@ def _check_mount(mount: api.Mount) -> None:
     if not mount.target:
         raise InvalidRequest("A mount needs a target, such as target=/PATH/IN/CONTAINER.")
     if not mount.target.startswith(_TEMPLATE):
-        _apply_rule(check_mount_target, mount.target)
+        _apply_rule(container_values.check_mount_target, mount.target)
     if mount.type == api.MOUNT_TYPE_BIND and not mount.source.startswith(_TEMPLATE):
-        _apply_rule(check_bind_source, mount.source)
+        _apply_rule(container_values.check_bind_source, mount.source)
     if mount.type == api.MOUNT_TYPE_TMPFS and mount.source:
         raise InvalidRequest(f"tmpfs mount {mount.target} can't have a source")
     if mount.bind_propagation not in _PROPAGATIONS:
@@ -92,7 +87,7 @@ def _check_mount(mount: api.Mount) -> None:
 
 def _check_identity(container: api.ContainerSpec) -> None:
     if container.hostname and _TEMPLATE not in container.hostname:
-        _apply_rule(check_hostname, container.hostname)
+        _apply_rule(container_values.check_hostname, container.hostname)
     for what, value in (("user", container.user), *(("group", g) for g in container.groups)):
         if any(character.isspace() or character == "\0" for character in value):
             raise InvalidRequest(f"invalid {what} '{value}': it can't contain spaces")

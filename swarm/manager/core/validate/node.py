@@ -7,14 +7,8 @@ from swarm.manager.core.scheduler.demand import demand_of
 from swarm.manager.core.scheduler.volume_affinity import volume_name
 from swarm.manager.core.scheduler.volumes import short_volume_name
 from swarm.manager.core.store import View, precondition
-from swarm.manager.core.validate import objects
+from swarm.manager.core.validate import errors, objects
 from swarm.manager.core.validate.annotations import check_labels
-from swarm.manager.core.validate.errors import (
-    ErrorCode,
-    InvalidRequest,
-    changed_since,
-    out_of_sequence,
-)
 from swarm.model.tasks import is_terminal
 
 
@@ -79,7 +73,7 @@ def update(
     if spec.availability != api.NODE_AVAILABILITY_DRAIN:
         changed.spec.ClearField("drain")
     elif spec.HasField("drain") and not spec.drain.max_unavailable:
-        raise InvalidRequest("--max-unavailable must be at least 1")
+        raise errors.InvalidRequest("--max-unavailable must be at least 1")
     return api.Transaction(
         who=who,
         preconditions=preconditions,
@@ -123,9 +117,11 @@ def check_version(
     node = objects.require(view, api.Node, node_id)
     written = node.meta.spec_version
     if check_index is not None and written > check_index:
-        raise InvalidRequest(changed_since("node", _name_of(node), written, check_index))
+        raise errors.InvalidRequest(
+            errors.changed_since("node", _name_of(node), written, check_index)
+        )
     if version and not written <= version <= node.meta.version:
-        raise out_of_sequence(f"node {_name_of(node)}")
+        raise errors.out_of_sequence(f"node {_name_of(node)}")
     return node
 
 
@@ -136,17 +132,17 @@ def remove(view: View, node_id: str, force: bool, who: str) -> api.Transaction:
     """
     node = objects.require(view, api.Node, node_id)
     if any(member.node_id == node_id for member in _active_members(view)):
-        raise InvalidRequest(
+        raise errors.InvalidRequest(
             f"node {_name_of(node)} is a cluster manager and is a member of the raft cluster. "
             "It must be demoted to worker before removal. Run `swarmctl node demote "
             f"{_name_of(node)}`.",
-            ErrorCode.FAILED_PRECONDITION,
+            errors.ErrorCode.FAILED_PRECONDITION,
         )
     if node.status.state == api.NODE_STATE_READY and not force:
-        raise InvalidRequest(
+        raise errors.InvalidRequest(
             f"node {_name_of(node)} is not down and can't be removed. Run `swarmctl swarm "
             "leave` on it first, or use --force.",
-            ErrorCode.FAILED_PRECONDITION,
+            errors.ErrorCode.FAILED_PRECONDITION,
         )
     deletion = api.Deletion(table=api.TABLE_NODE, id=node_id)
     version = 0 if force else node.meta.version
@@ -164,20 +160,20 @@ def _check_demotion(
     rest = [member for member in voters if member.node_id != node.id]
     staying = [stays for member in rest if (stays := _staying_manager(view, member)) is not None]
     if not staying:
-        raise InvalidRequest(
+        raise errors.InvalidRequest(
             "attempting to demote the last manager of the swarm. Promote another node first.",
-            ErrorCode.FAILED_PRECONDITION,
+            errors.ErrorCode.FAILED_PRECONDITION,
         )
     preconditions = [precondition(stays) for stays in staying]
     if len(rest) == len(voters):
         return preconditions  # the node is not a voter yet, so the quorum is unaffected
     reachable = sum(member.raft_id in reachable_raft_ids for member in rest)
     if reachable < len(rest) // 2 + 1:
-        raise InvalidRequest(
+        raise errors.InvalidRequest(
             "can't remove member from the raft: this would result in a loss of quorum. Only "
             f"{reachable} of the other {len(rest)} managers can be reached. Start another "
             "manager, or add one.",
-            ErrorCode.FAILED_PRECONDITION,
+            errors.ErrorCode.FAILED_PRECONDITION,
         )
     return preconditions
 

@@ -17,13 +17,7 @@ from swarm.worker.images.archive import read_chunks
 from swarm.worker.images.builders import ImageEngine
 from swarm.worker.images.layout import COPY_BYTES
 from swarm.worker.images.registry import decode_login
-from swarm.worker.runtime.docker.errors import (
-    CONNECTION_STATUS,
-    NO_ROOM_WORDS,
-    describe_error,
-    engine_errors,
-    pull_error,
-)
+from swarm.worker.runtime.docker import errors
 from swarm.worker.runtime.port import RuntimeFailed, RuntimeRefused
 
 
@@ -34,7 +28,7 @@ class DockerImages(ImageEngine):
         self._docker = docker
 
     async def has(self, reference: str) -> bool:
-        async with engine_errors(f'look for image "{reference}"'):
+        async with errors.engine_errors(f'look for image "{reference}"'):
             try:
                 await self._docker.images.inspect(reference)
             except DockerError as error:
@@ -57,13 +51,15 @@ class DockerImages(ImageEngine):
                 if loaded:
                     references.append(name.removeprefix(" ID").removeprefix(": ").strip())
         except DockerError as error:
-            why = describe_error(error)
-            if error.status == CONNECTION_STATUS or NO_ROOM_WORDS in why.lower():
+            why = errors.describe_error(error)
+            if error.status == errors.CONNECTION_STATUS or errors.NO_ROOM_WORDS in why.lower():
                 raise RuntimeFailed(f"cannot load {archive.name}: {why}") from None
             why = f"{archive.name} is not an image archive: {why}"
             raise RuntimeRefused(why, "image") from None
         except (aiohttp.ClientError, OSError) as error:
-            raise RuntimeFailed(f"cannot load {archive.name}: {describe_error(error)}") from None
+            raise RuntimeFailed(
+                f"cannot load {archive.name}: {errors.describe_error(error)}"
+            ) from None
         if not references:
             raise RuntimeRefused(f"{archive.name} contains no image")
         return references
@@ -76,7 +72,7 @@ class DockerImages(ImageEngine):
             "AbstractAsyncContextManager[aiohttp.StreamReader]",
             self._docker.images.export_image(reference),
         )
-        async with engine_errors(f'save image "{reference}"'), exported as content:
+        async with errors.engine_errors(f'save image "{reference}"'), exported as content:
             file = await asyncio.to_thread(archive.open, "wb")
             try:
                 async for piece in content.iter_chunked(COPY_BYTES):
@@ -97,7 +93,7 @@ class DockerImages(ImageEngine):
             async for _ in self._docker.images.pull(name, auth=auth or None, stream=True):
                 pass
         except (DockerError, aiohttp.ClientError, OSError) as error:
-            raise pull_error(reference, error) from None
+            raise errors.pull_error(reference, error) from None
 
     async def load_base(self, name: str, archive: Path) -> None:
         del name
