@@ -28,6 +28,7 @@ from swarm.manager.garbage import NewRows, freeze_heap
 from swarm.manager.raft_disk import RaftDisk
 from swarm.manager.transport import RelayStream, Transport
 from swarm.manager.watches import Watches
+from swarm.model.messages import copy_with
 
 log = logging.getLogger(__name__)
 
@@ -233,9 +234,7 @@ class Manager:
 
     async def move_member(self, member: api.Member, address: str, join_address: str) -> None:
         """Commit a member's new address. Raise Unavailable if leadership is lost."""
-        moved = api.Member()
-        moved.CopyFrom(member)
-        moved.address, moved.join_address = address, join_address
+        moved = copy_with(member, address=address, join_address=join_address)
         change = api.Change(replace=api.Object(member=moved), expected_version=member.meta.version)
         if (await self.propose(api.Transaction(changes=[change]))).code != api.RESULT_OK:
             return  # the member changed concurrently, and the caller retries later

@@ -29,6 +29,7 @@ from swarm.daemon.disk import (
 from swarm.manager.wal_records import RecordType, encode_record, encoded_size
 from swarm.manager.wal_replay import Replay, SegmentHeader, pack_batch, seal_context
 from swarm.manager.wal_segments import NextSegment, Segment, list_segments, name_of, position_for
+from swarm.model.messages import copy_with
 from swarm.security.encryption import Encrypter
 
 SEGMENT_BYTES = 64 << 20
@@ -101,8 +102,7 @@ class Wal:
         except BaseException:
             wal._close_files()
             raise
-        hard_state = api.HardState()
-        hard_state.CopyFrom(wal._hard_state)
+        hard_state = copy_with(wal._hard_state)
         # Everything in a snapshot is committed, even if the stored commit index is lower.
         hard_state.commit = max(hard_state.commit, snapshot_index)
         return wal, hard_state, entries or []

@@ -4,6 +4,7 @@ Source: swarmkit api/defaults/service.go.
 """
 
 from swarm import api
+from swarm.model.messages import copy_with
 from swarm.model.modes import is_job
 from swarm.model.units import NS_PER_SECOND
 
@@ -19,8 +20,7 @@ TMPFS_MODE = 0o1777
 
 def with_defaults(spec: api.ServiceSpec) -> api.ServiceSpec:
     """Return a copy of the spec with a default in every field that was left unset."""
-    full = api.ServiceSpec()
-    full.CopyFrom(spec)
+    full = copy_with(spec)
     if full.WhichOneof("mode") is None:
         full.replicated.replicas = REPLICAS
     if not full.task.container.HasField("stop_grace_period_ns"):

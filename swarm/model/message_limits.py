@@ -9,6 +9,7 @@ from google.protobuf.descriptor import Descriptor, FieldDescriptor
 from google.protobuf.message import Message
 
 from swarm.model.limits import DURATION_NS_MAX, NUMBER_MAX, PORT_MAX, TIME_NS_MAX, FieldLimits
+from swarm.model.messages import copy_with
 from swarm.model.units import format_duration
 
 _TIMES = ("_at_ns", "timestamp_ns", "since_ns", "until_ns")
@@ -53,8 +54,7 @@ def _shrink_message(message: Message, bytes_max: int) -> None:
     while message.ByteSize() > bytes_max:
         sizes: dict[str, int] = {}
         for field, _ in message.ListFields():
-            rest = type(message)()
-            rest.CopyFrom(message)
+            rest = copy_with(message)
             rest.ClearField(field.name)
             sizes[field.name] = rest.ByteSize()
         message.ClearField(min(sizes, key=sizes.__getitem__))

@@ -18,6 +18,7 @@ from swarm import api
 from swarm.api.v1.join_pb2_grpc import CertificatesStub, JoinStub
 from swarm.api.v1.managers_pb2_grpc import ManagersStub
 from swarm.manager.api.join import TOO_MANY
+from swarm.model.messages import copy_with
 from swarm.node.addresses import JOIN_PORT, Addresses, join_host_port, split_host_port
 from swarm.node.errors import AddressError, JoinError
 from swarm.node.listeners import CHANNEL_OPTIONS
@@ -166,10 +167,7 @@ async def _join_at(
 
 def _as_worker_only(request: api.JoinClusterRequest, reason: str) -> api.JoinClusterRequest:
     """Return a copy of the request that fails with `reason` if it has a manager token."""
-    changed = api.JoinClusterRequest()
-    changed.CopyFrom(request)
-    changed.cannot_manage = request.cannot_manage or reason
-    return changed
+    return copy_with(request, cannot_manage=request.cannot_manage or reason)
 
 
 async def renew_certificate(bundle: NodeBundle, managers: Sequence[str]) -> NodeBundle:

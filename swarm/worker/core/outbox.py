@@ -7,6 +7,7 @@ from collections.abc import Iterable
 from swarm import api
 from swarm.model.limits import FROM_NODE
 from swarm.model.message_limits import clamp_message
+from swarm.model.messages import copy_with
 
 # A report with this many statuses of TASK_STATUS_BYTES_MAX fits in AGENT_MESSAGE_BYTES_MAX.
 REPORT_MAX = 60
@@ -25,8 +26,7 @@ class Outbox:
         return bool(self._unsent)
 
     def put(self, task_id: str, status: api.TaskStatus) -> None:
-        kept = api.TaskStatus()
-        kept.CopyFrom(status)
+        kept = copy_with(status)
         # Truncate the status as a manager would, so that its acknowledgement matches our copy.
         clamp_message(kept, FROM_NODE)
         self._unacknowledged[task_id] = kept

@@ -6,6 +6,7 @@ from swarm import api
 from swarm.manager.core.store import View
 from swarm.manager.core.validate import resolve
 from swarm.manager.core.validate.errors import ErrorCode, InvalidRequest
+from swarm.model.messages import copy_with
 
 # A prefix of an anonymous volume's name must have at least this many characters.
 _PREFIX_MIN = 6
@@ -46,8 +47,7 @@ def abandon(
         node = view.node(old.id)
         if node is None or (name in node.abandoned_volumes) != undo:
             continue
-        changed = api.Node()
-        changed.CopyFrom(node)
+        changed = copy_with(node)
         if undo:
             changed.abandoned_volumes.remove(name)
         else:

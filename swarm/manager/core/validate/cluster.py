@@ -9,6 +9,7 @@ from swarm.manager.core.validate.annotations import check_labels
 from swarm.manager.core.validate.errors import ErrorCode, InvalidRequest, out_of_sequence
 from swarm.manager.core.validate.node import new_node
 from swarm.model.limits import HEARTBEAT_PERIOD_NS_MAX, SNAPSHOTS_KEPT_MAX, time_after
+from swarm.model.messages import copy_with
 
 # Docker uses the same name for its single cluster object.
 NAME = "default"
@@ -95,8 +96,7 @@ def update(
     cluster = _require_cluster(view)
     if version and not cluster.meta.spec_version <= version <= cluster.meta.version:
         raise out_of_sequence("the cluster")
-    changed = api.Cluster()
-    changed.CopyFrom(cluster)
+    changed = copy_with(cluster)
     changed.spec.CopyFrom(spec)
     changed.spec.annotations.name = NAME
     _fill_in(changed.spec)
@@ -109,8 +109,7 @@ def update(
 def rotate_tokens(view: View, worker: str, manager: str, who: str) -> api.Transaction:
     """Build a transaction that sets new join tokens. An empty string keeps the current token."""
     cluster = _require_cluster(view)
-    changed = api.Cluster()
-    changed.CopyFrom(cluster)
+    changed = copy_with(cluster)
     if worker:
         changed.secrets.worker_token = worker
     if manager:
@@ -129,8 +128,7 @@ def rotate_unlock_key(view: View, unlock_key: str, who: str) -> api.Transaction:
             "No unlock key is set. Set one with `swarmctl swarm update --autolock`.",
             ErrorCode.FAILED_PRECONDITION,
         )
-    changed = api.Cluster()
-    changed.CopyFrom(cluster)
+    changed = copy_with(cluster)
     changed.secrets.unlock_key = unlock_key
     return objects.replace(changed, who)
 
@@ -164,8 +162,7 @@ def record_certificate(view: View, made: api.AdminCertificate) -> api.Transactio
         for other in cluster.admin_certificates
         if other.expires_at_ns > made.issued_at_ns and other.id != made.id
     ]
-    changed = api.Cluster()
-    changed.CopyFrom(cluster)
+    changed = copy_with(cluster)
     del changed.admin_certificates[:]
     changed.admin_certificates.extend([*valid, made][-ADMIN_CERTIFICATES_MAX:])
     return objects.replace(changed, made.who)

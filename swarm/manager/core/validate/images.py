@@ -7,6 +7,7 @@ from swarm import api
 from swarm.manager.core.store import View, wrap
 from swarm.manager.core.store.kinds import KIND_BY_TYPE
 from swarm.manager.core.validate.errors import ErrorCode, InvalidRequest
+from swarm.model.messages import copy_with
 from swarm.model.reference import InvalidReference, Reference, parse
 
 _SHORTEST_ID = 4
@@ -118,8 +119,7 @@ def register(view: View, images: Iterable[api.Image], who: str) -> api.Transacti
             rows.release_name(name, image.id)
         row = rows.get_copy(image.id)
         if row is None:
-            row = api.Image()
-            row.CopyFrom(image)
+            row = copy_with(image)
             row.names[:] = dict.fromkeys(names)
             row.keeper_node_ids[:] = dict.fromkeys(image.keeper_node_ids)
             row.who = who
@@ -244,9 +244,7 @@ class _Rows:
         row = self._view.image(image_id)
         if row is None:
             return None
-        copy = api.Image()
-        copy.CopyFrom(row)
-        return copy
+        return copy_with(row)
 
     def stage_row(self, row: api.Image) -> None:
         self._changed[row.id] = row

@@ -9,6 +9,7 @@ from swarm.manager.core.scheduler.volumes import short_volume_name
 from swarm.manager.core.store import View, precondition
 from swarm.manager.core.validate import errors, objects
 from swarm.manager.core.validate.annotations import check_labels
+from swarm.model.messages import copy_with
 from swarm.model.tasks import is_terminal
 
 
@@ -67,8 +68,7 @@ def update(
     preconditions: list[api.Precondition] = []
     if node.spec.role == api.NODE_ROLE_MANAGER and spec.role == api.NODE_ROLE_WORKER:
         preconditions = _check_demotion(view, node, reachable_raft_ids)
-    changed = api.Node()
-    changed.CopyFrom(node)
+    changed = copy_with(node)
     changed.spec.CopyFrom(spec)
     if spec.availability != api.NODE_AVAILABILITY_DRAIN:
         changed.spec.ClearField("drain")

@@ -21,6 +21,7 @@ from swarm.manager.core.store.objects import unwrap
 from swarm.manager.core.store.ports import PortKey, port_key
 from swarm.manager.core.validate import objects, secrets_configs, service, stack_versions
 from swarm.manager.core.validate.errors import ErrorCode, InvalidRequest
+from swarm.model.messages import copy_with
 from swarm.model.stacks import STACK_LABEL
 
 _Spec = TypeVar("_Spec", api.ServiceSpec, api.SecretSpec, api.ConfigSpec)
@@ -196,8 +197,7 @@ class _Deployment:
             for port in before.endpoint.ports
             if port not in spec.endpoint.ports and port_key(port) in taken
         ]
-        row = api.Service()
-        row.CopyFrom(old)
+        row = copy_with(old)
         del row.ports[:]
         row.ports.extend(port for port in old.ports if port not in released)
         self.draft.replace(row)
