@@ -12,34 +12,24 @@ from swarm.cli.events import FILTERS, event_to_json, follow_events, kinds_of, ma
 from swarm.cli.output.moment import fixed_nano, parse_time
 from swarm.cli.service.logs import follow_logs, log_options
 from swarm.client import Client
+from swarm.engine_api import protocol
 from swarm.engine_api.containers import get_task
-from swarm.engine_api.protocol import (
-    ERROR,
-    MULTIPLEXED,
-    RAW,
-    STDERR,
-    STDOUT,
-    Request,
-    Route,
-    Stream,
-    frame,
-)
 from swarm.model.docker.json_values import ApiError
 
 
-def _service_logs(request: Request) -> Stream:
+def _service_logs(request: protocol.Request) -> protocol.Stream:
     view = request.client.services.get(request.path["id"])
     return _stream_logs(request, view.service.id, view.service.id, view.spec)
 
 
-def _task_logs(request: Request) -> Stream:
+def _task_logs(request: protocol.Request) -> protocol.Stream:
     view = get_task(request.client, request.path["id"])
     return _stream_logs(request, view.task.id, view.task.service_id, view.spec)
 
 
 def _stream_logs(
-    request: Request, reference: str, service_id: str, spec: api.ServiceSpec
-) -> Stream:
+    request: protocol.Request, reference: str, service_id: str, spec: api.ServiceSpec
+) -> protocol.Stream:
     """Stream the logs of a service or task. The output is framed unless the container has a TTY."""
     query = request.query
     options = log_options(query.get("since"), query.get("until"), query.get("tail", "all"))
@@ -49,7 +39,7 @@ def _stream_logs(
         raise ApiError("Bad parameters: you must choose at least one stream")
     client = request.client.clone()
     timestamps, details = request.get_bool("timestamps"), request.get_bool("details")
-    framed = _no_frame if spec.task.container.tty else frame
+    framed = _no_frame if spec.task.container.tty else protocol.frame
 
     def pieces() -> Iterator[bytes]:
         warnings: list[str] = []
@@ -60,9 +50,11 @@ def _stream_logs(
                 for line in answer.lines
             )
         if warnings:
-            yield framed(ERROR, f"Error grabbing logs: {'; '.join(warnings)}\n".encode())
+            yield framed(protocol.ERROR, f"Error grabbing logs: {'; '.join(warnings)}\n".encode())
 
-    return Stream(client, RAW if framed is _no_frame else MULTIPLEXED, pieces())
+    return protocol.Stream(
+        client, protocol.RAW if framed is _no_frame else protocol.MULTIPLEXED, pieces()
+    )
 
 
 def _no_frame(_: int, data: bytes) -> bytes:
@@ -70,7 +62,7 @@ def _no_frame(_: int, data: bytes) -> bytes:
 
 
 def _stream_of(line: api.LogLine) -> int:
-    return STDERR if line.stream == api.LOG_STREAM_STDERR else STDOUT
+    return protocol.STDERR if line.stream == api.LOG_STREAM_STDERR else protocol.STDOUT
 
 
 def _format_line(line: api.LogLine, service_id: str, timestamps: bool, details: bool) -> bytes:
@@ -82,7 +74,7 @@ def _format_line(line: api.LogLine, service_id: str, timestamps: bool, details: 
     return text.encode() + line.data + (b"" if line.partial else b"\n")
 
 
-def _stream_events(request: Request) -> Stream:
+def _stream_events(request: protocol.Request) -> protocol.Stream:
     filters, now_ns = request.get_filters(FILTERS), time.time_ns()
     message = api.EventsRequest(
         since_ns=parse_time("since", request.query.get("since"), now_ns),
@@ -96,12 +88,12 @@ def _stream_events(request: Request) -> Stream:
             if matches_filters(event, filters):
                 yield json.dumps(event_to_json(event)).encode() + b"\n"
 
-    return Stream(client, "application/json", lines())
+    return protocol.Stream(client, "application/json", lines())
 
 
 ROUTES = (
-    Route("GET", "/services/{id}/logs", _service_logs),
-    Route("GET", "/tasks/{id}/logs", _task_logs),
-    Route("GET", "/containers/{id}/logs", _task_logs),
-    Route("GET", "/events", _stream_events),
+    protocol.Route("GET", "/services/{id}/logs", _service_logs),
+    protocol.Route("GET", "/tasks/{id}/logs", _task_logs),
+    protocol.Route("GET", "/containers/{id}/logs", _task_logs),
+    protocol.Route("GET", "/events", _stream_events),
 )

@@ -27,16 +27,7 @@ from swarm.model.message_limits import clamp_message
 from swarm.node.addresses import Addresses
 from swarm.node.config import NodeConfig
 from swarm.node.state import StateFolder, StoredState
-from swarm.security.certificates import (
-    NODE_LIFETIME,
-    KeyPair,
-    Request,
-    Role,
-    create_request,
-    create_root,
-    issue_node_certificate,
-    node_id_of,
-)
+from swarm.security import certificates
 from swarm.security.key_lock import generate_unlock_key
 from swarm.security.node_keys import NodeBundle, NodeKeys
 from swarm.security.tokens import generate_token
@@ -50,9 +41,9 @@ def create_cluster(
     """Write the log and keys of a new cluster. Raise InvalidRequest for invalid settings."""
     now = datetime.now(UTC)
     cluster_id = RandomIds(secrets.randbits).new()
-    root = create_root(cluster_id, now=now)
-    keys = create_request()
-    node_id = node_id_of(keys.csr_pem)
+    root = certificates.create_root(cluster_id, now=now)
+    keys = certificates.create_request()
+    node_id = certificates.node_id_of(keys.csr_pem)
     raft_id = new_raft_id()
     unlock_key = generate_unlock_key() if request.auto_lock else ""
     _create_lock(folder, unlock_key)
@@ -107,10 +98,10 @@ def restore_cluster(
     old = store.cluster()
     if old is None:
         raise NothingToRecover("it contains no cluster")
-    root = KeyPair(old.root_certificate_pem, old.secrets.root_key_pem)
+    root = certificates.KeyPair(old.root_certificate_pem, old.secrets.root_key_pem)
     _create_lock(folder, old.secrets.unlock_key)
-    keys = create_request()
-    node_id = node_id_of(keys.csr_pem)
+    keys = certificates.create_request()
+    node_id = certificates.node_id_of(keys.csr_pem)
     raft_id = new_raft_id()
     member = member_of(node_id, raft_id, addresses)
     _create_log(
@@ -202,20 +193,22 @@ def _create_lock(folder: StateFolder, unlock_key: str) -> None:
 
 def _first_bundle(
     folder: StateFolder,
-    root: KeyPair,
-    keys: Request,
+    root: certificates.KeyPair,
+    keys: certificates.Request,
     cluster_id: str,
     lifetime_ns: int,
     now: datetime,
 ) -> NodeBundle:
-    certificate = issue_node_certificate(
+    certificate = certificates.issue_node_certificate(
         root,
         keys.csr_pem,
-        node_id=node_id_of(keys.csr_pem),
+        node_id=certificates.node_id_of(keys.csr_pem),
         cluster_id=cluster_id,
-        role=Role.MANAGER,
+        role=certificates.Role.MANAGER,
         now=now,
-        lifetime=timedelta(microseconds=lifetime_ns / 1e3) if lifetime_ns else NODE_LIFETIME,
+        lifetime=timedelta(microseconds=lifetime_ns / 1e3)
+        if lifetime_ns
+        else certificates.NODE_LIFETIME,
     )
     bundle = NodeBundle(keys.key_pem, certificate, root.certificate_pem)
     NodeKeys(folder.folder, lock=folder.lock).save(bundle, now=now)
@@ -228,13 +221,13 @@ def placeholder_identity(state: StoredState) -> NodeBundle:
     A locked node can't read its real keys, but needs an agent to stop its tasks when it leaves.
     """
     now = datetime.now(UTC)
-    root, keys = create_root(state.cluster_id, now=now), create_request()
-    certificate = issue_node_certificate(
+    root, keys = certificates.create_root(state.cluster_id, now=now), certificates.create_request()
+    certificate = certificates.issue_node_certificate(
         root,
         keys.csr_pem,
         node_id=state.node_id,
         cluster_id=state.cluster_id,
-        role=Role.WORKER,
+        role=certificates.Role.WORKER,
         now=now,
     )
     return NodeBundle(keys.key_pem, certificate, root.certificate_pem)

@@ -19,15 +19,9 @@ from swarm.daemon.background import Background
 from swarm.manager.core.store import Store
 from swarm.manager.core.validate import InvalidRequest
 from swarm.manager.manager import RemovedFromCluster, Unavailable
-from swarm.node import errors
+from swarm.node import bootstrap, errors
 from swarm.node.addresses import Addresses, address_towards, is_unspecified
 from swarm.node.agent_process import AgentProcess
-from swarm.node.bootstrap import (
-    create_cluster,
-    describe_node,
-    placeholder_identity,
-    restore_cluster,
-)
 from swarm.node.config import NodeConfig
 from swarm.node.identity import LOCKED, NodeIdentity
 from swarm.node.joining import addresses_of, join_cluster, renew_certificate
@@ -93,7 +87,7 @@ class Node:
         if request.force_new_cluster:
             await self._run_shielded(self._force_new_cluster(request))
         else:
-            create = partial(create_cluster, request=request)
+            create = partial(bootstrap.create_cluster, request=request)
             await self._run_shielded(self._bootstrap_cluster(request, create))
 
     async def restore(
@@ -103,7 +97,9 @@ class Node:
 
         Failures raise NodeError, AddressError, ListenError or NothingToRecover.
         """
-        create = partial(restore_cluster, request=settings, store=store, position=position)
+        create = partial(
+            bootstrap.restore_cluster, request=settings, store=store, position=position
+        )
         await self._run_shielded(self._bootstrap_cluster(settings, create))
 
     async def join(self, request: api.JoinRequest) -> None:
@@ -193,7 +189,7 @@ class Node:
                 api.JoinClusterRequest(
                     token=request.token,
                     csr_pem=keys.csr_pem,
-                    description=describe_node(identity.config),
+                    description=bootstrap.describe_node(identity.config),
                     availability=request.availability,
                     address=addresses.advertise_host,
                     cannot_manage=await asyncio.to_thread(_port_conflict, addresses),
@@ -285,7 +281,7 @@ class Node:
             if self.identity.is_locked:
                 # A locked node's tasks are still running, and only an agent can stop them.
                 state = self.identity.state
-                self.identity.set_identity(state, placeholder_identity(state))
+                self.identity.set_identity(state, bootstrap.placeholder_identity(state))
                 self._start_agent()
             await self._tear_down()
             self.identity.keys.remove()

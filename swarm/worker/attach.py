@@ -12,16 +12,7 @@ import grpc.aio
 
 from swarm import api
 from swarm.model.units import NS_PER_SECOND
-from swarm.worker.runtime.port import (
-    ExecOptions,
-    ExecProcess,
-    LogLine,
-    LogQuery,
-    Runtime,
-    RuntimeFailed,
-    RuntimeRefused,
-    Stdio,
-)
+from swarm.worker.runtime import port
 from swarm.worker.uninterrupted import uninterrupted
 
 Call = grpc.aio.StreamStreamCall[api.AttachOutput, api.AttachInput]
@@ -32,7 +23,7 @@ _stopping: set[asyncio.Task[None]] = set()
 
 
 async def attach(
-    runtime: Runtime, request: api.AttachRequest, call: Call, error_text: ErrorText
+    runtime: port.Runtime, request: api.AttachRequest, call: Call, error_text: ErrorText
 ) -> None:
     """Relay a task's stdio until the task exits or the manager ends the call.
 
@@ -48,7 +39,7 @@ async def attach(
         attached.tty, attached.stdin = attachment.tty, attachment.stdin
         output = attachment.output()
     else:  # The task has already exited, so send its log instead.
-        output = runtime.logs(request.task_id, LogQuery(follow=True))
+        output = runtime.logs(request.task_id, port.LogQuery(follow=True))
 
     async def send_all() -> None:
         if await _try_send(call, api.AttachOutput(attached=attached)):
@@ -62,7 +53,7 @@ async def attach(
 
 
 async def execute(
-    runtime: Runtime, request: api.AttachRequest, call: Call, error_text: ErrorText
+    runtime: port.Runtime, request: api.AttachRequest, call: Call, error_text: ErrorText
 ) -> None:
     """Run a command in a task and relay its stdio, or send a signal to the task.
 
@@ -95,7 +86,7 @@ async def execute(
         process = await _start_process(runtime.exec(request.task_id, _exec_options(command, size)))
     except Exception as error:
         exit_ = api.AttachExit(message=error_text(error))
-        if isinstance(error, RuntimeFailed) and error.exit_code is not None:
+        if isinstance(error, port.RuntimeFailed) and error.exit_code is not None:
             exit_.exit_code = error.exit_code
         await _finish_call(call, exit_)
         return
@@ -106,7 +97,7 @@ async def execute(
     await _bridge_stdio(call, process, _send_output(call, process.output(), wait_exit, error_text))
 
 
-async def _send_signal(runtime: Runtime, task_id: str, signal: api.TaskSignal) -> None:
+async def _send_signal(runtime: port.Runtime, task_id: str, signal: api.TaskSignal) -> None:
     if signal.HasField("kill_after_ns"):
         # The stop is shielded so that it continues if the client disconnects. It doesn't delay the
         # agent's shutdown.
@@ -119,9 +110,9 @@ async def _send_signal(runtime: Runtime, task_id: str, signal: api.TaskSignal) -
         await runtime.signal(task_id, signal.name)
 
 
-async def _start_process(starting: Coroutine[None, None, ExecProcess]) -> ExecProcess:
+async def _start_process(starting: Coroutine[None, None, port.ExecProcess]) -> port.ExecProcess:
     """Start an exec process. If cancelled, wait for it to start and then close it."""
-    begun: list[ExecProcess] = []
+    begun: list[port.ExecProcess] = []
 
     async def begin() -> None:
         begun.append(await starting)
@@ -135,9 +126,9 @@ async def _start_process(starting: Coroutine[None, None, ExecProcess]) -> ExecPr
     return begun[0]
 
 
-def _exec_options(command: api.ExecCommand, size: api.TerminalSize) -> ExecOptions:
+def _exec_options(command: api.ExecCommand, size: api.TerminalSize) -> port.ExecOptions:
     has_term = any(item.startswith("TERM=") for item in command.env)
-    return ExecOptions(
+    return port.ExecOptions(
         command=tuple(command.command),
         env=(*(["TERM=xterm"] if command.tty and not has_term else []), *command.env),
         user=command.user,
@@ -165,7 +156,9 @@ async def _finish_call(call: Call, exit_: api.AttachExit) -> None:
     await _forward_input(call, None)
 
 
-async def _bridge_stdio(call: Call, stdio: Stdio | None, show: Coroutine[None, None, None]) -> None:
+async def _bridge_stdio(
+    call: Call, stdio: port.Stdio | None, show: Coroutine[None, None, None]
+) -> None:
     typing = asyncio.create_task(_forward_input(call, stdio))
     showing = asyncio.create_task(show)
     leaving = asyncio.create_task(_wait_for_hangup(call))
@@ -191,7 +184,7 @@ async def _wait_for_hangup(call: Call) -> None:
     await asyncio.sleep(_DRAIN_S)
 
 
-async def _close_stdio(stdio: Stdio | None, *ways: asyncio.Task[None]) -> None:
+async def _close_stdio(stdio: port.Stdio | None, *ways: asyncio.Task[None]) -> None:
     # Cancelling a pending read also cancels the gRPC call.
     for way in ways:
         way.cancel()
@@ -202,7 +195,7 @@ async def _close_stdio(stdio: Stdio | None, *ways: asyncio.Task[None]) -> None:
 
 async def _send_output(
     call: Call,
-    output: AsyncIterator[LogLine],
+    output: AsyncIterator[port.LogLine],
     end: Callable[[], Awaitable[api.AttachExit]],
     error_text: ErrorText,
 ) -> None:
@@ -217,7 +210,7 @@ async def _send_output(
     await _send_exit(call, exit_)
 
 
-async def _forward_input(call: Call, stdio: Stdio | None) -> None:
+async def _forward_input(call: Call, stdio: port.Stdio | None) -> None:
     """Forward the client's input to the process until the manager ends the call.
 
     The call stays open even if the process closes its stdin.
@@ -230,7 +223,7 @@ async def _forward_input(call: Call, stdio: Stdio | None) -> None:
         return
 
 
-async def _apply_input(message: api.AttachInput, stdio: Stdio) -> None:
+async def _apply_input(message: api.AttachInput, stdio: port.Stdio) -> None:
     try:
         match message.WhichOneof("kind"):
             case "stdin":
@@ -241,7 +234,7 @@ async def _apply_input(message: api.AttachInput, stdio: Stdio) -> None:
                 await stdio.resize(message.size.rows, message.size.columns)
             case _:
                 pass
-    except (RuntimeFailed, RuntimeRefused):
+    except (port.RuntimeFailed, port.RuntimeRefused):
         pass
 
 
@@ -262,7 +255,7 @@ async def _send_exit(call: Call, end: api.AttachExit) -> None:
             pass
 
 
-def _output_message(piece: LogLine) -> api.AttachOutput:
+def _output_message(piece: port.LogLine) -> api.AttachOutput:
     if piece.stream == "stderr":
         return api.AttachOutput(stderr=piece.data)
     return api.AttachOutput(stdout=piece.data)

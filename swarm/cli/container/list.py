@@ -10,18 +10,9 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 import click
 
 from swarm import api
+from swarm.cli.framework import flags
 from swarm.cli.framework.command import DockerCommand
 from swarm.cli.framework.errors import EXIT_ERROR, EXIT_USAGE, CliError, act_on_each
-from swarm.cli.framework.flags import (
-    INT,
-    docker_bool_option,
-    filter_choices,
-    filter_option,
-    format_option,
-    no_trunc_option,
-    parse_filters,
-    quiet_option,
-)
 from swarm.cli.framework.pruning import confirm_prune, prune_filter, prune_flags
 from swarm.cli.framework.session import Session
 from swarm.cli.output.names import display_image, hostnames, matches_name, passes_filters
@@ -92,21 +83,21 @@ def _print_pending_reason(client: Client, service_id: str) -> None:
     help="List containers started with `swarmctl run`",
     unsupported=("--size", "-s"),
 )
-@docker_bool_option("--all", "-a", help="Show all containers (default shows just running)")
-@filter_option()
-@format_option()
+@flags.docker_bool_option("--all", "-a", help="Show all containers (default shows just running)")
+@flags.filter_option()
+@flags.format_option()
 @click.option(
     "--last",
     "-n",
-    type=INT,
+    type=flags.INT,
     default=-1,
     help="Show n last created containers (includes all states)",
 )
-@docker_bool_option(
+@flags.docker_bool_option(
     "--latest", "-l", help="Show the latest created container (includes all states)"
 )
-@no_trunc_option()
-@quiet_option("Only display container IDs")
+@flags.no_trunc_option()
+@flags.quiet_option("Only display container IDs")
 @click.pass_obj
 def ps(
     session: Session,
@@ -118,8 +109,8 @@ def ps(
     no_trunc: bool,
     quiet: bool,
 ) -> None:
-    filters = parse_filters(filter, FILTERS)
-    filter_choices(filters, "status", _STATES)
+    filters = flags.parse_filters(filter, FILTERS)
+    flags.filter_choices(filters, "status", _STATES)
     most = 1 if latest else max(last, 0)
     nodes = hostnames(session.client)
     every = all or most or "status" in filters
@@ -175,8 +166,10 @@ def state_of(view: api.ServiceView, task: api.TaskView | None) -> str:
 @click.command(
     "rm", cls=DockerCommand, help="Remove one or more containers", unsupported=("--link", "-l")
 )
-@docker_bool_option("--force", "-f", help="Force the removal of a running container (uses SIGKILL)")
-@docker_bool_option(
+@flags.docker_bool_option(
+    "--force", "-f", help="Force the removal of a running container (uses SIGKILL)"
+)
+@flags.docker_bool_option(
     "--volumes", "-v", help="Remove anonymous volumes associated with the container (always on)"
 )
 @click.argument("references", metavar="CONTAINER", nargs=-1, required=True)

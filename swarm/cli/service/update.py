@@ -14,14 +14,7 @@ from swarm.cli.framework.errors import CliError
 from swarm.cli.framework.flags import UINT, Value, docker_bool_option
 from swarm.cli.framework.session import Session
 from swarm.cli.framework.verbs import remove_command
-from swarm.cli.service.change_flags import (
-    check_format,
-    detach_flag,
-    plan_flags,
-    seconds,
-    wait_timeout_flag,
-    waiting_flags,
-)
+from swarm.cli.service import change_flags
 from swarm.cli.service.flags import UNSUPPORTED_IN_BOTH, UPDATE, spec_flags
 from swarm.cli.service.plan import show_plan
 from swarm.cli.service.spec import removals_without_effect, update_spec, with_replicas
@@ -102,12 +95,12 @@ def _parse_revision(text: str) -> int:
 )
 @spec_flags(UPDATE)
 @docker_bool_option("--rollback", help="Rollback to previous specification")
-@waiting_flags
-@plan_flags
+@change_flags.waiting_flags
+@change_flags.plan_flags
 @click.argument("service")
 @click.pass_obj
 def update(session: Session, service: str, **flags: Any) -> int | None:
-    check_format(flags["plan"], flags["format"])
+    change_flags.check_format(flags["plan"], flags["format"])
     if flags["rollback"]:
         _check_rollback_flags(click.get_current_context())
         return _roll_back(session, service, flags)
@@ -155,7 +148,7 @@ def _report_update(
             answer.service.service.id,
             service,
             quiet=flags["quiet"],
-            timeout_s=seconds(flags["wait_timeout"]),
+            timeout_s=change_flags.seconds(flags["wait_timeout"]),
             rollback_requested=rollback_requested,
         )
 
@@ -193,12 +186,12 @@ def _roll_back(
     type=Value("uint", _parse_revision),
     help="Return to this revision, listed by `swarmctl history service`",
 )
-@waiting_flags
-@plan_flags
+@change_flags.waiting_flags
+@change_flags.plan_flags
 @click.argument("service")
 @click.pass_obj
 def rollback(session: Session, service: str, to: int | None, **flags: Any) -> int | None:
-    check_format(flags["plan"], flags["format"])
+    change_flags.check_format(flags["plan"], flags["format"])
     return _roll_back(session, service, flags, to or 0)
 
 
@@ -208,9 +201,9 @@ def rollback(session: Session, service: str, to: int | None, **flags: Any) -> in
     usage="[OPTIONS] SERVICE=REPLICAS [SERVICE=REPLICAS...]",
     help="Scale one or multiple replicated services",
 )
-@detach_flag
-@wait_timeout_flag
-@plan_flags
+@change_flags.detach_flag
+@change_flags.wait_timeout_flag
+@change_flags.plan_flags
 @click.argument("services", nargs=-1, required=True)
 @click.pass_obj
 def scale(
@@ -222,7 +215,7 @@ def scale(
     check_index: int | None,
     format: str | None,
 ) -> int | None:
-    check_format(plan, format)
+    change_flags.check_format(plan, format)
     wanted = _parse_scales(services)
     if plan:
         client = session.client
@@ -245,7 +238,7 @@ def scale(
     for name, service_id in () if detach else done:
         try:
             if not wait_for_service(
-                session.client, service_id, name, timeout_s=seconds(wait_timeout)
+                session.client, service_id, name, timeout_s=change_flags.seconds(wait_timeout)
             ):
                 break
         except SwarmError as error:

@@ -17,6 +17,7 @@ from aiodocker import Docker, DockerError
 from aiodocker.containers import DockerContainer
 from aiodocker.execs import Exec
 
+from swarm.worker.runtime import port
 from swarm.worker.runtime.builtin_images.demo import ensure_demo_image, is_demo
 from swarm.worker.runtime.builtin_images.probe import PROBE_TIMEOUT_S, ensure_probe_image, run_probe
 from swarm.worker.runtime.docker import state
@@ -32,29 +33,6 @@ from swarm.worker.runtime.docker.logs import EngineLog
 from swarm.worker.runtime.docker.stdio import DockerAttachment, DockerExec
 from swarm.worker.runtime.docker.volumes import DockerVolumes
 from swarm.worker.runtime.mounts import container_mounts, volume_names
-from swarm.worker.runtime.port import (
-    CLUSTER_LABEL,
-    NODE_LABEL,
-    TASK_LABEL,
-    Attachment,
-    Capabilities,
-    ExecOptions,
-    ExecProcess,
-    Exit,
-    Found,
-    Health,
-    HealthStatus,
-    Identity,
-    LogLine,
-    LogQuery,
-    Runtime,
-    RuntimeConfig,
-    RuntimeFailed,
-    RuntimeRefused,
-    Started,
-    Stats,
-    TaskRun,
-)
 from swarm.worker.runtime.task_files import MountedFile, TaskFiles
 from swarm.worker.uninterrupted import uninterrupted
 
@@ -70,7 +48,7 @@ REMOVAL_WAIT_S = 10.0
 HOLD_S = 10.0
 
 
-class DockerRuntime(Runtime):
+class DockerRuntime(port.Runtime):
     """A runtime driver that talks to the Docker Engine over its socket.
 
     `host` is a path or URL. If it is empty, $DOCKER_HOST or a standard socket is used. `scratch` is
@@ -78,9 +56,9 @@ class DockerRuntime(Runtime):
     """
 
     name = "docker"
-    capabilities = Capabilities(runs_containers=True, has_engine=True)
+    capabilities = port.Capabilities(runs_containers=True, has_engine=True)
 
-    def __init__(self, identity: Identity, host: str, scratch: Path) -> None:
+    def __init__(self, identity: port.Identity, host: str, scratch: Path) -> None:
         self._identity = identity
         self._host = host
         self._scratch = scratch
@@ -95,7 +73,7 @@ class DockerRuntime(Runtime):
         self._held: dict[str, DockerAttachment] = {}
 
     @classmethod
-    def from_config(cls, config: RuntimeConfig) -> Self:
+    def from_config(cls, config: port.RuntimeConfig) -> Self:
         return cls(config.identity, config.docker_host, config.state_dir / cls.name)
 
     @property
@@ -105,7 +83,7 @@ class DockerRuntime(Runtime):
             try:
                 self._client = Docker(url)
             except ValueError as error:
-                raise RuntimeFailed(f"{url}: {error}") from None
+                raise port.RuntimeFailed(f"{url}: {error}") from None
             # Lift aiohttp's limit of 100 connections, because every running task holds one open.
             self._client.connector._limit = 0  # pyright: ignore  # noqa: SLF001 - no other way
         return self._client
@@ -126,11 +104,11 @@ class DockerRuntime(Runtime):
                 task_id = f"probe-{self._identity.node_id}-{os.getpid()}"
                 await run_probe(self, task_id, await ensure_probe_image(self.images, self._scratch))
         except TimeoutError:
-            raise RuntimeFailed(
+            raise port.RuntimeFailed(
                 f"Docker did not start a container within {PROBE_TIMEOUT_S:g} s"
             ) from None
-        except (RuntimeRefused, OSError) as error:
-            raise RuntimeFailed(str(error)) from None
+        except (port.RuntimeRefused, OSError) as error:
+            raise port.RuntimeFailed(str(error)) from None
         return f"{version.get('Version', '')} (API {version.get('ApiVersion')})"
 
     async def bridge(self) -> str:
@@ -139,7 +117,7 @@ class DockerRuntime(Runtime):
         options: dict[str, str] = network.get("Options") or {}
         return options.get("com.docker.network.bridge.name", PODMAN_BRIDGE)
 
-    async def prepare(self, run: TaskRun) -> Sequence[str]:
+    async def prepare(self, run: port.TaskRun) -> Sequence[str]:
         files = await uninterrupted(asyncio.to_thread(self._files.write, run.task_id, run.files))
         image = run.container.image
         if is_demo(image):
@@ -156,10 +134,12 @@ class DockerRuntime(Runtime):
         except DockerError as error:
             raise _creation_error(error) from None
         except (aiohttp.ClientError, OSError) as error:
-            raise RuntimeFailed(f"cannot create a container: {describe_error(error)}") from None
+            raise port.RuntimeFailed(
+                f"cannot create a container: {describe_error(error)}"
+            ) from None
 
     async def _ensure_created(
-        self, run: TaskRun, files: Sequence[MountedFile], image: str
+        self, run: port.TaskRun, files: Sequence[MountedFile], image: str
     ) -> Sequence[str]:
         """Create or adopt the task's container, and return the names of its volumes.
 
@@ -182,16 +162,20 @@ class DockerRuntime(Runtime):
         self._unstarted[run.task_id] = run.container.attach_first
         return names
 
-    async def _adopt_container(self, run: TaskRun) -> None:
+    async def _adopt_container(self, run: port.TaskRun) -> None:
         """Reuse the container that has the task's name, or fail if it belongs to someone else."""
         found = await (await self._docker.containers.get(run.name)).show()
         labels: dict[str, str] = found["Config"].get("Labels") or {}
         ours = (self._identity.cluster_id, self._identity.node_id, run.task_id)
-        if (labels.get(CLUSTER_LABEL), labels.get(NODE_LABEL), labels.get(TASK_LABEL)) != ours:
-            raise RuntimeFailed(f'Another container already has the name "{run.name}".')
+        if (
+            labels.get(port.CLUSTER_LABEL),
+            labels.get(port.NODE_LABEL),
+            labels.get(port.TASK_LABEL),
+        ) != ours:
+            raise port.RuntimeFailed(f'Another container already has the name "{run.name}".')
         self._container_ids[run.task_id] = found["Id"]
 
-    async def start(self, task_id: str) -> Started:
+    async def start(self, task_id: str) -> port.Started:
         container = await self._get_container(task_id)
         attach_first = self._unstarted.pop(task_id, None)
         if attach_first is None:
@@ -204,7 +188,7 @@ class DockerRuntime(Runtime):
             try:
                 await self._start_once(container)
             except DockerError as error:
-                raise RuntimeFailed(
+                raise port.RuntimeFailed(
                     describe_error(error), await self._exit_code(container)
                 ) from None
         return state.parse_started(await self._inspect(container))
@@ -241,7 +225,7 @@ class DockerRuntime(Runtime):
         if held is not None:
             await held.close()
 
-    async def attach(self, task_id: str) -> Attachment | None:
+    async def attach(self, task_id: str) -> port.Attachment | None:
         held = self._held.pop(task_id, None)
         if held is not None:
             return held
@@ -253,7 +237,7 @@ class DockerRuntime(Runtime):
             else None
         )
 
-    async def wait(self, task_id: str) -> Exit:
+    async def wait(self, task_id: str) -> port.Exit:
         while True:
             try:
                 container = await self._get_container(task_id)
@@ -262,13 +246,13 @@ class DockerRuntime(Runtime):
                 if ended is not None:
                     return ended
                 if found["State"]["Status"] == "created":
-                    raise RuntimeFailed(f"Task {task_id} was not started.")
+                    raise port.RuntimeFailed(f"Task {task_id} was not started.")
                 await container.wait()
             except DockerError as error:
                 if error.status == 404:
-                    return Exit(None, time.time_ns(), False, "somebody removed the container")
+                    return port.Exit(None, time.time_ns(), False, "somebody removed the container")
                 if error.status != CONNECTION_STATUS:
-                    raise RuntimeFailed(describe_error(error)) from None
+                    raise port.RuntimeFailed(describe_error(error)) from None
                 await asyncio.sleep(RECONNECT_S)
             except (aiohttp.ClientError, OSError):
                 # Docker may be restarting while the container keeps running.
@@ -321,7 +305,7 @@ class DockerRuntime(Runtime):
         await self._release_held(task_id)
         await asyncio.to_thread(self._files.remove, task_id)
 
-    async def logs(self, task_id: str, query: LogQuery) -> AsyncIterator[LogLine]:
+    async def logs(self, task_id: str, query: port.LogQuery) -> AsyncIterator[port.LogLine]:
         container = await self._get_container(task_id)
         found = await self._inspect(container)
         log = EngineLog(
@@ -332,8 +316,8 @@ class DockerRuntime(Runtime):
             async for line in log.read(query):
                 yield line
 
-    async def list(self) -> list[Found]:
-        found: list[Found] = []
+    async def list(self) -> list[port.Found]:
+        found: list[port.Found] = []
         async with engine_errors("list containers"):
             for container in await self._list_containers([]):
                 try:
@@ -347,9 +331,9 @@ class DockerRuntime(Runtime):
                 found.append(task)
         return found
 
-    async def health(self, task_id: str) -> AsyncIterator[Health]:
+    async def health(self, task_id: str) -> AsyncIterator[port.Health]:
         container = await self._get_container(task_id)
-        last: HealthStatus | None = None
+        last: port.HealthStatus | None = None
         filters = {"container": [container.id], "event": ["health_status", "die", "destroy"]}
         while True:
             try:
@@ -362,7 +346,7 @@ class DockerRuntime(Runtime):
                         if health.status is not last:
                             last = health.status
                             yield health
-                        if health.status is HealthStatus.NONE or not found["State"]["Running"]:
+                        if health.status is port.HealthStatus.NONE or not found["State"]["Running"]:
                             return
                         if not await response.content.readline():
                             break
@@ -373,7 +357,7 @@ class DockerRuntime(Runtime):
                 pass
             await asyncio.sleep(RECONNECT_S)
 
-    async def stats(self, task_id: str) -> Stats:
+    async def stats(self, task_id: str) -> port.Stats:
         container = await self._get_container(task_id)
         params = {"stream": "0", "one-shot": "1"}
         async with (
@@ -383,22 +367,22 @@ class DockerRuntime(Runtime):
             await raise_for_status(response)
             return state.parse_stats(await response.json())
 
-    async def exec(self, task_id: str, options: ExecOptions) -> ExecProcess:
+    async def exec(self, task_id: str, options: port.ExecOptions) -> port.ExecProcess:
         async with engine_errors(f"run a command in task {task_id}"):
             command = await self._create_exec(task_id, options)
             stream = command.start(detach=False)
             await stream.__aenter__()
         process = DockerExec(command, stream)
         if options.tty and all(options.size):
-            with suppress(RuntimeFailed):  # The command may already have exited.
+            with suppress(port.RuntimeFailed):  # The command may already have exited.
                 await process.resize(*options.size)
         return process
 
-    async def exec_detached(self, task_id: str, options: ExecOptions) -> None:
+    async def exec_detached(self, task_id: str, options: port.ExecOptions) -> None:
         async with engine_errors(f"run a command in task {task_id}"):
             await (await self._create_exec(task_id, options)).start(detach=True)
 
-    async def _create_exec(self, task_id: str, options: ExecOptions) -> Exec:
+    async def _create_exec(self, task_id: str, options: port.ExecOptions) -> Exec:
         container = await self._get_container(task_id)
         return await container.exec(
             list(options.command),
@@ -438,14 +422,14 @@ class DockerRuntime(Runtime):
         async with engine_errors(f"find task {task_id}"):
             container = await self._find_container(task_id)
         if container is None:
-            raise RuntimeFailed(f"Task {task_id} has no container on this node.")
+            raise port.RuntimeFailed(f"Task {task_id} has no container on this node.")
         return container
 
     async def _find_container(self, task_id: str) -> DockerContainer | None:
         known = self._container_ids.get(task_id)
         if known is not None:
             return self._docker.containers.container(known)
-        found = await self._list_containers([f"{TASK_LABEL}={task_id}"])
+        found = await self._list_containers([f"{port.TASK_LABEL}={task_id}"])
         if not found:
             return None
         self._container_ids[task_id] = found[0].id
@@ -454,8 +438,8 @@ class DockerRuntime(Runtime):
     async def _list_containers(self, labels: list[str]) -> list[DockerContainer]:
         """Return the containers of this cluster and node that have all the given labels."""
         wanted = [
-            f"{CLUSTER_LABEL}={self._identity.cluster_id}",
-            f"{NODE_LABEL}={self._identity.node_id}",
+            f"{port.CLUSTER_LABEL}={self._identity.cluster_id}",
+            f"{port.NODE_LABEL}={self._identity.node_id}",
             *labels,
         ]
         return await self._docker.containers.list(all=True, filters=json.dumps({"label": wanted}))
@@ -471,14 +455,14 @@ def engine_url(host: str) -> str:
     for place in places:
         if Path(place).is_socket():
             return f"unix://{place}"
-    raise RuntimeFailed("Docker isn't running")
+    raise port.RuntimeFailed("Docker isn't running")
 
 
-def _creation_error(error: DockerError) -> RuntimeRefused | RuntimeFailed:
+def _creation_error(error: DockerError) -> port.RuntimeRefused | port.RuntimeFailed:
     text = describe_error(error)
     if error.status in (400, 404):
         lower = text.lower()
         words = {"mount": "mounts", "bind": "mounts", "image": "image", "reference": "image"}
         field = next((name for word, name in words.items() if word in lower), "")
-        return RuntimeRefused(text, field)
-    return RuntimeFailed(f"cannot create a container: {text}")
+        return port.RuntimeRefused(text, field)
+    return port.RuntimeFailed(f"cannot create a container: {text}")
