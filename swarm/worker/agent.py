@@ -35,7 +35,7 @@ from swarm.worker.session import ManagerStreams, OpenChannel
 log = logging.getLogger(__name__)
 
 FLUSH_TIMEOUT_S = 0.5
-# Removing a volume delays the next volume report, so the agent waits at most this long for it.
+# Wait at most this long for a volume to be deleted, so that listing the others isn't held up.
 VOLUME_REMOVAL_S = 2.0
 
 
@@ -60,7 +60,7 @@ NodeNotice = (
 
 @dataclass(frozen=True, slots=True)
 class AgentDependencies:
-    """The resources that an agent uses. The agent closes the database but not the runtime."""
+    """The database, runtime and settings of an agent. The caller must close the runtime."""
 
     node_id: str
     runtime: Runtime
@@ -71,12 +71,12 @@ class AgentDependencies:
     # Maximum number of tasks that the runtime prepares at once, not counting image downloads.
     parallel_prepares: int = 4
     images: NodeImages | None = None
-    # None if service discovery by name is unavailable on this node.
+    # Resolves service names for containers, or is None if this node doesn't support that.
     names: StackNames | None = None
 
 
 class Agent:
-    """Drives an AgentCore in one event loop and passes node-level notices to `report`."""
+    """Runs the agent's state machine and performs the I/O that it asks for."""
 
     def __init__(
         self, core: AgentCore, dependencies: AgentDependencies, report: Callable[[NodeNotice], None]
@@ -118,8 +118,8 @@ class Agent:
                     try:
                         self._perform_effect(effect)
                     except Exception:
-                        # This is a bug, but the remaining effects must still run, because the state
-                        # machine waits for their results.
+                        # Log the unexpected error and carry on. The state machine would wait
+                        # forever for the results of any effects that we skipped.
                         log.exception(
                             "the agent failed to perform the effect %s", type(effect).__name__
                         )

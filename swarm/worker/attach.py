@@ -99,8 +99,7 @@ async def execute(
 
 async def _send_signal(runtime: port.Runtime, task_id: str, signal: api.TaskSignal) -> None:
     if signal.HasField("kill_after_ns"):
-        # The stop is shielded so that it continues if the client disconnects. It doesn't delay the
-        # agent's shutdown.
+        # Finish stopping the container even if the client disconnects in the meantime.
         grace_s = signal.kill_after_ns / NS_PER_SECOND
         stopping = asyncio.ensure_future(runtime.stop(task_id, signal.name, grace_s))
         _stopping.add(stopping)
@@ -167,16 +166,14 @@ async def _bridge_stdio(
         if showing.done():
             await asyncio.wait({typing, leaving}, return_when=asyncio.FIRST_COMPLETED)
     finally:
-        # The manager's detach message cancels this task soon after the call ends, and must not
-        # interrupt the cleanup.
+        # Finish closing the streams even if a detach message from the manager cancels us.
         await uninterrupted(_close_stdio(stdio, typing, showing, leaving))
 
 
 async def _wait_for_hangup(call: Call) -> None:
-    """Return shortly after the call ends.
+    """Wait until the gRPC call has ended.
 
-    `_forward_input` can't notice the end while it is blocked on a process that doesn't read its
-    stdin.
+    `_forward_input` can't detect this while it is blocked writing to the process's stdin.
     """
     over = asyncio.Event()
     call.add_done_callback(lambda _: over.set())
@@ -185,7 +182,7 @@ async def _wait_for_hangup(call: Call) -> None:
 
 
 async def _close_stdio(stdio: port.Stdio | None, *ways: asyncio.Task[None]) -> None:
-    # Cancelling a pending read also cancels the gRPC call.
+    # Cancelling the task that reads the client's input also cancels the gRPC call.
     for way in ways:
         way.cancel()
     await asyncio.gather(*ways, return_exceptions=True)

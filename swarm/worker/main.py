@@ -212,8 +212,8 @@ class Process:
             open_channel=lambda address: manager_channel(address, self._bundle, CHANNEL_OPTIONS),
             listen_host=config.listen_host,
             advertise_host=config.advertise_host,
-            # Docker pulls images while preparing a task, so a low limit would let a slow registry
-            # block other tasks.
+            # Docker pulls the image while it prepares a task. Let it prepare many tasks at a time,
+            # so that one slow registry doesn't hold up the rest.
             parallel_prepares=(
                 IMAGES_AWAITED if choice.runtime.capabilities.has_engine else config.parallel_starts
             ),
@@ -256,7 +256,7 @@ class Process:
         description = describe(self._config, self._choice)
         if self._images is not None:
             description.images.CopyFrom(self._images.reported)
-        # `describe_node` has already warned about values that exceed the limits.
+        # Truncate oversized values silently, because `describe_node` has already warned about them.
         clamp_message(description, FROM_NODE)
         return description
 

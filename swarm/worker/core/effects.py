@@ -62,9 +62,9 @@ class Disconnect:
 
 @dataclass(frozen=True, slots=True)
 class KeepImages:
-    """Fetch the images in `keep` and drop those in `forget`, both given by digest.
+    """Download the images in `keep` and delete those in `forget`.
 
-    Each KeepImages effect replaces the previous one.
+    Both list image digests. Each KeepImages effect replaces the previous one.
     """
 
     keep: Sequence[str]
@@ -80,7 +80,7 @@ class Prepare:
 
 @dataclass(frozen=True, slots=True)
 class CancelPrepare:
-    """Cancel a Prepare that is in progress. It still ends with Prepared or PrepareFailed."""
+    """Cancel the creation of a task's container. The result is Prepared or PrepareFailed."""
 
     task_id: str
 
@@ -129,17 +129,16 @@ class Remove:
     task_id: str
 
 
-# This wildcard matches every port of a task that other tasks reach by its service name.
+# A wildcard for all ports of a task. Tasks that connect by service name may use any port.
 ANY_PORT = Port(0, "tcp")
 
 
 @dataclass(frozen=True, slots=True)
 class TaskPort:
-    """A task port for which the node opens a listener.
+    """A port of a task for which the node opens a listening socket.
 
-    `port` may be `ANY_PORT`. In host mode, `host_port` is the published port, or 0 for any free
-    port. It is None if other nodes' proxies connect to the listener, which then uses `preferred` if
-    that port is free.
+    For a port published in host mode, the node listens on `host_port` (0 picks a free port).
+    Otherwise `host_port` is None, and the node listens on `preferred` if that port is free.
     """
 
     port: Port
@@ -205,10 +204,10 @@ class Attach:
 
 @dataclass(frozen=True, slots=True)
 class Detach:
-    """End an Attach that is in progress.
+    """Disconnect a client that is attached to a task.
 
-    The agent can't wait for the end of the attach stream, because that may be queued behind input
-    that the task never reads.
+    The agent may never see the client's stream end by itself, because the end can be queued behind
+    input that the task doesn't read.
     """
 
     attach_id: str
@@ -241,7 +240,7 @@ class RootChanged:
 
 @dataclass(frozen=True, slots=True)
 class AllStopped:
-    """StopAll has finished, so all tasks are removed and the node has deregistered."""
+    """The agent has removed all its tasks and deregistered, so the node can leave the cluster."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -117,7 +117,7 @@ class CertificateRenewed:
 
 @dataclass(frozen=True, slots=True)
 class Described:
-    """The node's description has changed. It omits volumes, which the core tracks itself."""
+    """The node's description has changed. Changes to its volumes are reported separately."""
 
     description: api.NodeDescription
 
@@ -129,7 +129,7 @@ class StopAll:
 
 @dataclass(frozen=True, slots=True)
 class Deregister:
-    """The agent is shutting down and should tell the managers before its heartbeat expires."""
+    """The agent is shutting down and should notify the managers."""
 
 
 @dataclass(frozen=True, slots=True)

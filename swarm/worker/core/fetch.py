@@ -17,7 +17,7 @@ from dataclasses import dataclass, field
 from typing import Any, Protocol
 
 PIECE_BYTES = 1 << 20
-# The search for a peer's rarest piece looks at only this many candidates, to stay cheap.
+# Compare at most this many of a peer's pieces when choosing the rarest one to download.
 RAREST_SAMPLE = 64
 
 
@@ -45,12 +45,9 @@ class Piece:
     number: int
 
 
-# Events that drive a download
-
-
 @dataclass(frozen=True, slots=True)
 class Begin:
-    """The download starts. `here` lists verified pieces left by an earlier attempt."""
+    """An image download starts. `here` lists the pieces that are already on disk."""
 
     here: Mapping[str, Iterable[int]] = field(default_factory=dict[str, Iterable[int]])
 
@@ -111,8 +108,6 @@ class Tick:
 
 Event = Begin | PeersFound | PeersUnknown | PeerHas | PeerLost | Arrived | Wrong | Failed | Tick
 
-# Effects that a download returns
-
 
 @dataclass(frozen=True, slots=True)
 class FindPeers:
@@ -158,7 +153,7 @@ class FetchTimes:
     find_s: float = 1.0
     find_max_s: float = 8.0
     peer_again_s: float = 1.0  # A lost peer is contacted again after this delay.
-    # After being idle this long, the node also requests pieces assigned to other nodes.
+    # After this long with nothing to download, request pieces that other nodes were meant to fetch.
     idle_s: float = 0.5
     patience_s: float = 60.0  # The download fails if no piece arrives within this time.
     # The download fails if all listed peers report no pieces for this long. Managers need about a
@@ -174,10 +169,10 @@ class _Peer:
     banned: bool = False
     again_at: float = float("-inf")
     asked: int = 0
-    # `has` counts the peer's pieces. `offers` holds those that this node lacks, shuffled.
+    # `has` is how many pieces the peer has. `offers` lists the ones we need, in random order.
     has: int = 0
     offers: dict[Piece, None] = field(default_factory=dict[Piece, None])
-    # True if none of the peer's offers is assigned to this node, so the search can skip it.
+    # True if the peer offers only pieces that other nodes are responsible for fetching.
     nothing_mine: bool = False
 
 
@@ -200,7 +195,7 @@ class Fetch:
         self._holders: dict[Piece, int] = {}
         self._owners: dict[Piece, str] = {}
         self._owners_among: tuple[str, ...] = ()
-        # The time at which the download counts as idle, or -inf if it is already idle.
+        # The time after which the download counts as idle because it is requesting no pieces.
         self._idle_at = float("inf")
         self._peers: dict[str, _Peer] = {}
         self._asked: dict[Piece, str] = {}
@@ -208,7 +203,7 @@ class Fetch:
         self._find_at = float("-inf")
         self._find_pause_s = self._times.find_s
         self._give_up_at = float("inf")
-        # The deadline for finding a peer with pieces. It is inf while any peer may have some.
+        # When no peer has any piece of the image, the download fails at this time.
         self._nobody_at = float("inf")
         self._managers_answer = True
         self._last_error = "no running node has it"
@@ -338,7 +333,7 @@ class Fetch:
         return effects + self._request_pieces(now)
 
     def _nobody_has_any(self) -> bool:
-        """Return True if no peer has any piece. An unreachable peer or manager makes this False."""
+        """Return True if we know for certain that no peer can supply any piece of the image."""
         return self._managers_answer and all(
             peer.banned or (peer.answers and not peer.has) for peer in self._peers.values()
         )

@@ -34,7 +34,7 @@ class Journal:
         self._pending[kind, key] = None
 
     def add_waiter(self, task_id: str) -> None:
-        """Make `finish_save` return `task_id` once all writes so far are durable."""
+        """Register a task to be notified once all pending writes have reached the disk."""
         self._waiting.append(task_id)
 
     def next_save(self) -> Save | None:
@@ -57,7 +57,7 @@ class Journal:
         return waiters
 
     def abort_save(self, ticket: int) -> bool:
-        """Queue a failed transaction again. Return False if `ticket` is not in flight."""
+        """Queue the writes of a failed transaction again. Return False for an unknown `ticket`."""
         if self._in_flight is None or ticket != self._ticket:
             return False
         self._pending = self._in_flight | self._pending

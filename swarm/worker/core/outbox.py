@@ -9,7 +9,7 @@ from swarm.model.limits import FROM_NODE
 from swarm.model.message_limits import clamp_message
 from swarm.model.messages import copy_with
 
-# A report with this many statuses of TASK_STATUS_BYTES_MAX fits in AGENT_MESSAGE_BYTES_MAX.
+# Send at most this many task statuses per message, to stay within the message size limit.
 REPORT_MAX = 60
 
 
@@ -27,7 +27,7 @@ class Outbox:
 
     def put(self, task_id: str, status: api.TaskStatus) -> None:
         kept = copy_with(status)
-        # Truncate the status as a manager would, so that its acknowledgement matches our copy.
+        # Managers truncate long statuses. Do the same, so that we recognize the acknowledged one.
         clamp_message(kept, FROM_NODE)
         self._unacknowledged[task_id] = kept
         self._unsent[task_id] = None

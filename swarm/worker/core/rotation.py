@@ -24,9 +24,10 @@ class _State(Enum):
 
 
 class Rotation:
-    """The state of one task's listeners in the load balancer.
+    """Tracks whether the load balancer sends connections to one task.
 
-    `announce_s` is the delay between the decision to leave and the closing of the listeners.
+    A stopping task accepts connections for another `announce_s` seconds, while other nodes learn
+    that it is stopping.
     """
 
     def __init__(self, task_id: str, announce_s: float) -> None:

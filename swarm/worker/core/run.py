@@ -136,11 +136,11 @@ def task_labels(task: api.Task, node_id: str) -> dict[str, str]:
 
 
 def _add_stack_dns(dns: api.DnsConfig, stack: str) -> None:
-    """Put the node's DNS server and the stack's search domain before the spec's own."""
+    """Add the DNS server and search domain that let a container resolve its stack's services."""
     dns.nameservers.insert(0, NAMES_SERVER)
     dns.search.insert(0, search_domain(stack))
     if not any(option.startswith("ndots:") for option in dns.options):
-        # With ndots:2, the resolver also tries the stack's domain first for tasks.NAME.
+        # Without ndots:2, a name such as "tasks.web" would first be looked up as a public domain.
         dns.options.append("ndots:2")
 
 

@@ -38,7 +38,7 @@ class Dependencies:
         self._secrets: dict[str, api.Secret] = {}
         self._configs: dict[str, api.Config] = {}
         self._logins: dict[str, str] = {}
-        # Received secrets and configs are staged here until the next assignments arrive.
+        # Newly received secrets and configs wait here until the next task assignments arrive.
         self._staged = api.Dependencies()
 
     @property
@@ -58,11 +58,11 @@ class Dependencies:
         self._staged.MergeFrom(message)
 
     def drop_staged(self) -> None:
-        """Discard the staged secrets and configs. The next session sends them again."""
+        """Discard secrets and configs that were received but not applied. Managers resend them."""
         self._staged = api.Dependencies()
 
     def apply_assignments(self, assignments: api.Assignments) -> None:
-        """Store the staged secrets, configs and logins, and drop the removed ones."""
+        """Start using newly received secrets, configs and logins, and drop the removed ones."""
         if assignments.complete:
             self._secrets, self._configs, self._logins = {}, {}, {}
         self._secrets |= {secret.id: secret for secret in self._staged.secrets}
@@ -196,7 +196,7 @@ class _NoSuchFileError(ValueError):
         self._target = target
 
     def is_written_in(self, template: str) -> bool:
-        """Return False if the template computed the target, perhaps from a secret."""
+        """Return True if the missing file's name appears in the template, so it is safe to show."""
         return f'"{self._target}"' in template or f"`{self._target}`" in template
 
 

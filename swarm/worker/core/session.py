@@ -31,13 +31,13 @@ class SessionTimes:
     backoff_min_s: float = 0.1
     backoff_max_s: float = 1.0
     answer_s: float = 3.0  # The timeout for a manager's first reply after connecting.
-    heartbeat_s: float = 1.0  # This period applies until a manager sends the cluster's own.
+    heartbeat_s: float = 1.0  # The heartbeat period to use until a manager sets one.
     # The leader marks a node as down after 4.5 heartbeat periods. Giving up on a silent manager
     # after 3 leaves time to connect to another one.
     silent_periods: int = 3
     silent_min_s: float = 2.0
     status_batch_s: float = 0.02  # The minimum interval between status reports.
-    # RoleChanged is repeated at this interval, because renewing the certificate may fail.
+    # Retry this often to renew the node's certificate after its role has changed.
     role_again_s: float = 10.0
 
 
@@ -63,7 +63,7 @@ class SessionOver:
     """The session has ended, so no more messages can be sent on it."""
 
 
-# The session passes these messages on for the agent to apply.
+# The messages from a manager that the session hands to the agent instead of handling itself.
 SessionRequest = (
     api.Assignments
     | api.Dependencies
@@ -87,8 +87,8 @@ SessionEvent = (
 class Session:
     """The agent's connection to one manager at a time.
 
-    `position` is the (incarnation, store version) of the last applied assignments. Older ones are
-    rejected.
+    `position` identifies the newest task assignments that the agent has applied, so that it can
+    reject older ones from a manager that lags behind.
     """
 
     def __init__(self, rng: Rng, times: SessionTimes, outbox: Outbox) -> None:
@@ -110,7 +110,7 @@ class Session:
         self._session: int | None = None
         self._manager = ""
         self._answered = False
-        self._complete = False  # True once this session has delivered complete assignments.
+        self._complete = False  # True once the manager has sent the node's full list of tasks.
         self._backoff_s = times.backoff_min_s
         self._connect_at: float | None = None
         self._answer_by = 0.0
@@ -216,8 +216,6 @@ class Session:
             for e in self._send_message(api.AgentMessage(statuses=r))
         ]
 
-    # Connecting to a manager
-
     def _open_session(self, now: float) -> None:
         address = self._pick_manager()
         if address is None:
@@ -268,8 +266,6 @@ class Session:
             self._out.append(effects.Disconnect(self._session))
             self._end_session()
         self._connect_at = now
-
-    # Handling messages from the manager
 
     def _on_message(self, message: api.ManagerMessage, now: float) -> None:
         self._received_at = now
@@ -376,14 +372,12 @@ class Session:
     def _send_message(self, message: api.AgentMessage) -> list[effects.Effect]:
         return [effects.Send(self._session, message)] if self._session is not None else []
 
-    # Detecting the loss of a manager
-
     def _silent_from(self) -> float:
         silence = self._heartbeat_s * self._times.silent_periods
         return self._received_at + max(silence, self._times.silent_min_s)
 
     def _extend_deadlines(self, now: float) -> None:
-        """Extend the timeouts if the agent woke up late, since replies may still be unread."""
+        """Extend the timeouts after the agent has stalled, so that it doesn't blame the manager."""
         if self._expected_wakeup is not None and now > self._expected_wakeup:
             self._received_at += now - self._expected_wakeup
             self._answer_by += now - self._expected_wakeup

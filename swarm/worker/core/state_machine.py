@@ -40,8 +40,8 @@ from swarm.worker.runtime.port import Found
 TASK = "task"
 REVISION = "revision"
 INGRESS = "ingress"
-MANAGERS = "managers"  # A single row holds the managers from the latest SessionInfo.
-POSITION = "position"  # A single row holds the incarnation and revision of the last assignments.
+MANAGERS = "managers"  # This database row holds the last known list of managers.
+POSITION = "position"  # This database row holds the version of the last applied task assignments.
 
 
 @dataclass(frozen=True, slots=True)
@@ -83,7 +83,7 @@ class AgentCore:
         self._assigned: dict[str, None] = {}
         self._revisions: dict[str, api.ServiceRevision] = {}
         self._ingress: dict[str, api.IngressService] = {}
-        # Containers not yet matched with a task, by task ID. None until the runtime is listed.
+        # The containers found at startup that are not yet matched with a task, by task ID.
         self._found: dict[str, Found] | None = None
         self._has_all_assignments = False
         self._stopping_all = False
@@ -109,7 +109,7 @@ class AgentCore:
 
     @property
     def position(self) -> tuple[int, int]:
-        """The (incarnation, revision) of the last applied assignments."""
+        """The version of the last applied task assignments, used to reject older ones."""
         return self._session.position
 
     @property
@@ -195,8 +195,6 @@ class AgentCore:
             self._session.handle(events.Described(self._description), now), now, now_ns
         )
 
-    # Starting the agent
-
     def _on_loaded(self, loaded: events.Loaded, now: float) -> None:
         known: list[str] = []
         self._description = loaded.description
@@ -263,8 +261,6 @@ class AgentCore:
             orphan = api.Task(id=task_id)
             self._tasks[task_id] = self._new_machine(orphan, None)
             self._match_container(task_id, now, now_ns)
-
-    # Handling requests from the session
 
     def _serve_session(
         self, outputs: Iterable[effects.Effect | SessionRequest], now: float, now_ns: int
@@ -363,7 +359,8 @@ class AgentCore:
     def _drop_revisions(self, assignments: api.Assignments) -> None:
         """Delete the service revisions that no local task uses.
 
-        This is safe only on complete assignments, because a session sends each revision once.
+        Call this only after receiving the full list of tasks. A manager sends each revision once
+        per session, so one that is deleted later would not be sent again.
         """
         used = {_revision_key(machine.task) for machine in self._tasks.values()}
         used |= {f"{r.service_id}.{r.revision}" for r in assignments.revisions}
@@ -391,8 +388,6 @@ class AgentCore:
         if assignments.complete or assignments.ingress:
             self._out.append(effects.UpdateIngress(assignments.complete, list(assignments.ingress)))
 
-    # Serving log subscriptions and attach requests
-
     def _subscribe_logs(self, session: int, subscription: api.LogSubscription) -> None:
         for task_id in self._subscriptions.add(session, subscription):
             machine = self._tasks.get(task_id)
@@ -419,8 +414,6 @@ class AgentCore:
         machine = self._tasks.get(task_id)
         if machine is not None and machine.can_be_attached:
             self._out += self._attachments.started(task_id)
-
-    # Driving the task state machines
 
     def _step_task(
         self, task_id: str, event: task_messages.TaskInput, now: float, now_ns: int
@@ -492,8 +485,6 @@ class AgentCore:
             case _:
                 pass
 
-    # Writing to the agent's database
-
     def _flush_journal(self) -> None:
         if self._retries.is_paused("save"):
             return
@@ -509,8 +500,6 @@ class AgentCore:
                     f"The agent can't write its database ({error}). Tasks wait until it can."
                 )
             )
-
-    # Leaving the cluster
 
     def _stop_all(self, now: float, now_ns: int) -> None:
         self._stopping_all = True
@@ -541,5 +530,5 @@ def _revision_key(task: api.Task) -> str:
 
 
 def _managers_row(info: api.SessionInfo) -> bytes:
-    """Serialise only the list of managers, because the other fields change often."""
+    """Serialise the list of managers for the agent's database."""
     return api.SessionInfo(managers=info.managers).SerializeToString(deterministic=True)

@@ -12,7 +12,7 @@ from swarm.worker.core.effects import Attach, Effect, ReadLogs, StopLogs
 class _Subscription:
     session: int
     options: api.LogOptions
-    # The IDs of subscribed tasks that have not started yet.
+    # The IDs of tasks whose logs were requested but which have not started yet.
     waiting: set[str] = field(default_factory=set[str])
     reading: set[str] = field(default_factory=set[str])
     seen: set[str] = field(default_factory=set[str])

@@ -117,7 +117,7 @@ class TaskStateMachine:
         self.spec = spec
         self.phase = Phase.UNKNOWN
         self.withdrawn = spec is None
-        # True once a manager has sent this task and its secrets since the agent started.
+        # Secrets are lost when the agent restarts. This is True once a manager has resent them.
         self.served = False
         self._dependencies = dependencies or Dependencies()
         self._node = node
@@ -130,7 +130,7 @@ class TaskStateMachine:
         self._stop_began: float | None = None
         self._waits = False
         self._watches_health = False
-        # True if the container was found running, in which case Start adopts it.
+        # True if the container was already running when the agent started.
         self._runs_already = False
         self._cancelled = False
         self._stop_sent = False
@@ -174,8 +174,6 @@ class TaskStateMachine:
         self._apply_event(event, now, now_ns)
         self._advance(now, now_ns)
         return self._out
-
-    # Applying events to the task's state
 
     def _apply_event(self, event: task_messages.TaskInput, now: float, now_ns: int) -> None:
         match event:
@@ -229,7 +227,7 @@ class TaskStateMachine:
                 self._rotation.on_drained()
 
     def _on_assigned(self, task: api.Task) -> None:
-        """Adopt a later desired state or a terminal status from the manager's copy of the task."""
+        """Update the task if the manager has advanced its desired state or marked it as ended."""
         changed = task.desired_state > self.task.desired_state
         if changed:
             self.task.desired_state = task.desired_state
@@ -390,12 +388,10 @@ class TaskStateMachine:
             return
         known = list(self.status.endpoints)
         if self.status.state == api.TASK_STATE_RUNNING and known != list(endpoints):
-            # An adopted task may listen on new ports. A later timestamp keeps a delayed status with
-            # the old ports from overwriting them.
+            # The task's ports may have changed after an agent restart. Give the new status a later
+            # timestamp, so that managers prefer it to a delayed one with the old ports.
             at_ns = self.status.timestamp_ns + 1
             self._put_status(self._next_status(api.TASK_STATE_RUNNING, at_ns))
-
-    # Choosing the task's next step
 
     @property
     def _to_stop(self) -> bool:
@@ -442,7 +438,7 @@ class TaskStateMachine:
             self._out.append(task_messages.AcquireLimit("start"))
 
     def _cancel_startup(self, now_ns: int) -> None:
-        """Report an unstarted task as shut down immediately, since its replacement may wait."""
+        """Report a task that hasn't started as shut down, so that its replacement can start."""
         if self.phase in _STARTED:
             return
         if self._runs_already:
@@ -498,7 +494,7 @@ class TaskStateMachine:
             self._out.append(effects.Stop(self.id, self._grace_left_s(now)))
 
     def _drain_s(self) -> float:
-        """Return how long requests in flight may delay the stop signal (0 for a faulty task)."""
+        """Return how many seconds open requests get to finish before the task is stopped."""
         return 0.0 if self._fault else min(self._grace_s() / 2, self._times.drain_max_s)
 
     def _grace_s(self) -> float:
@@ -522,8 +518,6 @@ class TaskStateMachine:
             self._out.append(task_messages.AcquireLimit("remove"))
         else:
             self.phase = Phase.GONE
-
-    # Updating the task's phase and status
 
     def _finish_step(self, phase: Phase) -> None:
         limit = _LIMIT_BY_PHASE.get(self.phase)

@@ -11,8 +11,6 @@ from swarm.worker.runtime.port import Found
 
 LimitName = Literal["prepare", "start", "remove"]
 
-# Inputs that the agent passes to a task's state machine
-
 
 @dataclass(frozen=True, slots=True)
 class Assigned:
@@ -35,12 +33,12 @@ class Compared:
 
 @dataclass(frozen=True, slots=True)
 class Admitted:
-    """The task has acquired the concurrency limit that it was waiting for."""
+    """It is the task's turn to run a step that only a few tasks may run at the same time."""
 
 
 @dataclass(frozen=True, slots=True)
 class TaskSaved:
-    """The task's row has been written to disk."""
+    """The task's state has been saved in the agent's database."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,9 +47,6 @@ class Due:
 
 
 TaskInput = Assigned | Withdrawn | Compared | Admitted | TaskSaved | Due | TaskEvent
-
-
-# Requests that a task's state machine makes of the agent
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,7 +61,7 @@ class ReleaseLimit:
 
 @dataclass(frozen=True, slots=True)
 class SaveTask:
-    """Save the task's row. If `wait` is True, send TaskSaved once the row is durable."""
+    """Save the task in the agent's database. With `wait`, send TaskSaved once it is on disk."""
 
     wait: bool = False
 

@@ -14,7 +14,7 @@ SCAN_S = 5.0
 SCAN_MAX_S = 60.0
 SCAN_SHARE = 0.005  # Volume scans should take about this fraction of the agent's time.
 
-# The agent stores removed services in its database, because managers report them only once.
+# Managers report a removed service only once, so the agent records it in a row of this kind.
 REMOVED_SERVICE = "removed_service"
 
 

@@ -185,7 +185,8 @@ def _write_registries(path: Path) -> None:
 def _clean_error(last: str, context: Path) -> str:
     """Turn buildah's last line of output into an error message without internal details."""
     if "Unknown instruction" in last:
-        # The client has validated the instructions, so an unknown one must be here-document text.
+        # The client has already checked the Dockerfile's instructions. So buildah must have
+        # mistaken a line of a here-document for one.
         return (
             "This node's buildah doesn't support here-documents (<<). Install version 1.33 or "
             "later."

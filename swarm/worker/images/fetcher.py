@@ -77,7 +77,7 @@ class ImageFetcher:
         finally:
             underway.waiting -= 1
             if not underway.waiting:
-                # The last caller has left, so cancel the download if it is still running.
+                # Nobody is waiting for the image any more, so cancel its download.
                 underway.task.cancel()
                 if self._underway.get(digest) is underway:
                     del self._underway[digest]
@@ -103,10 +103,10 @@ class ImageFetcher:
     async def _fetch_blobs(
         self, found: api.FindImageResponse, missing: Sequence[api.ImageBlob]
     ) -> None:
-        """Download the missing blobs that no other download has claimed.
+        """Download the missing blobs, except those already being fetched for another image.
 
-        If all are claimed, wait for one of those downloads. If that fails, the caller retries with
-        this image's peers.
+        If that leaves nothing to download, wait for one of the other downloads to end. The caller
+        then checks again which blobs are missing.
         """
         mine = [blob for blob in missing if blob.digest not in self._claimed_blobs]
         if not mine:
@@ -175,7 +175,7 @@ class _Download:
         self._fetch = fetch
         self._stubs: dict[tuple[str, str], ImagePeerAsyncStub] = {}
         self._addresses: dict[str, str] = {}
-        # Tickets expire after minutes, so every response from a manager replaces this one.
+        # This short-lived ticket authorizes us to download from peers. Each peer lookup renews it.
         self._ticket = b""
         self._opening = {digest: asyncio.Lock() for digest in self._wanted}
         self._events: asyncio.Queue[core.Event] = asyncio.Queue()
@@ -242,7 +242,7 @@ class _Download:
             if layout.partial_path(digest).exists() and layout.has_piece_list(digest):
                 pieces = layout.piece_list(digest)
                 if list_digest(pieces) != self._blobs[digest].pieces_digest:
-                    continue  # The stored piece list is damaged and will be downloaded again.
+                    continue  # The blob's saved checksums are damaged, so fetch them again.
                 partial = self._open_partial(digest, pieces)
                 if len(partial.here) == self._wanted[digest].pieces:
                     layout.adopt_partial(digest)
@@ -331,7 +331,7 @@ class _Download:
                 raise RuntimeFailed(str(error)) from None
 
     async def _get_partial(self, peer: str, digest: str) -> PartialBlob | None:
-        """Open a blob's partial file, or return None if the peer sends a wrong piece list."""
+        """Open the file to download a blob into, or return None if the peer's checksums are bad."""
         async with self._opening[digest]:
             partial = self._store.partial.get(digest)
             if partial is not None:

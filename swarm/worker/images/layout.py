@@ -31,7 +31,7 @@ INDEX_TYPES = (
 CONFIG_TYPE = "application/vnd.oci.image.config.v1+json"
 LAYER_TYPE = "application/vnd.oci.image.layer.v1.tar"
 NAME = "org.opencontainers.image.ref.name"
-# This annotation marks the cluster's images, as opposed to images that are local to this node.
+# This annotation marks images that are shared across the cluster, not just pulled by this node.
 PINNED = "swarm.cluster"
 COPY_BYTES = 1024 * 1024
 JSON_BYTES_MAX = 16 * 1024 * 1024
@@ -231,7 +231,7 @@ class Layout:
         _sync_folder(self.directory)
 
     def pin_image(self, descriptor: Descriptor) -> None:
-        """Mark an image as the cluster's, which keeps it until `unpin_images` is called."""
+        """Mark an image as shared across the cluster, which protects it from pruning."""
         if descriptor["digest"] in self.pinned_digests():
             return
         named = {key: value for key, value in descriptor.items() if key != "annotations"}
@@ -305,7 +305,7 @@ class Layout:
         return found
 
     def needed_blobs(self, descriptor: Descriptor) -> set[str]:
-        """Return the digests of an image's local blobs, plus missing ones that it needs to run."""
+        """Return the digests of an image's blobs that are on disk or are required to run it."""
         found = self.reachable_blobs([descriptor])
         with suppress(ImageDamaged, *MALFORMED):
             manifest, _ = self._read_manifest(descriptor)

@@ -25,9 +25,9 @@ from swarm.worker.runtime.port import Images, Runtime, RuntimeFailed, RuntimeRef
 log = logging.getLogger(__name__)
 
 FIND_TIMEOUT_S = 6.0
-# Once one manager has answered, wait only this long for the others.
+# When looking up an image, wait only this long for the other managers once one has answered.
 _OTHERS_ANSWER_S = 0.3
-# The retry delay doubles after each failure, because a disk may stay full for days.
+# The delay between attempts to download an image doubles, because a disk may stay full for days.
 _RETRY_S = 5.0
 _RETRY_MAX_S = 300.0
 # An interrupted image download can be resumed for this long before its data is deleted.
@@ -38,10 +38,10 @@ _REPLICA_FETCHES_MAX = 4
 
 
 class NodeImages:
-    """Provides images for this node's tasks and stores the replicas that managers assign to it.
+    """Provides images for this node's tasks, and keeps the spare copies that managers ask for.
 
-    `changed` is called when `reported` changes, and `volumes_removed` after a user has removed
-    volumes.
+    `changed` is called when the node has news about its images to report. `volumes_removed` is
+    called after a user has removed volumes.
     """
 
     def __init__(

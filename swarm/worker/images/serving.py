@@ -60,7 +60,7 @@ _ALLOWED: Final = {
     "/swarm.api.v1.TaskNode/Measure": frozenset({Role.MANAGER}),
     **{f"/swarm.api.v1.VolumeNode/{n}": frozenset({Role.MANAGER}) for n in ("List", "Remove")},
 }
-# Any manager may call these methods. The other manager methods accept only this node's own manager.
+# Any manager may call these RPCs. The rest are restricted to the manager running on this node.
 _OF_ANY_MANAGER: Final = frozenset({"Prune", "Measure", "List", "Remove"})
 _OPTIONS = (
     ("grpc.max_receive_message_length", 8 << 20),
@@ -178,8 +178,7 @@ class _Peer(ImagePeerServicer):
                     yield api.WatchPiecesResponse(here=news)
                     answered = True
                 if len(whole) == len(set(request.blobs)):
-                    # All blobs have been announced. Keep the stream open until the caller cancels
-                    # it.
+                    # The peer now knows about every blob. Keep the stream open until it hangs up.
                     await asyncio.Event().wait()
                 async with self._store.news:
                     # Don't wait if more pieces arrived while the last response was being sent.
@@ -218,7 +217,7 @@ class _Peer(ImagePeerServicer):
             data = await asyncio.to_thread(piece_to_send, self._store, request.blob, request.piece)
             if data is None:
                 if not await self._store.evict_damaged([request.blob]):
-                    # The blob is intact, so its piece list must be damaged.
+                    # The blob itself is intact, so recompute the checksums of its pieces.
                     await asyncio.to_thread(self._store.layout.make_piece_list, request.blob)
                 raise ImageDamaged(f"its blob {request.blob} is damaged")
             return api.ReadPieceResponse(data=data)
@@ -341,7 +340,7 @@ async def load_bases(
     store: ImageStore,
     fetcher: ImageFetcher,
 ) -> None:
-    """Load cluster and demo base images into the builder, so that it doesn't pull them."""
+    """Give the builder the base images that the cluster already has, so it doesn't pull them."""
     for number, base in enumerate(settings.bases):
         name, _, digest = base.rpartition("=")
         archive = folder / f"base{number}.tar"

@@ -43,7 +43,7 @@ class ImageStore:
         # The blobs that are being downloaded, whose finished pieces can already be served to peers.
         self.partial: dict[str, PartialBlob] = {}
         self.news = asyncio.Condition()
-        # Counts notifications, so that a watcher can tell whether it has missed one.
+        # Counts the announcements of new pieces, so that a stream to a peer can detect missed ones.
         self.notifications = 0
 
     @asynccontextmanager

@@ -66,8 +66,8 @@ class DnsServer(asyncio.DatagramProtocol):
         self._answering: set[asyncio.Task[None]] = set()
         self._conversations = 0
         self.port = 0
-        # Maps a container's address to its configured DNS servers. Queries must be forwarded to
-        # them, because a resolver tries no other server once it gets an answer, even NXDOMAIN.
+        # Maps a container's address to its own DNS servers. We must forward its queries to them,
+        # because its resolver won't try another server after we answer that a name doesn't exist.
         self.servers_of: dict[str, Sequence[str]] = {}
 
     async def start(self, host: str) -> None:

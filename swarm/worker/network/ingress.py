@@ -112,7 +112,7 @@ class IngressTable:
         yield from suspects
 
     def failed(self, backend: Backend, now: float) -> None:
-        # Drop expired entries here, because those of removed tasks are never looked up again.
+        # Forget old connection failures now, or those of removed tasks would pile up forever.
         for other in [other for other, until in self._suspects.items() if until <= now]:
             del self._suspects[other]
         self._suspects[backend] = now + SUSPECT_S

@@ -18,14 +18,14 @@ from swarm.model.stacks import NAMES_DOMAIN, NAMES_NETWORK
 from swarm.worker.network.ingress import SUSPECT_S
 
 _NETWORK = ipaddress.IPv4Network(NAMES_NETWORK)
-_FIRST = 256  # Lower addresses are reserved for the DNS server.
+_FIRST = 256  # The first 256 virtual addresses are reserved for the DNS server.
 _COUNT = _NETWORK.num_addresses - _FIRST - 1
 _TASKS = "tasks"
 
 
 @dataclass(frozen=True, slots=True)
 class TaskRoute:
-    """The listener address and key through which any port of a task can be reached."""
+    """The address and secret key that a proxy needs to connect to any port of a task."""
 
     task_id: str
     host: str
@@ -58,7 +58,7 @@ class NameTable:
     _holders: dict[int, str] = field(default_factory=dict[int, str])
     _service_of_task: dict[str, str] = field(default_factory=dict[str, str])
     _suspects: dict[str, float] = field(default_factory=dict[str, float])
-    # Caches addresses known to have no owner, because searching for an owner is slow.
+    # Virtual addresses that belong to no service or task. Finding this out is slow, so cache it.
     _unowned: set[int] = field(default_factory=set[int])
 
     def update(self, services: Iterable[api.IngressService]) -> None:
@@ -69,7 +69,7 @@ class NameTable:
             gone |= self._remove_service(service.service_id)
             if service.names:
                 self._add_service(service, turn)
-        # Check the keys one by one, because a set difference would iterate over all tasks.
+        # Free the addresses of removed services and tasks, without scanning all the remaining ones.
         for key in gone:
             if key not in self._services and key not in self._service_of_task:
                 self._release_address(key)

@@ -45,13 +45,13 @@ class IngressProxy:
 
     def update(self, services: Sequence[api.IngressService]) -> None:
         touched = self._table.update(services)
-        # Visit only the changed ports, because a set difference would iterate over all ports.
+        # Look only at the ports that changed, because there may be thousands of others.
         for published in touched:
             listener = self._listeners.get(published)
             if isinstance(listener, DatagramRelay):
                 listener.set_targets(self._table.backends(published))
                 if self._services[published] != self._table.service_id(published):
-                    # Reopen the port, or its clients would stay with the previous service's tasks.
+                    # The UDP port now belongs to another service, so drop its existing clients.
                     self._close_port(published)
             if published not in self._table.published:
                 self._close_port(published)

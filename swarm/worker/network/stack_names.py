@@ -81,7 +81,7 @@ class StackNames:
         if not address or self._addresses.get(task_id) == address:
             return
         self._addresses[task_id] = address
-        # Always overwrite the entry, because an earlier container may have had this address.
+        # Replace the DNS servers of any earlier container that had the same IP address.
         self._dns.servers_of[address] = nameservers
         try:
             await self._redirect.add(address)

@@ -96,8 +96,8 @@ class TaskRun:
     ports: tuple[Port, ...] = ()
     # The registry login in Docker's X-Registry-Auth format.
     registry_auth: str = field(default="", repr=False)
-    # The slot that owns the task's anonymous volumes, which is 0 in a global service. If it is
-    # None, the volumes are removed with the task.
+    # The replica number that the task's anonymous volumes belong to (0 in a global service). If it
+    # is None, the volumes are removed with the task.
     slot: int | None = None
 
     def with_image(self, image: str) -> TaskRun:
@@ -119,7 +119,7 @@ class TaskRun:
 
     @property
     def memory_and_swap_bytes(self) -> int | None:
-        """The combined limit that Docker and runc expect: -1 if unlimited, or None if unset."""
+        """The limit on memory plus swap in bytes, which is -1 if unlimited and None if unset."""
         if not self.resources.HasField("swap_bytes"):
             return None
         swap = self.resources.swap_bytes
@@ -291,10 +291,10 @@ class Images(Protocol):
 class Capabilities:
     """The features of a runtime driver. Other code checks these, never a driver's name or class."""
 
-    # Tasks run from their images and are isolated from the host.
+    # True if tasks run in containers that isolate them from the host.
     runs_containers: bool = False
-    # A separate daemon owns the containers, and stores, pulls and builds images. The driver's
-    # `images` must then be an `ImageEngine`. Other drivers read images from `RuntimeConfig.layout`.
+    # True if a daemon such as Docker manages the containers and images. The driver's `images` must
+    # then be an `ImageEngine`. Other drivers read images from `RuntimeConfig.layout`.
     has_engine: bool = False
 
 

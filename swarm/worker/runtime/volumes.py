@@ -10,8 +10,6 @@ from swarm.model.stacks import ANONYMOUS_LABEL
 
 SERVICE_LABEL = "com.docker.swarm.service.id"
 SLOT_LABEL = "swarm.slot"
-# Docker uses this label too. Without --all, `docker volume prune` removes only volumes that have
-# it.
 
 
 class Volumes(Protocol):

@@ -14,8 +14,8 @@ from swarm.worker.runtime.task_files import MountedFile
 
 NANOSECONDS = 1_000_000_000
 
-# These tables map keys of a service's ContainerSpec JSON to their names in a container's
-# configuration. The values have the same format in both.
+# Docker names some settings differently for services and for containers. These tables map the
+# service's names to the container's.
 _CONFIG_KEYS = {
     "Env": "Env",
     "Dir": "WorkingDir",

@@ -20,10 +20,10 @@ HEADER = struct.Struct(">BxxxL")
 STREAMS: dict[int, Literal["stdout", "stderr"]] = {1: "stdout", 2: "stderr"}
 
 
-# `tail` counts whole lines up to this limit. A larger value is passed to Docker, which counts
-# chunks.
+# Docker's `tail` counts each chunk of a long line as a line. We correct for that if at most this
+# many lines are requested.
 EXACT_TAIL_MAX = 10_000
-# Tailing takes two requests. This margin allows for log chunks that are written between them.
+# Fetch this many extra chunks, because the log may grow between locating its tail and reading it.
 _TAIL_MARGIN_CHUNKS = 10_000
 
 

@@ -44,7 +44,7 @@ PODMAN_BRIDGE = "podman0"
 RECONNECT_S = 1.0
 REMOVAL_POLL_S = 0.1
 REMOVAL_WAIT_S = 10.0
-# The early output of an `attach_first` task is held this long for a client to attach.
+# A task that expects a client to attach keeps its first output for this many seconds.
 HOLD_S = 10.0
 
 
@@ -65,11 +65,10 @@ class DockerRuntime(port.Runtime):
         self._files = TaskFiles(identity.cluster_id, identity.node_id)
         self._client: Docker | None = None
         self._container_ids: dict[str, str] = {}
-        # Maps each task that was created but not yet started to its `attach_first` flag.
+        # For each task that hasn't started yet, records whether a client is expected to attach.
         self._unstarted: dict[str, bool] = {}
         self._demo = asyncio.Lock()
-        # Attachments opened before an `attach_first` task starts are kept here for its first
-        # client.
+        # Connections opened before a task starts, so that its first client misses no output.
         self._held: dict[str, DockerAttachment] = {}
 
     @classmethod

@@ -17,7 +17,7 @@ from swarm.worker.runtime.port import LogLine
 STDERR = 2
 # Closing waits at most this long for pending input, because the task may never read it.
 _FLUSH_TIMEOUT_S = 1.0
-# An unlikely key sequence stops Docker from intercepting detach keys, which our client handles.
+# swarmctl handles detach keys itself, so give Docker a key sequence that nobody will type.
 _NO_DETACH_KEYS = "ctrl-^,ctrl-_,ctrl-],ctrl-^,ctrl-_,ctrl-]"
 
 

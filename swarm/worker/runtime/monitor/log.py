@@ -7,8 +7,7 @@ import os
 from collections.abc import Iterator
 
 LINE_BYTES_MAX = 1024 * 1024  # Longer lines are split into several records to limit memory use.
-# A partial line of at least LONG_LINE_BYTES is logged after LONG_LINE_S, because its newline may
-# never come.
+# Log a long unfinished line after a short wait, because its newline may never come.
 LONG_LINE_BYTES = 16 * 1024
 LONG_LINE_S = 1.0
 

@@ -109,7 +109,7 @@ def _notify_agent(directory: Directory, speaker: int) -> None:
     try:
         os.write(speaker, b"settled %b\n" % os.fsencode(directory.path))
     except OSError:
-        pass  # The agent has exited. Its successor will read the status files.
+        pass  # The agent has exited. It will read the task's status files when it restarts.
     os.close(speaker)
 
 

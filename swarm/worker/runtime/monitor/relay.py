@@ -107,7 +107,7 @@ class Relay:
                 self._code = code if code >= 0 else 128 - code
 
     def _kill_descendants(self) -> None:
-        """Kill the processes that the task left behind, repeating as orphans are reparented."""
+        """Kill every process that the task left behind, including their children."""
         children = f"/proc/self/task/{os.getpid()}/children"
         while True:
             try:

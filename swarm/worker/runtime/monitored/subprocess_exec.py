@@ -86,8 +86,8 @@ class SubprocessExec:
             # Use a wrapper script, because preexec_fn is unsafe in a process with threads.
             wrapper = (sys.executable, "-I", "-S", "-c", TAKE_TERMINAL)
             argv = (*wrapper, json.dumps(user), *argv)
-            # The wrapper switches user itself, because that user may be unable to read the Python
-            # interpreter.
+            # Switch user only after the wrapper script has started, because the new user may not be
+            # allowed to run our Python interpreter.
             user = None
         stdin = PIPE if open_stdin else DEVNULL
         uid, gid, groups = user or (None, None, None)

@@ -24,7 +24,7 @@ class TaskProcess:
     started_at_ns: int
 
 
-# A start time that matches no process, used for monitors from before the last reboot.
+# A monitor from before the last reboot gets this start time, so that it matches no live process.
 NEVER = -1
 
 
@@ -86,7 +86,7 @@ class TaskDir:
         """Record that the task's exit status is unknown because its monitor was killed."""
         message = "its exit code is unknown, because its monitor process was killed"
         lost = Exit(None, time.time_ns(), message=message)
-        # If the disk is full, the dead monitor is simply detected again next time.
+        # A failed write is harmless, because the next check finds the monitor dead again.
         with suppress(OSError):
             self._write_json("exit.json", asdict(lost))
         return lost

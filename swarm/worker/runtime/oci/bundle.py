@@ -35,8 +35,8 @@ from swarm.worker.runtime.task_files import MountedFile
 
 INIT_PROGRAMS = ("docker-init", "tini-static", "tini")
 VOLUME_NAME = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]*")
-# With systemd-resolved, the first file lists only the local stub and the second lists the upstream
-# servers.
+# With systemd-resolved, /etc/resolv.conf lists only a loopback server that containers can't reach.
+# The real DNS servers are then listed under /run/systemd.
 RESOLV_CONFS = (Path("/etc/resolv.conf"), Path("/run/systemd/resolve/resolv.conf"))
 _making_volume = threading.Lock()
 

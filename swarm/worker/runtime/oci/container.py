@@ -133,8 +133,8 @@ def runtime_config(
                 {"type": "uts"},
                 {"type": "mount"},
                 {"type": "network", "path": host.netns},
-                # Like Docker, use a cgroup namespace so that programs find their limits at the
-                # root.
+                # Like Docker, use a cgroup namespace so that /sys/fs/cgroup shows the container's
+                # own limits.
                 *([{"type": "cgroup"}] if host.unified else []),
             ],
             "resources": _resources_config(run, host.limits_swap),
@@ -202,7 +202,7 @@ def _process_config(
 
 def user_config(user: ContainerUser, capabilities: list[str]) -> dict[str, Any]:
     """Return the user and capability fields of an OCI process configuration."""
-    # As in Docker 20.10 and later, non-root processes gain capabilities only from files.
+    # As in Docker 20.10 and later, a non-root process starts without effective capabilities.
     held = capabilities if user.uid == 0 else []
     return {
         # List the primary group as a supplementary group too. Otherwise a setgid program could drop

@@ -21,7 +21,7 @@ from swarm.worker.runtime.port import RuntimeFailed, RuntimeRefused
 
 # A layer's directory has this suffix while it is being unpacked.
 TEMP_SUFFIX = ".new"
-# Unpacked layers are synced after this delay, when the kernel has already written most of the data.
+# Wait this long before syncing an unpacked layer. By then the kernel has written most of it.
 SYNC_AFTER_S = 600.0
 # Layer names are short, because mount(2) needs all layer paths to fit into one memory page.
 LAYER_NAME_CHARACTERS = 20
@@ -155,7 +155,7 @@ class OciImages:
         return list(self._unsynced.iterdir()) if self._unsynced.is_dir() else []
 
     def _sync_layers(self) -> None:
-        """Sync the layers that were unpacked over SYNC_AFTER_S ago, and remove their markers."""
+        """Flush to disk the layers that were unpacked more than SYNC_AFTER_S seconds ago."""
         before = time.time() - SYNC_AFTER_S
         marks = [
             mark
@@ -196,7 +196,7 @@ class OciImages:
             if process.returncode == unpack.NO_ROOM:
                 raise RuntimeFailed(why)
             raise RuntimeRefused(why, "image")
-        # Create the marker before renaming the layer, so that the marker reaches the disk first.
+        # Mark the layer as unsynced before moving it into place, in case the power fails.
         self._unsynced.mkdir(exist_ok=True)
         (self._unsynced / f"{path.name}.{boot_id()}").touch()
         fresh.rename(path)

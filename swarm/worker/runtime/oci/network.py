@@ -17,7 +17,7 @@ from pathlib import Path
 from swarm.worker.runtime.port import Identity, RuntimeFailed
 from swarm.worker.uninterrupted import uninterrupted
 
-# The second pool is for machines that route all of 10.0.0.0/8, as in many company networks.
+# Container subnets come from these ranges. 172.29.0.0/16 is the fallback if 10.0.0.0/8 is in use.
 POOLS = (ipaddress.IPv4Network("10.213.0.0/16"), ipaddress.IPv4Network("172.29.0.0/16"))
 PREFIX_LENGTH = 22  # This allows about 1,000 tasks per node and 64 nodes per machine.
 SUBNET_LOCK = Path("/run/swarm-subnets.lock")
@@ -182,8 +182,7 @@ class NodeNetwork:
     def _choose_subnet(self, used: list[ipaddress.IPv4Network]) -> ipaddress.IPv4Network:
         for pool in POOLS:
             subnets = list(pool.subnets(new_prefix=PREFIX_LENGTH))
-            # Start the search at a hash of the node's ID, so that a node usually gets the same
-            # subnet.
+            # Pick the first subnet to try by hashing the node's ID, so that it rarely changes.
             first = int(self._mark, 16) % len(subnets)
             for subnet in subnets[first:] + subnets[:first]:
                 if not any(subnet.overlaps(other) for other in used):

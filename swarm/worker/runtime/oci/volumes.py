@@ -43,7 +43,7 @@ class OciVolumes:
         self._claiming = threading.Lock()
         self._delete_lock = asyncio.Lock()
         self._deleting: set[asyncio.Task[int]] = set()
-        # These folders were left by an agent that crashed while deleting volumes.
+        # Find the volumes that an earlier agent was still deleting when it crashed.
         self._leftovers = [*directory.glob(".*.gone")]
 
     @contextmanager
@@ -58,8 +58,8 @@ class OciVolumes:
     def claim(self, mounts: Sequence[api.Mount]) -> None:
         """Record that the named volumes in `mounts` belong to this cluster.
 
-        This call blocks. It comes before the volumes are created, so a crash can't leave a volume
-        without a record.
+        Call this blocking method before creating the volumes, so that a crash can't leave one
+        without an owner.
         """
         self.directory.mkdir(parents=True, exist_ok=True)
         for mount in mounts:

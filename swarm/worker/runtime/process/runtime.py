@@ -198,7 +198,7 @@ class ProcessRuntime(MonitoredRuntime):
 
 
 class ProcessImages(Images):
-    """An image store that has only the demo image, which a bundled script stands in for."""
+    """An image store that offers only the demo image, which is emulated by a Python script."""
 
     async def has(self, reference: str) -> bool:
         return is_demo(reference)
