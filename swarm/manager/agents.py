@@ -24,11 +24,11 @@ _ERROR_LENGTH_MAX = 500
 Answer = TypeVar("Answer")
 OpenChannel = Callable[[str, str], grpc.aio.Channel]
 _USAGE_PERIOD_S = 1.0
-# A node that takes longer to answer is left out of the current sample.
+# A node that doesn't report its resource usage within this time is left out of the sample.
 _USAGE_TIMEOUT_S = 2.0
 # Concurrent calls are limited so that they don't starve Raft on the event loop.
 _CONCURRENT_USAGE_CALLS = 100
-# The timeout is short because a user is waiting. A slow node finishes deleting in the background.
+# Volume calls time out quickly because a user is waiting. Slow nodes finish in the background.
 _VOLUME_TIMEOUT_S = 4.0
 
 
@@ -158,7 +158,7 @@ class NodeVolumes:
 
         async def ask(channel: grpc.aio.Channel, node_id: str) -> Sequence[api.VolumeRemoval]:
             if time.monotonic() > began + _VOLUME_TIMEOUT_S:
-                return ()  # too late, because a service may be using these volumes by now
+                return ()  # The request is stale, and a service may be using the volumes by now.
             request = api.RemoveNodeVolumesRequest(names=names[node_id])
             answer = await VolumeNodeStub(channel).Remove(request, timeout=_VOLUME_TIMEOUT_S)
             for removal in answer.removals:

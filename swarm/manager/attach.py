@@ -22,7 +22,7 @@ from swarm.manager.manager import AgentSession, Manager, Unavailable
 
 # A sender blocks when this many frames are queued.
 _WAITING_MAX = 8
-# This is enough time for an agent that has lost its manager to find another one.
+# Search this long for a task's agent, which may be reconnecting to another manager.
 _FOUND_WITHIN_S = 10.0
 _ASK_AGAIN_S = 0.2
 _ANSWER_S = 2.0
@@ -50,8 +50,6 @@ class AttachBroker:
         self._open_channel = open_channel
         self._attachments: dict[str, _Attachment] = {}
 
-    # Calls from agents
-
     async def serve_agent(
         self, node_id: str, shown: AsyncIterator[api.AttachOutput]
     ) -> AsyncIterator[api.AttachInput]:
@@ -71,12 +69,10 @@ class AttachBroker:
             _close_queue(attachment.shown)
 
     def session_closed(self, session: AgentSession) -> None:
-        """End the session's unanswered attachments, so that they retry at another manager."""
+        """End attach requests that a disconnected agent never answered, so they can be retried."""
         for attachment in self._attachments.values():
             if attachment.session is session and not attachment.answered:
                 attachment.shown.put_nowait(None)
-
-    # Calls from clients and other managers
 
     async def attach_local(self, start: api.AttachStart, typed: InputQueue) -> OutputStream:
         """Attach through a local agent session, and yield an empty frame and then the output.

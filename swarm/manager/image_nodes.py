@@ -32,7 +32,7 @@ class Answering(Protocol):
     async def initial_metadata(self) -> Any: ...
 
 
-# These timeouts are short because a user is waiting. Slower nodes finish in the background.
+# Calls to agents time out quickly because a user is waiting. Slow nodes finish in the background.
 _AGENT_START_S = 10.0
 _PRUNE_S = 4.0
 

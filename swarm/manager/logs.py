@@ -21,19 +21,19 @@ from swarm.manager.manager import AgentSession, Manager
 # A slow reader must not block the agent's session. When this much is buffered for a reader, its
 # subscriptions are paused until half has been read.
 _WAITING_BYTES_MAX = 64 << 20
-# Resuming this many subscriptions takes a few milliseconds. Resuming 100,000 in one go would block
-# Raft and cost the leadership.
+# Resume at most this many log subscriptions at a time, which takes a few milliseconds. Resuming
+# 100,000 in one go would block the event loop long enough to trigger an election.
 _ASKED_PER_TURN = 500
 # The approximate memory overhead of a batch, excluding its lines.
 _BATCH_BYTES = 1 << 10
 # Log sources block when this many batches are queued for the reader.
 _QUEUE_MAX = 16
-# Following new tasks opens more streams. Above this limit, they are replaced by one subscription
-# for all tasks.
+# `logs --follow` opens more streams as new tasks appear. If there are more than this many, they are
+# replaced by one subscription for all tasks.
 _SOURCES_MAX = 100
 # When resubscribing, tasks are grouped by how long they have been silent, using these thresholds.
 _SILENCES_S = (10, 600)
-# A resumed read stops at the time of the original request, plus this margin for clock skew.
+# Unless logs are followed, a resumed read ends at the request's time plus this clock skew margin.
 _CLOCK_SKEW_NS = 10 * 10**9
 # After losing an agent or manager, we resubscribe at this interval until the agents have had time
 # to reconnect.
@@ -113,7 +113,7 @@ class _Reader:
 
 @dataclass(slots=True)
 class _Round:
-    """One round of log subscriptions, with the task ids that existed at a store version."""
+    """The tasks whose logs are currently subscribed to, as of a given store version."""
 
     tasks: set[str]
     store_version: int
@@ -125,8 +125,6 @@ class LogBroker:
         self._manager = manager
         self._open_channel = open_channel
         self._readers: dict[str, _Reader] = {}
-
-    # Messages from agents
 
     def ingest_batch(self, session: AgentSession, batch: api.LogBatch) -> None:
         reader = self._readers.get(batch.subscription_id.partition(".")[0])
@@ -162,8 +160,6 @@ class LogBroker:
                         done=True, error=f"the connection to node {session.node_id} was lost"
                     )
                 )
-
-    # Calls from clients and other managers
 
     async def read_local(
         self, task_ids: Sequence[str], options: api.LogOptions
@@ -275,9 +271,9 @@ class LogBroker:
         return sources
 
     def _new_tasks(self, this: _Round, tasks_now: Callable[[], Sequence[api.Task]]) -> list[str]:
-        """Return the ids of tasks that are new in this round.
+        """Return the ids of the tasks whose logs aren't subscribed to yet.
 
-        This runs for every batch, so it skips the search if the store is unchanged.
+        This runs for every batch of lines, so it returns early if the store is unchanged.
         """
         store_version = self._manager.store.store_version
         if store_version == this.store_version:

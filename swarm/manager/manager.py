@@ -1,7 +1,7 @@
-"""The manager's I/O shell, which feeds events to the core and performs its effects.
+"""Runs the manager's state machine, feeding it events and performing the I/O that it requests.
 
-All protocol decisions are made in the core. The shell runs on one event loop, and `raft_disk`
-writes the log and snapshots in separate threads.
+All decisions are made in `ManagerCore`. This module runs on one event loop, and `raft_disk` writes
+the log and snapshots in separate threads.
 """
 
 import asyncio
@@ -105,8 +105,6 @@ class Manager:
         self._tasks = Background()
         self._is_stopped = False
 
-    # Starting and stopping
-
     async def start(self, known_members: Sequence[api.Member] = ()) -> None:
         """Start the manager. It talks to `known_members` until its log lists the members."""
         self.disk.start(
@@ -149,7 +147,7 @@ class Manager:
 
     async def _run_ticker(self) -> None:
         loop = asyncio.get_running_loop()
-        # The window covers one heartbeat interval, plus a tick for the reply.
+        # A peer counts as reachable for one heartbeat interval, plus a tick for its reply.
         ticks = self.core.consensus.timing.heartbeat_ticks + 1
         self._reachable_before = deque(maxlen=ticks)
         due = loop.time() + TICK_S
@@ -170,8 +168,6 @@ class Manager:
         reachable = self.core.reachable_members()
         return None if reachable is None else reachable.union(*self._reachable_before)
 
-    # Requests from the API
-
     @property
     def store(self) -> Store:
         return self.core.store
@@ -182,7 +178,7 @@ class Manager:
 
     @property
     def incarnation(self) -> int:
-        """The cluster's incarnation number, or 0 until this manager has caught up."""
+        """A number that grows whenever the cluster is recreated, or 0 if it isn't known yet."""
         cluster = self.store.cluster()
         return cluster.incarnation if cluster is not None else 0
 
@@ -255,8 +251,6 @@ class Manager:
             "Make sure more than half of the managers are online."
         )
 
-    # Messages from the network
-
     def introduce_peer(self, raft_id: int, address: str) -> None:
         """Record the address that a connecting manager has announced."""
         self._transport.introduce_peer(raft_id, address)
@@ -301,8 +295,6 @@ class Manager:
         """Reconnect to the other managers with the node's renewed certificate."""
         self._transport.reconnect()
         self._relay.reconnect()
-
-    # Events and effects
 
     def submit(self, event: ev.Event) -> None:
         """Queue an event. The core handles queued events in order, in batches."""
@@ -406,10 +398,8 @@ class Manager:
             return
         self.submit(ev.SnapshotSaved(effect.index))
 
-    # Pending requests and callbacks
-
     async def _ask_core(self, make_event: Callable[[int], ev.Event]) -> Any:
-        """Submit an event with a new token, and return the effect that answers it."""
+        """Send a request to the manager's state machine and wait for its reply."""
         if self._is_stopped:
             raise Unavailable("this manager is stopping")
         token = self._token = self._token + 1

@@ -143,8 +143,8 @@ class _Peer:
             sending = asyncio.ensure_future(self._send_batches(call))
             ended = asyncio.ensure_future(call.code())
             await asyncio.wait({sending, ended}, return_when=asyncio.FIRST_COMPLETED)
-            # A write fails slightly before the stream's status is available. Avoid `wait_for`,
-            # which on Python 3.11 swallows the cancellation from `close` if `ended` is done.
+            # After a failed send, gRPC needs a moment to report why. Don't use `wait_for` here,
+            # because on Python 3.11 it can swallow a cancellation.
             async with asyncio.timeout(_STATUS_TIMEOUT_S):
                 code = await ended
             details = await call.details()
@@ -197,7 +197,7 @@ class Transport:
         self.unreachable = unreachable
         self.refused = refused
         self._peers: dict[int, _Peer] = {}
-        # Members come from the store. Introduced peers are known only because they connected to us.
+        # `_members` holds the peers in the store, and `_introduced` others that connected to us.
         self._members: dict[int, api.Member] = {}
         self._introduced: dict[int, api.Member] = {}
         # Maps a raft id to the address that the member announced, if it differs from the stored

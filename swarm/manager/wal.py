@@ -33,8 +33,8 @@ from swarm.model.messages import copy_with
 from swarm.security.encryption import Encrypter
 
 SEGMENT_BYTES = 64 << 20
-# Startup reads whole segments, and even small records take time. This limit bounds the time spent
-# on records that the snapshot already covers.
+# Limit the records per log segment to keep startup fast. Startup reads whole segments, including
+# records that a snapshot has made obsolete.
 SEGMENT_RECORDS = 8_192
 # A batch above this size is split into several records, each synced before the next.
 _BATCH_BYTES = 4 << 20
@@ -127,15 +127,13 @@ class Wal:
         self._hard_state = api.HardState()
         self._pending_hard_state: api.HardState | None = None
         self._pending: list[tuple[int, int, bytes]] = []
-        # These describe the last entry on disk. `last_index` also counts unsynced entries.
+        # The index and term of the last entry that has been synced to disk.
         self.synced_index = 0
         self._synced_term = 0
         self._failure: FatalDiskError | None = None
         self._said_no_room = False
         self.last_index = 0
         self.has_room = False
-
-    # Writing
 
     def append(self, hard_state: api.HardState | None, entries: Sequence[api.Entry]) -> None:
         """Buffer data for the next `sync`. Raise ValueError if the entries leave a gap."""
@@ -147,8 +145,8 @@ class Wal:
                     f"entries {first} to {last} do not connect to a log that ends at "
                     f"{self.last_index}"
                 )
-            # Drop buffered entries that are being replaced. If a crash left only the first of
-            # several records, it would mark the old entries as committed.
+            # Never write buffered entries that the new ones replace. A crash partway through the
+            # sync could otherwise leave the replaced entries on disk, marked as committed.
             while self._pending and self._pending[-1][0] >= first:
                 self._pending.pop()
             self._pending.extend(
@@ -280,8 +278,6 @@ class Wal:
         write_all(segment.fd, record, segment.offset, self._disk)
         self._disk.fdatasync(segment.fd)
 
-    # Segments
-
     def _start_segment(self, header: SegmentHeader, record_bytes: int = 0) -> None:
         """Switch to a new segment. Its header is synced before the file gets its final name."""
         plaintext = header.pack(self._hard_state)
@@ -347,8 +343,6 @@ class Wal:
         zeros = bytes(min(torn_bytes, self._open.capacity - self._open.offset))
         write_all(self._open.fd, records + zeros, 0, self._disk)
         self._disk.fdatasync(self._open.fd)
-
-    # Disk failures
 
     def _run_io(self, doing: str, path: Path, action: Callable[..., object], *args: object) -> None:
         """Run a disk operation. If it fails, the log refuses all further writes."""

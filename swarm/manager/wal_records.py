@@ -22,7 +22,7 @@ from swarm.daemon.disk import CorruptFileError
 _HEADER = struct.Struct("<3sBIQI")
 _HEADER_CHECK = struct.Struct("<I")
 _HEADER_BYTES = _HEADER.size + _HEADER_CHECK.size
-# The magic can't be mistaken for text or zeros. It is followed by the format version.
+# The magic number is chosen not to look like text or zeros. The format version follows it.
 _MAGIC = b"\xd7W"
 _VERSION = b"\x01"
 _ALIGNMENT = 8
@@ -151,7 +151,7 @@ def _is_torn(data: bytes, offset: int) -> bool:
 
 
 def _misses_a_sector(data: bytes, start: int, end: int) -> bool:
-    """Return True if the range's part of some disk sector contains only zeros."""
+    """Return True if the byte range is all zeros within some disk sector, as after a torn write."""
     while start < end:
         sector_end = min(end, (start // _SECTOR + 1) * _SECTOR)
         if _is_zero(data, start, sector_end):

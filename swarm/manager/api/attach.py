@@ -13,7 +13,7 @@ from swarm.manager.attach import AttachBroker
 from swarm.manager.core.validate import ErrorCode, InvalidRequest, resolve
 from swarm.model.tasks import is_desired_running, is_terminal
 
-# After a task ends, its agent has this long to send output. A task that never ran has none.
+# After a task ends, wait only this long for its output, because it may never have produced any.
 _OUTPUT_GRACE_S = 2.0
 _NOT_RUNNING = api.AttachExit(message="the container is not running")
 

@@ -46,7 +46,7 @@ ALLOWED: Final[Mapping[str, Collection[Role]]] = {
     # `Calls` stream is authorized separately.
     **{_CONTROL + name: _USERS | _MANAGERS for name in CONTROL_METHODS},
     _CONTROL + "Calls": _USERS | _MANAGERS,
-    # These methods are never forwarded, so managers don't need access.
+    # Backup and Attach are never forwarded to the leader, so only users may call them.
     _CONTROL + "Backup": _USERS,
     _CONTROL + "Attach": _USERS,
     # Only managers may register images, after their own node has stored the data.

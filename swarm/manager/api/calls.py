@@ -25,7 +25,7 @@ from swarm.manager.core.validate import InvalidRequest
 # A batch is sent once it reaches this size. A larger request uses its own gRPC call, because it
 # would delay the other calls and could break the shared stream.
 _MESSAGE_BYTES = 1 << 20
-# This is below the gRPC message limit, to leave room for other responses in the same batch.
+# One response must stay below gRPC's message limit, to leave room for others in its batch.
 _ANSWER_BYTES_MAX = 30 << 20
 # At most this many calls are started or completed per event loop iteration.
 _CALLS_PER_TURN = 32

@@ -95,7 +95,7 @@ class ClusterMethods(ControlRequests):
 
 
 def _issue_recorded(found: api.Cluster, csr_pem: bytes) -> bytes:
-    """Issue the certificate from its stored record, which an earlier leader may have written."""
+    """Sign an admin certificate with the details that were recorded for it in the store."""
     key_id = node_id_of(csr_pem)
     noted = next(made for made in found.admin_certificates if made.id == key_id)
     try:

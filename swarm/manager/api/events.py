@@ -22,7 +22,7 @@ class EventMethods(ControlRequests):
         await self.read(context)
         watch = self.manager.watches.open()
         try:
-            # Don't await between opening the watch and reading the store, or they get out of step.
+            # An await between opening the watch and reading the store could duplicate events.
             past, missed = self._past_changes(request)
             reached = self.store.store_version
             yield api.EventsResponse(missed=missed)

@@ -19,7 +19,7 @@ from swarm.manager.manager import Manager, Unavailable
 READ_TIMEOUT_S = 5.0
 # Give up this long before the caller's deadline, so it gets a reason and not just a timeout.
 _ANSWER_S = 0.3
-# This many rows take a few milliseconds. Blocking the event loop for long can cost leadership.
+# Yield to the event loop after this many rows (a few ms), so that Raft's heartbeats aren't late.
 _ROWS_PER_TURN = 500
 
 _Row = TypeVar("_Row")
@@ -77,7 +77,7 @@ class ControlRequests:
         return requests.RequestIds(request_id).new()
 
     async def remove_object(self, row_type: type[StoreObject], request: _Removal, who: str) -> str:
-        """Remove an object and return its id, or the reference if this is a repeated request."""
+        """Remove an object and return its id. A retry returns the name or id that it was given."""
         if self.is_done(request.request_id):
             return request.reference
         key = resolve.find_object(self.store, row_type, request.reference).id
@@ -92,7 +92,7 @@ class ControlRequests:
         return redacted(resolve.find_object(self.store, row_type, reference))
 
     def written_object(self, row_type: type[Row], key: str) -> Row:
-        """Return the redacted object after a write, or an empty one if it was removed since."""
+        """Return a just-written object without its secrets, or an empty one if it is gone."""
         return redacted(self.store.get(row_type, key) or row_type())
 
 

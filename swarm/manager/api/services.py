@@ -41,7 +41,7 @@ class ServiceMethods(ControlRequests):
         answer = api.GetServiceResponse(service=service_view(found, store))
         if is_per_node(answer.service.spec) or found.HasField("pending"):
             nodes, demand = list(store.nodes()), demand_of(answer.service.spec)
-            # This runs in a thread because it may scan every node.
+            # Finding out why no node fits the service may scan every node, so use a thread.
             answer.service.no_node = await asyncio.to_thread(why_no_node, nodes, demand)
         return answer
 

@@ -18,7 +18,7 @@ class VolumeMethods(ControlRequests):
         self, request: api.ListVolumesRequest, context: Context
     ) -> api.ListVolumesResponse:
         found = await self.node_volumes.list()
-        # Read the store after asking the nodes, so that services created meanwhile count as users.
+        # Read the store after the nodes answer, so that a new service's volumes show as in use.
         await self.read(context)
         store = self.store
         needed = volumes.NeededVolumes(store)

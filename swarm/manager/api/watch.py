@@ -21,7 +21,7 @@ class WatchMethods(ControlRequests):
         await self.read(context)
         watch = self.manager.watches.open()
         try:
-            # Don't await between opening the watch and reading the store, or they get out of step.
+            # An await between opening the watch and reading the store could duplicate changes.
             for page in self._initial_pages(request):
                 yield page
             while (changes := await watch.next()) is not None:

@@ -32,11 +32,11 @@ from swarm.manager.core.reads import Reads
 from swarm.manager.core.store import Store, StoreChange, StoreImage
 from swarm.model.limits import ENTRY_BYTES_MAX, LOG_BYTES_PER_SNAPSHOT, LOG_KEPT_BYTES_MAX
 
-# Limit the Raft Readys per event loop iteration, so that other events aren't starved.
+# Process at most this many batches of Raft output in a row, so other events aren't starved.
 _READYS_PER_TURN = 4
 # Yield to the event loop after this many row changes. Applying one takes about 20 µs.
 _CHANGES_PER_TURN = 200
-# One Ready carries at most this many bytes of committed entries.
+# Raft hands over at most this many bytes of committed entries at a time.
 _APPLY_BYTES = 64 << 10
 _UNCOMMITTED_BYTES_MAX = 64 << 20
 _SNAPSHOT_INTERVAL = 10_000
@@ -141,10 +141,8 @@ class Consensus:
             )
         )
         if list(self.conf_state.voters) == [self.raft_id] and not self.conf_state.voters_outgoing:
-            # The only voter doesn't need to wait for an election timeout.
+            # A cluster's only voter can elect itself without waiting for the election timeout.
             self.node.campaign()
-
-    # Inputs
 
     def tick(self, now: float, tick_s: float) -> None:
         self._reads.tick()
@@ -170,7 +168,7 @@ class Consensus:
             del self._received[key]  # Raft ignored the stale snapshot, so free its memory.
 
     def on_persisted(self, number: int, out: list[effects.Effect]) -> None:
-        """Finish the Readys up to `number`, and any following ones that need no fsync."""
+        """Tell Raft that all log writes up to `number` have reached the disk."""
         while self._unpersisted:
             ready = self._unpersisted[0].ready
             if ready.number > number and ready.must_sync:
@@ -248,10 +246,8 @@ class Consensus:
     def term(self) -> int:
         return self.node.raft.term
 
-    # Ready processing
-
     def process_readys(self, now: float, out: list[effects.Effect]) -> list[AppliedEntry]:
-        """Process a bounded number of Raft Readys and return the applied entries."""
+        """Process a limited amount of Raft's pending output, and return the applied entries."""
         applied: list[AppliedEntry] = []
         self._start_read_rounds()
         readys = 0
@@ -339,7 +335,7 @@ class Consensus:
         try:
             self.conf_state = self.node.apply_conf_change(change)
         except ValueError:
-            # Every manager rejects the same invalid change, so treat it as a no-op.
+            # Skip an invalid membership change. This is safe because every manager skips it.
             change = api.ConfChange()
         outcome = self.store.apply_member_change(entry.index, change, self.conf_state)
         if outcome.changes:

@@ -98,7 +98,7 @@ class SessionSend:
         return self.message.SerializeToString() + self.shared
 
     def full_message(self) -> api.ManagerMessage:
-        """Return the message with its shared part merged in, as the agent receives it."""
+        """Return the complete message, including the fields that are shared with other agents."""
         return api.ManagerMessage.FromString(self.to_bytes()) if self.shared else self.message
 
 

@@ -95,7 +95,7 @@ class JoinRaft:
     node_id: str
     address: str
     join_address: str
-    # The id is random, because a Raft id must never be reused.
+    # The new member's Raft id is random, because an id must never be reused.
     raft_id: int
 
 
@@ -139,7 +139,7 @@ class Relayed:
 
 # Users and other nodes cause these events, so an exception in one must not stop the manager.
 Request = Propose | SessionMessage | Relayed | SessionOpened | SessionClosed | JoinRaft
-# An exception in one of these ends the process, because Raft's state can't be trusted afterwards.
+# An exception while handling a Raft event ends the process, as Raft's state may be corrupt.
 RaftEvent = (
     Tick
     | Resume

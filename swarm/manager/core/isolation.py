@@ -42,7 +42,7 @@ class Isolation:
     )
 
     def isolate_failed(self, draft: Draft, now_ns: int) -> list[Failure]:
-        """Undo the draft changes and drop the queued work of newly quarantined objects.
+        """Discard the uncommitted changes and queued work of objects that raised an exception.
 
         Return the failures that should be logged.
         """

@@ -13,8 +13,8 @@ from swarm import api
 from swarm.manager.core.effects import Answer
 from swarm.manager.core.store.grouping import BATCH_BYTES_MAX, BATCH_CHANGES_MAX
 
-# Every log entry has a fixed cost. So an additional entry is pipelined only if at least this many
-# transactions are waiting.
+# While a log entry is being committed, another is proposed only if this many transactions are
+# waiting. Every entry has a fixed cost, so larger batches are cheaper.
 _PIPELINE_BATCH_MIN = 32
 _IN_FLIGHT_MAX = 4
 _WAITING_MAX = 10_000

@@ -125,8 +125,6 @@ class Quarantine:
         self.lift(key)
         return True
 
-    # The stored quarantine field
-
     @property
     def has_unwritten(self) -> bool:
         return bool(self._unwritten)
@@ -134,7 +132,7 @@ class Quarantine:
     def retry_marked(self, row: api.Service | api.Node | api.Image) -> bool:
         """Return True if a previous leader quarantined the object.
 
-        The stored mark will be cleared unless the object fails again.
+        The object is retried, and its `quarantine` field is cleared unless it fails again.
         """
         has_mark = row.HasField("quarantine")
         if has_mark:
@@ -142,7 +140,7 @@ class Quarantine:
         return has_mark
 
     def check_mark(self, row: api.Service | api.Node | api.Image) -> None:
-        """Make the next `write_marks` call verify the object's stored quarantine field."""
+        """Remember to check that the object's `quarantine` field in the store is up to date."""
         self._unwritten[table_of(row), row.id] = None
 
     def write_marks(self, draft: Draft, now_ns: int) -> None:
@@ -194,7 +192,7 @@ def _origin_of(error: Exception) -> tuple[str, int]:
 def _is_changed(old: StoreObject | None, new: StoreObject | None) -> bool:
     """Return True if a user or an agent changed the object, which may have fixed it."""
     if isinstance(old, api.Service) and isinstance(new, api.Service):
-        # An update with an unchanged spec creates no revision, but it clears the quarantine field.
+        # Resubmitting the same spec also counts as a change. It only clears the `quarantine` field.
         cleared = old.HasField("quarantine") and not new.HasField("quarantine")
         return cleared or old.revision != new.revision
     if isinstance(old, api.Node) and isinstance(new, api.Node):

@@ -1,8 +1,8 @@
-"""The leader's control loop, which turns store changes into new proposals.
+"""The leader's control loop, which reacts to store changes by proposing further changes.
 
-Each pass writes to one draft of the store in a fixed order: liveness, membership, orchestrators,
-scheduler, reaper. A pass stops after a bounded amount of work, so that it never blocks the event
-loop. The next pass starts only after the previous one's proposals are applied.
+Each pass checks node liveness and Raft membership, then creates, schedules and deletes tasks. A
+pass does a limited amount of work, so that it never blocks the event loop. The next pass starts
+only after the previous one's proposals are applied.
 """
 
 from __future__ import annotations
@@ -39,9 +39,9 @@ from swarm.model.rate_limit import RateLimit
 from swarm.model.tasks import SlotKey, is_terminal, slot_key
 from swarm.model.units import NS_PER_SECOND
 
-# Checking a slot costs about a tenth of repairing one.
+# Checking a healthy replica takes about a tenth of the time needed to repair a broken one.
 CHECKS_PER_REPAIR = 10
-# Smaller differences between wall time and monotonic time count as drift, not as a clock jump.
+# The wall clock has jumped if it moves this far against the monotonic clock. Less is drift.
 CLOCK_STEP_NS = NS_PER_SECOND
 
 
@@ -52,7 +52,7 @@ class Budget:
     # A pass ends after about this many changes or reconciled slots.
     changes: int = 150
     slots: int = 150
-    # Failures are limited too, because quarantining an object scans every node.
+    # A run handles at most this many exceptions, because each requires a scan of all nodes.
     failures: int = 20
     # A new leader loads this many tasks into the scheduler per call.
     counted: int = 2_000
@@ -117,10 +117,8 @@ class Reconciler:
         # Wall time minus monotonic time at the last check, used to detect clock jumps.
         self._clock_ahead_ns: int | None = None
         self._in_flight = 0
-        # The slot intents of the pass in flight. They are requeued if its proposal is rejected.
+        # The uncommitted action for each replica, kept so that it can be retried if it is rejected.
         self._tried: dict[SlotKey, Intent] = {}
-
-    # Events
 
     def start(self, view: View, now: float) -> None:
         """Build the reconciler's state from the store at the start of a term.
@@ -224,8 +222,6 @@ class Reconciler:
         output.next_wakeup = self._next_wakeup(now, now_ns)
         return output
 
-    # Processing store changes
-
     def _detect_clock_step(self, now: float, now_ns: int) -> None:
         """Shift all timers if the wall clock has jumped.
 
@@ -251,7 +247,7 @@ class Reconciler:
             elif isinstance(row, api.Node) and (is_lifted or change.new is None):
                 self._isolation.release_node(row.id, view)
         if attempt.failed and subject[0] == api.TABLE_SERVICE:
-            # The service may have been removed, and its tasks and revisions still need cleanup.
+            # Despite the error, clean up the service's tasks and revisions in case it was removed.
             self._prune[subject[1]] = None
             if isinstance(row, api.Task):
                 self._work_queue.add_slot(slot_key(row))
@@ -430,8 +426,6 @@ class Reconciler:
             return
         self._quarantine.check_mark(row)
 
-    # Running a pass
-
     def _run_pass(self, view: View, now: float, now_ns: int, output: ReconcilerOutput) -> None:
         draft = Draft(view)
         ctx = PassContext(
@@ -457,7 +451,7 @@ class Reconciler:
         self._in_flight = len(output.proposals)
 
     def _write_nodes(self, ctx: PassContext, now: float, output: ReconcilerOutput) -> None:
-        """Write changed node states and descriptions to the draft."""
+        """Stage the changes to the nodes' states and descriptions for the next proposal."""
         report = self.liveness.due_transitions(now)
         output.notices += report.notices
         written, failed = self._node_rows.write_rows(ctx.draft, report.transitions, ctx.now_ns)
@@ -498,8 +492,7 @@ class Reconciler:
             if slot is not None:
                 key, intent = slot
                 if intent is not Intent.CHECK:
-                    # A later CHECK of the same slot must not overwrite the intent saved for a
-                    # retry.
+                    # Save the action for a retry. A routine check must not overwrite it.
                     self._tried[key] = intent
                 with ctx.guard_service(key.service_id):
                     if self._quarantine.contains(api.TABLE_SERVICE, key.service_id):

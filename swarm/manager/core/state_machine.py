@@ -28,12 +28,12 @@ from swarm.model.message_limits import clamp_message
 TICK_S = 0.1
 # Status reports are batched for up to this many seconds before they are forwarded.
 _FLUSH_S = 0.05
-# The reconciler is delayed for up to this many seconds while user writes are in flight. Otherwise
-# each step of a write would have to wait for a reconciler pass.
+# The reconciler waits up to this many seconds for users' writes to commit. Both share one event
+# loop, so running it sooner would slow those writes down.
 _USERS_FIRST_S = 0.005
-# A leader with a full disk tries to transfer leadership this often. Others may be full too.
+# A leader with a full disk tries to step down only this often, as other disks may be full too.
 _DISK_FULL_TRANSFER_RETRY_S = 60.0
-# One call alternates between applying and proposing entries at most this many times.
+# Handling an event runs at most this many rounds of applying and proposing log entries.
 _ROUNDS_MAX = 4
 _HEARTBEAT_ACK = api.ManagerMessage(acknowledged=api.StatusAck())
 
@@ -61,7 +61,7 @@ class ManagerCore:
         self.sessions = Sessions()
         self._limit_warned_at: dict[str, float] = {}
         self._known_store = store
-        # This includes sessions whose agent hasn't sent its hello message yet.
+        # Maps every open session to its node, even before the agent has sent its first message.
         self._node_id_by_session: dict[str, str] = {}
         self._ids = ids
         self._budget = budget or Budget()
@@ -69,8 +69,8 @@ class ManagerCore:
         self._leadership: Leadership | None = None
         self._forwarder = StatusForwarder()
         self._flush_at = 0.0
-        # The time at which the reconciler was first delayed for user writes. Measuring from the
-        # start of the write instead would use up the whole delay on a slow disk.
+        # When the reconciler started waiting for users' writes to commit. Its timeout runs from
+        # here, because on a slow disk a write may already be older than the timeout.
         self._yielding_since: float | None = None
         self._leaderless_since: float | None = None
         self._ticked_at: float | None = None
@@ -209,14 +209,12 @@ class ManagerCore:
             reason = f"the manager failed to handle its message: {reason}"
             self._close_session(event.session_id, reason, out)
 
-    # Raft
-
     def _on_tick(self, now: float, out: list[fx.Effect]) -> None:
         self.consensus.tick(now, TICK_S)
         if self._leadership is not None and self._ticked_at is not None:
             late_s = now - self._ticked_at - TICK_S
-            # Only count delays longer than a whole tick. Normal timer jitter would otherwise add up
-            # and delay the detection of dead nodes.
+            # If the leader stalled for more than a tick, give nodes more time for their heartbeats.
+            # Shorter delays are timer jitter, which would add up and hide dead nodes.
             if late_s > TICK_S:
                 self._leadership.extend_deadlines(late_s)
         self._ticked_at = now
@@ -226,7 +224,7 @@ class ManagerCore:
         self._transfer_if_disk_full(now)
 
     def _on_disk_space(self, event: ev.DiskSpace, now: float, out: list[fx.Effect]) -> None:
-        """Record whether the disk is full. A full leader rejects writes and steps down."""
+        """Record whether the disk is full. If it is, a leader rejects writes and steps down."""
         self._has_disk_space = event.enough
         if not event.enough:
             out.append(fx.Notice("The disk is too full for the cluster's log. Free some space."))
@@ -243,8 +241,6 @@ class ManagerCore:
         if self.consensus.transfer_leadership():
             self._disk_full_transfer_at = now + _DISK_FULL_TRANSFER_RETRY_S
 
-    # Users
-
     def _on_propose(self, event: ev.Propose, out: list[fx.Effect]) -> None:
         refused = ""
         if not self.is_leader_ready:
@@ -255,8 +251,6 @@ class ManagerCore:
             refused = "Too many changes are waiting. Try again in a moment."
         if refused:
             out.append(fx.Answer(event.token, None, refused))
-
-    # Agents
 
     def _on_agent_message(self, event: ev.SessionMessage, now: float, out: list[fx.Effect]) -> None:
         node_id = self._node_id_by_session.get(event.session_id)
@@ -306,7 +300,7 @@ class ManagerCore:
             out.append(fx.Notice(text))
 
     def _is_superseded(self, hello: api.SessionHello, out: list[fx.Effect]) -> bool:
-        """Return True if the agent has seen a newer incarnation of the cluster.
+        """Return True if the agent reports that the cluster was recreated without this manager.
 
         This only logs a warning, because a single agent must not be able to stop a manager.
         """
@@ -352,8 +346,6 @@ class ManagerCore:
         self.sessions.close_session(session_id)
         out.append(fx.SessionClose(session_id, reason))
 
-    # Reacting to applied entries
-
     def _on_applied(self, entry: AppliedEntry, now: float, out: list[fx.Effect]) -> None:
         """Pass an applied entry to waiting clients, agent sessions and the reconciler."""
         out.extend(self._proposer.on_applied(entry.index, entry.results))
@@ -382,8 +374,7 @@ class ManagerCore:
     def _reconciler_wants_turn(self, now: float) -> bool:
         """Return True if the reconciler should run again immediately.
 
-        If user writes are pending, start the reconciler's delay instead. Their completion triggers
-        its next run.
+        Users' pending writes take priority. The reconciler then runs once they have committed.
         """
         if self._leadership is None or not self._leadership.has_work(now):
             return False
@@ -404,7 +395,7 @@ class ManagerCore:
         if self._leadership is None:
             if self.is_leader_ready:
                 self._leadership = Leadership(self.consensus, self._ids, now, self._budget)
-                # Announce leadership only now, because the manager couldn't accept writes earlier.
+                # A new leader announces itself only once it is ready to accept writes.
                 out.append(fx.RoleChanged(self.consensus.term, self.leader, leading=True))
         elif not users_first:
             self._leadership.run_reconciler(now, now_ns, out)

@@ -30,10 +30,10 @@ def next_revision(
 
 
 def _keeps_rollback_target(view: View, current: api.Service, service: api.Service) -> bool:
-    """Return True if the current spec shouldn't become the target of a rollback.
+    """Return True if a later rollback should skip the spec that is now being replaced.
 
-    This is the case if the update to it has failed, or if that update is still running and the new
-    spec has the same tasks, as when scaling.
+    A spec is skipped if its rollout failed. It is also skipped if its rollout is unfinished and the
+    new spec runs the same tasks, as when the service is only scaled.
     """
     state, same_tasks = current.update.state, service.task_revision == current.task_revision
     failed = state == api.UPDATE_STATE_PAUSED and not _runs_everywhere(view, current)

@@ -15,7 +15,7 @@ from swarm.manager.core.store import Store
 
 DOWNLOAD_WINDOW_S = 30.0
 PEERS_MAX = 24
-# Only a sample of nodes is checked per request, because thousands may ask at once.
+# Consider at most this many nodes as download peers, because thousands may ask at the same time.
 _CANDIDATES_MAX = 4 * PEERS_MAX
 
 
@@ -32,7 +32,7 @@ class ImagePeers:
     def find_peers(
         self, image: api.Image, node_id: str, store: Store, now: float
     ) -> list[api.ImagePeerAddress]:
-        """Register a node's download and return its peers, in a different order per node."""
+        """Record that a node is downloading an image, and return peers to download it from."""
         self._forget_old(now)
         downloaders = self._downloaders.setdefault(image.id, {})
         downloaders.pop(node_id, None)

@@ -19,12 +19,12 @@ class IngressTable:
     def __init__(self, quarantine: Quarantine | None = None) -> None:
         self._quarantine = quarantine or Quarantine()
         self._dirty: dict[str, None] = {}
-        # Entries are ordered by their last change. One without ports and names marks a deletion.
+        # Routing entries by service id, newest last. An entry with no ports or names is a deletion.
         self._entries: dict[str, tuple[int, api.IngressService]] = {}
         self.number = 0
 
     def start(self, view: View) -> None:
-        """Reset the table and mark every routable service for recomputation."""
+        """Clear the routing table, so that the next refresh rebuilds it for all services."""
         self._entries.clear()
         self._dirty = {
             service.id: None for service in view.services() if _is_routable(service, view)
@@ -60,7 +60,7 @@ class IngressTable:
             self._entries[service_id] = (self.number, entry)
 
     def entries_since(self, number: int) -> Iterator[api.IngressService]:
-        """Yield the entries changed after sequence `number`, or all live entries if it is 0."""
+        """Yield the routing entries changed since sequence `number`. For 0, yield all live ones."""
         for changed_at, entry in reversed(self._entries.values()):
             if changed_at <= number:
                 return

@@ -16,11 +16,11 @@ from swarm.manager.core.store import StoreChange, View
 from swarm.model.units import NS_PER_SECOND
 
 DEFAULT_PERIOD_NS = NS_PER_SECOND
-# A node is marked down after this many heartbeat periods of silence. The goal is five periods,
-# which leaves half a period to notice the timeout and commit the change.
+# A node times out after this many heartbeat periods of silence. That leaves half a period to commit
+# the change, so a dead node is marked down within five periods.
 PERIODS = 4.5
-# Wait this many extra periods if most nodes go silent at once, since the leader's own network is
-# the likelier cause.
+# If most nodes go silent together, the leader's own network is probably at fault. Wait this many
+# extra heartbeat periods before marking them down.
 MASS_DOWN_PERIODS = 2
 
 SILENT = "heartbeat failure"
@@ -48,12 +48,13 @@ class _Watched:
     stored: api.NodeState.ValueType
     # The time of the last heartbeat, or the time at which monitoring began.
     last_seen: float
-    # The leader's total stall time at the last heartbeat. Later stalls extend the deadline.
+    # How long the leader had stalled in total when this node's last heartbeat arrived. Any stall
+    # after that extends the node's deadline.
     shift: float
     alive: bool = False
     down: bool = False
     gone_at: float | None = None
-    # Extra seconds of grace, granted if most nodes went silent at once.
+    # Seconds added to this node's heartbeat deadline because most nodes went silent together.
     held: float = 0.0
     # True if the node has an entry in the deadline heap.
     queued: bool = False
@@ -76,7 +77,7 @@ class Liveness:
         self._dirty: dict[str, None] = {}
 
     def start(self, view: View, now: float) -> None:
-        """Start monitoring after an election, giving every node a full timeout."""
+        """Start monitoring heartbeats on a new leader. Every node's timeout starts from now."""
         self.__init__(self._quarantine)
         self._set_period(view)
         for node in view.nodes():
@@ -122,7 +123,7 @@ class Liveness:
         self._dirty.pop(node_id, None)
 
     def extend_deadlines(self, seconds: float) -> None:
-        """Extend all deadlines, so that nodes aren't blamed for a stall of the leader."""
+        """Extend all heartbeat deadlines, so that a stalled leader doesn't mark nodes down."""
         if seconds > 0:
             self._shift += seconds
 
@@ -156,7 +157,7 @@ class Liveness:
         if period == self._period:
             return
         self._period = period
-        # Rebuild the heap, because a shorter heartbeat period makes deadlines earlier.
+        # Recompute all heartbeat deadlines, because a shorter period makes them earlier.
         self._heap.clear()
         for node_id, node in self._nodes.items():
             node.queued = False
@@ -216,7 +217,7 @@ class Liveness:
             report.notices.append(self._mass_notice(len(fresh)))
             for node_id in fresh:
                 node = self._nodes[node_id]
-                # The grace period starts now, because this check may run well after the deadline.
+                # Count the node's extra time from now, because its deadline may be long past.
                 node.held = now - self._deadline_of(node) + MASS_DOWN_PERIODS * self._period
                 self._queue_deadline(node_id, node)
             fresh = []
@@ -244,7 +245,7 @@ class Liveness:
 
     @contextmanager
     def _isolate_failure(self, node_id: str) -> Generator[None]:
-        """Quarantine a node on an exception and stop monitoring it, to avoid a busy loop."""
+        """Catch an exception and stop monitoring the node, so the error can't repeat in a loop."""
         with self._quarantine.guard(api.TABLE_NODE, node_id) as attempt:
             yield
         if attempt.failed:

@@ -36,7 +36,7 @@ class NodeRows:
     def write_rows(
         self, draft: Draft, transitions: Sequence[Transition], now_ns: int
     ) -> tuple[list[str], list[str]]:
-        """Write changed nodes to the draft. Return the written ids and the failed ids."""
+        """Stage updates for changed nodes. Return the ids of updated nodes and of failed ones."""
         transition_by_node = {transition.node_id: transition for transition in transitions}
         written: list[str] = []
         failed: list[str] = []
@@ -46,8 +46,7 @@ class NodeRows:
                     written.append(node_id)
                     continue
             self._reported.pop(node_id, None)
-            # A transition that changes nothing means that the failure detector missed a store
-            # change.
+            # If the node already has its new state, the failure detector is out of date.
             if attempt.failed or node_id in transition_by_node:
                 failed.append(node_id)
         return written, failed
@@ -55,7 +54,7 @@ class NodeRows:
     def _write_row(
         self, draft: Draft, node_id: str, transition: Transition | None, now_ns: int
     ) -> bool:
-        """Apply a node's pending changes to the draft. Return True if anything changed."""
+        """Stage a node's new state, description and address. Return True if any changed."""
         node = draft.node(node_id)
         if node is None:
             return False

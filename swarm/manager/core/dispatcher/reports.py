@@ -17,7 +17,7 @@ class Reports:
     waiting: dict[str, api.TaskStatusUpdate] = field(
         default_factory=dict[str, api.TaskStatusUpdate]
     )
-    # These statuses will be acknowledged in the next flush, so the agent can discard them.
+    # The next message to the agent acknowledges these task statuses, so it can discard them.
     acks: list[api.TaskStatusUpdate] = field(default_factory=list[api.TaskStatusUpdate])
 
     def ingest_statuses(
@@ -42,7 +42,7 @@ class Reports:
         return unstored
 
     def caught_up(self, view: View) -> None:
-        """Recheck all pending statuses once the local store has caught up with the agent."""
+        """Recheck the unacknowledged task statuses once this manager's store has caught up."""
         for task_id in list(self.waiting):
             self.task_changed(task_id, view.task(task_id))
 

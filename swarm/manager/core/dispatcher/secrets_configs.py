@@ -32,7 +32,7 @@ def needed_by(task: api.Task | None, view: View) -> tuple[RowKey, ...]:
 class SentDependencies:
     def __init__(self) -> None:
         self._needs: ReverseIndex[RowKey] = ReverseIndex()
-        # The value is the login that was sent, or "" for secrets and configs, which are immutable.
+        # Tracks what the agent was sent. Registry logins can change, so their value is kept too.
         self._sent: dict[RowKey, str] = {}
 
     def has_needs(self, task_id: str) -> bool:
@@ -40,7 +40,7 @@ class SentDependencies:
         return task_id in self._needs.values_by_id
 
     def start_over(self) -> None:
-        """Forget what was sent, so that the agent receives everything again."""
+        """Forget which secrets, configs and logins the agent has, so that all are sent again."""
         self._needs = ReverseIndex()
         self._sent.clear()
 
@@ -58,7 +58,7 @@ class SentDependencies:
             if self._sent.get(key) == _login_of(key, view):
                 continue
             if not _add_dependency(message, key, view):
-                continue  # The object was deleted, so the agent will reject the task.
+                continue  # The secret or config was deleted. The agent will reject the task.
             self._sent[key] = _login_of(key, view)
             if message.ByteSize() >= MESSAGE_BYTES:
                 yield message

@@ -24,13 +24,13 @@ from swarm.model.tasks import is_terminal
 
 # Changes for an agent are batched for this many seconds, as in SwarmKit's dispatcher.go.
 BATCH_S = 0.1
-# Wait this long before telling a node to delete an unknown image. A node reports a new image before
-# its registration commits, and that may have to wait for an election.
+# Wait this long before telling a node to delete an image that isn't in the store. The image may be
+# new, and a leader election can delay its registration.
 UNKNOWN_IMAGE_GRACE_S = 60.0
 # If building an agent's messages raises an exception, retry after this many seconds.
 FLUSH_RETRY_S = 30.0
-# Yield to the event loop after sending this many bytes of ingress data. Every new agent gets the
-# whole table, which is about 6 MB for 100,000 tasks.
+# Yield to the event loop after sending this many bytes of routing data. Every new agent gets the
+# whole routing table, which is about 6 MB for 100,000 tasks.
 _SHARED_PER_TURN = 16 << 20
 
 
@@ -41,7 +41,7 @@ class Flush:
     messages: list[SessionSend] = field(default_factory=list[SessionSend])
     # The ids of sessions whose node was removed from the cluster.
     close: list[str] = field(default_factory=list[str])
-    # True if the flush stopped early and more messages are due.
+    # True if the size limit was reached and more messages are waiting to be sent.
     more: bool = False
 
 
@@ -59,7 +59,7 @@ class _Session:
     duties: api.ImageDuties = field(default_factory=api.ImageDuties)
     # Maps the digest of each unregistered image on the node to the time to delete it.
     unknown: dict[str, float] = field(default_factory=dict[str, float])
-    # The ids of tasks that were added, changed or removed since the last flush.
+    # The ids of tasks that were added, changed or removed since the last message to the agent.
     tasks: dict[str, None] = field(default_factory=dict[str, None])
     # The ids of removed services that left anonymous volumes on the node.
     removed_services: dict[str, None] = field(default_factory=dict[str, None])
@@ -67,11 +67,11 @@ class _Session:
     dependencies: SentDependencies = field(default_factory=SentDependencies)
     ingress_number: int = 0
     flushed_at: float = float("-inf")
-    # The time of the next flush, or None if there is nothing to send.
+    # When to send the next message to the agent, or None if there is nothing to send.
     due_at: float | None = None
 
     def start_over(self) -> None:
-        """Make the next flush send the full state instead of changes."""
+        """Send the agent its full state next time, instead of only the changes."""
         self.owes_info = self.owes_complete = self.owes_duties = True
         self.ingress_number = 0
         self.sent_revisions.clear()
@@ -93,7 +93,7 @@ class Sessions:
         # The times of the next and the previous refresh of the ingress table.
         self._ingress_due: float | None = None
         self._ingress_done = float("-inf")
-        # Caches serialized ingress updates by the sequence number that they start from.
+        # Caches serialized routing updates, so that agents at the same version can share one.
         self._ingress_deltas: dict[int, bytes] = {}
         self._started = False
         # The ids of sessions whose agent has seen a newer state than this manager has.
@@ -101,8 +101,6 @@ class Sessions:
         self._managers: Sequence[api.ManagerAddress] | None = None
         # Maps each connected node to the services that have anonymous volumes on it.
         self._slot_volumes = ReverseIndex[str]()
-
-    # Events
 
     def open_session(
         self, session_id: str, node_id: str, hello: api.SessionHello, now: float
@@ -180,8 +178,6 @@ class Sessions:
             self._schedule_flush(session, now)
         return reported
 
-    # Flushing
-
     def _next_session(self) -> float | None:
         while self._due:
             at, session_id = self._due[0]
@@ -205,7 +201,7 @@ class Sessions:
             with self.quarantine.guard(api.TABLE_NODE, session.node_id) as attempt:
                 shared += self._flush_session(session, view, now, flush)
             if attempt.failed:
-                # The agent keeps its current tasks until the retry succeeds.
+                # Try to send the full state again later. Until then, the agent keeps its tasks.
                 session.start_over()
                 self._schedule_at(session, now + FLUSH_RETRY_S)
             elif self.quarantine.contains(api.TABLE_NODE, session.node_id):
@@ -213,7 +209,7 @@ class Sessions:
         return flush
 
     def _flush_session(self, session: _Session, view: View, now: float, flush: Flush) -> int:
-        """Add one session's messages to `flush`. Return the bytes of ingress data added."""
+        """Add one agent's messages to `flush`. Return the size of their routing data in bytes."""
         node = view.node(session.node_id)
         if _is_behind(session, view):
             self._behind[session.id] = None
@@ -249,8 +245,6 @@ class Sessions:
             session.flushed_at = now
         flush.messages += messages
         return len(ingress)
-
-    # Processing store changes
 
     def _task_changed(self, old: object, new: object, row: api.Task, now: float) -> None:
         session = self._session_by_node.get(row.node_id)
@@ -322,7 +316,7 @@ class Sessions:
             self._schedule_flush(session, now)
 
     def _refresh_ingress(self, view: View, now: float) -> None:
-        """Refresh the ingress table at most every 100 ms, since large services are costly."""
+        """Recompute the routing table, at most every 100 ms since large services make it slow."""
         if not self._started:
             self._started = True
             self._ingress.start(view)
@@ -343,8 +337,6 @@ class Sessions:
         if session.due_at is None or at < session.due_at:
             session.due_at = at
             heapq.heappush(self._due, (at, session.id))
-
-    # Building messages
 
     def _session_info(self, session: _Session, node: api.Node, view: View) -> api.SessionInfo:
         cluster = view.cluster() or api.Cluster()
@@ -394,9 +386,9 @@ class Sessions:
     def _build_assignments(
         self, session: _Session, view: View, *, more: bool
     ) -> api.Assignments | None:
-        """Build a session's assignments without the ingress table, or None if unchanged.
+        """Build the message that updates an agent's tasks, or return None if nothing changed.
 
-        `more` forces a message, so that ingress changes can be appended to it.
+        If `more` is True, always return a message, so that the caller can add routing changes.
         """
         complete = session.owes_complete
         if complete:
@@ -463,7 +455,7 @@ def _is_assigned(task: api.Task) -> bool:
 
 
 def _is_news(old: api.Task | None, new: api.Task | None) -> bool:
-    """Return True if the agent must be told of a task change. Its own statuses are skipped."""
+    """Return True if an agent's task was assigned, deleted or given a new desired state."""
     if old is None or new is None:
         task = old or new
         return task is not None and _is_assigned(task)

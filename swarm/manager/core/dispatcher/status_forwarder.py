@@ -65,7 +65,7 @@ class StatusForwarder:
         described.stored = described.is_stored_in(stored)
 
     def node_stored(self, node_id: str, node: api.Node | None) -> None:
-        """Check whether a node's description still needs forwarding after its row changed."""
+        """Stop forwarding a node's description to the leader once it appears in the store."""
         described = self._described.get(node_id)
         if node is None:
             self._described.pop(node_id, None)

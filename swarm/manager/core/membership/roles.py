@@ -25,8 +25,8 @@ RECHECK_S = 1.0
 REPEAT_S = 10.0
 # A leadership transfer is retried after this long, because Raft abandons it silently.
 TRANSFER_S = 2.0
-# Wait this long before warning of unreachable managers. Raft resets its activity flags at every
-# election timeout, so a brief gap means nothing.
+# Wait this long before warning about unreachable managers. Raft marks all peers as inactive after
+# each election timeout, so even a healthy one can briefly look unreachable.
 HELD_BACK_NOTICE_S = 5.0
 
 
@@ -183,7 +183,7 @@ class Membership:
         return False
 
     def _remove_demoted(self, check: _Check) -> bool:
-        """Remove a demoted member, the leader last. Return True if any is still in the group."""
+        """Remove one demoted manager from Raft, followers first. Return False if there is none."""
         waits = False
         for member in sorted(check.members, key=lambda member: member.raft_id == check.status.id):
             node = check.view.node(member.node_id)
@@ -222,7 +222,7 @@ class Membership:
         since = self._held_since.setdefault(member.raft_id, check.now)
         if check.now < since + HELD_BACK_NOTICE_S:
             return
-        # Infinity ensures that the warning is logged only once.
+        # Move the start of the wait to the infinite future, so this warning is never due again.
         self._held_since[member.raft_id] = float("inf")
         reachable = sum(_is_active(check.status, voter) for voter in rest)
         check.decision.notices.append(

@@ -20,7 +20,7 @@ from swarm.model.tasks import SlotKey
 
 PENDING_MESSAGE = "pending task scheduling"
 ORPHANED_MESSAGE = "its node was removed"
-# A service is scanned this many items at a time, which takes about 3 ms.
+# A large service's tasks and replicas are scanned in batches of this size, about 3 ms each.
 SLICE = 500
 
 _T = TypeVar("_T")
@@ -34,7 +34,7 @@ def in_slices(items: Iterable[_T]) -> Iterator[Sequence[_T]]:
 
 @dataclass(slots=True)
 class PassContext:
-    """Writes the changes of one reconciler pass to a draft and keeps the scheduler in sync."""
+    """Collects the uncommitted changes of one reconciler run and reports them to the scheduler."""
 
     draft: Draft
     scheduler: Scheduler
@@ -42,7 +42,7 @@ class PassContext:
     ids: Ids
     now_ns: int
     quarantine: Quarantine
-    # The number of writes so far, used to limit the length of a pass.
+    # The number of changes made so far, used to keep each reconciler run short.
     changes: int = 0
     # Caches, for each node id, the tasks that exceed the node's resources.
     _excess: dict[str, frozenset[str]] = field(default_factory=dict[str, "frozenset[str]"])

@@ -32,13 +32,13 @@ class Drains:
         self._by_service.pop(service_id, None)
 
     def requeue_slots(self, work_queue: WorkQueue, service_id: str) -> None:
-        """Requeue the slots that are moving, because replanning a service drops their intents."""
+        """Queue the replicas that are leaving a draining node again after their service changed."""
         drains = self._by_service.get(service_id)
         for key in drains.in_flux if drains is not None else ():
             work_queue.add_slot(key)
 
     def set_progress(self, key: SlotKey, progress: Progress) -> None:
-        """Record how far a slot has moved off its draining node."""
+        """Record whether a replica is waiting to leave a draining node, is moving, or has moved."""
         drains = self._by_service.get(key.service_id)
         if drains is None:
             if progress is Progress.DONE:
@@ -52,7 +52,7 @@ class Drains:
         return bool(self._dirty)
 
     def queue_next_slots(self, ctx: PassContext) -> None:
-        """Queue the next slots to move, as far as `max_unavailable` allows."""
+        """Start moving more replicas off draining nodes, up to the `max_unavailable` limit."""
         dirty, self._dirty = self._dirty, {}
         for service_id in dirty:
             with ctx.guard_service(service_id):
@@ -71,7 +71,7 @@ class Drains:
 
 
 def _max_unavailable(ctx: PassContext, key: SlotKey) -> int:
-    """Return the limit on concurrent moves that is set on the slot's node."""
+    """Return how many replicas of a service may leave the draining node at the same time."""
     current = slots.newest_desired(slots.tasks_of(ctx, key))
     node = ctx.node_of(current) if current is not None else None
     return node.spec.drain.max_unavailable if node is not None else 0

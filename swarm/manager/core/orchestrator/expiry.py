@@ -16,7 +16,7 @@ from swarm.model.tasks import SlotKey, is_desired_running, is_terminal
 
 
 def slot_of(service_id: str) -> SlotKey:
-    """Return the key of slot 1. Validation ensures that a `run --rm` service has no other."""
+    """Return the key of the only replica of a service started with `run --rm`."""
     return SlotKey(service_id, 1, "")
 
 
@@ -25,7 +25,7 @@ def remove_if_expired(ctx: PassContext, service: api.Service, spec: api.ServiceS
     key = slot_of(service.id)
     tasks = slots.tasks_of(ctx, key)
     if tasks != slots.stored_tasks_of(ctx, key):
-        return  # The slot is checked again once its pending changes are committed.
+        return  # The tasks have uncommitted changes. This runs again once they are committed.
     over_ns = _finished_at_ns(ctx, service, spec, tasks)
     if over_ns is None:
         return
@@ -41,10 +41,10 @@ def remove_if_expired(ctx: PassContext, service: api.Service, spec: api.ServiceS
 
 
 def is_being_removed(ctx: PassContext, service_id: str) -> bool:
-    """Return True if a service that is missing from the draft is still in the store.
+    """Return True if the service's removal has been decided but isn't committed yet.
 
-    Its tasks must be kept until the removal commits. Otherwise a rejected removal would make the
-    service run again.
+    Its tasks must be kept until then. If the removal failed and they were gone, the service would
+    run again.
     """
     return ctx.draft.base.service(service_id) is not None
 
@@ -62,7 +62,7 @@ def _finished_at_ns(
         occupant is not None
         and not is_desired_running(occupant)
         and is_terminal(occupant)
-        # An outdated task is final too if the update is paused, since nothing will replace it.
+        # A task with an old spec won't be replaced while the service's update is paused.
         and (occupant.revision == service.task_revision or is_paused(service))
     )
     return occupant.meta.updated_at_ns if occupant is not None and is_over else None

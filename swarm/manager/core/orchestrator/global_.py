@@ -17,7 +17,7 @@ from swarm.model.tasks import SlotKey, is_desired_running, is_terminal
 
 
 def plan_slots(service: api.Service) -> Plan:
-    """Queue a check of the service's slot on every node, including removed nodes."""
+    """Queue a check of a global service's tasks on every node, including removed nodes."""
     ctx = yield EMPTY_SLICE
     for nodes_ in in_slices(ctx.draft.nodes()):
         keys = [slot_on(service.id, node.id) for node in nodes_]

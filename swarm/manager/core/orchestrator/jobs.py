@@ -21,7 +21,7 @@ from swarm.model.tasks import SlotKey, is_desired_running, is_terminal, slot_key
 
 
 def plan_slots(rollouts: Rollouts, service: api.Service, spec: api.ServiceSpec) -> Plan:
-    """Queue checks for a replicated job's slots, and line up the empty ones to run in order."""
+    """Queue a check of a job's existing replicas, and queue the others to start in order."""
     ctx = yield EMPTY_SLICE
     for numbers in in_slices(range(1, spec.replicated_job.total_completions + 1)):
         for number in numbers:

@@ -40,9 +40,9 @@ def history_limit(view: View) -> int:
 
 
 def prune_revisions(ctx: PassContext, committed: View, service_id: str) -> None:
-    """Delete the service's unused revisions.
+    """Delete the revisions of a service that are no longer used.
 
-    This reads the committed store, because task deletions in the draft may still be rejected.
+    Only committed state is considered, because a pending deletion of a task may still fail.
     """
     revisions = prunable_revisions(committed, service_id)
     if not revisions:

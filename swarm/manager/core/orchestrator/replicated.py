@@ -41,7 +41,7 @@ def plan_slots(service: api.Service, spec: api.ServiceSpec) -> Plan:
             if (
                 not _is_converged(service, task, tasks)
                 or _is_updating(ctx, service, spec, tasks)
-                # The drain may have skipped this task for an update that has since been stopped.
+                # A drain leaves outdated tasks to the rolling update, which may have stopped since.
                 or node_rules.is_rolling_drain(ctx.node_of(task))
             ):
                 intents[number] = Intent.CHECK
@@ -80,7 +80,7 @@ def reconcile_slot(
     intent: Intent,
     tasks: Sequence[api.Task],
 ) -> None:
-    """Carry out an intent on one slot of a replicated service."""
+    """Create, repair, update, move or remove one replica of a service, as requested."""
     if intent is Intent.REMOVE:
         slots.remove_tasks(ctx, tasks)
         return
@@ -157,7 +157,7 @@ def _slots_to_remove(occupants: dict[int, _Occupant], surplus: int) -> Sequence[
     running_first = [number for number in numbers if occupants[number].runs]
     running_first += [number for number in numbers if not occupants[number].runs]
     copies: dict[str, int] = {}
-    # Layer n holds the nth slot of every node, so removing from the end evens out the nodes.
+    # `layers[n]` holds each node's nth replica, so the last layers come from the fullest nodes.
     layers: list[list[int]] = []
     without: list[int] = []
     for number in running_first:
@@ -169,5 +169,5 @@ def _slots_to_remove(occupants: dict[int, _Occupant], surplus: int) -> Sequence[
         if layer == len(layers):
             layers.append([])
         layers[layer].append(number)
-    # Each layer starts with the running and lowest-numbered slots, so they are removed last.
+    # Take replicas from the end of the list, which spares running and low-numbered ones.
     return [*chain(*layers), *without][-surplus:]

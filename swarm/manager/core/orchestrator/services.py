@@ -25,7 +25,7 @@ from swarm.model.tasks import SlotKey, is_desired_running, is_terminal, slot_key
 
 
 def plan_service(ctx: PassContext, rollouts: Rollouts, drains: Drains, service_id: str) -> None:
-    """Start to queue the slots of a new, changed or removed service that need work."""
+    """Start looking for the replicas that need work after a service was changed or removed."""
     rollouts.forget_service(service_id)
     service = ctx.draft.service(service_id)
     if service is None and expiry.is_being_removed(ctx, service_id):
@@ -72,9 +72,8 @@ def reconcile_slot(
     before, stored = ctx.changes, slots.stored_tasks_of(ctx, key)
     preconditions = [precondition(service)]
     if is_job(spec) or sum(map(is_desired_running, tasks)) > 1:
-        # Reject the transaction if a stored task changes first. A stopping job task may still
-        # complete and need no retry. A new task may fail, so that its predecessor must keep
-        # running.
+        # Commit only if the replica's tasks haven't changed meanwhile. For example, a job's task
+        # may complete and need no retry, or a new task may fail so that the old one must stay.
         preconditions += [
             precondition(task) for task in tasks if task.meta.version and not is_terminal(task)
         ]
@@ -96,7 +95,7 @@ def reconcile_slot(
             if spec.task.restart.condition != api.RESTART_CONDITION_ANY:
                 kept.append(update_status.reference_task(service.task_revision, tasks))
         reap_slot(ctx, history, spec.task.restart.max_attempts, kept)
-    # A slot counts against the drain's concurrency limit until the end of its move is committed.
+    # A replica counts as leaving its draining node until the finished move is committed.
     moved = drain.progress_of(ctx, service, spec, key, tasks)
     drains.set_progress(key, Progress.IN_FLUX if drain.is_under_way(ctx, stored) else moved)
     now = ctx.draft.service(service.id)
@@ -121,7 +120,7 @@ def clear_slot(ctx: PassContext, key: SlotKey) -> None:
     if ctx.draft.service(key.service_id) is not None:
         return
     for task in list(ctx.draft.tasks_of_slot(*key)):
-        # Without an agent, nobody will confirm that the task has stopped.
+        # A task without a node is deleted directly, because no agent will report that it stopped.
         is_nowhere = slots.never_assigned(task) or not ctx.draft.node(task.node_id)
         if is_terminal(task) or is_nowhere:
             ctx.draft.delete(api.TABLE_TASK, task.id)

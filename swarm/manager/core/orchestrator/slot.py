@@ -230,10 +230,10 @@ def update_task(
 
 
 def waits_for_room(ctx: PassContext, service: api.Service, task: api.Task) -> bool:
-    """Return True if the task is unschedulable and its replacement would be too.
+    """Return True if the task is waiting for a node and an updated task would have to wait too.
 
-    This excludes tasks from an update whose revision was never placed in this slot, because the
-    update itself may be at fault.
+    Return False if an update created the task and the replica has never been scheduled with that
+    spec. In that case the update itself may be the reason for the wait.
     """
     return (
         never_assigned(task)
@@ -301,7 +301,7 @@ def start_if_due(ctx: PassContext, key: SlotKey, current: api.Task) -> None:
 
 def _is_delayed(ctx: PassContext, task: api.Task) -> bool:
     """Return True if the task's restart delay hasn't passed yet."""
-    # If the previous leader's clock was ahead, the remaining delay is unknown and is skipped.
+    # Skip a restart delay that starts in the future. The previous leader's clock was ahead.
     ahead = task.meta.created_at_ns > ctx.now_ns
     return ctx.now_ns < task.start_after_ns and not ahead
 

@@ -81,7 +81,7 @@ class Rollouts:
     def __init__(self) -> None:
         self._rollouts: dict[str, Rollout] = {}
         self._dirty: dict[str, None] = {}
-        # These services were just rolled back. Their slots are ignored until they are replanned.
+        # These services were just rolled back. Their updates wait until their tasks are rescanned.
         self._suspended: dict[str, None] = {}
         # Maps each fully updated service to the end of its monitoring period, in Unix nanoseconds.
         self._complete_at: dict[str, int] = {}
@@ -93,7 +93,7 @@ class Rollouts:
         self._complete_at.pop(service_id, None)
 
     def suspend_service(self, service_id: str) -> None:
-        """Suspend a service's rollout until the service is replanned."""
+        """Suspend a service's rolling update until its tasks are compared with its spec again."""
         self.forget_service(service_id)
         self._suspended[service_id] = None
 
@@ -103,7 +103,7 @@ class Rollouts:
         self._dirty[service_id] = None
 
     def set_progress(self, key: SlotKey, progress: Progress) -> None:
-        """Record a slot's progress. The first outdated slot starts a rollout."""
+        """Record a replica's update progress, and start a rolling update if one is needed."""
         rollout = self._rollouts.get(key.service_id)
         if rollout is None:
             if progress is Progress.DONE or key.service_id in self._suspended:
@@ -182,7 +182,7 @@ def progress_of(
     key: SlotKey,
     tasks: Sequence[api.Task],
 ) -> Progress:
-    """Return the slot's update progress, and set a timer if it is in the update delay."""
+    """Return a replica's update progress. Set a timer if it is waiting out `--update-delay`."""
     occupant = slots.current_task(ctx, tasks)
     if occupant is None or not _can_update(ctx, service, key):
         return Progress.DONE
@@ -206,7 +206,7 @@ def progress_of(
 
 
 def updating_until_ns(new_task: api.Task, config: api.UpdateConfig) -> int | None:
-    """Return when the update delay after a new task ends, or None if it hasn't started yet."""
+    """Return when `--update-delay` ends for a new task, or None if the task hasn't started."""
     if new_task.status.state < api.TASK_STATE_RUNNING:
         return None
     return (new_task.running_at_ns or new_task.meta.updated_at_ns) + config.delay_ns

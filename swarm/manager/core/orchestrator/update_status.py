@@ -45,7 +45,7 @@ def config_of(service: api.Service, spec: api.ServiceSpec) -> api.UpdateConfig:
 
 
 def monitor_ns(config: api.UpdateConfig) -> int:
-    """Return how long a new task is monitored for failure, extended past the update delay."""
+    """Return how long a rolling update watches each new task for failure, in nanoseconds."""
     monitor = config.monitor_ns if config.HasField("monitor_ns") else defaults.UPDATE_MONITOR_NS
     return config.delay_ns + NS_PER_SECOND if 0 < monitor <= config.delay_ns else monitor
 
@@ -89,7 +89,7 @@ def count_failure(ctx: PassContext, task: api.Task) -> None:
         return
     status = copy_with(service.update)
     status.failures += 1
-    # Round to the config field's 32-bit precision, so that 1 of 25 doesn't exceed 0.04.
+    # Round the failure ratio to a 32-bit float like its limit, or 1/25 would exceed 0.04.
     failed = api.UpdateConfig(max_failure_ratio=status.failures / max(1, status.slots))
     if failed.max_failure_ratio > config.max_failure_ratio:
         _apply_failure_action(ctx, service, status, config, task)

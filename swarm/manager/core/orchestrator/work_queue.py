@@ -60,7 +60,7 @@ class WorkQueue:
         self._planned: OrderedDict[str, OrderedDict[SlotKey, Intent]] = OrderedDict()
         self._timers: list[tuple[int, SlotKey]] = []
         self._timer_of: dict[SlotKey, int] = {}
-        # Maps the id of a stopping task to the time at which the wait for it expires.
+        # Maps the id of each stopping task to the time at which we give up waiting for it.
         self._wait_ends: dict[str, int] = {}
 
     def add_dirty(self, view: View) -> None:
@@ -74,7 +74,7 @@ class WorkQueue:
             self.add_slot(key)
 
     def add_service(self, service_id: str) -> None:
-        """Queue a service for planning and discard its previous plan."""
+        """Queue a service to be compared with its spec, discarding any comparison in progress."""
         self._services[service_id] = None
         self._plans.pop(service_id, None)
         self._planned.pop(service_id, None)
@@ -83,7 +83,7 @@ class WorkQueue:
         self._slots[key] = None
 
     def forget_service(self, service_id: str) -> None:
-        """Drop the service's plan and planned actions. Queued slot checks remain."""
+        """Cancel the changes planned for a service. Routine checks of its replicas stay queued."""
         for of_services in (self._services, self._plans, self._planned):
             of_services.pop(service_id, None)
 
@@ -93,12 +93,12 @@ class WorkQueue:
             self._planned.setdefault(service_id, OrderedDict()).update(intents)
 
     def start_plan(self, service_id: str, plan: Plan) -> None:
-        """Start a new plan for a service, discarding the actions of the previous one."""
+        """Start comparing a service with its spec, and drop the actions planned for it earlier."""
         self._planned.pop(service_id, None)
         self._plans[service_id] = plan
 
     def step_plan(self, ctx: PassContext) -> int | None:
-        """Run one step of the oldest plan. Return the items scanned, or None without a plan."""
+        """Continue comparing a service with its spec. Return the items scanned, or None if idle."""
         if not self._plans:
             return None
         service_id, plan = next(iter(self._plans.items()))

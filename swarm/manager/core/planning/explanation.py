@@ -33,7 +33,7 @@ _PLACED_MAX = 100
 _FAILING_MAX = 20
 _ATTEMPTS_MAX = 5
 _SLOTS_MAX = 20
-# A running slot is no longer listed as failing this long after its last failure.
+# A replica that is running again is reported as failing for this long after its last failure.
 _STEADY_NS = 5 * 60 * NS_PER_SECOND
 
 
@@ -73,7 +73,7 @@ def explain(view: Store, request: api.ExplainRequest, now_ns: int) -> api.Explai
 def _explain_quarantine(
     view: View, name: str, tasks: Iterable[api.Task], quarantine: api.Quarantine
 ) -> api.ExplainResponse:
-    """Report only task counts and the quarantine reason, since a full analysis could fail."""
+    """Explain a service that caused an internal error, with only the error and task counts."""
     live = [task for task in tasks if is_desired_running(task)]
     return api.ExplainResponse(
         index=view.store_version,
@@ -174,9 +174,6 @@ def _filter_by_node(groups: Iterable[api.WaitingTasks], node_id: str) -> list[ap
     return here
 
 
-# Explaining placement
-
-
 def _placed_task(view: View, nodes: NodeSet, task: api.Task, now_ns: int) -> api.PlacedTask:
     reason = _placement_reason(view, nodes, task, now_ns)
     return api.PlacedTask(task=task, hostname=node_name(view, task.node_id), reason=reason)
@@ -252,9 +249,6 @@ def _node_rejections(nodes: NodeSet, task: api.Task, demand: Demand) -> Iterable
             yield _rejection_by(info, reason)
 
 
-# Explaining failures
-
-
 def _failing_slots(view: View, tasks: Iterable[api.Task], now_ns: int) -> list[api.FailingSlot]:
     slots: dict[SlotKey, list[api.Task]] = {}
     for task in tasks:
@@ -313,9 +307,6 @@ def _is_delayed(task: api.Task, now_ns: int) -> bool:
     return task.desired_state == api.TASK_STATE_READY and task.start_after_ns > now_ns
 
 
-# Explaining node usage
-
-
 def _resource_uses(info: NodeInfo) -> list[api.ResourceUse]:
     total = info.node.description.resources
     uses = [
@@ -342,9 +333,6 @@ def sort_tasks(tasks: Iterable[api.Task]) -> list[api.Task]:
 
 def _task_name(task: api.Task) -> str:
     return f"{task.service_name}.{task.slot or task.node_id}"
-
-
-# Explaining pending tasks
 
 
 def count_nodes(view: View) -> NodeSet:

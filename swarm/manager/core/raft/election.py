@@ -144,15 +144,15 @@ def handle_vote_response(raft: Raft, message: api.Message) -> None:
             _request_votes(raft, Campaign.ELECTION)
         elif raft.id in raft.tracker.votes:
             _start_leading(raft)
-        # Otherwise the candidate waits until its own vote is durable. If it led now, it could
+        # A candidate with a majority still waits until its own vote is on disk. Otherwise it could
         # crash, forget the term, and win the same term again with a different log.
 
 
 def _start_leading(raft: Raft) -> None:
     raft.become_leader()
-    # The inherited log may contain a configuration change. Searching for it is expensive, so the
-    # next change waits until the whole log is applied. It needn't wait for this term's first entry
-    # (Ongaro, raft-dev 2015), because an uncommitted change never takes effect here.
+    # A new leader's log may hold an unapplied membership change. Rather than search for one, block
+    # new changes until the existing log is applied. Waiting for this term's first entry (Ongaro,
+    # raft-dev 2015) is unnecessary, because changes take effect only once committed.
     raft.pending_conf_index = raft.log.last_index()
     # A leader can commit older entries only together with an entry of its own term (Raft, 8).
     append_entries(raft, [api.Entry()])

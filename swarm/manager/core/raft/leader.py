@@ -80,7 +80,7 @@ def _handle_acknowledgement(raft: Raft, message: api.Message, progress: Progress
     if not told and progress.can_bump_commit(raft.log.committed):
         send_append(raft, node, even_if_empty=True)
     while send_append(raft, node, even_if_empty=False):
-        pass  # keep sending until the follower's window is full
+        pass  # keep sending until the limit on unacknowledged appends is reached
     if node == raft.lead_transferee and progress.match == raft.log.last_index():
         raft.send(api.Message(type=api.MSG_TIMEOUT_NOW, to=node))
 

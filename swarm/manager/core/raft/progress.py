@@ -24,7 +24,7 @@ class Inflights:
         self._window: deque[tuple[int, int]] = deque()
 
     def add(self, last_index: int, size_bytes: int) -> None:
-        """Count a message whose last entry is `last_index`. The window must not be full."""
+        """Record a sent append that ends at `last_index`. Call this only if `full` is False."""
         assert not self.full(), "an append was sent into a full window"
         self._window.append((last_index, size_bytes))
         self._bytes += size_bytes
@@ -44,7 +44,7 @@ class Inflights:
         return len(self._window)
 
     def clone(self) -> Inflights:
-        """Return an independent copy of the window."""
+        """Return an independent copy of this record of unacknowledged appends."""
         copied = Inflights(self.size, self.max_bytes)
         copied._window.extend(self._window)
         copied._bytes = self._bytes

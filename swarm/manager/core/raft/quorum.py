@@ -6,7 +6,7 @@ import enum
 from collections.abc import Iterable, Mapping
 
 UNBOUNDED = 2**64 - 1
-"""The commit index of an empty configuration, so that it never limits a joint quorum."""
+"""The commit index of an empty set of voters. It is so high that it never delays a commit."""
 
 
 class VoteResult(enum.Enum):
@@ -33,7 +33,7 @@ class MajorityConfig(frozenset[int]):
         return indexes[len(indexes) // 2]
 
     def vote_result(self, votes: Mapping[int, bool]) -> VoteResult:
-        """Return the outcome of the votes so far. An empty configuration always wins."""
+        """Return the outcome of an election so far. With no voters, it counts as won."""
         if not self:
             return VoteResult.WON
         granted = missing = 0

@@ -62,8 +62,7 @@ class RawNode:
         self._number = 0
         self._soft_state = self.raft.soft_state()
         self._hard_state = self._current_hard_state()
-        # For each Ready that isn't durable yet, this holds its number and the node's messages to
-        # itself.
+        # The node's own votes and acknowledgements wait here until their disk write has finished.
         self._unwritten: deque[tuple[int, list[api.Message]]] = deque()
 
     def tick(self) -> None:
@@ -275,7 +274,7 @@ class RawNode:
 
     def _fill_responses(self, ready: Ready) -> None:
         own: list[api.Message] = []
-        # With synchronous writes, all messages are sent after the write, so one list is enough.
+        # With synchronous storage, every message waits for the disk, so all go in one list.
         to_others = ready.messages if self._allow_unstable else ready.messages_after_append
         for message in self.raft.messages_after_append:
             (own if message.to == self.raft.id else to_others).append(message)

@@ -1,4 +1,4 @@
-"""The work that a Raft node hands to its driver."""
+"""The work that a Raft node asks its caller to do: write, send and apply."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ class Ready:
     """
 
     number: int
-    """Each RawNode numbers its Readys from 1."""
+    """The sequence number of this batch of work, starting at 1."""
     soft_state: SoftState | None = None
     """The leader and role, or None if they are unchanged."""
     read_states: list[ReadState] = field(default_factory=list[ReadState])
@@ -54,11 +54,11 @@ class Ready:
     committed_entries: list[api.Entry] = field(default_factory=list[api.Entry])
     """Entries to apply to the state machine, in order."""
     messages: list[api.Message] = field(default_factory=list[api.Message])
-    """Messages to send after the write, or at any time with async_storage_writes."""
+    """Messages to send once the entries are on disk, or at any time with async_storage_writes."""
     messages_after_append: list[api.Message] = field(default_factory=list[api.Message])
     """With async_storage_writes, messages to send once all Readys up to this one are durable."""
     must_sync: bool = False
-    """True if the entries, term or vote have changed, so that the write needs an fsync."""
+    """True if the entries, term or vote have changed and must be flushed with fsync."""
 
     def last_applied_index(self) -> int:
         """Return the index to pass to `RawNode.applied`, or 0 if there is nothing to apply."""

@@ -95,8 +95,7 @@ def broadcast_heartbeat(raft: Raft) -> None:
     context = raft.reads.heartbeat_context()
     for node in raft.tracker.peer_ids(raft.id):
         progress = raft.tracker.progress[node]
-        # Cap the commit index at `match`, because the follower may have conflicting entries after
-        # it.
+        # Don't let a follower commit beyond the last entry that is known to match the leader's.
         commit = min(progress.match, raft.log.committed)
         raft.send(api.Message(type=api.MSG_HEARTBEAT, to=node, commit=commit, context=context))
         progress.sent_commit = commit

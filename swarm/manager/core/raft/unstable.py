@@ -11,7 +11,7 @@ from swarm import api
 
 @dataclass(slots=True)
 class _Write:
-    """The entries and snapshot that one Ready asked the driver to write."""
+    """The log entries and snapshot of one disk write that is in progress."""
 
     number: int
     last_index: int
@@ -32,7 +32,7 @@ class Unstable:
         self.offset = offset
         self.entries: list[api.Entry] = []
         self.snapshot: api.Snapshot | None = None
-        # The index of the first entry that the driver hasn't been asked to write yet.
+        # The index of the first entry whose disk write hasn't started yet.
         self.handed_out = offset
         self._snapshot_handed_out = False
         self._writes: deque[_Write] = deque()
@@ -52,18 +52,18 @@ class Unstable:
         return snapshot.term if snapshot is not None and snapshot.index == index else None
 
     def next_entries(self) -> list[api.Entry]:
-        """Return the entries that the driver hasn't been asked to write yet."""
+        """Return the entries whose disk write hasn't started yet."""
         return self.entries[self.handed_out - self.offset :]
 
     def has_next_entries(self) -> bool:
         return self.handed_out - self.offset < len(self.entries)
 
     def next_snapshot(self) -> api.Snapshot | None:
-        """Return the pending snapshot, unless the driver is already writing it."""
+        """Return the pending snapshot, unless it is already being written to disk."""
         return None if self._snapshot_handed_out else self.snapshot
 
     def hand_out(self, number: int) -> None:
-        """Mark all pending data as being written by the Ready with this number."""
+        """Record that disk write `number` covers all pending entries and any pending snapshot."""
         snapshot_index = 0
         if self.snapshot is not None and not self._snapshot_handed_out:
             snapshot_index = self.snapshot.index
@@ -76,7 +76,7 @@ class Unstable:
             self._writes.append(_Write(number, last_index, snapshot_index))
 
     def mark_durable(self, number: int) -> None:
-        """Drop the data that the Readys up to this number have made durable."""
+        """Drop the entries and snapshot that the disk writes up to `number` have made durable."""
         last_index = 0
         while self._writes and self._writes[0].number <= number:
             write = self._writes.popleft()

@@ -23,7 +23,7 @@ _PLAIN_KEYS = (
 )
 _KEY = re.compile(r"[a-z0-9](?:[a-z0-9_.\-]*[a-z0-9])?", re.IGNORECASE)
 _VALUE = re.compile(r"[a-z0-9:\-_\s.*()?+\[\]\\^$|/]+", re.IGNORECASE)
-# Docker accepts both the uname and the Go name of an architecture.
+# Docker accepts two names for an architecture, such as x86_64 (uname) and amd64 (Go).
 _ARCHITECTURES = {"x86_64": "amd64", "aarch64": "arm64"}
 
 

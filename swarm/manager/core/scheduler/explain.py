@@ -80,7 +80,7 @@ def _volume_advice(view: View, affinity: volume_affinity.VolumeAffinity) -> str:
     }
     where = ", and ".join(f"volume {name} is on {place}" for name, place in places.items())
     if any(map(_takes_tasks, map(view.node, affinity.node_ids))):
-        # The volume's node is available but full, so don't suggest abandoning the volume.
+        # The node with the volume is up but has no room yet, so don't suggest giving up the data.
         return where
     first = next(iter(places))
     return (
@@ -105,7 +105,7 @@ def _takes_tasks(node: api.Node | None) -> bool:
 
 
 def _start_first_advice(view: View, nodes: NodeSet, task: api.Task) -> str:
-    """Suggest stop-first order if the task is blocked only by the task that it replaces."""
+    """Suggest a stop-first update if the task would fit once the task it replaces has stopped."""
     demand = nodes.demand(view, task.service_id, task.revision)
     for old in view.tasks_of_slot(*slot_key(task)):
         info = nodes.get(old.node_id)

@@ -26,7 +26,7 @@ class Reason(IntEnum):
     STILL_STOPPING = 6
 
 
-# These rejections can go away when another task on the node ends.
+# A node that is rejected for one of these reasons may have room once one of its tasks ends.
 USAGE_REASONS = frozenset(
     {Reason.RESOURCES, Reason.HOST_PORT, Reason.MAX_REPLICAS, Reason.STILL_STOPPING}
 )

@@ -22,12 +22,12 @@ from swarm.manager.core.scheduler.volumes import VolumeIndex
 from swarm.manager.core.store import View
 from swarm.model.units import NS_PER_SECOND
 
-# A node is ranked last after this many recent failures of a service revision. Otherwise one broken
-# node would attract every retry (moby/swarmkit#1552).
+# A node becomes the last choice for a service revision after this many of its tasks failed there
+# recently. Otherwise one broken node would attract every retry (moby/swarmkit#1552).
 FAILURES_MAX = 5
 FAILURE_WINDOW_NS = 5 * 60 * NS_PER_SECOND
 
-# The journal of changed nodes holds this many entries plus four per node.
+# The scheduler remembers this many recent node changes, plus four for each node in the cluster.
 _JOURNAL_MIN = 1_024
 
 RevisionKey = tuple[str, int]
@@ -55,7 +55,7 @@ class Claim:
 
     service_id: str
     demand: Demand
-    # False while the task is shutting down. Only active tasks count for spreading.
+    # False while the task shuts down. It is then ignored when replicas are spread over nodes.
     active: bool
 
 
@@ -66,7 +66,7 @@ class NodeInfo:
     node: api.Node
     # Nodes are numbered as they are added, which gives a deterministic tie-breaker.
     number: int
-    # All nodes of a NodeSet share this index.
+    # The cluster-wide index of which node holds which volume. All nodes share one instance.
     volumes: VolumeIndex = field(default_factory=VolumeIndex)
     available: bool = False
     free_nano_cpus: int = 0
@@ -210,7 +210,7 @@ class NodeSet:
         self._claims: dict[tuple[str, int, bool], Claim] = {}
         self._arrivals = 0
         self._journal: list[int] = []
-        # The number of entries that have been dropped from the front of the journal.
+        # The number of old entries that were dropped from the list of recent node changes.
         self._journal_start = 0
 
     def __iter__(self) -> Iterator[NodeInfo]:
@@ -230,32 +230,28 @@ class NodeSet:
         by_number = self._by_number
         return (by_number[number] for number in self._attributes.find_matching(demand.constraints))
 
-    # Change journal
-
     @property
     def journal_position(self) -> int:
-        """The current end of the change journal, to be passed to `changed_since` later."""
+        """The current position in the list of node changes, to pass to `changed_since` later."""
         return self._journal_start + len(self._journal)
 
     def changed_since(self, mark: int) -> Iterable[int] | None:
-        """Return the numbers of the nodes that changed after a journal position.
+        """Return the numbers of the nodes that changed since `journal_position` was `mark`.
 
-        A plain number means changed reservations, and `~number` means that the node itself changed.
-        Return None if the journal no longer reaches back that far.
+        A node appears as `number` if its reservations changed, and as `~number` if its own
+        attributes did. Return None if `mark` is too old.
         """
         start = mark - self._journal_start
         return set(self._journal[start:]) if start >= 0 else None
 
     def mark_changed(self, number: int) -> None:
-        """Record that a node's reservations changed. Pass `~number` if the node itself did."""
+        """Record a change to a node's reservations (`number`) or attributes (`~number`)."""
         journal = self._journal
         journal.append(number)
         if len(journal) > 4 * len(self._infos) + _JOURNAL_MIN:
             cut = len(journal) // 2
             del journal[:cut]
             self._journal_start += cut
-
-    # Cached scheduling requirements
 
     def demand(self, view: View, service_id: str, revision: int) -> Demand:
         """Return a revision's scheduling requirements. They are immutable and so are cached."""
@@ -287,10 +283,8 @@ class NodeSet:
             claim = self._claims[key] = Claim(service_id, demand, active)
         return claim
 
-    # Processing store changes
-
     def put_node(self, node: api.Node, tasks: Iterable[api.Task], view: View) -> None:
-        """Add or update a node. Its `tasks` are counted only if the node is new."""
+        """Add or update a node. If the node is new, also reserve resources for its `tasks`."""
         self.volumes.put_node(node)
         info = self._infos.get(node.id)
         if info is None:
@@ -326,7 +320,7 @@ class NodeSet:
             self.mark_changed(~info.number)
 
     def rebuild_without(self, node_id: str) -> None:
-        """Remove a node that an exception may have left half indexed."""
+        """Rebuild the indexes without a node, since an exception may have corrupted its entries."""
         info = self._infos.pop(node_id, None)
         if info is None:
             return

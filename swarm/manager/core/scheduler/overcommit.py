@@ -38,7 +38,7 @@ class _Room:
     nano_cpus: int
     memory_bytes: int
     generic: dict[str, int]
-    # The unclaimed named generic resources, as (kind, name) pairs.
+    # The node's named devices, such as GPUs, that are still free, as (kind, name) pairs.
     names: set[tuple[str, str]]
 
     @classmethod

@@ -42,7 +42,7 @@ class Rankings:
         self.forget_revision(key)
         if ranking is None or not ranking.catch_up(now_ns):
             ranking = Ranking(self._nodes, key, demand, now_ns)
-        # A node's failure penalty expires without any event, so such a ranking can't be cached.
+        # Don't cache a ranking that penalizes a node for recent failures, as the penalty expires.
         if not ranking.has_failing:
             self._cache_ranking(key, ranking)
         return ranking
@@ -72,7 +72,7 @@ class Ranking:
         self._root = _Level() if demand.preferences else _Leaf()
         # The numbers of the eligible nodes, including those that are currently full.
         self._suitable: set[int] = set()
-        # Maps a node number to its spread label values and its count of the service's tasks.
+        # Maps each node to the label values used for spreading, and to its number of replicas.
         self._counted: dict[int, tuple[_Path, int]] = {}
         if demand.preferences:
             for info in nodes:
@@ -166,18 +166,16 @@ class Ranking:
         self.has_failing |= failing
         return failing, info.tasks_of.get(self._key[0], 0), info.total, info.number
 
-    # The tree of spread preferences
-
     def _leaf_at(self, path: _Path) -> _Leaf:
         level = self._root
         for depth, value in enumerate(path, 1):
             assert isinstance(level, _Level)
             level = level.child_for(value, last=depth == len(self._demand.preferences))
-        # A new node has no place in the tree yet, so it gets a throwaway leaf.
+        # A new node isn't grouped by its labels yet, so return an empty placeholder group.
         return level if isinstance(level, _Leaf) else _Leaf()
 
     def _count_node(self, info: NodeInfo, of_service: int) -> None:
-        """Update the spread tree's task counts. As in Swarm, ineligible nodes count too."""
+        """Count a node's tasks under its labels. As in Swarm, ineligible nodes count too."""
         if not self._demand.preferences:
             return
         path, counted = self._counted.get(info.number, (_spread_path(info, self._demand), 0))
@@ -191,7 +189,7 @@ class Ranking:
             self._add_tasks(path, -counted)
 
     def _add_tasks(self, path: _Path, tasks: int) -> None:
-        """Adjust the task count of every branch on a path, and requeue those branches."""
+        """Add `tasks` to the task count of each group of nodes on `path`, and rank them again."""
         level = self._root
         for depth, value in enumerate(path, 1):
             assert isinstance(level, _Level)
@@ -250,7 +248,7 @@ class _Leaf:
 
 @dataclass(slots=True)
 class _Level:
-    """One level of the spread tree, with a child for each value of its label."""
+    """Groups nodes by their value for one label, so that tasks can be spread over the groups."""
 
     number: int = 0
     tasks: int = 0
@@ -268,14 +266,14 @@ class _Level:
         return child
 
     def queue_child(self, child: _Level | _Leaf) -> None:
-        """Requeue a branch whose task count has changed or that has room again."""
+        """Rank a group of nodes again, because its task count changed or it has room again."""
         heapq.heappush(self._heap, (child.tasks, child.number))
         if len(self._heap) > 2 * len(self._children) + 16:
             self._heap = [(c.tasks, c.number) for c in self._children]
             heapq.heapify(self._heap)
 
     def best_leaf(self) -> _Leaf | None:
-        """Return the leaf in the least loaded branch with room, or None if all are full."""
+        """Return the least loaded group of nodes that has room, or None if all are full."""
         while self._heap:
             tasks, number = self._heap[0]
             child = self._children[number]

@@ -42,9 +42,9 @@ ASSIGNED_MESSAGE = "scheduler assigned task to node"
 class GroupKey(NamedTuple):
     service_id: str
     revision: int
-    # This is set only for global services, whose tasks have a fixed node.
+    # The node id is set only for global services, whose tasks are tied to one node.
     node_id: str
-    # This is set only for tasks that must run on the node with their volumes.
+    # The replica number is set only for tasks that must run on the node that has their volumes.
     slot: int
 
 
@@ -72,10 +72,10 @@ class Scheduler:
         self._blocked: dict[GroupKey, _Blocked] = {}
         self._blocked_of: dict[str, dict[GroupKey, None]] = {}
         self._group_of: dict[str, GroupKey] = {}
-        # Changed nodes that may now fit a blocked task. The value is True if the node itself
-        # changed, and False if a task only released resources.
+        # Nodes that changed and may now have room for an unschedulable task. The value is True if
+        # the node's attributes changed, and False if a task only released resources.
         self._touched: dict[str, bool] = {}
-        # The ids of services whose `pending` message may be out of date.
+        # The ids of services whose explanation for their pending tasks may be out of date.
         self._reasons: dict[str, None] = {}
 
     def node_changed(self, node_id: str, view: View) -> None:
@@ -138,7 +138,7 @@ class Scheduler:
         return bool(self._queue or self._reasons or (self._touched and self._blocked))
 
     def run(self, draft: Draft, now_ns: int, most: int) -> None:
-        """Assign up to `most` pending tasks to nodes in the draft."""
+        """Assign up to `most` pending tasks to nodes, and write the assignments to `draft`."""
         self._wake_blocked()
         placed: list[api.Task] = []
         for key in _scheduling_order(draft, self._queue):
@@ -157,8 +157,6 @@ class Scheduler:
                 if service is not None:
                     _write_reason(draft, service, self._pending_reason(draft, service_id))
         self._reasons.clear()
-
-    # Queueing
 
     def _enqueue_task(self, task: api.Task, view: View) -> None:
         slot = task.slot if is_bound_to_data(view, self.nodes, task) else 0
@@ -216,8 +214,6 @@ class Scheduler:
             blocked.rejected[node_id] = new
         if new != old:
             self._reasons[key.service_id] = None
-
-    # Placing
 
     def _run_group(self, draft: Draft, key: GroupKey, now_ns: int, most: int) -> list[api.Task]:
         blocked, waiting = self._unblock_group(key), self._queue.pop(key)
@@ -324,10 +320,8 @@ class Scheduler:
         others = (info for info in self.nodes if info.node.id not in known)
         return known | rejections_by_node(others, key.service_id, demand)
 
-    # Explaining pending tasks
-
     def _newest_blocked(self, service_id: str) -> tuple[int, dict[Reason, int]]:
-        """Return the service's newest blocked revision (or 0) and its rejection counts."""
+        """Return the newest revision with unschedulable tasks (or 0), and why nodes reject them."""
         keys = list(self._blocked_of.get(service_id, ()))
         newest = max((key.revision for key in keys), default=0)
         reasons = {
@@ -346,7 +340,7 @@ class Scheduler:
         return api.PendingReason(revision=revision, message=": ".join(filter(None, parts)))
 
     def _pending_advice(self, draft: Draft, service_id: str, revision: int) -> str:
-        """Return a hint for the revision's first blocked task, which represents the others."""
+        """Return advice on getting the revision's tasks scheduled, based on the first of them."""
         keys = (key for key in self._blocked_of[service_id] if key.revision == revision)
         first = draft.task(next(iter(self._blocked[next(keys)].tasks)))
         return explain.advice_for(draft, self.nodes, first) if first is not None else ""
@@ -372,9 +366,10 @@ def _scheduling_order(view: View, queue: Collection[GroupKey]) -> list[GroupKey]
 
 
 def _slots_making_room(draft: Draft, placed: api.Task) -> list[SlotKey]:
-    """Return the service's slots whose tasks this draft stops on the placed task's node.
+    """Return the service's other replicas that are being stopped on the new task's node.
 
-    The placement must commit atomically with them, or it could exceed the per-node replica limit.
+    Stopping them and assigning the new task must be one transaction. Otherwise the node could
+    exceed the service's limit of replicas per node.
     """
     return [
         slot_key(task)

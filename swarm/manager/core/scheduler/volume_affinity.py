@@ -20,11 +20,11 @@ from swarm.model.tasks import is_desired_running, is_terminal, slot_key
 
 
 class VolumeAffinity(NamedTuple):
-    """The nodes that hold all of a task's volumes. There may be no such node."""
+    """The nodes, if any, that hold all of a task's volumes."""
 
     node_ids: Sequence[str]
     node_ids_by_volume: dict[str, Sequence[str]]
-    # True if the slot has never run a task, so the existing volumes belong to other tasks.
+    # True if this replica has never run, so any existing volumes were created by other tasks.
     is_new_slot: bool
 
 
@@ -102,10 +102,10 @@ def _rejection_on(view: View, task: api.Task, info: NodeInfo, demand: Demand) ->
 
 
 def may_go_elsewhere(nodes: NodeSet, task: api.Task, affinity: VolumeAffinity) -> bool:
-    """Return True if the task is a new replica and all nodes with its volumes already run one.
+    """Return True if a new replica may start on a node that doesn't have its volumes.
 
-    Such a task may get a new volume on another node. Otherwise a service limited to one replica per
-    node could never scale up.
+    This is allowed if every node with the volumes already runs a replica. Otherwise a service
+    limited to one replica per node could never scale up.
     """
     infos = [nodes.get(node_id) for node_id in affinity.node_ids]
     return (

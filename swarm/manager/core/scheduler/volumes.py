@@ -85,8 +85,8 @@ class VolumeIndex:
     def nodes_with(self, name: str, service_id: str) -> set[str]:
         """Return the ids of the nodes that hold the named volume.
 
-        Unreported volumes that only this service mounts are ignored, so that replicas created
-        together can spread across nodes.
+        A node that hasn't reported the volume yet counts only if another service mounts it there.
+        This lets the replicas of a new service spread across nodes.
         """
         mounted = self._mounted.get(name, ())
         others = {node_id for node_id, user in mounted if user != service_id}

@@ -9,7 +9,7 @@ from swarm import api
 from swarm.manager.core.store.kinds import StoreObject
 from swarm.model.limits import CHANGES_KEPT_BYTES_MAX, ROW_OVERHEAD_BYTES
 
-# A watch can resume from this many store versions back, within CHANGES_KEPT_BYTES_MAX.
+# The changes of at most this many store versions are kept, so that watches can resume.
 VERSIONS_KEPT_MAX = 10_000
 
 
@@ -21,7 +21,7 @@ class StoreChange:
     table: api.Table.ValueType
     old: StoreObject | None
     new: StoreObject | None
-    # The leader's time when the entry was proposed. It is 0 in a draft.
+    # The leader's time when it proposed the change, or 0 if the change is uncommitted.
     at_ns: int = 0
 
     @property
@@ -51,7 +51,7 @@ class RecentChanges:
 
     def add(self, changes: Sequence[StoreChange]) -> None:
         """Record the changes of the next store version."""
-        # Only new rows are counted, because earlier changes have already counted the old rows.
+        # A row's old version isn't counted, because its size was counted when it was written.
         size = sum([change.new.ByteSize() for change in changes if change.new is not None])
         size += len(changes) * ROW_OVERHEAD_BYTES
         self._versions.append((changes, size))
@@ -60,7 +60,7 @@ class RecentChanges:
             self._bytes -= self._versions.popleft()[1]
 
     def newest_changes(self, versions: int) -> list[StoreChange] | None:
-        """Return the changes of the last few store versions, or None if too few are kept."""
+        """Return the changes of the last `versions` store versions, or None if some are gone."""
         if not 0 <= versions <= len(self._versions):
             return None
         rest = islice(self._versions, len(self._versions) - versions, None)

@@ -37,7 +37,7 @@ class DirtyServices:
         self._touched: dict[str, None] = {}
 
     def mark_changed(self, service_id: str) -> None:
-        """Queue the service for the next `recheck_changed` call."""
+        """Remember to check whether the service's tasks still match its spec."""
         self._touched[service_id] = None
 
     def move_task(self, old: api.Task | None, new: api.Task | None) -> None:
@@ -53,7 +53,7 @@ class DirtyServices:
         service_of: Callable[[str], api.Service | None],
         spec_of: Callable[[str, int], api.ServiceSpec | None],
     ) -> Iterable[str]:
-        """Recompute whether each changed service is dirty, and return the ids of all checked."""
+        """Check whether each changed service's tasks match its spec. Return the services' ids."""
         touched = list(self._touched)
         self._touched.clear()
         for service_id in touched:

@@ -35,7 +35,7 @@ from swarm.model.tasks import SlotKey, slot_key, slot_key_of
 
 
 class Draft(View):
-    """A writable overlay on a `View`. Its cost depends only on the number of changes."""
+    """Uncommitted changes on top of a read-only view of the store, which is never copied."""
 
     def __init__(self, base: View) -> None:
         self._base = base
@@ -46,7 +46,7 @@ class Draft(View):
         self._groups = Groups()
         self._group: int | None = None
         self._tasks_by: dict[Hashable, dict[str, api.Task | None]] = {}
-        # Maps (type, index, key) to the changed rows that have or had this key.
+        # Maps (row type, index, index key) to the uncommitted rows that have or had that key.
         self._indexed: dict[Hashable, dict[str, Any]] = {}
         self._revisions_of: dict[str, dict[int, bool]] = {}
         self._uses: Counter[tuple[str, int]] = Counter()
@@ -89,9 +89,9 @@ class Draft(View):
     def group(
         self, name: Hashable, preconditions: Iterable[api.Precondition] = ()
     ) -> Generator[None]:
-        """Put the changes made in this block into one transaction with these preconditions.
+        """Group the changes made in a `with` block into one transaction with preconditions.
 
-        Using a name again continues its group. Two groups that change the same object are merged.
+        Blocks that have the same name or change the same object share a transaction.
         """
         outer = self._group
         self._group = self._groups.open_group(name, preconditions)
@@ -116,7 +116,7 @@ class Draft(View):
         ]
 
     def transactions(self, who: str = "reconciler") -> list[api.Transaction]:
-        """Return one transaction per group. Each fails if its rows have changed meanwhile."""
+        """Return the uncommitted changes as transactions that fail on a concurrent write."""
         return self._groups.build_transactions(self._net_changes(), who)
 
     def split(
@@ -169,11 +169,9 @@ class Draft(View):
             self._touched_services[task.service_id] = None
             self._touched_slots[slot_key(task)] = None
 
-    # The read methods below are documented in `View`.
-
     @property
     def store_version(self) -> int:
-        """The version of the base view. Draft changes don't increase it."""
+        """The version of the underlying store. Uncommitted changes don't increase it."""
         return self._base.store_version
 
     def get(self, row_type: type[Row], key: str) -> Row | None:
@@ -196,7 +194,7 @@ class Draft(View):
         return base if base is not None and base.id not in changed else None
 
     def services_using(self, table: api.Table.ValueType, key: str) -> list[str]:
-        """Return the services that use the object in the base view, ignoring this draft."""
+        """Return the services that use the object, ignoring uncommitted changes."""
         return self._base.services_using(table, key)
 
     def tasks_of_service(self, service_id: str) -> Collection[api.Task]:
@@ -255,7 +253,7 @@ class Draft(View):
         return self._overlay_bucket(self._base.tasks_to_restart(), is_to_restart)
 
     def dirty_services(self) -> Collection[str]:
-        """Return the base view's dirty services and all services that this draft changes."""
+        """Return the services whose tasks may not match their spec, or that were changed here."""
         return list(dict.fromkeys((*self._base.dirty_services(), *self._touched_services)))
 
     def slots_over_history(self) -> Collection[SlotKey]:
@@ -290,7 +288,7 @@ def _groups_of(task: api.Task) -> list[Hashable]:
 def _overlay_rows(
     base: Collection[Row], changed: Mapping[str, Row | None] | None, belongs: Callable[[Row], bool]
 ) -> Collection[Row]:
-    """Merge the changes into the base rows, without copying if there are no changes."""
+    """Return the stored rows with uncommitted changes applied, copying only if necessary."""
     return _merge_rows(base, changed, belongs) if changed else base
 
 
@@ -299,7 +297,7 @@ def _merge_rows(
     changed: Mapping[str, Row | None],
     belongs: Callable[[Row], bool] = lambda _: True,
 ) -> list[Row]:
-    """Return the base rows with the changes applied, followed by the added rows."""
+    """Return the stored rows with uncommitted changes applied, followed by the new rows."""
     rows: list[Row] = []
     replaced: dict[str, None] = {}
     for row in base:

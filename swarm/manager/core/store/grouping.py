@@ -1,4 +1,4 @@
-"""Grouping of a draft's changes into atomic transactions."""
+"""Group uncommitted changes to the store into atomic transactions."""
 
 from collections.abc import Hashable, Iterable, Mapping
 
@@ -6,13 +6,13 @@ from swarm import api
 from swarm.manager.core.store.kinds import RowKey, StoreObject
 from swarm.manager.core.store.objects import precondition, wrap
 
-# A log entry is applied without yielding. These limits keep that to about 10 ms.
+# Applying a log entry blocks the event loop. These size limits keep that to about 10 ms.
 BATCH_BYTES_MAX = 1 << 20
 BATCH_CHANGES_MAX = 400
 
 
 class Groups:
-    """A union-find of change groups. Groups that change the same row are merged."""
+    """Groups of changes that must commit together. Groups that change the same row are merged."""
 
     def __init__(self) -> None:
         self._by_name: dict[Hashable, int] = {}
@@ -29,7 +29,7 @@ class Groups:
         return group
 
     def add_row(self, row: RowKey, group: int | None) -> None:
-        """Assign a row to a group. With None, the row keeps its group or gets a new one."""
+        """Add a changed row to a group. If `group` is None, a row without one gets its own."""
         present = self._group_by_row.get(row)
         if present is None:
             self._group_by_row[row] = self._new_group() if group is None else group
@@ -43,11 +43,12 @@ class Groups:
     def build_transactions(
         self, changes: Mapping[RowKey, tuple[StoreObject | None, StoreObject | None]], who: str
     ) -> list[api.Transaction]:
-        """Return one transaction per non-empty group, in the order of their first changes.
+        """Return one transaction for each group of changes, oldest first.
 
-        A transaction that would break another group's precondition is moved to the end. Within a
-        transaction, task deletions come last and have preconditions, so they are never rolled back.
-        A restored task would wrongly count as the newest of its slot.
+        A transaction goes last if it changes a row that another one requires to be unchanged.
+
+        Each transaction deletes tasks last, so that a failure never has to undo a deletion.
+        Reinserting a task would make it look like the newest task of its replica.
         """
         rows_of: dict[int, list[RowKey]] = {}
         for row in changes:

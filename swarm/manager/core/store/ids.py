@@ -10,7 +10,7 @@ _BITS = 128
 
 
 class Ids(Protocol):
-    """An id generator. It is injected because the core must not use randomness itself."""
+    """A source of object ids. It is passed in so that the manager's logic stays deterministic."""
 
     def new(self) -> str: ...
 

@@ -1,7 +1,7 @@
 """The registry of stored object types.
 
-An entry in `KINDS` gives a type its table, indexes, unique names and in-use protection. Views,
-drafts, snapshots and watches follow from it. See docs/contributing/add-a-stored-object.md.
+Each entry in `KINDS` defines a type's table, indexes and unique names, and how services refer to
+it. Reads, snapshots and watches then work for it. See docs/contributing/add-a-stored-object.md.
 """
 
 from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
@@ -38,7 +38,7 @@ class Kind(Generic[Row]):
     indexes: Sequence[Index[Row]] = ()
     # Returns a row's names. The store indexes them and keeps them unique within the table.
     names: Callable[[Row], Sequence[str]] | None = None
-    # Returns the ids that a service spec refers to. Rows in use can't be deleted.
+    # Returns the ids of this type's objects that a service spec uses. They can't be deleted.
     ids_in_spec: Callable[[api.ServiceSpec], Iterable[str]] | None = None
     # The dotted path of a field that is hidden from API users.
     hidden_field: str = ""
@@ -50,7 +50,7 @@ class Kind(Generic[Row]):
 
     @cached_property
     def field(self) -> str:
-        """The name of this type's field in the `Object` envelope."""
+        """The name of the field that holds this type in the `api.Object` wrapper message."""
         return api.Table.Name(self.table).removeprefix("TABLE_").lower()
 
     @cached_property

@@ -1,4 +1,4 @@
-"""Keys, envelopes and state predicates of the protobuf messages in the store."""
+"""Helpers to identify, wrap and inspect the protobuf messages in the store."""
 
 from collections.abc import Iterator
 from typing import cast
@@ -18,11 +18,11 @@ class UnknownOperation(Exception):  # noqa: N818
 
 
 class Malformed(ValueError):  # noqa: N818
-    """An object or operation is invalid in every version of swarmd."""
+    """An object or operation is invalid, as opposed to written by a newer version of swarmd."""
 
 
 def wrap(obj: StoreObject) -> api.Object:
-    """Copy the object into the `Object` envelope that changes and snapshots use."""
+    """Copy the object into an `api.Object`, the wrapper used in changes and snapshots."""
     wrapped = api.Object()
     getattr(wrapped, KIND_BY_TYPE[type(obj)].field).CopyFrom(obj)
     return wrapped

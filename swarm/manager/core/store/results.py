@@ -9,11 +9,11 @@ from typing import NamedTuple
 
 from swarm import api
 
-# Clients retry a request for 30 seconds. A busy cluster gets this many requests in that time.
+# Keep as many results as a busy cluster produces in 30 seconds, which is how long clients retry.
 REMEMBERED_MAX = 50_000
 REMEMBERED_NS = 15 * 60 * 1_000_000_000
-# The expiry clock advances by at most this much per request. Otherwise a new leader whose clock is
-# 15 minutes ahead would forget recent results and execute retried requests twice.
+# Each request can age the saved results by at most this much. Otherwise a new leader whose clock is
+# 15 minutes ahead would expire them all and execute retried requests twice.
 STEP_NS_MAX = 1_000_000_000
 
 
@@ -30,11 +30,10 @@ class Remembered(NamedTuple):
 
 
 class RequestMemory:
-    """Request results, bounded by count and age. Time comes from log entries, not a clock."""
+    """The results of recent requests. Old results expire based on the log entries' timestamps."""
 
     def __init__(self, remembered: Iterable[Remembered] = ()) -> None:
-        # A deque tracks the order, because a dict is slow to find its first key after many
-        # deletions.
+        # The results are also kept in a deque, since finding a dict's oldest key can be slow.
         self._oldest_first = deque(remembered)
         self._by_id = {each.request_id: each for each in self._oldest_first}
 

@@ -1,7 +1,7 @@
-"""Retention of service revisions: the last 20 are kept, and any that are still in use.
+"""Decide which old revisions (spec versions) of a service can be deleted.
 
-An update deletes the surplus revision itself. The reconciler later deletes revisions that tasks
-were still using, and those of removed services.
+The last 20 are kept, as are any still in use. Updating a service deletes the others. The reconciler
+deletes revisions that become unused later.
 """
 
 from swarm.manager.core.store.view import View
@@ -10,7 +10,7 @@ KEPT_REVISIONS = 20
 
 
 def needs_pruning(view: View, service_id: str) -> bool:
-    """Return True if the service has surplus revisions, or was removed and left some behind."""
+    """Return True if the service has too many revisions, or was removed and still has some."""
     revisions = view.revisions_of_service(service_id)
     kept = KEPT_REVISIONS if view.service(service_id) is not None else 0
     return len(revisions) > kept

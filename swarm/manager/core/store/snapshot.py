@@ -10,9 +10,9 @@ from swarm.manager.core.store.kinds import KINDS, StoreObject
 from swarm.manager.core.store.results import Remembered
 
 FORMAT = 1
-# The highest feature level that this version supports. Higher levels need a newer swarmd.
+# A snapshot with a higher feature level than this can be read only by a newer swarmd.
 FEATURE_LEVEL = 1
-# A snapshot piece is restored without yielding, so it holds only a few hundred rows.
+# Loading a piece of a snapshot blocks the event loop, so each holds only a few hundred rows.
 PIECE_BYTES_MAX = 64 << 10
 
 

@@ -181,7 +181,7 @@ class Store(Tables):
         self._delete_tasks(deleted_tasks, at_ns, done)
 
     def _check_ports(self, done: Iterable[StoreChange]) -> None:
-        """Reject port conflicts. This runs last, so services can swap ports in a transaction."""
+        """Reject a transaction if, after all its changes, two services' ports conflict."""
         for change in done:
             if change.table != api.TABLE_SERVICE or change.new is None:
                 continue
@@ -227,10 +227,10 @@ class Store(Tables):
     def _delete_tasks(
         self, tasks: dict[str, StoreObject], at_ns: int, done: list[StoreChange]
     ) -> None:
-        """Perform the task deletions that were deferred to avoid rolling them back.
+        """Delete tasks whose deletion was postponed so that it wouldn't have to be undone.
 
-        The order of a slot's tasks shows which is the newest. A rollback would put a deleted task
-        back at the end.
+        Tasks are kept in creation order. Reinserting a deleted task after a failed transaction
+        would make it look like the newest one.
         """
         for key, old in tasks.items():
             self._swap_row(api.TABLE_TASK, key, old, None)
@@ -278,7 +278,7 @@ class Store(Tables):
         self, table: api.Table.ValueType, key: str, version: int, any_version: bool = False
     ) -> StoreObject:
         """Return the row. Reject the transaction if the row is missing or has another version."""
-        # An unknown table counts as empty, because its first row would have stopped this manager.
+        # Treat an unknown table as empty. A write to it would already have stopped this manager.
         obj = self._rows.get(table, {}).get(key)
         if obj is None:
             raise _Rejected(api.RESULT_NOT_FOUND, f"{noun_of(table)} {key} no longer exists")
@@ -293,7 +293,7 @@ class Store(Tables):
     def _members_after(
         self, context: api.MemberChange, conf_state: api.ConfState
     ) -> list[api.Member]:
-        """Return all members as the new Raft configuration defines them, without `meta`."""
+        """Return a row for each member of the new Raft configuration, with `meta` unset."""
         members = {member.id: _without_meta(member) for member in self.members()}
         if context.member.raft_id:
             named = _without_meta(context.member)
@@ -404,7 +404,7 @@ def _depends_on(change: api.Change, tasks: Container[str]) -> bool:
 
 
 def _is_newer_status(old: api.TaskStatus, new: api.TaskStatus) -> bool:
-    """Return True if `new` has a later state, or updates the same state and is not older."""
+    """Return True if task status `new` is newer than `old`, by state and then by timestamp."""
     if new.state != old.state:
         return new.state > old.state
     return new.timestamp_ns >= old.timestamp_ns and new != old

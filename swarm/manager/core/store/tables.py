@@ -40,7 +40,7 @@ class Tables(View):
         self._nodes: dict[str, api.Node] = self._rows[api.TABLE_NODE]
         self._services: dict[str, api.Service] = self._rows[api.TABLE_SERVICE]
         self._tasks: dict[str, api.Task] = self._rows[api.TABLE_TASK]
-        # Each registered index maps a key to the matching rows by id.
+        # Maps a row type, an index and an index key to the matching rows by id.
         self._indexes: dict[type, dict[Index[Any], dict[Hashable, dict[str, Any]]]] = {
             kind.row_type: {index: {} for index in kind.all_indexes} for kind in KINDS
         }
@@ -180,7 +180,7 @@ class Tables(View):
         self._update_task_state(table, key, old, new)
 
     def _update_task_state(self, table: api.Table.ValueType, key: str, old: Any, new: Any) -> None:
-        """Update the task indexes, task counts and dirty services after a row has changed."""
+        """Update the task indexes and per-service task counts after a row has changed."""
         if table == api.TABLE_TASK:
             self._task_index.move_task(key, old, new)
             self._task_counts.move_task(old, new)
@@ -251,10 +251,10 @@ def _rows_of(group: Mapping[str, Row] | None) -> Collection[Row]:
 
 
 def revisions_in_use(table: api.Table.ValueType, service: api.Service) -> tuple[int, ...]:
-    """Return the revisions that keep objects of this table in use even if no task runs them.
+    """Return the service's revisions whose secrets, configs or images must not be deleted.
 
-    The current revision always does. The previous one keeps its image for a rollback, and its
-    other objects only while an update is running or paused.
+    The current revision is always included. A rollback needs the previous one, so its image is
+    protected too. Its secrets and configs are protected only during a running or paused update.
     """
     updating = service.update.state in (api.UPDATE_STATE_UPDATING, api.UPDATE_STATE_PAUSED)
     if updating or table == api.TABLE_IMAGE:

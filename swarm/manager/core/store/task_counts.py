@@ -55,7 +55,7 @@ class TaskCounts:
                 self._add_completion(task, sign)
 
     def move_node(self, node_id: str, new: api.Node | None) -> None:
-        # Tasks that wait for a node always count.
+        # Unscheduled tasks have an empty node id. Treat it as a live node so that they are counted.
         is_up = not node_id or not is_down(new)
         if is_up == (node_id in self._nodes_up):
             return

@@ -1,4 +1,4 @@
-"""The read interface to the cluster's state, shared by the store and its drafts."""
+"""The read-only interface to the cluster's state, with or without uncommitted changes."""
 
 from abc import ABC, abstractmethod
 from collections.abc import Collection, Hashable, Sequence
@@ -35,7 +35,7 @@ class View(ABC):
 
     @abstractmethod
     def rows(self, row_type: type[Row]) -> Collection[Row]:
-        """Return a whole table. This is too slow to call for every event."""
+        """Return all rows of a type. Avoid this on hot paths, because tables can be large."""
 
     @abstractmethod
     def find(self, row_type: type[Row], index: Index[Row], key: Hashable) -> Collection[Row]:
@@ -66,16 +66,16 @@ class View(ABC):
 
     @abstractmethod
     def ids_with_prefix(self, table: api.Table.ValueType, prefix: str, limit: int = 2) -> list[str]:
-        """Return up to `limit` matching ids in order. Two are enough to detect ambiguity."""
+        """Return up to `limit` ids that start with `prefix`, in sorted order."""
 
-    # The methods below list pending work. A new leader starts from these lists.
+    # A newly elected leader uses the methods below to find unfinished work.
     @abstractmethod
     def tasks_unassigned(self) -> Collection[api.Task]:
         """Return the tasks that are meant to run but have not reached the ASSIGNED state."""
 
     @abstractmethod
     def tasks_delayed(self) -> Collection[api.Task]:
-        """Return the tasks that wait in desired state READY until their `start_after_ns`."""
+        """Return the tasks whose start is delayed until their `start_after_ns` time."""
 
     @abstractmethod
     def tasks_to_reap(self) -> Collection[api.Task]:
@@ -100,9 +100,7 @@ class View(ABC):
 
     @abstractmethod
     def services_to_prune(self) -> Collection[str]:
-        """Return the ids of services, including removed ones, that have surplus revisions."""
-
-    # The remaining methods are built on `get`, `rows` and `find`.
+        """Return the ids of current or removed services that have old revisions to delete."""
 
     def get_by_name(self, row_type: type[Row], name: str) -> Row | None:
         names = KIND_BY_TYPE[row_type].names

@@ -11,7 +11,7 @@ from swarm.manager.core.validate.node import new_node
 from swarm.model.limits import HEARTBEAT_PERIOD_NS_MAX, SNAPSHOTS_KEPT_MAX, time_after
 from swarm.model.messages import copy_with
 
-# Docker uses the same name for its single cluster object.
+# Docker Swarm gives its cluster object this name too.
 NAME = "default"
 TASK_HISTORY_LIMIT = 5
 HEARTBEAT_PERIOD_NS = 1_000_000_000
@@ -176,7 +176,7 @@ def _require_cluster(view: View) -> api.Cluster:
 
 
 def _fill_in(spec: api.ClusterSpec) -> None:
-    """Replace zero settings with defaults, except the task history limit, for which 0 is valid."""
+    """Replace settings of 0 with their defaults. A task history limit of 0 is valid and is kept."""
     spec.heartbeat_period_ns = spec.heartbeat_period_ns or HEARTBEAT_PERIOD_NS
     spec.certificate_expiry_ns = spec.certificate_expiry_ns or CERTIFICATE_EXPIRY_NS
     spec.snapshot_interval = spec.snapshot_interval or SNAPSHOT_INTERVAL

@@ -15,7 +15,7 @@ _CAPABILITY = re.compile(r"[A-Z0-9_]+", re.IGNORECASE)
 _PROPAGATIONS = ("", "rprivate", "private", "rshared", "shared", "rslave", "slave")
 _HEALTH_TESTS = ("NONE", "CMD", "CMD-SHELL")
 _OOM_SCORE_ADJ_MAX = 1000
-# This placeholder stands for the address at which a container reaches its node.
+# Users can write "host-gateway" in place of the IP address of the container's host.
 _HOST_GATEWAY = "host-gateway"
 # This is Docker's minimum for health check durations. Zero selects the default.
 _HEALTH_DURATION_MIN_NS = 1_000_000

@@ -34,7 +34,7 @@ def out_of_sequence(what: str) -> InvalidRequest:
 
 
 def changed_since(noun: str, name: str, written: int, check_index: int) -> str:
-    """Return the error message for a failed `--check-index`.
+    """Return the error message for an object that changed after the user's `--check-index`.
 
     Don't raise it with ErrorCode.CONFLICT. Clients would retry, and a retry can't succeed.
     """

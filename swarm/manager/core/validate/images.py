@@ -67,9 +67,9 @@ def resolve(view: View, text: str) -> api.Image:
 
 
 def pin_digest(view: View, container: api.ContainerSpec) -> None:
-    """Rewrite the name of a cluster image to NAME:TAG@DIGEST, so all nodes run the same image.
+    """Pin the container's image to its digest, so that all nodes run the same image.
 
-    Other names are left for a registry or the node's engine to resolve.
+    This applies only to images stored in the cluster. Each node resolves other names itself.
     """
     try:
         reference = parse(container.image)
@@ -81,7 +81,7 @@ def pin_digest(view: View, container: api.ContainerSpec) -> None:
 
 
 def check_exists(view: View, service: api.Service, revision: int) -> None:
-    """Raise InvalidRequest if the cluster image that the revision is pinned to was removed."""
+    """Raise InvalidRequest if the service revision's image was removed from the cluster."""
     row = view.revision_row(service.id, revision)
     if row is None or not row.image_of_swarm:
         return
@@ -253,7 +253,7 @@ class _Rows:
         self._deleted[row.id] = row
 
     def release_name(self, name: str, for_id: str) -> None:
-        """Remove the name from every image except `for_id`."""
+        """Remove a name from whichever image has it, so that image `for_id` can take it."""
         holders = [row.id for row in self._changed.values() if name in row.names]
         stored = self._view.get_by_name(api.Image, name)
         if stored is not None and stored.id not in self._changed:
@@ -265,7 +265,7 @@ class _Rows:
                 self.stage_row(row)
 
     def to_transaction(self, who: str) -> api.Transaction:
-        """Build the transaction. Rows that lose a name come first, so names are always unique."""
+        """Return the edits as a transaction that frees each image name before reusing it."""
         creates: list[api.Change] = []
         replaces: list[tuple[bool, api.Change]] = []
         for row in self._changed.values():

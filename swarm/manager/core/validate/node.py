@@ -110,9 +110,9 @@ def drain_warnings(view: View, node: api.Node) -> list[str]:
 def check_version(
     view: View, node_id: str, version: int, check_index: int | None = None
 ) -> api.Node:
-    """Return the node. Raise InvalidRequest if its spec changed after `version` or `check_index`.
+    """Return the node, or raise InvalidRequest if its spec has changed since the caller read it.
 
-    0 skips the check. Reports from the node don't count as changes.
+    `version` and `check_index` say which version the caller read. A `version` of 0 isn't checked.
     """
     node = objects.require(view, api.Node, node_id)
     written = node.meta.spec_version

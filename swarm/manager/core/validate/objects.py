@@ -26,7 +26,7 @@ def create(row: StoreObject, who: str) -> api.Transaction:
 
 
 def replace(row: StoreObject, who: str) -> api.Transaction:
-    """Build a transaction that stores an edited copy, unless the original has changed meanwhile."""
+    """Build a transaction that replaces an object, and fails if it was modified concurrently."""
     change = api.Change(replace=wrap(row), expected_version=row.meta.version)
     return api.Transaction(who=who, changes=[change])
 

@@ -9,7 +9,7 @@ from swarm.manager.core.store.kinds import KIND_BY_TYPE, Row, StoreObject, noun_
 from swarm.manager.core.validate.errors import ErrorCode, InvalidRequest
 from swarm.model.tasks import is_desired_running
 
-# The error for an ambiguous id prefix counts at most this many matches.
+# When an id prefix is ambiguous, stop counting its matches at this number.
 _MATCHES_COUNTED_MAX = 100
 
 

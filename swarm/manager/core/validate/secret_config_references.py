@@ -17,7 +17,10 @@ _MODE_MAX = 0o777
 
 
 def resolve(view: View, container: api.ContainerSpec) -> None:
-    """Fill in each reference's id, name and target. Raise InvalidRequest if one is not found."""
+    """Complete a container's secret and config references.
+
+    Raise InvalidRequest for unknown ones.
+    """
     missing: dict[str, list[str]] = {}
     for reference in (*container.secrets, *container.configs):
         noun, row_type, key, name = _describe_reference(reference)
@@ -41,7 +44,7 @@ def resolve(view: View, container: api.ContainerSpec) -> None:
 
 
 def check_exist(view: View, service: api.Service, revision: int, earlier: api.ServiceSpec) -> None:
-    """Raise InvalidRequest if a secret or config of the earlier revision has been removed."""
+    """Raise InvalidRequest if a rollback needs a secret or config that has been removed."""
     container, stack = earlier.task.container, earlier.annotations.labels.get(STACK_LABEL, "")
     gone: list[str] = []
     for reference in (*container.secrets, *container.configs):

@@ -12,7 +12,7 @@ from swarm.manager.core.validate import objects
 from swarm.manager.core.validate.annotations import check_labels
 from swarm.manager.core.validate.errors import InvalidRequest, out_of_sequence
 
-# The data must be smaller than these limits, as in Docker.
+# Secrets and configs must be smaller than these sizes, as in Docker.
 SECRET_BYTES_END = 500 << 10
 CONFIG_BYTES_END = 1000 << 10
 NAME_LENGTH_MAX = 64
@@ -44,7 +44,7 @@ def create(
 def update(
     view: View, key: str, version: int, spec: api.SecretSpec | api.ConfigSpec, who: str
 ) -> api.Transaction:
-    """Build a transaction that replaces the labels. Raise InvalidRequest for any other change."""
+    """Build a transaction that updates a secret's or config's labels. Reject other changes."""
     current = objects.require(
         view, api.Secret if isinstance(spec, api.SecretSpec) else api.Config, key
     )

@@ -37,7 +37,7 @@ def create(view: View, spec: api.ServiceSpec, ids: Ids, now_ns: int, who: str) -
     except PortUnavailable as error:
         raise InvalidRequest(str(error), ErrorCode.FAILED_PRECONDITION) from None
     transaction = api.Transaction(who=who, preconditions=_preconditions_of(view, spec))
-    # Build the messages in place. Constructors would copy them, and this is a hot path.
+    # Fill in the nested protobuf messages in place, because their constructors make slow copies.
     transaction.changes.add().create.service.CopyFrom(service)
     row = transaction.changes.add().create.service_revision
     row.CopyFrom(revision_row(view, service.id, 1, spec, who))
@@ -123,10 +123,9 @@ def remove(view: View, service_id: str, who: str) -> api.Transaction:
 def check_version(
     view: View, service_id: str, version: int, check_index: int | None = None
 ) -> api.Service:
-    """Return the service after checking for concurrent updates.
+    """Return the service, or raise InvalidRequest if its spec changed since the caller read it.
 
-    Raise InvalidRequest if its spec changed after `version` (0 skips this) or `check_index`. Status
-    written by managers doesn't count as a change.
+    `version` and `check_index` say which version the caller read. A `version` of 0 isn't checked.
     """
     service = objects.require(view, api.Service, service_id)
     row = view.revision_row(service.id, service.revision)
@@ -167,7 +166,7 @@ def _replace_service(
     ]
     if row is not None:
         changes.append(api.Change(create=api.Object(service_revision=row)))
-        # Prune old revisions here, so that the reconciler doesn't need a second log entry for it.
+        # Delete old revisions as part of the update, which saves a separate Raft log entry.
         changes += [
             api.Change(
                 delete=api.Deletion(
@@ -178,7 +177,7 @@ def _replace_service(
             if number != service.task_revision
         ]
     preconditions = _preconditions_of(view, spec)
-    # The tasks may reuse an old revision, which could be pruned before this transaction commits.
+    # The tasks may use an older revision of the spec. Fail the update if that gets deleted first.
     tasks_run = view.revision_row(service.id, service.task_revision)
     if tasks_run is not None:
         preconditions.append(precondition(tasks_run))
@@ -186,7 +185,7 @@ def _replace_service(
 
 
 def _preconditions_of(view: View, spec: api.ServiceSpec) -> list[api.Precondition]:
-    """Return preconditions that hold while the objects that the spec refers to are unchanged."""
+    """Return preconditions that fail if a secret, config or image used by the spec changes."""
     used = dict.fromkeys(objects_used_by(spec))
     rows = [view.get(KIND_BY_TABLE[table].row_type, key) for table, key in used]
     return [precondition(row) for row in rows if row is not None]

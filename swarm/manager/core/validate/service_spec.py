@@ -13,7 +13,7 @@ from swarm.model.limits import TASKS_MAX
 from swarm.model.modes import is_job, is_per_node
 from swarm.model.units import format_duration
 
-# A higher replica count is most likely a typo.
+# A replica count above this limit is most likely a typo.
 _REPLICAS_MAX = TASKS_MAX
 _COMPLETIONS_MAX = 100_000
 _MEMORY_MIN_BYTES = 4 << 20

@@ -1,6 +1,6 @@
-"""Deployment and removal of a stack in one atomic transaction.
+"""Deploy or remove a stack in one atomic transaction.
 
-Each service, secret and config is validated against a draft that contains the earlier ones.
+Each service, secret and config is validated as if the ones before it were already deployed.
 """
 
 from __future__ import annotations
@@ -118,7 +118,7 @@ def services_of(view: View, stack: str) -> list[api.Service]:
 
 @dataclass(slots=True)
 class _Deployment:
-    """Accumulates a stack's transaction and mirrors its changes in a draft."""
+    """Builds the transaction that deploys a stack, and tracks the state that it would produce."""
 
     view: View
     stack: str
@@ -141,7 +141,7 @@ class _Deployment:
     def deploy_version(
         self, row_type: type[api.Secret | api.Config], spec: api.SecretSpec | api.ConfigSpec
     ) -> str:
-        """Return the name of the secret or config version with this content, creating it if new."""
+        """Return the name of a secret or config with this content, creating one if needed."""
         declared = spec.annotations.name
         by_name = partial(self.draft.get_by_name, row_type)
         versions = stack_versions.versions_of(self.draft.rows(row_type), self.stack, declared)
@@ -184,7 +184,7 @@ class _Deployment:
                 self._add_part(objects.delete_row(old, self.who))
 
     def release_ports(self, spec: api.ServiceSpec, taken: Collection[PortKey]) -> None:
-        """Free the ports in `taken` that the service no longer publishes, in the draft only.
+        """Treat the ports that a service is giving up as free while the stack is validated.
 
         This lets two services swap ports in one deployment.
         """
@@ -215,7 +215,7 @@ class _Deployment:
         before = self.draft.spec(old.id, old.revision)
         assert before is not None, "a service's current revision is never pruned"
         self._check_ours("service", name, before.annotations.labels.get(STACK_LABEL))
-        # An earlier `service update --force` must not make the spec look changed.
+        # Keep the counter that `service update --force` raises, or the spec would look changed.
         spec.task.force_update = spec.task.force_update or before.task.force_update
         same_login = registry_auth in ("", old.registry_auth)
         if same_login and service.normalize_spec(self.draft, spec, before) == before:
@@ -230,7 +230,7 @@ class _Deployment:
         self._add_part(service.remove(self.draft, old.id, self.who))
 
     def remove_file(self, row: api.Secret | api.Config, gone: set[str]) -> None:
-        """Delete a secret or config. Uses by the removed services in `gone` are ignored."""
+        """Delete a secret or config that only the removed services in `gone` may still use."""
         table = table_of(row)
         users = [name for name in self.view.services_using(table, row.id) if name not in gone]
         if users:
@@ -255,7 +255,7 @@ class _Deployment:
         )
 
     def _add_part(self, part: api.Transaction) -> None:
-        """Apply `part` to the draft and append it to the stack's transaction."""
+        """Add the changes in `part` to the stack's transaction, and let later steps see them."""
         for change in part.changes:
             operation = change.WhichOneof("operation")
             if operation == "create":

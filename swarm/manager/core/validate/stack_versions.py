@@ -29,7 +29,7 @@ def versions_of(rows: Iterable[_Version], stack: str, name: str) -> list[_Versio
 def with_content(
     rows: Sequence[_Version], spec: api.SecretSpec | api.ConfigSpec
 ) -> _Version | None:
-    """Return the version that has the same content as `spec`, or None."""
+    """Return the version of a secret or config that has the same content as `spec`, or None."""
     wanted = spec.data, spec.template_driver
     return next((r for r in rows if (r.spec.data, r.spec.template_driver) == wanted), None)
 
@@ -56,7 +56,7 @@ def next_name(
 
 
 def set_name(spec: api.SecretSpec | api.ConfigSpec, name: str) -> None:
-    """Rename the spec to its versioned name, and keep the declared name in a label."""
+    """Give a secret or config a name such as `site_v2`, and save its original name in a label."""
     declared = spec.annotations.name
     if name != declared:
         spec.annotations.labels[VERSION_OF_LABEL] = declared
@@ -66,7 +66,7 @@ def set_name(spec: api.SecretSpec | api.ConfigSpec, name: str) -> None:
 def rewrite_references(
     container: api.ContainerSpec, secrets: dict[str, str], configs: dict[str, str]
 ) -> None:
-    """Point secret and config references at the versioned names, keeping their target paths."""
+    """Make a service use the given versions of its secrets and configs, at unchanged paths."""
     for secret in container.secrets:
         if secret.secret_name in secrets:
             secret.file.name = secret.file.name or secret.secret_name

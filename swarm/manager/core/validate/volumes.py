@@ -17,7 +17,7 @@ _PLACEHOLDER = re.compile(r"\{\{.*?\}\}")
 
 
 class VolumeNames:
-    """The set of volume names that some specs mount. Template placeholders match any text."""
+    """The volume names that services mount. A template placeholder in a name matches any text."""
 
     def __init__(self, specs: Iterable[api.ServiceSpec | None]) -> None:
         sources = {
@@ -97,7 +97,7 @@ def check_free(view: View, places: Iterable[api.VolumePlace]) -> None:
 
 
 def _users_of_slot(view: View, volume: api.NodeVolume, node_ids: Collection[str]) -> Iterator[str]:
-    """Yield the users of an anonymous volume: its slot's tasks, or its stopped service."""
+    """Yield the tasks or the stopped service that still need an anonymous volume."""
     tasks = [task for task in view.tasks_of_service(volume.service_id) if _is_active(task)]
     for task in tasks:
         if task.slot == volume.slot and task.node_id in ("", *node_ids):
@@ -108,7 +108,7 @@ def _users_of_slot(view: View, volume: api.NodeVolume, node_ids: Collection[str]
 
 
 def _tasks_with(view: View, name: str, node_ids: Iterable[str]) -> Iterator[str]:
-    """Yield the ids of active tasks that mount the volume, on these nodes or unscheduled."""
+    """Yield the ids of the volume's active tasks that are on these nodes or have no node yet."""
     there = (task for node_id in node_ids for task in view.tasks_of_node(node_id))
     waiting = (task for task in view.tasks_unassigned() if not task.node_id)
     for task in chain(there, waiting):
