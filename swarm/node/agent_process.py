@@ -31,7 +31,7 @@ class AgentProcess:
         self._supervisor: asyncio.Task[None] | None = None
         self._stopping = asyncio.Event()
         self._stop_command: dict[str, Any] = {}
-        # This stays True until the agent reports that it has stopped all tasks or has failed.
+        # True from a request to stop all tasks until the agent reports success or failure.
         self._has_tasks_to_stop = False
         # Maps the id of each stopping task to the event loop time at which its grace period ends.
         self._tasks_end_at: dict[str, float] = {}

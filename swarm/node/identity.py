@@ -91,8 +91,6 @@ class NodeIdentity:
                 "and join another one."
             )
 
-    # Addresses
-
     def resolve_addresses(self) -> Addresses:
         """Resolve and cache this node's addresses. Raise AddressError if that fails."""
         self._addresses = self.addresses_with(self.listen_addr(), self.state.advertise_addr)
@@ -141,18 +139,17 @@ class NodeIdentity:
 
     @property
     def has_no_network(self) -> bool:
-        """Whether the detected address is loopback or no longer belongs to this machine."""
+        """Whether the node's auto-detected IP address is loopback or has left this machine."""
         if self.is_address_given:
             return False
         found = self.known_addresses
         return found.advertise_host == LOOPBACK or not is_local_address(found.advertise_host)
 
     def has_new_address(self) -> bool:
-        """Return True if the machine has a new address to advertise.
+        """Return True if the machine has a new IP address to advertise to other nodes.
 
-        This may block. A lost address is replaced only by one that routes to other machines.
-        Otherwise an unplugged cable could switch the node to the address of a container bridge
-        permanently.
+        This may block. A lost address is replaced only by a routable one. Otherwise unplugging
+        a cable could permanently switch the node to the address of a container bridge.
         """
         known = self.known_addresses.advertise_host
         found = self.addresses_with(self.listen_addr(), self.state.advertise_addr).advertise_host
@@ -161,8 +158,6 @@ class NodeIdentity:
         others = (*ROUTE_PROBES, *self.state.managers)
         return known == LOOPBACK or any(address_towards([other]) == found for other in others)
 
-    # Persistent state
-
     def load_bundle(self) -> NodeBundle:
         """Load the node's certificate and key.
 
@@ -170,8 +165,7 @@ class NodeIdentity:
         `problems`.
         """
         place = f"{self.folder.folder}/certificates"
-        # swarmd won't start, so the user can't run `swarmctl leave` and has to move the whole state
-        # folder.
+        # Don't suggest `swarmctl leave`. It needs swarmd, which can't start without a certificate.
         recovery_hint = (
             f"Restore it from a backup, or move {self.folder.folder} away, start swarmd "
             "again and join again."
@@ -253,8 +247,6 @@ class NodeIdentity:
         self.folder.forget_all()
         self.state, self._bundle = StoredState(), None
         self.problems.clear()
-
-    # Known managers
 
     def remember_manager(self, address: str) -> None:
         """Move a manager that is known to be alive to the front of the stored list."""

@@ -41,7 +41,7 @@ _CONNECT_TIMEOUT_S = 5.0
 _CALL_TIMEOUT_S = 15.0
 # This timeout is short so that one hung manager doesn't delay trying the others.
 _TRY_TIMEOUT_S = 5.0
-# These pauses between attempts at a busy manager add up to half a minute.
+# A join is retried after each of these delays while the managers are busy, 30 seconds in all.
 _BUSY_BACKOFF_S = (1.0, 2.0, 4.0, 8.0, 15.0)
 _RETRYABLE_CODES = (
     grpc.StatusCode.UNAVAILABLE,
@@ -166,7 +166,7 @@ async def _join_at(
 
 
 def _as_worker_only(request: api.JoinClusterRequest, reason: str) -> api.JoinClusterRequest:
-    """Return a copy of the request that fails with `reason` if it has a manager token."""
+    """Return a copy of the join request that fails with `reason` if it would add a manager."""
     return copy_with(request, cannot_manage=request.cannot_manage or reason)
 
 
@@ -191,7 +191,7 @@ async def renew_certificate(bundle: NodeBundle, managers: Sequence[str]) -> Node
             problem = f"{address}: {error}"
             lead = lead_over_issuer(renewed.certificate_pem, now=now)
             if abs(lead) > certificates.BACKDATE:
-                # Another manager's clock may be right.
+                # This manager's clock disagrees with ours, so try the next manager.
                 wrong = f"the clock of {address} or of this machine is wrong"
                 problem = f"{wrong}: {lead_text(lead, address)}"
             continue

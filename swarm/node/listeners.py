@@ -166,7 +166,7 @@ def _cannot_listen(host: str, port: int, error: OSError) -> ListenError:
             recovery_hint = "Stop that program, or choose another address with --listen-addr."
         case errno.EADDRNOTAVAIL:
             why = "it is not an address of this machine"
-            # Don't suggest 0.0.0.0, because `NodeIdentity.listen_addr` never falls back to it.
+            # Don't suggest 0.0.0.0. A node that joined with a specific address would ignore it.
             recovery_hint = "Choose one of its addresses with --listen-addr."
         case errno.EACCES:
             why = "only root can use ports below 1024"

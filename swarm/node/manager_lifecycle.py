@@ -44,8 +44,8 @@ class ManagerState(Enum):
 
     STOPPED = auto()  # the node is a worker, is in no cluster, or hasn't started its manager yet
     RUNNING = auto()
-    BLOCKED = auto()  # the manager must not run under its raft id
-    REMOVED = auto()  # the log must still be deleted, which can fail on a full disk
+    BLOCKED = auto()  # the manager can't safely run until an operator intervenes
+    REMOVED = auto()  # the manager has left Raft, but its log hasn't been deleted yet
 
 
 class ManagerLifecycle:
@@ -69,11 +69,10 @@ class ManagerLifecycle:
         self.server: ManagerServer | None = None
         self.state = ManagerState.STOPPED
         self._state_changed = asyncio.Event()
-        # The manager also serves this API to remote administrators. It must be set before the
-        # start.
+        # The node's API, which remote administrators can call. Set it before starting the manager.
         self.daemon_api: DaemonServicer | None = None
         self._start_task: asyncio.Task[None] | None = None
-        # This task shuts down the previous server.
+        # The background task that shuts down the last manager server that ran.
         self._stop_task: asyncio.Task[None] | None = None
         self._known_members: list[api.Member] = []
 
@@ -108,8 +107,6 @@ class ManagerLifecycle:
     def _voter_addresses(self) -> list[str]:
         return self.server.manager_addresses() if self.server is not None else []
 
-    # Joining the Raft group
-
     async def resume_manager(self) -> None:
         """Start the manager from its stored state, or begin to join the Raft group.
 
@@ -120,7 +117,7 @@ class ManagerLifecycle:
             try:
                 await self._recreate_cluster()
             except NothingToRecover as error:
-                # The manager keeps its old identity, as it would have without the interruption.
+                # An interrupted --force-new-cluster can't be completed, so keep the old raft id.
                 log.warning("This manager's log can't be used for a new cluster: %s", error)
                 self._identity.update_state(new_raft_id=0)
         if self._identity.state.superseded:
@@ -213,7 +210,7 @@ class ManagerLifecycle:
             self.forget_group()
         if not identity.state.raft_id:
             addresses = identity.resolve_addresses()
-            # Check that this node can serve before the other managers start to count on it.
+            # Make sure that the manager's ports are free before asking to join the Raft group.
             await asyncio.to_thread(check_ports_free, addresses)
             await asyncio.to_thread(
                 RaftDisk.create_empty, identity.folder.raft, identity.folder.lock
@@ -222,8 +219,6 @@ class ManagerLifecycle:
             self._known_members = list(answer.members)
             identity.update_state(raft_id=answer.raft_id)
         await self._start_server()
-
-    # Forcing a new cluster
 
     def check_force(self) -> None:
         """Raise NodeError unless --force-new-cluster is allowed on this node."""
@@ -299,8 +294,6 @@ class ManagerLifecycle:
             self._identity.problems["manager"] = str(error)
             log.error("%s", error)
             self.start_manager()
-
-    # Leaving the Raft group
 
     async def stop(self, *, resign: bool = True) -> None:
         """Stop the manager and keep its log.

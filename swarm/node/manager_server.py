@@ -180,12 +180,13 @@ class ManagerServer:
         self.forwarding.reconnect()
 
     async def update_addresses(self, own: Addresses, *, is_given: bool) -> None:
-        """On the leader, record the new address of any manager that has moved.
+        """On the leader, store the new address of any manager that has moved.
 
-        A single manager updates its own address if the user set it (`is_given`) or the old one is
-        gone. An additional address is ignored, because it may belong to a VPN. In a larger group a
-        wrong address would cut a member off, so the member must answer at the new address and not
-        at the old one. Raise Unavailable if the change can't be committed.
+        A cluster's only manager changes its address if the user set one (`is_given`) or the old one
+        is gone. It ignores additional addresses, which may belong to a VPN.
+
+        With several managers, a wrong address would cut one off. So a manager must answer at its
+        new address and not at its old one. Raise Unavailable if the change can't be committed.
         """
         self.manager.set_address(own.node_address)
         if not self.manager.core.is_leader_ready:
@@ -200,8 +201,7 @@ class ManagerServer:
                 await self.manager.move_member(alone, own.node_address, own.join_address)
             return
         for member, address in self.manager.lost_members():
-            # Check the old address too, because the member may have two addresses and only have
-            # been silent briefly.
+            # A manager that still answers at its old address hasn't moved. It just has two.
             if await self._is_reachable(address, member.node_id) and not await self._is_reachable(
                 member.address, member.node_id
             ):

@@ -76,8 +76,6 @@ class Node:
         """Set the node API that a manager serves remotely. Call this before `start`."""
         self._lifecycle.daemon_api = daemon_api
 
-    # User commands
-
     async def init(self, request: api.InitRequest) -> None:
         """Create a cluster with this node as its first manager.
 
@@ -297,8 +295,6 @@ class Node:
                 "the other managers can do without it."
             )
 
-    # Starting and stopping
-
     async def start(self) -> None:
         """Resume the role that is saved in the state folder.
 
@@ -362,8 +358,6 @@ class Node:
         await asyncio.to_thread(self.identity.folder.forget_all)
         self.identity.forget_cluster()
 
-    # The agent
-
     def _start_agent(self) -> None:
         config, state = self.identity.config, self.identity.state
         addresses = self.identity.resolve_addresses()
@@ -424,8 +418,6 @@ class Node:
             case _:
                 pass
 
-    # Role changes and certificate renewal
-
     async def _change_role(self, role: str) -> None:
         """Switch to the role that the managers have assigned to this node."""
         identity = self.identity
@@ -439,8 +431,7 @@ class Node:
                 return
             is_blocked = self._lifecycle.state is ManagerState.BLOCKED
             if role == "worker" and identity.is_manager and is_blocked:
-                # The blocked manager was demoted and promoted again, so it rejoins under a new raft
-                # id.
+                # This node was demoted and promoted again, so it can rejoin with a new raft id.
                 await self._step_down()
                 self._lifecycle.start_manager()
 
@@ -473,7 +464,7 @@ class Node:
             self._background.spawn(self._after_removal(server, removal.reason))
 
     async def _after_supersession(self, server: ManagerServer) -> None:
-        """Block the manager of a replaced cluster. The agent follows the new managers."""
+        """Disable this node's manager after the cluster was recreated without it."""
         async with self._changing:
             if self.manager_server is server:
                 await self._lifecycle.mark_superseded()
@@ -486,7 +477,7 @@ class Node:
             try:
                 await self._step_down()
             except (errors.StateError, *errors.DISK_ERRORS) as error:
-                log.warning("%s", error)  # the cleanup is retried before the manager rejoins
+                log.warning("%s", error)  # deleting the Raft log is retried before rejoining
         await self._change_role("worker")
         # A manager that was removed only for being unreachable should rejoin. If it is being
         # demoted, the leader refuses it.
@@ -565,7 +556,7 @@ class Node:
                     )
             is_lost = self.manager_server is not None and "agent" in self.identity.problems
             if self._lifecycle.save_addresses() or is_lost:
-                # If the agent has no session, the machine may have moved to another network.
+                # Resend the managers' addresses if they changed or the agent can't reach any.
                 self._send_managers()
             if self.identity.has_no_network:
                 # Shield the agent's restart, or a concurrent `leave` could find no agent to stop

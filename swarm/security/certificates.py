@@ -79,9 +79,6 @@ class Identity:
     name: str
 
 
-# Issuing certificates
-
-
 def create_root(cluster_id: str, *, now: datetime) -> KeyPair:
     """Create a root certificate and key that are valid for 20 years."""
     key = ec.generate_private_key(ec.SECP256R1())
@@ -197,9 +194,6 @@ def _issue_certificate(
     return _certificate_to_pem(certificate)
 
 
-# Reading and verifying certificates
-
-
 def identity_of(certificate_pem: bytes) -> Identity:
     """Return a certificate's subject, which must be a node or an administrator."""
     subject = load_certificates(certificate_pem)[0].subject
@@ -300,9 +294,6 @@ def load_key(pem: bytes) -> ec.EllipticCurvePrivateKey:
     if not isinstance(key, ec.EllipticCurvePrivateKey):
         raise SecurityError("The private key is not an ECDSA key. Create one on the curve P-256.")
     return key
-
-
-# Building blocks
 
 
 def _request_key(csr_pem: bytes) -> ec.EllipticCurvePublicKey:

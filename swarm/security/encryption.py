@@ -66,7 +66,7 @@ class Encrypter:
         `aad` isn't stored and must be passed to `open` again. Use it to bind the data to its
         location, so that an attacker can't move it.
         """
-        # This counter needs no lock, because slightly exceeding the limit is safe.
+        # No lock is needed. A race only makes a subkey encrypt a few extra messages, which is safe.
         self._seals_left -= 1
         if self._seals_left <= 0:
             self._renew_salt()

@@ -32,7 +32,7 @@ class KeyLock:
     def __init__(self, folder: Path, disk: Disk = REAL_DISK) -> None:
         self._path = folder / "autolock"
         self._disk = disk
-        # The machine key and its encrypter are available only after unlocking.
+        # The key that encrypts the key files is available only after the manager is unlocked.
         self._own_key = b""
         self._sealer: Encrypter | None = None
         self._unlock_key = ""
@@ -49,7 +49,7 @@ class KeyLock:
         return unlock_key == self._unlock_key and (self._all_sealed or not unlock_key)
 
     def unlock(self, unlock_key: str) -> None:
-        """Decrypt the machine key. Raise SecurityError if the unlock key is wrong."""
+        """Make the encrypted key files readable. Raise SecurityError for a wrong unlock key."""
         try:
             own_key = _encrypter_of(unlock_key).open(self._path.read_bytes(), _OWN_KEY)
         except SecurityError:
@@ -82,14 +82,14 @@ class KeyLock:
         self._unlock_key = unlock_key
 
     def remove_lock(self) -> None:
-        """Turn autolock off by deleting the machine key."""
+        """Turn autolock off by deleting the key that encrypts the other key files."""
         if self._path.exists():
             self._path.unlink()
             fsync_folder(self._path.parent, self._disk)
         self.lock()
 
     def protect(self, content: bytes, what: bytes) -> bytes:
-        """Encrypt a key file if autolock is on. `reveal` must get the same label `what`."""
+        """Encrypt a key file if autolock is on. Pass the same `what` to `reveal` to decrypt it."""
         if self._sealer is None:
             return content
         return _SEALED + base64.b64encode(self._sealer.seal(content, what)) + b"\n"
@@ -97,7 +97,8 @@ class KeyLock:
     def reveal(self, content: bytes, what: bytes) -> bytes:
         """Decrypt a key file if it is encrypted. Raise SecurityError if that fails."""
         if not content.startswith(_SEALED):
-            # If autolock is on, a crash prevented this file from being encrypted.
+            # The key file is unencrypted. Either autolock is off, or a crash interrupted enabling
+            # it.
             self._all_sealed = False
             return content
         if not self._own_key:

@@ -19,7 +19,7 @@ from swarm.security.certificates import Role, identity_of, load_certificates, lo
 from swarm.security.errors import AccessDenied, SecurityError
 from swarm.security.node_keys import NodeBundle
 
-# A ticket must outlast both clock skew and a leader election.
+# Tickets stay valid long enough to tolerate clock skew between nodes and a leader election.
 TICKET_LIFETIME = timedelta(minutes=10)
 _ALGORITHM = ec.ECDSA(hashes.SHA256())
 # This prefix keeps a ticket's signature from being valid for any other purpose.

@@ -32,11 +32,8 @@ _RECONNECT: ChannelOptions = (
     ("grpc.max_reconnect_backoff_ms", 1000),
 )
 
-# Running handshakes get this long to pick up the old certificate before it is replaced.
+# Before replacing a certificate, wait this long for TLS handshakes that are about to use it.
 _HANDSHAKE_GRACE_S = 0.1
-
-
-# Servers
 
 
 def node_server_credentials(current: Callable[[], NodeBundle]) -> grpc.ServerCredentials:
@@ -89,8 +86,8 @@ class ServerCertificate:
         bundle = self._current()
         if bundle == self._shown:
             return None
-        # gRPC holds the listener's lock here, so no new handshake starts while we wait for running
-        # ones.
+        # Wait for TLS handshakes that still need the old certificate. No new one can start, because
+        # gRPC holds the listener's lock during this call.
         time.sleep(_HANDSHAKE_GRACE_S)
         self._shown = bundle
         return _server_config(bundle)
@@ -100,9 +97,6 @@ def _server_config(bundle: NodeBundle) -> grpc.ServerCertificateConfiguration:
     return grpc.ssl_server_certificate_configuration(
         [(bundle.key_pem, bundle.certificate_pem)], bundle.root_pem
     )
-
-
-# Clients
 
 
 def manager_channel(
@@ -156,9 +150,6 @@ def _tls_channel(
     ]
     options = [*own, *_RECONNECT, *CHANNEL_KEEPALIVE, *options]
     return grpc.aio.secure_channel(target, credentials, options=options)
-
-
-# Joining
 
 
 def presented_certificate(host: str, port: int, *, timeout: float) -> bytes:

@@ -15,13 +15,13 @@ from collections.abc import Callable, Container, Hashable
 from dataclasses import dataclass
 from typing import Any, Protocol
 
-# This matches Linux's default for nf_conntrack_udp_timeout_stream.
+# An idle UDP flow is closed after this long, like Linux's nf_conntrack_udp_timeout_stream.
 IDLE_S = 120.0
 # If a port has more flows than this, the least recently used one is closed.
 FLOWS_MAX = 4096
 _BYTES_MAX = 65_535
 _PER_TURN = 64
-# A draining backend loses a client if it doesn't answer within this time.
+# A removed backend keeps its existing clients as long as it answers them within this time.
 _ANSWERS_WITHIN_S = 1.0
 _IP_PKTINFO = 8  # Python's socket module lacks this constant
 _V4_INFO = struct.Struct("=i4s4s")
