@@ -129,7 +129,7 @@ class AgentHost(Restartable):
         self.listening: dict[str, list[api.PortEndpoint]] = {}
         self._streams: dict[int, AgentStream] = {}
         self._wake_at: float | None = None
-        # The (incarnation, store version) of the last assignments that this process applied.
+        # The version of the last task assignments that the agent applied since it started.
         self._position = (0, 0)
         self._paused = False
         self._backlog: list[events.Event] = []
@@ -348,7 +348,7 @@ class AgentHost(Restartable):
         now = self.machine.clock.monotonic(self.cluster.loop.now)
         period_s = spec.task.container.stop_grace_period_ns / 1e9
         if now - self._resumed_at < period_s:
-            return  # A recent pause of the agent may have used up the grace period.
+            return  # Skip the check, because the agent was frozen for part of the grace period.
         whole_s = now - self._closed_at.get(task_id, now) + grace_s
         if whole_s < period_s - 0.01:
             raise Violation(

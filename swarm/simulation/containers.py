@@ -77,7 +77,7 @@ class Containers:
     volumes: dict[str, api.NodeVolume] = field(default_factory=dict[str, api.NodeVolume])
     # Callbacks that tell the agent when a container exits, by task ID.
     _waiting: dict[str, Notify] = field(default_factory=dict[str, Notify])
-    # IDs of the tasks that the current agent process knows have exited.
+    # The IDs of the tasks whose exit the agent has been told about since it last started.
     _known_ended: set[str] = field(default_factory=set[str])
     _number: int = 0
     _start: Signal | None = None
@@ -108,7 +108,7 @@ class Containers:
             for task_id, container in self.by_task.items()
         ]
 
-    # Runtime calls return their duration in seconds and the event to send to the agent afterwards.
+    # Each method below returns how many seconds it takes and the event that reports its result.
 
     def prepare(self, run: TaskRun) -> tuple[float, events.Event]:
         check_task_files(run.task_id, run.files)

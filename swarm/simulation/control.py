@@ -49,10 +49,9 @@ class Done:
 
 @dataclass(frozen=True, slots=True)
 class Refused:
-    """A rejected request.
+    """A request that the cluster rejected.
 
-    `is_invalid` means that the request is malformed regardless of the cluster's state, so the
-    rejection is not recorded in the log.
+    `is_invalid` is True if the request was malformed. Such a request never reaches the Raft log.
     """
 
     message: str
@@ -69,10 +68,10 @@ Outcome = Done | Refused | NotKnown
 
 @dataclass(frozen=True, slots=True)
 class Change:
-    """A write request.
+    """A client's request to change the store.
 
-    `removes` marks a deletion. A retried deletion must be answered from the stored result, because
-    the object no longer exists.
+    `removes` is True for a deletion. A retry of a deletion gets the first attempt's result, because
+    running it again would fail with "not found".
     """
 
     request_id: str
@@ -161,9 +160,9 @@ def _forward_to_leader(host: ManagerHost, request: Change, leader: ForwardToLead
 def call_from(
     cluster: Cluster, source: str, target: str, method: Callable[[ManagerHost], Steps]
 ) -> Signal:
-    """Call the manager on another machine and return a signal for the reply.
+    """Send a request to another machine's manager, and return a Signal that receives the reply.
 
-    The signal is never set if the request or the reply is lost.
+    The Signal is never set if the request or the reply is lost.
     """
     network = cluster.network
     answered = Signal(cluster.loop)
@@ -185,7 +184,7 @@ def call_from(
 
 @dataclass(frozen=True, slots=True)
 class Caller:
-    """Tries random managers until one gives a definite answer or the timeout expires."""
+    """Sends a request to random managers until it succeeds, is rejected or times out."""
 
     cluster: Cluster
     source: str

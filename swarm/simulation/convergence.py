@@ -90,7 +90,7 @@ def _tasks_problem(cluster: Cluster, store: Store) -> str | None:
 
 
 def _about_to_end(service: api.Service, store: Store) -> str | None:
-    """Report a task of a quarantined service that is about to exit and change the store."""
+    """Describe a short-lived task of the service that has yet to exit, or return None."""
     for task in store.tasks_of_service(service.id):
         spec = store.spec(service.id, task.revision)
         is_short = spec is not None and spec.task.container.image == JOB_IMAGE
@@ -137,9 +137,10 @@ def _service_problem(service: api.Service, spec: api.ServiceSpec, store: Store) 
 
 
 def _nodes_problem(store: Store) -> str | None:
-    """Report a node whose tasks reserve more resources than it has.
+    """Describe a node whose tasks reserve more resources than it has, or return None.
 
-    Quarantined services are ignored, because their tasks are never evicted.
+    Services that the reconciler has set aside after an error don't count, because it never evicts
+    their tasks.
     """
     left_alone = {row.id for row in store.services() if row.HasField("quarantine")}
     for node in store.nodes():
@@ -181,7 +182,7 @@ def _machines_problem(cluster: Cluster, store: Store) -> str | None:
             return f"{name} holds {short_id(surplus[0])}, which is not assigned"
         problem = (
             files.holdings_problem(name, machine.agent.core, store)
-            # A hostile worker forges statuses, so the store may differ from the real agent.
+            # A compromised worker forges task statuses, so the store may disagree with its agent.
             or (not is_hostile and status_problem(name, machine.agent.core, store))
             or ingress.table_problem(cluster, name, store)
         )
@@ -240,7 +241,7 @@ def _start_first_failed(
 
 
 def _update_problem(service: api.Service, spec: api.ServiceSpec) -> str | None:
-    """Report an update that is unfinished, or paused contrary to its failure action."""
+    """Describe an update that hasn't finished or has paused when it shouldn't, or return None."""
     state, action = service.update.state, spec.update.failure_action
     if in_progress(service):
         return f"is still being updated: {service.update.message}"

@@ -25,7 +25,7 @@ from swarm.simulation.loop import Loop, Restartable, Signal
 
 _SEGMENT_BYTES = 16 << 10
 _FOLDER = Path("/raft")
-# The approximate number of system calls in a log write that doesn't start a new segment.
+# Roughly how many system calls a log write makes. A power cut can interrupt any of them.
 _CALLS_OF_A_WRITE = 4
 _CALLS_OF_A_SNAPSHOT = 8
 
@@ -47,7 +47,7 @@ class Disk(Restartable):
         self._rng = rng
         self._files: RaftFiles | None = None
         self._held = WriteBatcher()
-        # Queued writes. The sync in progress covers the first `_syncing` of them.
+        # The log writes that aren't on disk yet. The first `_syncing` are being synced now.
         self._waiting: list[Persist | int] = []
         self._syncing = 0
         self._saving: Callable[[], None] | None = None
@@ -141,7 +141,7 @@ class Disk(Restartable):
         return storage.term(last), last
 
     def restart_log(self, beginning: NewCluster) -> None:
-        """Replace the log with the initial state of a forced new cluster."""
+        """Replace the Raft log with a fresh one, as `init --force-new-cluster` does."""
         self._open_files.recreate_log(beginning)
         self.close_files()
 

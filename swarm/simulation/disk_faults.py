@@ -35,7 +35,7 @@ class DiskFaults:
         self._cluster = cluster
         self._rng = rng
         self._operator = operator
-        # Set during a membership change, so that a log is never lost in the middle of one.
+        # True while managers are being added or removed. No log is destroyed during that time.
         self.members_change = False
         self.faults: dict[str, tuple[float, Callable[[], control.Steps]]] = {
             "slow_disk": (4.0, lambda: self._on_any_manager(self._slow_disk)),

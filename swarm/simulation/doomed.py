@@ -13,7 +13,7 @@ from swarm.manager.core.store import Ids, View
 
 
 def draw_doomed(rng: random.Random, view: View, ids: Ids) -> api.Transaction:
-    """Return a transaction that changes rows twice, reuses names, and fails at the end."""
+    """Return a random transaction whose last change fails, so the store must undo the others."""
     changes: list[api.Change] = []
     services, secrets, tasks = (
         list(view.services()),

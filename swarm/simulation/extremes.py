@@ -47,7 +47,7 @@ _COUNTS = (0, 2, 100, 3_000)
 
 
 def fill_plausibly(message: Any, rng: random.Random, known: Known, depth: int = 0) -> None:
-    """Fill the fields listed in `known`, and about half of the others with small values."""
+    """Fill a message with random but plausible values, taking IDs and names from `known`."""
     for field in message.DESCRIPTOR.fields:
         if field.name in known and not field.is_repeated and field.message_type is None:
             if known[field.name]:

@@ -78,7 +78,7 @@ class _Folder:
         self.pending.clear()
 
     def lose_unsynced(self, rng: random.Random) -> None:
-        """Keep a random prefix of the unsynced directory changes, as a journal would."""
+        """Simulate a power cut that loses the unsynced directory changes after a random point."""
         del self.pending[rng.randint(0, len(self.pending)) :]
         self.sync()
         self.names = dict(self.durable)
@@ -201,7 +201,7 @@ class FileSystem:
         file.dirty.append((offset, end))
 
     def _truncate_file(self, fd: int, size: int) -> None:
-        """Truncate only the cached content, because truncation may not survive a power cut."""
+        """Truncate a file in the page cache only, so that a power cut can undo the truncation."""
         self._count_call()
         file = self._get_file(fd)
         del file.cached[size:]
@@ -255,7 +255,7 @@ class FileSystem:
         self._folders[str(path)] = _Folder()
 
     def _get_folder(self, path: Path) -> _Folder:
-        """Return a directory, creating it if needed so that any parent can be synced."""
+        """Return the directory at `path`, creating it if it doesn't exist."""
         return self._folders.setdefault(str(path), _Folder())
 
     def _get_file(self, fd: int) -> _File:

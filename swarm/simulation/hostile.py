@@ -15,7 +15,7 @@ from swarm.simulation.workload import Client
 if TYPE_CHECKING:
     from swarm.simulation.cluster import Cluster
 
-# These labels put a node description either just under or well over its size limit.
+# Forged node labels, sized so that the node's description nearly reaches or far exceeds its limit.
 _LABEL_LENGTH = 4_000
 _LABELS = (50, 150)
 _CLIENT_NUMBER = 99
@@ -76,7 +76,7 @@ class Hostile:
 
 
 def accepted(spec: api.ServiceSpec) -> api.ServiceSpec:
-    """Apply the API's size limits to a spec, and substitute a minimal spec if it exceeds them."""
+    """Return the spec if it is within the API's size limits, and a minimal spec otherwise."""
     excess = clamp_message(spec, FROM_USER)
     plain = api.ServiceSpec()
     plain.annotations.name = spec.annotations.name

@@ -32,7 +32,7 @@ from pathlib import Path
 
 Value = str | int | None
 
-# Give up beyond this many candidate states, which means too many concurrent writes to one key.
+# Give up if a key has more possible states than this. Many concurrent writes can cause that.
 _POSSIBILITIES_MAX = 40_000
 
 
@@ -148,7 +148,7 @@ class _Moment(IntEnum):
     FORGOTTEN = 2
 
 
-# A candidate state: the register's value and the pending operations that have already taken effect.
+# One possible state of a key: its value, and the unfinished operations that have taken effect.
 _Possibility = tuple[Value, frozenset[int]]
 
 
@@ -217,7 +217,7 @@ class _Register:
         self._possible = {(value, done - {number}) for value, done in self._possible}
 
     def _on_return(self, number: int) -> None:
-        """Keep only the states in which the returning operation has taken effect."""
+        """Handle an operation's completion by dropping the states in which it hasn't happened."""
         reached: set[_Possibility] = set()
         seen = set(self._possible)
         open_ends = list(self._possible)
@@ -241,15 +241,15 @@ class _Register:
         self._possible = self._prune_dominated(reached)
 
     def _with_reads(self, value: Value, done: frozenset[int]) -> _Possibility:
-        """Apply all pending reads that saw `value`. This never rules out a valid ordering."""
+        """Mark all unfinished reads that returned `value` as having taken effect."""
         read = [n for n, o in self._reads.items() if o.value == value and n not in done]
         return value, (done.union(read) if read else done)
 
     def _prune_dominated(self, possible: set[_Possibility]) -> set[_Possibility]:
-        """Drop redundant candidate states.
+        """Drop redundant states to keep the search small.
 
-        Of two otherwise equal states, the one that has applied only a subset of the writes with
-        unknown outcome can explain everything that the other can.
+        A write with an unknown outcome can always take effect later. So if two states differ only
+        in that one has applied additional writes of this kind, that state isn't needed.
         """
         if not self._unknown or len(possible) < 2:
             return possible

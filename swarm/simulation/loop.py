@@ -153,7 +153,7 @@ class Restartable:
         self._loop = loop
 
     def call_later(self, delay: float, callback: Callable[..., None], *args: Any) -> None:
-        """Schedule a callback that runs only if the epoch hasn't changed by then."""
+        """Schedule a callback that is dropped if this component crashes or restarts first."""
         self._loop.after(delay, self.call_in_epoch, self.epoch, callback, *args)
 
     def call_in_epoch(self, epoch: int, callback: Callable[..., None], *args: Any) -> None:

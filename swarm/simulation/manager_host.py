@@ -62,7 +62,7 @@ class ManagerHost(Restartable):
         self._introduced: dict[int, str] = {}
         self._known: Sequence[api.Member] = ()
         self._paused = False
-        # Events waiting to be handled. `_turning` is set once the next batch is scheduled.
+        # Events wait here to be handled in a batch. `_turning` is True if a batch is scheduled.
         self._events: list[ev.Event] = []
         self._turning = False
         self._turn_rng = cluster.streams.of(f"turns/{machine.name}/{raft_id}")
@@ -183,7 +183,7 @@ class ManagerHost(Restartable):
             self._paused = True
 
     def resume(self) -> None:
-        """Unfreeze the process, which handles the queued events and then a single tick."""
+        """Unfreeze the manager as SIGCONT would, and handle the events that have piled up."""
         if not self._paused:
             return
         self.cluster.note(self.name, "manager resumes")
@@ -210,7 +210,7 @@ class ManagerHost(Restartable):
             self._handle_waiting()
 
     def _handle_waiting(self) -> None:
-        """Pass the queued events to the core, check invariants, and perform the effects."""
+        """Pass queued events to the manager, check the invariants, and perform its I/O."""
         core, cluster = self.live_core, self.cluster
         events, self._events = self._events, []
         loop, clock = cluster.loop, self.machine.clock
@@ -323,17 +323,17 @@ class ManagerHost(Restartable):
 
     @property
     def incarnation(self) -> int:
-        """The cluster's incarnation number in this manager's store, or 0 if unknown."""
+        """A number that grows each time the cluster is recovered by force, or 0 if unknown."""
         cluster = self.core.store.cluster() if self.core is not None else None
         return cluster.incarnation if cluster is not None else 0
 
     def introduce_itself(self) -> None:
-        """Send an empty batch to every peer, as the real transport does when it reconnects."""
+        """Contact every peer with an empty message, as a real manager does when it reconnects."""
         for raft_id in list(self.peers):
             self._to_peer(raft_id, lambda host: host.raft_received(self, []))
 
     def on_rejected(self, epoch: int, reason: str) -> None:
-        """Leave the Raft group after a peer's rejection, unless the process has since restarted."""
+        """Leave the Raft group because a peer rejected us, unless we have restarted since."""
         if epoch == self.epoch and self.machine.manager is self and not self._paused:
             self.machine.on_removed_from_raft(f"refused: {reason}")
 
@@ -405,7 +405,7 @@ class ManagerHost(Restartable):
         checksum: int | None,
         done: Callable[[], None],
     ) -> None:
-        """Save a received snapshot to disk, then pass it to the core."""
+        """Save a snapshot from the leader to disk, then let the manager install it."""
 
         def durable(store: Store) -> None:
             self.submit(ev.SnapshotReceived(deepcopy(message), store))
@@ -433,7 +433,7 @@ class ManagerHost(Restartable):
             stream.to_agent(message)
 
     def submit_request(self, make_event: Callable[[int], ev.Event]) -> Signal:
-        """Submit a request and return a signal for the reply, which may never arrive."""
+        """Submit a request to the manager, and return a Signal that is set if it replies."""
         self._token += 1
         promise = self._promises[self._token] = Signal(self.cluster.loop)
         self.submit(make_event(self._token))

@@ -128,7 +128,7 @@ class Nemesis:
         if drained:
             yield from self._operator.abandon_volumes_on(drained)
         others = [name for name in machines if name != drained]
-        # Shrink the node with the most running containers, to force evictions.
+        # Take resources away from the busiest node, so that some of its tasks must be evicted.
         small = max(others, key=lambda name: len(machines[name].containers.running_ids()))
         small = small if len(others) > 2 else ""
         for name in others:
@@ -190,7 +190,7 @@ class Nemesis:
         return True
 
     def _wait_for_a_bad_moment(self, host: ManagerHost) -> control.Steps:
-        """Usually wait until the manager is in the middle of a sync, the worst time to crash."""
+        """In most cases, delay a crash until the manager is in the middle of a disk sync."""
         if self._rng.random() < 0.3:
             return
         appended = host.disk.next_append()
@@ -226,7 +226,7 @@ class Nemesis:
             yield Wait(machine.containers.next_start(), 2.0)
             yield self._resources.uniform(0.0, 0.02)
         machine.agent.crash()
-        # Change the machine before sleeping, because `stop_faults` may restart the agent early.
+        # Change the machine's resources now, because the agent may be restarted while we sleep.
         less = self._resources.random() < 0.5
         machine.resources = quarter_of(machine.whole) if less else machine.whole
         if self._resources.random() < 0.4:

@@ -74,7 +74,7 @@ def _agreed_voters(hosts: Sequence[ManagerHost]) -> frozenset[int]:
 
 
 def _recreate_cluster(cluster: Cluster, survivor: ManagerHost) -> None:
-    """Rewrite the survivor's log as a one-manager cluster and start it under a new Raft ID."""
+    """Turn the surviving manager into a one-manager cluster, and start it with a new Raft ID."""
     machine = survivor.machine
     raft_id = cluster.new_raft_id()
     cluster.note(machine.name, "force new cluster", f"as {raft_id}")

@@ -1,8 +1,8 @@
-"""Injects exceptions into the reconciler to test that it quarantines the affected service.
+"""Injects exceptions to test that one failing service doesn't stop the reconciler.
 
-Whether a service is poisoned depends only on the seed, its name and its revision. So every leader
-fails in the same way, and an update can cure the service. The exception is raised after the
-reconciler has made changes, which it must then undo.
+A service that triggers an exception is called poisoned. This depends only on the seed and on the
+service's name and revision, so every leader fails alike and an update can cure the service. The
+exception is raised after the reconciler has made changes, which it must then undo.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ class PlantedError(Exception):
 
 
 class Poison:
-    """Makes the scheduler, updater and restart policy each fail on a `share` of revisions."""
+    """Injects exceptions into scheduling, updates and restarts for a `share` of service specs."""
 
     def __init__(self, seed: int, share: float) -> None:
         self._seed = seed
@@ -38,7 +38,7 @@ class Poison:
         return number < self._share * (1 << 32)
 
     def patches(self) -> list[Patch]:
-        """Return the patches that make the reconciler raise on poisoned services."""
+        """Return the patches that make the reconciler raise an exception for selected services."""
         if not self._share:
             return []
         assign = Scheduler._assign  # noqa: SLF001  # pyright: ignore[reportPrivateUsage]
@@ -49,7 +49,7 @@ class Poison:
         ]
 
     def check_entry(self, changes: Sequence[StoreChange]) -> None:
-        """Check that only injected errors cause a quarantine, and failed placements are undone."""
+        """Check that the reconciler fails only on injected errors, and undoes its partial work."""
         for change in changes:
             old, new = change.old, change.new
             if (
@@ -68,7 +68,7 @@ class Poison:
                 )
 
     def quarantine_problem(self, service: api.Service, store: Store) -> str | None:
-        """Report a service that is still quarantined although none of its revisions is poisoned."""
+        """Describe a service that stays quarantined although it no longer triggers an exception."""
         revisions = {task.revision for task in store.tasks_of_service(service.id)}
         revisions |= {service.revision, service.task_revision}
         places = (SCHEDULER, UPDATER, RESTART_POLICY)

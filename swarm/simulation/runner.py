@@ -75,7 +75,7 @@ def _run_seeds(
     if jobs == 1:
         yield from (_run_seed(seed, mutant, tuple(faults)) for seed in seeds)
         return
-    # A `with` block would wait for the running seeds on exit, even after Ctrl-C.
+    # Don't use the process pool in a `with` block, which would wait for its jobs after Ctrl-C.
     pool = ProcessPoolExecutor(jobs, mp_context=get_context("fork"))
     waiting: list[tuple[int, Future[Result]]] = []
     try:
@@ -134,7 +134,7 @@ def _report_failure(result: Result, mutant: str, *, with_trace: bool) -> None:
 def _exit_interrupted(summary: _Summary) -> NoReturn:
     print(f"interrupted after {summary.seeds} seeds", file=sys.stderr)
     print(json.dumps(summary.to_json()), flush=True)
-    # Avoid sys.exit, which would wait for the running seeds to finish.
+    # Avoid sys.exit, which would wait for the running simulations to finish.
     for process in active_children():
         process.terminate()
         process.join()

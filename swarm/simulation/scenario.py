@@ -11,12 +11,12 @@ from swarm.model.limits import LOG_BYTES_PER_SNAPSHOT
 
 GIB = 1 << 30
 CPU = 1_000_000_000
-# This snapshot threshold is small enough for a hostile worker to reach several times.
+# A log of this size triggers a snapshot. It is small, so that a flooding worker causes several.
 _FILLED_BYTES = 256 << 10
-# No run has this many log entries, so only the log's size in bytes triggers snapshots.
+# No simulation writes this many log entries, so this disables snapshots by entry count.
 _NEVER = 10_000
 
-# This fault makes the reconciler raise on some services. It is enabled in a quarter of the seeds.
+# This fault injects exceptions into the reconciler. A quarter of all simulations use it.
 POISON = "poisoned_services"
 # The names of the faults, as accepted by `--faults`.
 FAULTS = (
@@ -53,7 +53,7 @@ FAULTS = (
     "force_new_cluster",
     POISON,
 )
-# Attacks by authenticated callers are chosen independently, so they combine with any other fault.
+# These faults are attacks by a worker or client. They can be combined with any other fault.
 HOSTILE = ("hostile_worker", "hostile_client")
 EVERY_FAULT = (*FAULTS, *HOSTILE)
 
@@ -81,7 +81,7 @@ class Scenario:
     message_bytes: int = 1 << 20
     clock_drift: float = 0.0
     clock_skew_s: float = 0.0
-    # The extra delay added to every manager tick.
+    # Every tick of a manager's timer is late by this many seconds.
     tick_late_s: float = 0.0
     check_mutation: bool = False
     # A manager batches incoming events for up to this many seconds.
@@ -134,15 +134,16 @@ def draw_scenario(seed: int, allowed: Iterable[str] = EVERY_FAULT) -> Scenario:
 
 
 def _draw_hostile(rng: random.Random, allowed: set[str]) -> frozenset[str]:
-    """Enable each attack in a tenth of the seeds, or always if it was explicitly requested."""
+    """Choose the attacks to simulate. Each has a 10% chance unless it was explicitly requested."""
     share = 0.1 if allowed.issuperset(EVERY_FAULT) else 1.0
     return frozenset(name for name in HOSTILE if rng.random() < share and name in allowed)
 
 
 def _draw_budget(rng: random.Random) -> Budget:
-    """Return the reconciler's work budget, which is tiny in a third of the seeds.
+    """Choose how much work the reconciler may do in one pass.
 
-    A tiny budget splits the work into many passes and log entries, as in a large cluster.
+    A third of all simulations get a tiny limit, which spreads the work over many log entries as in
+    a large cluster.
     """
     if rng.random() < 2 / 3:
         return Budget()
@@ -159,8 +160,8 @@ class Streams:
         self.seed = seed
 
     def of(self, concern: str) -> random.Random:
-        """Return a new random generator determined by the seed and `concern`.
+        """Return a separate random generator for the component named by `concern`.
 
-        Separate generators keep an extra draw in one component from affecting the others.
+        This way, using more random numbers in one component doesn't change what the others do.
         """
         return random.Random(f"{self.seed}/{concern}")

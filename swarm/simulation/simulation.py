@@ -1,4 +1,4 @@
-"""Runs one seed by injecting faults, repairing them, and waiting for the cluster to converge."""
+"""Runs one simulation, which injects faults, repairs them and waits for the cluster to recover."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from swarm.simulation.trace import Trace
 from swarm.simulation.violation import Violation
 from swarm.simulation.workload import Client
 
-# The virtual seconds that the cluster gets to converge, and for which it must then stay idle.
+# How long the cluster may take to recover, and how long it must then stay idle (virtual seconds).
 CONVERGE_WITHIN_S = 90.0
 QUIET_S = 3.0
 _POLL_S = 0.25
@@ -119,7 +119,7 @@ def _await_convergence(cluster: Cluster, asked: Callable[[], bool]) -> None:
 
 
 def _remove_poisoned(cluster: Cluster) -> None:
-    """Check that quarantined services can still be removed."""
+    """Check that a service can be removed even if it makes the reconciler raise exceptions."""
     leader = cluster.leader()
     assert leader is not None, "the cluster is at rest"
     poisoned = [row for row in leader.store.services() if row.HasField("quarantine")]

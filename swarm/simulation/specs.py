@@ -1,4 +1,4 @@
-"""Random service and node specs for the workload, and the fixes that make them satisfiable."""
+"""Generates random service and node specs, and adjusts them so that all tasks can finally run."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ _REPLICAS_PER_NODE_AT_REST = 2
 _COMPLETIONS_MAX = 6
 
 
-# There are few names, so that services often share a volume. The empty name is an anonymous volume.
+# Use only a few volume names, so that services often share one. "" is an anonymous volume.
 VOLUME_NAMES = ("data", "shared", "own-{{.Task.Slot}}", "")
 
 
@@ -65,13 +65,13 @@ def stuck_updates(view: View) -> list[tuple[str, int, api.ServiceSpec]]:
 
 
 def fix_image(spec: api.ServiceSpec) -> None:
-    """Replace the image that never starts with a working one."""
+    """Give the spec a working image if it has the deliberately broken one."""
     if spec.task.container.image == BROKEN_IMAGE:
         spec.task.container.image = "image:0"
 
 
 def gpus_of(number: int) -> list[api.GenericResource]:
-    """Return a node's GPUs, as named resources on even nodes and as a count on odd nodes."""
+    """Return a node's GPUs. Even-numbered nodes list them by name, and the others give a count."""
     if number % 2:
         return [api.GenericResource(kind="gpu", count=len(_GPUS))]
     return [api.GenericResource(kind="gpu", names=_GPUS)]
@@ -193,7 +193,7 @@ def draw_volume(rng: random.Random, spec: api.ServiceSpec) -> None:
 
 
 def draw_abandoned(rng: random.Random) -> tuple[str, bool]:
-    """Return a random volume to abandon, and whether to undo its abandonment instead."""
+    """Pick a random volume name, and whether to reclaim that volume or give it up as lost."""
     return rng.choice(("data", "shared", "own-1")), rng.random() < 0.3
 
 

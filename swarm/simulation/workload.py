@@ -21,13 +21,13 @@ if TYPE_CHECKING:
     from swarm.simulation.cluster import Cluster
 
 _SECOND_NS = 1_000_000_000
-# This exceeds the one minute that Docker Swarm waits for a task to stop.
+# This stop grace period is deliberately longer than the minute that Docker Swarm waits for a task.
 _LONG_GRACE_NS = 64 * _SECOND_NS
-# The short timeout makes some clients give up before they know a request's outcome.
+# Some clients get a one-second timeout, so that they give up without knowing a request's outcome.
 _TIMEOUTS_S = (1.0, 20.0, 20.0)
 _SERVICES_MAX = 4
 _REPLICAS_MAX = 5
-# These limits let the final services fit on the smallest cluster, even during an update.
+# At the end of a simulation, services are shrunk to these limits so that they fit on any cluster.
 _REPLICAS_AT_REST = 2
 _RESERVING_MAX = 2
 # Clients compete for these service names, which causes name conflicts.
@@ -48,7 +48,7 @@ class Client:
         self._volumes_rng = cluster.streams.of(f"volumes/{number}")
         self._stops_rng = cluster.streams.of(f"stops/{number}")
         self._extras_rng = cluster.streams.of(f"extras/{number}")
-        # Client 0 is the operator, who always gets the longest timeout.
+        # The first client acts as the administrator and always gets the longest timeout.
         timeout_s = self._rng.choice(_TIMEOUTS_S) if number else max(_TIMEOUTS_S)
         self._caller = control.Caller(cluster, self.name, self._rng, timeout_s)
         self._busy = False
@@ -84,7 +84,7 @@ class Client:
             yield from self._remove_service("mistyped", "mistyped")
             return
         if draw < 0.25:
-            return  # A quarter of all actions only read.
+            return  # A quarter of the time, the client only reads and changes nothing.
         if draw < 0.33:
             what, build, removes = self._files.draw_request()
             yield from self._write(what, build, removes=removes)
@@ -193,7 +193,7 @@ class Client:
         )
 
     def remove_named(self, name: str) -> control.Steps:
-        """Remove the named service if it exists. The caller should retry on NotKnown."""
+        """Remove the named service if it exists. Callers should retry if the outcome is unknown."""
         found = yield from self._caller.read(lambda view: view.service_by_name(name))
         if not isinstance(found, control.Done) or found.answer is None:
             return found
@@ -216,7 +216,7 @@ class Client:
             api.NODE_AVAILABILITY_DRAIN,
         )
         availability = self._rng.choice(choice)
-        # Two out of three drains are rolling drains. Using the counter avoids a random draw.
+        # Vary `max_unavailable` between requests. With 0, a drain stops all tasks immediately.
         most = self._requests % 3
 
         def change(spec: api.NodeSpec) -> None:
@@ -235,7 +235,7 @@ class Client:
         yield from self._abandon_volume(name, (), undo=undo)
 
     def abandon_volumes_on(self, machine: str) -> control.Steps:
-        """Abandon a drained node's volumes so that its tasks can start elsewhere."""
+        """Give up a drained node's volumes as lost, so that its tasks can start elsewhere."""
         while True:
             found = yield from self._caller.read(lambda view: specs.volumes_on(view, machine))
             if not isinstance(found, control.Done):
@@ -383,7 +383,7 @@ def _read_services(view: View) -> list[tuple[str, int, api.ServiceSpec | None, i
 
 
 def _read_rollback(view: View, service_id: str) -> tuple[int, IntendedWrite] | None:
-    """Return the service's version and the effect of a rollback, or None if it can't roll back."""
+    """Return a service's version and the write that would roll it back, if that is possible."""
     row = view.service(service_id)
     if row is None:
         return None

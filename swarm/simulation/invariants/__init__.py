@@ -68,16 +68,16 @@ class Invariants:
     def on_recovered(
         self, entries: Sequence[Entry], applied: Sequence[AppliedEntry], store: Store
     ) -> None:
-        """Check that a forced new cluster keeps every committed entry.
+        """Check that `init --force-new-cluster` loses no committed log entry.
 
-        The survivor has the most up-to-date log, and all of its entries now count as committed.
+        It runs on the manager with the most up-to-date log, and commits every entry of that log.
         """
         for entry, done in zip(entries, applied, strict=True):
             self._took_effect(self.log.on_recovered(entry, done), done)
         self.log.check_recovered(store)
 
     def on_new_cluster(self, beginning: NewCluster) -> None:
-        """Continue checking from the initial state of a forced new cluster."""
+        """Reset the checks to the state that `init --force-new-cluster` has created."""
         self.log.on_new_cluster(beginning)
         self.raft.on_new_cluster(beginning.index)
         self.refusals.begin(beginning.image.rows, beginning.image.header.store_version)

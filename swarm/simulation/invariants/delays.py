@@ -1,7 +1,7 @@
-"""Invariants for restart delays and update monitoring periods.
+"""Checks that restart delays and the monitoring periods of updates last long enough.
 
-Timestamps in the log come from the leader's clock. A leader doesn't wait on a timestamp in its own
-future, because that came from another leader and the remaining time is unknown.
+A delay may end early if its start time lies in the leader's future. That happens after a failover
+between managers whose clocks disagree, and the new leader can't tell how much time is left.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from swarm.simulation.violation import Violation
 
 _COMPLETED = (api.UPDATE_STATE_COMPLETED, api.UPDATE_STATE_ROLLBACK_COMPLETED)
 _DEFAULT_RESTART_DELAY_NS = 5_000_000_000
-# This margin allows for simulated clocks that run up to 2% fast.
+# A delay may end slightly early, because simulated clocks run up to 2% fast.
 _DRIFT_MARGIN = 0.95
 
 

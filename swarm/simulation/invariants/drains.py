@@ -20,11 +20,11 @@ class DrainInvariants:
     def __init__(self, mirror: Mirror) -> None:
         self._mirror = mirror
         self._stopped: list[api.Task] = []
-        # Each new replacement task, and whether its slot was already being moved.
+        # The tasks that a drain just created, each with whether its replica was already moving.
         self._moves: list[tuple[api.Task, bool]] = []
 
     def before_entry(self, changes: Sequence[StoreChange]) -> None:
-        """Find the tasks that the entry stops or starts because of a rolling drain."""
+        """Find the tasks that a log entry stops or starts in order to drain a node."""
         after = {c.new.id: c.new for c in changes if isinstance(c.new, api.Node)}
         self._stopped = [
             old for old, new in task_updates(changes) if self._is_drained(old, new, after)
@@ -87,10 +87,10 @@ class DrainInvariants:
             )
 
     def _check_max_unavailable(self) -> None:
-        """Check that the new moves stay within each node's `max_unavailable`.
+        """Check that a drain moves no more replicas at a time than `max_unavailable` allows.
 
-        Moves from nodes with lower limits are assumed to start first. A slot that is already moving
-        is exempt when its replacement is itself drained or updated.
+        If several nodes are draining, assume that those with lower limits went first. Replacing the
+        task of a replica that is already moving doesn't count as a new move.
         """
         moving = {
             service_id: sum(map(_is_moving, self._mirror.desired[service_id].values()))

@@ -147,7 +147,7 @@ def check_held(name: str, core: AgentCore) -> None:
 
 
 def holdings_problem(name: str, core: AgentCore, store: Store) -> str | None:
-    """Report a mismatch between the secrets and configs that a node holds and needs."""
+    """Describe a secret or config that a node lacks or shouldn't have, or return None."""
     needed = {key for task in store.tasks_of_node(name) for key in needed_by(task, store)}
     secrets = {key for table, key in needed if table == api.TABLE_SECRET}
     configs = {key for table, key in needed if table == api.TABLE_CONFIG}

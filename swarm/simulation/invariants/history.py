@@ -49,16 +49,16 @@ class Operation:
 
 @dataclass(frozen=True, slots=True)
 class IntendedWrite:
-    """The expected effect of a write on a service's writer label. None means removal."""
+    """A client's write to a service. `written` is the request's ID, or None for a removal."""
 
     service: str
     written: Value
-    # The value that the write expects to replace. Removals ignore it.
+    # The ID of the request that wrote the spec being replaced. It is unused for removals.
     replaces: Value = None
 
 
 def writer_of(spec: api.ServiceSpec) -> str | None:
-    """Return the ID of the request that wrote the spec. A rollback restores the earlier ID."""
+    """Return the ID of the client request that wrote this spec, which is stored in a label."""
     return spec.annotations.labels.get(WRITER)
 
 
@@ -69,7 +69,7 @@ class History:
         self._floor = 0
         self._effects: dict[str, int] = {}
         self._refused: dict[str, str] = {}
-        # The (store version, revision) pairs of each service. Revision 0 marks its removal.
+        # For each service, the store version at which each revision appeared (0 means removed).
         self._services: dict[str, list[tuple[int, int]]] = {}
         self._recorded: list[Recorded] = []
         # The names of all services that clients have tried to write.
@@ -104,7 +104,7 @@ class History:
                 self._services.setdefault(row.id, []).append((change.store_version, revision))
 
     def _rolled_back(self, old: api.Service, new: api.Service) -> None:
-        """Record an automatic rollback as a write that could have happened at any earlier time."""
+        """Add an automatic rollback to the history, as a write with an unknown start time."""
         row = self._mirror.revisions[new.id, new.revision]
         if row.who != "reconciler" or old.revision == new.revision:
             return
@@ -113,7 +113,7 @@ class History:
         self._record_op(asked, Op.CAS, new.name, writer_of(row.spec), Result.OK, before)
 
     def _record_expiry(self, service: api.Service) -> None:
-        """Record a service's expiry as a removal that could have happened at any earlier time."""
+        """Add a service's automatic removal to the history, as a write with no known start time."""
         if self._mirror.spec_of(service).HasField("remove_after_ns"):
             asked = Operation("reconciler", "removes", 0.0, 0)
             self._record_op(asked, Op.WRITE, service.name, None)
@@ -162,9 +162,10 @@ class History:
         services: Mapping[str, int],
         writers: Mapping[str, Value],
     ) -> None:
-        """Check the result of a read against the log.
+        """Check that a client's read matches the committed log.
 
-        `services` maps service IDs to revisions, and `writers` maps service names to writer labels.
+        `services` maps service IDs to the revisions that the client saw. `writers` maps service
+        names to the IDs of the requests that last wrote them.
         """
         self.counts["reads"] += 1
         for name in self._named:

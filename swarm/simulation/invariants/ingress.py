@@ -15,8 +15,7 @@ if TYPE_CHECKING:
     from swarm.simulation.cluster import Cluster
 
 _POLL_S = 0.5
-# A stale route is tolerated for a few polls, because the update may still be in transit or a
-# process may be paused.
+# An agent may briefly keep routing to a stopped task, because the routing update may be delayed.
 _STALE_POLLS_MAX = 4
 
 

@@ -17,7 +17,7 @@ _RULE = "a service expires only after it has run"
 
 
 class JobInvariants:
-    """Checks that a job never reruns a completed slot or exceeds `max_concurrent`."""
+    """Checks that a job never repeats completed work or runs too many tasks at a time."""
 
     def __init__(self, mirror: Mirror) -> None:
         self._mirror = mirror
@@ -78,15 +78,15 @@ def _is_active(task: api.Task) -> bool:
 
 
 class ExpiryInvariants:
-    """Checks that a service expires only if it is set to, and only after its task has exited."""
+    """Checks that only `run --rm` services are removed automatically, and only after exiting."""
 
     def __init__(self, mirror: Mirror) -> None:
         self._mirror = mirror
-        # Tasks by service ID, kept in log order because the leaders' clocks may disagree.
+        # The tasks of each service in log order. Timestamps can't order them, since clocks differ.
         self._tasks: dict[str, dict[str, api.Task]] = {}
 
     def check_entry(self, changes: Sequence[StoreChange], asked_for: Collection[int]) -> None:
-        """Check service removals, except at the store versions that clients wrote (`asked_for`)."""
+        """Check automatic removals of services. `asked_for` identifies the writes by clients."""
         for change in changes:
             row = change.row
             if isinstance(row, api.Task):
@@ -120,12 +120,12 @@ class ExpiryInvariants:
             and task.desired_state != api.TASK_STATE_REMOVE
         ][-1:]
         has_run = any(map(_has_run, newest))
-        # A paused update creates no more tasks, and its own may be gone from the task history.
+        # A paused update starts no more tasks, so accept a finished task of any revision.
         gave_up = is_paused(service) and any(map(_has_run, tasks))
         if spec.replicated.replicas and not has_run and not gave_up:
             raise Violation(_RULE, f"{service.name} r{service.task_revision} is yet to run")
         ended_at_ns = [task.meta.updated_at_ns for task in tasks if _has_run(task)]
-        # A timestamp in the future came from another leader's clock, so no wait is required.
+        # Allow an early removal if clock skew between leaders put the task's exit in the future.
         if ended_at_ns and all(at <= at_ns < at + spec.remove_after_ns for at in ended_at_ns):
             raise Violation(
                 "a finished service does not expire early",

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 # A (request ID, resulting store version) pair for each request that took effect.
 TookEffect = list[tuple[str, int]]
 
-# A log entry may hold two node descriptions plus some smaller changes.
+# The size limit of a log entry leaves room for two node descriptions and some smaller changes.
 _ENTRY_BYTES_MAX = 2 * NODE_DESCRIPTION_BYTES_MAX + (128 << 10)
 
 
@@ -35,15 +35,14 @@ class CommittedLog:
     def __init__(self) -> None:
         # The list starts at log index 2, because index 1 is the initial snapshot.
         self._entries: list[api.Entry] = []
-        # For each entry, the term in which it was first applied. It was committed no later than
-        # that.
+        # The Raft term in which each log entry was first applied by any manager.
         self._terms: list[int] = []
         self._state_at: dict[int, tuple[int, ...]] = {}
         self._compared: dict[int, tuple[int, TrackerConfig]] = {}
         self._config_at: dict[int, TrackerConfig] = {}
         self._revision = 0
         self._empty_since = 1
-        # The leader's node updates in the newest entry that failed with a version conflict.
+        # The node updates that the store rejected as outdated when it applied the newest entry.
         self.refused_nodes: list[api.Node] = []
         # The IDs of client requests that were rejected.
         self.refused_requests: dict[str, None] = {}
@@ -78,11 +77,11 @@ class CommittedLog:
         return self._record_entry(host.name, entry, applied, core.consensus.node.raft.term)
 
     def on_recovered(self, entry: api.Entry, applied: AppliedEntry) -> TookEffect | None:
-        """Record an entry that was replayed while forcing a new cluster."""
+        """Record a log entry that `init --force-new-cluster` has replayed."""
         return self._record_entry("the survivor", entry, applied, entry.term)
 
     def check_recovered(self, store: Store) -> None:
-        """Check that the store of a forced new cluster reflects the whole committed log."""
+        """Check that the store contains every committed change after `init --force-new-cluster`."""
         index = self.last_index
         if store.applied_index < index:
             raise Violation(
@@ -92,7 +91,7 @@ class CommittedLog:
         self._compare_tables("the survivor", index, store)
 
     def on_new_cluster(self, beginning: NewCluster) -> None:
-        """Pad the log with empty entries up to the new cluster's initial snapshot."""
+        """Add empty entries for the log indexes that `init --force-new-cluster` skips."""
         index, term = beginning.index, beginning.term
         while self.last_index < index:
             self._entries.append(api.Entry(index=self.last_index + 1, term=term))
@@ -127,10 +126,7 @@ class CommittedLog:
         return self._effects_of(entry, applied)
 
     def _effects_of(self, entry: api.Entry, applied: AppliedEntry) -> TookEffect:
-        """Return the requests that took effect in this entry.
-
-        Duplicate requests are left out. Their results carry an older store version.
-        """
+        """Return the requests that took effect in this log entry, leaving out duplicates."""
         effects: TookEffect = []
         if not entry.data:
             return effects

@@ -1,4 +1,4 @@
-"""The invariants' own view of the cluster, built from the log independently of the store."""
+"""A copy of the cluster's state, built from the log so that checks don't rely on the store."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ class Mirror:
     def __init__(self) -> None:
         self.services: dict[str, api.Service] = {}
         self.revisions: dict[tuple[str, int], api.ServiceRevision] = {}
-        # The current and previous version of each node. The leader may have acted on either.
+        # The last two versions of each node. A node may change just after the leader has read it.
         self.nodes: dict[str, list[api.Node]] = {}
         self.tasks: dict[SlotKey, dict[str, api.Task]] = defaultdict(dict)
         # The tasks that should be running, oldest first, by service ID and slot.
@@ -35,7 +35,7 @@ class Mirror:
         return self.desired[task.service_id].setdefault(slot_key(task), {})
 
     def record_rejected(self, node: api.Node) -> None:
-        """Record a version of a node that the leader acted on but failed to commit."""
+        """Record a rejected node update, because the leader may have based decisions on it."""
         self.nodes[node.id] = [*self.nodes.get(node.id, ())[:1], node]
 
     def apply_change(self, change: StoreChange) -> None:

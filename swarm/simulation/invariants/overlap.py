@@ -1,6 +1,7 @@
-"""Checks that two tasks of the same slot never run at the same time.
+"""Checks that a task and its replacement never run at the same time.
 
-Both could write to the same database. Start-first updates and rolling drains are exempt.
+An overlap could corrupt data that both write to. Start-first updates and rolling drains overlap on
+purpose and are exempt.
 """
 
 from __future__ import annotations
@@ -25,8 +26,8 @@ class OverlapInvariants:
     def __init__(self, mirror: Mirror, container_runs: Callable[[str, str], bool]) -> None:
         self._container_runs = container_runs
         self._mirror = mirror
-        # The last two revisions of each service. A failure that triggers a rollback can still
-        # create a task under the previous revision's settings.
+        # Keep the last two revisions of each service, because a task that is created as a rollback
+        # begins may still follow the older one.
         self._services: dict[str, list[api.Service]] = {}
 
     def check_entry(self, changes: Sequence[StoreChange]) -> None:

@@ -28,8 +28,7 @@ class PlacementInvariants:
         self._mirror = mirror
         self._demands: dict[tuple[str, int], Demand] = {}
         self._on: dict[str, dict[str, api.Task]] = {}
-        # One reconciler pass can span several log entries. They are grouped by their shared
-        # timestamp.
+        # Tasks scheduled together can span several log entries, so group them by timestamp.
         self._decided_at_ns = 0
         self._together: list[api.Task] = []
 
@@ -82,9 +81,10 @@ class PlacementInvariants:
             self._check_names(task.node_id)
 
     def _check_replicas(self, placed: Sequence[api.Task]) -> None:
-        """Check the limit on replicas per node for tasks that were placed in the same pass.
+        """Check that tasks scheduled together respect their limits on replicas per node.
 
-        The log doesn't record their order, so assume that tasks with lower limits came first.
+        The log doesn't say which task was placed first, so assume that those with lower limits
+        were.
         """
         of_place: dict[tuple[str, str], list[api.Task]] = {}
         for task in placed:
@@ -138,7 +138,7 @@ def _holds_resources(task: api.Task) -> bool:
 
 
 class KeepInPlaceInvariants:
-    """Checks that a placement update replaces exactly the tasks on unsuitable nodes."""
+    """Checks that changing a service's placement replaces only the tasks that have to move."""
 
     def __init__(self, mirror: Mirror) -> None:
         self._mirror = mirror
@@ -190,8 +190,8 @@ class KeepInPlaceInvariants:
             row.spec.availability != api.NODE_AVAILABILITY_DRAIN and demand.allows_node(row)
             for row in rows
         )
-        # The leader stores a node's state no later than decisions based on it, so only the newest
-        # row matters.
+        # Use only the node's newest state. The leader commits a state change no later than the
+        # decisions that depend on it.
         ready = bool(rows) and rows[0].status.state == api.NODE_STATE_READY
         if ready and stays and not demand.max_replicas_per_node:
             raise Violation(

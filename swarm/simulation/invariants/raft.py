@@ -41,8 +41,7 @@ class RaftInvariants:
         self._seen: dict[int, _Seen] = {}
         self._leaders: dict[int, int] = {}
         self._votes: dict[tuple[int, int], int] = {}
-        # Maps (index, term) to the previous entry's term and the entry's data, to check log
-        # matching.
+        # The data and preceding term of each entry, by (index, term). All logs must agree on them.
         self._entries: dict[tuple[int, int], tuple[int, bytes]] = {}
         self.elections = 0
 
@@ -80,9 +79,9 @@ class RaftInvariants:
         seen.vote, seen.config = hard_state.vote, None
 
     def on_new_cluster(self, index: int) -> None:
-        """Forget the old cluster's leaders and its entries after `index`.
+        """Forget past leaders and the log entries after `index`.
 
-        A forced new cluster may reuse those terms and indexes.
+        After `init --force-new-cluster`, their terms and indexes may be used again.
         """
         self._leaders.clear()
         self._entries = {key: known for key, known in self._entries.items() if key[0] <= index}
@@ -108,7 +107,7 @@ class RaftInvariants:
             )
         if raft.role is Role.LEADER and (seen.role is not Role.LEADER or raft.term != seen.term):
             self._check_election(host, raft.term)
-        # Skip a newly elected leader, which may have learned the commit index as a follower.
+        # Don't check a new leader's commit index, which it may have learned as a follower.
         led = seen.role is Role.LEADER and raft.term == seen.term
         if led and raft.role is Role.LEADER and raft.log.committed > seen.commit:
             _check_commit(host, raft.log.term(raft.log.committed))
@@ -182,7 +181,7 @@ class RaftInvariants:
             before = entry.term
 
     def _check_matching(self, host: ManagerHost, entry: api.Entry, before: int) -> None:
-        """Check the log matching property.
+        """Check that entries with the same index and term are identical in all managers' logs.
 
         `before` is the previous entry's term, or 0 if unknown.
         """

@@ -17,19 +17,19 @@ from swarm.simulation.control import Done, Outcome, Refused
 from swarm.simulation.violation import Violation
 
 _NO_TRACES = "a refused transaction leaves no traces"
-# Checking the indexes means rebuilding them, which is slow, so limit the checks per run.
+# Verifying the store's indexes is slow, so do it at most this many times per simulation.
 _INDEXES_CHECKED_MAX = 3
-# The number of recent watch events to compare.
+# Search this many recent watch events for traces of a rejected transaction.
 _CHANGES_COMPARED = 20
 
 _Rows = Mapping[api.Table.ValueType, dict[str, StoreObject]]
 
 
 class RejectionInvariants:
-    """Keeps its own copy of the tables and compares the store with it after each rejection."""
+    """Checks that a rejected request leaves the store unchanged, by comparing it with a copy."""
 
     def __init__(self, refused_requests: Mapping[str, None]) -> None:
-        """Keep a live view of the IDs of the rejected attempts in the log."""
+        """Keep a reference to `refused_requests`, to which the caller adds rejected request IDs."""
         self._refused_requests = refused_requests
         self._rows: _Rows = {}
         self._revision = 0
@@ -38,13 +38,13 @@ class RejectionInvariants:
         self._indexes_checked = 0
 
     def begin(self, rows: Iterable[Sequence[StoreObject]], revision: int) -> None:
-        """Reset the copy of the tables. `rows` holds each table's rows, in the order of TABLES."""
+        """Reset our copy of the store to `rows`, which has one list of rows per table."""
         self._rows = _by_id(rows)
         self._revision = revision
         self._newest.clear()
 
     def on_applied(self, entry: AppliedEntry) -> None:
-        """Apply a newly committed entry to the copy of the tables."""
+        """Apply a newly committed log entry to our copy of the store."""
         for change in entry.changes:
             row = change.row
             if change.new is not None:

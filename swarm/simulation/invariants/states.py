@@ -1,8 +1,7 @@
-"""Counts the distinct Raft states that a run visits, as a measure of coverage.
+"""Counts the distinct Raft states that a simulation visits, as a measure of test coverage.
 
-A state lists each running manager's role, its lag in terms and entries, its uncommitted and
-unapplied entries, whether it has compacted past the slowest manager, and the size of its
-configuration. Lags are capped at 8, and the managers' identities are ignored.
+A state summarizes each running manager, for example its role and how far its log lags behind. To
+keep the number of states small, lags are capped at 8 and the managers' identities are ignored.
 """
 
 from __future__ import annotations
@@ -18,8 +17,8 @@ if TYPE_CHECKING:
 _LAG_MAX = 8
 _ROLES = {role: number for number, role in enumerate(Role)}
 
-# The fields are role, term, last index, commit index, applied index, first index, and the numbers
-# of voters, outgoing voters and learners.
+# One manager's Raft state: its role, term, last index, commit index, applied index and first index,
+# and its numbers of voters, outgoing voters and learners.
 _RaftState = tuple[int, int, int, int, int, int, int, int, int]
 
 

@@ -17,7 +17,7 @@ class TaskInvariants:
     """Checks that task states only advance and that no slot has duplicate active tasks."""
 
     def __init__(self) -> None:
-        # For each (slot, revision), maps the ID of each active task to the task that it replaces.
+        # Records which task each active task replaces, grouped by slot and service revision.
         self._wanted: dict[tuple[SlotKey, int], dict[str, str]] = {}
 
     def check_entry(self, changes: Sequence[StoreChange]) -> None:

@@ -23,14 +23,14 @@ class UpdateInvariants:
 
     def __init__(self, mirror: Mirror) -> None:
         self._mirror = mirror
-        # The slots that were being updated before the current entry, by service ID.
+        # The replicas of each service that were being updated before the current log entry.
         self._before: dict[str, list[SlotKey]] = {}
-        # Uncounted task failures by service ID. They are allowed only if the same pass ends the
-        # update.
+        # Task failures that are missing from an update's failure count, by service ID. This is only
+        # allowed if the update is about to pause or be replaced.
         self._uncounted: dict[str, str] = {}
 
     def before_entry(self, changes: Sequence[StoreChange]) -> None:
-        """Record uncounted failures and the slots that are already being updated."""
+        """Note task failures and the replicas being updated, before a log entry is applied."""
         self._check_failures(changes)
         service_ids = (row.service_id for c in changes if isinstance(row := c.row, api.Task))
         self._before = {key: self._updating_slots(key, changes[0].at_ns) for key in service_ids}
@@ -40,7 +40,8 @@ class UpdateInvariants:
             if isinstance(change.old, api.Service) and isinstance(change.new, api.Service):
                 self._check_rollback(change.old, change.new)
                 self._check_uncounted(change.old, change.new)
-        # Check whole entries, because a later transaction may free the capacity that one uses.
+        # Check parallelism only after the whole log entry, since it may be exceeded partway
+        # through.
         self._check_parallelism(changes)
 
     def _check_parallelism(self, changes: Sequence[StoreChange]) -> None:
@@ -53,10 +54,10 @@ class UpdateInvariants:
             spec = self._mirror.spec_of(service)
             config = config_of(service, spec)
             if sum(map(bool, self._mirror.desired[service_id].values())) > spec.replicated.replicas:
-                continue  # The service is scaling down, and the slots to remove aren't chosen yet.
-            # Ignore slots that merely fall back to a task from an earlier update.
+                continue  # The service is scaling down, so some of these replicas will be removed.
+            # A replica starts updating only when it gets a new task, not when it reuses an old one.
             begun = [slot for slot in slots if slot not in before and slot in made]
-            # Global services can exceed the limit when a node that was down comes back.
+            # Skip global services, which may update extra tasks when a down node comes back.
             counted = [slot for slot in slots if slot.slot]
             if begun and 0 < config.parallelism < len(counted):
                 raise Violation(
@@ -66,7 +67,7 @@ class UpdateInvariants:
                 )
 
     def _updating_slots(self, service_id: str, at_ns: int) -> list[SlotKey]:
-        """Return the slots whose updated task is still starting or within the update delay."""
+        """Return the replicas whose new task is still starting or waiting out the update delay."""
         service = self._mirror.services.get(service_id)
         if service is None:
             return []
@@ -99,10 +100,7 @@ class UpdateInvariants:
                 self._uncounted.setdefault(service.id, detail)
 
     def _check_uncounted(self, old: api.Service, new: api.Service) -> None:
-        """Check that an uncounted failure is followed by a pause or a new revision.
-
-        That change can arrive in a later log entry of the same pass.
-        """
+        """Check that an update doesn't continue after leaving a failed task out of its count."""
         if new.revision == old.revision and new.update == old.update:
             return
         detail = self._uncounted.pop(new.id, None)
@@ -110,7 +108,7 @@ class UpdateInvariants:
             raise Violation("an update counts its failed tasks", detail)
 
     def _is_failure(self, service: api.Service, old: api.Task, new: api.Task) -> bool:
-        """Return True if this change shuts down a task that failed while being monitored."""
+        """Return True if the task failed during the update's monitoring period and is shut down."""
         spec = self._mirror.spec_of(service)
         config = config_of(service, spec)
         ran_ns = old.meta.updated_at_ns - old.running_at_ns

@@ -15,8 +15,8 @@ from swarm.simulation.violation import Violation
 class VolumeInvariants:
     """Checks that tasks are placed on the nodes that hold their volumes.
 
-    A node can change while a placement is being committed. So a volume counts as known only if both
-    the current and the previous version of the node list it.
+    A volume that a node reported only in its latest update is ignored, because the scheduler may
+    not have seen it yet.
     """
 
     def __init__(self, mirror: Mirror) -> None:

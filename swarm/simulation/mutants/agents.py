@@ -20,7 +20,7 @@ from swarm.worker.runtime.port import ContainerState, Found
 
 @mutant(TaskStateMachine._missing)
 def missing_started_again(real: Real, self: TaskStateMachine, now_ns: int) -> None:
-    """Restart a task whose container has disappeared, if the task was never seen running."""
+    """Plant a bug that starts a task again if its container vanishes before it is seen running."""
     if self.status.state < api.TASK_STATE_RUNNING:
         self.phase = Phase.NEW
     else:
@@ -29,7 +29,7 @@ def missing_started_again(real: Real, self: TaskStateMachine, now_ns: int) -> No
 
 @mutant(TaskStateMachine.row)
 def start_not_saved(real: Real, self: TaskStateMachine) -> bytes:
-    """Skip recording in the agent's database that a task is about to start."""
+    """Plant a bug in which the agent starts a task without first recording that on disk."""
     if self.status.state != api.TASK_STATE_STARTING:
         return real(self)
     task = deepcopy(self.task)
@@ -41,7 +41,7 @@ def start_not_saved(real: Real, self: TaskStateMachine) -> bytes:
 def ended_taken_for_created(
     real: Real, self: TaskStateMachine, found: Found | None, now_ns: int
 ) -> None:
-    """After an agent restart, mistake an exited container for one that was never started."""
+    """Plant a bug in which a restarted agent takes an exited container for an unstarted one."""
     is_new = self.phase is Phase.UNKNOWN and self.status.state < api.TASK_STATE_RUNNING
     if found is not None and found.state is ContainerState.EXITED and is_new:
         self.phase = Phase.CREATED
@@ -53,7 +53,7 @@ def ended_taken_for_created(
 def assigned_anew(
     real: Real, self: AgentCore, task: api.Task, now: float, now_ns: int, *, complete: bool
 ) -> None:
-    """Run a finished task again when the manager resends it in a full set of assignments."""
+    """Plant a bug that runs a finished task again when a manager resends it."""
     life = self._tasks.get(task.id)
     if (
         life is not None
@@ -69,7 +69,7 @@ def assigned_anew(
 def acknowledged_on_receipt(
     real: Real, self: Reports, updates: Iterable[api.TaskStatusUpdate], view: View, **options: bool
 ) -> list[api.TaskStatusUpdate]:
-    """Acknowledge a task status as soon as a manager receives it, before it is committed."""
+    """Plant a bug that acknowledges a task status before it is committed."""
     reported = real(self, updates, view, **options)
     self.acks.extend(reported)
     return reported
@@ -77,7 +77,7 @@ def acknowledged_on_receipt(
 
 @mutant(Reports.task_changed)
 def acknowledged_on_change(real: Real, self: Reports, task_id: str, task: api.Task | None) -> bool:
-    """Acknowledge the agent's latest status whenever the task changes for any reason."""
+    """Plant a bug that acknowledges an uncommitted status whenever its task changes."""
     update = self.waiting.pop(task_id, None)
     if update is not None:
         self.acks.append(update)
@@ -86,7 +86,7 @@ def acknowledged_on_change(real: Real, self: Reports, task_id: str, task: api.Ta
 
 @mutant(supersedes)
 def acknowledged_by_state(real: Real, task: api.Task, status: api.TaskStatus) -> bool:
-    """Treat a status as stored if its state is stored, ignoring its other fields."""
+    """Plant a bug that compares only the state when checking whether a task status is stored."""
     return task.status.state >= status.state
 
 
@@ -94,7 +94,7 @@ def acknowledged_by_state(real: Real, task: api.Task, status: api.TaskStatus) ->
 def acknowledged_when_relayed(
     real: Real, self: Sessions, session: Any, view: View, now: float, out: Any
 ) -> int:
-    """Acknowledge statuses that were relayed to the leader without waiting for the commit."""
+    """Plant a bug that acknowledges task statuses as soon as they are forwarded to the leader."""
     session.reports.acks.extend(session.reports.waiting.values())
     session.reports.waiting.clear()
     return real(self, session, view, now, out)
@@ -104,6 +104,6 @@ def acknowledged_when_relayed(
 def any_acknowledgement_counts(
     real: Real, self: Outbox, updates: Iterable[api.TaskStatusUpdate]
 ) -> None:
-    """Let the acknowledgement of an old status remove a newer one from the agent's outbox."""
+    """Plant a bug in which the agent drops a new task status when an older one is acknowledged."""
     for update in updates:
         self.discard(update.task_id)

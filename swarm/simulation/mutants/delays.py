@@ -36,7 +36,7 @@ def update_delay_by_worker(real: Real, made: api.Task, config: api.UpdateConfig)
 def monitor_from_begin(
     real: Real, self: Rollouts, work: PassContext, service: api.Service, spec: api.ServiceSpec
 ) -> bool:
-    """Start the monitoring period when an update starts instead of when its last task runs."""
+    """Plant a bug that times an update's monitoring period from the start of the update."""
     if not update_status.in_progress(service):
         return True
     watched_ns = update_status.monitor_ns(update_status.config_of(service, spec))
@@ -68,14 +68,14 @@ def restart_delay_in_seconds(real: Real, work: PassContext, task: api.Task) -> b
 def run_goes_by_creation(
     real: Real, work: PassContext, service: api.Service, spec: Any, tasks: Any
 ) -> int | None:
-    """Measure the expiry of a one-off service from its task's creation instead of its exit."""
+    """Plant a bug that times a `run --rm` service's removal from its task's creation, not exit."""
     over_ns = real(work, service, spec, tasks)
     return tasks[-1].meta.created_at_ns if over_ns and tasks else over_ns
 
 
 @mutant(TaskStateMachine._look_after)
 def grace_from_start(real: Real, self: TaskStateMachine, now: float, now_ns: int) -> None:
-    """Start the stop grace period as soon as the agent starts supervising the task."""
+    """Plant a bug that counts a task's stop grace period from when the task started."""
     if self._stop_began is None:
         self._stop_began = now
     real(self, now, now_ns)

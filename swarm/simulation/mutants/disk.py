@@ -36,17 +36,17 @@ def fsync_retried(real: Real, self: Wal, segment: Any, record: bytes) -> None:
         self._disk.fdatasync(segment.fd)
 
 
-# Mistake corruption in the middle of the log for a torn final write.
+# This planted bug mistakes corruption in the middle of the log for an incomplete last write.
 stub("damage-cut-off", wal_records._is_torn, returns=True)
 
-# Let a manager that lost its log rejoin under its old Raft ID (moby/swarmkit#1815).
+# This planted bug lets a manager that lost its log keep its Raft ID (moby/swarmkit#1815).
 stub("lost-disk-comes-back", Disk.has_log, returns=True)
 stub("lost-disk-comes-back", ManagerHost.was_told_nothing, returns=False)
 
 
 @mutant(new_cluster.entries_of)
 def recover_known_commits(real: Real, storage: MemoryStorage) -> list[api.Entry]:
-    """Force a new cluster from only the entries that the survivor knows are committed."""
+    """Plant a bug in which `--force-new-cluster` drops entries not yet known to be committed."""
     commit = storage.initial_state()[0].commit
     return storage.entries(storage.first_index(), commit + 1, sys.maxsize)
 
@@ -55,5 +55,5 @@ def recover_known_commits(real: Real, storage: MemoryStorage) -> list[api.Entry]
 def recover_without_members(
     real: Real, state: api.ConfState, change: api.ConfChange
 ) -> api.ConfState:
-    """Skip membership changes when replaying the log to force a new cluster."""
+    """Plant a bug in which `--force-new-cluster` ignores the membership changes in the log."""
     return state

@@ -28,7 +28,7 @@ def secret_in_use_goes(real: Real, self: Tables, table: Any, key: str) -> list[s
 
 @mutant(revisions_in_use)
 def secrets_of_paused_update(real: Real, table: Any, service: api.Service) -> tuple[int, ...]:
-    """Treat secrets as unused even if a paused update could roll back to them."""
+    """Plant a bug that treats a secret as unused although a rollback could still need it."""
     if table == api.TABLE_IMAGE or service.update.state == api.UPDATE_STATE_UPDATING:
         return service.revision, service.previous_revision
     return (service.revision,)
@@ -36,7 +36,7 @@ def secrets_of_paused_update(real: Real, table: Any, service: api.Service) -> tu
 
 @mutant(DirtyServices.has_desired_tasks)
 def secrets_of_history(real: Real, self: DirtyServices, service_id: str, revision: int) -> bool:
-    """Treat a secret as in use as long as a finished task in the history refers to it."""
+    """Plant a bug that treats a secret as in use although only finished tasks refer to it."""
     return self.revision_uses(service_id, revision) > 0
 
 
@@ -63,5 +63,5 @@ def secret_goes_with_first(real: Real, self: SentDependencies, task_id: str, nee
             )
 
 
-# Treat the secrets of an old revision as unused while its tasks are still running.
+# This planted bug treats a secret as unused while tasks of an older service revision still use it.
 stub("secrets-of-old-tasks", DirtyServices.has_desired_tasks, returns=False)

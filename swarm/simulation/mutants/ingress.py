@@ -52,6 +52,6 @@ def ingress_added_to_old(real: Real, self: AgentCore, assignments: Any) -> None:
 
 @mutant(IngressTable.entries_since)
 def ingress_misses_changes(real: Real, self: IngressTable, number: int) -> Iterable[Any]:
-    """Send an agent only one of several changed ingress entries."""
+    """Plant a bug that tells an agent about only one service when the routes of several change."""
     entries = list(real(self, number))
     return entries[:1] if number else entries

@@ -25,18 +25,18 @@ def add_without_limit(real: Real, at_ns: int, by_ns: int) -> int:
     return at_ns + by_ns
 
 
-# Accept messages from nodes without enforcing any limits.
+# This planted bug accepts messages from nodes without enforcing any limits.
 stub("node-says-anything", ManagerCore._enforce_limits, returns=None)
 
-# Trigger snapshots only by the number of log entries, ignoring their size.
+# This planted bug ignores the log's size in bytes when deciding to take a snapshot.
 stub("log-counted-in-entries", MemoryStorage.size_between, returns=0)
 
 
-# Propose the partial changes that the reconciler made before an exception.
+# This planted bug commits the half-finished changes that the reconciler made before an exception.
 stub("half-decided", Draft.undo_changes, returns=None)
 
-# Keep an object in quarantine even after it has been changed.
+# This planted bug never retries an object that crashed the reconciler, even after it is updated.
 stub("quarantine-for-good", Quarantine.lift_if_changed, returns=False)
 
-# Let an exception caused by one object abort the whole reconciler pass.
+# This planted bug lets an exception caused by one object keep the others from being reconciled.
 stub("one-stops-all", Guard.__exit__, returns=False)

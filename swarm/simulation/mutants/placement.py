@@ -57,27 +57,27 @@ def carried_anywhere(real: Real, work: PassContext, service: api.Service, task: 
     return runs and work.only_placement_differs(service, task)
 
 
-# Don't record which task holds a named generic resource.
+# This planted bug forgets which task holds a named resource, such as a particular GPU.
 stub("name-given-twice", NodeInfo.hold_generic, returns=None)
 
-# Never evict tasks from a node that has fewer resources than they reserve.
+# This planted bug leaves tasks on a node that has fewer resources than they reserve.
 stub("excess-stays", excess_tasks, returns=frozenset[str]())
 
 
 @mutant(volume_affinity._earlier_tasks)
 def own_volume_forgotten(real: Real, *_: Any) -> list[Any]:
-    """Accept any node with a volume of the same name, not just the node used before."""
+    """Plant a bug that lets a task move away from its data to another volume of the same name."""
     return []
 
 
 @mutant(volumes_in_use)
 def abandoned_volume_binds(real: Real, node: api.Node) -> set[str]:
-    """Keep tasks waiting for a volume that a user has abandoned."""
+    """Plant a bug that keeps tasks waiting for a volume that the user has given up as lost."""
     return {volume.name for volume in node.description.volumes}
 
 
-# Schedule tasks as if they had no volumes.
+# This planted bug schedules tasks as if they had no volumes.
 stub("volumes-ignored", affinity_of, returns=None)
 
-# Move a task away from its volume if the volume's node can't take the task right now.
+# This planted bug moves a task away from its volume instead of waiting for the volume's node.
 stub("volume-left-when-full", may_go_elsewhere, returns=True)

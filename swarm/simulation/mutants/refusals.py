@@ -39,7 +39,7 @@ def undo_leaves_revision(real: Real, self: Store, done: list[StoreChange]) -> No
 
 @mutant(Store._undo_changes)
 def undo_leaves_index(real: Real, self: Store, done: list[StoreChange]) -> None:
-    """Leave a secret out of the name index when its deletion is undone."""
+    """Plant a bug in which a secret can't be found by name after its deletion is rolled back."""
     real(self, done)
     for change in done:
         if isinstance(change.old, api.Secret):
@@ -72,7 +72,7 @@ def refusal_not_logged(
 def refusal_not_remembered(
     real: Real, self: RequestMemory, request_id: str, result: api.Result, at_ns: int
 ) -> None:
-    """Remember only the results of successful requests."""
+    """Plant a bug that forgets rejected requests, so that a retry can get a different result."""
     if result.code == api.RESULT_OK:
         real(self, request_id, result, at_ns)
 
@@ -81,7 +81,7 @@ def refusal_not_remembered(
 def refusal_tried_again(
     real: Real, request_id: str, store: Callable[[], Store], build: Callable[[], api.Transaction]
 ) -> Generator[api.Transaction, api.Result, api.Result]:
-    """Retry a request whose rejection is already in the log, as if it were a conflict."""
+    """Plant a bug that retries a rejected request as if it had only hit a version conflict."""
     result = api.Result()
     for attempt_id in requests._attempt_ids(request_id):
         known = store().request_result(attempt_id) if attempt_id else None

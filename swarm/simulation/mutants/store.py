@@ -24,7 +24,7 @@ from swarm.simulation.patching import Real, mutant, stub
 
 @mutant(PassContext.create_task, every=10)
 def double_slot(real: Real, self: PassContext, *args: Any, **named: Any) -> Any:
-    """Create two tasks for one slot."""
+    """Plant a bug that creates two tasks for the same replica."""
     real(self, *args, **named)
     return real(self, *args, **named)
 
@@ -45,7 +45,7 @@ def restore_merges(real: Real, self: Consensus, snapshot: Any, out: list[fx.Effe
 def reconciler_outlives_term(
     real: Real, self: ManagerCore, now: float, now_ns: int, out: list[fx.Effect], users_first: bool
 ) -> None:
-    """Reuse the old reconciler after regaining leadership, and skip its term check."""
+    """Plant a bug in which a re-elected leader acts on stale state from its previous term."""
     self._track_leader(out)
     if self._leadership is None:
         if self.is_leader_ready:
@@ -76,9 +76,9 @@ def reservation_ignored(real: Real, spec: api.ServiceSpec) -> Demand:
 def request_forgotten_in_snapshot(
     real: Real, self: Store, header: Any, results: Iterable[Any]
 ) -> None:
-    """Drop the remembered request results when loading a snapshot."""
+    """Plant a bug that forgets which requests were already executed when a snapshot is loaded."""
     real(self, header, ())
 
 
-# Forget the results of requests, so that a retry is executed again.
+# This planted bug forgets the results of requests, so that a retried request runs twice.
 stub("request-twice", RequestMemory.get, returns=None)

@@ -17,7 +17,7 @@ from swarm.simulation.patching import Real, mutant, stub
 
 @mutant(Rollout.next_batch)
 def parallelism_off_by_one(real: Real, self: Rollout, parallelism: int) -> list[SlotKey]:
-    """Update one more slot at a time than the parallelism allows."""
+    """Plant a bug that updates one more replica at a time than the parallelism setting allows."""
     return real(self, parallelism + 1 if parallelism else 0)
 
 
@@ -25,7 +25,7 @@ def parallelism_off_by_one(real: Real, self: Rollout, parallelism: int) -> list[
 def rollback_of_a_rollback(
     real: Real, work: PassContext, service: api.Service, status: Any, config: Any, task: api.Task
 ) -> None:
-    """Roll back a failed rollback, returning to the spec that failed first."""
+    """Plant a bug that rolls back a failed rollback, which restores the broken spec."""
     back = service.update.state == api.UPDATE_STATE_ROLLBACK_STARTED
     if not back or update_status._roll_back(work, service, status, "again"):
         real(work, service, status, config, task)
@@ -55,21 +55,21 @@ def run_goes_early(
 
 @mutant(Reconciler._run_orchestrators)
 def rest_forgotten(real: Real, self: Reconciler, work: PassContext) -> None:
-    """Discard the remaining work when a reconciler pass runs out of budget."""
+    """Plant a bug in which the reconciler drops the work that it couldn't finish in one pass."""
     real(self, work)
     while self._work_queue.pop_service() is not None or self._work_queue.pop_slot() is not None:
         pass
 
 
-# Ignore task failures during an update.
+# This planted bug ignores task failures during an update.
 stub("monitor-ignored", slots.count_failure, returns=None, only_in=slots)
 
-# Occasionally run a completed slot of a job again.
+# This planted bug occasionally reruns a job's task that has already completed.
 stub("completion-counted-twice", jobs.is_complete, returns=False, every=5)
 stub("completion-counted-twice", jobs._gave_up, returns=False)
 
-# Stop a task in a rolling drain before its replacement is running.
+# This planted bug stops a task on a draining node before its replacement is running.
 stub("drain-stops-first", slots.covers_drain, returns=False)
 
-# Start a replacement without waiting for the old task to stop.
+# This planted bug starts a replacement task without waiting for the old task to stop.
 stub("stop-not-awaited", slots._stopped_at_ns, returns=0)
