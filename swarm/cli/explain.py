@@ -17,7 +17,7 @@ from swarm.model.docker.enum_names import AVAILABILITY, NODE_STATE, TASK_STATE
 
 _LOG_LINES = 5
 _LOG_LINE_LETTERS_MAX = 1000
-# Logs are fetched for at most this many failing slots.
+# Show the logs of at most this many failing replicas.
 _LOGS_MAX = 3
 
 

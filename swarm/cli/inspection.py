@@ -124,7 +124,7 @@ def _image_json(client: Client, reference: str) -> Json:
     try:
         parse(reference)
     except InvalidReference:
-        # The manager would reject this image name, but it may be valid for another kind.
+        # This isn't a valid image name, but it may still name another kind of object.
         raise NotFoundError(f"Error: no such image: {reference}") from None
     answer = client.images.get(reference)
     return image_to_json(answer.image, answer.config)

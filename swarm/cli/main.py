@@ -152,7 +152,7 @@ def completion(ctx: click.Context, shell: str) -> None:
     assert found is not None
     program = ctx.find_root().info_name or "swarmctl"
     script = found(ctx.find_root().command, {}, program, "_SWARMCTL_COMPLETE")
-    # Avoid `script.source()`, which runs bash to check its version.
+    # Avoid click's `script.source()`, which starts bash just to check its version.
     click.echo(script.source_template % script.source_vars())
 
 

@@ -27,7 +27,7 @@ from swarm.model.docker.json_values import Json
 from swarm.model.docker.secrets_configs import config_to_json, secret_to_json
 
 FILTERS = ("id", "label", "name")
-# This exceeds the size limit of secrets and configs, so the manager reports oversized files.
+# Read a little more than a secret or config may hold, so that the manager rejects oversized files.
 _READ_BYTES_MAX = 1 << 20
 
 

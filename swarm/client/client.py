@@ -18,9 +18,9 @@ from swarm.client.endpoints import Certificates, Endpoint
 Item = TypeVar("Item")
 Spec = TypeVar("Spec")
 
-# A manager has to load or catch up with the Raft log before it answers.
+# Starting a manager can be slow, because it must first load or catch up with the Raft log.
 _START_TIMEOUT_S = 120.0
-# Leaving waits for the stop grace period of every task on the node.
+# Leaving the cluster can take very long, because each task gets its full stop grace period.
 _LEAVE_TIMEOUT_S = 24 * 3600.0
 _RESTORE_TIMEOUT_S = 600.0
 _LOAD_TIMEOUT_S = 3600.0
@@ -65,7 +65,7 @@ class _Calls:
 
 
 class Collection(_Calls, Generic[Item]):
-    """Objects of a kind X that has the standard RPCs GetX, ListXs and RemoveX."""
+    """Gets, lists and removes the cluster's objects of one kind, such as services or nodes."""
 
     def __init__(self, connection: Connection, kind: str) -> None:
         super().__init__(connection)
@@ -87,7 +87,7 @@ class Collection(_Calls, Generic[Item]):
 
 
 class SpecCollection(Collection[Item], Generic[Item, Spec]):
-    """Objects that are created and updated from just a spec, such as secrets and configs."""
+    """A collection whose objects are created and updated from a spec, such as secrets."""
 
     def create(self, spec: Spec) -> Item:
         return getattr(self._call(f"Create{self._kind}", spec=spec), self._field)
@@ -255,19 +255,19 @@ class Cluster(_Calls):
         return self._connection.follow(lambda s: s.control.Watch, request)
 
     def events(self, request: api.EventsRequest) -> Iterator[api.EventsResponse]:
-        """Stream cluster events. `request` tracks the position, so a failover repeats none."""
+        """Stream cluster events, updating `request` so that none is repeated after a failover."""
         for response in self._connection.follow(lambda s: s.control.Events, request):
             yield response
             request.after_store_version = response.store_version or request.after_store_version
 
     def backup(self, passphrase: str) -> Iterator[api.BackupResponse]:
-        """Stream an encrypted backup. After a failover it starts over, with `begins` set."""
+        """Stream an encrypted backup. A response with `begins` set starts it from scratch."""
         request = api.BackupRequest(passphrase=passphrase)
         return self._connection.follow(lambda s: s.control.Backup, request)
 
 
 class Daemon(_Calls):
-    """Calls to a single swarmd. All except `info` go to the first endpoint and aren't retried."""
+    """Calls that address one node's daemon. Only `info` is retried or fails over."""
 
     def info(self, *, deadline_s: float | None = None) -> api.InfoResponse:
         return self._connection.call(lambda s: s.daemon.Info, api.InfoRequest(), deadline_s)

@@ -116,7 +116,7 @@ class Connection:
 
     def close(self) -> None:
         self._closed = True
-        # Copy the list, because another thread may be opening a channel.
+        # Copy the list of channels, because another thread may be adding one.
         for stubs in list(self._stubs.values()):
             stubs.channel.close()
 
@@ -143,7 +143,7 @@ class Connection:
         changes = hasattr(request, "request_id")
         sent: Any = request
         if changes and not sent.request_id:
-            # Use a copy, so that the caller can reuse its request for another write.
+            # Set the request ID on a copy, so that the caller can reuse its request.
             sent = copy.deepcopy(sent)
             sent.request_id = secrets.token_hex(16)
 

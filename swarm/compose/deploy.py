@@ -20,7 +20,7 @@ _DEPLOY_PATH_BY_LEGACY_KEY: dict[str, tuple[str, ...]] = {
     "mem_reservation": ("deploy", "resources", "reservations", "memory"),
     "pids_limit": ("deploy", "resources", "limits", "pids"),
 }
-# These keys are compared after parsing, so that "512m" equals "512M".
+# Parsers for resource amounts, so that "512m" and "512M" compare as equal.
 _AMOUNTS: dict[str, Callable[[str], int]] = {
     "cpus": parse_cpus,
     "mem_limit": parse_bytes,
@@ -30,9 +30,10 @@ _MODES = {m: m for m in ("replicated", "global", "replicated-job", "global-job")
 
 
 def apply_restart(task: api.TaskSpec, fields: Fields, *, completes: bool) -> None:
-    """Apply the `restart` key, which `deploy.restart_policy` can later override.
+    """Set a task's restart policy from the Compose file's `restart` key.
 
-    If `completes` is True, the default is "on-failure". Raise ComposeError for an invalid policy.
+    `completes` means that the task is expected to finish, so by default it restarts only on
+    failure. Raise ComposeError for an invalid policy.
     """
     written = fields.text("restart") or ("on-failure" if completes else "")
     if not written:

@@ -13,7 +13,7 @@ from swarm.compose.reading import Files
 from swarm.compose.references import source_names
 from swarm.compose.tree import Mapping, Node, Scalar, as_listing, as_mapping, as_text
 
-# The values of variables that included files refer to, keyed by location and name.
+# The environment variables that included Compose files use, keyed by place of use and name.
 Values: TypeAlias = dict[tuple[Place, str], str]
 _FILES = ("secrets", "configs")
 _GIVEN = {"content", "environment", "external", "file"}
@@ -135,7 +135,7 @@ class Environment:
     def _env_file(
         self, item: Mapping, known: Variables[str, str], earlier: Variables[str, str]
     ) -> dict[str, Node]:
-        """Read one `env_file`, whose values may refer to `known` and `earlier` variables."""
+        """Read an `env_file`, expanding references to variables that are already defined."""
         path_node = item.get("path")
         if path_node is None:
             raise ComposeError(item.place, "env_file needs a path")

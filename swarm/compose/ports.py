@@ -39,7 +39,7 @@ def apply_ports(spec: api.ServiceSpec, fields: Fields, notes: list[Note]) -> Non
             continue
         for published in _published_ports(port):
             config.published_port = published
-            # Entries that differ only in their ignored host address become one port.
+            # Host addresses are ignored, so publish a port once even if it lists several.
             if config not in spec.endpoint.ports or not published:
                 spec.endpoint.ports.append(config)
 

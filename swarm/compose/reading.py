@@ -9,7 +9,7 @@ from swarm.compose import yaml_text
 from swarm.compose.errors import ComposeError, Place
 from swarm.compose.tree import Mapping
 
-# Nested includes can make the number of file reads grow exponentially.
+# Limit the number of file reads, which nested includes can make grow exponentially.
 _READS_MAX = 500
 
 

@@ -19,7 +19,7 @@ def check_references(project: Project, every: dict[str, Mapping]) -> Project:
         name: _with_dependencies(name, service, project.services, every)
         for name, service in project.services.items()
     }
-    dependency_order(services)  # This rejects cycles.
+    dependency_order(services)  # Sorting the services raises an error for a dependency cycle.
     for name, service in services.items():
         _check_named(name, service, project)
     return replace(project, services=services)

@@ -69,7 +69,7 @@ def owned_specs(
 
 
 def _read_data(fields: Fields, known: bytes | None) -> bytes:
-    """Return a secret's or config's data. `known` was read from its file or variable."""
+    """Return a secret's or config's content. `known` is the content if it was already read."""
     given = [key for key in _SOURCES if key in fields.node.entries]
     if len(given) > 1:
         raise fields.error(given[1], f"can't be used together with {given[0]}")

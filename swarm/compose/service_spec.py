@@ -21,7 +21,7 @@ from swarm.compose.secrets_configs import apply_files
 from swarm.compose.tree import Listing, Mapping, Node, Scalar, as_mapping, as_text
 from swarm.model.stacks import IMAGE_LABEL, STACK_LABEL
 
-# The warning about an ignored key includes its reason from this table, if there is one.
+# The reasons why some Compose keys are ignored, which are shown in the warnings about them.
 _IGNORED_REASONS = {
     "container_name": "tasks get their names from the service",
     "network_mode": "every task has its own network",
@@ -235,7 +235,7 @@ def _apply_networks(spec: api.ServiceSpec, fields: Fields, notes: list[Note]) ->
 
 
 def _empty_command_notes(fields: Fields) -> list[Note]:
-    """Warn about an empty command or entrypoint, which would clear the image's in Docker."""
+    """Warn that an empty command or entrypoint doesn't clear the image's, unlike in Docker."""
     return [
         fields.note(key, "is empty, which is ignored: the image's own is used")
         for key in ("command", "entrypoint")

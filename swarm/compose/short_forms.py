@@ -10,7 +10,7 @@ from swarm.model.docker import enum_names
 from swarm.model.limits import PORT_MAX
 
 _NUMBER = re.compile("[0-9]{1,5}")
-# "c:/dir" counts as a Windows path only if a target follows, because "v:/data" mounts volume v.
+# Treat "c:/dir" as a Windows path only if a mount target follows. Otherwise "c" is a volume name.
 _WINDOWS_PATH = re.compile(r"[A-Za-z]:(\\|/[^:]*:/)")
 _PROPAGATIONS = ("private", "rprivate", "shared", "rshared", "slave", "rslave")
 
@@ -100,7 +100,8 @@ def _apply_option(option: str, entries: dict[str, Node], is_bind: bool, place: P
     elif option == "nocopy":
         _set_nested(entries, "volume", "nocopy", True, place)
     else:
-        # Docker accepts unknown options. Storing one as `consistency` produces a warning later.
+        # Like Docker, accept an unknown option. Store it under an ignored key, so that it causes a
+        # warning.
         entries["consistency"] = Scalar(option, place)
 
 

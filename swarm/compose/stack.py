@@ -26,7 +26,7 @@ class Build:
     service: str
     image: str
     context: str
-    # The path is relative to the context. If it is empty, "Dockerfile" is used.
+    # The Dockerfile's path relative to the build context. It defaults to "Dockerfile".
     dockerfile: str
     # The text of `dockerfile_inline`, which replaces a Dockerfile on disk.
     inline: str

@@ -26,7 +26,7 @@ from swarm.model.docker import json_values
 _READ_BYTES = 32 * 1024
 # Reading from the client pauses once this many input frames are waiting to be sent.
 _QUEUED_FRAMES_MAX = 4
-# Finished instances are kept up to this limit, because clients fetch the exit code afterwards.
+# Remember this many exec commands, because clients ask for the exit code after a command ends.
 _INSTANCES_MAX = 1000
 _DISCONNECT_POLL_S = 1.0
 # Seconds that a client gets to close its connection after the command exits.
@@ -48,7 +48,7 @@ class ExecInstance:
         self._is_attached = threading.Event()
 
     def mark_started(self) -> None:
-        """Claim the instance before running it. Raise ApiError if it was already started."""
+        """Mark the command as started. Raise ApiError if it was already started."""
         if not self._started.acquire(blocking=False):
             raise json_values.ApiError("This command has already run. Create a new exec instance.")
 

@@ -30,7 +30,7 @@ _INGRESS: json_values.Json = {
     "Labels": None,
 }
 
-# The value that each list filter must have to match the ingress network.
+# The ingress network's properties, against which `docker network ls` filters are matched.
 _FILTER_VALUES = {
     "dangling": "false",
     "driver": "overlay",
@@ -42,7 +42,7 @@ _FILTER_VALUES = {
 
 
 def without_networks(spec: json_values.Json) -> tuple[json_values.Json, list[str]]:
-    """Return a service's spec without its stack's networks, and its aliases on them.
+    """Remove the stack's networks from a service spec, and return it with its network aliases.
 
     Raise ApiError if the spec names any other network.
     """

@@ -40,7 +40,7 @@ log = logging.getLogger(__name__)
 THREADS, FOLLOWERS = 64, 1024
 # A stream sends its headers within this time even if it has no data, so clients don't time out.
 _STATUS_WITHIN_S = 0.5
-# This is larger than any request that the managers accept.
+# The limit on HTTP request bodies is larger than any request that the managers accept.
 _BODY_BYTES_MAX = 4 << 20
 _FOREVER_S = 1e9
 _PING = {
@@ -139,7 +139,7 @@ class Server:
         # Take the socket away from the event loop. A thread does blocking I/O on it from now on.
         cast("asyncio.ReadTransport", transport).pause_reading()
         connection = cast("socket.socket", transport.get_extra_info("socket")).dup()
-        # A timeout of None would clear O_NONBLOCK, which is shared with the event loop's socket.
+        # Use a huge timeout, because None would also make the event loop's socket blocking.
         connection.settimeout(_FOREVER_S)
 
         def talk() -> None:
@@ -153,7 +153,7 @@ class Server:
             log.debug("a conversation ended: %s", error)
         finally:
             answer.client.close()
-            # If the handler was cancelled, this wakes the thread from a blocking read.
+            # If the request was cancelled, unblock the thread that is reading from the socket.
             with suppress(OSError):
                 connection.shutdown(socket.SHUT_RDWR)
             transport.abort()
@@ -167,7 +167,7 @@ def _in_thread(
 
 
 def _hijack_header(request: web.Request, content_type: str) -> bytes:
-    """Return the HTTP header for a hijacked connection. Not all clients request an upgrade."""
+    """Return the HTTP response header that precedes a raw stream, as used by `docker exec`."""
     if "Upgrade" in request.headers:
         status = "101 UPGRADED\r\nConnection: Upgrade\r\nUpgrade: tcp"
     else:

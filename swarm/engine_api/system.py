@@ -19,7 +19,7 @@ from swarm.version import VERSION
 API_VERSION, MIN_API_VERSION = "1.44", "1.24"
 
 
-# Docker's client warns unless these features are reported. They depend on each node's kernel.
+# Report these kernel features as available, or `docker info` would print a warning for each.
 _SUPPORTED = (
     "MemoryLimit",
     "SwapLimit",

@@ -111,8 +111,6 @@ class Execution:
         except TemplateError as error:
             raise self._error(node, str(error)) from error
 
-    # Executing statements
-
     def _run_block(self, block: nodes.Block, dot: Any) -> None:
         self._enter_level(block)
         for statement in block.nodes:
@@ -211,8 +209,6 @@ class Execution:
         self._depth -= 1
         self._variables, self._name = variables, name
 
-    # Evaluating pipelines
-
     def _eval_pipeline(self, pipeline: nodes.Pipeline, dot: Any) -> Any:
         self._enter_level(pipeline)
         value: Any = _NOTHING
@@ -277,8 +273,6 @@ class Execution:
                 self._variables[index] = (name, value)
                 return
 
-    # Evaluating fields and methods
-
     def _eval_chain(
         self, dot: Any, value: Any, names: tuple[str, ...], command: nodes.Command, final: Any
     ) -> Any:
@@ -320,7 +314,7 @@ class Execution:
     def _call_method(
         self, name: str, method: Callable[..., Any], own: list[Any], arguments: list[Any]
     ) -> Any:
-        """Call a method with string arguments. `own` holds its receiver, if it takes one."""
+        """Call a method from a template. `own` holds the object to call it on, if it needs one."""
         want = len(signature(method).parameters) - len(own)
         if len(arguments) != want:
             reason = f"wrong number of args for {name}: want {want} got {len(arguments)}"
@@ -330,8 +324,6 @@ class Execution:
                 reason = f"wrong type for value; expected string; got {type_name(argument)}"
                 raise self._error(None, reason)
         return self._safe_call(None, name, method, (*own, *arguments))
-
-    # Calling template functions
 
     def _eval_call(self, command: nodes.Command, node: nodes.Function, dot: Any, final: Any) -> Any:
         if node.name in ("and", "or"):

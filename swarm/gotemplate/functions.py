@@ -83,9 +83,6 @@ def standard_functions(formatter: Formatter) -> dict[str, GoFunction]:
     }
 
 
-# Comparison functions
-
-
 def _basic_kind(value: Any) -> str:
     if isinstance(value, bool):
         return "bool"
@@ -142,9 +139,6 @@ def _ge(first: Any, other: Any) -> bool:
 
 def _not(value: Any) -> bool:
     return not values.is_true(value)
-
-
-# Functions for length, indexing and slicing
 
 
 def _len(value: Any) -> int:
@@ -208,9 +202,6 @@ def _slice(value: Any, *bounds: Any) -> Any:
         raise ValueError(f"invalid slice index: {start} > {end}")
     part = whole[start:end]
     return part.decode("utf-8", "replace") if isinstance(value, str) else part
-
-
-# Functions that produce text
 
 
 def _print_escaped(formatter: Formatter, escape: Callable[[str], str], *operands: Any) -> str:

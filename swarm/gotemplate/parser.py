@@ -56,15 +56,13 @@ class _Parser:
             self._fail(f"unexpected {{{{{end.text}}}}}")
         return nodes.Tree(self._source, body, self._definitions, self._functions)
 
-    # Reading tokens
-
     def _next_token(self) -> Token:
         token = self._pushed.pop() if self._pushed else next(self._tokens)
         self._last_position = token.position
         return token
 
     def _push_back(self, *tokens: Token) -> None:
-        """Unread tokens so that the first of them is returned next."""
+        """Put tokens back so that they are read again, in the given order."""
         self._pushed.extend(reversed(tokens))
 
     def _peek(self) -> Token:
@@ -87,8 +85,6 @@ class _Parser:
             self._reject_token(token, context)
         return token
 
-    # Reporting syntax errors
-
     def _fail(self, reason: str) -> NoReturn:
         line = self._source.count("\n", 0, self._last_position) + 1
         raise TemplateError(f"template: :{line}: {reason}")
@@ -102,8 +98,6 @@ class _Parser:
         self._nesting += 1
         if self._nesting > MAX_NESTING:
             self._fail(f"nested deeper than {MAX_NESTING}")
-
-    # Parsing statements
 
     def _parse_list(self, *, top: bool = False) -> tuple[nodes.Block, Token | None]:
         """Parse statements up to `end` or `else`, and return them with that token (None at EOF)."""
@@ -229,8 +223,6 @@ class _Parser:
 
     def _parse_name(self, context: str) -> str:
         return self._unquote_token(self._expect(Kind.STRING, context))
-
-    # Parsing pipelines
 
     def _parse_pipeline(self, context: str, end: Kind) -> nodes.Pipeline:
         position = self._peek_non_space().position

@@ -36,7 +36,7 @@ class TextMap(dict[str, str]):
 
 
 class StrictTextMap(TextMap):
-    """A TextMap in which `.Key` must exist, as in Docker's service templates."""
+    """A map of strings in which a missing key is an error, as in Docker's service templates."""
 
 
 def is_mapping(value: object) -> bool:

@@ -2,7 +2,6 @@
 
 import os
 
-# Starting a process with its own group ID uses fork. gRPC's fork handlers abort the child if
-# another thread is in a call, and they aren't needed before an exec. This setting disables them and
-# must be made before gRPC is imported.
+# Disable gRPC's fork handlers before gRPC is imported. We fork to start daemons, and the handlers
+# would abort the child if another thread were in a gRPC call.
 os.environ["GRPC_ENABLE_FORK_SUPPORT"] = "false"

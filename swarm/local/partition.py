@@ -45,7 +45,7 @@ def cut(cluster: LocalCluster, names: Sequence[str]) -> None:
     table = _table_name(cluster)
     senders = [_drop_sent(inside, outside), _drop_sent(outside, inside)]
     _run_nft("\n".join([*_new_table(table), *(f"add rule ip {table} output {r}" for r in senders)]))
-    # New connections are blocked by now, so the list of client ports is complete.
+    # List the existing connections only after blocking new ones, so that none is missed.
     replies = [*_drop_answers(inside, outside), *_drop_answers(outside, inside)]
     if replies:
         _run_nft("\n".join(f"add rule ip {table} output {rule}" for rule in replies))

@@ -96,7 +96,7 @@ def _missing_for_containers() -> list[str]:
 
 
 def _install_packages(packages: list[str]) -> None:
-    """Install packages if running as root on a system with apt-get. None starts a daemon."""
+    """Install packages if running as root on a system with apt-get."""
     if os.geteuid() != 0 or shutil.which("apt-get") is None:
         return
     _say(f"Installing with apt-get: {', '.join(packages)}")

@@ -24,8 +24,8 @@ PORT = 8080
 """The first port that the demo service tries to publish."""
 _PORTS_TRIED = 50
 _POLL_S = 0.02
-# Polling tasks takes three linearizable reads and competes with starting them. The demo only
-# reports tenths of a second, so faster polling wouldn't help.
+# Polling more often would slow down the tasks' startup, and the demo only reports tenths of a
+# second.
 _TASKS_POLL_S = 0.1
 _HTTP_TIMEOUT_S = 5.0
 

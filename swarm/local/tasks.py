@@ -80,7 +80,7 @@ def _used_drivers(folder: Path) -> list[type[Runtime]]:
 
 
 def _used_runtimes(folder: Path, identity: Identity | None, docker_host: str) -> list[Runtime]:
-    """Return the runtimes with state in `folder`. Containers can't be found without an identity."""
+    """Return the runtimes that a node has used, based on the state they left in `folder`."""
     config = RuntimeConfig(folder, identity or Identity("", ""), docker_host)
     return [
         driver.from_config(config)

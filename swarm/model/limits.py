@@ -8,21 +8,19 @@ from dataclasses import dataclass, field
 
 _YEAR_NS = 365 * 24 * 3600 * 1_000_000_000
 
-# Limits on durations and times
 
-# The current time plus two durations of this length still fits in an int64.
+# Durations are capped so that adding two of them to the current time can't overflow an int64.
 DURATION_NS_MAX = 100 * _YEAR_NS
-# Detecting a dead node takes 4.5 heartbeat periods, so a longer period would be useless.
+# With a longer heartbeat period, detecting a dead node would take more than 4.5 hours.
 HEARTBEAT_PERIOD_NS_MAX = 3600 * 1_000_000_000
 # This is the largest time that an int64 can hold. It falls in the year 2262.
 TIME_NS_MAX = 2**63 - 1
 
-# Limits on Raft log entries and gRPC messages
 
 # A single user request may write this many bytes to the store.
 TRANSACTION_BYTES_MAX = 3 << 19
-# Log entries can exceed a user's request, because the reconciler rewrites whole rows, which include
-# data that nodes have reported.
+# A Raft log entry may be larger than a user's request, because it can also contain data that nodes
+# have reported.
 ENTRY_BYTES_MAX = 8 << 20
 # A message between managers must fit at least one log entry and its headers, including the larger
 # entries that earlier versions wrote.
@@ -30,7 +28,6 @@ MESSAGE_BYTES_MAX = 32 << 20
 # An agent's message must fit 60 task statuses of the maximum size.
 AGENT_MESSAGE_BYTES_MAX = 4 << 20
 
-# Limits on a manager's log and memory
 
 # A manager takes a snapshot after this many bytes of log or after `snapshot_interval` entries,
 # whichever comes first.
@@ -39,26 +36,25 @@ LOG_BYTES_PER_SNAPSHOT = 64 << 20
 LOG_KEPT_BYTES_MAX = 16 << 20
 # The store keeps about 50,000 past changes so that watches can resume.
 CHANGES_KEPT_BYTES_MAX = 128 << 20
-# Every manager holds the whole store in memory and writes it with each snapshot. A row counts as
-# its own size plus an overhead for Python objects and indexes.
+# The store's size is capped because every manager holds all of it in memory. Each row counts with a
+# fixed overhead for Python objects and indexes.
 STORE_BYTES_MAX = 1 << 30
 ROW_OVERHEAD_BYTES = 2 << 10
-# All services together may request as many tasks as we have benchmarked (docs/about/speed.md).
+# The number of tasks in a cluster is capped at the most we have benchmarked (docs/about/speed.md).
 TASKS_MAX = 100_000
-# Every change to a node makes the leader check all its tasks, so their number is capped.
+# Tasks per node are capped, because the leader checks them all whenever the node changes.
 TASKS_PER_NODE_MAX = 2_000
-# One `--plan` may compute this many row changes, which takes a manager a few seconds.
+# A `--plan` preview is limited to this many changes, which take a few seconds to compute.
 PLANNED_CHANGES_MAX = 100_000
-# Once a list of configs holds this much data, the remaining configs are listed without theirs.
+# A response that lists configs includes their contents only up to this total size.
 LISTED_DATA_BYTES_MAX = 16 << 20
 # The number of retained snapshots is capped because each is as large as the whole store.
 SNAPSHOTS_KEPT_MAX = 100
 
-# Limits on reports from nodes
 
-# A node description needs 150 KiB for 2,000 images and 220 KiB for 2,000 volumes.
+# The limit on a node's description leaves room for 2,000 images and 2,000 volumes (370 KiB).
 NODE_DESCRIPTION_BYTES_MAX = 512 << 10
-# A task status with 1,000 published ports needs 40 KiB.
+# The limit on a task's status leaves room for 1,000 published ports (40 KiB).
 TASK_STATUS_BYTES_MAX = 64 << 10
 
 
@@ -70,19 +66,19 @@ class Rate:
     burst: int
 
 
-# A build or pull changes a node's description several times a second, and each change is a large
-# log entry. The node's manager retries a throttled change until it is stored.
+# Updates to a node's description are throttled, because each is a large log entry and a build or
+# pull causes several per second. A throttled update is stored later.
 DESCRIPTIONS_PER_NODE = Rate(per_s=0.5, burst=10)
-# Each deregistration reschedules the node's tasks. Excess ones are ignored, and the node is then
-# marked as down when its heartbeat expires.
+# A node's shutdown notices are rate-limited, because each one reschedules its tasks. If one is
+# ignored, the node is still marked as down when its heartbeats stop.
 DEREGISTRATIONS_PER_NODE = Rate(per_s=0.1, burst=5)
 # This limits status updates that change only a task's endpoints or message. State changes are
 # always accepted, because a task has only about a dozen.
 STATUS_DETAILS_PER_NODE = Rate(per_s=10, burst=200)
-# New sessions are expensive, because each receives all of its node's assignments.
+# An agent's reconnections are rate-limited, because the manager resends all its tasks each time.
 SESSIONS_PER_NODE = Rate(per_s=1, burst=20)
-# A manager reads an agent's messages, except logs, at no more than this rate. Every
-# AGENT_MESSAGE_UNIT_BYTES of a message count as an additional message.
+# A manager reads an agent's messages, except logs, at no more than this rate. A large message
+# counts as one extra message per AGENT_MESSAGE_UNIT_BYTES.
 AGENT_MESSAGES = Rate(per_s=100, burst=500)
 AGENT_MESSAGE_UNIT_BYTES = 16 << 10
 # All callers of a manager's join port share this rate limit.
@@ -90,8 +86,6 @@ JOIN_REQUESTS = Rate(per_s=20, burst=40)
 # A manager warns about a node's truncated messages at most once in this period.
 NOTICE_PERIOD_S = 600.0
 
-
-# Limits on individual message fields
 
 # Integers up to this value are exact in JSON, and the sum of a thousand of them fits in an int64.
 NUMBER_MAX = 2**53
@@ -109,27 +103,27 @@ class FieldLimits:
     # If True, negative numbers and ports above 65535 exceed the limits. User input doesn't need
     # this, because `swarm.manager.core.validate` checks it with better error messages.
     strict_numbers: bool = False
-    # Overrides of `text_length`, keyed by field name or by "Message.field".
+    # Length limits for specific text fields, keyed by field name or by "Message.field".
     text_lengths: dict[str, int] = field(default_factory=dict[str, int])
     # The maximum serialised size of a message, keyed by its type name.
     message_bytes: dict[str, int] = field(default_factory=dict[str, int])
 
 
 FROM_USER = FieldLimits(
-    # This leaves room for Linux's longest argument or environment variable, which is 128 KiB.
+    # A text field must fit Linux's longest argument or environment variable, which is 128 KiB.
     text_length=256 << 10,
-    # This leaves room for a config (1,000 KiB) or a chunk of an image or backup (1 MiB).
+    # A binary field must fit a config (1,000 KiB) or a chunk of an image or backup (1 MiB).
     data_bytes=8 << 20,
     items=10_000,
     text_lengths={
-        # Managers keep the IDs of the last 50,000 requests.
+        # Request IDs must be short, because managers remember the last 50,000 of them.
         "request_id": 128,
-        # References are quoted in error messages, which managers keep for retried requests.
+        # Names and IDs must be short, because managers store error messages that quote them.
         "reference": 4 << 10,
     },
 )
 FROM_NODE = FieldLimits(
-    # Error messages from container engines can quote whole commands.
+    # Allow long texts, because a container engine's error message can quote a whole command.
     text_length=4 << 10,
     data_bytes=16 << 10,
     items=2_000,

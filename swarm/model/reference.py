@@ -72,7 +72,7 @@ class Reference:
         return f"{tag}@{self.digest}" if self.digest else tag
 
 
-# Validating one request parses the same image reference several times.
+# Cache the result, because validating a request parses the same image reference several times.
 @functools.lru_cache(maxsize=256)
 def parse(text: str) -> Reference:
     """Parse an image reference, or raise InvalidReference."""

@@ -72,16 +72,16 @@ def delay_ns(policy: api.RestartPolicy) -> int:
 
 
 def restarts_after(task: api.Task, policy: api.RestartPolicy, now_ns: int) -> list[int]:
-    """Return the restart times to store in the next task, limited to `max_attempts` entries."""
+    """Return the times of the most recent restarts, which the replacement task inherits."""
     if not policy.max_attempts:
         return []
     return [*task.restarts_at_ns, now_ns][-policy.max_attempts :]
 
 
 def is_window_too_short(policy: api.RestartPolicy) -> bool:
-    """Return True if the restart delays make `max_attempts` unreachable within the window.
+    """Return True if `max_attempts` restarts and their delays can't fit in the restart window.
 
-    Docker restarts such a task forever (swarmkit#2936).
+    The limit is then never reached, and Docker restarts the task forever (swarmkit#2936).
     """
     delay = delay_ns(policy)
     return delay > 0 and 0 < policy.window_ns <= policy.max_attempts * (delay + _START_NS)

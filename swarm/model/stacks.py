@@ -7,12 +7,12 @@ from collections.abc import Mapping
 STACK_LABEL = "com.docker.stack.namespace"
 # This label keeps the image name from the Compose file, since the spec may pin a digest.
 IMAGE_LABEL = "com.docker.stack.image"
-# A later version of a stack's secret or config carries its original name in this label.
+# A stack's secret or config gets a new name when it changes. This label holds the original name.
 VERSION_OF_LABEL = "swarm.version-of"
 # Docker marks volumes that were created without a name with this label.
 ANONYMOUS_LABEL = "com.docker.volume.anonymous"
-# The agent answers DNS queries from a stack's containers at NAMES_SERVER. The range is reserved for
-# network benchmarks (RFC 2544), so it is unlikely to be in use.
+# Service names resolve to virtual addresses in this range, which also contains the DNS server. The
+# range is reserved for benchmarks (RFC 2544), so it is unlikely to be in use.
 NAMES_NETWORK = "198.18.0.0/15"
 NAMES_SERVER = "198.18.0.1"
 NAMES_DOMAIN = "stack.swarm"

@@ -39,7 +39,7 @@ listen_addr_option = click.option(
     type=Value("node-addr", str),
     help='Listen address (format: "<ip|interface>[:port]") (default 0.0.0.0:2377)',
 )
-# Maps each setting flag to its field in ClusterSpec.
+# Maps each flag that changes a cluster setting to its field in ClusterSpec.
 _SETTINGS = {
     "autolock": "auto_lock",
     "cert_expiry": "certificate_expiry_ns",
@@ -150,7 +150,7 @@ def init(
 
 
 def _reject_settings(ctx: click.Context) -> None:
-    """Reject setting flags, because --force-new-cluster keeps the existing settings."""
+    """Reject flags that change cluster settings, which --force-new-cluster always keeps."""
     for name in ("availability", *_SETTINGS):
         if was_given(ctx, name):
             flag = name.replace("_", "-")

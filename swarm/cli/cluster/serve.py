@@ -81,8 +81,8 @@ async def _run_server(server: Server, listening: socket.socket) -> None:
         access_log=None,
         handler_cancellation=True,
         shutdown_timeout=1.0,
-        # Use Go's limits. `docker service ps` lists all its services in the URL, and registry
-        # credentials can be long.
+        # Allow URLs and headers as long as Docker does. `docker service ps` lists all its services
+        # in the URL, and registry credentials can be long.
         max_line_size=_HEAD_BYTES_MAX,
         max_field_size=_HEAD_BYTES_MAX,
     )

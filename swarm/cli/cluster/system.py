@@ -68,7 +68,7 @@ def system_info(client: Client) -> dict[str, Any]:
 
 
 def _this_machine() -> dict[str, Any]:
-    """Describe the local machine. A worker's daemon can only be queried locally."""
+    """Describe the machine that swarmctl is running on."""
     return {
         "OSType": platform.system().lower(),
         "Architecture": platform.machine(),
@@ -188,7 +188,7 @@ def version(session: Session, format: str | None) -> None:
         try:
             _print_formatted({"Client": client, "Server": server}, format)
         except SwarmError as error:
-            # Report the connection error, since it is why {{.Server.Version}} failed.
+            # If the server was unreachable, report that instead of the template error it caused.
             raise failure or error from None
     else:
         lines = ["Client:", *_version_lines(client)]

@@ -22,7 +22,7 @@ from swarm.model.units import NS_PER_SECOND
 
 # Extra time for killed tasks to be cleaned up after their stop grace period.
 _TASKS_GONE_S = 30.0
-# A volume can stay in use for this long, because nodes remove a container after its task.
+# Keep trying to remove a volume for this long, because its container may outlive the task.
 _CONTAINERS_GONE_S = 10.0
 _POLL_S = 0.2
 

@@ -29,7 +29,7 @@ Command = Callable[..., Any]
 
 
 def file_flags(*names: str) -> Callable[[Command], Command]:
-    """Declare --profile, --env-file and a flag for Compose files, spelled as in `names`."""
+    """Add --profile, --env-file and the flag that selects Compose files, named by `names`."""
     about = 'Path to a Compose file, or "-" to read from stdin'
     return option_group(
         click.option(*names, "files", type=LIST, multiple=True, help=about),
@@ -65,7 +65,7 @@ def read_stack(project: Project, name: str) -> Stack:
 
 
 def print_notes(notes: Iterable[Note]) -> None:
-    """Print each distinct note on stderr."""
+    """Print the warnings about a Compose file on stderr, without duplicates."""
     for line in dict.fromkeys(map(str, notes)):
         click.echo(line, err=True)
 

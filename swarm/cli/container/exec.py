@@ -56,7 +56,7 @@ def container_task(client: Client, reference: str) -> api.Task:
 def exec_in_task(
     client: Client, task: api.Task, command: Sequence[str], flags: dict[str, Any]
 ) -> int:
-    """Run a command in a task and return its exit code. Raise CliError if it has none."""
+    """Run a command in a task and return its exit code. Raise CliError if that is unknown."""
     stdin = flags["interactive"] and not flags["detach"]
     if stdin and flags["tty"]:
         check_terminal()
@@ -99,9 +99,9 @@ def _find_tasks(client: Client, reference: str) -> list[api.Task]:
 
 
 def _single_task(tasks: Sequence[api.Task], reference: str) -> api.Task:
-    """Return the newest task, or raise CliError unless the tasks fill exactly one slot.
+    """Return the newest task, or raise CliError unless all tasks belong to one replica.
 
-    A slot briefly has two tasks during an update.
+    A replica briefly has two tasks during an update.
     """
     if not tasks:
         raise CliError(f"container {reference} is not running")

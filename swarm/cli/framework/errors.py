@@ -28,7 +28,7 @@ class CliError(SwarmError):
 
 
 def act_on_each(references: Iterable[str], act: Callable[[str], object]) -> None:
-    """Call `act` like `try_each` does, and print each reference that succeeds."""
+    """Call `act` for each name or ID, print those that succeed, and raise any errors last."""
 
     def act_and_print(reference: str) -> None:
         act(reference)

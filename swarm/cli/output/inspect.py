@@ -45,7 +45,7 @@ def parse_template(source: str) -> Template:
 def _by_template(
     template: Template, objects: Sequence[object], absent: Mapping[str, object]
 ) -> tuple[str, list[str]]:
-    # Only templates need this module, and it loads protobuf.
+    # Import this only when a template is used, because it loads protobuf, which is slow.
     from swarm.model.docker.template_types import ZERO_VALUES, with_go_types
 
     absent = {**ZERO_VALUES, **absent}

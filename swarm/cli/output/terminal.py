@@ -13,7 +13,7 @@ from contextlib import contextmanager
 from swarm.cli.framework.errors import EXIT_USAGE, CliError
 
 DETACH_KEYS = "ctrl-p,ctrl-q"
-# The index of each character is the byte that it produces together with Ctrl.
+# Pressing Ctrl with the character at index N of this string sends the byte N.
 _CONTROL = "@abcdefghijklmnopqrstuvwxyz[\\]^_"
 _FATAL_SIGNALS = (signal.SIGTERM, signal.SIGHUP)
 

@@ -38,7 +38,7 @@ from swarm.model.docker.restart import parse_restart
 from swarm.model.generic_resources import parse_reservation
 from swarm.model.units import NS_PER_SECOND, format_duration
 
-# Each command is one bit, so that a flag can belong to several commands.
+# Bit masks that say which commands accept a flag.
 CREATE, UPDATE, RUN = 1, 2, 4
 SERVICE = CREATE | UPDATE
 ALL = SERVICE | RUN
@@ -78,7 +78,7 @@ class Flag:
 class ListFlag(Flag):
     """A repeatable flag. If it has a field, `service update` gets --NAME-add and --NAME-rm."""
 
-    # The help of --NAME-add and --NAME-rm names one entry as `item`, and removes it by `rm_by`.
+    # For the help text, `item` names one list entry and `rm_by` says how --NAME-rm identifies it.
     item: str = ""
     rm_by: str = ""
     rm_parser: Value = LIST

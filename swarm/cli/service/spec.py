@@ -94,7 +94,7 @@ def removals_without_effect(spec: api.ServiceSpec, flags: Flags) -> list[str]:
             for value in flags.get(f"{flag.key}_rm", ()):
                 new = copy.deepcopy(spec)
                 _apply_flag(new, flag, {f"{flag.key}_add": (), f"{flag.key}_rm": (value,)}, UPDATE)
-                # Compare sizes, because a removal that matches nothing may still sort the list.
+                # Compare sizes to see if anything was removed, since the order may change anyway.
                 if new.ByteSize() >= spec.ByteSize():
                     unmatched.append(f"{flag.names.split()[0]}-rm {_removal_text(value)}")
     return unmatched
@@ -151,7 +151,7 @@ def _toggle_health_check(container: api.ContainerSpec, flags: Flags) -> None:
 def _set_mode(
     spec: api.ServiceSpec, mode: str | None, replicas: int | None, max_concurrent: int | None
 ) -> None:
-    """Set the mode of a new service. Raise CliError if the counts don't fit the mode."""
+    """Set a new service's mode. Raise CliError if a flag such as --replicas doesn't suit it."""
     if max_concurrent is not None and mode != "replicated-job":
         raise CliError("max-concurrent can only be used with replicated-job mode")
     if replicas is not None and mode in ("global", "global-job"):

@@ -143,7 +143,7 @@ def known_tasks(tasks: Iterable[api.TaskView]) -> list[api.Task]:
 def _not_restarted(
     service: api.ServiceView, tasks: Iterable[api.Task], current: Iterable[api.Task]
 ) -> list[api.Task]:
-    """Return the last task of each slot that the restart policy won't restart."""
+    """Return the last task of each replica that has ended and won't be restarted."""
     filled = {slot_key(task) for task in current}
     ended = [
         task
@@ -235,7 +235,7 @@ def _dependency_note(service: api.ServiceView) -> str:
 
 
 def _last_failure(tasks: Iterable[api.Task], current: Iterable[api.Task]) -> str:
-    """Return the most recent error among the slots that have no running task."""
+    """Return the most recent error among the replicas that aren't running."""
     running = {slot_key(task) for task in current if task.status.state == api.TASK_STATE_RUNNING}
     failed = [task for task in tasks if _why_ended(task) and slot_key(task) not in running]
     last = max(failed, key=lambda task: task.status.timestamp_ns, default=None)
@@ -248,14 +248,14 @@ def _why_ended(task: api.Task) -> str:
 
 
 def _exit_reasons(tasks: Iterable[api.Task]) -> dict[SlotKey, str]:
-    """Map each slot to the reason why its most recent terminal task ended."""
+    """Return, for each replica, the reason why its last finished task ended."""
     ended = (task for task in tasks if is_terminal(task))
     by_time = sorted(ended, key=lambda task: task.status.timestamp_ns)
     return {slot_key(task): _why_ended(task) for task in by_time}
 
 
 def _stopping_slots(tasks: Iterable[api.Task]) -> dict[SlotKey, str]:
-    """Return a progress note for each slot whose old task is still shutting down."""
+    """Return a progress message for each replica whose old task is still shutting down."""
     return {
         slot_key(task): _STILL_STOPPING
         for task in tasks

@@ -114,7 +114,7 @@ def _find_parent(source: Json, path: str) -> tuple[Json, str]:
 
 @cache
 def _resolve_layout(message_name: str) -> list[JsonField | schema.Constant]:
-    """Combine a message's descriptor with its entries in the schema, in output order."""
+    """Return the JSON fields of a protobuf message type, in the order they are written."""
     message_type = getattr(api, message_name)
     unlisted = {field.name: field for field in message_type.DESCRIPTOR.fields}
     layout: list[JsonField | schema.Constant] = []
@@ -134,7 +134,7 @@ def _resolve_layout(message_name: str) -> list[JsonField | schema.Constant]:
 
 def _bind_field(field: FieldDescriptor, options: schema.Field) -> JsonField:
     key = "".join(schema.SPELLINGS.get(word, word.title()) for word in field.name.split("_"))
-    # An enum's zero value has a name too, so Docker never omits it.
+    # Always write enum fields, because Docker encodes even their zero value as a name.
     always = options.always or (field.enum_type is not None and not field.is_repeated)
     convert = _repeated_converter if field.is_repeated else _single_converter
     return JsonField(field, options, options.key or key, always, convert(field, options))

@@ -31,7 +31,7 @@ def image_to_json(image: api.Image, config: bytes) -> dict[str, Any]:
         "Architecture": image.architecture,
         "Os": image.os,
         "Size": size_of(image),
-        # Drop the nulls that builders write, so that templates see zero values instead.
+        # Drop null fields from the image's configuration, so that templates see empty values.
         "Config": {key: value for key, value in settings.items() if value is not None},
         "RootFS": {"Type": "layers", "Layers": layers},
         "Descriptor": {"digest": image.id},

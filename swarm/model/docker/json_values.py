@@ -147,6 +147,6 @@ def reject_keys(source: Mapping[str, Any], keys: tuple[str, ...]) -> None:
     """Raise ApiError if any of these unsupported fields is set."""
     for key in keys:
         value = get_value(source, key)
-        # Clients also send objects in which every field is empty.
+        # Docker's clients send objects whose fields are all empty. Treat those as unset.
         if any(cast("Json", value).values()) if isinstance(value, dict) else value:
             raise ApiError(f"{key} is not supported yet")

@@ -13,7 +13,7 @@ def node_to_json(view: api.NodeView, tls_info: Json | None = None) -> Json:
     shown["Spec"] = node_spec_to_json(node.spec)
     shown["Description"] = to_json(node.description)
     if runtime := node.description.engine.runtime:
-        # Docker has no field for the runtime, but its clients print the list of plugins.
+        # Docker has no field for the container runtime, so report it as a plugin.
         shown["Description"]["Engine"]["Plugins"] = [{"Type": "Runtime", "Name": runtime}]
     if tls_info:
         shown["Description"]["TLSInfo"] = tls_info

@@ -14,7 +14,7 @@ from google.protobuf.message import Message
 from swarm import api
 from swarm.model import defaults
 
-# Maps each word of a field name that Docker doesn't simply capitalise to Docker's spelling.
+# Docker's spelling of the words in field names that aren't simply capitalised.
 SPELLINGS = {
     "address": "Addr",
     "cpus": "CPUs",
@@ -43,7 +43,7 @@ class Constant:
     value: str
 
 
-# The listed fields are written first and in this order, which is Docker's. All others follow.
+# These fields come first in each message's JSON, in the same order as in Docker's output.
 LAYOUTS: Mapping[type[Message], tuple[str | Field | Constant, ...]] = {
     api.Annotations: (Field("name", always=True), Field("labels", always=True)),
     api.ServiceSpec: (
@@ -148,7 +148,7 @@ HIDDEN_FIELDS: Mapping[type[Message], tuple[str, ...]] = {
     api.ManagerView: ("learner",),
 }
 
-# Ignoring these keys would change what runs, so a request that sets one is rejected.
+# Requests that set these unsupported keys are rejected. Ignoring them would change how tasks run.
 UNSUPPORTED_KEYS: Mapping[type[Message], tuple[str, ...]] = {
     api.ServiceSpec: ("Networks",),
     api.TaskSpec: ("Networks", "PluginSpec", "NetworkAttachmentSpec"),

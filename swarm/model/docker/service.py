@@ -23,7 +23,7 @@ def service_to_json(view: api.ServiceView, *, with_status: bool = False) -> Json
         shown["PreviousSpec"] = service_spec_to_json(view.previous_spec)
     shown["Endpoint"] = _endpoint_to_json(view)
     if service.HasField("quarantine"):
-        # A paused update makes Docker's clients show the reason and stop waiting.
+        # Report the error as a paused update, so that Docker's clients show it and stop waiting.
         shown["UpdateStatus"] = {
             "State": UPDATE_STATE.name_of(api.UPDATE_STATE_PAUSED),
             "StartedAt": rfc3339_nano(service.quarantine.since_ns),

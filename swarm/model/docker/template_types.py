@@ -28,7 +28,7 @@ DURATION_KEYS = frozenset(key for key, field in _SPEC_FIELDS if field.options.na
 _TIMES = ("CompletedAt", "CreatedAt", "LastExecution", "StartedAt", "Timestamp", "UpdatedAt")
 # These fields hold bytes, which JSON encodes in base64.
 _BYTES = ("Data",)
-# Users choose the keys of these maps, so the keys say nothing about types.
+# These maps have user-defined keys, so don't infer the type of a value from its key.
 _USER_MAPS = ("Labels", "Options", "Sysctls")
 
 
@@ -82,8 +82,8 @@ def _zero_value(field: FieldDescriptor) -> object:
     return Duration(0) if field.name.endswith("_ns") else field.default_value
 
 
-# Maps a JSON key to the value that templates see if the key is missing. Spec fields are derived
-# from their descriptors. The keys listed by hand belong to other objects or differ in Go.
+# The value that a template sees for each key that the JSON omits. Most are derived from our
+# protobuf messages. Those listed here aren't part of a spec, or have a different type in Go.
 ZERO_VALUES: Mapping[str, object] = {
     **{key: _zero_value(field.descriptor) for key, field in _SPEC_FIELDS if not field.always},
     **dict.fromkeys((

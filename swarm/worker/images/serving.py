@@ -60,7 +60,7 @@ _ALLOWED: Final = {
     "/swarm.api.v1.TaskNode/Measure": frozenset({Role.MANAGER}),
     **{f"/swarm.api.v1.VolumeNode/{n}": frozenset({Role.MANAGER}) for n in ("List", "Remove")},
 }
-# Any manager may call these RPCs. The rest are restricted to the manager running on this node.
+# Managers on other nodes may call these RPCs. Other management RPCs must come from this node.
 _OF_ANY_MANAGER: Final = frozenset({"Prune", "Measure", "List", "Remove"})
 _OPTIONS = (
     ("grpc.max_receive_message_length", 8 << 20),

@@ -60,7 +60,7 @@ class EngineLog:
             yield line
 
     async def _locate_tail(self, count: int, params: Mapping[str, str]) -> tuple[int, int]:
-        """Return enough chunks to cover the last `count` lines, and the first line's time."""
+        """Return how many chunks hold the last `count` lines, and when those lines begin."""
         pieces = count
         while True:
             pieces *= 8
