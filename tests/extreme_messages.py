@@ -9,9 +9,10 @@ from google.protobuf.descriptor import FieldDescriptor
 from google.protobuf.message import Message
 
 from swarm import api
-from swarm.manager.core.store import FEATURE_LEVEL, Store, StoreObject, wrap
+from swarm.manager.core.store import Store, StoreObject
 from swarm.manager.core.store.kinds import TABLES
-from swarm.manager.core.store.objects import revision_id
+from swarm.manager.core.store.objects import revision_id, wrap
+from swarm.manager.core.store.snapshot import FEATURE_LEVEL
 
 _M = TypeVar("_M", bound=Message)
 

@@ -19,7 +19,8 @@ from enum import IntEnum
 from google.protobuf.message import DecodeError
 
 from swarm import api
-from swarm.manager.core.store import Restoration, Store, UnknownOperation
+from swarm.manager.core.store import Restoration, Store
+from swarm.manager.core.store.objects import UnknownOperation
 from swarm.security.encryption import Encrypter, key_id_of
 from swarm.security.errors import SecurityError
 

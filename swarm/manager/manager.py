@@ -21,9 +21,10 @@ from swarm.daemon.disk import NoSpaceError
 from swarm.manager.core import effects as fx
 from swarm.manager.core import events as ev
 from swarm.manager.core.membership import admission
-from swarm.manager.core.raft import RaftCorrupt
+from swarm.manager.core.raft.errors import RaftCorrupt
 from swarm.manager.core.state_machine import ManagerCore
-from swarm.manager.core.store import Store, UnknownOperation
+from swarm.manager.core.store import Store
+from swarm.manager.core.store.objects import UnknownOperation
 from swarm.manager.garbage import NewRows, freeze_heap
 from swarm.manager.raft_disk import RaftDisk
 from swarm.manager.transport import RelayStream, Transport

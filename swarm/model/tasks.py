@@ -21,6 +21,11 @@ def slot_key_of(service_id: str, slot: int, node_id: str) -> SlotKey:
     return SlotKey(service_id, slot, "" if slot else node_id)
 
 
+def task_name(task: api.Task) -> str:
+    """Return the task's name as `service ps` shows it."""
+    return f"{task.service_name}.{task.slot or task.node_id}"
+
+
 def is_terminal(task: api.Task) -> bool:
     """Return True if the task has ended or was rejected, and will never run again."""
     return task.status.state > api.TASK_STATE_RUNNING

@@ -29,13 +29,13 @@ from swarm.manager.api.interceptor import Interceptor
 from swarm.manager.api.join import CertificatesApi, JoinApi
 from swarm.manager.api.managers import ManagersApi
 from swarm.manager.api.raft import RaftApi
+from swarm.model.limits import MESSAGE_BYTES_MAX
 from swarm.node.addresses import Addresses, join_host_port
 from swarm.node.errors import ListenError
 from swarm.worker.network.port_holder import holder_of
 
 log = logging.getLogger(__name__)
 
-_MESSAGE_BYTES_MAX = 32 << 20
 _JOIN_MESSAGE_BYTES_MAX = 64 << 10
 _JOIN_CALLS_MAX = 32
 # Idle connections to the join port are closed so that they can't use up file descriptors.
@@ -45,14 +45,14 @@ _JOIN_IDLE_MS = 20_000
 _HANDSHAKE_MS = 20_000
 
 _SERVER_OPTIONS = (
-    ("grpc.max_receive_message_length", _MESSAGE_BYTES_MAX),
+    ("grpc.max_receive_message_length", MESSAGE_BYTES_MAX),
     ("grpc.max_send_message_length", -1),
     ("grpc.so_reuseport", 0),
     *SERVER_KEEPALIVE,
 )
 # The options for reconnecting and keepalive are added by `swarm.security.tls`.
 CHANNEL_OPTIONS = (
-    ("grpc.max_receive_message_length", _MESSAGE_BYTES_MAX),
+    ("grpc.max_receive_message_length", MESSAGE_BYTES_MAX),
     ("grpc.max_send_message_length", -1),
     # Channels don't share connections, so closing one channel can't break another.
     ("grpc.use_local_subchannel_pool", 1),

@@ -22,7 +22,7 @@ from swarm import api
 from swarm.api.v1.daemon_pb2_grpc import DaemonServicer
 from swarm.daemon.background import Background
 from swarm.manager.core.recovery import NothingToRecover
-from swarm.manager.core.store import UnknownOperation
+from swarm.manager.core.store.objects import UnknownOperation
 from swarm.manager.manager import RemovedFromCluster
 from swarm.manager.raft_disk import RaftDisk
 from swarm.node.addresses import Addresses

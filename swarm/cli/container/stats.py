@@ -14,6 +14,7 @@ from swarm.cli.framework.session import Session
 from swarm.cli.output.names import hostnames, natural_key
 from swarm.cli.output.tables import Column, print_list
 from swarm.client import Client, NotFoundError
+from swarm.model.tasks import task_name
 from swarm.model.units import bytes_size, truncate_id
 
 # If more task names than this are unknown, list all tasks instead of fetching each one.
@@ -78,7 +79,7 @@ class _NameCache:
     ) -> list[dict[str, str]]:
         if len({usage.task_id for usage in usages} - self._tasks.keys()) > _ONE_BY_ONE_MAX:
             views = self._client.tasks.list()
-            self._tasks |= {view.task.id: _name_of(view.task) for view in views}
+            self._tasks |= {view.task.id: task_name(view.task) for view in views}
         shown = [
             {
                 "ID": usage.task_id,
@@ -98,7 +99,7 @@ class _NameCache:
     def _task_name(self, task_id: str) -> str:
         if task_id not in self._tasks:
             try:
-                name = _name_of(self._client.tasks.get(task_id).task)
+                name = task_name(self._client.tasks.get(task_id).task)
             except NotFoundError:
                 name = "--"
             self._tasks[task_id] = name
@@ -108,11 +109,6 @@ class _NameCache:
         if node_id not in self._nodes:
             self._nodes |= hostnames(self._client)
         return self._nodes.get(node_id, node_id)
-
-
-def _name_of(task: api.Task) -> str:
-    """Return the task's name as `service ps` shows it."""
-    return f"{task.service_name}.{task.slot or task.node_id}"
 
 
 def _cpu_share(usage: api.TaskUsage, before: api.TaskUsage | None) -> str:

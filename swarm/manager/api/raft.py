@@ -11,7 +11,8 @@ from swarm.daemon.disk import NoSpaceError
 from swarm.manager.api.authorization import caller_of
 from swarm.manager.api.interceptor import Context
 from swarm.manager.core.membership import admission
-from swarm.manager.core.store import Restoration, Store, UnknownOperation
+from swarm.manager.core.store import Restoration, Store
+from swarm.manager.core.store.objects import UnknownOperation
 from swarm.manager.core.validate import ErrorCode, InvalidRequest
 from swarm.manager.manager import Manager, Unavailable
 from swarm.manager.raft_disk import DiskClosed

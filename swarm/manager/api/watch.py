@@ -5,8 +5,9 @@ from collections.abc import AsyncIterator, Iterable, Iterator, Sequence
 from swarm import api
 from swarm.manager.api.interceptor import Context
 from swarm.manager.api.requests import ControlRequests
-from swarm.manager.core.store import Store, StoreChange, StoreObject, redacted, wrap
+from swarm.manager.core.store import Store, StoreChange, StoreObject, redacted
 from swarm.manager.core.store.kinds import KINDS
+from swarm.manager.core.store.objects import wrap
 from swarm.manager.manager import Unavailable
 
 _PAGE = 200

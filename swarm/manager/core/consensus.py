@@ -17,19 +17,12 @@ from dataclasses import dataclass, field
 
 from swarm import api
 from swarm.manager.core import effects
-from swarm.manager.core.raft import (
-    Config,
-    MemoryStorage,
-    ProposalDropped,
-    RawNode,
-    Ready,
-    Role,
-    StepLocalMessage,
-    StepPeerNotFound,
-)
+from swarm.manager.core.raft import Config, MemoryStorage, RawNode, Ready, Role
 from swarm.manager.core.raft.config import Rng
+from swarm.manager.core.raft.errors import ProposalDropped, StepLocalMessage, StepPeerNotFound
 from swarm.manager.core.reads import Reads
-from swarm.manager.core.store import Store, StoreChange, StoreImage
+from swarm.manager.core.store import Store, StoreChange
+from swarm.manager.core.store.snapshot import StoreImage
 from swarm.model.limits import ENTRY_BYTES_MAX, LOG_BYTES_PER_SNAPSHOT, LOG_KEPT_BYTES_MAX
 
 # Process at most this many batches of Raft output in a row, so other events aren't starved.

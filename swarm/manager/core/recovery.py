@@ -11,7 +11,8 @@ from dataclasses import dataclass
 from swarm import api
 from swarm.manager.core.consensus import AppliedEntry
 from swarm.manager.core.raft.confchange import conf_state_after
-from swarm.manager.core.store import Applied, Store, StoreImage
+from swarm.manager.core.store import Applied, Store
+from swarm.manager.core.store.snapshot import StoreImage
 from swarm.model.messages import copy_with
 from swarm.model.units import NS_PER_SECOND
 

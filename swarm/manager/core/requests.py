@@ -10,7 +10,8 @@ from collections.abc import Callable, Generator
 from dataclasses import dataclass
 
 from swarm import api
-from swarm.manager.core.store import Store, check_capacity
+from swarm.manager.core.store import Store
+from swarm.manager.core.store.capacity import check_capacity
 from swarm.manager.core.store.ids import id_from_number
 from swarm.manager.core.validate import ErrorCode, InvalidRequest, rejection_error, result_of
 

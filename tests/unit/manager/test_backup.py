@@ -8,8 +8,9 @@ import pytest
 from swarm import api
 from swarm.manager import backup
 from swarm.manager.backup import BackupError, BackupReader, check_passphrase, write_backup
-from swarm.manager.core.store import Store, wrap
+from swarm.manager.core.store import Store
 from swarm.manager.core.store.kinds import TABLES
+from swarm.manager.core.store.objects import wrap
 
 PASSPHRASE = "correct horse battery"
 

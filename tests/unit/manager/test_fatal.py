@@ -7,7 +7,7 @@ from typing import Any, cast
 import grpc.aio
 
 from swarm.manager.core import events as ev
-from swarm.manager.core.store import UnknownOperation
+from swarm.manager.core.store.objects import UnknownOperation
 from swarm.manager.manager import Manager
 
 

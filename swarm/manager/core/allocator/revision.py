@@ -5,7 +5,9 @@ from __future__ import annotations
 from swarm import api
 from swarm.manager.core.allocator import ports
 from swarm.manager.core.entry_order import keep_entry_order
-from swarm.manager.core.store import View, image_id_of, prunable_revisions, revision_id
+from swarm.manager.core.store import View, revision_id
+from swarm.manager.core.store.kinds import image_id_of
+from swarm.manager.core.store.retention import prunable_revisions
 from swarm.model.messages import copy_with
 from swarm.model.modes import is_job
 from swarm.model.tasks import is_desired_running

@@ -6,7 +6,8 @@ from collections.abc import Sequence
 
 from swarm import api
 from swarm.manager.core.orchestrator.context import PassContext
-from swarm.manager.core.store import View, precondition, prunable_revisions, revision_id
+from swarm.manager.core.store import View, precondition, revision_id
+from swarm.manager.core.store.retention import prunable_revisions
 from swarm.model.tasks import is_desired_running, is_terminal
 
 

@@ -26,7 +26,7 @@ from swarm.manager.core.store import Store, View, is_down
 from swarm.manager.core.validate import InvalidRequest, resolve
 from swarm.model import restart
 from swarm.model.modes import desired_tasks, is_per_node
-from swarm.model.tasks import SlotKey, is_desired_running, is_terminal, slot_key
+from swarm.model.tasks import SlotKey, is_desired_running, is_terminal, slot_key, task_name
 from swarm.model.units import NS_PER_SECOND
 
 _PLACED_MAX = 100
@@ -56,7 +56,7 @@ def explain(view: Store, request: api.ExplainRequest, now_ns: int) -> api.Explai
             task = resolve.task(view, request.task)
             service = view.service(task.service_id)
             if service is not None and service.HasField("quarantine"):
-                return _explain_quarantine(view, _task_name(task), [task], service.quarantine)
+                return _explain_quarantine(view, task_name(task), [task], service.quarantine)
             return _explain_task(view, task, now_ns)
         case "node":
             node = resolve.node(view, request.node)
@@ -128,7 +128,7 @@ def _skipped_nodes(
 
 def _explain_task(view: View, task: api.Task, now_ns: int) -> api.ExplainResponse:
     slot = list(view.tasks_of_slot(*slot_key(task)))
-    answer = _explain_tasks(view, _task_name(task), slot, now_ns)
+    answer = _explain_tasks(view, task_name(task), slot, now_ns)
     nodes = count_nodes(view)
     for placed in answer.placed:
         nodes.remove_task(placed.task)
@@ -329,10 +329,6 @@ def _reserved_text(nodes: NodeSet, task: api.Task, view: View) -> str:
 
 def sort_tasks(tasks: Iterable[api.Task]) -> list[api.Task]:
     return sorted(tasks, key=lambda task: (task.service_name, task.slot, task.node_id))
-
-
-def _task_name(task: api.Task) -> str:
-    return f"{task.service_name}.{task.slot or task.node_id}"
 
 
 def count_nodes(view: View) -> NodeSet:

@@ -13,7 +13,8 @@ from swarm.manager.core.planning.dry_run import DryRun
 from swarm.manager.core.planning.explanation import node_name, sort_tasks, waiting_groups
 from swarm.manager.core.scheduler.nodes import is_active
 from swarm.manager.core.scheduler.scheduler import needs_node
-from swarm.manager.core.store import Ids, Store, View, check_capacity
+from swarm.manager.core.store import Ids, Store, View
+from swarm.manager.core.store.capacity import check_capacity
 from swarm.manager.core.validate import (
     InvalidRequest,
     node,

@@ -68,25 +68,8 @@ Differences from etcd/raft
 """
 
 from swarm.manager.core.raft.config import Config
-from swarm.manager.core.raft.errors import (
-    ProposalDropped,
-    RaftCorrupt,
-    StepLocalMessage,
-    StepPeerNotFound,
-)
 from swarm.manager.core.raft.rawnode import RawNode, Status
 from swarm.manager.core.raft.ready import Ready, Role
 from swarm.manager.core.raft.storage import MemoryStorage
 
-__all__ = [
-    "Config",
-    "MemoryStorage",
-    "ProposalDropped",
-    "RaftCorrupt",
-    "RawNode",
-    "Ready",
-    "Role",
-    "Status",
-    "StepLocalMessage",
-    "StepPeerNotFound",
-]
+__all__ = ["Config", "MemoryStorage", "RawNode", "Ready", "Role", "Status"]

@@ -3,7 +3,8 @@
 import re
 
 from swarm import api
-from swarm.manager.core.store import FEATURE_LEVEL, View
+from swarm.manager.core.store import View
+from swarm.manager.core.store.snapshot import FEATURE_LEVEL
 from swarm.manager.core.validate import objects
 from swarm.manager.core.validate.annotations import check_labels
 from swarm.manager.core.validate.errors import ErrorCode, InvalidRequest, out_of_sequence

@@ -4,9 +4,11 @@ from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass, field
 
 from swarm import api
-from swarm.manager.core.store import View, wrap
+from swarm.manager.core.store import View
 from swarm.manager.core.store.kinds import KIND_BY_TYPE
+from swarm.manager.core.store.objects import wrap
 from swarm.manager.core.validate.errors import ErrorCode, InvalidRequest
+from swarm.model.docker.image import size_of
 from swarm.model.messages import copy_with
 from swarm.model.reference import InvalidReference, Reference, parse
 
@@ -22,11 +24,6 @@ class Removal:
     untagged: list[str] = field(default_factory=list[str])
     deleted: list[str] = field(default_factory=list[str])
     reclaimed_bytes: int = 0
-
-
-def size_of(image: api.Image) -> int:
-    """Return the total size of the image's blobs in bytes."""
-    return sum(blob.size_bytes for blob in image.blobs)
 
 
 def normal_name(text: str) -> str:

@@ -1,8 +1,9 @@
 """Transactions that create, replace and remove a stored object of any type."""
 
 from swarm import api
-from swarm.manager.core.store import View, wrap
+from swarm.manager.core.store import View
 from swarm.manager.core.store.kinds import KIND_BY_TYPE, Row, StoreObject, noun_of, table_of
+from swarm.manager.core.store.objects import wrap
 from swarm.manager.core.validate.errors import ErrorCode, InvalidRequest
 
 

@@ -4,8 +4,9 @@ from swarm import api
 from swarm.manager.core.allocator.ports import PortUnavailable
 from swarm.manager.core.allocator.revision import next_revision, revision_row, with_ports
 from swarm.manager.core.entry_order import keep_entry_order
-from swarm.manager.core.store import Ids, View, precondition, prunable_revisions, revision_id
+from swarm.manager.core.store import Ids, View, precondition, revision_id
 from swarm.manager.core.store.kinds import KIND_BY_TABLE, objects_used_by
+from swarm.manager.core.store.retention import prunable_revisions
 from swarm.manager.core.validate import images, objects, secret_config_references, service_spec
 from swarm.manager.core.validate.errors import (
     ErrorCode,

@@ -18,8 +18,10 @@ from swarm.manager.core.effects import (
     Send,
     SendSnapshot,
 )
-from swarm.manager.core.raft import MemoryStorage, RaftCorrupt, Role
-from swarm.manager.core.store import Store, wrap
+from swarm.manager.core.raft import MemoryStorage, Role
+from swarm.manager.core.raft.errors import RaftCorrupt
+from swarm.manager.core.store import Store
+from swarm.manager.core.store.objects import wrap
 
 
 def follower() -> Consensus:

@@ -11,7 +11,8 @@ from swarm.manager.core.consensus import Consensus, storage_from
 from swarm.manager.core.proposer import Proposer
 from swarm.manager.core.reconciler import Reconciler
 from swarm.manager.core.state_machine import ManagerCore
-from swarm.manager.core.store import RandomIds, Store, wrap
+from swarm.manager.core.store import RandomIds, Store
+from swarm.manager.core.store.objects import wrap
 from swarm.manager.core.validate import service
 
 

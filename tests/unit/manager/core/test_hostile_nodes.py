@@ -12,7 +12,8 @@ from swarm.manager.core import effects as fx
 from swarm.manager.core import events as ev
 from swarm.manager.core.consensus import Timing, storage_from
 from swarm.manager.core.state_machine import ManagerCore
-from swarm.manager.core.store import RandomIds, Store, wrap
+from swarm.manager.core.store import RandomIds, Store
+from swarm.manager.core.store.objects import wrap
 from swarm.manager.core.validate import service
 from swarm.model.limits import ENTRY_BYTES_MAX, TIME_NS_MAX
 

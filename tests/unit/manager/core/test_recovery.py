@@ -5,8 +5,9 @@ import pytest
 from swarm import api
 from swarm.manager.core.raft.confchange import conf_state_after
 from swarm.manager.core.recovery import NewCluster, NothingToRecover, apply_all, new_cluster
-from swarm.manager.core.store import Store, StoreObject, wrap
+from swarm.manager.core.store import Store, StoreObject
 from swarm.manager.core.store.kinds import TABLES
+from swarm.manager.core.store.objects import wrap
 
 NOW_NS = 1_800_000_000 * 10**9
 GROUP = api.ConfState(voters=[1, 2])

@@ -7,7 +7,8 @@ from swarm.manager.core import effects as fx
 from swarm.manager.core import events as ev
 from swarm.manager.core.consensus import Timing, storage_from
 from swarm.manager.core.state_machine import TICK_S, ManagerCore
-from swarm.manager.core.store import RandomIds, Store, wrap
+from swarm.manager.core.store import RandomIds, Store
+from swarm.manager.core.store.objects import wrap
 
 ANSWERS = {
     api.MSG_PRE_VOTE: api.MSG_PRE_VOTE_RESP,

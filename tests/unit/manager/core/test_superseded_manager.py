@@ -9,7 +9,8 @@ from swarm.manager.core import effects as fx
 from swarm.manager.core import events as ev
 from swarm.manager.core.consensus import storage_from
 from swarm.manager.core.state_machine import ManagerCore
-from swarm.manager.core.store import RandomIds, Store, wrap
+from swarm.manager.core.store import RandomIds, Store
+from swarm.manager.core.store.objects import wrap
 
 
 @pytest.fixture

@@ -2,7 +2,8 @@
 
 from swarm import api
 from swarm.manager.core.membership.admission import peer_rejection
-from swarm.manager.core.store import Store, wrap
+from swarm.manager.core.store import Store
+from swarm.manager.core.store.objects import wrap
 
 
 def a_store(incarnation: int) -> Store:

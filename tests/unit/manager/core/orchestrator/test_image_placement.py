@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from swarm import api
 from swarm.manager.core.orchestrator.image_placement import COPIES, ImagePlacement, choose_nodes
-from swarm.manager.core.store import Draft, Store, StoreChange, wrap
+from swarm.manager.core.store import Draft, Store, StoreChange
+from swarm.manager.core.store.objects import wrap
 
 IMAGE = "sha256:" + "a" * 64
 

@@ -22,15 +22,9 @@ from swarm.api import (
     Message,
     Snapshot,
 )
-from swarm.manager.core.raft import (
-    Config,
-    MemoryStorage,
-    ProposalDropped,
-    RawNode,
-    Role,
-    StepPeerNotFound,
-)
+from swarm.manager.core.raft import Config, MemoryStorage, RawNode, Role
 from swarm.manager.core.raft.config import ReadOnlyOption
+from swarm.manager.core.raft.errors import ProposalDropped, StepPeerNotFound
 from swarm.manager.core.raft.progress import ProgressState
 
 AUTO = CONF_CHANGE_TRANSITION_AUTO

@@ -3,8 +3,8 @@
 import pytest
 
 from swarm.api import ENTRY_CONF_CHANGE, ENTRY_NORMAL, ConfState, Entry, HardState, Snapshot
-from swarm.manager.core.raft import MemoryStorage, RaftCorrupt
-from swarm.manager.core.raft.errors import Compacted, SnapshotOutOfDate, Unavailable
+from swarm.manager.core.raft import MemoryStorage
+from swarm.manager.core.raft.errors import Compacted, RaftCorrupt, SnapshotOutOfDate, Unavailable
 from swarm.manager.core.raft.log import RaftLog
 from swarm.manager.core.raft.storage import NO_LIMIT, count_fitting, entry_size
 from swarm.manager.core.raft.unstable import Unstable

@@ -15,7 +15,8 @@ from swarm.api import (
     Message,
     MessageType,
 )
-from swarm.manager.core.raft import Config, MemoryStorage, RawNode, Role, StepLocalMessage
+from swarm.manager.core.raft import Config, MemoryStorage, RawNode, Role
+from swarm.manager.core.raft.errors import StepLocalMessage
 
 APP, APP_RESP = MessageType.MSG_APP, MessageType.MSG_APP_RESP
 VOTE, VOTE_RESP = MessageType.MSG_VOTE, MessageType.MSG_VOTE_RESP

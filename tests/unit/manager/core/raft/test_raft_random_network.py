@@ -23,15 +23,8 @@ from swarm.api import (
     MessageType,
     Snapshot,
 )
-from swarm.manager.core.raft import (
-    Config,
-    MemoryStorage,
-    ProposalDropped,
-    RawNode,
-    Ready,
-    Role,
-    StepPeerNotFound,
-)
+from swarm.manager.core.raft import Config, MemoryStorage, RawNode, Ready, Role
+from swarm.manager.core.raft.errors import ProposalDropped, StepPeerNotFound
 
 IDS = (1, 2, 3, 4, 5)
 FIRST = Snapshot(index=1, term=1, conf_state=ConfState(voters=IDS))

@@ -17,17 +17,14 @@ from swarm.api import (
     MessageType,
     Snapshot,
 )
-from swarm.manager.core.raft import (
-    Config,
-    MemoryStorage,
+from swarm.manager.core.raft import Config, MemoryStorage, RawNode, Role
+from swarm.manager.core.raft.config import ReadOnlyOption
+from swarm.manager.core.raft.errors import (
     ProposalDropped,
-    RawNode,
-    Role,
+    SnapshotTemporarilyUnavailable,
     StepLocalMessage,
     StepPeerNotFound,
 )
-from swarm.manager.core.raft.config import ReadOnlyOption
-from swarm.manager.core.raft.errors import SnapshotTemporarilyUnavailable
 from swarm.manager.core.raft.progress import ProgressState
 
 

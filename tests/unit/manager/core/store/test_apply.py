@@ -4,17 +4,12 @@ import pytest
 
 from swarm import api
 from swarm.client.connection import DEADLINE_S
-from swarm.manager.core.store import (
-    FEATURE_LEVEL,
-    Applied,
-    Store,
-    StoreObject,
-    UnknownOperation,
-    check_capacity,
-    wrap,
-)
+from swarm.manager.core.store import Applied, Store, StoreObject
+from swarm.manager.core.store.capacity import check_capacity
 from swarm.manager.core.store.changes import VERSIONS_KEPT_MAX
+from swarm.manager.core.store.objects import UnknownOperation, wrap
 from swarm.manager.core.store.results import REMEMBERED_MAX, REMEMBERED_NS, STEP_NS_MAX
+from swarm.manager.core.store.snapshot import FEATURE_LEVEL
 from swarm.model.limits import TRANSACTION_BYTES_MAX
 
 # An encoded protobuf field with an unknown number, as a newer version might write it.

@@ -8,8 +8,9 @@ import pytest
 from google.protobuf.message import Message
 
 from swarm import api
-from swarm.manager.core.store import Store, wrap
+from swarm.manager.core.store import Store
 from swarm.manager.core.store.kinds import TABLES
+from swarm.manager.core.store.objects import wrap
 from tests.extreme_messages import ExtremeMessages, Transactions
 
 SEEDS = 10

@@ -5,7 +5,9 @@ import random
 import pytest
 
 from swarm import api
-from swarm.manager.core.store import RandomIds, Store, capacity, check_capacity, wrap
+from swarm.manager.core.store import RandomIds, Store, capacity
+from swarm.manager.core.store.capacity import check_capacity
+from swarm.manager.core.store.objects import wrap
 from swarm.manager.core.validate import service
 from swarm.model.limits import TASKS_PER_NODE_MAX
 

@@ -9,7 +9,9 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
 
 from swarm import api
-from swarm.manager.core.store import Store, prunable_revisions, table_of, wrap
+from swarm.manager.core.store import Store, table_of
+from swarm.manager.core.store.objects import wrap
+from swarm.manager.core.store.retention import prunable_revisions
 from swarm.model.tasks import is_desired_running, slot_key
 
 STATES = (0, 64, 192, 320, 512, 576, 640, 704, 832)

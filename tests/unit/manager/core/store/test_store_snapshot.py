@@ -3,7 +3,8 @@
 import pytest
 
 from swarm import api
-from swarm.manager.core.store import Restoration, Store, UnknownOperation, wrap
+from swarm.manager.core.store import Restoration, Store
+from swarm.manager.core.store.objects import UnknownOperation, wrap
 from swarm.manager.core.store.snapshot import FORMAT, PIECE_BYTES_MAX
 
 

@@ -7,7 +7,8 @@ from random import Random
 import pytest
 
 from swarm import api
-from swarm.manager.core.store import RandomIds, Store, wrap
+from swarm.manager.core.store import RandomIds, Store
+from swarm.manager.core.store.objects import wrap
 from swarm.manager.core.validate import InvalidRequest, images, service
 
 A, B = "sha256:" + "a" * 64, "sha256:" + "b" * 64
