@@ -7,25 +7,11 @@ from inspect import signature
 from itertools import count
 from typing import Any
 
-from swarm.gotemplate import nodes
+from swarm.gotemplate import nodes, values
 from swarm.gotemplate.errors import TemplateError
 from swarm.gotemplate.formatting import Formatter
 from swarm.gotemplate.functions import GoFunction, Signature, standard_functions
 from swarm.gotemplate.limits import Limits
-from swarm.gotemplate.values import (
-    MISSING,
-    StrictTextMap,
-    Stringer,
-    TextMap,
-    as_mapping,
-    as_sequence,
-    is_mapping,
-    is_nil,
-    is_sequence,
-    is_true,
-    sorted_items,
-    type_name,
-)
 from swarm.model.units import quote
 
 MAX_DEPTH = 150
@@ -138,7 +124,7 @@ class Execution:
     def _to_text(self, value: Any) -> str:
         if isinstance(value, str):
             return str(value)
-        return "<no value>" if is_nil(value) else self._formatter.format(value)
+        return "<no value>" if values.is_nil(value) else self._formatter.format(value)
 
     def _run_control(self, control: nodes.Control, dot: Any) -> None:
         variables_before = len(self._variables)
@@ -147,7 +133,7 @@ class Execution:
             value = self._eval_pipeline(control.pipeline, dot)
             if control.keyword == "range":
                 self._run_range(control, value, dot)
-            elif is_true(value):
+            elif values.is_true(value):
                 self._run_block(control.body, value if control.keyword == "with" else dot)
             elif control.otherwise is not None:
                 self._run_block(control.otherwise, dot)
@@ -176,12 +162,12 @@ class Execution:
             self._run_block(control.otherwise, dot)
 
     def _range_items(self, control: nodes.Control, value: Any) -> Iterable[tuple[Any, Any]]:
-        if is_nil(value):
+        if values.is_nil(value):
             return ()
-        if is_sequence(value):
-            return zip(count(), as_sequence(value), strict=False)
-        if is_mapping(value):
-            return sorted_items(as_mapping(value))
+        if values.is_sequence(value):
+            return zip(count(), values.as_sequence(value), strict=False)
+        if values.is_mapping(value):
+            return values.sorted_items(values.as_mapping(value))
         if isinstance(value, int) and not isinstance(value, bool):
             if len(control.pipeline.variables) > 1:
                 raise self._error(None, f"can't use {value} to iterate over more than one variable")
@@ -190,8 +176,8 @@ class Execution:
 
     def _range_variables(self, pipeline: nodes.Pipeline, key: Any, item: Any) -> None:
         names = pipeline.variables
-        values = (item,) if len(names) == 1 else (key, item)
-        for name, value in zip(names, values, strict=False):
+        bound = (item,) if len(names) == 1 else (key, item)
+        for name, value in zip(names, bound, strict=False):
             if pipeline.is_assignment:
                 self._set_variable(name, value)
             else:
@@ -201,7 +187,7 @@ class Execution:
         body = self._tree.definitions.get(call.name)
         if body is None:
             raise self._error(call, f"template {quote(call.name)} not defined")
-        value = MISSING if call.pipeline is None else self._eval_pipeline(call.pipeline, dot)
+        value = values.MISSING if call.pipeline is None else self._eval_pipeline(call.pipeline, dot)
         variables, self._variables = self._variables, [("$", value)]
         name, self._name = self._name, call.name
         self._enter_level(call)
@@ -289,25 +275,25 @@ class Execution:
         return self._eval_field(value, names[-1], arguments, of_map=of_map)
 
     def _eval_field(self, value: Any, name: str, arguments: Iterable[Any], *, of_map: bool) -> Any:
-        if value is MISSING:
+        if value is values.MISSING:
             if self._strict:
                 raise self._error(None, f"nil data; no entry for key {quote(name)}")
-            return MISSING
+            return values.MISSING
         if value is None:
             raise self._error(None, f"nil pointer evaluating interface {{}}.{name}")
-        if isinstance(value, Stringer) and name in value.methods:
+        if isinstance(value, values.Stringer) and name in value.methods:
             return self._call_method(name, value.methods[name], [value], list(arguments))
-        if not is_mapping(value):
-            kind = "interface {}" if of_map else type_name(value)
+        if not values.is_mapping(value):
+            kind = "interface {}" if of_map else values.type_name(value)
             raise self._error(None, f"can't evaluate field {name} in type {kind}")
-        is_open = isinstance(value, TextMap) and not isinstance(value, StrictTextMap)
-        absent = MISSING if is_open else self._absent.get(name, MISSING)
-        found = as_mapping(value).get(name, absent)
+        is_open = isinstance(value, values.TextMap) and not isinstance(value, values.StrictTextMap)
+        absent = values.MISSING if is_open else self._absent.get(name, values.MISSING)
+        found = values.as_mapping(value).get(name, absent)
         if callable(found):
             return self._call_method(name, found, [], list(arguments))
         if arguments:
             raise self._error(None, f"{name} is not a method but has arguments")
-        if found is MISSING and self._strict and not is_open:
+        if found is values.MISSING and self._strict and not is_open:
             raise self._error(None, f"map has no entry for key {quote(name)}")
         return found
 
@@ -321,7 +307,7 @@ class Execution:
             raise self._error(None, reason)
         for argument in arguments:
             if not isinstance(argument, str):
-                reason = f"wrong type for value; expected string; got {type_name(argument)}"
+                reason = f"wrong type for value; expected string; got {values.type_name(argument)}"
                 raise self._error(None, reason)
         return self._safe_call(None, name, method, (*own, *arguments))
 
@@ -364,7 +350,7 @@ class Execution:
         value: Any = None
         for operand in operands:
             value = self._eval_operand(operand, dot)
-            if is_true(value) == (node.name == "or"):
+            if values.is_true(value) == (node.name == "or"):
                 return value
         return value if final is _NOTHING else final
 
@@ -377,7 +363,7 @@ class Execution:
 
     def _check_arg(self, node: nodes.Operand, function: GoFunction, index: int, value: Any) -> Any:
         """Check an argument against the function's signature, converting MISSING to None."""
-        value = None if value is MISSING else value
+        value = None if value is values.MISSING else value
         if function.signature is None:
             return value
         kind = function.signature.kind_at(index)
@@ -390,9 +376,11 @@ class Execution:
             raise self._error(node, f"expected {_kind_name(wanted)}; found {node}")
         if isinstance(node, nodes.Nil):
             raise self._error(node, f"cannot assign nil to {wanted}")
-        if is_nil(value):
+        if values.is_nil(value):
             raise self._error(node, f"invalid value; expected {wanted}")
-        raise self._error(node, f"wrong type for value; expected {wanted}; got {type_name(value)}")
+        raise self._error(
+            node, f"wrong type for value; expected {wanted}; got {values.type_name(value)}"
+        )
 
 
 def _one_line(error: Exception) -> str:
@@ -407,5 +395,5 @@ def _is_kind(value: Any, kind: str) -> bool:
     if kind == "s":
         return isinstance(value, str)
     if kind == "l":
-        return is_sequence(value)
+        return values.is_sequence(value)
     return isinstance(value, int) and not isinstance(value, bool)

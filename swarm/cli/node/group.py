@@ -9,16 +9,9 @@ from typing import Any
 import click
 
 from swarm import api
+from swarm.cli.framework import flags
 from swarm.cli.framework.command import DockerGroup
 from swarm.cli.framework.errors import CliError, act_on_each, find_each, try_each
-from swarm.cli.framework.flags import (
-    docker_bool_option,
-    filter_choices,
-    filter_option,
-    format_option,
-    parse_filters,
-    quiet_option,
-)
 from swarm.cli.framework.session import Session
 from swarm.cli.framework.verbs import inspect_command
 from swarm.cli.node.update import change_node, update
@@ -56,15 +49,15 @@ node.add_command(update)
 
 
 @node.command("ls", aliases=("list",), help="List nodes in the swarm")
-@filter_option()
-@format_option()
-@quiet_option()
+@flags.filter_option()
+@flags.format_option()
+@flags.quiet_option()
 @click.pass_obj
 def ls(session: Session, filter: tuple[str, ...], format: str | None, quiet: bool) -> None:
-    filters = parse_filters(filter, FILTERS)
+    filters = flags.parse_filters(filter, FILTERS)
     filters |= {
-        "role": filter_choices(filters, "role", NODE_ROLE.all),
-        "membership": filter_choices(filters, "membership", ("accepted", "pending")),
+        "role": flags.filter_choices(filters, "role", NODE_ROLE.all),
+        "membership": flags.filter_choices(filters, "membership", ("accepted", "pending")),
     }
     client = session.client
     nodes = client.nodes.list()
@@ -143,11 +136,11 @@ node.add_command(
 @task_flags
 @click.argument("nodes", nargs=-1)
 @click.pass_obj
-def ps(session: Session, nodes: tuple[str, ...], **flags: Any) -> None:
+def ps(session: Session, nodes: tuple[str, ...], **options: Any) -> None:
     found, errors = find_each(nodes or ("self",), session.client.nodes.get)
     if found:
         request = api.ListTasksRequest(node_ids=dict.fromkeys(view.node.id for view in found))
-        list_tasks(session.client, request, **flags)
+        list_tasks(session.client, request, **options)
     if errors:
         raise CliError("\n".join(errors))
 
@@ -185,7 +178,7 @@ def _set_role(client: Client, role: str, done: str, reference: str) -> None:
     aliases=("remove",),
     help="Remove one or more nodes from the swarm",
 )
-@docker_bool_option("--force", "-f", help="Force remove a node from the swarm")
+@flags.docker_bool_option("--force", "-f", help="Force remove a node from the swarm")
 @click.argument("nodes", nargs=-1, required=True)
 @click.pass_obj
 def rm(session: Session, nodes: tuple[str, ...], force: bool) -> None:

@@ -7,16 +7,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
 from swarm import api
-from swarm.cli.framework.flags import (
-    docker_bool_option,
-    filter_choices,
-    filter_option,
-    format_option,
-    no_trunc_option,
-    option_group,
-    parse_filters,
-    quiet_option,
-)
+from swarm.cli.framework import flags
 from swarm.cli.output.names import display_image, has_label, hostnames, natural_key
 from swarm.cli.output.tables import Column, print_list
 from swarm.client import Client
@@ -24,12 +15,12 @@ from swarm.model.docker.enum_names import PROTOCOL, TASK_STATE
 from swarm.model.docker.task import desired_state, error_of, host_ports
 from swarm.model.units import ellipsis, human_duration, truncate_id
 
-task_flags = option_group(
-    filter_option(),
-    format_option(),
-    docker_bool_option("--no-resolve", help="Do not map IDs to Names"),
-    no_trunc_option(),
-    quiet_option("Only display task IDs"),
+task_flags = flags.option_group(
+    flags.filter_option(),
+    flags.format_option(),
+    flags.docker_bool_option("--no-resolve", help="Do not map IDs to Names"),
+    flags.no_trunc_option(),
+    flags.quiet_option("Only display task IDs"),
 )
 FILTERS = ("id", "label", "name", "node", "desired-state")
 _LONGEST_ERROR = 30
@@ -55,14 +46,14 @@ COLUMNS = (
 
 
 def list_tasks(
-    client: Client, request: api.ListTasksRequest, *, filter: Sequence[str], **flags: Any
+    client: Client, request: api.ListTasksRequest, *, filter: Sequence[str], **options: Any
 ) -> None:
-    filters = parse_filters(filter, FILTERS)
+    filters = flags.parse_filters(filter, FILTERS)
     if "node" in filters:
         # As in Docker, an unknown node is an error, because it may be a typo.
         filters["node"] = [node_id(client, reference) for reference in filters["node"]]
     tasks = client.tasks.list(service_ids=request.service_ids, node_ids=request.node_ids)
-    print_tasks(tasks, hostnames(client), filters=filters, **flags)
+    print_tasks(tasks, hostnames(client), filters=filters, **options)
 
 
 def node_id(client: Client, reference: str) -> str:
@@ -129,7 +120,7 @@ def _task_name(task: api.Task, no_resolve: bool) -> str:
 
 def filter_tasks(tasks: Iterable[api.TaskView], filters: Filters) -> list[api.TaskView]:
     """Return the tasks that match all `ps` filters. The node filter must contain node IDs."""
-    states = filter_choices(filters, "desired-state", TASK_STATE.all)
+    states = flags.filter_choices(filters, "desired-state", TASK_STATE.all)
     nodes = filters.get("node", ())
     return [
         view

@@ -17,14 +17,7 @@ from swarm.api.v1.control_pb2_grpc import ControlStub
 from swarm.manager.api.authorization import FORWARDED_FOR, who_of
 from swarm.manager.api.calls import CallStream
 from swarm.manager.api.interceptor import Context
-from swarm.manager.core.requests import (
-    LEADER_POLL_S,
-    ForwardToLeader,
-    HandleLocally,
-    NoLeader,
-    Route,
-    is_leader_replaced,
-)
+from swarm.manager.core import requests
 from swarm.manager.manager import Manager, Unavailable
 
 if TYPE_CHECKING:
@@ -67,22 +60,24 @@ class Forwarding:
             # The request needs an id, so that a retry after a leader change takes effect only once.
             request.request_id = secrets.token_hex(16)  # type: ignore[attr-defined]
         timeout_s = min(context.time_remaining() or _DEADLINE_S, timeout_s)
-        route = Route(forwarded, time.monotonic() + timeout_s - _ANSWER_S)
+        route = requests.Route(forwarded, time.monotonic() + timeout_s - _ANSWER_S)
         while True:
             try:
                 match self._next_hop(route):
-                    case HandleLocally():
+                    case requests.HandleLocally():
                         return await here(request, who)
-                    case ForwardToLeader() as leader:
+                    case requests.ForwardToLeader() as leader:
                         return await self._ask_leader(request, who, method, leader)
-                    case NoLeader():
+                    case requests.NoLeader():
                         raise Unavailable(self.manager.no_leader_message())
             except Unavailable:
                 if self._is_closed or not route.should_retry(time.monotonic()):
                     raise
-            await self.manager.role_change(LEADER_POLL_S)
+            await self.manager.role_change(requests.LEADER_POLL_S)
 
-    def _next_hop(self, route: Route) -> ForwardToLeader | HandleLocally | NoLeader:
+    def _next_hop(
+        self, route: requests.Route
+    ) -> requests.ForwardToLeader | requests.HandleLocally | requests.NoLeader:
         core = self.manager.core
         return route.next_step(
             leads=core.is_leader_ready,
@@ -92,7 +87,7 @@ class Forwarding:
         )
 
     async def _ask_leader(
-        self, request: object, who: str, method: str, leader: ForwardToLeader
+        self, request: object, who: str, method: str, leader: requests.ForwardToLeader
     ) -> Any:
         address = self.manager.member_address(leader.raft_id)
         if not address:
@@ -115,9 +110,9 @@ class Forwarding:
             call.cancel()
             changed.cancel()
 
-    async def _wait_for_new_leader(self, asked: ForwardToLeader) -> None:
+    async def _wait_for_new_leader(self, asked: requests.ForwardToLeader) -> None:
         deadline = time.monotonic() + asked.timeout_s
-        while not is_leader_replaced(asked.raft_id, self.manager.core.leader):
+        while not requests.is_leader_replaced(asked.raft_id, self.manager.core.leader):
             left_s = deadline - time.monotonic()
             if left_s <= 0:
                 return

@@ -3,19 +3,13 @@
 import time
 
 from swarm import api
+from swarm.manager.api import requests
 from swarm.manager.api.interceptor import Context
-from swarm.manager.api.requests import (
-    READ_TIMEOUT_S,
-    ControlRequests,
-    cooperative_iter,
-    index_of,
-    on_leader,
-)
 from swarm.manager.api.views import node_view
 from swarm.manager.core.validate import node, resolve
 
 
-class NodeMethods(ControlRequests):
+class NodeMethods(requests.ControlRequests):
     async def GetNode(self, request: api.GetNodeRequest, context: Context) -> api.GetNodeResponse:
         """Return a node. If it is a manager whose reachability is unknown here, ask the leader."""
         await self.read(context)
@@ -27,7 +21,7 @@ class NodeMethods(ControlRequests):
             api.GetNodeRequest(reference=found.node.id),
             self._get_node,
             "GetNode",
-            READ_TIMEOUT_S,
+            requests.READ_TIMEOUT_S,
         )
 
     async def ListNodes(
@@ -35,10 +29,10 @@ class NodeMethods(ControlRequests):
     ) -> api.ListNodesResponse:
         """List the nodes on the leader, because only it knows which managers are reachable."""
         return await self.forwarding.on_leader(
-            context, request, self._list_nodes, "ListNodes", READ_TIMEOUT_S
+            context, request, self._list_nodes, "ListNodes", requests.READ_TIMEOUT_S
         )
 
-    @on_leader
+    @requests.on_leader
     async def UpdateNode(self, request: api.UpdateNodeRequest, who: str) -> api.UpdateNodeResponse:
         core = self.manager.core
 
@@ -52,7 +46,7 @@ class NodeMethods(ControlRequests):
                 reachable,
                 time.time_ns(),
                 who,
-                index_of(request),
+                requests.index_of(request),
             )
 
         await self.commit(request.request_id, build)
@@ -63,7 +57,7 @@ class NodeMethods(ControlRequests):
             node=node_view(found, self.manager), warnings=node.drain_warnings(core.store, found)
         )
 
-    @on_leader
+    @requests.on_leader
     async def RemoveNode(self, request: api.RemoveNodeRequest, who: str) -> api.RemoveNodeResponse:
         if self.is_done(request.request_id):
             return api.RemoveNodeResponse(node_id=request.reference)
@@ -82,7 +76,7 @@ class NodeMethods(ControlRequests):
         core = self.manager.core
         await self.manager.read(5.0)
         answer = api.ListNodesResponse()
-        async for row in cooperative_iter(core.store.nodes()):
+        async for row in requests.cooperative_iter(core.store.nodes()):
             view = node_view(row, self.manager)
             # Omit the image lists. In a large cluster they would exceed the message size limit.
             view.node.description.ClearField("images")

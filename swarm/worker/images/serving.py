@@ -16,12 +16,7 @@ import grpc
 import grpc.aio
 
 from swarm import api
-from swarm.api.v1.image_pb2_grpc import (
-    ImageNodeServicer,
-    ImagePeerServicer,
-    add_ImageNodeServicer_to_server,
-    add_ImagePeerServicer_to_server,
-)
+from swarm.api.v1 import image_pb2_grpc
 from swarm.api.v1.usage_pb2_grpc import add_TaskNodeServicer_to_server
 from swarm.api.v1.volume_pb2_grpc import add_VolumeNodeServicer_to_server
 from swarm.daemon.keepalive import SERVER_KEEPALIVE
@@ -83,11 +78,13 @@ class ImageServer:
     ) -> None:
         guard = _Guard(cluster_id, bundle)
         self._server = grpc.aio.server(options=_OPTIONS)
-        add_ImagePeerServicer_to_server(_Peer(store, guard), self._server)
+        image_pb2_grpc.add_ImagePeerServicer_to_server(_Peer(store, guard), self._server)
         add_TaskNodeServicer_to_server(TaskNode(runtime, guard), self._server)
         volumes = VolumeNode(runtime, guard, volumes_removed)
         add_VolumeNodeServicer_to_server(volumes, self._server)
-        add_ImageNodeServicer_to_server(_Node(store, fetcher, runtime, guard), self._server)
+        image_pb2_grpc.add_ImageNodeServicer_to_server(
+            _Node(store, fetcher, runtime, guard), self._server
+        )
         self._credentials = node_server_credentials(bundle)
 
     async def start(self, host: str) -> int:
@@ -157,7 +154,7 @@ def piece_to_send(store: ImageStore, blob: str, number: int) -> bytes | None:
     return data if is_piece(pieces, number, data) else None
 
 
-class _Peer(ImagePeerServicer):
+class _Peer(image_pb2_grpc.ImagePeerServicer):
     def __init__(self, store: ImageStore, guard: _Guard) -> None:
         self._store = store
         self._guard = guard
@@ -223,7 +220,7 @@ class _Peer(ImagePeerServicer):
             return api.ReadPieceResponse(data=data)
 
 
-class _Node(ImageNodeServicer):
+class _Node(image_pb2_grpc.ImageNodeServicer):
     def __init__(
         self, store: ImageStore, fetcher: ImageFetcher, runtime: Runtime, guard: _Guard
     ) -> None:

@@ -15,7 +15,7 @@ from typing import NamedTuple
 
 from swarm import api
 from swarm.manager.core.quarantine import Quarantine
-from swarm.manager.core.scheduler import explain
+from swarm.manager.core.scheduler import explain, volume_affinity
 from swarm.manager.core.scheduler.demand import Demand
 from swarm.manager.core.scheduler.filters import (
     USAGE_REASONS,
@@ -25,13 +25,6 @@ from swarm.manager.core.scheduler.filters import (
 )
 from swarm.manager.core.scheduler.nodes import NodeSet
 from swarm.manager.core.scheduler.ranking import Rankings
-from swarm.manager.core.scheduler.volume_affinity import (
-    affinity_of,
-    affinity_rejections,
-    choose_node,
-    is_bound_to_data,
-    may_go_elsewhere,
-)
 from swarm.manager.core.store import Draft, View
 from swarm.model.messages import copy_with
 from swarm.model.tasks import SlotKey, is_desired_running, slot_key
@@ -159,7 +152,7 @@ class Scheduler:
         self._reasons.clear()
 
     def _enqueue_task(self, task: api.Task, view: View) -> None:
-        slot = task.slot if is_bound_to_data(view, self.nodes, task) else 0
+        slot = task.slot if volume_affinity.is_bound_to_data(view, self.nodes, task) else 0
         key = GroupKey(task.service_id, task.revision, task.node_id, slot)
         self._group_of[task.id] = key
         self._queue.setdefault(key, OrderedDict())[task.id] = None
@@ -255,12 +248,12 @@ class Scheduler:
         if key.node_id:
             fits = self._reason_on(key.node_id, key.service_id, demand) is None
             return [key.node_id] if fits else []
-        affinity = affinity_of(draft, self.nodes, tasks[0]) if key.slot else None
+        affinity = volume_affinity.affinity_of(draft, self.nodes, tasks[0]) if key.slot else None
         if affinity is not None:
-            node_id = choose_node(draft, self.nodes, tasks[0], affinity, now_ns)
+            node_id = volume_affinity.choose_node(draft, self.nodes, tasks[0], affinity, now_ns)
             if node_id is not None:
                 return [node_id]
-            if not may_go_elsewhere(self.nodes, tasks[0], affinity):
+            if not volume_affinity.may_go_elsewhere(self.nodes, tasks[0], affinity):
                 return []
         claim = self.nodes.claim_for(draft, key.service_id, key.revision, active=True)
         ranking = self._rankings.ranking_for((key.service_id, key.revision), demand, now_ns)
@@ -297,13 +290,17 @@ class Scheduler:
         `known` holds earlier rejections that are still valid, so those nodes aren't checked again.
         """
         first = draft.task(next(iter(tasks)))
-        affinity = affinity_of(draft, self.nodes, first) if key.slot and first is not None else None
+        affinity = (
+            volume_affinity.affinity_of(draft, self.nodes, first)
+            if key.slot and first is not None
+            else None
+        )
         if (
             first is not None
             and affinity is not None
-            and not may_go_elsewhere(self.nodes, first, affinity)
+            and not volume_affinity.may_go_elsewhere(self.nodes, first, affinity)
         ):
-            rejected = affinity_rejections(draft, self.nodes, first, affinity)
+            rejected = volume_affinity.affinity_rejections(draft, self.nodes, first, affinity)
         else:
             rejected = self._group_rejections(draft, key, known)
         self._blocked[key] = _Blocked(tasks, rejected)

@@ -10,13 +10,8 @@ from contextlib import contextmanager
 from typing import Any
 
 from swarm import api
+from swarm.manager.core.store import grouping
 from swarm.manager.core.store.changes import StoreChange
-from swarm.manager.core.store.grouping import (
-    BATCH_BYTES_MAX,
-    BATCH_CHANGES_MAX,
-    Groups,
-    split_batches,
-)
 from swarm.manager.core.store.kinds import (
     KIND_BY_TABLE,
     KINDS,
@@ -43,7 +38,7 @@ class Draft(View):
         self._rows: dict[int, dict[str, Any]] = {table: {} for table in TABLES}
         self._rows_by_type = {kind.row_type: self._rows[kind.table] for kind in KINDS}
         self._originals: dict[RowKey, StoreObject | None] = {}
-        self._groups = Groups()
+        self._groups = grouping.Groups()
         self._group: int | None = None
         self._tasks_by: dict[Hashable, dict[str, api.Task | None]] = {}
         # Maps (row type, index, index key) to the uncommitted rows that have or had that key.
@@ -121,12 +116,12 @@ class Draft(View):
 
     def split(
         self,
-        max_bytes: int = BATCH_BYTES_MAX,
-        max_changes: int = BATCH_CHANGES_MAX,
+        max_bytes: int = grouping.BATCH_BYTES_MAX,
+        max_changes: int = grouping.BATCH_CHANGES_MAX,
         who: str = "reconciler",
     ) -> list[list[api.Transaction]]:
         """Return the transactions in batches that each fit into one log entry."""
-        return split_batches(self.transactions(who), max_bytes, max_changes)
+        return grouping.split_batches(self.transactions(who), max_bytes, max_changes)
 
     def _net_changes(self) -> dict[RowKey, tuple[StoreObject | None, StoreObject | None]]:
         return {

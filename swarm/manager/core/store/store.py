@@ -10,15 +10,9 @@ from typing import cast
 from google.protobuf.message import DecodeError
 
 from swarm import api
+from swarm.manager.core.store import objects
 from swarm.manager.core.store.changes import Applied, RecentChanges, StoreChange
 from swarm.manager.core.store.kinds import KINDS, TABLES, StoreObject, noun_of
-from swarm.manager.core.store.objects import (
-    Malformed,
-    UnknownOperation,
-    check_id,
-    unknown_or_malformed,
-    unwrap,
-)
 from swarm.manager.core.store.ports import conflicting_service, port_key, port_taken
 from swarm.manager.core.store.results import Remembered, RequestMemory
 from swarm.manager.core.store.snapshot import FEATURE_LEVEL, FORMAT, StoreImage
@@ -69,8 +63,8 @@ class Store(Tables):
         for transaction in payload.transactions:
             try:
                 results.append(self._apply_transaction(transaction, at_ns, changes))
-            except UnknownOperation as error:
-                raise UnknownOperation(f"log entry {index}: {error}") from None
+            except objects.UnknownOperation as error:
+                raise objects.UnknownOperation(f"log entry {index}: {error}") from None
         self._refresh_derived()
         return Applied(results, changes)
 
@@ -139,11 +133,11 @@ class Store(Tables):
             result = api.Result(
                 code=rejected.code, message=rejected.message, store_version=self._version
             )
-        except Malformed as error:
+        except objects.Malformed as error:
             self._undo_changes(done)
             code = api.RESULT_PRECONDITION
             result = api.Result(code=code, message=str(error), store_version=self._version)
-        except UnknownOperation:
+        except objects.UnknownOperation:
             self._undo_changes(done)
             raise
         else:
@@ -176,7 +170,7 @@ class Store(Tables):
             elif operation == "delete":
                 self._delete_row(change.delete, change.expected_version, at_ns, done)
             else:
-                raise unknown_or_malformed(change, "an operation")
+                raise objects.unknown_or_malformed(change, "an operation")
         self._check_ports(done)
         self._delete_tasks(deleted_tasks, at_ns, done)
 
@@ -204,13 +198,13 @@ class Store(Tables):
             self._swap_row(change.table, row.id, change.new, change.old)
 
     def _create_row(self, wrapped: api.Object, at_ns: int, done: list[StoreChange]) -> None:
-        table, new = unwrap(wrapped)
+        table, new = objects.unwrap(wrapped)
         if new.id in self._rows[table]:
             raise _Rejected(api.RESULT_EXISTS, f"{noun_of(table)} {new.id} already exists")
         self._put_row(table, None, new, at_ns, done)
 
     def _replace_row(self, change: api.Change, at_ns: int, done: list[StoreChange]) -> None:
-        table, new = unwrap(change.replace)
+        table, new = objects.unwrap(change.replace)
         old = self._require_row(table, new.id, change.expected_version)
         self._put_row(table, old, new, at_ns, done)
 
@@ -258,7 +252,7 @@ class Store(Tables):
         at_ns: int,
         done: list[StoreChange],
     ) -> None:
-        check_id(new)
+        objects.check_id(new)
         if message := self.name_conflict(new):
             raise _Rejected(api.RESULT_NAME_TAKEN, message)
         if table == api.TABLE_CLUSTER:
@@ -371,7 +365,7 @@ class Restoration:
         if self.header is None:
             raise ValueError("the snapshot does not begin with its header")
         for wrapped in piece.objects:
-            table, obj = unwrap(wrapped)
+            table, obj = objects.unwrap(wrapped)
             self._store.load_row(table, obj)
         self._results += map(Remembered.from_message, piece.results)
 
@@ -383,7 +377,7 @@ class Restoration:
 
     def _read_header(self, header: api.SnapshotHeader) -> None:
         if header.format != FORMAT:
-            raise UnknownOperation(
+            raise objects.UnknownOperation(
                 f"A newer swarmd has written this snapshot (format {header.format}). Upgrade "
                 "swarmd on this node."
             )
@@ -427,7 +421,7 @@ def _without_meta(member: api.Member) -> api.Member:
 
 def _check_feature_level(level: int) -> None:
     if level > FEATURE_LEVEL:
-        raise UnknownOperation(
+        raise objects.UnknownOperation(
             f"The cluster uses features of a newer swarmd (level {level}, not "
             f"{FEATURE_LEVEL}). Upgrade swarmd on this node."
         )

@@ -11,18 +11,12 @@ import subprocess
 import time
 from collections.abc import Iterable
 
+from swarm.worker.runtime.monitor import start
 from swarm.worker.runtime.monitor.clients import AttachedClients
 from swarm.worker.runtime.monitor.directory import Directory
 from swarm.worker.runtime.monitor.identity import process_identity
 from swarm.worker.runtime.monitor.log import Log
 from swarm.worker.runtime.monitor.relay import Relay, noop_handler
-from swarm.worker.runtime.monitor.start import (
-    StartError,
-    become_subreaper,
-    describe_error,
-    set_name,
-    start_task,
-)
 
 
 def main() -> None:
@@ -52,8 +46,8 @@ def _become_monitor(directory: Directory) -> None:
         null = os.open(os.devnull, os.O_RDWR)
         for standard in (0, 1, 2):
             os.dup2(null, standard)
-        become_subreaper()
-        set_name(b"swarm-monitor")
+        start.become_subreaper()
+        start.set_name(b"swarm-monitor")
         if _claim_task(directory):
             _supervise_task(directory, speaker)
         status = 0
@@ -80,9 +74,9 @@ def _supervise_task(directory: Directory, speaker: int) -> None:
         with open(directory.file("launch.json"), "rb") as file:  # noqa: PTH123
             launch = json.load(file)
         listener = directory.listen("attach")
-        task, stdio = start_task(directory, launch)
-    except (OSError, ValueError, KeyError, subprocess.SubprocessError, StartError) as error:
-        _write_exit(directory, message=describe_error(error))
+        task, stdio = start.start_task(directory, launch)
+    except (OSError, ValueError, KeyError, subprocess.SubprocessError, start.StartError) as error:
+        _write_exit(directory, message=start.describe_error(error))
         _notify_agent(directory, speaker)
         return
     directory.write_json(
