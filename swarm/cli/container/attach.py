@@ -29,6 +29,13 @@ _WAITING_MAX = 4
 # Agents report an error with this prefix when a task's process exits with a non-zero code.
 _NONZERO_EXIT = "task: non-zero exit"
 
+detach_keys_option = click.option(
+    "--detach-keys",
+    type=STRING,
+    default=terminal.DETACH_KEYS,
+    help="Override the key sequence for detaching a container",
+)
+
 
 @click.command(
     "attach",
@@ -36,12 +43,7 @@ _NONZERO_EXIT = "task: non-zero exit"
     help="Attach local standard input, output, and error streams to a running container",
     unsupported=("--sig-proxy",),
 )
-@click.option(
-    "--detach-keys",
-    type=STRING,
-    default=terminal.DETACH_KEYS,
-    help="Override the key sequence for detaching a container",
-)
+@detach_keys_option
 @docker_bool_option("--no-stdin", help="Do not attach STDIN")
 @click.argument("reference", metavar="CONTAINER")
 @click.pass_obj

@@ -11,12 +11,12 @@ from typing import Any
 import click
 
 from swarm import api
-from swarm.cli.container.attach import ExitStatus, attach_to, check_terminal
+from swarm.cli.container.attach import ExitStatus, attach_to, check_terminal, detach_keys_option
 from swarm.cli.container.list import remove_if_exists, scale_to_zero
 from swarm.cli.container.logs import LogFollower
 from swarm.cli.framework.command import DockerCommand
 from swarm.cli.framework.errors import EXIT_INTERRUPTED, EXIT_USAGE, CliError
-from swarm.cli.framework.flags import STRING, docker_bool_option
+from swarm.cli.framework.flags import docker_bool_option
 from swarm.cli.framework.session import Session
 from swarm.cli.output import terminal
 from swarm.cli.output.names import random_name
@@ -60,12 +60,7 @@ _REMOVE_AFTER_NS = 30_000_000_000
     ),
 )  # fmt: skip
 @docker_bool_option("--detach", "-d", help="Run container in background and print container ID")
-@click.option(
-    "--detach-keys",
-    type=STRING,
-    default=terminal.DETACH_KEYS,
-    help="Override the key sequence for detaching a container",
-)
+@detach_keys_option
 @docker_bool_option("--quiet", "-q", help="Suppress the pull output (always on)")
 @docker_bool_option(
     "--rm",
