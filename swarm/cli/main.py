@@ -75,13 +75,7 @@ _DOCKER_VERBS = (
     "manifest", "network", "pause", "plugin", "push", "rename", "search",
     "top", "trust", "unpause", "update",
 )  # fmt: skip
-_DOCKER_FLAGS = (
-    "--config",
-    "--debug",
-    "-D",
-    "--log-level",
-    "-l",
-)
+_DOCKER_FLAGS = ("--config", "--debug", "-D", "--log-level", "-l")
 
 
 @click.group(
@@ -158,7 +152,7 @@ def completion(ctx: click.Context, shell: str) -> None:
     assert found is not None
     program = ctx.find_root().info_name or "swarmctl"
     script = found(ctx.find_root().command, {}, program, "_SWARMCTL_COMPLETE")
-    # Avoid `script.source()`, which runs bash to check its version.
+    # Avoid click's `script.source()`, which starts bash just to check its version.
     click.echo(script.source_template % script.source_vars())
 
 

@@ -13,10 +13,7 @@ import click
 from swarm import api
 from swarm.cli.framework.command import DockerCommand, DockerGroup
 from swarm.cli.framework.errors import CliError
-from swarm.cli.framework.flags import (
-    LIST,
-    STRING,
-)
+from swarm.cli.framework.flags import LIST, STRING
 from swarm.cli.framework.session import Session
 from swarm.cli.framework.verbs import inspect_command, list_command, remove_command
 from swarm.cli.output.moment import time_ago
@@ -30,7 +27,7 @@ from swarm.model.docker.json_values import Json
 from swarm.model.docker.secrets_configs import config_to_json, secret_to_json
 
 FILTERS = ("id", "label", "name")
-# This exceeds the size limit of secrets and configs, so the manager reports oversized files.
+# Read a little more than a secret or config may hold, so that the manager rejects oversized files.
 _READ_BYTES_MAX = 1 << 20
 
 

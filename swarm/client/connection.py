@@ -52,11 +52,7 @@ _TOO_LARGE = "message larger than max"
 _AMBIGUOUS = " is ambiguous ("
 _NOT_A_MANAGER = "This node is not a swarm manager"
 _RETRIED = frozenset(
-    {
-        grpc.StatusCode.UNAVAILABLE,
-        grpc.StatusCode.DEADLINE_EXCEEDED,
-        grpc.StatusCode.CANCELLED,
-    }
+    {grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED, grpc.StatusCode.CANCELLED}
 )
 _CHANNEL_OPTIONS = (
     ("grpc.initial_reconnect_backoff_ms", 100),
@@ -120,7 +116,7 @@ class Connection:
 
     def close(self) -> None:
         self._closed = True
-        # Copy the list, because another thread may be opening a channel.
+        # Copy the list of channels, because another thread may be adding one.
         for stubs in list(self._stubs.values()):
             stubs.channel.close()
 
@@ -147,7 +143,7 @@ class Connection:
         changes = hasattr(request, "request_id")
         sent: Any = request
         if changes and not sent.request_id:
-            # Use a copy, so that the caller can reuse its request for another write.
+            # Set the request ID on a copy, so that the caller can reuse its request.
             sent = copy.deepcopy(sent)
             sent.request_id = secrets.token_hex(16)
 
@@ -206,11 +202,7 @@ class Connection:
                 self._next_endpoint()
 
     def _call_with_retries(
-        self,
-        call: Callable[[Stubs, float], Response],
-        deadline_s: float,
-        *,
-        changes: bool = False,
+        self, call: Callable[[Stubs, float], Response], deadline_s: float, *, changes: bool = False
     ) -> Response:
         rounds = _Attempts(len(self.endpoints), time.monotonic() + deadline_s, self._answered)
         while True:

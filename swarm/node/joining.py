@@ -18,17 +18,11 @@ from swarm import api
 from swarm.api.v1.join_pb2_grpc import CertificatesStub, JoinStub
 from swarm.api.v1.managers_pb2_grpc import ManagersStub
 from swarm.manager.api.join import TOO_MANY
+from swarm.model.messages import copy_with
 from swarm.node.addresses import JOIN_PORT, Addresses, join_host_port, split_host_port
 from swarm.node.errors import AddressError, JoinError
 from swarm.node.listeners import CHANNEL_OPTIONS
-from swarm.security.certificates import (
-    BACKDATE,
-    Request,
-    check_validity,
-    create_request,
-    is_valid,
-    verify_chain,
-)
+from swarm.security import certificates
 from swarm.security.clocks import clock_lead, clock_problem, lead_over_issuer, lead_text
 from swarm.security.errors import SecurityError, Unreachable
 from swarm.security.node_keys import NodeBundle
@@ -47,7 +41,7 @@ _CONNECT_TIMEOUT_S = 5.0
 _CALL_TIMEOUT_S = 15.0
 # This timeout is short so that one hung manager doesn't delay trying the others.
 _TRY_TIMEOUT_S = 5.0
-# These pauses between attempts at a busy manager add up to half a minute.
+# A join is retried after each of these delays while the managers are busy, 30 seconds in all.
 _BUSY_BACKOFF_S = (1.0, 2.0, 4.0, 8.0, 15.0)
 _RETRYABLE_CODES = (
     grpc.StatusCode.UNAVAILABLE,
@@ -62,7 +56,7 @@ class _ManagerBusyError(JoinError):
 
 
 async def join_cluster(
-    remotes: Sequence[str], request: api.JoinClusterRequest, keys: Request
+    remotes: Sequence[str], request: api.JoinClusterRequest, keys: certificates.Request
 ) -> tuple[NodeBundle, api.JoinClusterResponse]:
     """Join through the first reachable manager, and return the node's new certificate.
 
@@ -82,7 +76,7 @@ async def join_cluster(
 
 
 async def _join_any(
-    remotes: Sequence[str], request: api.JoinClusterRequest, keys: Request
+    remotes: Sequence[str], request: api.JoinClusterRequest, keys: certificates.Request
 ) -> tuple[NodeBundle, api.JoinClusterResponse]:
     parse_token(request.token)
     unreachable: list[str] = []
@@ -139,7 +133,7 @@ def explain_failure(target: str, error: grpc.aio.AioRpcError) -> str:
 
 
 async def _join_at(
-    host: str, port: int, request: api.JoinClusterRequest, keys: Request
+    host: str, port: int, request: api.JoinClusterRequest, keys: certificates.Request
 ) -> tuple[NodeBundle, api.JoinClusterResponse]:
     token = parse_token(request.token)
     target = join_host_port(host, port)
@@ -148,13 +142,13 @@ async def _join_at(
     )
     now = datetime.now(UTC)
     lead = await asyncio.to_thread(clock_lead, host, port, presented, now=now)
-    if lead < -BACKDATE or (lead and not is_valid(presented, now=now)):
+    if lead < -certificates.BACKDATE or (lead and not certificates.is_valid(presented, now=now)):
         # The clocks differ so much that this node would reject its own new certificate.
         raise Unreachable(
             f"{lead_text(lead, target)}. Set the right time on both, then join again."
         )
-    check_validity(presented, now=now)
-    if lead > BACKDATE:
+    certificates.check_validity(presented, now=now)
+    if lead > certificates.BACKDATE:
         request = _as_worker_only(
             request,
             f"{lead_text(lead, target)}, so this node can't be a manager. Set the right time "
@@ -172,16 +166,13 @@ async def _join_at(
 
 
 def _as_worker_only(request: api.JoinClusterRequest, reason: str) -> api.JoinClusterRequest:
-    """Return a copy of the request that fails with `reason` if it has a manager token."""
-    changed = api.JoinClusterRequest()
-    changed.CopyFrom(request)
-    changed.cannot_manage = request.cannot_manage or reason
-    return changed
+    """Return a copy of the join request that fails with `reason` if it would add a manager."""
+    return copy_with(request, cannot_manage=request.cannot_manage or reason)
 
 
 async def renew_certificate(bundle: NodeBundle, managers: Sequence[str]) -> NodeBundle:
     """Get a certificate for the node's current role from any manager, or raise JoinError."""
-    keys = create_request(bundle.key_pem)
+    keys = certificates.create_request(bundle.key_pem)
     problem = _NO_MANAGER
     for address in managers:
         try:
@@ -195,12 +186,12 @@ async def renew_certificate(bundle: NodeBundle, managers: Sequence[str]) -> Node
         renewed = NodeBundle(keys.key_pem, answer.certificate_pem, answer.root_certificate_pem)
         now = datetime.now(UTC)
         try:
-            verify_chain(renewed.certificate_pem, renewed.root_pem, now=now)
+            certificates.verify_chain(renewed.certificate_pem, renewed.root_pem, now=now)
         except SecurityError as error:
             problem = f"{address}: {error}"
             lead = lead_over_issuer(renewed.certificate_pem, now=now)
-            if abs(lead) > BACKDATE:
-                # Another manager's clock may be right.
+            if abs(lead) > certificates.BACKDATE:
+                # This manager's clock disagrees with ours, so try the next manager.
                 wrong = f"the clock of {address} or of this machine is wrong"
                 problem = f"{wrong}: {lead_text(lead, address)}"
             continue

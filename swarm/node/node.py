@@ -19,23 +19,10 @@ from swarm.daemon.background import Background
 from swarm.manager.core.store import Store
 from swarm.manager.core.validate import InvalidRequest
 from swarm.manager.manager import RemovedFromCluster, Unavailable
+from swarm.node import bootstrap, errors
 from swarm.node.addresses import Addresses, address_towards, is_unspecified
 from swarm.node.agent_process import AgentProcess
-from swarm.node.bootstrap import (
-    create_cluster,
-    describe_node,
-    placeholder_identity,
-    restore_cluster,
-)
 from swarm.node.config import NodeConfig
-from swarm.node.errors import (
-    DISK_ERRORS,
-    EXPECTED_ERRORS,
-    JoinError,
-    ListenError,
-    NodeError,
-    StateError,
-)
 from swarm.node.identity import LOCKED, NodeIdentity
 from swarm.node.joining import addresses_of, join_cluster, renew_certificate
 from swarm.node.listeners import check_listen_host, check_ports_free
@@ -89,8 +76,6 @@ class Node:
         """Set the node API that a manager serves remotely. Call this before `start`."""
         self._lifecycle.daemon_api = daemon_api
 
-    # User commands
-
     async def init(self, request: api.InitRequest) -> None:
         """Create a cluster with this node as its first manager.
 
@@ -100,7 +85,7 @@ class Node:
         if request.force_new_cluster:
             await self._run_shielded(self._force_new_cluster(request))
         else:
-            create = partial(create_cluster, request=request)
+            create = partial(bootstrap.create_cluster, request=request)
             await self._run_shielded(self._bootstrap_cluster(request, create))
 
     async def restore(
@@ -110,7 +95,9 @@ class Node:
 
         Failures raise NodeError, AddressError, ListenError or NothingToRecover.
         """
-        create = partial(restore_cluster, request=settings, store=store, position=position)
+        create = partial(
+            bootstrap.restore_cluster, request=settings, store=store, position=position
+        )
         await self._run_shielded(self._bootstrap_cluster(settings, create))
 
     async def join(self, request: api.JoinRequest) -> None:
@@ -135,7 +122,7 @@ class Node:
         """
         if self._is_stopping:
             work.close()
-            raise NodeError("swarmd is stopping. Start it again, then repeat your command.")
+            raise errors.NodeError("swarmd is stopping. Start it again, then repeat your command.")
         task = asyncio.get_running_loop().create_task(work)
         self._requests.add(task)
         task.add_done_callback(self._request_done)
@@ -173,7 +160,7 @@ class Node:
         identity = self.identity
         async with self._changing:
             if identity.is_locked:
-                raise NodeError(LOCKED)
+                raise errors.NodeError(LOCKED)
             self._lifecycle.check_force()
             old = identity.known_addresses
             listen = request.listen_address or identity.listen_addr()
@@ -191,7 +178,7 @@ class Node:
         async with self._changing:
             identity.refuse_if_exists()
             if not request.remote_addresses:
-                raise NodeError("Give the address of a manager, as HOST[:PORT].")
+                raise errors.NodeError("Give the address of a manager, as HOST[:PORT].")
             addresses, advertise = await asyncio.to_thread(self._addresses_to_join_with, request)
             await asyncio.to_thread(check_listen_host, addresses)
             await asyncio.to_thread(identity.resolve_data_path, request.data_path_address)
@@ -201,7 +188,7 @@ class Node:
                 api.JoinClusterRequest(
                     token=request.token,
                     csr_pem=keys.csr_pem,
-                    description=describe_node(identity.config),
+                    description=bootstrap.describe_node(identity.config),
                     availability=request.availability,
                     address=addresses.advertise_host,
                     cannot_manage=await asyncio.to_thread(_port_conflict, addresses),
@@ -258,7 +245,7 @@ class Node:
             async with asyncio.timeout(_JOIN_TIMEOUT_S):
                 await self._lifecycle.wait_until_running()
         except TimeoutError:
-            raise NodeError(
+            raise errors.NodeError(
                 "This node has joined, but isn't a working manager yet: "
                 f"{self.identity.problem or 'no manager has let it in'}. It keeps trying. "
                 "See `swarmctl info`."
@@ -268,14 +255,14 @@ class Node:
         identity = self.identity
         async with self._changing:
             if not identity.exists:
-                raise NodeError("This node is not part of a swarm")
+                raise errors.NodeError("This node is not part of a swarm")
             if not identity.is_locked:
-                raise NodeError("swarm is not locked")
+                raise errors.NodeError("swarm is not locked")
             lock = identity.folder.lock
             try:
                 lock.unlock(unlock_key)
             except SecurityError as error:
-                raise NodeError(str(error)) from None
+                raise errors.NodeError(str(error)) from None
             identity.problems.pop("manager", None)
             try:
                 await self._start_member(identity.state, identity.load_bundle())
@@ -294,7 +281,7 @@ class Node:
             if self.identity.is_locked:
                 # A locked node's tasks are still running, and only an agent can stop them.
                 state = self.identity.state
-                self.identity.set_identity(state, placeholder_identity(state))
+                self.identity.set_identity(state, bootstrap.placeholder_identity(state))
                 self._start_agent()
             await self._tear_down()
             self.identity.keys.remove()
@@ -302,15 +289,13 @@ class Node:
 
     def _check_leave(self, *, force: bool) -> None:
         if not self.identity.exists:
-            raise NodeError("This node is not part of a swarm")
+            raise errors.NodeError("This node is not part of a swarm")
         if self.identity.is_manager and not force:
-            raise NodeError(
+            raise errors.NodeError(
                 "You are attempting to leave the swarm on a node that is participating as a "
                 "manager. Demote it first with `swarmctl node demote`, or use `--force` if "
                 "the other managers can do without it."
             )
-
-    # Starting and stopping
 
     async def start(self) -> None:
         """Resume the role that is saved in the state folder.
@@ -375,8 +360,6 @@ class Node:
         await asyncio.to_thread(self.identity.folder.forget_all)
         self.identity.forget_cluster()
 
-    # The agent
-
     def _start_agent(self) -> None:
         config, state = self.identity.config, self.identity.state
         addresses = self.identity.resolve_addresses()
@@ -438,8 +421,6 @@ class Node:
             case _:
                 pass
 
-    # Role changes and certificate renewal
-
     async def _change_role(self, role: str) -> None:
         """Switch to the role that the managers have assigned to this node."""
         identity = self.identity
@@ -448,13 +429,12 @@ class Node:
                 return
             try:
                 await self._renew_certificate()
-            except EXPECTED_ERRORS as error:
+            except errors.EXPECTED_ERRORS as error:
                 log.warning("%s", error)
                 return
             is_blocked = self._lifecycle.state is ManagerState.BLOCKED
             if role == "worker" and identity.is_manager and is_blocked:
-                # The blocked manager was demoted and promoted again, so it rejoins under a new raft
-                # id.
+                # This node was demoted and promoted again, so it can rejoin with a new raft id.
                 await self._step_down()
                 self._lifecycle.start_manager()
 
@@ -471,7 +451,7 @@ class Node:
         if unlock_key is not None:
             try:
                 self.identity.set_unlock_key(unlock_key)
-            except (SecurityError, *DISK_ERRORS) as error:
+            except (SecurityError, *errors.DISK_ERRORS) as error:
                 log.warning("This manager's keys can't be encrypted again: %s", error)
 
     async def _step_down(self) -> None:
@@ -487,7 +467,7 @@ class Node:
             self._background.spawn(self._after_removal(server, removal.reason))
 
     async def _after_supersession(self, server: ManagerServer) -> None:
-        """Block the manager of a replaced cluster. The agent follows the new managers."""
+        """Disable this node's manager after the cluster was recreated without it."""
         async with self._changing:
             if self.manager_server is server:
                 await self._lifecycle.mark_superseded()
@@ -499,8 +479,8 @@ class Node:
             log.warning("%s", reason)
             try:
                 await self._step_down()
-            except (StateError, *DISK_ERRORS) as error:
-                log.warning("%s", error)  # the cleanup is retried before the manager rejoins
+            except (errors.StateError, *errors.DISK_ERRORS) as error:
+                log.warning("%s", error)  # deleting the Raft log is retried before rejoining
         await self._change_role("worker")
         # A manager that was removed only for being unreachable should rejoin. If it is being
         # demoted, the leader refuses it.
@@ -513,7 +493,7 @@ class Node:
             try:
                 async with self._changing:
                     await self._renew_certificate()
-            except EXPECTED_ERRORS as error:
+            except errors.EXPECTED_ERRORS as error:
                 log.warning("%s", error)
                 await asyncio.sleep(_RENEWAL_RETRY_S)
 
@@ -559,7 +539,7 @@ class Node:
             try:
                 return server.sign_own_certificate()
             except InvalidRequest as error:
-                raise JoinError(str(error)) from None
+                raise errors.JoinError(str(error)) from None
         # Ask the other managers first, because this one may just have been removed.
         managers = self._lifecycle.other_addresses()
         if server is not None:
@@ -579,7 +559,7 @@ class Node:
                     )
             is_lost = self.manager_server is not None and "agent" in self.identity.problems
             if self._lifecycle.save_addresses() or is_lost:
-                # If the agent has no session, the machine may have moved to another network.
+                # Resend the managers' addresses if they changed or the agent can't reach any.
                 self._send_managers()
             if self.identity.has_no_network:
                 # Shield the agent's restart, or a concurrent `leave` could find no agent to stop
@@ -613,6 +593,6 @@ def _settings_of_agent(config: NodeConfig) -> dict[str, Any]:
 def _port_conflict(addresses: Addresses) -> str:
     try:
         check_ports_free(addresses)
-    except ListenError as error:
+    except errors.ListenError as error:
         return str(error)
     return ""

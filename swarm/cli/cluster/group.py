@@ -32,16 +32,14 @@ _SNAPSHOT_INTERVAL = 10_000
 
 _UNITS = "(ns|us|ms|s|m|h)"
 advertise_addr_option = click.option(
-    "--advertise-addr",
-    type=STRING,
-    help='Advertised address (format: "<ip|interface>[:port]")',
+    "--advertise-addr", type=STRING, help='Advertised address (format: "<ip|interface>[:port]")'
 )
 listen_addr_option = click.option(
     "--listen-addr",
     type=Value("node-addr", str),
     help='Listen address (format: "<ip|interface>[:port]") (default 0.0.0.0:2377)',
 )
-# Maps each setting flag to its field in ClusterSpec.
+# Maps each flag that changes a cluster setting to its field in ClusterSpec.
 _SETTINGS = {
     "autolock": "auto_lock",
     "cert_expiry": "certificate_expiry_ns",
@@ -73,9 +71,7 @@ _setting_flags = option_group(
         help=f"Dispatcher heartbeat period {_UNITS} (default 1s)",
     ),
     click.option(
-        "--max-snapshots",
-        type=UINT,
-        help="Number of additional Raft snapshots to retain",
+        "--max-snapshots", type=UINT, help="Number of additional Raft snapshots to retain"
     ),
     click.option(
         "--snapshot-interval",
@@ -154,7 +150,7 @@ def init(
 
 
 def _reject_settings(ctx: click.Context) -> None:
-    """Reject setting flags, because --force-new-cluster keeps the existing settings."""
+    """Reject flags that change cluster settings, which --force-new-cluster always keeps."""
     for name in ("availability", *_SETTINGS):
         if was_given(ctx, name):
             flag = name.replace("_", "-")

@@ -5,8 +5,9 @@ from collections.abc import AsyncIterator, Iterable, Iterator, Sequence
 from swarm import api
 from swarm.manager.api.interceptor import Context
 from swarm.manager.api.requests import ControlRequests
-from swarm.manager.core.store import Store, StoreChange, StoreObject, redacted, wrap
+from swarm.manager.core.store import Store, StoreChange, StoreObject, redacted
 from swarm.manager.core.store.kinds import KINDS
+from swarm.manager.core.store.objects import wrap
 from swarm.manager.manager import Unavailable
 
 _PAGE = 200
@@ -21,7 +22,7 @@ class WatchMethods(ControlRequests):
         await self.read(context)
         watch = self.manager.watches.open()
         try:
-            # Don't await between opening the watch and reading the store, or they get out of step.
+            # An await between opening the watch and reading the store could duplicate changes.
             for page in self._initial_pages(request):
                 yield page
             while (changes := await watch.next()) is not None:

@@ -7,16 +7,8 @@ from collections.abc import Iterable
 from swarm import api
 from swarm.model import defaults
 from swarm.model.docker.codec import from_json, to_json
-from swarm.model.docker.enum_names import (
-    UPDATE_STATE,
-)
-from swarm.model.docker.json_values import (
-    ApiError,
-    Json,
-    get_object,
-    meta_to_json,
-    rfc3339_nano,
-)
+from swarm.model.docker.enum_names import UPDATE_STATE
+from swarm.model.docker.json_values import ApiError, Json, get_object, meta_to_json, rfc3339_nano
 from swarm.model.modes import is_job
 
 _MODES = ("replicated", "global", "replicatedjob", "globaljob")
@@ -31,7 +23,7 @@ def service_to_json(view: api.ServiceView, *, with_status: bool = False) -> Json
         shown["PreviousSpec"] = service_spec_to_json(view.previous_spec)
     shown["Endpoint"] = _endpoint_to_json(view)
     if service.HasField("quarantine"):
-        # A paused update makes Docker's clients show the reason and stop waiting.
+        # Report the error as a paused update, so that Docker's clients show it and stop waiting.
         shown["UpdateStatus"] = {
             "State": UPDATE_STATE.name_of(api.UPDATE_STATE_PAUSED),
             "StartedAt": rfc3339_nano(service.quarantine.since_ns),
@@ -70,10 +62,7 @@ def _update_status_to_json(status: api.UpdateStatus) -> Json:
 def _endpoint_to_json(view: api.ServiceView) -> Json:
     if not view.service.ports:
         return {"Spec": {}}
-    return {
-        "Spec": to_json(view.spec.endpoint),
-        "Ports": ports_to_json(view.service.ports),
-    }
+    return {"Spec": to_json(view.spec.endpoint), "Ports": ports_to_json(view.service.ports)}
 
 
 def ports_to_json(ports: Iterable[api.PortConfig]) -> list[Json]:

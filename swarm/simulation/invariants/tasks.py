@@ -7,10 +7,7 @@ from collections.abc import Iterable, Sequence
 from swarm import api
 from swarm.manager.core.store import Store, StoreChange
 from swarm.model.tasks import SlotKey, slot_key
-from swarm.simulation.invariants.mirror import (
-    split_transactions,
-    task_updates,
-)
+from swarm.simulation.invariants.mirror import split_transactions, task_updates
 from swarm.simulation.trace import short_id, state
 from swarm.simulation.violation import Violation
 from swarm.worker.core.state_machine import AgentCore
@@ -20,7 +17,7 @@ class TaskInvariants:
     """Checks that task states only advance and that no slot has duplicate active tasks."""
 
     def __init__(self) -> None:
-        # For each (slot, revision), maps the ID of each active task to the task that it replaces.
+        # Records which task each active task replaces, grouped by slot and service revision.
         self._wanted: dict[tuple[SlotKey, int], dict[str, str]] = {}
 
     def check_entry(self, changes: Sequence[StoreChange]) -> None:

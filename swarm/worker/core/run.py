@@ -8,24 +8,12 @@ from typing import Literal
 
 from swarm import api
 from swarm.gotemplate.values import StrictTextMap
-from swarm.model import defaults
-from swarm.model.container_values import (
-    check_bind_source,
-    check_hostname,
-    check_mount_target,
-    check_variable,
-)
+from swarm.model import container_values, defaults
 from swarm.model.stacks import NAMES_SERVER, search_domain, stack_of
 from swarm.worker.core.secrets_configs import Dependencies, task_files
 from swarm.worker.core.template import Values, expand
 from swarm.worker.runtime.builtin_images.demo import is_demo
-from swarm.worker.runtime.port import (
-    NODE_LABEL,
-    TASK_LABEL,
-    Port,
-    RuntimeRefused,
-    TaskRun,
-)
+from swarm.worker.runtime.port import NODE_LABEL, TASK_LABEL, Port, RuntimeRefused, TaskRun
 from swarm.worker.runtime.volumes import SERVICE_LABEL
 
 _PROTOCOL_NAMES: dict[int, Literal["tcp", "udp", "sctp"]] = {
@@ -122,17 +110,17 @@ def _expand_templates(container: api.ContainerSpec, values: Values) -> None:
     """Expand the spec's templates in place, and raise ValueError if a result is invalid."""
     container.env[:] = [expand(entry, values) for entry in container.env]
     for entry in container.env:
-        check_variable(entry)
+        container_values.check_variable(entry)
     container.hostname = expand(container.hostname, values)
     if container.hostname:
-        check_hostname(container.hostname)
+        container_values.check_hostname(container.hostname)
     for mount in container.mounts:
         mount.source, mount.target = expand(mount.source, values), expand(mount.target, values)
         for texts in (mount.volume_options, mount.volume_labels):
             texts.update({key: expand(text, values) for key, text in texts.items()})
-        check_mount_target(mount.target)
+        container_values.check_mount_target(mount.target)
         if mount.type == api.MOUNT_TYPE_BIND:
-            check_bind_source(mount.source)
+            container_values.check_bind_source(mount.source)
 
 
 def task_labels(task: api.Task, node_id: str) -> dict[str, str]:
@@ -148,11 +136,11 @@ def task_labels(task: api.Task, node_id: str) -> dict[str, str]:
 
 
 def _add_stack_dns(dns: api.DnsConfig, stack: str) -> None:
-    """Put the node's DNS server and the stack's search domain before the spec's own."""
+    """Add the DNS server and search domain that let a container resolve its stack's services."""
     dns.nameservers.insert(0, NAMES_SERVER)
     dns.search.insert(0, search_domain(stack))
     if not any(option.startswith("ndots:") for option in dns.options):
-        # With ndots:2, the resolver also tries the stack's domain first for tasks.NAME.
+        # Without ndots:2, a name such as "tasks.web" would first be looked up as a public domain.
         dns.options.append("ndots:2")
 
 

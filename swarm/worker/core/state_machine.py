@@ -14,7 +14,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 
 from swarm import api
-from swarm.worker.core import effects, events, volumes
+from swarm.worker.core import effects, events, task_messages, volumes
 from swarm.worker.core.concurrency_limit import ConcurrencyLimit
 from swarm.worker.core.journal import Journal
 from swarm.worker.core.outbox import Outbox
@@ -32,22 +32,6 @@ from swarm.worker.core.session import (
 )
 from swarm.worker.core.subscriptions import Attachments, Subscriptions
 from swarm.worker.core.task import Phase, TaskStateMachine, TaskTimes
-from swarm.worker.core.task_messages import (
-    AcquireLimit,
-    Admitted,
-    AgentRequest,
-    Assigned,
-    Compared,
-    Due,
-    ForgetTask,
-    LimitName,
-    ReleaseLimit,
-    ReportStatus,
-    SaveTask,
-    TaskInput,
-    TaskSaved,
-    Withdrawn,
-)
 from swarm.worker.core.timers import Retries, Wakeups
 from swarm.worker.core.volumes import Volumes
 from swarm.worker.runtime.port import Found
@@ -56,8 +40,8 @@ from swarm.worker.runtime.port import Found
 TASK = "task"
 REVISION = "revision"
 INGRESS = "ingress"
-MANAGERS = "managers"  # A single row holds the managers from the latest SessionInfo.
-POSITION = "position"  # A single row holds the incarnation and revision of the last assignments.
+MANAGERS = "managers"  # This database row holds the last known list of managers.
+POSITION = "position"  # This database row holds the version of the last applied task assignments.
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,7 +73,7 @@ class AgentCore:
         self._dependencies = Dependencies()
         self._subscriptions = Subscriptions()
         self._attachments = Attachments()
-        self._limits: Mapping[LimitName, ConcurrencyLimit] = {
+        self._limits: Mapping[task_messages.LimitName, ConcurrencyLimit] = {
             "prepare": ConcurrencyLimit(self._config.parallel_prepares),
             "start": ConcurrencyLimit(self._config.parallel_starts),
             "remove": ConcurrencyLimit(self._config.parallel_removes),
@@ -99,7 +83,7 @@ class AgentCore:
         self._assigned: dict[str, None] = {}
         self._revisions: dict[str, api.ServiceRevision] = {}
         self._ingress: dict[str, api.IngressService] = {}
-        # Containers not yet matched with a task, by task ID. None until the runtime is listed.
+        # The containers found at startup that are not yet matched with a task, by task ID.
         self._found: dict[str, Found] | None = None
         self._has_all_assignments = False
         self._stopping_all = False
@@ -125,7 +109,7 @@ class AgentCore:
 
     @property
     def position(self) -> tuple[int, int]:
-        """The (incarnation, revision) of the last applied assignments."""
+        """The version of the last applied task assignments, used to reject older ones."""
         return self._session.position
 
     @property
@@ -168,7 +152,7 @@ class AgentCore:
             case events.Saved(ticket=ticket):
                 self._retries.note_success("save")
                 for task_id in self._journal.finish_save(ticket):
-                    self._step_task(task_id, TaskSaved(), now, now_ns)
+                    self._step_task(task_id, task_messages.TaskSaved(), now, now_ns)
             case events.SaveFailed(ticket=ticket, error=error):
                 self._save_failed(ticket, error, now)
             case events.RuntimeListed(found=found):
@@ -210,8 +194,6 @@ class AgentCore:
         self._serve_session(
             self._session.handle(events.Described(self._description), now), now, now_ns
         )
-
-    # Starting the agent
 
     def _on_loaded(self, loaded: events.Loaded, now: float) -> None:
         known: list[str] = []
@@ -269,7 +251,9 @@ class AgentCore:
 
     def _match_container(self, task_id: str, now: float, now_ns: int) -> None:
         if self._found is not None:
-            self._step_task(task_id, Compared(self._found.pop(task_id, None)), now, now_ns)
+            self._step_task(
+                task_id, task_messages.Compared(self._found.pop(task_id, None)), now, now_ns
+            )
 
     def _remove_orphans(self, now: float, now_ns: int) -> None:
         """Remove this node's containers that belong to no known task."""
@@ -277,8 +261,6 @@ class AgentCore:
             orphan = api.Task(id=task_id)
             self._tasks[task_id] = self._new_machine(orphan, None)
             self._match_container(task_id, now, now_ns)
-
-    # Handling requests from the session
 
     def _serve_session(
         self, outputs: Iterable[effects.Effect | SessionRequest], now: float, now_ns: int
@@ -357,12 +339,12 @@ class AgentCore:
         elif complete and task.status.state <= machine.status.state:
             # Resend the status, because a manager restored from a backup may have lost it.
             self._session.put_status(task.id, machine.status)
-        self._step_task(task.id, Assigned(task), now, now_ns)
+        self._step_task(task.id, task_messages.Assigned(task), now, now_ns)
 
     def _withdraw_task(self, task_id: str, now: float, now_ns: int) -> None:
         self._assigned.pop(task_id, None)
         self._session.forget_status(task_id)
-        self._step_task(task_id, Withdrawn(), now, now_ns)
+        self._step_task(task_id, task_messages.Withdrawn(), now, now_ns)
 
     def _put_revision(self, revision: api.ServiceRevision) -> None:
         """Store a service revision, replacing any with the same number.
@@ -377,7 +359,8 @@ class AgentCore:
     def _drop_revisions(self, assignments: api.Assignments) -> None:
         """Delete the service revisions that no local task uses.
 
-        This is safe only on complete assignments, because a session sends each revision once.
+        Call this only after receiving the full list of tasks. A manager sends each revision once
+        per session, so one that is deleted later would not be sent again.
         """
         used = {_revision_key(machine.task) for machine in self._tasks.values()}
         used |= {f"{r.service_id}.{r.revision}" for r in assignments.revisions}
@@ -404,8 +387,6 @@ class AgentCore:
                 self._journal.put(INGRESS, service.service_id, service.SerializeToString())
         if assignments.complete or assignments.ingress:
             self._out.append(effects.UpdateIngress(assignments.complete, list(assignments.ingress)))
-
-    # Serving log subscriptions and attach requests
 
     def _subscribe_logs(self, session: int, subscription: api.LogSubscription) -> None:
         for task_id in self._subscriptions.add(session, subscription):
@@ -434,9 +415,9 @@ class AgentCore:
         if machine is not None and machine.can_be_attached:
             self._out += self._attachments.started(task_id)
 
-    # Driving the task state machines
-
-    def _step_task(self, task_id: str, event: TaskInput, now: float, now_ns: int) -> None:
+    def _step_task(
+        self, task_id: str, event: task_messages.TaskInput, now: float, now_ns: int
+    ) -> None:
         machine = self._tasks.get(task_id)
         if machine is None:
             return
@@ -449,22 +430,22 @@ class AgentCore:
         self._attach_waiting(task_id)
 
     def _handle_request(
-        self, machine: TaskStateMachine, output: effects.Effect | AgentRequest
+        self, machine: TaskStateMachine, output: effects.Effect | task_messages.AgentRequest
     ) -> None:
         match output:
-            case AcquireLimit(limit):
+            case task_messages.AcquireLimit(limit):
                 self._limits[limit].enter(machine.id)
-            case ReleaseLimit(limit):
+            case task_messages.ReleaseLimit(limit):
                 self._limits[limit].leave(machine.id)
-            case SaveTask(wait):
+            case task_messages.SaveTask(wait):
                 if machine.id in self._assigned:
                     self._journal.put(TASK, machine.id, machine.row())
                 if wait:
                     self._journal.add_waiter(machine.id)
-            case ReportStatus():
+            case task_messages.ReportStatus():
                 if machine.id in self._assigned:
                     self._session.put_status(machine.id, machine.status)
-            case ForgetTask():
+            case task_messages.ForgetTask():
                 self._forget_task(machine.id)
             case _:
                 self._out.append(output)
@@ -475,7 +456,7 @@ class AgentCore:
 
     def _wake_tasks(self, now: float, now_ns: int) -> None:
         while (task_id := self._wakeups.pop_due(now)) is not None:
-            self._step_task(task_id, Due(), now, now_ns)
+            self._step_task(task_id, task_messages.Due(), now, now_ns)
         at = self._retries.next_wakeup()
         if at is None or at > now:
             return
@@ -487,7 +468,7 @@ class AgentCore:
     def _admit_tasks(self, now: float, now_ns: int) -> None:
         for limit in self._limits.values():
             while (task_id := limit.admit_next()) is not None:
-                self._step_task(task_id, Admitted(), now, now_ns)
+                self._step_task(task_id, task_messages.Admitted(), now, now_ns)
 
     def _warn_of(self, event: events.TaskEvent) -> None:
         """Log failures that are retried, because they never appear in a task's status."""
@@ -503,8 +484,6 @@ class AgentCore:
                 )
             case _:
                 pass
-
-    # Writing to the agent's database
 
     def _flush_journal(self) -> None:
         if self._retries.is_paused("save"):
@@ -522,13 +501,11 @@ class AgentCore:
                 )
             )
 
-    # Leaving the cluster
-
     def _stop_all(self, now: float, now_ns: int) -> None:
         self._stopping_all = True
         self._has_all_assignments = True
         for task_id in list(self._tasks):
-            self._step_task(task_id, Withdrawn(), now, now_ns)
+            self._step_task(task_id, task_messages.Withdrawn(), now, now_ns)
         self._remove_orphans(now, now_ns)
         self._ingress.clear()
         self._out.append(effects.UpdateIngress(True, []))
@@ -553,5 +530,5 @@ def _revision_key(task: api.Task) -> str:
 
 
 def _managers_row(info: api.SessionInfo) -> bytes:
-    """Serialise only the list of managers, because the other fields change often."""
+    """Serialise the list of managers for the agent's database."""
     return api.SessionInfo(managers=info.managers).SerializeToString(deterministic=True)

@@ -24,7 +24,7 @@ from enum import Enum
 from swarm import api
 from swarm.model import defaults
 from swarm.model.stacks import stack_of
-from swarm.worker.core import effects, events
+from swarm.worker.core import effects, events, task_messages
 from swarm.worker.core.effects import ANY_PORT
 from swarm.worker.core.rotation import Rotation
 from swarm.worker.core.run import (
@@ -36,22 +36,6 @@ from swarm.worker.core.run import (
 )
 from swarm.worker.core.secrets_configs import Dependencies, needs_files
 from swarm.worker.core.status import exit_error, next_status
-from swarm.worker.core.task_messages import (
-    AcquireLimit,
-    Admitted,
-    AgentRequest,
-    Assigned,
-    Compared,
-    Due,
-    ForgetTask,
-    LimitName,
-    ReleaseLimit,
-    ReportStatus,
-    SaveTask,
-    TaskInput,
-    TaskSaved,
-    Withdrawn,
-)
 from swarm.worker.core.timers import Retries
 from swarm.worker.runtime.port import (
     ContainerState,
@@ -99,7 +83,7 @@ class Phase(Enum):
 _OVER = (Phase.ENDED, Phase.REMOVE_QUEUED, Phase.REMOVING, Phase.GONE)
 _STARTED = (Phase.STARTING, Phase.UP, *_OVER)
 _HEALTHY = (HealthStatus.NONE, HealthStatus.HEALTHY)
-_LIMIT_BY_PHASE: dict[Phase, LimitName] = {
+_LIMIT_BY_PHASE: dict[Phase, task_messages.LimitName] = {
     Phase.PREPARE_QUEUED: "prepare",
     Phase.PREPARE_SAVING: "prepare",
     Phase.PREPARING: "prepare",
@@ -133,12 +117,12 @@ class TaskStateMachine:
         self.spec = spec
         self.phase = Phase.UNKNOWN
         self.withdrawn = spec is None
-        # True once a manager has sent this task and its secrets since the agent started.
+        # Secrets are lost when the agent restarts. This is True once a manager has resent them.
         self.served = False
         self._dependencies = dependencies or Dependencies()
         self._node = node
         self._times = times
-        self._out: list[effects.Effect | AgentRequest] = []
+        self._out: list[effects.Effect | task_messages.AgentRequest] = []
         self._rotation = Rotation(task.id, times.announce_s)
         self._started: Started | None = None
         self._health: HealthStatus | None = None
@@ -146,7 +130,7 @@ class TaskStateMachine:
         self._stop_began: float | None = None
         self._waits = False
         self._watches_health = False
-        # True if the container was found running, in which case Start adopts it.
+        # True if the container was already running when the agent started.
         self._runs_already = False
         self._cancelled = False
         self._stop_sent = False
@@ -184,29 +168,27 @@ class TaskStateMachine:
         return min((at for at in times if at is not None), default=None)
 
     def handle(
-        self, event: TaskInput, now: float, now_ns: int
-    ) -> list[effects.Effect | AgentRequest]:
+        self, event: task_messages.TaskInput, now: float, now_ns: int
+    ) -> list[effects.Effect | task_messages.AgentRequest]:
         self._out = []
         self._apply_event(event, now, now_ns)
         self._advance(now, now_ns)
         return self._out
 
-    # Applying events to the task's state
-
-    def _apply_event(self, event: TaskInput, now: float, now_ns: int) -> None:
+    def _apply_event(self, event: task_messages.TaskInput, now: float, now_ns: int) -> None:
         match event:
-            case Assigned(task):
+            case task_messages.Assigned(task):
                 self.served = True
                 self._on_assigned(task)
-            case Withdrawn():
+            case task_messages.Withdrawn():
                 self.withdrawn = True
-            case Compared(found):
+            case task_messages.Compared(found):
                 self._compared(found, now_ns)
-            case Admitted():
+            case task_messages.Admitted():
                 self._on_admitted(now_ns)
-            case TaskSaved():
+            case task_messages.TaskSaved():
                 self._on_saved(now_ns)
-            case Due():
+            case task_messages.Due():
                 self._retries.end_pauses(now)
             case events.Prepared():
                 self._on_prepared(now_ns)
@@ -245,7 +227,7 @@ class TaskStateMachine:
                 self._rotation.on_drained()
 
     def _on_assigned(self, task: api.Task) -> None:
-        """Adopt a later desired state or a terminal status from the manager's copy of the task."""
+        """Update the task if the manager has advanced its desired state or marked it as ended."""
         changed = task.desired_state > self.task.desired_state
         if changed:
             self.task.desired_state = task.desired_state
@@ -257,7 +239,7 @@ class TaskStateMachine:
             changed = True
         self.task.start_after_ns = task.start_after_ns
         if changed:
-            self._out.append(SaveTask())
+            self._out.append(task_messages.SaveTask())
 
     def _compared(self, found: Found | None, now_ns: int) -> None:
         if self.phase is not Phase.UNKNOWN:
@@ -303,11 +285,11 @@ class TaskStateMachine:
         if self.phase is Phase.PREPARE_QUEUED:
             self.phase = Phase.PREPARE_SAVING
             self._set_state(api.TASK_STATE_PREPARING, "preparing", now_ns)
-            self._out.append(SaveTask(wait=True))
+            self._out.append(task_messages.SaveTask(wait=True))
         elif self.phase is Phase.START_QUEUED:
             self.phase = Phase.START_SAVING
             self._set_state(api.TASK_STATE_STARTING, "starting", now_ns)
-            self._out.append(SaveTask(wait=True))
+            self._out.append(task_messages.SaveTask(wait=True))
         elif self.phase is Phase.REMOVE_QUEUED:
             self.phase = Phase.REMOVING
             self._out.append(effects.Remove(self.id))
@@ -406,12 +388,10 @@ class TaskStateMachine:
             return
         known = list(self.status.endpoints)
         if self.status.state == api.TASK_STATE_RUNNING and known != list(endpoints):
-            # An adopted task may listen on new ports. A later timestamp keeps a delayed status with
-            # the old ports from overwriting them.
+            # The task's ports may have changed after an agent restart. Give the new status a later
+            # timestamp, so that managers prefer it to a delayed one with the old ports.
             at_ns = self.status.timestamp_ns + 1
             self._put_status(self._next_status(api.TASK_STATE_RUNNING, at_ns))
-
-    # Choosing the task's next step
 
     @property
     def _to_stop(self) -> bool:
@@ -446,19 +426,19 @@ class TaskStateMachine:
         if self.phase is Phase.ENDED:
             self._clean_up()
         if self.phase is Phase.GONE and self._rotation.is_closed:
-            self._out.append(ForgetTask())
+            self._out.append(task_messages.ForgetTask())
 
     def _queue_next_step(self, now_ns: int) -> None:
         self._set_state(api.TASK_STATE_ACCEPTED, "accepted", now_ns)
         if self.phase is Phase.NEW and self._has_files:
             self.phase = Phase.PREPARE_QUEUED
-            self._out.append(AcquireLimit("prepare"))
+            self._out.append(task_messages.AcquireLimit("prepare"))
         elif self.phase is Phase.CREATED and self._wants_start:
             self.phase = Phase.START_QUEUED
-            self._out.append(AcquireLimit("start"))
+            self._out.append(task_messages.AcquireLimit("start"))
 
     def _cancel_startup(self, now_ns: int) -> None:
-        """Report an unstarted task as shut down immediately, since its replacement may wait."""
+        """Report a task that hasn't started as shut down, so that its replacement can start."""
         if self.phase in _STARTED:
             return
         if self._runs_already:
@@ -514,7 +494,7 @@ class TaskStateMachine:
             self._out.append(effects.Stop(self.id, self._grace_left_s(now)))
 
     def _drain_s(self) -> float:
-        """Return how long requests in flight may delay the stop signal (0 for a faulty task)."""
+        """Return how many seconds open requests get to finish before the task is stopped."""
         return 0.0 if self._fault else min(self._grace_s() / 2, self._times.drain_max_s)
 
     def _grace_s(self) -> float:
@@ -535,17 +515,15 @@ class TaskStateMachine:
             return
         if self._touched:
             self.phase = Phase.REMOVE_QUEUED
-            self._out.append(AcquireLimit("remove"))
+            self._out.append(task_messages.AcquireLimit("remove"))
         else:
             self.phase = Phase.GONE
-
-    # Updating the task's phase and status
 
     def _finish_step(self, phase: Phase) -> None:
         limit = _LIMIT_BY_PHASE.get(self.phase)
         self.phase = phase
         if limit is not None:
-            self._out.append(ReleaseLimit(limit))
+            self._out.append(task_messages.ReleaseLimit(limit))
 
     def _set_state(
         self,
@@ -571,5 +549,5 @@ class TaskStateMachine:
 
     def _put_status(self, status: api.TaskStatus) -> None:
         self.task.status.CopyFrom(status)
-        self._out.append(SaveTask())
-        self._out.append(ReportStatus())
+        self._out.append(task_messages.SaveTask())
+        self._out.append(task_messages.ReportStatus())

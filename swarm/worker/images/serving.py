@@ -16,12 +16,7 @@ import grpc
 import grpc.aio
 
 from swarm import api
-from swarm.api.v1.image_pb2_grpc import (
-    ImageNodeServicer,
-    ImagePeerServicer,
-    add_ImageNodeServicer_to_server,
-    add_ImagePeerServicer_to_server,
-)
+from swarm.api.v1 import image_pb2_grpc
 from swarm.api.v1.usage_pb2_grpc import add_TaskNodeServicer_to_server
 from swarm.api.v1.volume_pb2_grpc import add_VolumeNodeServicer_to_server
 from swarm.daemon.keepalive import SERVER_KEEPALIVE
@@ -60,7 +55,7 @@ _ALLOWED: Final = {
     "/swarm.api.v1.TaskNode/Measure": frozenset({Role.MANAGER}),
     **{f"/swarm.api.v1.VolumeNode/{n}": frozenset({Role.MANAGER}) for n in ("List", "Remove")},
 }
-# Any manager may call these methods. The other manager methods accept only this node's own manager.
+# Managers on other nodes may call these RPCs. Other management RPCs must come from this node.
 _OF_ANY_MANAGER: Final = frozenset({"Prune", "Measure", "List", "Remove"})
 _OPTIONS = (
     ("grpc.max_receive_message_length", 8 << 20),
@@ -83,11 +78,13 @@ class ImageServer:
     ) -> None:
         guard = _Guard(cluster_id, bundle)
         self._server = grpc.aio.server(options=_OPTIONS)
-        add_ImagePeerServicer_to_server(_Peer(store, guard), self._server)
+        image_pb2_grpc.add_ImagePeerServicer_to_server(_Peer(store, guard), self._server)
         add_TaskNodeServicer_to_server(TaskNode(runtime, guard), self._server)
         volumes = VolumeNode(runtime, guard, volumes_removed)
         add_VolumeNodeServicer_to_server(volumes, self._server)
-        add_ImageNodeServicer_to_server(_Node(store, fetcher, runtime, guard), self._server)
+        image_pb2_grpc.add_ImageNodeServicer_to_server(
+            _Node(store, fetcher, runtime, guard), self._server
+        )
         self._credentials = node_server_credentials(bundle)
 
     async def start(self, host: str) -> int:
@@ -157,7 +154,7 @@ def piece_to_send(store: ImageStore, blob: str, number: int) -> bytes | None:
     return data if is_piece(pieces, number, data) else None
 
 
-class _Peer(ImagePeerServicer):
+class _Peer(image_pb2_grpc.ImagePeerServicer):
     def __init__(self, store: ImageStore, guard: _Guard) -> None:
         self._store = store
         self._guard = guard
@@ -178,8 +175,7 @@ class _Peer(ImagePeerServicer):
                     yield api.WatchPiecesResponse(here=news)
                     answered = True
                 if len(whole) == len(set(request.blobs)):
-                    # All blobs have been announced. Keep the stream open until the caller cancels
-                    # it.
+                    # The peer now knows about every blob. Keep the stream open until it hangs up.
                     await asyncio.Event().wait()
                 async with self._store.news:
                     # Don't wait if more pieces arrived while the last response was being sent.
@@ -218,13 +214,13 @@ class _Peer(ImagePeerServicer):
             data = await asyncio.to_thread(piece_to_send, self._store, request.blob, request.piece)
             if data is None:
                 if not await self._store.evict_damaged([request.blob]):
-                    # The blob is intact, so its piece list must be damaged.
+                    # The blob itself is intact, so recompute the checksums of its pieces.
                     await asyncio.to_thread(self._store.layout.make_piece_list, request.blob)
                 raise ImageDamaged(f"its blob {request.blob} is damaged")
             return api.ReadPieceResponse(data=data)
 
 
-class _Node(ImageNodeServicer):
+class _Node(image_pb2_grpc.ImageNodeServicer):
     def __init__(
         self, store: ImageStore, fetcher: ImageFetcher, runtime: Runtime, guard: _Guard
     ) -> None:
@@ -267,10 +263,7 @@ class _Node(ImageNodeServicer):
     async def Load(
         self, request_iterator: AsyncIterator[api.LoadImageRequest], context: Context
     ) -> api.LoadImageResponse:
-        async with (
-            self._guard(context, "ImageNode", "Load"),
-            self._store.scratch_dir() as folder,
-        ):
+        async with self._guard(context, "ImageNode", "Load"), self._store.scratch_dir() as folder:
             archive = folder / "archive.tar"
             first = await anext(aiter(request_iterator), api.LoadImageRequest())
             portions = _prepend(first.data, (request.data async for request in request_iterator))
@@ -344,7 +337,7 @@ async def load_bases(
     store: ImageStore,
     fetcher: ImageFetcher,
 ) -> None:
-    """Load cluster and demo base images into the builder, so that it doesn't pull them."""
+    """Give the builder the base images that the cluster already has, so it doesn't pull them."""
     for number, base in enumerate(settings.bases):
         name, _, digest = base.rpartition("=")
         archive = folder / f"base{number}.tar"

@@ -5,7 +5,9 @@ from __future__ import annotations
 from swarm import api
 from swarm.manager.core.allocator import ports
 from swarm.manager.core.entry_order import keep_entry_order
-from swarm.manager.core.store import View, image_id_of, prunable_revisions, revision_id
+from swarm.manager.core.store import View, revision_id
+from swarm.manager.core.store.kinds import image_id_of
+from swarm.manager.core.store.retention import prunable_revisions
 from swarm.model.messages import copy_with
 from swarm.model.modes import is_job
 from swarm.model.tasks import is_desired_running
@@ -30,10 +32,10 @@ def next_revision(
 
 
 def _keeps_rollback_target(view: View, current: api.Service, service: api.Service) -> bool:
-    """Return True if the current spec shouldn't become the target of a rollback.
+    """Return True if a later rollback should skip the spec that is now being replaced.
 
-    This is the case if the update to it has failed, or if that update is still running and the new
-    spec has the same tasks, as when scaling.
+    A spec is skipped if its rollout failed. It is also skipped if its rollout is unfinished and the
+    new spec runs the same tasks, as when the service is only scaled.
     """
     state, same_tasks = current.update.state, service.task_revision == current.task_revision
     failed = state == api.UPDATE_STATE_PAUSED and not _runs_everywhere(view, current)

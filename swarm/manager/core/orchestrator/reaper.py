@@ -6,7 +6,8 @@ from collections.abc import Sequence
 
 from swarm import api
 from swarm.manager.core.orchestrator.context import PassContext
-from swarm.manager.core.store import View, precondition, prunable_revisions, revision_id
+from swarm.manager.core.store import View, precondition, revision_id
+from swarm.manager.core.store.retention import prunable_revisions
 from swarm.model.tasks import is_desired_running, is_terminal
 
 
@@ -40,9 +41,9 @@ def history_limit(view: View) -> int:
 
 
 def prune_revisions(ctx: PassContext, committed: View, service_id: str) -> None:
-    """Delete the service's unused revisions.
+    """Delete the revisions of a service that are no longer used.
 
-    This reads the committed store, because task deletions in the draft may still be rejected.
+    Only committed state is considered, because a pending deletion of a task may still fail.
     """
     revisions = prunable_revisions(committed, service_id)
     if not revisions:

@@ -26,14 +26,14 @@ from swarm.manager.core.store import Store, View, is_down
 from swarm.manager.core.validate import InvalidRequest, resolve
 from swarm.model import restart
 from swarm.model.modes import desired_tasks, is_per_node
-from swarm.model.tasks import SlotKey, is_desired_running, is_terminal, slot_key
+from swarm.model.tasks import SlotKey, is_desired_running, is_terminal, slot_key, task_name
 from swarm.model.units import NS_PER_SECOND
 
 _PLACED_MAX = 100
 _FAILING_MAX = 20
 _ATTEMPTS_MAX = 5
 _SLOTS_MAX = 20
-# A running slot is no longer listed as failing this long after its last failure.
+# A replica that is running again is reported as failing for this long after its last failure.
 _STEADY_NS = 5 * 60 * NS_PER_SECOND
 
 
@@ -56,7 +56,7 @@ def explain(view: Store, request: api.ExplainRequest, now_ns: int) -> api.Explai
             task = resolve.task(view, request.task)
             service = view.service(task.service_id)
             if service is not None and service.HasField("quarantine"):
-                return _explain_quarantine(view, _task_name(task), [task], service.quarantine)
+                return _explain_quarantine(view, task_name(task), [task], service.quarantine)
             return _explain_task(view, task, now_ns)
         case "node":
             node = resolve.node(view, request.node)
@@ -73,7 +73,7 @@ def explain(view: Store, request: api.ExplainRequest, now_ns: int) -> api.Explai
 def _explain_quarantine(
     view: View, name: str, tasks: Iterable[api.Task], quarantine: api.Quarantine
 ) -> api.ExplainResponse:
-    """Report only task counts and the quarantine reason, since a full analysis could fail."""
+    """Explain a service that caused an internal error, with only the error and task counts."""
     live = [task for task in tasks if is_desired_running(task)]
     return api.ExplainResponse(
         index=view.store_version,
@@ -128,7 +128,7 @@ def _skipped_nodes(
 
 def _explain_task(view: View, task: api.Task, now_ns: int) -> api.ExplainResponse:
     slot = list(view.tasks_of_slot(*slot_key(task)))
-    answer = _explain_tasks(view, _task_name(task), slot, now_ns)
+    answer = _explain_tasks(view, task_name(task), slot, now_ns)
     nodes = count_nodes(view)
     for placed in answer.placed:
         nodes.remove_task(placed.task)
@@ -172,9 +172,6 @@ def _filter_by_node(groups: Iterable[api.WaitingTasks], node_id: str) -> list[ap
             group.refusals.extend(reasons)
             here.append(group)
     return here
-
-
-# Explaining placement
 
 
 def _placed_task(view: View, nodes: NodeSet, task: api.Task, now_ns: int) -> api.PlacedTask:
@@ -252,9 +249,6 @@ def _node_rejections(nodes: NodeSet, task: api.Task, demand: Demand) -> Iterable
             yield _rejection_by(info, reason)
 
 
-# Explaining failures
-
-
 def _failing_slots(view: View, tasks: Iterable[api.Task], now_ns: int) -> list[api.FailingSlot]:
     slots: dict[SlotKey, list[api.Task]] = {}
     for task in tasks:
@@ -313,9 +307,6 @@ def _is_delayed(task: api.Task, now_ns: int) -> bool:
     return task.desired_state == api.TASK_STATE_READY and task.start_after_ns > now_ns
 
 
-# Explaining node usage
-
-
 def _resource_uses(info: NodeInfo) -> list[api.ResourceUse]:
     total = info.node.description.resources
     uses = [
@@ -338,13 +329,6 @@ def _reserved_text(nodes: NodeSet, task: api.Task, view: View) -> str:
 
 def sort_tasks(tasks: Iterable[api.Task]) -> list[api.Task]:
     return sorted(tasks, key=lambda task: (task.service_name, task.slot, task.node_id))
-
-
-def _task_name(task: api.Task) -> str:
-    return f"{task.service_name}.{task.slot or task.node_id}"
-
-
-# Explaining pending tasks
 
 
 def count_nodes(view: View) -> NodeSet:

@@ -15,13 +15,8 @@ from typing import NamedTuple
 
 from swarm import api
 from swarm.manager.core.quarantine import Quarantine
+from swarm.manager.core.scheduler import explain, volume_affinity
 from swarm.manager.core.scheduler.demand import Demand
-from swarm.manager.core.scheduler.explain import (
-    advice_for,
-    count_reasons,
-    explain_counts,
-    same_kinds,
-)
 from swarm.manager.core.scheduler.filters import (
     USAGE_REASONS,
     Reason,
@@ -30,13 +25,6 @@ from swarm.manager.core.scheduler.filters import (
 )
 from swarm.manager.core.scheduler.nodes import NodeSet
 from swarm.manager.core.scheduler.ranking import Rankings
-from swarm.manager.core.scheduler.volume_affinity import (
-    affinity_of,
-    affinity_rejections,
-    choose_node,
-    is_bound_to_data,
-    may_go_elsewhere,
-)
 from swarm.manager.core.store import Draft, View
 from swarm.model.messages import copy_with
 from swarm.model.tasks import SlotKey, is_desired_running, slot_key
@@ -47,9 +35,9 @@ ASSIGNED_MESSAGE = "scheduler assigned task to node"
 class GroupKey(NamedTuple):
     service_id: str
     revision: int
-    # This is set only for global services, whose tasks have a fixed node.
+    # The node id is set only for global services, whose tasks are tied to one node.
     node_id: str
-    # This is set only for tasks that must run on the node with their volumes.
+    # The replica number is set only for tasks that must run on the node that has their volumes.
     slot: int
 
 
@@ -77,10 +65,10 @@ class Scheduler:
         self._blocked: dict[GroupKey, _Blocked] = {}
         self._blocked_of: dict[str, dict[GroupKey, None]] = {}
         self._group_of: dict[str, GroupKey] = {}
-        # Changed nodes that may now fit a blocked task. The value is True if the node itself
-        # changed, and False if a task only released resources.
+        # Nodes that changed and may now have room for an unschedulable task. The value is True if
+        # the node's attributes changed, and False if a task only released resources.
         self._touched: dict[str, bool] = {}
-        # The ids of services whose `pending` message may be out of date.
+        # The ids of services whose explanation for their pending tasks may be out of date.
         self._reasons: dict[str, None] = {}
 
     def node_changed(self, node_id: str, view: View) -> None:
@@ -143,7 +131,7 @@ class Scheduler:
         return bool(self._queue or self._reasons or (self._touched and self._blocked))
 
     def run(self, draft: Draft, now_ns: int, most: int) -> None:
-        """Assign up to `most` pending tasks to nodes in the draft."""
+        """Assign up to `most` pending tasks to nodes, and write the assignments to `draft`."""
         self._wake_blocked()
         placed: list[api.Task] = []
         for key in _scheduling_order(draft, self._queue):
@@ -163,10 +151,8 @@ class Scheduler:
                     _write_reason(draft, service, self._pending_reason(draft, service_id))
         self._reasons.clear()
 
-    # Queueing
-
     def _enqueue_task(self, task: api.Task, view: View) -> None:
-        slot = task.slot if is_bound_to_data(view, self.nodes, task) else 0
+        slot = task.slot if volume_affinity.is_bound_to_data(view, self.nodes, task) else 0
         key = GroupKey(task.service_id, task.revision, task.node_id, slot)
         self._group_of[task.id] = key
         self._queue.setdefault(key, OrderedDict())[task.id] = None
@@ -222,8 +208,6 @@ class Scheduler:
         if new != old:
             self._reasons[key.service_id] = None
 
-    # Placing
-
     def _run_group(self, draft: Draft, key: GroupKey, now_ns: int, most: int) -> list[api.Task]:
         blocked, waiting = self._unblock_group(key), self._queue.pop(key)
         if blocked is not None:
@@ -264,12 +248,12 @@ class Scheduler:
         if key.node_id:
             fits = self._reason_on(key.node_id, key.service_id, demand) is None
             return [key.node_id] if fits else []
-        affinity = affinity_of(draft, self.nodes, tasks[0]) if key.slot else None
+        affinity = volume_affinity.affinity_of(draft, self.nodes, tasks[0]) if key.slot else None
         if affinity is not None:
-            node_id = choose_node(draft, self.nodes, tasks[0], affinity, now_ns)
+            node_id = volume_affinity.choose_node(draft, self.nodes, tasks[0], affinity, now_ns)
             if node_id is not None:
                 return [node_id]
-            if not may_go_elsewhere(self.nodes, tasks[0], affinity):
+            if not volume_affinity.may_go_elsewhere(self.nodes, tasks[0], affinity):
                 return []
         claim = self.nodes.claim_for(draft, key.service_id, key.revision, active=True)
         ranking = self._rankings.ranking_for((key.service_id, key.revision), demand, now_ns)
@@ -299,24 +283,24 @@ class Scheduler:
         return assigned
 
     def _block_group(
-        self,
-        draft: Draft,
-        key: GroupKey,
-        tasks: OrderedDict[str, None],
-        known: dict[str, Reason],
+        self, draft: Draft, key: GroupKey, tasks: OrderedDict[str, None], known: dict[str, Reason]
     ) -> None:
         """Mark a group of tasks as unschedulable and record why each node rejects them.
 
         `known` holds earlier rejections that are still valid, so those nodes aren't checked again.
         """
         first = draft.task(next(iter(tasks)))
-        affinity = affinity_of(draft, self.nodes, first) if key.slot and first is not None else None
+        affinity = (
+            volume_affinity.affinity_of(draft, self.nodes, first)
+            if key.slot and first is not None
+            else None
+        )
         if (
             first is not None
             and affinity is not None
-            and not may_go_elsewhere(self.nodes, first, affinity)
+            and not volume_affinity.may_go_elsewhere(self.nodes, first, affinity)
         ):
-            rejected = affinity_rejections(draft, self.nodes, first, affinity)
+            rejected = volume_affinity.affinity_rejections(draft, self.nodes, first, affinity)
         else:
             rejected = self._group_rejections(draft, key, known)
         self._blocked[key] = _Blocked(tasks, rejected)
@@ -333,10 +317,8 @@ class Scheduler:
         others = (info for info in self.nodes if info.node.id not in known)
         return known | rejections_by_node(others, key.service_id, demand)
 
-    # Explaining pending tasks
-
     def _newest_blocked(self, service_id: str) -> tuple[int, dict[Reason, int]]:
-        """Return the service's newest blocked revision (or 0) and its rejection counts."""
+        """Return the newest revision with unschedulable tasks (or 0), and why nodes reject them."""
         keys = list(self._blocked_of.get(service_id, ()))
         newest = max((key.revision for key in keys), default=0)
         reasons = {
@@ -345,20 +327,20 @@ class Scheduler:
             if key.revision == newest
             for node_id, reason in self._blocked[key].rejected.items()
         }
-        return newest, count_reasons(reasons.values())
+        return newest, explain.count_reasons(reasons.values())
 
     def _pending_reason(self, draft: Draft, service_id: str) -> api.PendingReason | None:
         revision, counts = self._newest_blocked(service_id)
         if not revision:
             return None
-        parts = [explain_counts(counts), self._pending_advice(draft, service_id, revision)]
+        parts = [explain.explain_counts(counts), self._pending_advice(draft, service_id, revision)]
         return api.PendingReason(revision=revision, message=": ".join(filter(None, parts)))
 
     def _pending_advice(self, draft: Draft, service_id: str, revision: int) -> str:
-        """Return a hint for the revision's first blocked task, which represents the others."""
+        """Return advice on getting the revision's tasks scheduled, based on the first of them."""
         keys = (key for key in self._blocked_of[service_id] if key.revision == revision)
         first = draft.task(next(iter(self._blocked[next(keys)].tasks)))
-        return advice_for(draft, self.nodes, first) if first is not None else ""
+        return explain.advice_for(draft, self.nodes, first) if first is not None else ""
 
 
 def _scheduling_order(view: View, queue: Collection[GroupKey]) -> list[GroupKey]:
@@ -381,9 +363,10 @@ def _scheduling_order(view: View, queue: Collection[GroupKey]) -> list[GroupKey]
 
 
 def _slots_making_room(draft: Draft, placed: api.Task) -> list[SlotKey]:
-    """Return the service's slots whose tasks this draft stops on the placed task's node.
+    """Return the service's other replicas that are being stopped on the new task's node.
 
-    The placement must commit atomically with them, or it could exceed the per-node replica limit.
+    Stopping them and assigning the new task must be one transaction. Otherwise the node could
+    exceed the service's limit of replicas per node.
     """
     return [
         slot_key(task)
@@ -402,7 +385,7 @@ def _write_reason(draft: Draft, service: api.Service, reason: api.PendingReason 
     elif (
         has
         and service.pending.revision == reason.revision
-        and same_kinds(service.pending.message, reason.message)
+        and explain.same_kinds(service.pending.message, reason.message)
     ):
         return
     changed = copy_with(service)

@@ -10,20 +10,9 @@ from typing import cast
 from google.protobuf.message import DecodeError
 
 from swarm import api
+from swarm.manager.core.store import objects
 from swarm.manager.core.store.changes import Applied, RecentChanges, StoreChange
-from swarm.manager.core.store.kinds import (
-    KINDS,
-    TABLES,
-    StoreObject,
-    noun_of,
-)
-from swarm.manager.core.store.objects import (
-    Malformed,
-    UnknownOperation,
-    check_id,
-    unknown_or_malformed,
-    unwrap,
-)
+from swarm.manager.core.store.kinds import KINDS, TABLES, StoreObject, noun_of
 from swarm.manager.core.store.ports import conflicting_service, port_key, port_taken
 from swarm.manager.core.store.results import Remembered, RequestMemory
 from swarm.manager.core.store.snapshot import FEATURE_LEVEL, FORMAT, StoreImage
@@ -74,8 +63,8 @@ class Store(Tables):
         for transaction in payload.transactions:
             try:
                 results.append(self._apply_transaction(transaction, at_ns, changes))
-            except UnknownOperation as error:
-                raise UnknownOperation(f"log entry {index}: {error}") from None
+            except objects.UnknownOperation as error:
+                raise objects.UnknownOperation(f"log entry {index}: {error}") from None
         self._refresh_derived()
         return Applied(results, changes)
 
@@ -144,11 +133,11 @@ class Store(Tables):
             result = api.Result(
                 code=rejected.code, message=rejected.message, store_version=self._version
             )
-        except Malformed as error:
+        except objects.Malformed as error:
             self._undo_changes(done)
             code = api.RESULT_PRECONDITION
             result = api.Result(code=code, message=str(error), store_version=self._version)
-        except UnknownOperation:
+        except objects.UnknownOperation:
             self._undo_changes(done)
             raise
         else:
@@ -181,12 +170,12 @@ class Store(Tables):
             elif operation == "delete":
                 self._delete_row(change.delete, change.expected_version, at_ns, done)
             else:
-                raise unknown_or_malformed(change, "an operation")
+                raise objects.unknown_or_malformed(change, "an operation")
         self._check_ports(done)
         self._delete_tasks(deleted_tasks, at_ns, done)
 
     def _check_ports(self, done: Iterable[StoreChange]) -> None:
-        """Reject port conflicts. This runs last, so services can swap ports in a transaction."""
+        """Reject a transaction if, after all its changes, two services' ports conflict."""
         for change in done:
             if change.table != api.TABLE_SERVICE or change.new is None:
                 continue
@@ -209,13 +198,13 @@ class Store(Tables):
             self._swap_row(change.table, row.id, change.new, change.old)
 
     def _create_row(self, wrapped: api.Object, at_ns: int, done: list[StoreChange]) -> None:
-        table, new = unwrap(wrapped)
+        table, new = objects.unwrap(wrapped)
         if new.id in self._rows[table]:
             raise _Rejected(api.RESULT_EXISTS, f"{noun_of(table)} {new.id} already exists")
         self._put_row(table, None, new, at_ns, done)
 
     def _replace_row(self, change: api.Change, at_ns: int, done: list[StoreChange]) -> None:
-        table, new = unwrap(change.replace)
+        table, new = objects.unwrap(change.replace)
         old = self._require_row(table, new.id, change.expected_version)
         self._put_row(table, old, new, at_ns, done)
 
@@ -232,10 +221,10 @@ class Store(Tables):
     def _delete_tasks(
         self, tasks: dict[str, StoreObject], at_ns: int, done: list[StoreChange]
     ) -> None:
-        """Perform the task deletions that were deferred to avoid rolling them back.
+        """Delete tasks whose deletion was postponed so that it wouldn't have to be undone.
 
-        The order of a slot's tasks shows which is the newest. A rollback would put a deleted task
-        back at the end.
+        Tasks are kept in creation order. Reinserting a deleted task after a failed transaction
+        would make it look like the newest one.
         """
         for key, old in tasks.items():
             self._swap_row(api.TABLE_TASK, key, old, None)
@@ -263,7 +252,7 @@ class Store(Tables):
         at_ns: int,
         done: list[StoreChange],
     ) -> None:
-        check_id(new)
+        objects.check_id(new)
         if message := self.name_conflict(new):
             raise _Rejected(api.RESULT_NAME_TAKEN, message)
         if table == api.TABLE_CLUSTER:
@@ -283,7 +272,7 @@ class Store(Tables):
         self, table: api.Table.ValueType, key: str, version: int, any_version: bool = False
     ) -> StoreObject:
         """Return the row. Reject the transaction if the row is missing or has another version."""
-        # An unknown table counts as empty, because its first row would have stopped this manager.
+        # Treat an unknown table as empty. A write to it would already have stopped this manager.
         obj = self._rows.get(table, {}).get(key)
         if obj is None:
             raise _Rejected(api.RESULT_NOT_FOUND, f"{noun_of(table)} {key} no longer exists")
@@ -298,7 +287,7 @@ class Store(Tables):
     def _members_after(
         self, context: api.MemberChange, conf_state: api.ConfState
     ) -> list[api.Member]:
-        """Return all members as the new Raft configuration defines them, without `meta`."""
+        """Return a row for each member of the new Raft configuration, with `meta` unset."""
         members = {member.id: _without_meta(member) for member in self.members()}
         if context.member.raft_id:
             named = _without_meta(context.member)
@@ -376,7 +365,7 @@ class Restoration:
         if self.header is None:
             raise ValueError("the snapshot does not begin with its header")
         for wrapped in piece.objects:
-            table, obj = unwrap(wrapped)
+            table, obj = objects.unwrap(wrapped)
             self._store.load_row(table, obj)
         self._results += map(Remembered.from_message, piece.results)
 
@@ -388,7 +377,7 @@ class Restoration:
 
     def _read_header(self, header: api.SnapshotHeader) -> None:
         if header.format != FORMAT:
-            raise UnknownOperation(
+            raise objects.UnknownOperation(
                 f"A newer swarmd has written this snapshot (format {header.format}). Upgrade "
                 "swarmd on this node."
             )
@@ -409,7 +398,7 @@ def _depends_on(change: api.Change, tasks: Container[str]) -> bool:
 
 
 def _is_newer_status(old: api.TaskStatus, new: api.TaskStatus) -> bool:
-    """Return True if `new` has a later state, or updates the same state and is not older."""
+    """Return True if task status `new` is newer than `old`, by state and then by timestamp."""
     if new.state != old.state:
         return new.state > old.state
     return new.timestamp_ns >= old.timestamp_ns and new != old
@@ -432,7 +421,7 @@ def _without_meta(member: api.Member) -> api.Member:
 
 def _check_feature_level(level: int) -> None:
     if level > FEATURE_LEVEL:
-        raise UnknownOperation(
+        raise objects.UnknownOperation(
             f"The cluster uses features of a newer swarmd (level {level}, not "
             f"{FEATURE_LEVEL}). Upgrade swarmd on this node."
         )

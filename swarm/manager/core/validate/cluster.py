@@ -3,14 +3,16 @@
 import re
 
 from swarm import api
-from swarm.manager.core.store import FEATURE_LEVEL, View
+from swarm.manager.core.store import View
+from swarm.manager.core.store.snapshot import FEATURE_LEVEL
 from swarm.manager.core.validate import objects
 from swarm.manager.core.validate.annotations import check_labels
 from swarm.manager.core.validate.errors import ErrorCode, InvalidRequest, out_of_sequence
 from swarm.manager.core.validate.node import new_node
 from swarm.model.limits import HEARTBEAT_PERIOD_NS_MAX, SNAPSHOTS_KEPT_MAX, time_after
+from swarm.model.messages import copy_with
 
-# Docker uses the same name for its single cluster object.
+# Docker Swarm gives its cluster object this name too.
 NAME = "default"
 TASK_HISTORY_LIMIT = 5
 HEARTBEAT_PERIOD_NS = 1_000_000_000
@@ -95,8 +97,7 @@ def update(
     cluster = _require_cluster(view)
     if version and not cluster.meta.spec_version <= version <= cluster.meta.version:
         raise out_of_sequence("the cluster")
-    changed = api.Cluster()
-    changed.CopyFrom(cluster)
+    changed = copy_with(cluster)
     changed.spec.CopyFrom(spec)
     changed.spec.annotations.name = NAME
     _fill_in(changed.spec)
@@ -109,8 +110,7 @@ def update(
 def rotate_tokens(view: View, worker: str, manager: str, who: str) -> api.Transaction:
     """Build a transaction that sets new join tokens. An empty string keeps the current token."""
     cluster = _require_cluster(view)
-    changed = api.Cluster()
-    changed.CopyFrom(cluster)
+    changed = copy_with(cluster)
     if worker:
         changed.secrets.worker_token = worker
     if manager:
@@ -129,8 +129,7 @@ def rotate_unlock_key(view: View, unlock_key: str, who: str) -> api.Transaction:
             "No unlock key is set. Set one with `swarmctl swarm update --autolock`.",
             ErrorCode.FAILED_PRECONDITION,
         )
-    changed = api.Cluster()
-    changed.CopyFrom(cluster)
+    changed = copy_with(cluster)
     changed.secrets.unlock_key = unlock_key
     return objects.replace(changed, who)
 
@@ -164,8 +163,7 @@ def record_certificate(view: View, made: api.AdminCertificate) -> api.Transactio
         for other in cluster.admin_certificates
         if other.expires_at_ns > made.issued_at_ns and other.id != made.id
     ]
-    changed = api.Cluster()
-    changed.CopyFrom(cluster)
+    changed = copy_with(cluster)
     del changed.admin_certificates[:]
     changed.admin_certificates.extend([*valid, made][-ADMIN_CERTIFICATES_MAX:])
     return objects.replace(changed, made.who)
@@ -179,7 +177,7 @@ def _require_cluster(view: View) -> api.Cluster:
 
 
 def _fill_in(spec: api.ClusterSpec) -> None:
-    """Replace zero settings with defaults, except the task history limit, for which 0 is valid."""
+    """Replace settings of 0 with their defaults. A task history limit of 0 is valid and is kept."""
     spec.heartbeat_period_ns = spec.heartbeat_period_ns or HEARTBEAT_PERIOD_NS
     spec.certificate_expiry_ns = spec.certificate_expiry_ns or CERTIFICATE_EXPIRY_NS
     spec.snapshot_interval = spec.snapshot_interval or SNAPSHOT_INTERVAL

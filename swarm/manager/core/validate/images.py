@@ -4,11 +4,12 @@ from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass, field
 
 from swarm import api
-from swarm.manager.core.store import View, wrap
-from swarm.manager.core.store.kinds import (
-    KIND_BY_TYPE,
-)
+from swarm.manager.core.store import View
+from swarm.manager.core.store.kinds import KIND_BY_TYPE
+from swarm.manager.core.store.objects import wrap
 from swarm.manager.core.validate.errors import ErrorCode, InvalidRequest
+from swarm.model.docker.image import size_of
+from swarm.model.messages import copy_with
 from swarm.model.reference import InvalidReference, Reference, parse
 
 _SHORTEST_ID = 4
@@ -23,11 +24,6 @@ class Removal:
     untagged: list[str] = field(default_factory=list[str])
     deleted: list[str] = field(default_factory=list[str])
     reclaimed_bytes: int = 0
-
-
-def size_of(image: api.Image) -> int:
-    """Return the total size of the image's blobs in bytes."""
-    return sum(blob.size_bytes for blob in image.blobs)
 
 
 def normal_name(text: str) -> str:
@@ -68,9 +64,9 @@ def resolve(view: View, text: str) -> api.Image:
 
 
 def pin_digest(view: View, container: api.ContainerSpec) -> None:
-    """Rewrite the name of a cluster image to NAME:TAG@DIGEST, so all nodes run the same image.
+    """Pin the container's image to its digest, so that all nodes run the same image.
 
-    Other names are left for a registry or the node's engine to resolve.
+    This applies only to images stored in the cluster. Each node resolves other names itself.
     """
     try:
         reference = parse(container.image)
@@ -82,7 +78,7 @@ def pin_digest(view: View, container: api.ContainerSpec) -> None:
 
 
 def check_exists(view: View, service: api.Service, revision: int) -> None:
-    """Raise InvalidRequest if the cluster image that the revision is pinned to was removed."""
+    """Raise InvalidRequest if the service revision's image was removed from the cluster."""
     row = view.revision_row(service.id, revision)
     if row is None or not row.image_of_swarm:
         return
@@ -120,8 +116,7 @@ def register(view: View, images: Iterable[api.Image], who: str) -> api.Transacti
             rows.release_name(name, image.id)
         row = rows.get_copy(image.id)
         if row is None:
-            row = api.Image()
-            row.CopyFrom(image)
+            row = copy_with(image)
             row.names[:] = dict.fromkeys(names)
             row.keeper_node_ids[:] = dict.fromkeys(image.keeper_node_ids)
             row.who = who
@@ -246,9 +241,7 @@ class _Rows:
         row = self._view.image(image_id)
         if row is None:
             return None
-        copy = api.Image()
-        copy.CopyFrom(row)
-        return copy
+        return copy_with(row)
 
     def stage_row(self, row: api.Image) -> None:
         self._changed[row.id] = row
@@ -257,7 +250,7 @@ class _Rows:
         self._deleted[row.id] = row
 
     def release_name(self, name: str, for_id: str) -> None:
-        """Remove the name from every image except `for_id`."""
+        """Remove a name from whichever image has it, so that image `for_id` can take it."""
         holders = [row.id for row in self._changed.values() if name in row.names]
         stored = self._view.get_by_name(api.Image, name)
         if stored is not None and stored.id not in self._changed:
@@ -269,7 +262,7 @@ class _Rows:
                 self.stage_row(row)
 
     def to_transaction(self, who: str) -> api.Transaction:
-        """Build the transaction. Rows that lose a name come first, so names are always unique."""
+        """Return the edits as a transaction that frees each image name before reusing it."""
         creates: list[api.Change] = []
         replaces: list[tuple[bool, api.Change]] = []
         for row in self._changed.values():

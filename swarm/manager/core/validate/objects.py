@@ -1,14 +1,9 @@
 """Transactions that create, replace and remove a stored object of any type."""
 
 from swarm import api
-from swarm.manager.core.store import View, wrap
-from swarm.manager.core.store.kinds import (
-    KIND_BY_TYPE,
-    Row,
-    StoreObject,
-    noun_of,
-    table_of,
-)
+from swarm.manager.core.store import View
+from swarm.manager.core.store.kinds import KIND_BY_TYPE, Row, StoreObject, noun_of, table_of
+from swarm.manager.core.store.objects import wrap
 from swarm.manager.core.validate.errors import ErrorCode, InvalidRequest
 
 
@@ -32,7 +27,7 @@ def create(row: StoreObject, who: str) -> api.Transaction:
 
 
 def replace(row: StoreObject, who: str) -> api.Transaction:
-    """Build a transaction that stores an edited copy, unless the original has changed meanwhile."""
+    """Build a transaction that replaces an object, and fails if it was modified concurrently."""
     change = api.Change(replace=wrap(row), expected_version=row.meta.version)
     return api.Transaction(who=who, changes=[change])
 

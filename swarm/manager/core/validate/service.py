@@ -4,11 +4,9 @@ from swarm import api
 from swarm.manager.core.allocator.ports import PortUnavailable
 from swarm.manager.core.allocator.revision import next_revision, revision_row, with_ports
 from swarm.manager.core.entry_order import keep_entry_order
-from swarm.manager.core.store import Ids, View, precondition, prunable_revisions, revision_id
-from swarm.manager.core.store.kinds import (
-    KIND_BY_TABLE,
-    objects_used_by,
-)
+from swarm.manager.core.store import Ids, View, precondition, revision_id
+from swarm.manager.core.store.kinds import KIND_BY_TABLE, objects_used_by
+from swarm.manager.core.store.retention import prunable_revisions
 from swarm.manager.core.validate import images, objects, secret_config_references, service_spec
 from swarm.manager.core.validate.errors import (
     ErrorCode,
@@ -40,7 +38,7 @@ def create(view: View, spec: api.ServiceSpec, ids: Ids, now_ns: int, who: str) -
     except PortUnavailable as error:
         raise InvalidRequest(str(error), ErrorCode.FAILED_PRECONDITION) from None
     transaction = api.Transaction(who=who, preconditions=_preconditions_of(view, spec))
-    # Build the messages in place. Constructors would copy them, and this is a hot path.
+    # Fill in the nested protobuf messages in place, because their constructors make slow copies.
     transaction.changes.add().create.service.CopyFrom(service)
     row = transaction.changes.add().create.service_revision
     row.CopyFrom(revision_row(view, service.id, 1, spec, who))
@@ -126,10 +124,9 @@ def remove(view: View, service_id: str, who: str) -> api.Transaction:
 def check_version(
     view: View, service_id: str, version: int, check_index: int | None = None
 ) -> api.Service:
-    """Return the service after checking for concurrent updates.
+    """Return the service, or raise InvalidRequest if its spec changed since the caller read it.
 
-    Raise InvalidRequest if its spec changed after `version` (0 skips this) or `check_index`. Status
-    written by managers doesn't count as a change.
+    `version` and `check_index` say which version the caller read. A `version` of 0 isn't checked.
     """
     service = objects.require(view, api.Service, service_id)
     row = view.revision_row(service.id, service.revision)
@@ -170,7 +167,7 @@ def _replace_service(
     ]
     if row is not None:
         changes.append(api.Change(create=api.Object(service_revision=row)))
-        # Prune old revisions here, so that the reconciler doesn't need a second log entry for it.
+        # Delete old revisions as part of the update, which saves a separate Raft log entry.
         changes += [
             api.Change(
                 delete=api.Deletion(
@@ -181,7 +178,7 @@ def _replace_service(
             if number != service.task_revision
         ]
     preconditions = _preconditions_of(view, spec)
-    # The tasks may reuse an old revision, which could be pruned before this transaction commits.
+    # The tasks may use an older revision of the spec. Fail the update if that gets deleted first.
     tasks_run = view.revision_row(service.id, service.task_revision)
     if tasks_run is not None:
         preconditions.append(precondition(tasks_run))
@@ -189,7 +186,7 @@ def _replace_service(
 
 
 def _preconditions_of(view: View, spec: api.ServiceSpec) -> list[api.Precondition]:
-    """Return preconditions that hold while the objects that the spec refers to are unchanged."""
+    """Return preconditions that fail if a secret, config or image used by the spec changes."""
     used = dict.fromkeys(objects_used_by(spec))
     rows = [view.get(KIND_BY_TABLE[table].row_type, key) for table, key in used]
     return [precondition(row) for row in rows if row is not None]
