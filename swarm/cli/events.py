@@ -21,9 +21,9 @@ from swarm.gotemplate.values import TextMap
 from swarm.model.docker.json_values import Json
 from swarm.model.units import NS_PER_SECOND
 
-KINDS = ("config", "node", "secret", "service", "task")
+KINDS = ("config", "network", "node", "secret", "service", "task")
 
-FILTERS = ("config", "event", "label", "node", "scope", "secret", "service", "task", "type")
+FILTERS = (*KINDS, "event", "label", "scope", "type")
 
 
 @click.command("events", cls=DockerCommand, help="Get real time events from the server")

@@ -14,7 +14,7 @@ from swarm.cli.output.moment import time_ago
 from swarm.cli.output.specdiff import diff_specs
 from swarm.cli.output.tables import Column, print_list
 from swarm.model.docker.json_values import rfc3339_nano
-from swarm.model.docker.service import service_spec_to_json
+from swarm.model.docker.service import readable_spec_to_json
 from swarm.model.units import ellipsis
 
 _TABLE = (
@@ -79,7 +79,7 @@ def _author_of(row: api.ServiceRevision) -> str:
 def _describe_changes(row: api.ServiceRevision, earlier: Sequence[api.ServiceRevision]) -> str:
     if not earlier:
         return "created" if row.revision == 1 else "earlier revisions are no longer stored"
-    found = diff_specs(service_spec_to_json(earlier[-1].spec), service_spec_to_json(row.spec))
+    found = diff_specs(readable_spec_to_json(earlier[-1].spec), readable_spec_to_json(row.spec))
     if not found:
         return "none"
     text = "; ".join(map(str, found))

@@ -12,6 +12,7 @@ from swarm.cli.framework.command import DockerCommand
 from swarm.cli.framework.errors import EXIT_USAGE, CliError
 from swarm.cli.framework.flags import STRING, inspect_format_option
 from swarm.cli.framework.session import Session
+from swarm.cli.network.list import inspect_network
 from swarm.cli.node.group import node_json
 from swarm.cli.output.inspect import print_inspect
 from swarm.cli.secrets_configs import CONFIG, SECRET
@@ -20,6 +21,7 @@ from swarm.model.docker import codec
 from swarm.model.docker.container import engine_json
 from swarm.model.docker.image import image_to_json
 from swarm.model.docker.json_values import Json
+from swarm.model.docker.network import endpoints_to_json
 from swarm.model.docker.service import service_to_json
 from swarm.model.docker.task import task_to_json
 from swarm.model.reference import InvalidReference, parse
@@ -115,6 +117,7 @@ def _container_json(client: Client, reference: str) -> Json:
         "Error": status.err,
         "Health": {"Status": health_of(task)},
     }
+    shown["NetworkSettings"]["Networks"] = endpoints_to_json(task)
     return task_to_json(task) | shown
 
 
@@ -133,6 +136,7 @@ def _image_json(client: Client, reference: str) -> Json:
 _KINDS: Mapping[str, Callable[[Client, str], Json]] = {
     "container": _container_json,
     "image": _image_json,
+    "network": inspect_network,
     "service": lambda client, name: service_to_json(client.services.get(name)),
     "task": lambda client, name: task_to_json(client.tasks.get(name)),
     "node": node_json,

@@ -26,6 +26,7 @@ _GROUPS = (
     lazy_group("history", "history", "Show who changed what, and when"),
     lazy_group("image", "image.group", "Manage images"),
     lazy_group("local", "local", "Manage a test cluster on this machine"),
+    lazy_group("network", "network.group", "Manage networks"),
     lazy_group("node", "node.group", "Manage Swarm nodes"),
     lazy_group("secret", "secrets_configs", "Manage Swarm secrets"),
     lazy_group("service", "service.group", "Manage Swarm services"),
@@ -72,7 +73,7 @@ _VERBS = (
 )
 _DOCKER_VERBS = (
     "builder", "buildx", "checkpoint", "commit", "cp", "create", "diff", "export", "import",
-    "manifest", "network", "pause", "plugin", "push", "rename", "search",
+    "manifest", "pause", "plugin", "push", "rename", "search",
     "top", "trust", "unpause", "update",
 )  # fmt: skip
 _DOCKER_FLAGS = ("--config", "--debug", "-D", "--log-level", "-l")

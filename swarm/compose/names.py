@@ -1,4 +1,4 @@
-"""The cluster-wide names of a stack's services, volumes, secrets and configs."""
+"""The cluster-wide names of a stack's services, networks, volumes, secrets and configs."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ class Names:
         return f"{self.stack}_{name}"
 
     def of_resource(self, name: str, fields: Fields) -> tuple[str, bool]:
-        """Return the cluster name of a volume, secret or config, and whether it is external.
+        """Return the name of a network, volume, secret or config, and whether it is external.
 
         This reads the keys `name` and `external`, including the legacy `external.name`.
         """

@@ -15,6 +15,7 @@ from swarm.compose.errors import ComposeError
 from swarm.compose.fields import Fields
 from swarm.compose.mounts import apply_mounts
 from swarm.compose.names import Names
+from swarm.compose.networks import parse_references
 from swarm.compose.ports import apply_ports
 from swarm.compose.project import Note, Project
 from swarm.compose.secrets_configs import apply_files
@@ -23,8 +24,6 @@ from swarm.model.stacks import IMAGE_LABEL, STACK_LABEL
 
 # The reasons why some Compose keys are ignored, which are shown in the warnings about them.
 _IGNORED_REASONS = {
-    "container_name": "tasks get their names from the service",
-    "network_mode": "every task has its own network",
     "privileged": "privileged containers are not supported. Use cap_add.",
     "devices": "devices are not supported",
     "pull_policy": "images are pulled only if the node doesn't have them",
@@ -34,7 +33,7 @@ _IGNORED_REASONS = {
     "domainname": "put the domain in hostname",
     "security_opt": "security options are not supported",
     "annotations": "use labels instead",
-    "external_links": "reach services of other stacks as STACK_SERVICE",
+    "external_links": "put both services on the same external network",
 }
 _RETRIES_MAX = 2**31 - 1
 _CONDITIONS: dict[str, api.DependencyCondition.ValueType] = {
@@ -69,7 +68,7 @@ def service_spec(
     apply_files(spec.task.container, fields, project, names)
     _apply_log_driver(spec.task, fields)
     _apply_dependencies(spec, fields, names, notes)
-    _apply_networks(spec, fields, notes)
+    spec.task.networks.extend(parse_references(name, fields, project, names, notes))
     notes += [*_renamed_links(fields), *_empty_command_notes(fields)]
     _apply_platform(spec.task, fields)
     return spec, [*notes, *fields.unread_notes(_IGNORED_REASONS)]
@@ -219,19 +218,6 @@ def _apply_dependencies(
                 condition=condition or api.DEPENDENCY_CONDITION_STARTED,
             )
         )
-
-
-def _apply_networks(spec: api.ServiceSpec, fields: Fields, notes: list[Note]) -> None:
-    node = fields.pop_node("networks")
-    if node is None:
-        return
-    networks = as_mapping(node, fields.path_of("networks"))
-    aliases: dict[str, None] = {}
-    for name, how in networks.entries.items():
-        one = Fields(as_mapping(how, "networks"), f"{fields.path_of('networks')}.{name}")
-        aliases |= dict.fromkeys(one.text_list("aliases"))
-        notes += one.unread_notes({})
-    spec.aliases.extend(aliases)
 
 
 def _empty_command_notes(fields: Fields) -> list[Note]:

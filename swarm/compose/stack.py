@@ -9,6 +9,7 @@ from swarm import api
 from swarm.compose.errors import ComposeError, Place
 from swarm.compose.fields import Fields
 from swarm.compose.names import Names
+from swarm.compose.networks import parse_networks
 from swarm.compose.project import Note, Project
 from swarm.compose.references import dependency_order
 from swarm.compose.secrets_configs import owned_specs
@@ -45,6 +46,7 @@ class Stack:
 
     name: str
     services: list[api.ServiceSpec]
+    networks: list[api.NetworkSpec]
     secrets: list[api.SecretSpec]
     configs: list[api.ConfigSpec]
     builds: list[Build]
@@ -77,13 +79,14 @@ def stack_of(project: Project, name: str) -> Stack:
         notes += found
     secrets = owned_specs(api.SecretSpec, project, names, notes)
     configs = owned_specs(api.ConfigSpec, project, names, notes)
-    notes += _network_notes(project)
+    networks = parse_networks(services, project, names, notes)
     places = {f"service {names.scoped(key)}": node.place for key, node in project.services.items()}
-    for noun, nodes in (("secret", project.secrets), ("config", project.configs)):
+    sections = {"network": project.networks, "secret": project.secrets, "config": project.configs}
+    for noun, nodes in sections.items():
         for key, node in nodes.items():
             own, _ = names.of_resource(key, Fields(node, key))
             places[f"{noun} {own}"] = node.place
-    return Stack(name, services, secrets, configs, builds, notes, places)
+    return Stack(name, services, networks, secrets, configs, builds, notes, places)
 
 
 def _awaited_services(services: dict[str, Mapping]) -> set[str]:
@@ -133,38 +136,3 @@ def _parse_build(
         )
     notes += fields.unread_notes({})
     return build
-
-
-def _network_notes(project: Project) -> list[Note]:
-    """Warn once that networks don't isolate services, and about each ignored network key."""
-    notes = [
-        Note(
-            service.place_of("networks"),
-            "networks don't isolate services yet. All services of the stack can reach each other.",
-        )
-        for service in project.services.values()
-        if service.get("networks") is not None
-    ][:1]
-    for name, node in project.networks.items():
-        fields = Fields(node, f"networks.{name}")
-        if _is_host_network(name, node):
-            text = f"{fields.path} is ignored: every task has its own network"
-            notes.append(Note(node.place, text))
-        for key in ("name", "external", "driver", "attachable", "labels"):
-            fields.pop_node(key)
-        if fields.node.entries.get("internal") is not None:
-            fields.pop_node("internal")
-            notes.append(
-                fields.note("internal", "is ignored: services can still connect to the outside")
-            )
-        notes += fields.unread_notes({})
-    return notes
-
-
-def _is_host_network(name: str, node: Mapping) -> bool:
-    """Return True for an external network named "host", which requests host networking."""
-    external = node.get("external")
-    if isinstance(external, Scalar) and external.value is not True:
-        return False
-    named = (external if isinstance(external, Mapping) else node).get("name")
-    return external is not None and (named.text if isinstance(named, Scalar) else name) == "host"

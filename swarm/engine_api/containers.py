@@ -15,7 +15,10 @@ from swarm.engine_api.protocol import Filters, Request, Response, Route
 from swarm.model.docker.container import engine_json
 from swarm.model.docker.enum_names import PROTOCOL
 from swarm.model.docker.json_values import Json, map_to_json, rfc3339_nano
+from swarm.model.docker.network import endpoints_to_json
 from swarm.model.docker.task import host_ports
+from swarm.model.networks import predefined_network_of
+from swarm.model.tasks import container_name_of
 from swarm.model.units import NS_PER_SECOND, human_duration
 
 _NEVER = "0001-01-01T00:00:00Z"
@@ -59,7 +62,7 @@ def _to_summary(view: api.TaskView, hostname: str) -> Json:
     }
     return {
         "Id": task.id,
-        "Names": [f"/{_name_of(task)}"],
+        "Names": [f"/{container_name_of(task)}"],
         "Image": display_image(container.image),
         "ImageID": "",
         "Command": " ".join([*container.command, *container.args]),
@@ -75,8 +78,8 @@ def _to_summary(view: api.TaskView, hostname: str) -> Json:
         "Labels": _labels_of(view, hostname),
         "State": state,
         "Status": status[state],
-        "HostConfig": {"NetworkMode": "default"},
-        "NetworkSettings": {"Networks": {}},
+        "HostConfig": {"NetworkMode": predefined_network_of(view.spec.task) or "default"},
+        "NetworkSettings": {"Networks": endpoints_to_json(view)},
         "Mounts": [],
     }
 
@@ -90,12 +93,8 @@ def _labels_of(view: api.TaskView, hostname: str) -> dict[str, str]:
         "com.docker.swarm.service.id": task.service_id,
         "com.docker.swarm.service.name": task.service_name,
         "com.docker.swarm.task.id": task.id,
-        "com.docker.swarm.task.name": _name_of(task),
+        "com.docker.swarm.task.name": container_name_of(task),
     }
-
-
-def _name_of(task: api.Task) -> str:
-    return f"{task.service_name}.{task.slot or task.node_id}.{task.id}"
 
 
 def _state_of(view: api.TaskView) -> str:
@@ -121,7 +120,7 @@ def get_task(client: Client, reference: str) -> api.TaskView:
 def _inspect_container(request: Request) -> Json:
     view = get_task(request.client, request.path["id"])
     task, status = view.task, view.task.status
-    service = api.Service(id=task.id, name=_name_of(task), meta=task.meta)
+    service = api.Service(id=task.id, name=container_name_of(task), meta=task.meta)
     state = _state_of(view)
     is_running = state == "running"
     shown = engine_json(api.ServiceView(service=service, spec=view.spec))
@@ -138,6 +137,7 @@ def _inspect_container(request: Request) -> Json:
         "StartedAt": rfc3339_nano(task.running_at_ns),
         "FinishedAt": _NEVER if is_running else rfc3339_nano(status.timestamp_ns),
     }
+    shown["NetworkSettings"]["Networks"] = endpoints_to_json(view)
     shown["Config"]["Labels"] |= _labels_of(view, "")
     return shown
 

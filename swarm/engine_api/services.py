@@ -5,11 +5,11 @@ from __future__ import annotations
 from swarm import api
 from swarm.cli.output.names import random_name
 from swarm.cli.service.list import FILTERS, matches_filters
-from swarm.engine_api.networks import has_networks, without_networks
 from swarm.engine_api.protocol import Request, Response, Route
 from swarm.model.docker.json_values import ApiError, Json
 from swarm.model.docker.preserve_fields import preserve_service_fields
 from swarm.model.docker.service import service_spec_from_json, service_to_json
+from swarm.model.stacks import DEFAULT_NETWORK, stack_of
 
 _LOGIN = "X-Registry-Auth"
 
@@ -59,20 +59,20 @@ def _update_service(request: Request) -> Json:
 def updated_spec(body: Json, current: api.ServiceSpec) -> api.ServiceSpec:
     """Build a service's new spec from an update request.
 
-    Fields that Docker's JSON can't express keep their values. So do the aliases, unless the request
-    names networks.
+    Fields that Docker's JSON can't express keep their values.
     """
     spec = _parse_spec(body)
     preserve_service_fields(spec, current)
-    if not has_networks(body):
-        spec.aliases.extend(current.aliases)
     return spec
 
 
 def _parse_spec(body: Json) -> api.ServiceSpec:
-    body, aliases = without_networks(body)
     spec = service_spec_from_json(body)
-    spec.aliases.extend(aliases)
+    # `docker stack deploy` adds STACK_default even if the file names no network. Marking it as
+    # implicit lets such stacks run on nodes that can't have networks.
+    stack = stack_of(spec.annotations.labels)
+    for joined in spec.task.networks:
+        joined.implicit = joined.network_id == f"{stack}_{DEFAULT_NETWORK}"
     return spec
 
 

@@ -18,6 +18,8 @@ NAMES_SERVER = "198.18.0.1"
 NAMES_DOMAIN = "stack.swarm"
 # This label marks the services that `swarmctl run` created.
 RUN_LABEL = "swarm.run"
+# A service of a stack joins the network with this short name unless it lists other networks.
+DEFAULT_NETWORK = "default"
 
 
 def stack_of(labels: Mapping[str, str]) -> str:

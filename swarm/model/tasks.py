@@ -34,3 +34,8 @@ def is_terminal(task: api.Task) -> bool:
 def is_desired_running(task: api.Task) -> bool:
     """Return True if the task is meant to run, and so counts as a replica of its service."""
     return task.desired_state <= api.TASK_STATE_RUNNING
+
+
+def container_name_of(task: api.Task) -> str:
+    """Return Docker's name for the task's container: SERVICE.SLOT.ID, or SERVICE.NODE.ID."""
+    return f"{task.service_name}.{task.slot or task.node_id}.{task.id}"

@@ -12,6 +12,7 @@ from swarm.cli.framework.errors import CliError
 from swarm.cli.framework.flags import (
     DURATION,
     INT,
+    LIST,
     STRING,
     UINT,
     Value,
@@ -19,10 +20,12 @@ from swarm.cli.framework.flags import (
     option_group,
 )
 from swarm.cli.framework.session import Session
+from swarm.cli.service.values import int_between
 from swarm.client import Client
 from swarm.client.connection import retry_on_conflict
 from swarm.model.docker.enum_names import AVAILABILITY
 from swarm.model.docker.json_values import ApiError
+from swarm.model.networks import DEFAULT_ADDRESS_POOL, DEFAULT_DATA_PATH_PORT, DEFAULT_SUBNET_LENGTH
 from swarm.model.units import NS_PER_SECOND
 
 _HEARTBEAT_NS = NS_PER_SECOND
@@ -89,20 +92,31 @@ _address_flags = option_group(
         type=STRING,
         help='Availability of the node ("active", "pause", "drain") (default "active")',
     ),
+    click.option(
+        "--data-path-addr",
+        type=STRING,
+        help='Address or interface to use for data path traffic (format: "<ip|interface>")',
+    ),
     listen_addr_option,
 )
 
 
-@swarm.command(
-    "init",
-    help="Initialize a swarm",
-    unsupported=(
-        *_UNSUPPORTED_SETTINGS,
-        "--data-path-addr",
-        "--data-path-port",
-        "--default-addr-pool",
-        "--default-addr-pool-mask-length",
-    ),
+@swarm.command("init", help="Initialize a swarm", unsupported=_UNSUPPORTED_SETTINGS)
+@click.option(
+    "--data-path-port",
+    type=int_between(0, 65535),
+    help=f"Port number to use for data path traffic (default {DEFAULT_DATA_PATH_PORT})",
+)
+@click.option(
+    "--default-addr-pool",
+    type=LIST,
+    multiple=True,
+    help=f"Default address pool in CIDR format (default {DEFAULT_ADDRESS_POOL})",
+)
+@click.option(
+    "--default-addr-pool-mask-length",
+    type=int_between(1, 32),
+    help=f"Default address pool subnet mask length (default {DEFAULT_SUBNET_LENGTH})",
 )
 @_address_flags
 @_setting_flags
@@ -113,6 +127,10 @@ def init(
     force_new_cluster: bool,
     advertise_addr: str | None,
     listen_addr: str | None,
+    data_path_addr: str | None,
+    data_path_port: int | None,
+    default_addr_pool: tuple[str, ...],
+    default_addr_pool_mask_length: int | None,
     availability: str | None,
     autolock: bool | None,
     cert_expiry: int | None,
@@ -136,6 +154,12 @@ def init(
         max_snapshots=max_snapshots or 0,
         force_new_cluster=force_new_cluster,
         auto_lock=bool(autolock),
+        data_path_address=data_path_addr or "",
+        network=api.NetworkSettings(
+            address_pools=[pool.strip() for text in default_addr_pool for pool in text.split(",")],
+            subnet_length=default_addr_pool_mask_length or 0,
+            data_path_port=data_path_port or 0,
+        ),
     )
     answer = session.client.daemon.init(request)
     click.echo(f"Swarm initialized: current node ({answer.node_id}) is now a manager.\n")
@@ -151,6 +175,9 @@ def init(
 
 def _reject_settings(ctx: click.Context) -> None:
     """Reject flags that change cluster settings, which --force-new-cluster always keeps."""
+    for name in ("data_path_port", "default_addr_pool", "default_addr_pool_mask_length"):
+        if was_given(ctx, name):
+            raise CliError(f"--{name.replace('_', '-')} can't be changed in an existing cluster.")
     for name in ("availability", *_SETTINGS):
         if was_given(ctx, name):
             flag = name.replace("_", "-")
@@ -166,9 +193,7 @@ def _print_join_line(role: str, token: str, address: str) -> None:
     click.echo(f"    swarmctl swarm join --token {token} {address}\n")
 
 
-@swarm.command(
-    "join", help="Join a swarm as a node and/or manager", unsupported=("--data-path-addr",)
-)
+@swarm.command("join", help="Join a swarm as a node and/or manager")
 @_address_flags
 @click.option("--token", type=STRING, help="Token for entry into the swarm")
 @click.argument("remote", metavar="HOST:PORT")
@@ -179,6 +204,7 @@ def join(
     token: str | None,
     advertise_addr: str | None,
     listen_addr: str | None,
+    data_path_addr: str | None,
     availability: str | None,
 ) -> None:
     if token == "-":  # noqa: S105 - where it comes from
@@ -194,6 +220,7 @@ def join(
         advertise_address=advertise_addr or "",
         listen_address=listen_addr or "",
         availability=_parse_availability(availability),
+        data_path_address=data_path_addr or "",
     )
     answer = session.client.daemon.join(request)
     role = "manager" if answer.role == api.NODE_ROLE_MANAGER else "worker"

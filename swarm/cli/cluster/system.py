@@ -234,7 +234,7 @@ system = DockerGroup(
 )
 
 
-@system.command("prune", help="Remove stopped containers and unused images")
+@system.command("prune", help="Remove stopped containers, and unused networks and images")
 @docker_bool_option("--all", "-a", help="Remove all unused images not just dangling ones")
 @docker_bool_option("--volumes", help="Prune anonymous volumes")
 @prune_flags
@@ -244,6 +244,7 @@ def prune(
 ) -> None:
     from swarm.cli.container.list import prune as prune_containers
     from swarm.cli.image.group import prune as prune_images
+    from swarm.cli.network.group import prune as prune_networks
     from swarm.cli.volume import PRUNE_FILTERS
     from swarm.cli.volume import prune as prune_volumes
 
@@ -252,8 +253,9 @@ def prune(
         prune_filter(filter, PRUNE_FILTERS)
     which = "all images that no service uses" if all else "all dangling images"
     which += ", and anonymous volumes of removed services" if volumes else ""
-    if force or confirm_prune(f"all stopped containers, and {which}"):
+    if force or confirm_prune(f"all stopped containers, all unused networks, and {which}"):
         ctx.invoke(prune_containers, filter=filter, force=True)
+        ctx.invoke(prune_networks, filter=filter, force=True)
         if volumes:
             ctx.invoke(prune_volumes, all=False, filter=filter, force=True)
         ctx.invoke(prune_images, all=all, filter=filter, force=True)

@@ -15,7 +15,7 @@ from swarm.cli.framework.errors import CliError
 from swarm.cli.output.specdiff import diff_specs
 from swarm.cli.service.wait import wait_for_service
 from swarm.client import Client, SwarmError
-from swarm.model.docker.service import service_spec_to_json
+from swarm.model.docker.service import readable_spec_to_json
 from swarm.model.stacks import IMAGE_LABEL, stack_of
 from swarm.model.units import NS_PER_SECOND
 
@@ -23,8 +23,13 @@ if TYPE_CHECKING:
     from swarm.compose.stack import Build, Stack
 
 _ERROR_PREFIX = re.compile(r"(?:Error response from daemon|Error): ")
-_OBJECT_NAME = re.compile(r"(?:service|secret|config) [^ :]+")
-_NOUNS = {api.TABLE_SERVICE: "service", api.TABLE_SECRET: "secret", api.TABLE_CONFIG: "config"}
+_OBJECT_NAME = re.compile(r"(?:service|network|secret|config) [^ :]+")
+_NOUNS = {
+    api.TABLE_SERVICE: "service",
+    api.TABLE_NETWORK: "network",
+    api.TABLE_SECRET: "secret",
+    api.TABLE_CONFIG: "config",
+}
 _PROGRESS_VERBS = {
     api.STACK_ACTION_CREATED: "Creating",
     api.STACK_ACTION_UPDATED: "Updating",
@@ -43,6 +48,7 @@ def deploy_request(
     return api.DeployStackRequest(
         name=stack.name,
         services=stack.services,
+        networks=stack.networks,
         secrets=stack.secrets,
         configs=stack.configs,
         prune=prune,
@@ -53,7 +59,7 @@ def deploy_request(
 
 @contextmanager
 def locate_errors(stack: Stack) -> Generator[None]:
-    """Prefix errors about a service, secret or config with its position in the Compose file."""
+    """Prefix errors about one of the stack's objects with its position in the Compose file."""
     try:
         yield
     except SwarmError as error:
@@ -147,7 +153,10 @@ def diff(client: Client, stack: Stack, *, prune: bool) -> bool:
     for change in differing:
         click.echo(f"{_PLAN_VERBS[change.action]} {_NOUNS[change.table]} {change.name}")
         if change.HasField("before") and change.HasField("after"):
-            before, after = service_spec_to_json(change.before), service_spec_to_json(change.after)
+            before, after = (
+                readable_spec_to_json(change.before),
+                readable_spec_to_json(change.after),
+            )
             for difference in diff_specs(before, after):
                 click.echo(f"  {difference}")
     if not differing:

@@ -30,7 +30,7 @@ _POLL_S = 0.2
 @click.command(
     "down",
     cls=DockerCommand,
-    help="Stop and remove services, secrets and configs",
+    help="Stop and remove services, networks, secrets and configs",
     unsupported=("--rmi", "--timeout", "-t"),
 )
 @ignored_option(

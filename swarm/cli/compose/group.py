@@ -306,7 +306,7 @@ def logs(
     "config",
     help="Parse, resolve and render compose file in canonical format",
     unsupported=(
-        "--environment", "--hash", "--lock-image-digests", "--models", "--networks",
+        "--environment", "--hash", "--lock-image-digests", "--models",
         "--no-consistency", "--no-env-resolution", "--no-interpolate", "--no-normalize",
         "--no-path-resolution", "--output", "-o", "--profiles",
         "--resolve-image-digests", "--variables",
@@ -316,6 +316,7 @@ def logs(
     "--format", type=click.Choice(["yaml", "json"]), default="yaml", help="Format the output"
 )
 @docker_bool_option("--images", help="Print the image names, one per line")
+@docker_bool_option("--networks", help="Print the network names, one per line")
 @docker_bool_option("--quiet", "-q", help="Only validate the configuration, don't print anything")
 @docker_bool_option("--services", "names_only", help="Print the service names, one per line")
 @docker_bool_option("--volumes", help="Print the volume names, one per line")
@@ -326,6 +327,7 @@ def config(
     services: tuple[str, ...],
     format: str,
     images: bool,
+    networks: bool,
     quiet: bool,
     names_only: bool,
     volumes: bool,
@@ -338,9 +340,10 @@ def config(
     print_notes(stack.notes)
     if quiet:
         return
-    if names_only or images or volumes:
+    if names_only or images or networks or volumes:
         lines: list[str] = []
         lines += project.services if names_only else ()
+        lines += project.networks if networks else ()
         lines += project.volumes if volumes else ()
         lines += dict.fromkeys(s.task.container.image for s in stack.services) if images else ()
         click.echo("".join(f"{line}\n" for line in lines), nl=False)

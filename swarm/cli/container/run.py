@@ -51,7 +51,7 @@ _REMOVE_AFTER_NS = 30_000_000_000
         "--ip6", "--ip", "--ipc", "--isolation", "--label-file",
         "--link-local-ip", "--link", "--log-driver", "--log-opt",
         "--mac-address", "--memory-reservation", "--memory-swap",
-        "--memory-swappiness", "--net", "--network-alias", "--network",
+        "--memory-swappiness",
         "--oom-kill-disable", "--oom-score-adj", "-P", "--pid",
         "--platform", "--privileged", "--publish-all", "--pull",
         "--runtime", "--security-opt", "--sig-proxy", "--storage-opt",
@@ -129,6 +129,10 @@ def _build_spec(image: str, command: Sequence[str], flags: Mapping[str, Any]) ->
         apply_flags(spec, flags, RUN)
     except CliError as error:
         raise CliError(error.message, EXIT_USAGE) from None
+    if flags["network_alias"]:
+        if not spec.task.networks:
+            raise CliError("--network-alias needs --network", EXIT_USAGE)
+        spec.task.networks[0].aliases.extend(flags["network_alias"])
     if flags["shm_size"]:
         shared = f"/dev/shm:mode=1777,size={flags['shm_size']}"  # noqa: S108 - a container path
         spec.task.container.mounts.append(parse_tmpfs(shared))

@@ -14,7 +14,7 @@ from swarm.cli.framework.flags import docker_bool_option, metavar, parse_filters
 from swarm.cli.output.moment import parse_time
 from swarm.cli.output.names import has_label
 
-_FILTERS = ("label", "label!", "until")
+PRUNE_FILTERS = ("label", "label!", "until")
 
 
 def prune_flags(command: Callable[..., Any]) -> Callable[..., Any]:
@@ -30,7 +30,7 @@ def prune_flags(command: Callable[..., Any]) -> Callable[..., Any]:
 
 
 def prune_filter(
-    values: Sequence[str], allowed: Collection[str] = _FILTERS
+    values: Sequence[str], allowed: Collection[str] = PRUNE_FILTERS
 ) -> Callable[[int, Mapping[str, str]], bool]:
     """Turn --filter values into a predicate on an object's creation time and labels."""
     filters = parse_filters(values, allowed)

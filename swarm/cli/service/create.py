@@ -26,7 +26,7 @@ from swarm.compose import envfile
     usage="[OPTIONS] IMAGE [COMMAND] [ARG...]",
     help="Create a new service",
     trailing_command=True,
-    unsupported=(*UNSUPPORTED_IN_BOTH, "--network"),
+    unsupported=UNSUPPORTED_IN_BOTH,
 )
 @spec_flags(CREATE)
 @waiting_flags

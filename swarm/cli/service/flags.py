@@ -109,6 +109,7 @@ _COMMAND = Value("command", values.parse_command)
 _COUNT = values.int_between(0, 2**32 - 1)
 _HOST = Value("list", values.parse_host)
 _LABEL = Value("list", values.parse_label)
+_NETWORK = Value("network", values.parse_network)
 _PORT = Value("port", parse_publish)
 _SPREAD = Value("pref", values.parse_spread)
 _UNITS = "(ns|us|ms|s|m|h)"
@@ -206,7 +207,11 @@ FLAGS: tuple[Flag, ...] = (
              "Specify configurations to expose to the service",
              item="a configuration file", update=merge.references),
 
-    # Flags for ports, hostnames and DNS.
+    # Flags for networks, ports, hostnames and DNS.
+    ListFlag("--network", "task.networks", _NETWORK, SERVICE, "Network attachments",
+             item="a network", update=merge.networks),
+    ListFlag("--network --net", "task.networks", _NETWORK, RUN, "Connect a container to a network"),
+    ListFlag("--network-alias", "", LIST, RUN, "Add network-scoped alias for the container"),
     ListFlag("--publish -p", "endpoint.ports", _PORT, ALL, "Publish a port as a node port",
              item="a published port", rm_by="target port", rm_parser=_PORT,
              convert=chain[Any].from_iterable, update=merge.ports),

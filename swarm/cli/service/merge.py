@@ -96,6 +96,25 @@ def references(
     return [*left, *added]
 
 
+def networks(
+    current: Sequence[api.NetworkReference], added: Sequence[api.NetworkReference], removed: _Texts
+) -> list[api.NetworkReference]:
+    """Merge networks by name, or else by ID prefix. Adding one again replaces its aliases."""
+    gone = [n for text in removed for n in _match_networks(current, text)]
+    # An added name may belong to a new network, so it must not be mistaken for an ID prefix.
+    added_texts = {n.network_id for n in added}
+    gone += [n for n in current if added_texts & {n.network_name, n.network_id}]
+    return [*(n for n in current if n not in gone), *added]
+
+
+def _match_networks(
+    current: Sequence[api.NetworkReference], text: str
+) -> list[api.NetworkReference]:
+    by_name = [n for n in current if n.network_name == text]
+    by_id = [n for n in current if text and n.network_id.startswith(text)]
+    return by_name or (by_id if len(by_id) == 1 else [])
+
+
 def ports(current: _Ports, added: Iterable[_Ports], removed: Iterable[_Ports]) -> _Ports:
     """Merge published ports. A removal matches by protocol, target port and publish mode."""
     gone = {_target(port) for port in chain(*removed)}

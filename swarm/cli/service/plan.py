@@ -12,7 +12,7 @@ from swarm.client import Client
 from swarm.gotemplate import to_json
 from swarm.model.docker.json_values import Json
 from swarm.model.docker.node import node_spec_to_json
-from swarm.model.docker.service import service_spec_to_json
+from swarm.model.docker.service import readable_spec_to_json
 
 EXIT_NOTHING_TO_DO = 0
 EXIT_CHANGES = 2
@@ -34,8 +34,8 @@ def show_plan(client: Client, changes: Sequence[api.PlannedChange], format: str 
 def _diff_specs(planned: api.PlannedObject) -> list[Difference]:
     if planned.HasField("old_node") or planned.HasField("new_node"):
         return diff_specs(node_spec_to_json(planned.old_node), node_spec_to_json(planned.new_node))
-    old = service_spec_to_json(planned.old_service) if planned.HasField("old_service") else {}
-    new = service_spec_to_json(planned.new_service) if planned.HasField("new_service") else {}
+    old = readable_spec_to_json(planned.old_service) if planned.HasField("old_service") else {}
+    new = readable_spec_to_json(planned.new_service) if planned.HasField("new_service") else {}
     return diff_specs(old, new)
 
 
@@ -120,7 +120,7 @@ def _omit_defaults(found: list[Difference]) -> list[Difference]:
 
     empty = api.ServiceSpec()
     empty.task.container.init = False
-    by_default = diff_specs({}, service_spec_to_json(with_defaults(empty)))
+    by_default = diff_specs({}, readable_spec_to_json(with_defaults(empty)))
     return [difference for difference in found if difference not in by_default]
 
 

@@ -91,7 +91,7 @@ def _parse_revision(text: str) -> int:
     cls=DockerCommand,
     usage="[OPTIONS] SERVICE",
     help="Update a service",
-    unsupported=(*UNSUPPORTED_IN_BOTH, "--network-add", "--network-rm"),
+    unsupported=UNSUPPORTED_IN_BOTH,
 )
 @spec_flags(UPDATE)
 @docker_bool_option("--rollback", help="Rollback to previous specification")

@@ -115,6 +115,24 @@ def parse_host_removal(text: str) -> tuple[str, str]:
     return name, address.removeprefix("[").removesuffix("]")
 
 
+def parse_network(text: str) -> api.NetworkReference:
+    """Parse a network's name or ID, or the long form "name=front,alias=www,alias=shop"."""
+    reference = api.NetworkReference()
+    for field in comma_separated(text) if "=" in text else [f"name={text}"]:
+        key, equals, value = (part.strip() for part in field.partition("="))
+        if not equals:
+            raise ValueError(f"invalid field {field}")
+        if key.lower() == "name":
+            reference.network_id = value
+        elif key.lower() == "alias":
+            reference.aliases.append(value)
+        else:
+            raise ValueError(f"invalid field key {key}: only name and alias are supported")
+    if not reference.network_id:
+        raise ValueError("network name/id is not specified")
+    return reference
+
+
 def parse_address(text: str) -> str:
     if not _is_address(text.strip()):
         raise ValueError(f"IP address is not correctly formatted: {text}")

@@ -8,15 +8,20 @@ from swarm import api
 from swarm.model.docker.codec import to_json
 from swarm.model.docker.enum_names import LOCAL_NODE_STATE
 from swarm.model.docker.json_values import Json, meta_to_json, to_base64
+from swarm.model.networks import fill_settings
 
 
 def cluster_to_json(cluster: api.Cluster, tls_info: Json | None = None) -> Json:
     """Return Docker's ClusterInfo, which is the Swarm object without its join tokens."""
     shown: Json = {"ID": cluster.id} | meta_to_json(cluster.meta)
+    network = fill_settings(cluster.network)
     return shown | {
         "Spec": cluster_spec_to_json(cluster.spec),
         "TLSInfo": tls_info or {},
         "RootRotationInProgress": False,
+        "DefaultAddrPool": list(network.address_pools),
+        "SubnetSize": network.subnet_length,
+        "DataPathPort": network.data_path_port,
     }
 
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 from swarm import api
 from swarm.model.docker.enum_names import MOUNT_TYPE, PROTOCOL
 from swarm.model.docker.json_values import Json, map_to_json, rfc3339_nano
+from swarm.model.networks import predefined_network_of
 
 
 def engine_json(view: api.ServiceView) -> Json:
@@ -31,13 +32,14 @@ def engine_json(view: api.ServiceView) -> Json:
             "Labels": map_to_json(container.labels),
         },
         "HostConfig": {
+            "NetworkMode": predefined_network_of(spec) or "default",
             "RestartPolicy": _restart_to_json(spec.restart),
             "Memory": limits.memory_bytes,
             "NanoCpus": limits.nano_cpus,
             "ReadonlyRootfs": container.read_only,
         },
         "Mounts": [_mount_to_json(mount) for mount in container.mounts],
-        "NetworkSettings": {"Ports": published_ports(view)},
+        "NetworkSettings": {"Ports": published_ports(view), "Networks": {}},
     }
 
 

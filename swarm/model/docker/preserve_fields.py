@@ -6,6 +6,7 @@ service scale` would erase every field that its JSON lacks.
 
 from __future__ import annotations
 
+from itertools import product
 from typing import cast
 
 from google.protobuf.message import Message
@@ -20,10 +21,11 @@ _NEWER_CONTAINER_FIELDS = ("oom_score_adj",)
 
 
 def preserve_service_fields(spec: api.ServiceSpec, current: api.ServiceSpec) -> None:
-    """Copy the fields that Docker's clients drop from `current` into the updated `spec`.
-
-    Aliases are not copied, because clients send them as part of the networks.
-    """
+    """Copy the fields that Docker's clients drop from `current` into the updated `spec`."""
+    for joined, known in product(spec.task.networks, current.task.networks):
+        if joined.network_id in (known.network_id, known.network_name):
+            joined.network_name, joined.implicit = known.network_name, known.implicit
+    spec.aliases.extend(current.aliases)
     spec.depends_on.extend(current.depends_on)
     _copy_unset(spec, current, ("remove_after_ns",))
     _copy_unset(spec.task.resources, current.task.resources, _NEWER_RESOURCE_FIELDS)

@@ -19,7 +19,7 @@ SPELLINGS = {
     "address": "Addr",
     "cpus": "CPUs",
     "ns": "",
-    **{word: word.upper() for word in ("gid", "id", "os", "pid", "tty", "uid")},
+    **{word: word.upper() for word in ("gid", "id", "mtu", "os", "pid", "tty", "uid")},
 }
 
 
@@ -70,9 +70,10 @@ LAYOUTS: Mapping[type[Message], tuple[str | Field | Constant, ...]] = {
         Field("container", "ContainerSpec", always=True),
         "resources",
         Field("restart", "RestartPolicy"),
-        "placement", "log_driver",
+        "placement", "networks", "log_driver",
         Field("force_update", always=True),
     ),
+    api.NetworkReference: (Field("network_id", "Target"),),
     api.ResourceRequirements: (
         "limits",
         Field("pids_limit", "Limits.Pids"),
@@ -141,6 +142,7 @@ LAYOUTS: Mapping[type[Message], tuple[str | Field | Constant, ...]] = {
 HIDDEN_FIELDS: Mapping[type[Message], tuple[str, ...]] = {
     api.ServiceSpec: ("depends_on", "aliases", "remove_after_ns"),
     api.ContainerSpec: ("attach_first",),
+    api.NetworkReference: ("network_name", "implicit"),
     api.NodeSpec: ("drain",),
     api.NodeDescription: ("images", "volumes"),
     api.EngineDescription: ("runtime", "runtime_reason"),
@@ -150,8 +152,8 @@ HIDDEN_FIELDS: Mapping[type[Message], tuple[str, ...]] = {
 
 # Requests that set these unsupported keys are rejected. Ignoring them would change how tasks run.
 UNSUPPORTED_KEYS: Mapping[type[Message], tuple[str, ...]] = {
-    api.ServiceSpec: ("Networks",),
-    api.TaskSpec: ("Networks", "PluginSpec", "NetworkAttachmentSpec"),
+    api.NetworkReference: ("DriverOpts",),
+    api.TaskSpec: ("PluginSpec", "NetworkAttachmentSpec"),
     api.ContainerSpec: ("Privileges",),
     api.Mount: (
         "ClusterOptions", "ImageOptions", "VolumeOptions.Subpath", "TmpfsOptions.Options",

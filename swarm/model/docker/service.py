@@ -8,7 +8,15 @@ from swarm import api
 from swarm.model import defaults
 from swarm.model.docker.codec import from_json, to_json
 from swarm.model.docker.enum_names import UPDATE_STATE
-from swarm.model.docker.json_values import ApiError, Json, get_object, meta_to_json, rfc3339_nano
+from swarm.model.docker.json_values import (
+    ApiError,
+    Json,
+    get_object,
+    get_objects,
+    meta_to_json,
+    rfc3339_nano,
+    without_empty,
+)
 from swarm.model.modes import is_job
 
 _MODES = ("replicated", "global", "replicatedjob", "globaljob")
@@ -19,6 +27,8 @@ def service_to_json(view: api.ServiceView, *, with_status: bool = False) -> Json
     service = view.service
     shown: Json = {"ID": service.id} | meta_to_json(service.meta)
     shown["Spec"] = service_spec_to_json(view.spec)
+    # Traefik reads the endpoint mode, so it is shown even if the spec leaves it at its default.
+    shown["Spec"].setdefault("EndpointSpec", to_json(view.spec.endpoint))
     if view.HasField("previous_spec"):
         shown["PreviousSpec"] = service_spec_to_json(view.previous_spec)
     shown["Endpoint"] = _endpoint_to_json(view)
@@ -60,9 +70,11 @@ def _update_status_to_json(status: api.UpdateStatus) -> Json:
 
 
 def _endpoint_to_json(view: api.ServiceView) -> Json:
-    if not view.service.ports:
-        return {"Spec": {}}
-    return {"Spec": to_json(view.spec.endpoint), "Ports": ports_to_json(view.service.ports)}
+    virtual_ips = [
+        {"NetworkID": one.network_id, "Addr": one.address} for one in view.service.addresses
+    ]
+    shown = without_empty({"Ports": ports_to_json(view.service.ports), "VirtualIPs": virtual_ips})
+    return {"Spec": to_json(view.spec.endpoint) if shown else {}} | shown
 
 
 def ports_to_json(ports: Iterable[api.PortConfig]) -> list[Json]:
@@ -75,6 +87,16 @@ def service_spec_to_json(spec: api.ServiceSpec) -> Json:
     return shown
 
 
+def readable_spec_to_json(spec: api.ServiceSpec) -> Json:
+    """Return a spec's JSON for diffs and other text output, with network names instead of IDs."""
+    shown = service_spec_to_json(spec)
+    for index, joined in enumerate(spec.task.networks):
+        shown["TaskTemplate"]["Networks"][index]["Target"] = (
+            joined.network_name or joined.network_id
+        )
+    return shown
+
+
 def service_spec_from_json(source: Json) -> api.ServiceSpec:
     """Parse Docker's ServiceSpec and fill in the defaults of its mode, or raise ApiError."""
     modes = [key for key, value in (get_object(source, "Mode") or {}).items() if value is not None]
@@ -83,6 +105,11 @@ def service_spec_from_json(source: Json) -> api.ServiceSpec:
     if modes and modes[0].lower() not in _MODES:
         raise ApiError(f'invalid Mode: "{modes[0]}"')
     spec = from_json(api.ServiceSpec, source)
+    if not spec.task.networks:
+        # Clients older than API 1.44 may send the networks outside the task template.
+        spec.task.networks.extend(
+            from_json(api.NetworkReference, one) for one in get_objects(source, "Networks")
+        )
     if not modes:
         spec.replicated.replicas = defaults.REPLICAS
     elif spec.HasField("replicated_job"):

@@ -6,6 +6,7 @@ from swarm import api
 from swarm.model.docker.codec import generic_to_json, to_json
 from swarm.model.docker.enum_names import TASK_STATE
 from swarm.model.docker.json_values import Json, meta_to_json, rfc3339_nano, without_empty
+from swarm.model.docker.network import attachments_to_json
 from swarm.model.docker.service import job_iteration, ports_to_json
 from swarm.model.modes import is_job
 
@@ -19,6 +20,8 @@ def task_to_json(view: api.TaskView) -> Json:
     )
     shown["Status"] = _status_to_json(task, host_ports(view))
     shown["DesiredState"] = desired_state(view)
+    if task.addresses:
+        shown["NetworksAttachments"] = attachments_to_json(view)
     if task.assigned_generic:
         shown["GenericResources"] = generic_to_json(task.assigned_generic)
     if is_job(view.spec):

@@ -1,0 +1,1 @@
+"""`swarmctl network`: overlay networks that connect tasks across nodes."""

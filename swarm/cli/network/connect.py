@@ -1,0 +1,95 @@
+"""`swarmctl network connect` and `disconnect`, for containers that `swarmctl run` started.
+
+A task's networks never change while it runs, so both commands replace the container.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+
+import click
+
+from swarm import api
+from swarm.cli.container.list import IsServiceError, find_container, newest_task, state_of
+from swarm.cli.framework.command import DockerCommand
+from swarm.cli.framework.errors import CliError
+from swarm.cli.framework.flags import LIST, ignored_option
+from swarm.cli.framework.session import Session
+from swarm.client import Client
+
+_EPILOG = "A running container is replaced, and loses the files that aren't in a volume."
+
+
+@click.command(
+    "connect",
+    cls=DockerCommand,
+    help="Connect a container to a network",
+    epilog=_EPILOG,
+    unsupported=("--driver-opt", "--gw-priority", "--ip", "--ip6", "--link", "--link-local-ip"),
+)
+@click.option(
+    "--alias", type=LIST, multiple=True, help="Add network-scoped alias for the container"
+)
+@click.argument("network")
+@click.argument("container")
+@click.pass_obj
+def connect(session: Session, network: str, container: str, alias: Sequence[str]) -> None:
+    connect_container(session.client, network, container, alias)
+
+
+@click.command(
+    "disconnect", cls=DockerCommand, help="Disconnect a container from a network", epilog=_EPILOG
+)
+@ignored_option("--force", "-f", help="Force the container to disconnect (always on)")
+@click.argument("network")
+@click.argument("container")
+@click.pass_obj
+def disconnect(session: Session, network: str, container: str) -> None:
+    disconnect_container(session.client, network, container)
+
+
+def connect_container(client: Client, network: str, container: str, aliases: Sequence[str]) -> None:
+    """Add a network to a container. Raise CliError if the container is already on it."""
+    network_id = client.networks.get(network).id
+
+    def add_network(spec: api.ServiceSpec) -> None:
+        if any(joined.network_id == network_id for joined in spec.task.networks):
+            raise CliError(f"container {container} is already attached to network {network}")
+        spec.task.networks.add(network_id=network_id, aliases=aliases)
+
+    _edit_container(client, container, add_network, f"--network-add {network}")
+
+
+def disconnect_container(client: Client, network: str, container: str) -> None:
+    """Remove a network from a container. Raise CliError if the container isn't on it."""
+    network_id = client.networks.get(network).id
+
+    def remove_network(spec: api.ServiceSpec) -> None:
+        joined_ids = [joined.network_id for joined in spec.task.networks]
+        if network_id not in joined_ids:
+            raise CliError(f"container {container} is not connected to network {network}")
+        del spec.task.networks[joined_ids.index(network_id)]
+
+    _edit_container(client, container, remove_network, f"--network-rm {network}")
+
+
+def _edit_container(
+    client: Client, container: str, change: Callable[[api.ServiceSpec], None], suggested_flag: str
+) -> None:
+    """Change a container's spec. For a service, raise a CliError that suggests the given flag."""
+    try:
+        view = find_container(client, container)
+    except IsServiceError:
+        raise CliError(
+            f"{container} wasn't started with `swarmctl run`. To change a service's networks, run "
+            f"`swarmctl service update {suggested_flag} SERVICE`."
+        ) from None
+    has_exited = state_of(view, newest_task(client, view.service.id)) == "exited"
+
+    def edit_spec(spec: api.ServiceSpec) -> None:
+        change(spec)
+        if has_exited:
+            # A new spec starts a new task, which would run a finished job a second time.
+            spec.replicated.replicas = 0
+
+    client.services.edit(view.service.id, edit_spec)

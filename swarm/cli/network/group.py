@@ -1,0 +1,132 @@
+"""The `swarmctl network` group, with the commands that create and remove networks."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+
+import click
+
+from swarm import api
+from swarm.cli.framework.command import DockerGroup
+from swarm.cli.framework.errors import CliError, try_each
+from swarm.cli.framework.flags import LIST, STRING, docker_bool_option, metavar
+from swarm.cli.framework.pruning import confirm_prune, prune_filter, prune_flags
+from swarm.cli.framework.session import Session
+from swarm.cli.network.connect import connect, disconnect
+from swarm.cli.network.list import find_networks, inspect, ls
+from swarm.cli.service.values import to_map
+from swarm.client import Client, NotFoundError
+from swarm.model.docker.json_values import ApiError
+from swarm.model.docker.network import ENCRYPTED_OPTION, check_driver
+
+network = DockerGroup(
+    "network", commands=[connect, disconnect, inspect, ls], help="Manage networks"
+)
+
+
+@network.command(
+    "create",
+    help="Create a network",
+    unsupported=(
+        "--aux-address", "--config-from", "--config-only", "--ip-range", "--ipam-driver",
+        "--ipam-opt", "--ipv4", "--ipv6",
+    ),
+)  # fmt: skip
+@docker_bool_option("--attachable", help="Enable manual container attachment")
+@click.option(
+    "--driver", "-d", type=STRING, default="", help='Driver to manage the Network (only "overlay")'
+)
+@click.option("--gateway", type=STRING, default="", help="IPv4 Gateway for the subnet")
+@docker_bool_option("--ingress", help="Create swarm routing-mesh network")
+@docker_bool_option("--internal", help="Restrict external access to the network")
+@click.option("--label", type=LIST, multiple=True, help="Set metadata on a network")
+@click.option(
+    "--opt",
+    "-o",
+    type=metavar("map"),
+    multiple=True,
+    help='Set driver specific options, such as "encrypted"',
+)
+@click.option(
+    "--scope", type=STRING, default="", help='Control the network\'s scope (only "swarm")'
+)
+@click.option(
+    "--subnet",
+    type=STRING,
+    multiple=True,
+    help="Subnet in CIDR format that represents a network segment",
+)
+@click.argument("name", metavar="NETWORK")
+@click.pass_obj
+def create(
+    session: Session,
+    name: str,
+    attachable: bool,
+    driver: str,
+    gateway: str,
+    ingress: bool,
+    internal: bool,
+    label: Sequence[str],
+    opt: Sequence[str],
+    scope: str,
+    subnet: Sequence[str],
+) -> None:
+    try:
+        check_driver(driver, scope)
+    except ApiError as error:
+        raise CliError(str(error)) from None
+    if len(subnet) > 1:
+        raise CliError("A network can have only one subnet.")
+    options = to_map(opt)
+    for key in sorted(options.keys() - {ENCRYPTED_OPTION}):
+        click.echo(f"warning: --opt {key} has no effect. Only --opt encrypted has one.", err=True)
+    spec = api.NetworkSpec(
+        annotations=api.Annotations(name=name, labels=to_map(label)),
+        subnet=subnet[0] if subnet else "",
+        gateway=gateway,
+        attachable=attachable,
+        internal=internal,
+        ingress=ingress,
+        encrypted=ENCRYPTED_OPTION in options,
+        options=options,
+    )
+    click.echo(session.client.networks.create(spec).id)
+
+
+@network.command("rm", aliases=("remove",), help="Remove one or more networks")
+@docker_bool_option("--force", "-f", help="Do not error if the network does not exist")
+@click.argument("references", metavar="NETWORK", nargs=-1, required=True)
+@click.pass_obj
+def rm(session: Session, references: Sequence[str], force: bool) -> None:
+    def remove_network(reference: str) -> None:
+        try:
+            session.client.networks.remove(reference)
+            click.echo(reference)
+        except NotFoundError:
+            if not force:
+                raise
+
+    try_each(references, remove_network)
+
+
+@network.command("prune", help="Remove all unused networks")
+@prune_flags
+@click.pass_obj
+def prune(session: Session, filter: Sequence[str], force: bool) -> None:
+    should_prune = prune_filter(filter)
+    if not (force or confirm_prune("all custom networks that no service uses")):
+        return
+    if names := prune_networks(session.client, should_prune):
+        click.echo("\n".join(["Deleted Networks:", *names, ""]))
+
+
+def prune_networks(
+    client: Client, should_prune: Callable[[int, Mapping[str, str]], bool]
+) -> list[str]:
+    """Remove the unused networks that `should_prune` selects, and return their names."""
+    names: list[str] = []
+    for unused in find_networks(client, {"dangling": ["true"]}):
+        if should_prune(unused.meta.created_at_ns, unused.spec.annotations.labels):
+            client.networks.remove(unused.id)
+            names.append(unused.spec.annotations.name)
+    return names

@@ -1,0 +1,107 @@
+"""Conversion of a Compose project's networks, and of each service's references to them."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from swarm import api
+from swarm.compose.fields import Fields
+from swarm.compose.names import Names
+from swarm.compose.project import Note, Project
+from swarm.compose.tree import Mapping, as_mapping
+from swarm.model.docker.network import ENCRYPTED_OPTION, OVERLAY
+from swarm.model.networks import PREDEFINED
+from swarm.model.stacks import DEFAULT_NETWORK, STACK_LABEL
+
+# Files that were written for one machine ask for "bridge". An overlay network does the same job.
+_DRIVERS = ("", OVERLAY, "bridge")
+_IGNORED_REASONS = {
+    "ipv4_address": "the cluster chooses addresses. Use the service's name.",
+    "ipv6_address": "networks have only IPv4",
+}
+
+
+def parse_references(
+    service: str, fields: Fields, project: Project, names: Names, notes: list[Note]
+) -> list[api.NetworkReference]:
+    """Return the networks that a service joins, by name. Raise ComposeError for a conflict.
+
+    The service's short name and its `container_name` are aliases on each overlay network.
+    """
+    own_names = [name for name in (service, fields.text("container_name")) if name]
+    joined = as_mapping(fields.pop_node("networks"), fields.path_of("networks")).entries
+    mode = fields.text("network_mode")
+    if mode in PREDEFINED:
+        if joined:
+            raise fields.error("network_mode", "can't be used together with networks")
+        return [api.NetworkReference(network_id=mode)]
+    if mode:
+        notes.append(fields.note("network_mode", "is ignored: only host and none are supported"))
+    references: list[api.NetworkReference] = []
+    for key in joined or [DEFAULT_NETWORK]:
+        path = f"{fields.path_of('networks')}.{key}"
+        settings = Fields(as_mapping(joined.get(key), path), path)
+        name, _ = names.of_resource(key, _read_definition(project, key))
+        reference = api.NetworkReference(network_id=name, implicit=key not in project.networks)
+        if name not in PREDEFINED:
+            reference.aliases.extend(dict.fromkeys([*own_names, *settings.text_list("aliases")]))
+        references.append(reference)
+        notes += settings.unread_notes(_IGNORED_REASONS)
+    return references
+
+
+def parse_networks(
+    services: Iterable[api.ServiceSpec], project: Project, names: Names, notes: list[Note]
+) -> list[api.NetworkSpec]:
+    """Return the networks to create. As in Docker, external and unused ones are left out."""
+    used = {joined.network_id for spec in services for joined in spec.task.networks}
+    spec_by_name: dict[str, api.NetworkSpec] = {}
+    for key in dict.fromkeys([*project.networks, DEFAULT_NETWORK]):
+        fields = _read_definition(project, key)
+        name, is_external = names.of_resource(key, fields)
+        if name not in used:
+            continue
+        if not is_external and name not in PREDEFINED:
+            spec_by_name.setdefault(name, _parse_spec(name, fields, names.stack, notes))
+        notes += fields.unread_notes({})
+    return list(spec_by_name.values())
+
+
+def _read_definition(project: Project, key: str) -> Fields:
+    """Return a network's top-level entry. An undeclared `default` network gets an empty one."""
+    return Fields(project.networks.get(key, Mapping({}, project.tree.place)), f"networks.{key}")
+
+
+def _parse_spec(name: str, fields: Fields, stack: str, notes: list[Note]) -> api.NetworkSpec:
+    if fields.text("driver") not in _DRIVERS:
+        notes.append(fields.note("driver", "is ignored: every network is an overlay network"))
+    if fields.boolean("enable_ipv6"):
+        notes.append(fields.note("enable_ipv6", "is ignored: networks have only IPv4"))
+    options = fields.text_map("driver_opts")
+    notes += [
+        fields.note("driver_opts", f"{key} is ignored: only encrypted has an effect")
+        for key in options
+        if key != ENCRYPTED_OPTION
+    ]
+    labels = fields.text_map("labels") | {STACK_LABEL: stack}
+    spec = api.NetworkSpec(
+        annotations=api.Annotations(name=name, labels=labels),
+        attachable=fields.boolean("attachable") or False,
+        internal=fields.boolean("internal") or False,
+        encrypted=ENCRYPTED_OPTION in options,
+        options=options,
+    )
+    if ipam := fields.section("ipam"):
+        _apply_ipam(spec, ipam, notes)
+    return spec
+
+
+def _apply_ipam(spec: api.NetworkSpec, ipam: Fields, notes: list[Note]) -> None:
+    if ipam.text("driver") not in ("", "default"):
+        notes.append(ipam.note("driver", "is ignored: the cluster chooses addresses"))
+    for config in ipam.section_list("config"):
+        subnet, gateway = config.text("subnet"), config.text("gateway")
+        if spec.subnet or ":" in subnet:
+            notes.append(config.note("subnet", "is ignored: a network has one IPv4 subnet"))
+        else:
+            spec.subnet, spec.gateway = subnet, gateway

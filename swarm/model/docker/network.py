@@ -1,0 +1,187 @@
+"""Networks in Docker's JSON, and the addresses that services and tasks have on them."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from swarm import api
+from swarm.model.docker.codec import from_json
+from swarm.model.docker.json_values import (
+    ApiError,
+    Json,
+    get_bool,
+    get_map,
+    get_object,
+    get_objects,
+    get_text,
+    get_value,
+    map_to_json,
+    reject_keys,
+    rfc3339_nano,
+)
+from swarm.model.networks import HOST, INGRESS_NAME, NONE, PREDEFINED, ip_of
+from swarm.model.tasks import container_name_of, is_terminal
+
+OVERLAY = "overlay"
+# As in Docker, this driver option turns encryption on whatever its value is.
+ENCRYPTED_OPTION = "encrypted"
+
+
+def driver_of(network: api.Network) -> str:
+    return {HOST: "host", NONE: "null"}.get(network.id, OVERLAY)
+
+
+def scope_of(network: api.Network) -> str:
+    return "local" if network.id in PREDEFINED else "swarm"
+
+
+def check_driver(driver: str, scope: str) -> None:
+    """Raise ApiError unless driver and scope are empty or describe an overlay network."""
+    if driver not in ("", OVERLAY):
+        raise ApiError(f"The network driver {driver} is not supported. Use --driver overlay.")
+    if scope not in ("", "swarm"):
+        raise ApiError(f"The scope {scope} is not supported. Every network has the scope swarm.")
+
+
+def network_spec_from_json(source: Json) -> api.NetworkSpec:
+    """Parse the body of POST /networks/create. Raise ApiError if it needs a missing feature."""
+    check_driver(get_text(source, "Driver"), get_text(source, "Scope"))
+    reject_keys(source, ("EnableIPv6", "ConfigOnly", "ConfigFrom"))
+    if get_value(source, "EnableIPv4") is False:
+        raise ApiError("A network without IPv4 is not supported.")
+    ipam = get_object(source, "IPAM") or {}
+    if (driver := get_text(ipam, "Driver")) not in ("", "default"):
+        raise ApiError(f"The IPAM driver {driver} is not supported.")
+    config, *others = get_objects(ipam, "Config") or [Json()]
+    if others:
+        raise ApiError("A network can have only one subnet.")
+    reject_keys(config, ("IPRange", "AuxiliaryAddresses"))
+    options = get_map(source, "Options")
+    return api.NetworkSpec(
+        annotations=from_json(api.Annotations, source),
+        subnet=get_text(config, "Subnet"),
+        gateway=get_text(config, "Gateway"),
+        attachable=get_bool(source, "Attachable"),
+        internal=get_bool(source, "Internal"),
+        ingress=get_bool(source, "Ingress"),
+        encrypted=ENCRYPTED_OPTION in options,
+        options=options,
+    )
+
+
+def network_to_json(network: api.Network, tasks: Iterable[api.Task] = ()) -> Json:
+    """Return Docker's Network object. `tasks` are listed as its containers."""
+    spec = network.spec
+    subnets = [{"Subnet": network.subnet, "Gateway": network.gateway}] if network.subnet else []
+    implied_options = {ENCRYPTED_OPTION: ""} if spec.encrypted else {}
+    return {
+        "Name": spec.annotations.name,
+        "Id": network.id,
+        "Created": rfc3339_nano(network.meta.created_at_ns),
+        "Scope": scope_of(network),
+        "Driver": driver_of(network),
+        "EnableIPv4": True,
+        "EnableIPv6": False,
+        "IPAM": {"Driver": "default", "Options": None, "Config": subnets},
+        "Internal": spec.internal,
+        "Attachable": spec.attachable,
+        "Ingress": spec.ingress,
+        "ConfigFrom": {"Network": ""},
+        "ConfigOnly": False,
+        "Containers": {
+            task.id: {
+                "Name": container_name_of(task),
+                "EndpointID": task.id,
+                "IPv4Address": find_address(task.addresses, network.id).address,
+                "IPv6Address": "",
+            }
+            for task in tasks
+        },
+        "Options": map_to_json({**implied_options, **spec.options}),
+        "Labels": map_to_json(spec.annotations.labels),
+    }
+
+
+def members_to_json(
+    network_id: str,
+    tasks: Iterable[api.Task],
+    services: Iterable[api.Service],
+    nodes: Iterable[api.Node],
+) -> Json:
+    """Return `Peers` and `Services` for `network inspect -v`. All `tasks` are on the network."""
+    description_by_id = {node.id: node.description for node in nodes}
+    peer_by_node_id: dict[str, Json] = {}
+    tasks_by_service_id: dict[str, list[Json]] = {}
+    for task in tasks:
+        node = description_by_id.get(task.node_id, api.NodeDescription())
+        peer_by_node_id[task.node_id] = {"Name": node.hostname, "IP": node.data_path.address}
+        tasks_by_service_id.setdefault(task.service_id, []).append(
+            {
+                "Name": container_name_of(task),
+                "EndpointID": task.id,
+                "EndpointIP": ip_of(find_address(task.addresses, network_id)),
+                "Info": {"Host IP": node.data_path.address},
+            }
+        )
+    service_by_name: Json = {}
+    for service in sorted(services, key=lambda service: service.name):
+        virtual_ip = ip_of(find_address(service.addresses, network_id))
+        if virtual_ip or service.id in tasks_by_service_id:
+            service_by_name[service.name] = {
+                "VIP": virtual_ip,
+                "Ports": [
+                    f"Target: {port.target_port}, Publish: {port.published_port}"
+                    for port in service.ports
+                ],
+                "Tasks": tasks_by_service_id.get(service.id, []),
+            }
+    peers = sorted(peer_by_node_id.values(), key=lambda peer: peer["Name"])
+    return {"Peers": peers, "Services": service_by_name}
+
+
+def find_address(addresses: Iterable[api.NetworkAddress], network_id: str) -> api.NetworkAddress:
+    """Return the address on the given network, or an empty message if there is none."""
+    return next((one for one in addresses if one.network_id == network_id), api.NetworkAddress())
+
+
+def attachments_to_json(view: api.TaskView) -> list[Json]:
+    """Return a task's `NetworksAttachments`, from which proxies like Traefik read its addresses."""
+    return [
+        {
+            "Network": {
+                "ID": address.network_id,
+                "Spec": {"Name": _find_reference(view, address).network_name},
+                "DriverState": {"Name": OVERLAY},
+            },
+            "Addresses": [address.address],
+        }
+        for address in view.task.addresses
+    ]
+
+
+def endpoints_to_json(view: api.TaskView) -> Json:
+    """Return a container's `NetworkSettings.Networks`. An exited container has no addresses."""
+    shown: Json = {
+        reference.network_name: _endpoint_to_json(reference, "")
+        for reference in view.spec.task.networks
+    }
+    for address in () if is_terminal(view.task) else view.task.addresses:
+        reference = _find_reference(view, address)
+        shown[reference.network_name] = _endpoint_to_json(reference, address.address)
+    return shown
+
+
+def _endpoint_to_json(reference: api.NetworkReference, address: str) -> Json:
+    ip, _, prefix_length = address.partition("/")
+    return {
+        "Aliases": list(reference.aliases) or None,
+        "NetworkID": reference.network_id,
+        "IPAddress": ip,
+        "IPPrefixLen": int(prefix_length or 0),
+    }
+
+
+def _find_reference(view: api.TaskView, address: api.NetworkAddress) -> api.NetworkReference:
+    """Return the spec's entry for an address's network. Only the ingress network has no entry."""
+    ingress = api.NetworkReference(network_id=address.network_id, network_name=INGRESS_NAME)
+    return next((n for n in view.spec.task.networks if n.network_id == address.network_id), ingress)
