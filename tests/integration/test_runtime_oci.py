@@ -19,8 +19,9 @@ from swarm.worker.runtime.builtin_images.archive import Entry, write_archive
 from swarm.worker.runtime.builtin_images.demo import DEMO_REFERENCE
 from swarm.worker.runtime.builtin_images.probe import PROGRAMS, build_elf
 from swarm.worker.runtime.monitored.power_failure import kill_node
-from swarm.worker.runtime.oci import bundle, network
-from swarm.worker.runtime.oci.network import NodeNetwork
+from swarm.worker.runtime.namespaces import NETNS_DIRECTORY
+from swarm.worker.runtime.oci import bundle
+from swarm.worker.runtime.oci.bridge import Bridge
 from swarm.worker.runtime.oci.runtime import OciRuntime
 from swarm.worker.runtime.port import (
     ContainerState,
@@ -61,7 +62,7 @@ async def runtime(tmp_path: Path, identity: Identity):
 
 def traces(identity: Identity, folder: Path) -> list[str]:
     """List this node's bridge, links, namespaces, cgroups, mounts and secrets to detect leaks."""
-    bridge = NodeNetwork(identity, nat=False).netns_name("").removesuffix("-")
+    bridge = Bridge(identity, nat=False).name
     secrets = f"swarm-{bridge.removeprefix('sw')}*"
     links = subprocess.run(["ip", "-o", "link"], capture_output=True, text=True, check=True).stdout
     mounts = Path("/proc/self/mountinfo").read_text()
@@ -166,19 +167,19 @@ async def test_two_nodes_on_one_machine_have_different_subnets(
 
 @pytest.fixture
 async def node(identity: Identity):
-    node = NodeNetwork(identity, nat=False)
+    node = Bridge(identity, nat=False)
     yield node
     prefix = node.netns_name("")
-    for name in await asyncio.to_thread(os.listdir, network.NETNS_DIRECTORY):
+    for name in await asyncio.to_thread(os.listdir, NETNS_DIRECTORY):
         if name.startswith(prefix):
             await node.detach(name.removeprefix(prefix))
 
 
 async def test_container_with_a_reused_address_is_reached_at_once(
-    node: NodeNetwork, monkeypatch: pytest.MonkeyPatch
+    node: Bridge, monkeypatch: pytest.MonkeyPatch
 ):
     # With only five addresses, one is soon reused.
-    monkeypatch.setattr(network, "PREFIX_LENGTH", 29)
+    monkeypatch.setattr("swarm.worker.runtime.oci.bridge.PREFIX_LENGTH", 29)
     await node.attach("other")
     address = await node.attach("old")
     await assert_reached(address)
@@ -196,13 +197,13 @@ async def assert_reached(address: str) -> None:
 
 
 @pytest.mark.parametrize("is_old", [False, True])
-async def test_bridge_keeps_its_mac_address_when_a_port_leaves(node: NodeNetwork, is_old: bool):
+async def test_bridge_keeps_its_mac_address_when_a_port_leaves(node: Bridge, is_old: bool):
     if is_old:  # Older versions created the bridge without a fixed MAC address.
-        options = f"{node.bridge} type bridge"
+        options = f"{node.name} type bridge"
         await asyncio.to_thread(subprocess.run, f"ip link add {options}".split(), check=True)
-        subnet = f"ip addr add 198.51.100.1/24 dev {node.bridge}"
+        subnet = f"ip addr add 198.51.100.1/24 dev {node.name}"
         await asyncio.to_thread(subprocess.run, subnet.split(), check=True)
-    mac_address = Path(f"/sys/class/net/{node.bridge}/address")
+    mac_address = Path(f"/sys/class/net/{node.name}/address")
     seen: list[str] = []
     for change in (node.attach("a"), node.attach("b"), node.detach("a")):
         await change
@@ -210,10 +211,8 @@ async def test_bridge_keeps_its_mac_address_when_a_port_leaves(node: NodeNetwork
     assert len(set(seen)) == 1
 
 
-async def test_namespace_of_a_killed_agent_gives_its_address_back(
-    node: NodeNetwork, identity: Identity
-):
-    address = await NodeNetwork(identity, nat=False).attach("half-made")
+async def test_namespace_of_a_killed_agent_gives_its_address_back(node: Bridge, identity: Identity):
+    address = await Bridge(identity, nat=False).attach("half-made")
     assert await node.attach("new") == address
     assert not await asyncio.to_thread(os.path.exists, node.netns_path("half-made"))
 

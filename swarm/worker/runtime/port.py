@@ -68,6 +68,7 @@ class Endpoint(NamedTuple):
 
 # In an /etc/hosts entry, this placeholder stands for the node's address as seen from the container.
 HOST_GATEWAY = "host-gateway"
+LOOPBACK = "127.0.0.1"
 
 
 @dataclass(frozen=True, slots=True)
@@ -150,6 +151,11 @@ class TaskRun:
         container.ClearField("mounts")
         container.mounts.extend(mounts)
         return replace(self, container=container)
+
+    @property
+    def address(self) -> str:
+        """The task's IP address on its primary network, or "" if it has no networks."""
+        return next((n.address.partition("/")[0] for n in self.networks if n.primary), "")
 
     @property
     def host_entries(self) -> list[tuple[str, str]]:
@@ -349,7 +355,7 @@ class RuntimeConfig:
     docker_host: str = ""
     # The OCI runtime program. The default is runc or crun, whichever works.
     oci_runtime: str = ""
-    # NAT lets containers of the oci runtime reach other machines.
+    # NAT lets containers on the oci runtime's fallback bridge reach other machines.
     nat: bool = True
     layout: Layout | None = None
 

@@ -8,6 +8,7 @@ import struct
 from pathlib import Path
 
 from swarm import api
+from swarm.model.networks import HOST, NONE
 from swarm.worker.runtime.builtin_images.archive import Entry, write_archive
 from swarm.worker.runtime.builtin_images.demo import write_demo_image
 from swarm.worker.runtime.port import Images, Runtime, RuntimeFailed, TaskRun
@@ -26,8 +27,9 @@ PROGRAMS = {
 
 async def run_probe(runtime: Runtime, task_id: str, container: api.ContainerSpec) -> None:
     """Run a test task, and raise RuntimeRefused or RuntimeFailed unless it succeeds."""
+    network = NONE if runtime.capabilities.runs_containers else HOST
     try:
-        await runtime.prepare(TaskRun(task_id, task_id, container))
+        await runtime.prepare(TaskRun(task_id, task_id, container, predefined_network=network))
         await runtime.start(task_id)
         ended = await runtime.wait(task_id)
     finally:

@@ -13,6 +13,8 @@ from swarm.worker.runtime.port import CLUSTER_LABEL, NODE_LABEL, TASK_LABEL, Ide
 from swarm.worker.runtime.task_files import MountedFile
 
 NANOSECONDS = 1_000_000_000
+# This label holds the IP address at which a container on several networks gets published ports.
+ADDRESS_LABEL = "swarm.task.address"
 
 # Docker names some settings differently for services and for containers. These tables map the
 # service's names to the container's.
@@ -58,6 +60,7 @@ def container_config(
             CLUSTER_LABEL: identity.cluster_id,
             NODE_LABEL: identity.node_id,
             TASK_LABEL: run.task_id,
+            **({ADDRESS_LABEL: run.address} if run.networks else {}),
         },
         "StdinOnce": spec.open_stdin and spec.attach_first,
         # Docker stores this flag, so a restarted agent can tell that a client is about to attach.
@@ -81,6 +84,7 @@ def _host_config(run: TaskRun) -> dict[str, Any]:
         "MemorySwap": run.memory_and_swap_bytes,
         "PidsLimit": resources.pids_limit,
         "ExtraHosts": [f"{name}:{address}" for name, address in run.host_entries],
+        "NetworkMode": run.predefined_network,
         "Dns": list(dns.nameservers),
         "DnsSearch": list(dns.search),
         "DnsOptions": list(dns.options),

@@ -30,6 +30,7 @@ from swarm.worker.runtime.docker.errors import (
 )
 from swarm.worker.runtime.docker.images import DockerImages
 from swarm.worker.runtime.docker.logs import EngineLog
+from swarm.worker.runtime.docker.networks import DockerNetworks
 from swarm.worker.runtime.docker.stdio import DockerAttachment, DockerExec
 from swarm.worker.runtime.docker.volumes import DockerVolumes
 from swarm.worker.runtime.mounts import container_mounts, volume_names
@@ -37,10 +38,6 @@ from swarm.worker.runtime.task_files import MountedFile, TaskFiles
 from swarm.worker.uninterrupted import uninterrupted
 
 SOCKETS = ("/var/run/docker.sock", "/run/podman/podman.sock")
-# Containers join this Docker network by default.
-BRIDGE_NETWORK = "bridge"
-# Podman doesn't report the interface of its default network, but uses this name for it.
-PODMAN_BRIDGE = "podman0"
 RECONNECT_S = 1.0
 REMOVAL_POLL_S = 0.1
 REMOVAL_WAIT_S = 10.0
@@ -52,7 +49,7 @@ class DockerRuntime(port.Runtime):
     """A runtime driver that talks to the Docker Engine over its socket.
 
     `host` is a path or URL. If it is empty, $DOCKER_HOST or a standard socket is used. `scratch` is
-    a directory for temporary image archives.
+    a directory for the driver's own files.
     """
 
     name = "docker"
@@ -64,6 +61,7 @@ class DockerRuntime(port.Runtime):
         self._scratch = scratch
         self._files = TaskFiles(identity.cluster_id, identity.node_id)
         self._client: Docker | None = None
+        self._networks = DockerNetworks(lambda: self._docker, identity, scratch / "endpoints")
         self._container_ids: dict[str, str] = {}
         # For each task that hasn't started yet, records whether a client is expected to attach.
         self._unstarted: dict[str, bool] = {}
@@ -110,11 +108,9 @@ class DockerRuntime(port.Runtime):
             raise port.RuntimeFailed(str(error)) from None
         return f"{version.get('Version', '')} (API {version.get('ApiVersion')})"
 
-    async def bridge(self) -> str:
-        async with engine_errors("read Docker's network settings"):
-            network = await (await self._docker.networks.get(BRIDGE_NETWORK)).show()
-        options: dict[str, str] = network.get("Options") or {}
-        return options.get("com.docker.network.bridge.name", PODMAN_BRIDGE)
+    async def use_router(self, links: port.TaskLinks) -> str:
+        async with engine_errors("connect Docker to the node's router"):
+            return await self._networks.use_router(links, engine_url(self._host))
 
     async def prepare(self, run: port.TaskRun) -> Sequence[str]:
         files = await uninterrupted(asyncio.to_thread(self._files.write, run.task_id, run.files))
@@ -150,6 +146,7 @@ class DockerRuntime(port.Runtime):
         run = run.with_mounts(mounts)
         config = container_config(run, self._identity, files, image)
         names = volume_names(mounts)
+        await self._networks.create_networks(run, config)
         try:
             container = await self._docker.containers.create(config, name=run.name)
         except DockerError as error:
@@ -159,6 +156,7 @@ class DockerRuntime(port.Runtime):
             return names
         self._container_ids[run.task_id] = container.id
         self._unstarted[run.task_id] = run.container.attach_first
+        await self._networks.connect_container(run, container.id)
         return names
 
     async def _adopt_container(self, run: port.TaskRun) -> None:
@@ -173,6 +171,8 @@ class DockerRuntime(port.Runtime):
         ) != ours:
             raise port.RuntimeFailed(f'Another container already has the name "{run.name}".')
         self._container_ids[run.task_id] = found["Id"]
+        if found["State"]["Status"] == "created":
+            await self._networks.connect_container(run, found["Id"])
 
     async def start(self, task_id: str) -> port.Started:
         container = await self._get_container(task_id)
@@ -299,6 +299,7 @@ class DockerRuntime(port.Runtime):
                     await asyncio.sleep(REMOVAL_POLL_S)  # Docker is already removing the container.
                 else:
                     break
+            await self._networks.release_task(task_id)
         self._container_ids.pop(task_id, None)
         self._unstarted.pop(task_id, None)
         await self._release_held(task_id)
@@ -318,6 +319,7 @@ class DockerRuntime(port.Runtime):
     async def list(self) -> list[port.Found]:
         found: list[port.Found] = []
         async with engine_errors("list containers"):
+            await self._networks.replace_dead_agent()
             for container in await self._list_containers([]):
                 try:
                     shown = await container.show()
@@ -395,6 +397,7 @@ class DockerRuntime(port.Runtime):
     async def close(self) -> None:
         for task_id in list(self._held):
             await self._release_held(task_id)
+        await self._networks.close()
         if self._client is not None:
             await self._client.close()
             self._client = None

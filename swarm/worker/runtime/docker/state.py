@@ -4,8 +4,11 @@ from __future__ import annotations
 
 from typing import Any
 
+from swarm.model.networks import HOST
+from swarm.worker.runtime.docker.container_config import ADDRESS_LABEL
 from swarm.worker.runtime.docker.logs import unix_ns
 from swarm.worker.runtime.port import (
+    LOOPBACK,
     TASK_LABEL,
     ContainerState,
     Endpoint,
@@ -25,17 +28,20 @@ RUNNING = ("running", "paused", "restarting", "stopping")
 
 def parse_started(shown: dict[str, Any]) -> Started:
     state = shown["State"]
-    address = _ip_address(shown)
     pid = state.get("Pid") or 0
+    labels: dict[str, str] = shown["Config"].get("Labels") or {}
+    address = labels.get(ADDRESS_LABEL) or _ip_address(shown)
+    on_host = shown.get("HostConfig", {}).get("NetworkMode") == HOST
+    host = LOOPBACK if on_host else address
     ports: dict[str, Any] = shown["Config"].get("ExposedPorts") or {}
-    endpoints = {port: Endpoint(address, port.target) for port in map(Port.parse, ports) if address}
+    endpoints = {port: Endpoint(host, port.target) for port in map(Port.parse, ports) if host}
     return Started(
         container_id=shown["Id"],
         pid=pid,
         started_at_ns=unix_ns(state["StartedAt"]),
         address=address,
         endpoints=endpoints,
-        netns=f"/proc/{pid}/ns/net" if pid else "",
+        netns=f"/proc/{pid}/ns/net" if pid and not on_host else "",
     )
 
 

@@ -12,7 +12,6 @@ from pathlib import Path
 from typing import Any
 
 from swarm import api
-from swarm.model.stacks import NAMES_SERVER
 from swarm.worker.runtime.builtin_images.demo import is_static
 from swarm.worker.runtime.oci import cgroup, user
 from swarm.worker.runtime.oci.container import (
@@ -23,6 +22,7 @@ from swarm.worker.runtime.oci.container import (
     default_hostname,
     runtime_config,
 )
+from swarm.worker.runtime.oci.network import ContainerNetwork
 from swarm.worker.runtime.oci.root import (
     copy_up,
     mount_overlay,
@@ -30,7 +30,7 @@ from swarm.worker.runtime.oci.root import (
     resolve_inside,
     sync_file_system,
 )
-from swarm.worker.runtime.port import HOST_GATEWAY, RuntimeRefused, TaskRun
+from swarm.worker.runtime.port import HOST_GATEWAY, LOOPBACK, RuntimeRefused, TaskRun
 from swarm.worker.runtime.task_files import MountedFile
 
 INIT_PROGRAMS = ("docker-init", "tini-static", "tini")
@@ -50,10 +50,7 @@ class BundleInputs:
     layers: list[Path]
     image: Mapping[str, Any]
     files: list[MountedFile]
-    address: str
-    # The node's IP address on the container bridge.
-    gateway: str
-    netns: str
+    network: ContainerNetwork
     cgroup: str
 
 
@@ -116,7 +113,7 @@ def write_bundle(run: TaskRun, inputs: BundleInputs) -> None:
     place = HostSetup(
         root=str(root),
         cgroup=inputs.cgroup,
-        netns=inputs.netns,
+        netns=inputs.network.netns,
         hostname=hostname,
         binds=binds,
         capabilities=capabilities_of(Path("/proc/self/status").read_text()),
@@ -169,16 +166,17 @@ def make_volume(path: Path, content: Path | None) -> None:
 
 
 def _write_etc_files(run: TaskRun, inputs: BundleInputs, hostname: str) -> list[BindMount]:
-    directory = inputs.directory
+    directory, network = inputs.directory, inputs.network
     hosts = ["127.0.0.1\tlocalhost", "::1\tlocalhost ip6-localhost ip6-loopback"]
     for name, address in run.host_entries:
-        hosts.append(f"{inputs.gateway if address == HOST_GATEWAY else address}\t{name}")
+        hosts.append(f"{network.machine_address if address == HOST_GATEWAY else address}\t{name}")
     short = hostname.partition(".")[0]
-    hosts.append(f"{inputs.address}\t{hostname}" + (f" {short}" if short != hostname else ""))
+    names = hostname if short == hostname else f"{hostname} {short}"
+    hosts.append(f"{network.address or LOOPBACK}\t{names}")
     contents = {
         "hosts": "\n".join(hosts) + "\n",
         "hostname": f"{hostname}\n",
-        "resolv.conf": resolv_conf(run.container.dns, *RESOLV_CONFS),
+        "resolv.conf": resolv_conf(run.container.dns, *RESOLV_CONFS, loopback=not network.netns),
     }
     taken = {mount.target for mount in run.container.mounts}
     binds: list[BindMount] = []
@@ -189,13 +187,13 @@ def _write_etc_files(run: TaskRun, inputs: BundleInputs, hostname: str) -> list[
     return binds
 
 
-def resolv_conf(dns: api.DnsConfig, *hosts: Path) -> str:
+def resolv_conf(dns: api.DnsConfig, *hosts: Path, loopback: bool = False) -> str:
     """Return a container's resolv.conf, with the task's DNS settings overriding the host's.
 
-    Use the first file in `hosts` that lists a non-loopback server. If there is none, use the
-    agent's DNS server, which can forward queries to loopback servers.
+    Use the first file in `hosts` that lists a server. Servers on the machine's loopback count only
+    with `loopback`, which means that the container shares the machine's network.
     """
-    read = [_read_resolv_conf(host) for host in hosts]
+    read = [_read_resolv_conf(host, loopback=loopback) for host in hosts]
     settings = next((found for found in read if "nameserver" in dict(found)), read[0])
     kept: list[str] = []
     for word, value in settings:
@@ -206,20 +204,19 @@ def resolv_conf(dns: api.DnsConfig, *hosts: Path) -> str:
         )
         if not replaced:
             kept.append(f"{word} {value}".strip())
-    servers = dns.nameservers or (() if "nameserver" in dict(settings) else (NAMES_SERVER,))
-    kept += [f"nameserver {server}" for server in servers]
+    kept += [f"nameserver {server}" for server in dns.nameservers]
     kept += [f"search {' '.join(dns.search)}"] if dns.search else []
     kept += [f"options {' '.join(dns.options)}"] if dns.options else []
     return "\n".join(kept) + "\n"
 
 
-def _read_resolv_conf(resolv_conf: Path) -> list[tuple[str, str]]:
-    """Parse resolv.conf(5) into (keyword, value) pairs, skipping loopback name servers."""
+def _read_resolv_conf(resolv_conf: Path, *, loopback: bool) -> list[tuple[str, str]]:
+    """Parse resolv.conf(5) into (keyword, value) pairs, with or without loopback name servers."""
     text = resolv_conf.read_text(errors="replace") if resolv_conf.exists() else ""
     settings: list[tuple[str, str]] = []
     for line in text.splitlines():
         word, value = [*line.split(maxsplit=1), "", ""][:2]
         local = word == "nameserver" and value.startswith(("127.", "::1"))
-        if word and not word.startswith(("#", ";")) and not local:
+        if word and not word.startswith(("#", ";")) and (loopback or not local):
             settings.append((word, value.strip()))
     return settings

@@ -98,6 +98,7 @@ class HostSetup:
 
     root: str
     cgroup: str
+    # The path of the network namespace. If it is empty, the container shares the machine's.
     netns: str
     hostname: str
     binds: Sequence[BindMount]
@@ -132,15 +133,15 @@ def runtime_config(
                 {"type": "ipc"},
                 {"type": "uts"},
                 {"type": "mount"},
-                {"type": "network", "path": host.netns},
+                *([{"type": "network", "path": host.netns}] if host.netns else []),
                 # Like Docker, use a cgroup namespace so that /sys/fs/cgroup shows the container's
                 # own limits.
                 *([{"type": "cgroup"}] if host.unified else []),
             ],
             "resources": _resources_config(run, host.limits_swap),
             "sysctl": {
-                **DEFAULT_SYSCTLS,
-                **(PINGS if host.all_groups else {}),
+                **(DEFAULT_SYSCTLS if host.netns else {}),
+                **(PINGS if host.netns and host.all_groups else {}),
                 **run.container.sysctls,
             },
             "maskedPaths": list(MASKED_PATHS),

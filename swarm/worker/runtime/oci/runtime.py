@@ -24,10 +24,11 @@ from swarm.worker.runtime.mounts import container_mounts, volume_names
 from swarm.worker.runtime.oci import bundle, cgroup, execution
 from swarm.worker.runtime.oci.execution import start_failure
 from swarm.worker.runtime.oci.images import OciImages
-from swarm.worker.runtime.oci.network import NodeNetwork
+from swarm.worker.runtime.oci.network import OciNetworks
 from swarm.worker.runtime.oci.root import unmount
 from swarm.worker.runtime.oci.volumes import OciVolumes
 from swarm.worker.runtime.port import (
+    LOOPBACK,
     Capabilities,
     Endpoint,
     ExecOptions,
@@ -39,6 +40,7 @@ from swarm.worker.runtime.port import (
     RuntimeRefused,
     Started,
     Stats,
+    TaskLinks,
     TaskRun,
 )
 from swarm.worker.runtime.task_files import TaskFiles
@@ -75,12 +77,19 @@ class OciRuntime(MonitoredRuntime):
         self._volumes = OciVolumes(
             state_dir / "volumes", identity.cluster_id, self._users_of_volumes
         )
-        self._network = NodeNetwork(identity, nat=nat)
+        self._network = OciNetworks(identity, nat=nat)
         self._files = TaskFiles(identity.cluster_id, identity.node_id)
         self._preparing: dict[str, asyncio.Lock] = {}
         self._demo = asyncio.Lock()
         runs = {task.task_id: task.read_run() or {} for task in self.task_dirs()}
-        self._network.restore_addresses({key: run["address"] for key, run in runs.items() if run})
+        bridge = self._network.bridge
+        bridge.restore_addresses(
+            {
+                task_id: run["address"]
+                for task_id, run in runs.items()
+                if run and self._netns_of(task_id, run) == bridge.netns_path(task_id)
+            }
+        )
 
     @classmethod
     def from_config(cls, config: RuntimeConfig) -> Self:
@@ -122,8 +131,9 @@ class OciRuntime(MonitoredRuntime):
         out, _ = await process.communicate()
         return out.decode(errors="replace").partition("\n")[0]
 
-    async def bridge(self) -> str:
-        return self._network.bridge
+    async def use_router(self, links: TaskLinks) -> str:
+        self._network.links = links
+        return ""
 
     async def prepare(self, run: TaskRun) -> Sequence[str]:
         task = self.task_dir(run.task_id)
@@ -161,7 +171,7 @@ class OciRuntime(MonitoredRuntime):
     ) -> None:
         task = self.task_dir(run.task_id)
         task.path.mkdir(parents=True, mode=0o700, exist_ok=True)
-        address = await self._network.attach(run.task_id)
+        network = await self._network.attach(run)
 
         def build() -> None:
             inputs = bundle.BundleInputs(
@@ -170,15 +180,15 @@ class OciRuntime(MonitoredRuntime):
                 layers=layers,
                 image=image,
                 files=self._files.write(run.task_id, run.files),
-                address=address,
-                gateway=self._network.gateway,
-                netns=self._network.netns_path(run.task_id),
+                network=network,
                 cgroup=self._cgroup_path(run.task_id),
             )
             self._volumes.claim(run.container.mounts)
             bundle.write_bundle(run, inputs)
             names = [layer.name for layer in layers]
-            task.write_run({**record, "address": address, "layers": names})
+            task.write_run(
+                {**record, "address": network.address, "netns": network.netns, "layers": names}
+            )
 
         with self._volumes.reserve_for(run.task_id, run.container.mounts):
             await asyncio.to_thread(build)
@@ -192,17 +202,24 @@ class OciRuntime(MonitoredRuntime):
             raise start_failure(str(error)) from None
         run = task.read_run() or {}
         address: str = run["address"]
+        netns = self._netns_of(task_id, run)
+        host = address if netns else LOOPBACK
         return Started(
             container_id=task_id,
             pid=started.process.pid if self.is_running(task_id) else 0,
             started_at_ns=started.started_at_ns,
             address=address,
             endpoints={
-                Port(target, protocol): Endpoint(address, target)
+                Port(target, protocol): Endpoint(host, target)
                 for target, protocol in run["ports"]
+                if host
             },
-            netns=self._network.netns_path(task_id),
+            netns=netns,
         )
+
+    def _netns_of(self, task_id: str, run: dict[str, Any]) -> str:
+        # Versions without overlay networks put every task on the bridge, and recorded no namespace.
+        return run.get("netns", self._network.bridge.netns_path(task_id))
 
     def _launch_record(self, task: TaskDir) -> dict[str, Any]:
         run = task.read_run() or {}
@@ -254,7 +271,7 @@ class OciRuntime(MonitoredRuntime):
         await process.wait()
 
     def _cgroup_path(self, task_id: str) -> str:
-        return cgroup.group_path(self._network.netns_name(task_id))
+        return cgroup.group_path(self._network.bridge.netns_name(task_id))
 
     def _layers_in_use(self) -> set[str]:
         runs = [task.read_run() or {} for task in self.task_dirs()]
@@ -289,7 +306,7 @@ class OciRuntime(MonitoredRuntime):
 
     async def close(self) -> None:
         await super().close()
-        await self._network.close()
+        await self._network.bridge.close()
 
 
 def _run_record(run: TaskRun, image: dict[str, Any]) -> dict[str, Any]:

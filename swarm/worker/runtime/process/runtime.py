@@ -25,6 +25,7 @@ from typing import Any, NamedTuple, Self, TypedDict
 
 from swarm import api
 from swarm.model.file_target import CONFIGS_FOLDER, SECRETS_FOLDER
+from swarm.model.networks import NONE
 from swarm.worker.runtime.builtin_images.demo import is_demo
 from swarm.worker.runtime.builtin_images.probe import PROBE_TIMEOUT_S, run_probe
 from swarm.worker.runtime.monitored.options import launch_options, run_options
@@ -238,6 +239,7 @@ def _refuse_isolation(run: TaskRun) -> None:
         "read_only": run.container.read_only,
         "hostname": run.container.hostname,
         "hosts": run.container.hosts,
+        "networks": run.networks or run.predefined_network == NONE,
         "dns": run.container.dns.ListFields(),
         "limits.cpu": limits.nano_cpus,
         "limits.memory": limits.memory_bytes,

@@ -23,7 +23,6 @@ class Engine:
         self.starts = 0
         self.breaks = False
         self.made = asyncio.Event()
-        self.network_options: dict[str, str] = {}
         self.volumes: list[dict[str, object]] = []
         self.waiting = 0
         self.all_wait = asyncio.Event()
@@ -38,7 +37,6 @@ class Engine:
                 web.post("/{v}/containers/{id}/wait", self._wait),
                 web.get("/{v}/images/{name:.+}/json", self._image),
                 web.post("/{v}/images/load", self._load),
-                web.get("/{v}/networks/{id}", self._network),
                 web.get("/{v}/volumes", self._list_volumes),
             ]
         )
@@ -73,10 +71,6 @@ class Engine:
             assert request.transport is not None
             request.transport.abort()
         return web.Response(status=204)
-
-    async def _network(self, request: web.Request) -> web.Response:
-        name = request.match_info["id"]
-        return web.json_response({"Id": name, "Name": name, "Options": self.network_options})
 
     async def _image(self, _: web.Request) -> web.Response:
         return web.json_response({"Config": {}})
@@ -161,14 +155,6 @@ async def test_an_image_is_not_at_fault_where_the_engine_is(
     with pytest.raises(RuntimeFailed, match="cannot load"):
         await gone.images.load(archive)
     await gone.close()
-
-
-async def test_bridge_name_is_found_on_docker_and_podman(
-    engine: Engine, runtime: DockerRuntime
-) -> None:
-    assert await runtime.bridge() == "podman0"
-    engine.network_options = {"com.docker.network.bridge.name": "docker0"}
-    assert await runtime.bridge() == "docker0"
 
 
 def a_volume(

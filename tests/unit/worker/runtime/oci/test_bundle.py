@@ -16,6 +16,7 @@ import pytest
 from swarm import api
 from swarm.worker.runtime.oci import bundle, root
 from swarm.worker.runtime.oci.bundle import BundleInputs, write_bundle
+from swarm.worker.runtime.oci.network import ContainerNetwork
 from tests.task_runs import make_run
 
 IMAGE: Mapping[str, Any] = {"Cmd": ["/run"]}
@@ -50,9 +51,7 @@ def surroundings(folder: Path, name: str) -> BundleInputs:
         layers=[layer],
         image=IMAGE,
         files=[],
-        address="10.0.0.2",
-        gateway="10.0.0.1",
-        netns="",
+        network=ContainerNetwork("/run/netns/t1", "10.0.0.2", "10.0.0.1"),
         cgroup="",
     )
 

@@ -135,7 +135,7 @@ def test_calls_are_denied_unless_their_capability_is_given():
 
 
 def test_whoever_is_not_root_may_ping_where_that_can_be_allowed():
-    place = HostSetup("/r", "/swarm-x", "", "host", [], all_groups=True)
+    place = HostSetup("/r", "/swarm-x", "/run/netns/t1", "host", [], all_groups=True)
     made = runtime_config(run(sysctls={"a": "1"}), {"Cmd": ["serve"]}, ROOT, place)
     port = {"net.ipv4.ip_unprivileged_port_start": "0"}
     ping = {"net.ipv4.ping_group_range": "0 2147483647"}
@@ -286,11 +286,8 @@ def test_resolv_conf_names_whom_systemd_resolved_asks(tmp_path: Path):
     stub.write_text("nameserver\t127.0.0.53\noptions edns0\n")
     asked.write_text("nameserver\t9.9.9.9\nsearch a.example\n")
     assert resolv_conf(api.DnsConfig(), stub, asked) == "nameserver 9.9.9.9\nsearch a.example\n"
-    # If the host has only a loopback name server, as inside Docker, containers use the agent's.
-    assert (
-        resolv_conf(api.DnsConfig(), stub, tmp_path / "none")
-        == "options edns0\nnameserver 198.18.0.1\n"
-    )
+    on_host_network = resolv_conf(api.DnsConfig(), stub, asked, loopback=True)
+    assert on_host_network == "nameserver 127.0.0.53\noptions edns0\n"
     assert resolv_conf(api.DnsConfig(), asked, stub) == "nameserver 9.9.9.9\nsearch a.example\n"
     assert (
         resolv_conf(api.DnsConfig(nameservers=("1.1.1.1",)), asked)

@@ -8,8 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from swarm.worker.runtime.oci import network
-from swarm.worker.runtime.oci.network import NodeNetwork
+from swarm.worker.runtime import namespaces
+from swarm.worker.runtime.oci import bridge
+from swarm.worker.runtime.oci.bridge import Bridge
 from swarm.worker.runtime.port import Identity, RuntimeFailed
 
 
@@ -22,20 +23,21 @@ def routes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> list[str]:
         del stdin
         return json.dumps([{"dst": route} for route in known] if command[-1] == "route" else [])
 
-    monkeypatch.setattr(network, "_run", run)
-    monkeypatch.setattr(network, "SUBNET_LOCK", tmp_path / "lock")
+    monkeypatch.setattr(bridge, "run_tool", run)
+    monkeypatch.setattr(namespaces, "run_tool", run)
+    monkeypatch.setattr(bridge, "SUBNET_LOCK", tmp_path / "lock")
     return known
 
 
 async def test_a_route_to_a_large_network_leaves_room_for_containers(routes: list[str]) -> None:
-    node = NodeNetwork(Identity("cluster", "node"), nat=False)
+    node = Bridge(Identity("cluster", "node"), nat=False)
     assert (await node.attach("t1")).startswith("10.213.")
     routes.append("10.0.0.0/8")
-    other = NodeNetwork(Identity("cluster", "other"), nat=False)
+    other = Bridge(Identity("cluster", "other"), nat=False)
     assert (await other.attach("t1")).startswith("172.29.")
     routes.append("172.16.0.0/12")
     with pytest.raises(RuntimeFailed, match="All subnets for containers in"):
-        await NodeNetwork(Identity("cluster", "third"), nat=False).attach("t1")
+        await Bridge(Identity("cluster", "third"), nat=False).attach("t1")
 
 
 async def test_nat_is_restored_after_firewall_reload(
@@ -58,11 +60,12 @@ async def test_nat_is_restored_after_firewall_reload(
             raise RuntimeFailed("nft list: No such file or directory")
         return "[]"
 
-    monkeypatch.setattr(network, "_run", run)
-    monkeypatch.setattr(network, "LOOK_AGAIN_S", 0.01)
-    monkeypatch.setattr(network, "_forward_packets", lambda: None)
-    monkeypatch.setattr(network.shutil, "which", lambda _: "nft")
-    node = NodeNetwork(Identity("cluster", "node"), nat=True)
+    monkeypatch.setattr(bridge, "run_tool", run)
+    monkeypatch.setattr(namespaces, "run_tool", run)
+    monkeypatch.setattr(bridge, "LOOK_AGAIN_S", 0.01)
+    monkeypatch.setattr(bridge, "_forward_packets", lambda: None)
+    monkeypatch.setattr(bridge.shutil, "which", lambda _: "nft")
+    node = Bridge(Identity("cluster", "node"), nat=True)
     await node.attach("t1")
     before = await made.get()
     flushed = True

@@ -1,0 +1,135 @@
+"""The networks that exist in Docker for the node's tasks.
+
+Docker gets a network named NETWORK.MARK for each network that a task uses, where MARK identifies
+the node. Podman has no plugins of Docker's kind, so it gets a prepared namespace for each task.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+from aiodocker import Docker, DockerError
+from aiodocker.networks import DockerNetwork
+
+from swarm.worker.core.network.facts import router_mark
+from swarm.worker.runtime.docker.errors import engine_errors
+from swarm.worker.runtime.docker.network_driver import NetworkDriver, endpoint_config, listener_pid
+from swarm.worker.runtime.namespaces import NETNS_DIRECTORY, TaskNamespaces
+from swarm.worker.runtime.port import Identity, RuntimeFailed, TaskLinks, TaskNetwork, TaskRun
+
+# The agent must be able to exit even if Docker hangs.
+CLOSE_TIMEOUT_S = 3.0
+
+
+class DockerNetworks:
+    """Connects containers to the node's router. Errors of Docker's client are passed on."""
+
+    def __init__(self, docker: Callable[[], Docker], identity: Identity, directory: Path) -> None:
+        self._docker = docker
+        self._mark = router_mark(identity.cluster_id, identity.node_id)
+        self._driver = NetworkDriver(f"swarm-{self._mark}", directory)
+        self._namespaces = TaskNamespaces(identity)
+        # Docker doesn't know that a task needs a network until the task's container exists.
+        self._names_by_task: dict[str, list[str]] = {}
+        self._changing = asyncio.Lock()
+
+    async def use_router(self, links: TaskLinks, engine_url: str) -> str:
+        """Get ready to connect containers. Return why that is impossible, or else ""."""
+        components: list[dict[str, Any]] = (await self._docker().version()).get("Components") or []
+        is_podman = any("Podman" in component["Name"] for component in components)
+        pid = listener_pid(engine_url.removeprefix("unix://"))
+        if not pid:
+            return f"Docker at {engine_url} doesn't run directly on this machine"
+        self._driver.links = links
+        if not is_podman:
+            await self._driver.serve()
+        needed = NETNS_DIRECTORY if is_podman else self._driver.socket_path
+        if not _is_visible_to(pid, needed):
+            await self._driver.close()
+            return f"Docker can't see {needed}, as happens when it runs without root"
+        return ""
+
+    async def replace_dead_agent(self) -> None:
+        """Serve the network plugin if no agent does, or Docker takes 46 s to stop a container."""
+        if not self._driver.is_serving and self._driver.is_abandoned():
+            await self._driver.serve()
+
+    async def create_networks(self, run: TaskRun, config: dict[str, Any]) -> None:
+        """Create a task's networks, and add the first one to its container's `config`."""
+        if not run.networks:
+            return
+        if not self._driver.is_serving:
+            config["HostConfig"]["NetworkMode"] = f"ns:{self._namespaces.path_of(run.task_id)}"
+            return
+        names = self._names_by_task[run.task_id] = list(map(self._name_of, run.networks))
+        async with self._changing:
+            for name in set(names) - await self._list_networks():
+                # With the address manager "null", Docker takes addresses from the network plugin.
+                settings = {"Driver": self._driver.name, "IPAM": {"Driver": "null"}}
+                await self._docker().networks.create(
+                    {"Name": name, "CheckDuplicate": True, **settings}
+                )
+        config["HostConfig"]["NetworkMode"] = names[0]
+        first = endpoint_config(run.task_id, run.networks[0])
+        config["NetworkingConfig"] = {"EndpointsConfig": {names[0]: first}}
+
+    async def connect_container(self, run: TaskRun, container_id: str) -> None:
+        """Connect a container that hasn't started to the networks that it still lacks."""
+        if run.networks and not self._driver.is_serving:
+            await self._namespaces.create(run.task_id)
+            await self._namespaces.connect(run.task_id, run.networks, self._driver.links)
+            return
+        # Before API 1.44, Docker accepts only one network when it creates a container.
+        for network in run.networks[1:]:
+            await DockerNetwork(self._docker(), self._name_of(network)).connect(
+                {"Container": container_id, "EndpointConfig": endpoint_config(run.task_id, network)}
+            )
+
+    async def release_task(self, task_id: str) -> None:
+        """Remove the links of a removed container, and the networks that only it used."""
+        self._names_by_task.pop(task_id, None)
+        await self._namespaces.remove(task_id)
+        if self._driver.is_serving:
+            # Docker forgets an endpoint if it crashes while it starts the container.
+            await self._driver.delete_endpoints(task_id)
+            await self._remove_unused()
+
+    async def close(self) -> None:
+        """Remove the networks that no container uses, and stop serving the network plugin."""
+        if self._driver.is_serving:
+            self._names_by_task.clear()
+            with suppress(RuntimeFailed):
+                async with engine_errors("remove networks"), asyncio.timeout(CLOSE_TIMEOUT_S):
+                    await self._remove_unused()
+        await self._driver.close()
+
+    async def _remove_unused(self) -> None:
+        docker = self._docker()
+        async with self._changing:
+            for name in (await self._list_networks()).difference(*self._names_by_task.values()):
+                # Docker itself protects only the networks of running containers.
+                on_network = json.dumps({"network": [name]})
+                if not await docker.containers.list(all=True, limit=1, filters=on_network):
+                    # If Docker refuses to remove the network, the next task's removal tries again.
+                    with suppress(DockerError):
+                        await DockerNetwork(docker, name).delete()
+
+    async def _list_networks(self) -> set[str]:
+        found = await self._docker().networks.list(filters={"driver": [self._driver.name]})
+        return {network["Name"] for network in found}
+
+    def _name_of(self, network: TaskNetwork) -> str:
+        return f"{network.name}.{self._mark}"
+
+
+def _is_visible_to(pid: int, path: Path) -> bool:
+    """Return True if another process sees the same file at `path` as this process."""
+    try:
+        return path.samefile(f"/proc/{pid}/root{path}")
+    except OSError:
+        return False

@@ -1,0 +1,88 @@
+"""Network namespaces that are prepared for containers, as runc and Podman accept them."""
+
+from __future__ import annotations
+
+import asyncio
+from asyncio.subprocess import DEVNULL, PIPE
+from collections.abc import Sequence
+from contextlib import suppress
+from pathlib import Path
+
+from swarm.worker.core.network.facts import link_device, router_mark
+from swarm.worker.runtime.port import Identity, RuntimeFailed, TaskLinks, TaskNetwork
+
+NETNS_DIRECTORY = Path("/run/netns")
+# A task's interfaces are put into this device group, so that one command can delete them all.
+LINK_GROUP = 77
+
+
+class TaskNamespaces:
+    """Creates a network namespace for each task, with one link to the router for each network."""
+
+    def __init__(self, identity: Identity) -> None:
+        self._mark = router_mark(identity.cluster_id, identity.node_id)
+
+    def path_of(self, task_id: str) -> Path:
+        return NETNS_DIRECTORY / f"task-{self._mark}-{task_id}"
+
+    async def create(self, task_id: str) -> None:
+        """Create an empty namespace for the task, replacing one that a crashed agent left."""
+        await self.remove(task_id)
+        await run_ip([f"netns add {self.path_of(task_id).name}"])
+
+    async def connect(
+        self, task_id: str, networks: Sequence[TaskNetwork], links: TaskLinks | None
+    ) -> None:
+        """Bring up loopback and an interface for each network, or raise RuntimeFailed."""
+        path = self.path_of(task_id)
+        commands = ["link set lo up"]
+        for number, network in enumerate(networks):
+            interface = f"eth{number}"
+            await create_link(links, task_id, network, interface, str(path))
+            commands.append(f"addr add {network.address} dev {interface}")
+            commands.append(f"link set {interface} group {LINK_GROUP} up")
+            if network.primary:
+                commands.append(f"route add default via {network.gateway} dev {interface}")
+        await run_ip(commands, "-n", path.name)
+
+    async def remove(self, task_id: str) -> None:
+        """Remove the task's namespace and its links, if they exist."""
+        path = self.path_of(task_id)
+        if not path.exists():
+            return
+        # The links are deleted first, because closing TCP connections can keep a deleted namespace
+        # alive for minutes. The command fails if the namespace has no links.
+        with suppress(RuntimeFailed):
+            await run_ip([f"link del group {LINK_GROUP}"], "-n", path.name)
+        await run_ip([f"netns del {path.name}"])
+
+
+async def create_link(
+    links: TaskLinks | None, task_id: str, network: TaskNetwork, interface: str, netns: str
+) -> None:
+    """Create a task's link from the router to `interface` in `netns`, or raise RuntimeFailed."""
+    failure = f"cannot connect the task to network {network.name}"
+    if links is None:
+        raise RuntimeFailed(f"{failure}: this node has no router")
+    try:
+        await links.create_link(link_device(task_id, network.network_id), network, interface, netns)
+    except OSError as error:
+        raise RuntimeFailed(f"{failure}: {error}") from None
+
+
+async def run_ip(commands: list[str], *options: str) -> None:
+    await run_tool("ip", *options, "-batch", "-", stdin="\n".join(commands) + "\n")
+
+
+async def run_tool(*command: str, stdin: str = "") -> str:
+    try:
+        process = await asyncio.create_subprocess_exec(
+            *command, stdin=PIPE if stdin else DEVNULL, stdout=PIPE, stderr=PIPE
+        )
+    except FileNotFoundError:
+        raise RuntimeFailed(f"{command[0]} is not installed. Install iproute2.") from None
+    out, err = await process.communicate(stdin.encode() if stdin else None)
+    if process.returncode != 0:
+        said = " ".join(err.decode(errors="replace").split())
+        raise RuntimeFailed(f"{command[0]} {command[1]}: {said or process.returncode}")
+    return out.decode()
