@@ -1,0 +1,296 @@
+"""A cluster of real swarmd processes on machines made of namespaces, with one machine outside."""
+
+from __future__ import annotations
+
+import json
+import re
+import shlex
+import shutil
+import sys
+from collections.abc import Callable, Generator, Sequence
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass
+from pathlib import Path
+
+from swarm import api
+from swarm.client import Client
+from swarm.worker.runtime.builtin_images.archive import Entry, write_archive
+from swarm.worker.runtime.oci.cgroup import remove_group
+from tests.e2e.networks.callers import Caller
+from tests.hosts import Host, Hosts
+from tests.local_clusters import until
+
+IMAGE = "server:1"
+# The image borrows Python and other programs from the machine, which keeps it small.
+IMAGE_MOUNT = "--mount type=bind,source=/usr,target=/usr,readonly"
+OUTSIDE_NAME = "outside.example"
+SERVER = Path(__file__).with_name("server.py")
+STATE = "/var/lib/swarm"
+WAIT_S = 90.0
+
+_SOCKET = "/run/swarm/swarmd.sock"
+_SWARMCTL = f"{sys.executable} -m swarm.cli"
+
+
+@dataclass(frozen=True)
+class Machine(Caller):
+    name: str
+    address: str
+    host: Host
+
+    @classmethod
+    def on_host(cls, host: Host) -> Machine:
+        return cls(Path(f"/proc/{host.init}"), host.name, host.address, host)
+
+    def path(self, path: str) -> Path:
+        """Return the path under which the tests can open one of this machine's files."""
+        return self.process / "root" / path.lstrip("/")
+
+    def shell(self, command: str) -> str:
+        """Run a shell command on this machine, where it sees only this machine's processes."""
+        return self.host.run("sh", "-c", command)
+
+    def spawn(self, name: str, command: str) -> None:
+        """Start a program in the background, with its output in a log called `name`."""
+        self.shell(f"setsid {command} </dev/null >>{STATE}/{name}.log 2>&1 &")
+
+    def read_log(self, name: str = "swarmd") -> str:
+        path = self.path(f"{STATE}/{name}.log")
+        return path.read_text(errors="replace") if path.exists() else ""
+
+    def find_processes(self, word: str) -> list[Path]:
+        """Return the /proc folders of this machine's processes with `word` in their command."""
+        found: list[Path] = []
+        for folder in self.path("/proc").glob("[0-9]*"):
+            with suppress(OSError):
+                if word in (folder / "cmdline").read_text():
+                    found.append(folder)
+        return found
+
+    def signal_processes(self, word: str, signal: str = "KILL") -> None:
+        found = until(lambda: self.find_processes(word), WAIT_S, f"{word} runs on {self.name}")
+        self.shell(f"kill -{signal} {' '.join(folder.name for folder in found)} || true")
+
+    def start_swarmd(self, runtime: str, prefix: str = "") -> None:
+        """Start swarmd without waiting for it. `prefix` is a wrapper command, such as setpriv."""
+        flags = f"--runtime {runtime} --advertise-addr eth0 --state-dir {STATE}/node"
+        self.spawn("swarmd", f"{prefix} {sys.executable} -m swarm.node.main {flags}")
+
+    def start_dockerd(self) -> None:
+        """Start a Docker Engine with its usual firewall rules, and wait until it answers."""
+        self.spawn("dockerd", f"dockerd --data-root {STATE}/docker --log-level warn")
+        ping = "curl -s --unix-socket /run/docker.sock http://docker/_ping || true"
+        until(lambda: self.shell(ping) == "OK", WAIT_S, f"dockerd answers on {self.name}")
+
+    def find_router(self) -> str:
+        """Return the name of the network namespace that is this node's router."""
+        names = (path.name for path in self.path("/run/netns").iterdir())
+        (name,) = (name for name in names if re.fullmatch(r"swarm-[0-9a-f]{10}", name))
+        return name
+
+    def run_in_router(self, command: str) -> str:
+        namespace = self.path(f"/run/netns/{self.find_router()}")
+        return self.run(f"nsenter --net={namespace} sh -c {shlex.quote(command)}")
+
+
+@dataclass(frozen=True)
+class Task(Caller):
+    id: str
+    node: Machine
+    container_id: str
+    address_by_network: dict[str, str]
+
+    def kill(self) -> None:
+        self.node.shell(f"kill -KILL {self.process.name}")
+
+
+class Cluster:
+    """The nodes of a running cluster, managers first, and a client for its API."""
+
+    def __init__(
+        self, runtime: str, nodes: Sequence[Machine], outside: Machine, sockets: Sequence[Path]
+    ) -> None:
+        self.runtime, self.nodes, self.outside = runtime, list(nodes), outside
+        self.managers = self.nodes[: len(sockets)]
+        self._urls = [f"unix://{path}" for path in sockets]
+        self.client = Client.from_env({}, hosts=self._urls)
+
+    def swarmctl(self, arguments: str) -> str:
+        return self.outside.run(f"SWARM_HOST={','.join(self._urls)} {_SWARMCTL} {arguments}")
+
+    def create_service(self, name: str, flags: str) -> None:
+        """Create a service of the test server with a health check, without waiting for tasks."""
+        # Docker before version 25 has no start interval, so its first check takes a whole interval.
+        timing = "3s" if self.runtime == "docker" else "1h --health-start-interval 200ms"
+        self.swarmctl(
+            f"service create --detach --name {name} {IMAGE_MOUNT} --restart-delay 100ms "
+            "--env 'TASK_ID={{.Task.ID}}' --health-cmd 'busybox nc 127.0.0.1 80 </dev/null' "
+            f"--health-start-period 2m --health-interval {timing} {flags} {IMAGE}"
+        )
+
+    def scale_service(self, name: str, replicas: int) -> None:
+        self.client.services.edit(name, lambda spec: setattr(spec.replicated, "replicas", replicas))
+
+    def list_rows(self, service: str) -> list[api.Task]:
+        """Return all of the service's tasks as the managers have stored them."""
+        service_id = self.client.services.get(service).service.id
+        return [view.task for view in self.client.tasks.list(service_ids=[service_id])]
+
+    def wait_for_tasks(self, service: str, count: int) -> list[Task]:
+        """Wait until exactly `count` tasks of the service run, and return them sorted by node."""
+        rows: list[api.Task] = []
+        running: list[api.Task] = []
+
+        def has_converged() -> bool:
+            rows[:] = self.list_rows(service)
+            running[:] = [row for row in rows if row.status.state <= api.TASK_STATE_RUNNING]
+            return len(running) == count and all(
+                row.status.state == row.desired_state == api.TASK_STATE_RUNNING for row in running
+            )
+
+        try:
+            until(has_converged, WAIT_S, f"{count} tasks of {service} run")
+        except AssertionError as error:
+            error.add_note("\n".join(str(row.status) for row in rows[:10]))
+            raise
+        return sorted(map(self._describe_task, running), key=lambda task: task.node.name)
+
+    def _describe_task(self, row: api.Task) -> Task:
+        hostname = self.client.nodes.get(row.node_id).node.description.hostname
+        node = next(node for node in self.nodes if node.name == hostname)
+        container = row.status.container
+        process = node.path(f"/proc/{container.pid}")
+        return Task(process, row.id, node, container.container_id, self._by_network(row.addresses))
+
+    def find_virtual_address(self, service: str, network: str) -> str:
+        return self._by_network(self.client.services.get(service).service.addresses)[network]
+
+    def _by_network(self, addresses: Sequence[api.NetworkAddress]) -> dict[str, str]:
+        names = {row.id: row.spec.annotations.name for row in self.client.networks.list()}
+        return {names[one.network_id]: one.address.partition("/")[0] for one in addresses}
+
+    def find_leader(self) -> Machine:
+        def list_leaders() -> list[Machine]:
+            views = self.client.nodes.list()
+            names = [view.node.description.hostname for view in views if view.manager.leader]
+            return [node for node in self.managers if node.name in names]
+
+        return until(list_leaders, WAIT_S, "a manager leads")[0]
+
+    def wait_for_nodes(self) -> None:
+        def are_ready() -> bool:
+            states = [view.node.status.state for view in self.client.nodes.list()]
+            return states == [api.NODE_STATE_READY] * len(self.nodes)
+
+        until(are_ready, WAIT_S, "all nodes are ready")
+
+    def remove_everything(self) -> None:
+        """Remove all services and the networks that tests created, and wait for the tasks' end."""
+        for view in self.client.services.list():
+            self.client.services.remove(view.service.id)
+        until(lambda: not self.client.tasks.list(), WAIT_S, "all tasks are gone")
+        for network in self.client.networks.list():
+            if network.subnet and not network.spec.ingress:
+                self.client.networks.remove(network.id)
+
+
+@contextmanager
+def start_cluster(
+    runtime: str = "oci",
+    managers: int = 3,
+    workers: int = 2,
+    start_node: Callable[[Machine, str], None] = Machine.start_swarmd,
+) -> Generator[Cluster]:
+    """Yield a cluster of the machines n1, n2 and so on, and remove it afterwards.
+
+    `start_node` gets each machine and the runtime. It can change the machine before swarmd starts.
+    The outside machine runs the test server, and a DNS server that knows `OUTSIDE_NAME`.
+    """
+    names = [f"n{number + 1}" for number in range(managers + workers)]
+    with _start_machines([*names, "outside"]) as (*nodes, outside):
+        outside.path("/etc/dnsd.conf").write_text(f"{OUTSIDE_NAME} {outside.address}\n")
+        outside.spawn("dnsd", "busybox dnsd")
+        outside.spawn("server", f"env TASK_ID=outside {sys.executable} {SERVER}")
+        for node in nodes:
+            node.shell(
+                f"cd /etc; rm -f resolv.conf; echo nameserver {outside.address} >resolv.conf"
+            )
+            if runtime == "docker":
+                node.start_dockerd()
+                node.shell("iptables --policy FORWARD DROP")
+            start_node(node, runtime)
+        _join_nodes(nodes, managers)
+        sockets = [node.path(_SOCKET) for node in nodes[:managers]]
+        yield from _prepare_cluster(Cluster(runtime, nodes, outside, sockets))
+
+
+@contextmanager
+def start_local_cluster() -> Generator[Cluster]:
+    """Yield the five nodes of `swarmctl local up`. Their machine is also the outside client."""
+    with _start_machines(["laptop"]) as (laptop,):
+        laptop.shell(f"{_SWARMCTL} local up --dir {STATE}/local --runtime oci")
+        rows = json.loads(laptop.path(f"{STATE}/local/cluster.json").read_text())["nodes"]
+        nodes = [Machine(laptop.process, row["name"], row["address"], laptop.host) for row in rows]
+        sockets = [laptop.path(row["socket"]) for row in rows if row["role"] == "manager"]
+        yield from _prepare_cluster(Cluster("oci", nodes, laptop, sockets))
+
+
+def write_image(archive: Path) -> None:
+    """Write the image of the test server. Its containers need the flag `IMAGE_MOUNT`."""
+    busybox = shutil.which("busybox")
+    assert busybox is not None, "install busybox-static"
+    entries = [
+        *(Entry(folder) for folder in ("bin", "dev", "etc", "proc", "sys", "tmp", "usr")),
+        *(Entry(folder, link=f"usr/{folder}") for folder in ("lib", "lib64")),
+        Entry("bin/busybox", Path(busybox).read_bytes()),
+        Entry("bin/sh", link="busybox"),
+        Entry("server.py", SERVER.read_bytes()),
+    ]
+    write_archive(archive, IMAGE, entries, {"Cmd": ["/usr/bin/python3", "-S", "/server.py"]})
+
+
+@contextmanager
+def _start_machines(names: Sequence[str]) -> Generator[list[Machine]]:
+    hosts = Hosts(names)
+    machines = [Machine.on_host(host) for host in hosts.all.values()]
+    try:
+        yield machines
+    except Exception as error:
+        for machine in machines:
+            error.add_note(f"The log of {machine.name}:\n{machine.read_log()[-1500:]}")
+        raise
+    finally:
+        # Containers' control groups belong to the real machine, so they survive the power cut.
+        groups: set[str] = set()
+        for machine in machines:
+            listed = machine.shell("cat /proc/[0-9]*/cgroup || true")
+            groups.update(re.findall(r":(/swarm-\S+|/docker/\S+)", listed))
+        hosts.close()
+        for group in groups:
+            remove_group(group)
+
+
+def _join_nodes(nodes: Sequence[Machine], managers: int) -> None:
+    def connect(node: Machine) -> Client:
+        until(node.path(_SOCKET).exists, WAIT_S, f"swarmd listens on {node.name}")
+        client = Client.from_env({}, hosts=[f"unix://{node.path(_SOCKET)}"])
+        client.daemon.info(deadline_s=WAIT_S)
+        return client
+
+    with connect(nodes[0]) as client:
+        created = client.daemon.init(api.InitRequest())
+    for number, node in enumerate(nodes[1:], 1):
+        token = created.manager_token if number < managers else created.worker_token
+        with connect(node) as client:
+            client.daemon.join(
+                api.JoinRequest(token=token, remote_addresses=[created.join_address])
+            )
+
+
+def _prepare_cluster(cluster: Cluster) -> Generator[Cluster]:
+    with cluster.client:
+        cluster.wait_for_nodes()
+        archive = cluster.outside.path("/run/image.tar")
+        write_image(archive)
+        cluster.swarmctl(f"image load <{archive}")
+        yield cluster

@@ -1,0 +1,40 @@
+"""The clusters that the network tests share."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+
+import pytest
+
+from tests.daemons import check_log
+from tests.e2e.networks.cluster import Cluster, start_cluster, start_local_cluster
+from tests.engine import missing_for_engine
+
+
+@pytest.fixture(scope="package")
+def shared_cluster(request: pytest.FixtureRequest) -> Iterator[Cluster]:
+    """Yield five nodes. The fixture's parameter is "oci", "docker" or "local"."""
+    if os.geteuid() != 0:
+        pytest.skip("network namespaces and mounts need root")
+    if request.param == "docker" and (missing := missing_for_engine()):
+        pytest.skip(missing)
+    with (
+        start_local_cluster() if request.param == "local" else start_cluster(request.param) as made
+    ):
+        yield made
+
+
+@pytest.fixture
+def cluster(shared_cluster: Cluster) -> Iterator[Cluster]:
+    """Yield the shared cluster, empty it afterwards, and fail if a node has logged a traceback."""
+    shared_cluster.wait_for_nodes()
+    offsets = {node: len(node.read_log()) for node in shared_cluster.nodes}
+    yield shared_cluster
+    try:
+        shared_cluster.remove_everything()
+    finally:
+        for node, offset in offsets.items():
+            log = node.read_log()[offset:]
+            print(f"The log of {node.name}:\n{log}")
+            check_log(node.name, log)

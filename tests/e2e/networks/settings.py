@@ -1,0 +1,15 @@
+"""The clusters that a network test runs on, and how long it runs."""
+
+from __future__ import annotations
+
+import os
+
+import pytest
+
+# `make test-networks` sets this variable. Without it, the tests are short enough for CI.
+FULL_SIZE = bool(os.environ.get("SWARM_TEST_FULL_SIZE"))
+
+
+def runs_on(*kinds: str) -> pytest.MarkDecorator:
+    """Run a test with the fixture `cluster` once for each of "oci", "docker" and "local" given."""
+    return pytest.mark.parametrize("shared_cluster", kinds, indirect=True)
