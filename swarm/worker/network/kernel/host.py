@@ -1,0 +1,137 @@
+"""The machine's side of a router: the interface for overlay traffic, and the link to the router."""
+
+from __future__ import annotations
+
+import errno
+import ipaddress
+import os
+import socket
+from contextlib import suppress
+from pathlib import Path
+from typing import NamedTuple
+
+from swarm.worker.core.network import facts
+from swarm.worker.network.kernel.namespace import SYSCTLS
+from swarm.worker.network.kernel.netlink import Netlink
+
+# The link swarmN has the N-th /31 of this range.
+_UPLINK_RANGE = ipaddress.IPv4Network("198.18.128.0/17")
+_UPLINK_PREFIX = "swarm"
+_ETHERNET_MTU = 1500
+_LOOPBACK_INDEX = 1
+# All namespaces share one ARP table, in which a task needs an entry for each task that it talks to.
+# The kernel's default limit of 1,024 entries would make a busy node drop packets.
+_ARP_TABLE_LIMITS = {"gc_thresh2": 16_384, "gc_thresh3": 32_768}
+
+
+class Underlay(NamedTuple):
+    """The address at which a node receives overlay traffic. Behind NAT, it isn't local."""
+
+    address: str
+    is_local: bool
+    mtu: int
+
+
+class Uplink(NamedTuple):
+    """The link between a machine and one of its routers."""
+
+    number: int
+
+    @property
+    def device(self) -> str:
+        """The name of the machine's end."""
+        return f"{_UPLINK_PREFIX}{self.number}"
+
+    @property
+    def host_address(self) -> str:
+        return str(_UPLINK_RANGE[2 * self.number])
+
+    @property
+    def router_address(self) -> str:
+        return str(_UPLINK_RANGE[2 * self.number + 1])
+
+
+def identify_machine(host: Netlink) -> str:
+    """Return a text that is equal for nodes in the same namespace of the same running kernel."""
+    boot_id = Path("/proc/sys/kernel/random/boot_id").read_text().strip()
+    return f"{boot_id}/{os.fstat(host.namespace.descriptor).st_ino}"
+
+
+def resolve_host(name: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address:
+    """Return the address of a host name or of an address in text form. IPv4 is preferred."""
+    try:
+        results = socket.getaddrinfo(name.strip("[]"), None)
+    except socket.gaierror as error:
+        raise OSError(f"can't look up {name}: {error.strerror}") from None
+    return min((ipaddress.ip_address(result[4][0]) for result in results), key=lambda a: a.version)
+
+
+def find_underlay(host: Netlink, name: str) -> Underlay:
+    """Describe the interface that has the data path address `name`, or that leads to it."""
+    address = resolve_host(name)
+    owners = [each.device_index for each in host.list_addresses() if each.address.ip == address]
+    index = owners[0] if owners else _LOOPBACK_INDEX
+    if not owners:
+        with suppress(OSError):  # The machine has no route to the address.
+            index = host.request("route", "get", dst=str(address))[0].get("RTA_OIF")
+    if index == _LOOPBACK_INDEX:
+        return Underlay(str(address), bool(owners), _ETHERNET_MTU)
+    mtu = host.request("link", "get", index=index)[0].get("IFLA_MTU")
+    return Underlay(str(address), bool(owners), mtu)
+
+
+def prepare_machine(host: Netlink) -> None:
+    """Turn on IP forwarding, and make room in the ARP table."""
+    host.namespace.set_sysctls({"ipv4/ip_forward": 1})
+    for name, limit in _ARP_TABLE_LIMITS.items():
+        path = SYSCTLS / "ipv4/neigh/default" / name
+        with suppress(OSError):  # A node that runs in a container can't change these limits.
+            if int(path.read_text()) < limit:
+                path.write_text(str(limit))
+
+
+def find_uplink(host: Netlink, router: Netlink) -> Uplink | None:
+    """Return the link between the machine and this router, if it exists."""
+    if not router.find_index(facts.UPLINK):
+        return None
+    name = host.list_devices().get(router.read_device(facts.UPLINK).get("IFLA_LINK"), "")
+    number = name.removeprefix(_UPLINK_PREFIX)
+    return Uplink(int(number)) if number.isdigit() else None
+
+
+def ensure_uplink(host: Netlink, router: Netlink, mtu: int) -> Uplink:
+    """Create or complete the link between the machine and a router, with its default route."""
+    uplink = find_uplink(host, router) or _create_uplink(host, router)
+    host.namespace.set_sysctls({f"ipv6/conf/{uplink.device}/disable_ipv6": 1})
+    for netlink, device, address in (
+        (host, uplink.device, uplink.host_address),
+        (router, facts.UPLINK, uplink.router_address),
+    ):
+        netlink.add_address(device, f"{address}/31")
+        netlink.set_device(device, mtu=mtu, state="up")
+    router.request("route", "replace", dst="0.0.0.0/0", gateway=uplink.host_address)
+    return uplink
+
+
+def _create_uplink(host: Netlink, router: Netlink) -> Uplink:
+    """Create the link with the lowest free number.
+
+    Nodes that start together need no lock. The kernel gives a device name to only one of them, and
+    the addresses follow from the name.
+    """
+    router.delete_device(facts.UPLINK)
+    taken = {str(each.address.ip) for each in host.list_addresses()}
+    for uplink in map(Uplink, range(_UPLINK_RANGE.num_addresses // 2)):
+        if taken.isdisjoint((uplink.host_address, uplink.router_address)):
+            with suppress(FileExistsError):
+                host.request(
+                    "link",
+                    "add",
+                    kind="veth",
+                    ifname=uplink.device,
+                    # udev would replace a random MAC, perhaps after the router has learned it.
+                    address=facts.task_mac(uplink.host_address),
+                    peer={"ifname": facts.UPLINK, "net_ns_fd": router.namespace.descriptor},
+                )
+                return uplink
+    raise OSError(errno.EADDRINUSE, f"all addresses of {_UPLINK_RANGE} are in use")

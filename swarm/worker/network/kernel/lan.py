@@ -1,0 +1,61 @@
+"""The bridge between a cluster's routers on one machine.
+
+They can't use VXLAN, because the kernel drops routed VXLAN packets that stay on the machine.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import os
+from collections.abc import Generator
+from contextlib import closing, contextmanager
+
+from swarm.worker.core.network import facts
+from swarm.worker.network.kernel.names import ROUTER_FILES, RouterNames
+from swarm.worker.network.kernel.namespace import Namespace, namespace_exists, remove_namespace
+from swarm.worker.network.kernel.netlink import EXISTING, Netlink
+
+_BRIDGE = "lan"
+_SYSCTLS = {"bridge/bridge-nf-call-iptables": 0, "ipv6/conf/default/disable_ipv6": 1}
+
+
+def join_lan(router: Netlink, names: RouterNames, mac: str, mtu: int) -> None:
+    """Connect a router to the bridge unless it is connected. The first one creates the bridge."""
+    with _open_lan(names) as lan:
+        lan.namespace.set_sysctls(_SYSCTLS)
+        lan.request("link", "add", ifname=_BRIDGE, kind="bridge", ignore=EXISTING)
+        lan.set_device(_BRIDGE, state="up")
+        if not (lan.find_index(names.lan_port) and router.find_index(facts.LAN)):
+            # If only one end is here, it leads to a namespace that has been replaced.
+            lan.delete_device(names.lan_port)
+            router.delete_device(facts.LAN)
+            peer = {"ifname": facts.LAN, "address": mac, "net_ns_fd": router.namespace.descriptor}
+            lan.request("link", "add", ifname=names.lan_port, kind="veth", peer=peer)
+        lan.set_device(names.lan_port, master=lan.index_of(_BRIDGE), mtu=mtu, state="up")
+    router.set_device(facts.LAN, mtu=mtu, state="up")
+
+
+def leave_lan(names: RouterNames) -> None:
+    """Disconnect a router from the bridge. The last one removes the bridge."""
+    if not namespace_exists(names.lan_namespace):
+        return
+    with _open_lan(names) as lan:
+        lan.delete_device(names.lan_port)
+        if not any(device.get("IFLA_MASTER") for device in lan.dump("link")):
+            remove_namespace(names.lan_namespace)
+
+
+@contextmanager
+def _open_lan(names: RouterNames) -> Generator[Netlink]:
+    """Open the bridge's namespace under a lock, so that no other agent creates or removes it."""
+    ROUTER_FILES.mkdir(exist_ok=True)
+    lock = os.open(ROUTER_FILES / "lan.lock", os.O_RDWR | os.O_CREAT, 0o600)
+    try:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        with (
+            closing(Namespace.ensure(names.lan_namespace)) as namespace,
+            closing(Netlink(namespace)) as lan,
+        ):
+            yield lan
+    finally:
+        os.close(lock)

@@ -1,0 +1,145 @@
+"""Read and change an nftables table through libnftables, which is 30 times faster than `nft`."""
+
+from __future__ import annotations
+
+import ctypes
+import functools
+import re
+from collections.abc import Iterator
+
+from swarm.worker.core.network.facts import Chain, Element, Fact, Fields, Step
+from swarm.worker.core.network.rules import chain_rules, format_step
+from swarm.worker.network.kernel.namespace import Namespace
+
+# With this flag, listings have protocol numbers, and don't depend on the file /etc/protocols.
+_OUTPUT_NUMERIC_PROTOCOL = 1 << 7
+_PROTOCOL_BY_NUMBER: dict[str | int, str] = {6: "tcp", 17: "udp"}
+
+_CHAIN = re.compile(r"^\tchain (\S+) \{\n(.*?)^\t\}", re.MULTILINE | re.DOTALL)
+_SET = re.compile(r"^\t(?:set|map) (\S+) \{\s+type (\S+)[^{}]*elements = \{([^}]*)\}", re.MULTILINE)
+_COUNTER = re.compile(r"(\S+) counter packets (\d+) bytes \d+")
+
+
+@functools.cache
+def load_library() -> ctypes.CDLL:
+    """Return libnftables. Raise OSError if it isn't installed."""
+    try:
+        library = ctypes.CDLL("libnftables.so.1")
+    except OSError:
+        raise OSError("the package `nftables` is not installed") from None
+    library.nft_ctx_new.restype = ctypes.c_void_p
+    library.nft_ctx_get_output_buffer.restype = ctypes.c_char_p
+    library.nft_ctx_get_error_buffer.restype = ctypes.c_char_p
+    return library
+
+
+class Table:
+    """One table, such as "ip swarm". It has fixed rules, and chains and elements that are facts."""
+
+    def __init__(self, namespace: Namespace, name: str) -> None:
+        self._namespace = namespace
+        self._name = name
+        self._elements: set[Element] = set()
+        self._loaded_rules = ""
+        # Each version of nft prints rules differently, so we compare with its own earlier listing.
+        self._listing_by_fixed_chain: dict[str, str] = {}
+        self._library = load_library()
+        with namespace.entered():
+            self._context = ctypes.c_void_p(self._library.nft_ctx_new(0))
+        self._library.nft_ctx_buffer_output(self._context)
+        self._library.nft_ctx_buffer_error(self._context)
+        self._library.nft_ctx_output_set_flags(self._context, _OUTPUT_NUMERIC_PROTOCOL)
+
+    def close(self) -> None:
+        self._library.nft_ctx_free(self._context)
+
+    def ensure_rules(self, rules: str) -> set[Fact]:
+        """Load the table's definition unless it is intact, and return the table's facts."""
+        listing = self._list_table()
+        chains = dict(_CHAIN.findall(listing))
+        is_intact = self._listing_by_fixed_chain.items() <= chains.items()
+        if rules != self._loaded_rules or not is_intact:
+            fixed = re.findall(r"chain (\w+) \{", rules)
+            self._load_rules(rules, [name for name in fixed if name in chains])
+            listing = self._list_table()
+            chains = dict(_CHAIN.findall(listing))
+            self._listing_by_fixed_chain = {name: chains.get(name, "") for name in fixed}
+            self._loaded_rules = rules
+        self._elements = set(_parse_elements(listing))
+        complete = (
+            Chain(name)
+            for name, body in chains.items()
+            if name not in self._listing_by_fixed_chain and not _is_damaged(name, body)
+        )
+        return {*self._elements, *complete}
+
+    def perform_step(self, step: Step) -> None:
+        """Change chains or elements in one transaction. Removing a missing one is no error."""
+        removed = tuple(f for f in step.removed if isinstance(f, Chain) or f in self._elements)
+        commands = [f"add chain {self._name} {f.name}" for f in removed if isinstance(f, Chain)]
+        self._run_commands(*commands, format_step(Step(removed, step.added), self._name))
+        self._elements.difference_update(removed)
+        self._elements.update(fact for fact in step.added if isinstance(fact, Element))
+
+    def count_packets(self, set_name: str) -> dict[str, int]:
+        """Return for each element of a set with counters how many packets have matched it."""
+        listing = self._run_commands(f"list set {self._name} {set_name}")
+        return {key: int(packets) for key, packets in _COUNTER.findall(listing)}
+
+    def delete(self) -> None:
+        """Delete the table if it exists."""
+        self._run_commands(f"add table {self._name}", f"delete table {self._name}")
+
+    def _load_rules(self, rules: str, existing_chains: list[str]) -> None:
+        """Replace the fixed rules in one transaction, so that traffic isn't disturbed."""
+        flushes = [f"flush chain {self._name} {name}" for name in existing_chains]
+        # A deleted table returns with its sets filled, or its rules would lock out other nodes.
+        lost = () if existing_chains else tuple(e for e in self._elements if not e.value)
+        try:
+            self._run_commands(*flushes, rules, format_step(Step(added=lost), self._name))
+        except OSError:
+            # Another version of swarm may have given another type to a set or chain.
+            self.delete()
+            self._run_commands(rules)
+
+    def _list_table(self) -> str:
+        try:
+            return self._run_commands(f"list table {self._name}")
+        except FileNotFoundError:
+            return ""
+
+    def _run_commands(self, *commands: str) -> str:
+        text = "\n".join(commands).encode()
+        with self._namespace.entered():
+            status = self._library.nft_run_cmd_from_buffer(self._context, text)
+        # Reading a buffer also empties it for the next command.
+        output = self._library.nft_ctx_get_output_buffer(self._context).decode(errors="replace")
+        errors = self._library.nft_ctx_get_error_buffer(self._context).decode(errors="replace")
+        if status != 0:
+            kind = FileNotFoundError if "No such file" in errors else OSError
+            reason = ": ".join(line.strip()[:200] for line in errors.splitlines()[:2])
+            raise kind(f"nftables: {reason.removeprefix('Error: ')}")
+        return output
+
+
+def _is_damaged(chain: str, listing: str) -> bool:
+    """Return True if another program has added or deleted rules in one of the plan's chains."""
+    expected = chain_rules(chain)
+    return bool(expected) and len(listing.splitlines()) != len(expected)
+
+
+def _parse_elements(listing: str) -> Iterator[Element]:
+    for name, first_type, elements in _SET.findall(listing):
+        for element in elements.split(","):
+            key, _, value = element.partition(" counter ")[0].partition(" : ")
+            first, *others = _parse_fields(key)
+            if first_type == "inet_proto":
+                first = _PROTOCOL_BY_NUMBER.get(first, first)
+            yield Element(name, (first, *others), _parse_fields(value) if value else ())
+
+
+def _parse_fields(text: str) -> Fields:
+    return tuple(
+        int(field, 0) if field.isdigit() or field.startswith("0x") else field.strip('"')
+        for field in text.strip().split(" . ")
+    )

@@ -1,0 +1,110 @@
+"""The WireGuard device that carries a node's encrypted networks.
+
+The device comes from the kernel, or else from the program wireguard-go. `wg` configures both.
+"""
+
+from __future__ import annotations
+
+import logging
+import shutil
+from base64 import b64decode, b64encode
+from collections.abc import Iterator
+from pathlib import Path
+
+from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
+
+from swarm.worker.core.network import facts
+from swarm.worker.core.network.facts import WIREGUARD, Peer
+from swarm.worker.network.kernel.names import RouterNames
+from swarm.worker.network.kernel.netlink import Netlink
+from swarm.worker.network.kernel.programs import run_program
+
+log = logging.getLogger(__name__)
+
+_PREFIX_LENGTH = 17
+_SUBNET = f"{facts.wireguard_address(0)}/{_PREFIX_LENGTH}"
+_CONTROL_SOCKETS = Path("/run/wireguard")
+
+
+class WireGuard:
+    """A router's WireGuard. Its device exists only after an encrypted network has needed it."""
+
+    def __init__(self, host: Netlink, router: Netlink, names: RouterNames) -> None:
+        self._host, self._router, self._names = host, router, names
+        self._in_kernel = router.supports_kind("wireguard")
+
+    def ensure_key(self) -> bytes:
+        """Return the node's public key, or nothing if the node can't use WireGuard.
+
+        The private key never reaches a disk. It lasts until the next reboot, so a restarted agent
+        or wireguard-go is still known to its peers, even if no manager is running.
+        """
+        if not (shutil.which("wg") and (self._in_kernel or shutil.which("wireguard-go"))):
+            return b""
+        path = self._names.key_file
+        path.parent.mkdir(exist_ok=True)
+        path.touch(mode=0o600)
+        if not path.read_bytes():
+            path.write_bytes(b64encode(X25519PrivateKey.generate().private_bytes_raw()))
+        key = X25519PrivateKey.from_private_bytes(b64decode(path.read_bytes()))
+        return key.public_key().public_bytes_raw()
+
+    def ensure_device(self, node_number: int, port: int, mtu: int) -> None:
+        """Create or complete the device. Its UDP socket is in the machine's own namespace."""
+        # If the device dies, this route keeps its packets from taking the default route in clear.
+        self._router.request("route", "replace", dst=_SUBNET, type="unreachable", priority=1000)
+        if not self._router.find_index(WIREGUARD):
+            self._create_device()
+        if self._run_wg("show", "listen-port").strip() != str(port):
+            self._run_wg("set", "private-key", str(self._names.key_file), "listen-port", str(port))
+        address = facts.wireguard_address(node_number)
+        self._router.add_address(WIREGUARD, f"{address}/{_PREFIX_LENGTH}")
+        self._router.set_device(WIREGUARD, mtu=mtu, state="up")
+
+    def read_peers(self) -> Iterator[Peer]:
+        if not self._router.find_index(WIREGUARD):
+            return
+        for line in self._run_wg("show", "dump").splitlines()[1:]:
+            key, _, endpoint, allowed, *_ = line.split("\t")
+            host, _, port = endpoint.rpartition(":")
+            location = (host.strip("[]"), int(port) if host else 0)
+            yield Peer(b64decode(key), location, facts.strip_prefix(allowed))
+
+    def add_peer(self, peer: Peer) -> None:
+        host, port = peer.endpoint
+        endpoint = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+        key = b64encode(peer.key).decode()
+        self._run_wg("set", "peer", key, "endpoint", endpoint, "allowed-ips", f"{peer.address}/32")
+
+    def remove_peer(self, peer: Peer) -> None:
+        if self._router.find_index(WIREGUARD):
+            self._run_wg("set", "peer", b64encode(peer.key).decode(), "remove")
+
+    def remove(self) -> None:
+        """Delete the device and the key. wireguard-go exits when its device is deleted."""
+        self._router.delete_device(WIREGUARD)
+        self._host.delete_device(self._names.wireguard_go)
+        (_CONTROL_SOCKETS / f"{self._names.wireguard_go}.sock").unlink(missing_ok=True)
+        self._names.key_file.unlink(missing_ok=True)
+
+    def _create_device(self) -> None:
+        router = self._router.namespace.descriptor
+        if self._in_kernel:
+            self._host.request("link", "add", kind="wireguard", ifname=WIREGUARD, net_ns_fd=router)
+            return
+        log.warning(
+            "This kernel has no WireGuard, so encrypted networks use wireguard-go. "
+            "It needs about 45 times as much CPU time as a network without encryption."
+        )
+        name = self._names.wireguard_go
+        if not self._host.find_index(name):
+            # It forks a daemon that outlives the agent, and that would keep our pipes for its log.
+            run_program("env", "--unset=LOG_LEVEL", "wireguard-go", name)
+        # The daemon looks for its device by name while it starts. An answer shows that it is done.
+        self._run_wg("show", "listen-port")
+        self._host.set_device(name, net_ns_fd=router, ifname=WIREGUARD)
+
+    def _run_wg(self, verb: str, *arguments: str) -> str:
+        name = WIREGUARD if self._in_kernel else self._names.wireguard_go
+        with self._router.namespace.entered():
+            return run_program("wg", verb, name, *arguments)
