@@ -1,0 +1,279 @@
+"""Build a router in the kernel, read its facts, and perform steps on it.
+
+Every operation can be repeated. So the same code creates a router after a reboot, completes one
+that a crash left half built, adopts one after a restart, and repairs one that was damaged.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Collection, Sequence
+from contextlib import ExitStack, closing, suppress
+from pathlib import Path
+
+from swarm import api
+from swarm.worker.core.network import facts, rules
+from swarm.worker.core.network.facts import Chain, Element, Fact, Peer, Route, Rule, Step
+from swarm.worker.network.kernel import conntrack, firewall, host, routing, watch
+from swarm.worker.network.kernel.lan import leave_lan
+from swarm.worker.network.kernel.names import RouterNames
+from swarm.worker.network.kernel.namespace import CURRENT, Namespace, remove_namespace
+from swarm.worker.network.kernel.netlink import EXISTING, Netlink
+from swarm.worker.network.kernel.nftables import Table
+from swarm.worker.network.kernel.tunnels import TUNNELS, Tunnels, read_vxlan_setting
+from swarm.worker.network.kernel.wireguard import WireGuard
+from swarm.worker.runtime.port import TaskNetwork
+
+log = logging.getLogger(__name__)
+
+_RT_SCOPE_HOST = 254
+_SYSCTLS = {
+    "ipv4/ip_forward": 1,
+    # A new namespace inherits these from the machine. They would break routing by marks and ARP.
+    **{
+        f"ipv4/conf/{devices}/{name}": 0
+        for devices in ("all", "default")
+        for name in ("rp_filter", "send_redirects", "arp_ignore", "arp_filter")
+    },
+    # Senders must learn immediately that they are refused, however often they try.
+    "ipv4/icmp_ratemask": 0,
+    "ipv6/conf/default/disable_ipv6": 1,
+    # A late TCP segment would otherwise skip NAT, and reset its connection (kubernetes#74839).
+    "netfilter/nf_conntrack_tcp_be_liberal": 1,
+}
+
+
+class KernelRouter:
+    """The blocking half of `Router`, which documents the methods. It belongs to one thread."""
+
+    def __init__(self, names: RouterNames, data_path_address: str, listen_host: str) -> None:
+        self._names = names
+        self._tunnels: Tunnels | None = None
+        self._checked_tunnels: set[str] = set()
+        self._fixed_device_indexes: set[int] = set()
+        self._listen_address = _choose_listen_address(listen_host)
+        watch.mark_thread_as_ours()
+        with ExitStack() as stack:
+            machine = stack.enter_context(closing(Namespace(CURRENT)))
+            self._host = stack.enter_context(closing(Netlink(machine)))
+            if not self._host.supports_kind("vxlan"):
+                raise OSError("the kernel has no VXLAN")
+            self._underlay = host.find_underlay(self._host, data_path_address)
+            self._machine_id = host.identify_machine(self._host)
+            host_table = rules.host_table(names.mark)
+            self._host_table = stack.enter_context(closing(Table(machine, host_table)))
+            self.namespace = stack.enter_context(closing(Namespace.ensure(names.namespace)))
+            self._router = stack.enter_context(closing(Netlink(self.namespace)))
+            self._table = stack.enter_context(closing(Table(self.namespace, rules.ROUTER_TABLE)))
+            self._wireguard = WireGuard(self._host, self._router, names)
+            self._restore_base()
+            self.watches = [stack.enter_context(closing(each)) for each in self._open_watches()]
+            self._resources = stack.pop_all()
+
+    def close(self) -> None:
+        self._resources.close()
+
+    @property
+    def data_path(self) -> api.DataPath:
+        return api.DataPath(
+            address=self._underlay.address,
+            port=self._tunnels.port if self._tunnels else 0,
+            mtu=self._underlay.mtu,
+            wireguard_key=self._wireguard_key,
+            machine=self._machine_id,
+        )
+
+    @property
+    def inner_address(self) -> str:
+        return facts.inner_address(self._tunnels.number) if self._tunnels else ""
+
+    def configure(self, number: int, port: int) -> None:
+        if not number:
+            return
+        self._underlay = host.find_underlay(self._host, self._underlay.address)
+        self._tunnels = Tunnels(
+            host=self._host,
+            router=self._router,
+            wireguard=self._wireguard,
+            names=self._names,
+            underlay=self._underlay,
+            number=number,
+            port=port,
+            guard_port=self._restore_host_table,
+        )
+        self._restore_loopback()
+
+    def read_facts(self) -> set[Fact]:
+        in_tables = self._restore_base()
+        self._restore_tunnels()
+        return {*in_tables, *routing.read_facts(self._router), *self._wireguard.read_peers()}
+
+    def perform_steps(self, steps: Sequence[Step]) -> None:
+        failures: list[str] = []
+        for step in steps:
+            try:
+                self._perform_step(step)
+            except OSError as error:
+                fact = (step.added or step.removed)[0]
+                failures.append(f"can't change {fact}: {error.strerror or error}")
+        if failures:
+            raise OSError(failures[0])
+
+    def create_link(self, device: str, network: TaskNetwork, peer: str, netns: str) -> None:
+        self.delete_link(device)
+        with closing(Namespace(Path(netns))) as namespace:
+            other_end = {
+                "ifname": peer,
+                "address": facts.task_mac(network.address),
+                "mtu": network.mtu,
+                "net_ns_fd": namespace.descriptor,
+            }
+            # A veth silently drops packets above its other end's MTU, so ours is never smaller.
+            mtu = max(self._underlay.mtu, network.mtu)
+            self._router.request("link", "add", kind="veth", ifname=device, mtu=mtu, peer=other_end)
+        # The router answers ARP requests for all other tasks, without the usual random delay.
+        self.namespace.set_sysctls(
+            {f"ipv4/conf/{device}/proxy_arp": 1, f"ipv4/neigh/{device}/proxy_delay": 0}
+        )
+        # A task with several networks expects the router's packets to come from the link's subnet.
+        self._router.add_address(device, f"{network.gateway}/32")
+        address = facts.strip_prefix(network.address)
+        routing.add_fact(self._router, Route(f"{address}/32", "", device))
+
+    def delete_link(self, device: str) -> None:
+        self._router.delete_device(device)
+
+    def count_packets(self, address: str) -> int:
+        return self._table.count_packets("leaving").get(address, 0)
+
+    def forget_unanswered(self, addresses: Collection[str]) -> None:
+        conntrack.forget_unanswered(self.namespace, addresses)
+
+    def forget_udp(self, addresses: Collection[str]) -> None:
+        conntrack.forget_udp(self.namespace, addresses)
+
+    def forget_udp_port(self, port: int) -> None:
+        own = {str(each.address.ip) for each in self._host.list_addresses()}
+        conntrack.forget_udp_port(self._host.namespace, own, port)
+        conntrack.forget_udp_port(self.namespace, {self.uplink.router_address}, port)
+
+    def _open_watches(self) -> list[watch.Watch]:
+        _, host_table = rules.host_table(self._names.mark).split()
+        _, table = rules.ROUTER_TABLE.split()
+        is_fixed = self._fixed_device_indexes.__contains__
+        return [
+            watch.watch_nftables(self._host.namespace, host_table, "FORWARD", "firewalld"),
+            watch.watch_nftables(self.namespace, table),
+            watch.watch_routing(self.namespace, self._router.port_id, is_fixed),
+        ]
+
+    def _restore_base(self) -> set[Fact]:
+        """Set up the parts that every router has, and return the facts in its two tables."""
+        self.namespace.restore_name()
+        self._wireguard_key = self._wireguard.ensure_key()
+        # The rules come first, so that the router never forwards a packet without them.
+        in_router = self._table.ensure_rules(rules.ROUTER_RULES)
+        self.namespace.set_sysctls(_SYSCTLS)
+        self._restore_loopback()
+        self._router.request("link", "add", kind="bridge", ifname=facts.VOID, ignore=EXISTING)
+        self._router.set_device(facts.VOID, state="up")
+        routing.add_unmarked_rule(self._router)
+        host.prepare_machine(self._host)
+        self.uplink = host.ensure_uplink(self._host, self._router, self._underlay.mtu)
+        on_host = self._restore_host_table()
+        try:
+            firewall.allow_forwarding(self.uplink.device, self._names.namespace)
+        except OSError as error:
+            log.warning("The machine's firewall may block published ports: %s", error)
+        self._watch_devices("lo", facts.VOID, facts.UPLINK)
+        return in_router | {fact for fact in on_host if isinstance(fact, Element)}
+
+    def _restore_loopback(self) -> None:
+        self._router.set_device("lo", state="up")
+        # All routers have the DNS address. With this scope, the kernel never picks it as a source.
+        self._router.add_address("lo", f"{facts.DNS_ADDRESS}/32", scope=_RT_SCOPE_HOST)
+        if self.inner_address:
+            self._router.add_address("lo", f"{self.inner_address}/32")
+
+    def _restore_host_table(self) -> set[Fact]:
+        # A router without VXLAN guards no port, because another cluster's node may be using it.
+        port = read_vxlan_setting(self._router, facts.VXLAN, "vxlan_port") or 0
+        return self._host_table.ensure_rules(
+            rules.format_host_rules(
+                self._names.mark,
+                device=self.uplink.device,
+                router_address=self.uplink.router_address,
+                listen_address=self._listen_address,
+                vxlan_port=int(port),
+            )
+        )
+
+    def _restore_tunnels(self) -> None:
+        self._checked_tunnels.clear()
+        for device in TUNNELS:
+            if self._tunnels and self._router.find_index(device):
+                try:
+                    self._ensure_tunnel(device)
+                except OSError:
+                    # The device takes its facts along. The steps that add them report the error.
+                    self._router.delete_device(device)
+
+    def _ensure_tunnel(self, device: str) -> None:
+        if device in self._checked_tunnels:
+            return
+        if self._tunnels is None:
+            raise OSError("this node has no number yet")
+        self._tunnels.ensure_device(device)
+        self._checked_tunnels.add(device)
+        self._watch_devices(device, facts.WIREGUARD)
+
+    def _watch_devices(self, *devices: str) -> None:
+        self._fixed_device_indexes.update(filter(None, map(self._router.find_index, devices)))
+
+    def _perform_step(self, step: Step) -> None:
+        fact = (step.added or step.removed)[0]
+        match fact:
+            case Element() if fact.map in facts.HOST_SETS:
+                self._host_table.perform_step(step)
+            case Element() | Chain():
+                self._table.perform_step(step)
+            case Peer() if step.added:
+                self._ensure_tunnel(facts.ENCRYPTED_VXLAN)
+                self._wireguard.add_peer(fact)
+            case Peer():
+                self._wireguard.remove_peer(fact)
+            case _ if step.added:
+                if not isinstance(fact, Rule) and fact.device in TUNNELS:
+                    self._ensure_tunnel(fact.device)
+                routing.add_fact(self._router, fact)
+            case _:
+                routing.remove_fact(self._router, fact)
+
+
+def dismantle_router(names: RouterNames) -> None:
+    """Remove whatever exists of a router. The namespace goes last, as it shows that work is left."""
+    with (
+        closing(Namespace(CURRENT)) as machine,
+        closing(Netlink(machine)) as outside,
+        closing(Namespace.ensure(names.namespace)) as namespace,
+        closing(Netlink(namespace)) as router,
+    ):
+        # The kernel frees a namespace's devices late, but their ports and names must be free now.
+        router.delete_device(facts.VXLAN)
+        WireGuard(outside, router, names).remove()
+        leave_lan(names)
+        uplink = host.find_uplink(outside, router)
+        firewall.revoke_forwarding(uplink.device if uplink else None, names.namespace)
+        # A machine on which nftables doesn't work has no table to delete.
+        with suppress(OSError), closing(Table(machine, rules.host_table(names.mark))) as table:
+            table.delete()
+        router.delete_device(facts.UPLINK)
+    remove_namespace(names.namespace)
+
+
+def _choose_listen_address(listen_host: str) -> str:
+    """Return the IPv4 address on which the kernel publishes ports, or "" for all addresses."""
+    if not listen_host or (address := host.resolve_host(listen_host)).is_unspecified:
+        return ""
+    # The proxy serves IPv6 clients. The rules ignore loopback, so this address matches nothing.
+    return str(address) if address.version == 4 else "127.0.0.1"

@@ -1,0 +1,209 @@
+"""A node's router: the network namespace that connects its tasks to each other and to the world.
+
+`Router` is the agent's handle. It does the work in `kernel/` on a thread of its own, in the order
+of the calls. pyroute2 takes 0.2 s and 13 MB to import, so only a node with a router imports it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import re
+import socket
+from collections.abc import Callable, Collection, Sequence
+from concurrent.futures import Executor, ThreadPoolExecutor
+from contextlib import suppress
+from pathlib import Path
+from typing import TYPE_CHECKING, TypeVar, TypeVarTuple
+
+from swarm import api
+from swarm.worker.core.network.facts import Fact, Step, router_mark
+from swarm.worker.network.kernel.names import RouterNames
+from swarm.worker.network.kernel.namespace import NAMESPACES, namespace_exists
+from swarm.worker.network.kernel.watch import Watch
+from swarm.worker.runtime.port import Identity, TaskNetwork
+
+if TYPE_CHECKING:
+    from swarm.worker.network.kernel.router import KernelRouter
+
+T = TypeVar("T")
+Arguments = TypeVarTuple("Arguments")
+
+_BIT_BY_CAPABILITY = {"CAP_NET_ADMIN": 12, "CAP_SYS_ADMIN": 21}
+
+
+class RouterError(OSError):
+    """The kernel refused to set up or change the router."""
+
+
+class Router:
+    """The handle of a router, which outlives the agent. Its methods raise RouterError."""
+
+    def __init__(self, identity: Identity, thread: Executor, kernel: KernelRouter) -> None:
+        self._identity = identity
+        self._thread = thread
+        self._kernel = kernel
+        self._closed = False
+
+    @classmethod
+    async def open(cls, identity: Identity, data_path_address: str, listen_host: str) -> Router:
+        """Create the node's router, or adopt it without disturbing its traffic.
+
+        If the machine can't have a router, the error's text says what it lacks.
+        """
+        thread = ThreadPoolExecutor(1, "router")
+        try:
+            kernel = await _run_on(thread, _open_kernel, identity, data_path_address, listen_host)
+        except RouterError:
+            thread.shutdown(wait=False)
+            raise
+        return cls(identity, thread, kernel)
+
+    async def close(self) -> None:
+        """Release the handle. The router stays, and keeps carrying traffic."""
+        if self._closed:
+            return
+        self._closed = True
+        for watch in self._kernel.watches:
+            asyncio.get_running_loop().remove_reader(watch.socket)
+        await _run_on(self._thread, self._kernel.close)
+        self._thread.shutdown(wait=False)
+
+    async def remove(self) -> None:
+        """Release the handle, and remove the router from the machine."""
+        await self.close()
+        await _run_on(None, remove_router, self._identity)
+
+    @property
+    def data_path(self) -> api.DataPath:
+        """How other nodes reach this router. `configure` and `read_facts` can change it."""
+        return self._kernel.data_path
+
+    @property
+    def inner_address(self) -> str:
+        """The address at which other routers reach this one. It is empty before `configure`."""
+        return self._kernel.inner_address
+
+    @property
+    def machine_address(self) -> str:
+        """The IP address at which tasks reach the machine that they run on."""
+        return self._kernel.uplink.host_address
+
+    @property
+    def machine_device(self) -> str:
+        """The machine's end of its link to the router, such as "swarm0"."""
+        return self._kernel.uplink.device
+
+    @property
+    def namespace_path(self) -> str:
+        return str(NAMESPACES / _name_router(self._identity).namespace)
+
+    async def configure(self, number: int, port: int) -> None:
+        """Set the node's number and the UDP port for VXLAN. The number 0 means that it has none.
+
+        Facts about other nodes need both. Existing devices are adjusted by the next `read_facts`.
+        """
+        await self._run(self._kernel.configure, number, port)
+
+    def watch(self, on_disturbed: Callable[[], None]) -> None:
+        """Call `on_disturbed` whenever another program may have changed the router."""
+
+        def read_reports(watch: Watch) -> None:
+            if watch.read_reports():
+                on_disturbed()
+
+        for watch in self._kernel.watches:
+            asyncio.get_running_loop().add_reader(watch.socket, read_reports, watch)
+
+    async def read_facts(self) -> set[Fact]:
+        """Repair the router's devices and fixed rules, and return the facts in the kernel."""
+        return await self._run(self._kernel.read_facts)
+
+    async def perform_steps(self, steps: Sequence[Step]) -> None:
+        """Perform all steps that the kernel accepts, then raise the first error if there was one.
+
+        A tunnel's device is created when a fact first needs it. Facts about a task's link are
+        skipped while the link doesn't exist, as is the removal of a fact that is already gone.
+        """
+        await self._run(self._kernel.perform_steps, steps)
+
+    async def create_link(self, device: str, network: TaskNetwork, peer: str, netns: str) -> None:
+        """Connect a task to the router, as `TaskLinks.create_link` describes."""
+        await self._run(self._kernel.create_link, device, network, peer, netns)
+
+    async def delete_link(self, device: str) -> None:
+        """Delete both ends of a task's link, if it exists."""
+        await self._run(self._kernel.delete_link, device)
+
+    def create_socket(self, kind: int, protocol: int = 0) -> socket.socket:
+        """Return a non-blocking IPv4 socket inside the router. This takes microseconds."""
+        with self._kernel.namespace.entered():
+            return socket.socket(socket.AF_INET, kind | socket.SOCK_NONBLOCK, protocol)
+
+    async def count_packets(self, address: str) -> int:
+        """Return how many packets a task has exchanged with its clients while in `leaving`."""
+        return await self._run(self._kernel.count_packets, address)
+
+    async def forget_unanswered(self, addresses: Collection[str]) -> None:
+        """Let connections that these tasks never answered choose a task again."""
+        if addresses:
+            await self._run(self._kernel.forget_unanswered, frozenset(addresses))
+
+    async def forget_udp(self, addresses: Collection[str]) -> None:
+        """Let UDP flows to these tasks choose a task again."""
+        if addresses:
+            await self._run(self._kernel.forget_udp, frozenset(addresses))
+
+    async def forget_udp_port(self, port: int) -> None:
+        """Let UDP flows to a published port choose again between the proxy and the tasks."""
+        await self._run(self._kernel.forget_udp_port, port)
+
+    async def _run(self, work: Callable[[*Arguments], T], *arguments: *Arguments) -> T:
+        if self._closed:
+            raise RouterError("the router is closed")
+        return await _run_on(self._thread, work, *arguments)
+
+
+def remove_router(identity: Identity) -> None:
+    """Remove a node's router, if it has one. Its agent must not be using it. Raise OSError."""
+    names = _name_router(identity)
+    if (NAMESPACES / names.namespace).exists() or names.key_file.exists():
+        from swarm.worker.network.kernel.router import dismantle_router
+
+        # pyroute2 runs an event loop, which is impossible on a thread that already runs one.
+        with ThreadPoolExecutor(1) as thread:
+            thread.submit(dismantle_router, names).result()
+
+
+def _open_kernel(identity: Identity, data_path_address: str, listen_host: str) -> KernelRouter:
+    _check_capabilities()
+    from swarm.worker.network.kernel.router import KernelRouter
+
+    names = _name_router(identity)
+    may_have_tasks = namespace_exists(names.namespace)
+    try:
+        return KernelRouter(names, data_path_address, listen_host)
+    except OSError:
+        if not may_have_tasks:
+            with suppress(OSError):
+                remove_router(identity)
+        raise
+
+
+def _check_capabilities() -> None:
+    (effective,) = re.findall(r"CapEff:\s*(\w+)", Path("/proc/self/status").read_text())
+    for name, bit in _BIT_BY_CAPABILITY.items():
+        if not int(effective, 16) & (1 << bit):
+            raise OSError(f"swarmd runs without the capability {name}")
+
+
+def _name_router(identity: Identity) -> RouterNames:
+    return RouterNames(identity.cluster_id, router_mark(identity.cluster_id, identity.node_id))
+
+
+async def _run_on(
+    thread: Executor | None, work: Callable[[*Arguments], T], *arguments: *Arguments
+) -> T:
+    try:
+        return await asyncio.get_running_loop().run_in_executor(thread, work, *arguments)
+    except OSError as error:
+        raise RouterError(str(error).removeprefix(f"[Errno {error.errno}] ")) from error
