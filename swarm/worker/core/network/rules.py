@@ -13,6 +13,8 @@ from swarm import api
 from swarm.worker.core.network.facts import LINK_PREFIX, Chain, Element, Fact, Fields, Step
 
 ROUTER_TABLE = "ip swarm"
+# Inside WireGuard, VXLAN uses its standard port. The chain `guard` has the same number.
+ENCRYPTED_VXLAN_PORT = 4789
 
 ROUTER_RULES = """
 table ip swarm {
@@ -33,7 +35,7 @@ table ip swarm {
   # Each address of a task on this node is paired with itself, as nft can't compare two fields.
   set selves { type ipv4_addr . ipv4_addr; }
   # The tasks with these addresses are stopping or have just ended.
-  set leaving { type ipv4_addr; }
+  set leaving { type ipv4_addr; counter; }
   # These subnets belong to encrypted networks.
   set secret { type ipv4_addr; flags interval; }
 
@@ -61,7 +63,7 @@ table ip swarm {
   chain forward {
     type filter hook forward priority filter; policy drop;
     # A client that gets no answer sends its SYN again, and then reaches another task.
-    ip daddr @leaving ct state new drop
+    ct state new ip daddr @leaving drop
     # Encrypted networks never send or accept clear text, whatever the routes say.
     oifname "vx0" ip saddr @secret drop
     oifname "vx0" ip daddr @secret drop
@@ -76,6 +78,20 @@ table ip swarm {
     ip saddr vmap @nets
     # A sender that is on no network is a client of another node's published port.
     iifname "vx*" oifname "t-*" accept
+  }
+  # A task could otherwise send VXLAN packets to its router, and so enter any network.
+  chain guard {
+    type filter hook input priority filter;
+    udp dport 4789 iifname != "wg" drop
+  }
+  # Each match in `leaving` is counted, which shows when a stopping task's clients are done.
+  chain count_requests {
+    type filter hook postrouting priority filter;
+    ct direction original ip daddr @leaving
+  }
+  chain count_answers {
+    type filter hook prerouting priority filter;
+    ct direction reply ip saddr @leaving
   }
   chain outside {
     type nat hook postrouting priority srcnat;
@@ -113,11 +129,14 @@ table {host_table(mark)} {{
 
   chain in {{
     type nat hook prerouting priority dstnat;
-    iifname != "{device}" {is_published} {is_for_node} dnat ip to {router_address}
+    # A neighbour could forge packets for a port that is published only on loopback.
+    ip daddr 127.0.0.0/8 return
+    {is_published} {is_for_node} dnat ip to {router_address}
   }}
   chain out {{
     type nat hook postrouting priority srcnat;
-    ip saddr {router_address} oifname != "{device}" masquerade
+    # This includes tasks that call a port of their own node, whose packets return to the router.
+    ip saddr {router_address} masquerade
     # The router would mistake a client for a task if its address is in a network's subnet.
     ip saddr @subnets oifname "{device}" masquerade
   }}
@@ -131,6 +150,8 @@ table {host_table(mark)} {{
   chain guard_others {{
     type filter hook forward priority filter;
     iifname "{device}" udp dport {vxlan_port} ct direction original drop
+    # Neighbours must not bypass the chain `in` by routing packets to the router's own address.
+    oifname "{device}" ct state new ct status & dnat == 0 drop
   }}
 }}
 """

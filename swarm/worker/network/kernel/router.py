@@ -251,7 +251,7 @@ class KernelRouter:
 
 
 def dismantle_router(names: RouterNames) -> None:
-    """Remove whatever exists of a router. The namespace goes last, as it shows that work is left."""
+    """Remove whatever exists of a router. The namespace goes last, so that a retry finds it."""
     with (
         closing(Namespace(CURRENT)) as machine,
         closing(Netlink(machine)) as outside,

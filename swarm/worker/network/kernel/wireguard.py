@@ -23,6 +23,9 @@ log = logging.getLogger(__name__)
 
 _PREFIX_LENGTH = 17
 _SUBNET = f"{facts.wireguard_address(0)}/{_PREFIX_LENGTH}"
+# With keepalives, a new device greets its peers immediately. They would otherwise keep using their
+# sessions with the previous device for 15 s. WireGuard's manual recommends this interval.
+_KEEPALIVE_S = 25
 _CONTROL_SOCKETS = Path("/run/wireguard")
 
 
@@ -74,7 +77,8 @@ class WireGuard:
         host, port = peer.endpoint
         endpoint = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
         key = b64encode(peer.key).decode()
-        self._run_wg("set", "peer", key, "endpoint", endpoint, "allowed-ips", f"{peer.address}/32")
+        settings = ("endpoint", endpoint, "allowed-ips", f"{peer.address}/32")
+        self._run_wg("set", "peer", key, *settings, "persistent-keepalive", str(_KEEPALIVE_S))
 
     def remove_peer(self, peer: Peer) -> None:
         if self._router.find_index(WIREGUARD):

@@ -1,0 +1,376 @@
+"""Tests for routers in the real kernel. Machines, tasks and clients are network namespaces."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import secrets
+import signal
+import socket
+import subprocess
+import sys
+from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack
+from dataclasses import dataclass
+from pathlib import Path
+
+import pytest
+
+from swarm import api
+from swarm.worker.core.network import facts
+from swarm.worker.core.network.plan import Plan
+from swarm.worker.network.kernel.names import RouterNames
+from swarm.worker.network.kernel.namespace import NAMESPACES, Namespace, remove_namespace
+from swarm.worker.network.router import Router, RouterError, remove_router
+from swarm.worker.runtime.port import Identity, TaskNetwork
+
+pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="network namespaces need root")
+
+TIMEOUT_S = 30
+VXLAN_PORT = 2378
+VIRTUAL_ADDRESS = "10.0.1.2"
+CLIENT = "192.0.2.100"
+
+
+class Place:
+    """A network namespace in which a test runs commands and opens sockets."""
+
+    def __init__(self, stack: AsyncExitStack) -> None:
+        self._stack = stack
+        self.name = f"test-{secrets.token_hex(6)}"
+        self.namespace = Namespace.ensure(self.name)
+        stack.callback(remove_namespace, self.name)
+        stack.callback(self.namespace.close)
+
+    def run(self, script: str) -> str:
+        with self.namespace.entered():
+            return subprocess.check_output(["sh", "-ec", script], text=True)
+
+    def open_socket(self, kind: int, port: int = 0) -> socket.socket:
+        with self.namespace.entered():
+            opened = self._stack.enter_context(socket.socket(type=kind))
+        opened.settimeout(TIMEOUT_S)
+        opened.bind(("", port))
+        return opened
+
+
+class Task(Place):
+    def listen(self) -> None:
+        self.udp = self.open_socket(socket.SOCK_DGRAM, 80)
+        self.tcp = self.open_socket(socket.SOCK_STREAM, 80)
+        self.tcp.listen()
+
+    def take_call(self, caller: Place, address: str, port: int = 80) -> str:
+        """Send more than one MTU from `caller` and back. Return the address that the task sees."""
+        outgoing = caller.open_socket(socket.SOCK_STREAM)
+        outgoing.connect((address, port))
+        incoming, (seen, _) = self.tcp.accept()
+        with incoming:
+            incoming.settimeout(TIMEOUT_S)
+            for sender, receiver in ((outgoing, incoming), (incoming, outgoing)):
+                sender.sendall(bytes(5000))
+                with receiver.makefile("rb") as stream:
+                    assert stream.read(5000) == bytes(5000)
+        return seen
+
+
+@dataclass
+class Node:
+    identity: Identity
+    number: int
+    machine: Place
+    address: str
+    plan: Plan
+
+    @property
+    def names(self) -> RouterNames:
+        cluster_id = self.identity.cluster_id
+        return RouterNames(cluster_id, facts.router_mark(cluster_id, self.identity.node_id))
+
+    async def open(self) -> None:
+        # The router's thread inherits the namespace of the thread that starts it.
+        with self.machine.namespace.entered():
+            self.router = await Router.open(self.identity, self.address, "0.0.0.0")
+        await self.router.configure(self.number, VXLAN_PORT)
+
+    async def repair(self) -> None:
+        await self.router.perform_steps(
+            facts.steps(await self.router.read_facts(), self.plan.facts)
+        )
+        assert await self.router.read_facts() == set(self.plan.facts)
+
+    async def remove(self) -> None:
+        await self.router.close()
+        with self.machine.namespace.entered():
+            remove_router(self.identity)
+
+
+class Site:
+    """Machines on one switch, with one network and one service that publishes port 8080."""
+
+    def __init__(self, stack: AsyncExitStack) -> None:
+        self._stack = stack
+        self._cluster_id = secrets.token_hex(6)
+        self.nodes: list[Node] = []
+        self.client = Place(stack)
+        self.client.run(f"ip link add sw up type bridge; ip addr add {CLIENT}/24 dev sw")
+        self.network = api.Network(id="front", subnet="10.0.1.0/24", gateway="10.0.1.1")
+        self.service = api.IngressService(
+            service_id="web",
+            addresses=[api.NetworkAddress(network_id="front", address=f"{VIRTUAL_ADDRESS}/24")],
+            ports=[
+                api.PortConfig(protocol=protocol, published_port=8080, target_port=80)
+                for protocol in (api.PROTOCOL_TCP, api.PROTOCOL_UDP)
+            ],
+        )
+
+    async def add_node(
+        self, *, beside: Node | None = None, mtu: int = 1500, ipv6: bool = False
+    ) -> Node:
+        number = len(self.nodes) + 1
+        machine = beside.machine if beside else Place(self._stack)
+        if not beside:
+            self.client.run(
+                f"ip link add m{number} up master sw type veth peer eth0 netns {machine.name}"
+            )
+            machine.run(f"ip link set eth0 up mtu {mtu}; ip link set lo up")
+        address = f"2001:db8::{number}" if ipv6 else f"192.0.2.{number}"
+        machine.run(f"ip addr add {address}/24 dev eth0 {'nodad' if ipv6 else ''}")
+        identity = Identity(self._cluster_id, f"node{number}")
+        node = Node(identity, number, machine, address, Plan(identity.node_id))
+        await node.open()
+        self._stack.push_async_callback(node.remove)
+        self.nodes.append(node)
+        return node
+
+    async def add_task(self, node: Node, address: str, *, ready: bool = False) -> Task:
+        task = Task(self._stack)
+        link = api.NetworkAddress(network_id="front", address=f"{address}/24", primary=True)
+        node.plan.set_task(task.name, [link])
+        self.service.backends.add(
+            task_id=task.name, node_id=node.identity.node_id, addresses=[link], ready=ready
+        )
+        network = TaskNetwork("front", "front", link.address, "10.0.1.1", 1450)
+        device = facts.link_device(task.name, "front")
+        await node.router.create_link(device, network, "eth0", str(NAMESPACES / task.name))
+        task.run(
+            f"ip addr add {link.address} dev eth0; ip link set eth0 up;"
+            "ip route add default via 10.0.1.1"
+        )
+        task.listen()
+        return task
+
+    async def converge(self) -> None:
+        assignments = api.Assignments(
+            complete=True, networks=[self.network], ingress=[self.service]
+        )
+        for node in self.nodes:
+            assignments.nodes.add(
+                node_id=node.identity.node_id, number=node.number, data_path=node.router.data_path
+            )
+        for node in self.nodes:
+            node.plan.apply_assignments(assignments)
+            await node.repair()
+
+    async def start_pair(self, first: Node, second: Node) -> tuple[Task, Task]:
+        """Start a caller on the first node, and the service's only ready task on the second."""
+        caller = await self.add_task(first, "10.0.1.11")
+        server = await self.add_task(second, "10.0.1.12", ready=True)
+        await self.converge()
+        return caller, server
+
+
+@pytest.fixture
+async def site() -> AsyncIterator[Site]:
+    async with AsyncExitStack() as stack:
+        yield Site(stack)
+
+
+async def test_traffic_crosses_machines_and_keeps_its_sender(site: Site) -> None:
+    first, second = await site.add_node(), await site.add_node(mtu=1400)
+    caller, server = await site.start_pair(first, second)
+    assert server.take_call(caller, "10.0.1.12") == "10.0.1.11"
+    assert server.take_call(caller, VIRTUAL_ADDRESS) == "10.0.1.11"
+    assert server.take_call(server, VIRTUAL_ADDRESS) == "10.0.1.1"
+    assert server.take_call(site.client, first.address, 8080) == CLIENT
+    assert server.take_call(caller, first.address, 8080) == first.router.machine_address
+    assert server.take_call(server, second.address, 8080) == second.router.machine_address
+    with pytest.raises(ConnectionRefusedError):
+        server.take_call(caller, "10.0.1.99")
+
+    await first.router.close()
+    assert server.take_call(caller, VIRTUAL_ADDRESS)
+    await first.open()
+    assert await first.router.read_facts() == set(first.plan.facts)
+
+    first.plan = Plan(first.identity.node_id)
+    await first.repair()
+
+
+async def test_traffic_crosses_an_ipv6_underlay(site: Site) -> None:
+    first, second = await site.add_node(ipv6=True), await site.add_node(ipv6=True)
+    caller, server = await site.start_pair(first, second)
+    assert server.take_call(caller, VIRTUAL_ADDRESS) == "10.0.1.11"
+
+
+async def test_routers_share_a_machine_and_leave_nothing(site: Site) -> None:
+    first = await site.add_node()
+    second = await site.add_node(beside=first)
+    first.machine.run("iptables -P FORWARD DROP")
+    caller, server = await site.start_pair(first, second)
+    assert server.take_call(caller, VIRTUAL_ADDRESS) == "10.0.1.11"
+    assert server.take_call(site.client, first.address, 8080) == CLIENT
+    assert str(VXLAN_PORT) not in first.machine.run("nft list ruleset inet")
+
+    await first.remove()
+    assert (NAMESPACES / first.names.lan_namespace).exists()
+    await second.remove()
+    assert "swarm" not in first.machine.run("ip link; nft list tables; iptables -S")
+    assert not (NAMESPACES / first.names.lan_namespace).exists()
+    assert not (NAMESPACES / first.names.namespace).exists()
+    assert not first.names.key_file.exists()
+
+
+async def test_damage_is_reported_and_repaired(site: Site) -> None:
+    first, second = await site.add_node(), await site.add_node()
+    caller, server = await site.start_pair(first, second)
+    disturbed = asyncio.Event()
+    first.router.watch(disturbed.set)
+    first.machine.run("nft add table ip unrelated")
+    await first.repair()
+    assert not disturbed.is_set()
+
+    inside = f"nsenter --net={first.router.namespace_path}"
+    for damage in (
+        "nft flush ruleset",
+        "iptables -A FORWARD -j DROP",
+        "ip link delete swarm0",
+        f"{inside} nft flush ruleset",
+        f"{inside} nft flush table ip swarm",
+        f"{inside} ip route flush proto 77",
+        f"{inside} ip neigh flush dev vx0 nud permanent",
+        f"{inside} ip link set vx0 down",
+        f"{inside} ip link delete vx0; ip netns delete {first.names.namespace}",
+    ):
+        disturbed.clear()
+        first.machine.run(damage)
+        await asyncio.wait_for(disturbed.wait(), TIMEOUT_S)
+        await first.repair()
+        assert server.take_call(site.client, first.address, 8080) == CLIENT, damage
+        assert server.take_call(caller, VIRTUAL_ADDRESS), damage
+    first.machine.run(f"{inside} ip link show vx0")
+
+
+async def test_empty_namespace_file_of_a_crash_is_replaced(site: Site) -> None:
+    node = await site.add_node()
+    await node.remove()
+    (NAMESPACES / node.names.namespace).touch()
+    await node.open()
+    await node.repair()
+
+
+async def test_taken_vxlan_port_fails_only_the_tunnel(site: Site) -> None:
+    first, _ = await site.add_node(), await site.add_node()
+    other_program = first.machine.open_socket(socket.SOCK_DGRAM, VXLAN_PORT)
+    with pytest.raises(RouterError, match="already in use"):
+        await site.start_pair(first, first)
+    assert facts.Chain("of_1") in await first.router.read_facts()
+    site.client.open_socket(socket.SOCK_DGRAM).sendto(b"x", (first.address, VXLAN_PORT))
+    assert other_program.recv(1) == b"x"
+    other_program.close()
+    await site.converge()
+
+
+async def test_forgotten_udp_flow_reaches_the_new_task(site: Site) -> None:
+    node = await site.add_node()
+    proxy = node.machine.open_socket(socket.SOCK_DGRAM, 8080)
+    sender = site.client.open_socket(socket.SOCK_DGRAM)
+
+    def expect_datagram_at(receiver: socket.socket) -> None:
+        sender.sendto(b"x", (node.address, 8080))
+        assert receiver.recv(1) == b"x"
+
+    async def swap_ready_task() -> None:
+        for backend in site.service.backends:
+            backend.ready = not backend.ready
+        await site.converge()
+
+    expect_datagram_at(proxy)
+    spare, server = await site.start_pair(node, node)
+    expect_datagram_at(proxy)
+    await node.router.forget_udp_port(8080)
+    expect_datagram_at(server.udp)
+
+    await swap_ready_task()
+    await node.router.forget_unanswered(["10.0.1.12"])
+    expect_datagram_at(spare.udp)
+    spare.udp.sendto(b"y", (CLIENT, sender.getsockname()[1]))
+    assert sender.recv(1) == b"y"
+
+    await swap_ready_task()
+    await node.router.forget_unanswered(["10.0.1.11"])
+    await node.router.forget_udp(["10.0.1.98", "10.0.1.99"])
+    expect_datagram_at(spare.udp)
+    await node.router.forget_udp(["10.0.1.11"])
+    expect_datagram_at(server.udp)
+
+
+async def test_leaving_task_counts_only_its_clients_packets(site: Site) -> None:
+    node = await site.add_node()
+    caller, server = await site.start_pair(node, node)
+
+    def exchange_datagrams(client: socket.socket, task: Task, address: str) -> None:
+        client.sendto(b"x", (address, 80))
+        task.udp.sendto(*task.udp.recvfrom(1))
+        client.recv(1)
+
+    client = caller.open_socket(socket.SOCK_DGRAM)
+    exchange_datagrams(client, server, VIRTUAL_ADDRESS)
+    node.plan.set_leaving(["10.0.1.12"])
+    await node.repair()
+    exchange_datagrams(server.open_socket(socket.SOCK_DGRAM), caller, "10.0.1.11")
+    assert await node.router.count_packets("10.0.1.12") == 0
+    exchange_datagrams(client, server, VIRTUAL_ADDRESS)
+    assert await node.router.count_packets("10.0.1.12") == 2
+
+
+async def test_encrypted_network_survives_loss_of_wireguard(site: Site) -> None:
+    site.network.spec.encrypted = True
+    first, second = await site.add_node(), await site.add_node()
+    if not first.router.data_path.wireguard_key:
+        pytest.skip("WireGuard is not installed")
+    first.machine.run(f"iptables -A OUTPUT -p udp --dport {VXLAN_PORT} -j DROP")
+    caller, server = await site.start_pair(first, second)
+    assert server.take_call(caller, VIRTUAL_ADDRESS) == "10.0.1.11"
+
+    disturbed = asyncio.Event()
+    second.router.watch(disturbed.set)
+    destroy_wireguard(second)
+    await asyncio.wait_for(disturbed.wait(), TIMEOUT_S)
+    await second.repair()
+    # A sender with an outdated session waits 15 s before it starts a new one by itself.
+    server.udp.settimeout(0.2)
+    assert any(deliver_datagram(caller, server) for _ in range(60))
+
+
+def destroy_wireguard(node: Node) -> None:
+    """Kill wireguard-go, or delete the device if it is the kernel's."""
+    control = Path(f"/run/wireguard/{node.names.wireguard_go}.sock")
+    if not control.exists():
+        node.machine.run(f"ip -n {node.names.namespace} link delete wg")
+        return
+    (pid,) = subprocess.check_output(["pgrep", "-f", f"^wireguard-go {control.stem}$"]).split()
+    os.kill(int(pid), signal.SIGKILL)
+
+
+def deliver_datagram(caller: Task, server: Task) -> bool:
+    caller.udp.sendto(b"x", (VIRTUAL_ADDRESS, 80))
+    try:
+        return server.udp.recv(1) == b"x"
+    except TimeoutError:
+        return False
+
+
+def test_agent_without_router_does_not_import_pyroute2() -> None:
+    code = "import sys, swarm.worker.main, swarm.worker.network.router; print(*sys.modules)"
+    assert "pyroute2" not in subprocess.check_output([sys.executable, "-c", code], text=True)
