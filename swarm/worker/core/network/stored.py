@@ -1,0 +1,119 @@
+"""The network's rows in the agent's database, which let it restart without a manager."""
+
+from __future__ import annotations
+
+import ipaddress
+import zlib
+from collections.abc import Iterable, Mapping
+from typing import Generic, TypeVar
+
+from google.protobuf.message import Message
+
+from swarm import api
+from swarm.worker.core.events import Row
+from swarm.worker.core.journal import Journal
+from swarm.worker.core.network.facts import LOCAL_NETWORK
+
+ROW_KINDS = ("ingress", "network", "node", "network_settings", "local_address")
+
+_LOCAL_SUBNET = ipaddress.IPv4Network(LOCAL_NETWORK.subnet)
+_Message = TypeVar("_Message", bound=Message)
+
+
+class Table(Generic[_Message]):
+    """The rows of one kind. They are kept in memory, and only changes are written to disk."""
+
+    def __init__(self, journal: Journal, kind: str, message_type: type[_Message]) -> None:
+        self.rows: dict[str, _Message] = {}
+        self._journal = journal
+        self._kind = kind
+        self._message_type = message_type
+
+    def load_rows(self, rows: Iterable[Row]) -> None:
+        parse = self._message_type.FromString
+        self.rows = {row.key: parse(row.value) for row in rows if row.kind == self._kind}
+
+    def put_row(self, key: str, row: _Message) -> None:
+        if self.rows.get(key) != row:
+            self.rows[key] = row
+            self._journal.put(self._kind, key, row.SerializeToString())
+
+    def delete_row(self, key: str) -> None:
+        if self.rows.pop(key, None) is not None:
+            self._journal.delete(self._kind, key)
+
+    def update_rows(
+        self, rows: Mapping[str, _Message], removed: Iterable[str], *, complete: bool
+    ) -> None:
+        """Store `rows` and delete the keys in `removed`, or all other keys if `complete`."""
+        for key in list(self.rows if complete else removed):
+            if key not in rows:
+                self.delete_row(key)
+        for key, row in rows.items():
+            self.put_row(key, row)
+
+
+class StoredNetwork:
+    """The services, networks and nodes that managers have sent, and the addresses on `local`."""
+
+    def __init__(self, journal: Journal) -> None:
+        self.services = Table(journal, "ingress", api.IngressService)
+        self.networks = Table(journal, "network", api.Network)
+        self.nodes = Table(journal, "node", api.PeerNode)
+        # The key of an address is the id of its task.
+        self.local_addresses = Table(journal, "local_address", api.NetworkAddress)
+        self._settings = Table(journal, "network_settings", api.NetworkSettings)
+
+    @property
+    def data_path_port(self) -> int:
+        """The cluster's UDP port for VXLAN, or 0 if no manager has sent it yet."""
+        settings = self._settings.rows.get("")
+        return settings.data_path_port if settings else 0
+
+    def load_assignments(self, rows: list[Row]) -> api.Assignments:
+        """Load the database's rows, and return them as if a manager had sent them."""
+        tables = self.services, self.networks, self.nodes, self.local_addresses, self._settings
+        for table in tables:
+            table.load_rows(rows)
+        return api.Assignments(
+            complete=True,
+            ingress=self.services.rows.values(),
+            networks=self.networks.rows.values(),
+            nodes=self.nodes.rows.values(),
+        )
+
+    def store_assignments(self, news: api.Assignments) -> None:
+        complete = news.complete
+        services = {each.service_id: each for each in news.ingress if not _is_removed(each)}
+        mentioned = [each.service_id for each in news.ingress]
+        self.services.update_rows(services, mentioned, complete=complete)
+        networks = {network.id: network for network in news.networks}
+        self.networks.update_rows(networks, news.removed_network_ids, complete=complete)
+        nodes = {node.node_id: node for node in news.nodes}
+        self.nodes.update_rows(nodes, news.removed_node_ids, complete=complete)
+        if news.data_path_port:
+            self._settings.put_row("", api.NetworkSettings(data_path_port=news.data_path_port))
+
+    def choose_local_address(self, task_id: str) -> api.NetworkAddress:
+        """Return the task's stored address on `local`, or else a free one.
+
+        The search starts at a hash of the id. An agent that has lost its database therefore almost
+        always finds the address that a running task already has.
+        """
+        stored = self.local_addresses.rows
+        if task_id in stored:
+            return stored[task_id]
+        taken = {row.address for row in stored.values()}
+        # Tasks can't have the subnet's first address, its gateway or its last address.
+        count = _LOCAL_SUBNET.num_addresses - 3
+        start = zlib.crc32(task_id.encode())
+        candidates = (
+            f"{_LOCAL_SUBNET[2 + (start + step) % count]}/{_LOCAL_SUBNET.prefixlen}"
+            for step in range(count)
+        )
+        address = next(each for each in candidates if each not in taken)
+        return api.NetworkAddress(network_id=LOCAL_NETWORK.id, address=address, primary=True)
+
+
+def _is_removed(service: api.IngressService) -> bool:
+    return not (service.ports or service.names or service.addresses or service.backends)

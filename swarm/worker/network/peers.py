@@ -1,0 +1,84 @@
+"""Pings between routers, which find a node that is cut off long before the managers do.
+
+The other node's kernel answers the pings, so a node doesn't count as silent while its agent
+restarts. A node is reported after at most 0.8 s, which is before a client repeats its first SYN.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+
+from swarm.worker.core.network.facts import inner_address
+
+PERIOD_S = 0.5
+ANSWER_TIMEOUT_S = 0.1
+# A node counts as silent after this many unanswered pings in a row, as single packets get lost.
+ATTEMPTS = 3
+
+# An ICMP echo request with its checksum, and zeros as identifier and sequence number (RFC 792).
+_ECHO_REQUEST = bytes.fromhex("0800 f7ff 0000 0000")
+_ECHO_REPLY = bytes.fromhex("0000 ffff 0000 0000")
+_PACKET_BYTES_MAX = 128
+# Tasks can flood the router with ICMP, so one read of the socket takes at most this many packets.
+_PACKETS_PER_READ = 4096
+
+
+class PeerWatcher:
+    """Pings other nodes, and reports the numbers of the silent ones whenever they change.
+
+    The watcher owns `icmp`, a non-blocking raw socket that is bound to the router's inner address.
+    """
+
+    def __init__(self, icmp: socket.socket, report: Callable[[frozenset[int]], None]) -> None:
+        self._socket = icmp
+        self._report = report
+        self._number_by_address: dict[str, int] = {}
+        self._unanswered: set[str] = set()
+        asyncio.get_running_loop().add_reader(icmp, self._read_answers)
+        self._pinging = asyncio.create_task(self._ping_forever())
+
+    def set_peers(self, numbers: Iterable[int]) -> None:
+        self._number_by_address = {inner_address(number): number for number in numbers}
+        self._unanswered.intersection_update(self._number_by_address)
+
+    def close(self) -> None:
+        self._pinging.cancel()
+        asyncio.get_running_loop().remove_reader(self._socket)
+        self._socket.close()
+
+    async def _ping_forever(self) -> None:
+        clock = asyncio.get_running_loop().time
+        reported: frozenset[int] | None = None
+        while True:
+            next_round_at = clock() + PERIOD_S
+            silent = await self._find_silent_nodes()
+            if silent != reported:
+                reported = silent
+                self._report(silent)
+            await asyncio.sleep(next_round_at - clock())
+
+    async def _find_silent_nodes(self) -> frozenset[int]:
+        self._unanswered = set(self._number_by_address)
+        for _ in range(ATTEMPTS):
+            for address in list(self._unanswered):
+                # A node to which no packet can be sent stays unanswered.
+                with suppress(OSError):
+                    self._socket.sendto(_ECHO_REQUEST, (address, 0))
+                # The answers of hundreds of nodes would overflow the socket's buffer.
+                self._read_answers()
+            if not self._unanswered:
+                break
+            await asyncio.sleep(ANSWER_TIMEOUT_S)
+            # If the agent was busy, answers that arrived in time may still wait in the socket.
+            self._read_answers()
+        return frozenset(self._number_by_address[address] for address in self._unanswered)
+
+    def _read_answers(self) -> None:
+        with suppress(OSError):  # The socket raises BlockingIOError when it is empty.
+            for _ in range(_PACKETS_PER_READ):
+                packet, (sender, _) = self._socket.recvfrom(_PACKET_BYTES_MAX)
+                if packet.endswith(_ECHO_REPLY):
+                    self._unanswered.discard(sender)
