@@ -69,7 +69,11 @@ class StateFolder:
 
     def save(self, state: StoredState) -> None:
         self.folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-        text = json.dumps(asdict(state), indent=2) + "\n"
+        content = asdict(state)
+        if not state.data_path_addr:
+            # Versions without this setting reject the key, which would prevent a downgrade.
+            del content["data_path_addr"]
+        text = json.dumps(content, indent=2) + "\n"
         write_durably(self._path, text.encode(), mode=0o600)
 
     def update_state(self, **changes: object) -> StoredState:

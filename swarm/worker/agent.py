@@ -14,21 +14,21 @@ from collections import deque
 from collections.abc import Callable, Coroutine, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any
 
 from swarm import api
 from swarm.api.v1.dispatcher_pb2_grpc import DispatcherStub
 from swarm.worker.attach import attach, execute
 from swarm.worker.core import effects, events
+from swarm.worker.core.network.names import NameTable
 from swarm.worker.core.state_machine import AgentCore
 from swarm.worker.database import Database, DatabaseError
 from swarm.worker.images.node import NodeImages
 from swarm.worker.logs import send_logs
-from swarm.worker.network.ingress import IngressDiff
-from swarm.worker.network.proxy import IngressProxy
-from swarm.worker.network.stack_names import StackNames
-from swarm.worker.network.task_ports import PortError, TaskPorts
+from swarm.worker.network.node import NodeNetwork
+from swarm.worker.network.ports import NodePorts
+from swarm.worker.network.router import Router
 from swarm.worker.runtime.port import Runtime, RuntimeFailed, RuntimeRefused, TaskRun
 from swarm.worker.session import ManagerStreams, OpenChannel
 
@@ -71,8 +71,10 @@ class AgentDependencies:
     # Maximum number of tasks that the runtime prepares at once, not counting image downloads.
     parallel_prepares: int = 4
     images: NodeImages | None = None
-    # Resolves service names for containers, or is None if this node doesn't support that.
-    names: StackNames | None = None
+    # The router is None if this node can't have networks. The caller must close it.
+    router: Router | None = None
+    # The agent keeps this table up to date for the router's DNS server.
+    names: NameTable = field(default_factory=NameTable)
 
 
 class Agent:
@@ -91,14 +93,10 @@ class Agent:
         self._loop = asyncio.get_running_loop()
         self._disk = ThreadPoolExecutor(1, "agent-database")
         self._streams = ManagerStreams(dependencies.open_channel, self.deliver)
-        self._ports = TaskPorts(
-            dependencies.listen_host, dependencies.advertise_host, self._send_warning
+        ports = NodePorts(
+            self._node_id, dependencies.listen_host, dependencies.advertise_host, self._send_warning
         )
-        self._proxy = IngressProxy(dependencies.listen_host, self._ports, self._send_warning)
-        self._ingress_news = IngressDiff()
-        self._names = dependencies.names
-        if self._names is not None:
-            self._names.serve_with(self._ports)
+        self._network = NodeNetwork(ports, dependencies.names, dependencies.router, self.deliver)
         self._inbox: deque[events.Event] = deque()
         self._delivering = False
         self._timer: asyncio.TimerHandle | None = None
@@ -136,8 +134,7 @@ class Agent:
         for task in list(self._running):
             task.cancel()
         await asyncio.gather(*self._running, return_exceptions=True)
-        await self._proxy.close()
-        await self._ports.close_all()
+        await self._network.close()
         await self._loop.run_in_executor(self._disk, self._database.close)
         self._disk.shutdown()
 
@@ -170,11 +167,6 @@ class Agent:
                 self._streams.send(session, message)
             case effects.Disconnect(session):
                 self._streams.disconnect(session)
-            case effects.UpdateIngress(complete, services):
-                news = self._ingress_news.changed_services(complete=complete, services=services)
-                self._proxy.update(news)
-                if self._names is not None:
-                    self._names.update(news)
             case effects.KeepImages(keep, forget):
                 if self._images is not None:
                     self._images.keep(keep, forget)
@@ -195,6 +187,8 @@ class Agent:
                 | effects.Warn()
             ):
                 self._notify(effect)
+            case _ if isinstance(effect, effects.NetworkEffect):
+                self._network.perform_effect(effect)
             case _:
                 self._perform_on_task(effect)
 
@@ -207,7 +201,7 @@ class Agent:
             case effects.CancelPrepare(task_id):
                 self._cancel_work("prepare", task_id)
             case effects.Start(task_id):
-                self._spawn("start", task_id, self._start_task(effect))
+                self._spawn("start", task_id, self._start_task(task_id))
             case effects.Wait(task_id):
                 self._spawn("wait", task_id, self._wait_task(task_id))
             case effects.WatchHealth(task_id):
@@ -219,10 +213,6 @@ class Agent:
                 self._cancel_work("health", task_id)
                 self._cancel_work("wait", task_id)
                 self._spawn("remove", task_id, self._remove_task(task_id))
-            case effects.OpenPorts():
-                self._spawn("ports", effect.task_id, self._open_ports(effect))
-            case effects.ClosePorts():
-                self._spawn("ports", effect.task_id, self._close_ports(effect))
 
     def _spawn(self, kind: str, key: str, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         task = asyncio.create_task(work)
@@ -298,8 +288,7 @@ class Agent:
         if task.cancelled():
             self.deliver(events.PrepareFailed(task_id, "cancelled"))
 
-    async def _start_task(self, effect: effects.Start) -> None:
-        task_id = effect.task_id
+    async def _start_task(self, task_id: str) -> None:
         try:
             started = await self._runtime.start(task_id)
         except Exception as error:
@@ -307,8 +296,6 @@ class Agent:
             exit_code = error.exit_code if isinstance(error, RuntimeFailed) else None
             self.deliver(events.StartFailed(task_id, _error_text(error), refused, exit_code))
         else:
-            if self._names is not None:
-                await self._names.task_started(task_id, started.address, effect.nameservers)
             self.deliver(events.TaskStarted(task_id, started))
 
     async def _wait_task(self, task_id: str) -> None:
@@ -341,21 +328,7 @@ class Agent:
         except Exception as error:
             self.deliver(events.RemoveFailed(task_id, _error_text(error)))
         else:
-            if self._names is not None:
-                await self._names.task_removed(task_id)
             self.deliver(events.Removed(task_id))
-
-    async def _open_ports(self, effect: effects.OpenPorts) -> None:
-        try:
-            endpoints = await self._ports.open(effect.task_id, effect.ports)
-        except (PortError, OSError) as error:
-            self.deliver(events.PortsFailed(effect.task_id, str(error)))
-        else:
-            self.deliver(events.PortsOpened(effect.task_id, endpoints))
-
-    async def _close_ports(self, effect: effects.ClosePorts) -> None:
-        await self._ports.close(effect.task_id, effect.drain_s, cut=effect.cut)
-        self.deliver(events.PortsDrained(effect.task_id))
 
     async def _read_logs(self, effect: effects.ReadLogs) -> None:
         async def send(batch: api.LogBatch) -> None:

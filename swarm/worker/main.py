@@ -22,6 +22,7 @@ import random
 import signal
 import sys
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import AsyncExitStack
 from dataclasses import dataclass, field, fields, replace
 from importlib.metadata import version
 from pathlib import Path
@@ -39,13 +40,14 @@ from swarm.security.node_keys import NodeBundle
 from swarm.security.tls import manager_channel
 from swarm.worker.agent import Agent, AgentDependencies, NodeNotice, Stopping
 from swarm.worker.core import effects, events
+from swarm.worker.core.network.names import NameTable
 from swarm.worker.core.state_machine import TASK, AgentConfig, AgentCore
 from swarm.worker.database import Database, DatabaseError
 from swarm.worker.images.layout import Layout
 from swarm.worker.images.node import NodeImages
-from swarm.worker.network.redirect import Redirect, RedirectError
-from swarm.worker.network.stack_names import StackNames
-from swarm.worker.runtime.port import Identity, RuntimeConfig, RuntimeFailed
+from swarm.worker.network.router import Router, remove_router
+from swarm.worker.network.startup import open_router
+from swarm.worker.runtime.port import Identity, Runtime, RuntimeConfig, RuntimeFailed
 from swarm.worker.runtime.select import Choice, choose_runtime, explain_choice
 
 log = logging.getLogger(__name__)
@@ -77,6 +79,8 @@ class Config:
     hostname: str
     listen_host: str
     advertise_host: str
+    # The IP address for overlay traffic. If it is empty, `advertise_host` is used.
+    data_path_host: str = ""
     labels: dict[str, str] = field(default_factory=dict[str, str])
     runtime: str = "auto"
     cpus: float = 0.0
@@ -146,6 +150,11 @@ class Process:
         self._end = asyncio.Event()
         self._agent: Agent | None = None
         self._images: NodeImages | None = None
+        self._identity = Identity(config.cluster_id, config.node_id)
+        self._names = NameTable()
+        self._router: Router | None = None
+        self._no_router_reason = ""
+        self._has_left_cluster = False
 
     async def run(self, stdin: asyncio.StreamReader) -> None:
         """Run the agent until it is told to stop.
@@ -161,19 +170,29 @@ class Process:
         chosen = state / "runtime" / "chosen"
         choice = await choose_runtime(
             self._config.runtime,
-            RuntimeConfig(
-                state / "runtime",
-                Identity(self._config.cluster_id, self._config.node_id),
-                layout=layout,
-            ),
+            RuntimeConfig(state / "runtime", self._identity, layout=layout),
             _runtime_with_tasks(database, chosen),
         )
         remember_runtime(chosen, choice.runtime.name)
-        try:
+        async with AsyncExitStack() as stack:
+            stack.callback(self._events.close)
+            await self._open_router(choice.runtime, stack)
+            stack.push_async_callback(choice.runtime.close)
             await self._run_agent(choice, database, layout, stdin)
-        finally:
-            await choice.runtime.close()
-            self._events.close()
+        if self._has_left_cluster:
+            await asyncio.to_thread(remove_router, self._identity)
+
+    async def _open_router(self, runtime: Runtime, stack: AsyncExitStack) -> None:
+        """Open the node's router until `stack` closes, or record why the node can't have one."""
+        config = self._config
+        host = config.data_path_host or config.advertise_host
+        opening = open_router(self._identity, runtime, self._names, host, config.listen_host)
+        try:
+            self._router = await stack.enter_async_context(opening)
+        except OSError as error:
+            self._no_router_reason = str(error)
+            if runtime.capabilities.runs_containers:
+                self._on_notice(effects.Warn(f"This node can't have networks: {error}"))
 
     async def _run_agent(
         self, choice: Choice, database: Database, layout: Layout, stdin: asyncio.StreamReader
@@ -182,7 +201,6 @@ class Process:
         self._choice = choice
         reason = _runtime_reason(config.runtime, choice)
         self._events.write_event(event="runtime", name=choice.runtime.name, reason=reason)
-        names = await self._start_names(choice)
         volumes = await choice.runtime.volumes.on_disk()
         core = AgentCore(
             config.node_id,
@@ -191,7 +209,6 @@ class Process:
                 parallel_prepares=IMAGES_AWAITED,
                 parallel_starts=config.parallel_starts,
                 parallel_removes=config.parallel_starts,
-                names=names is not None,
             ),
         )
         images = self._images = NodeImages(
@@ -218,7 +235,8 @@ class Process:
                 IMAGES_AWAITED if choice.runtime.capabilities.has_engine else config.parallel_starts
             ),
             images=images,
-            names=names,
+            router=self._router,
+            names=self._names,
         )
         agent = self._agent = Agent(core, dependencies, self._on_notice)
         description = self._describe_node()
@@ -241,8 +259,6 @@ class Process:
             commands.cancel()
             await agent.close()
             await images.close()
-            if names is not None:
-                await names.close()
 
     def _images_changed(self) -> None:
         self._deliver_event(events.Described(self._describe_node()))
@@ -256,31 +272,17 @@ class Process:
         description = describe(self._config, self._choice)
         if self._images is not None:
             description.images.CopyFrom(self._images.reported)
+        description.data_path.CopyFrom(
+            self._router.data_path if self._router else api.DataPath(lacks=self._no_router_reason)
+        )
         # Truncate oversized values silently, because `describe_node` has already warned about them.
         clamp_message(description, FROM_NODE)
         return description
 
-    async def _start_names(self, choice: Choice) -> StackNames | None:
-        """Start service discovery. Return None if it is unavailable, with a warning on errors."""
-        try:
-            bridge = await choice.runtime.bridge()
-            if not bridge:
-                return None
-            redirect = Redirect(self._config.cluster_id, self._config.node_id, bridge)
-            names = StackNames(redirect, lambda message: self._on_notice(effects.Warn(message)))
-            await names.start()
-        except (RuntimeFailed, RedirectError, OSError) as error:
-            self._on_notice(
-                effects.Warn(
-                    f"Services of a stack can't find each other by name on this node: {error}"
-                )
-            )
-            return None
-        return names
-
     def _on_notice(self, report: NodeNotice) -> None:
         self._events.write_notice(report)
         if isinstance(report, effects.AllStopped):
+            self._has_left_cluster = True
             self._end.set()
 
     async def _read_commands(self, stdin: asyncio.StreamReader) -> None:

@@ -12,7 +12,7 @@ from swarm.manager.core.dispatcher.sessions import Sessions
 from swarm.manager.core.store import View
 from swarm.simulation.patching import Real, mutant
 from swarm.worker.core import effects as agent_effects
-from swarm.worker.core.state_machine import AgentCore
+from swarm.worker.core.network.state_machine import NetworkCore
 
 
 @mutant(IngressTable.refresh)
@@ -42,8 +42,8 @@ def ingress_of_old_snapshot(real: Real, self: Sessions, view: View, now: float) 
     self._started = True
 
 
-@mutant(AgentCore._take_ingress)
-def ingress_added_to_old(real: Real, self: AgentCore, assignments: Any) -> None:
+@mutant(NetworkCore.apply_assignments)
+def ingress_added_to_old(real: Real, self: NetworkCore, assignments: Any) -> None:
     """Merge a full ingress table into the agent's old table instead of replacing it."""
     real(self, assignments)
     if assignments.complete and isinstance(self._out[-1], agent_effects.UpdateIngress):

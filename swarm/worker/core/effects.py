@@ -11,6 +11,7 @@ from dataclasses import dataclass
 
 from swarm import api
 from swarm.worker.core.events import Row
+from swarm.worker.core.network.facts import Step
 from swarm.worker.runtime.port import Endpoint, Port, TaskRun
 
 
@@ -89,12 +90,10 @@ class CancelPrepare:
 class Start:
     """Start a task's container, or adopt it if it is already running.
 
-    The result is TaskStarted or StartFailed. `nameservers` are the task's own DNS servers, which
-    resolve everything except service names.
+    The result is TaskStarted or StartFailed.
     """
 
     task_id: str
-    nameservers: Sequence[str] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -177,6 +176,72 @@ class UpdateIngress:
 
 
 @dataclass(frozen=True, slots=True)
+class UpdateTopology:
+    """Replace the networks and nodes that the DNS server and the proxy know."""
+
+    networks: Sequence[api.Network]
+    nodes: Sequence[api.PeerNode]
+
+
+@dataclass(frozen=True, slots=True)
+class SetLocalTask:
+    """Tell the DNS server about a task of this node. A task without addresses has ended.
+
+    `nameservers` are the task's own DNS servers, which resolve everything except service names.
+    """
+
+    task_id: str
+    addresses: Sequence[api.NetworkAddress]
+    nameservers: Sequence[str]
+
+
+@dataclass(frozen=True, slots=True)
+class ReadRouter:
+    """Give the router the node's number and the port for VXLAN, then read the kernel's facts.
+
+    The number is 0 until a manager has sent it. The result is RouterRead or RouterFailed.
+    """
+
+    number: int
+    port: int
+
+
+@dataclass(frozen=True, slots=True)
+class ChangeRouter:
+    """Perform steps in the kernel. The result is RouterChanged or RouterFailed."""
+
+    steps: Sequence[Step]
+
+
+@dataclass(frozen=True, slots=True)
+class ForgetConnections:
+    """Make the kernel choose a task again for some clients. No event reports the result.
+
+    This affects UDP flows and unanswered TCP connections to the tasks at `addresses`, and all flows
+    through the published `udp_ports`.
+    """
+
+    addresses: Sequence[str]
+    udp_ports: Sequence[int]
+
+
+@dataclass(frozen=True, slots=True)
+class WatchPeers:
+    """Ping exactly the nodes with these numbers from now on. PeersSilent events follow."""
+
+    numbers: Sequence[int]
+
+
+@dataclass(frozen=True, slots=True)
+class WaitUntilQuiet:
+    """Wait until a task's connections carry no more packets. The result is TaskQuiet."""
+
+    task_id: str
+    addresses: Sequence[str]
+    timeout_s: float
+
+
+@dataclass(frozen=True, slots=True)
 class ReadLogs:
     """Send a task's log lines to the manager in LogBatch messages. The result is LogsEnded."""
 
@@ -250,8 +315,12 @@ class Warn:
     message: str
 
 
-TaskEffect = (
-    Prepare | CancelPrepare | Start | Wait | WatchHealth | Stop | Remove | OpenPorts | ClosePorts
+TaskEffect = Prepare | CancelPrepare | Start | Wait | WatchHealth | Stop | Remove
+
+RouterEffect = ReadRouter | ChangeRouter | ForgetConnections | WatchPeers | WaitUntilQuiet
+
+NetworkEffect = (
+    OpenPorts | ClosePorts | UpdateIngress | UpdateTopology | SetLocalTask | RouterEffect
 )
 
 Effect = (
@@ -261,7 +330,6 @@ Effect = (
     | Connect
     | Send
     | Disconnect
-    | UpdateIngress
     | KeepImages
     | ReadLogs
     | StopLogs
@@ -274,4 +342,5 @@ Effect = (
     | AllStopped
     | Warn
     | TaskEffect
+    | NetworkEffect
 )

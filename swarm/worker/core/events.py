@@ -7,11 +7,12 @@ ignored.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Sequence, Set
 from dataclasses import dataclass
 from typing import NamedTuple
 
 from swarm import api
+from swarm.worker.core.network.facts import Fact
 from swarm.worker.runtime.port import Exit, Found, Health, Started
 
 
@@ -120,6 +121,13 @@ class Described:
     """The node's description has changed. Changes to its volumes are reported separately."""
 
     description: api.NodeDescription
+
+
+@dataclass(frozen=True, slots=True)
+class DataPathChanged:
+    """Other nodes must now reach this node's router differently, for example with a new key."""
+
+    data_path: api.DataPath
 
 
 @dataclass(frozen=True, slots=True)
@@ -237,6 +245,42 @@ class PortsDrained:
 
 
 @dataclass(frozen=True, slots=True)
+class TaskQuiet:
+    """A task's connections through the router are idle, or the wait for this has timed out."""
+
+    task_id: str
+
+
+@dataclass(frozen=True, slots=True)
+class RouterRead:
+    facts: Set[Fact]
+
+
+@dataclass(frozen=True, slots=True)
+class RouterChanged:
+    """The kernel has accepted all steps of a ChangeRouter effect."""
+
+
+@dataclass(frozen=True, slots=True)
+class RouterFailed:
+    """Reading or changing the router has failed. Some of the steps may have been performed."""
+
+    error: str
+
+
+@dataclass(frozen=True, slots=True)
+class RouterDisturbed:
+    """Another program has changed the router or the machine's nftables table."""
+
+
+@dataclass(frozen=True, slots=True)
+class PeersSilent:
+    """The nodes with these numbers don't answer pings. All other watched nodes do."""
+
+    numbers: Set[int]
+
+
+@dataclass(frozen=True, slots=True)
 class LogsEnded:
     """A log subscription has sent all lines of one task, or has failed with `error`."""
 
@@ -261,7 +305,12 @@ TaskEvent = (
     | PortsOpened
     | PortsFailed
     | PortsDrained
+    | TaskQuiet
 )
+
+RouterResult = RouterRead | RouterChanged | RouterFailed
+
+NetworkEvent = RouterResult | RouterDisturbed | PeersSilent
 
 Event = (
     Loaded
@@ -278,8 +327,10 @@ Event = (
     | ManagersGiven
     | CertificateRenewed
     | Described
+    | DataPathChanged
     | StopAll
     | Deregister
     | LogsEnded
     | TaskEvent
+    | NetworkEvent
 )

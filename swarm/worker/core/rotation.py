@@ -1,8 +1,8 @@
 """Adding a task to the load balancer's rotation, and draining it before it stops.
 
 A leaving task keeps accepting connections briefly, because other nodes still route to it. Then its
-listeners close, and requests in flight get time to finish before the task is stopped. Any remaining
-connections are closed after it exits.
+listeners close and the router refuses new connections to it. Requests in flight get time to finish
+before the task is stopped. Any remaining connections are closed after it exits.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ from enum import Enum
 
 from swarm import api
 from swarm.worker.core.effects import ClosePorts, OpenPorts, TaskPort
+from swarm.worker.core.task_messages import DrainTask
 
 
 class _State(Enum):
@@ -35,6 +36,7 @@ class Rotation:
         self._task_id = task_id
         self._announce_s = announce_s
         self._state = _State.CLOSED
+        self._router_state = _State.CLOSED
         self._close_at: float | None = None
 
     @property
@@ -48,8 +50,8 @@ class Rotation:
 
     @property
     def has_left(self) -> bool:
-        """True if the task's listeners are closed and draining has finished."""
-        return self._state in (_State.QUIET, _State.CLOSED)
+        """True if the task gets no new connections and draining has finished."""
+        return {self._state, self._router_state} <= {_State.QUIET, _State.CLOSED}
 
     def next_wakeup(self) -> float | None:
         return self._close_at
@@ -59,6 +61,11 @@ class Rotation:
             return []
         self._state = _State.OPENING
         return [OpenPorts(self._task_id, ports)]
+
+    def enter_router(self) -> None:
+        """Record that the router may send connections to the task, so that they must be drained."""
+        if self._router_state is _State.CLOSED:
+            self._router_state = _State.OPEN
 
     def on_opened(self, endpoints: Sequence[api.PortEndpoint]) -> bool:
         """Record that the listeners are open. Return False if they were not being opened."""
@@ -72,20 +79,26 @@ class Rotation:
         if self._state is _State.OPENING:
             self._state = _State.CLOSED
 
-    def leave(self, now: float, drain_s: float) -> list[ClosePorts]:
+    def leave(self, now: float, drain_s: float) -> list[ClosePorts | DrainTask]:
         """Advance the draining of the task.
 
         Call this until `has_left` is True. If `drain_s` is 0, the listeners close immediately.
         """
-        if self._state is not _State.OPEN:
+        if _State.OPEN not in (self._state, self._router_state):
             return []
         if self._close_at is None and drain_s > 0:
             self._close_at = now + self._announce_s
         if self._close_at is not None and now < self._close_at:
             return []
         self._close_at = None
-        self._state = _State.CLOSING
-        return [ClosePorts(self._task_id, drain_s, cut=False)]
+        outputs: list[ClosePorts | DrainTask] = []
+        if self._state is _State.OPEN:
+            self._state = _State.CLOSING
+            outputs.append(ClosePorts(self._task_id, drain_s, cut=False))
+        if self._router_state is _State.OPEN:
+            self._router_state = _State.CLOSING
+            outputs.append(DrainTask(drain_s))
+        return outputs
 
     def cut_connections(self, drain_s: float) -> list[ClosePorts]:
         """Close the connections of a task that has exited. Call this until `is_closed`."""
@@ -94,6 +107,9 @@ class Rotation:
             return []
         self._state = _State.CUTTING
         return [ClosePorts(self._task_id, drain_s, cut=True)]
+
+    def on_quiet(self) -> None:
+        self._router_state = _State.QUIET
 
     def on_drained(self) -> None:
         if self._state is _State.CLOSING:

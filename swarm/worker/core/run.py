@@ -9,11 +9,19 @@ from typing import Literal
 from swarm import api
 from swarm.gotemplate.values import StrictTextMap
 from swarm.model import container_values, defaults
-from swarm.model.stacks import NAMES_SERVER, search_domain, stack_of
+from swarm.model.networks import predefined_network_of
+from swarm.worker.core.network.facts import DNS_ADDRESS
 from swarm.worker.core.secrets_configs import Dependencies, task_files
 from swarm.worker.core.template import Values, expand
 from swarm.worker.runtime.builtin_images.demo import is_demo
-from swarm.worker.runtime.port import NODE_LABEL, TASK_LABEL, Port, RuntimeRefused, TaskRun
+from swarm.worker.runtime.port import (
+    NODE_LABEL,
+    TASK_LABEL,
+    Port,
+    RuntimeRefused,
+    TaskNetwork,
+    TaskRun,
+)
 from swarm.worker.runtime.volumes import SERVICE_LABEL
 
 _PROTOCOL_NAMES: dict[int, Literal["tcp", "udp", "sctp"]] = {
@@ -36,8 +44,8 @@ class NodeFacts:
     hostname: str = ""
     architecture: str = ""
     os: str = ""
-    # True if containers can resolve service names through this node's DNS server.
-    names: bool = False
+    # True if the node connects its tasks to a router, which gives them networks and DNS.
+    has_router: bool = False
 
 
 def task_name(task: api.Task) -> str:
@@ -69,13 +77,22 @@ def protocol_number(port: Port) -> api.Protocol.ValueType:
 
 
 def task_run(
-    task: api.Task, spec: api.ServiceSpec, node: NodeFacts, dependencies: Dependencies | None = None
+    task: api.Task,
+    spec: api.ServiceSpec,
+    node: NodeFacts,
+    dependencies: Dependencies | None = None,
+    networks: tuple[TaskNetwork, ...] = (),
 ) -> TaskRun:
     """Return everything that a runtime driver needs to run the task.
 
-    Raise RuntimeRefused if a template can't be expanded or yields an invalid value, or if a secret
-    or config is missing.
+    Raise RuntimeRefused if a template can't be expanded or yields an invalid value, if a secret or
+    config is missing, or if the node has lost its router since the task was assigned.
     """
+    if task.addresses and not networks:
+        raise RuntimeRefused(
+            "This node can no longer connect tasks to networks. `swarmctl node inspect` says why.",
+            "networks",
+        )
     container = deepcopy(spec.task.container)
     dependencies = dependencies or Dependencies()
     values = _values(task, spec, node)
@@ -87,8 +104,8 @@ def task_run(
     container.env.extend(_generic_env(task) + _demo_env(task, container, node))
     container.labels.update(task_labels(task, node.id))
     container.stop_grace_period_ns = int(stop_grace_s(spec) * 1e9)
-    if node.names and (stack := stack_of(spec.annotations.labels)):
-        _add_stack_dns(container.dns, stack)
+    if networks:
+        _use_router_dns(container.dns)
     return TaskRun(
         task_id=task.id,
         name=task_name(task),
@@ -99,6 +116,8 @@ def task_run(
         ports=tuple(dict.fromkeys(port for port, _ in published_ports(spec))),
         registry_auth=dependencies.logins.get(task.service_id, ""),
         slot=None if _is_job(spec) else task.slot,
+        networks=networks,
+        predefined_network=predefined_network_of(spec.task),
     )
 
 
@@ -135,13 +154,12 @@ def task_labels(task: api.Task, node_id: str) -> dict[str, str]:
     }
 
 
-def _add_stack_dns(dns: api.DnsConfig, stack: str) -> None:
-    """Add the DNS server and search domain that let a container resolve its stack's services."""
-    dns.nameservers.insert(0, NAMES_SERVER)
-    dns.search.insert(0, search_domain(stack))
+def _use_router_dns(dns: api.DnsConfig) -> None:
+    """Make a container ask the router's DNS server, which passes other names on to its own."""
+    dns.nameservers[:] = [DNS_ADDRESS]
     if not any(option.startswith("ndots:") for option in dns.options):
-        # Without ndots:2, a name such as "tasks.web" would first be looked up as a public domain.
-        dns.options.append("ndots:2")
+        # As in Docker, "web" is looked up as a service before any search domain is appended.
+        dns.options.append("ndots:0")
 
 
 def _values(task: api.Task, spec: api.ServiceSpec, node: NodeFacts) -> Values:

@@ -11,12 +11,15 @@ assignments, because the database may be out of date.
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
+from copy import deepcopy
 from dataclasses import dataclass, field
 
 from swarm import api
 from swarm.worker.core import effects, events, task_messages, volumes
 from swarm.worker.core.concurrency_limit import ConcurrencyLimit
 from swarm.worker.core.journal import Journal
+from swarm.worker.core.network import stored
+from swarm.worker.core.network.state_machine import NetworkCore
 from swarm.worker.core.outbox import Outbox
 from swarm.worker.core.run import NodeFacts
 from swarm.worker.core.secrets_configs import Dependencies
@@ -39,7 +42,6 @@ from swarm.worker.runtime.port import Found
 # The agent's database has these kinds of rows.
 TASK = "task"
 REVISION = "revision"
-INGRESS = "ingress"
 MANAGERS = "managers"  # This database row holds the last known list of managers.
 POSITION = "position"  # This database row holds the version of the last applied task assignments.
 
@@ -55,8 +57,6 @@ class AgentConfig:
     parallel_prepares: int = 4
     parallel_starts: int = 4
     parallel_removes: int = 4
-    # True if this node runs a DNS server for service names.
-    names: bool = False
     session: SessionTimes = field(default_factory=SessionTimes)
     task: TaskTimes = field(default_factory=TaskTimes)
 
@@ -65,11 +65,12 @@ class AgentCore:
     def __init__(self, node_id: str, rng: Rng, config: AgentConfig | None = None) -> None:
         self._config = config or AgentConfig()
         self._node_id = node_id
-        self._facts = NodeFacts(node_id, names=self._config.names)
+        self._facts = NodeFacts(node_id)
         self._description = api.NodeDescription()
         self._session = Session(rng, self._config.session, Outbox())
         self._journal = Journal()
         self._volumes = Volumes(self._journal)
+        self._network = NetworkCore(node_id, self._journal)
         self._dependencies = Dependencies()
         self._subscriptions = Subscriptions()
         self._attachments = Attachments()
@@ -82,7 +83,6 @@ class AgentCore:
         # The dict serves as an ordered set, so the order of effects doesn't depend on hashing.
         self._assigned: dict[str, None] = {}
         self._revisions: dict[str, api.ServiceRevision] = {}
-        self._ingress: dict[str, api.IngressService] = {}
         # The containers found at startup that are not yet matched with a task, by task ID.
         self._found: dict[str, Found] | None = None
         self._has_all_assignments = False
@@ -101,6 +101,11 @@ class AgentCore:
     def dependencies(self) -> Dependencies:
         """The secrets and configs that this node holds. Callers must not modify them."""
         return self._dependencies
+
+    @property
+    def network(self) -> NetworkCore:
+        """The state machine of the node's network. Callers must not modify it."""
+        return self._network
 
     @property
     def connected(self) -> bool:
@@ -123,6 +128,7 @@ class AgentCore:
             self._wakeups.earliest(),
             self._retries.next_wakeup(),
             self._volumes.next_wakeup(),
+            self._network.next_wakeup(),
         )
         return min((at for at in times if at is not None), default=None)
 
@@ -138,6 +144,7 @@ class AgentCore:
             # Managers must learn of a new volume before they get the status of its task.
             self._set_description(self._description, now, now_ns)
         self._wake_tasks(now, now_ns)
+        self._serve_network(now, now_ns)
         self._admit_tasks(now, now_ns)
         self._flush_journal()
         self._finish_stop_all()
@@ -176,10 +183,16 @@ class AgentCore:
             ):
                 self._serve_session(self._session.handle(event, now), now, now_ns)
             case events.Described(description=description):
-                self._facts = _node_facts(self._node_id, description, self._config.names)
+                self._facts = _node_facts(self._node_id, description, self._network.has_router)
+                self._set_description(description, now, now_ns)
+            case events.DataPathChanged(data_path):
+                description = deepcopy(self._description)
+                description.data_path.CopyFrom(data_path)
                 self._set_description(description, now, now_ns)
             case events.VolumesListed() | events.VolumesListFailed() | events.VolumesRemoved():
                 pass  # Volumes.handle processes these events.
+            case _ if isinstance(event, events.NetworkEvent):
+                self._network.handle_event(event, now)
             case _:
                 self._warn_of(event)
                 self._step_task(event.task_id, event, now, now_ns)
@@ -198,7 +211,8 @@ class AgentCore:
     def _on_loaded(self, loaded: events.Loaded, now: float) -> None:
         known: list[str] = []
         self._description = loaded.description
-        self._facts = _node_facts(self._node_id, loaded.description, self._config.names)
+        self._network.load_rows(loaded)
+        self._facts = _node_facts(self._node_id, loaded.description, self._network.has_router)
         tasks: list[api.Task] = []
         for row in loaded.rows:
             match row.kind:
@@ -206,34 +220,31 @@ class AgentCore:
                     tasks.append(api.Task.FromString(row.value))
                 case "revision":
                     self._revisions[row.key] = api.ServiceRevision.FromString(row.value)
-                case "ingress":
-                    self._ingress[row.key] = api.IngressService.FromString(row.value)
                 case "managers":
                     info = api.SessionInfo.FromString(row.value)
                     known = [manager.address for manager in info.managers]
                 case "position":
                     position = api.Assignments.FromString(row.value)
                     self._session.position = (position.incarnation, position.store_version)
-                case volumes.REMOVED_SERVICE:
-                    pass  # Volumes.handle loads these rows.
+                case kind if kind in (volumes.REMOVED_SERVICE, *stored.ROW_KINDS):
+                    pass  # Volumes and NetworkCore load their own rows.
                 case _:
                     self._out.append(
                         effects.Warn(f"the database has a row of unknown kind {row.kind}")
                     )
         for task in tasks:
-            self._load_task(task)
+            self._load_task(task, now)
         self._session.begin(loaded, known, now)
-        if self._ingress:
-            self._out.append(effects.UpdateIngress(True, list(self._ingress.values())))
         self._out.append(effects.ListRuntime())
 
-    def _load_task(self, task: api.Task) -> None:
+    def _load_task(self, task: api.Task, now: float) -> None:
         spec = self._spec_of(task)
         if spec is None:
             self._out.append(effects.Warn(f"the database has task {task.id} without its spec"))
             return
         self._assigned[task.id] = None
         self._tasks[task.id] = self._new_machine(task, spec)
+        self._network.track_task(self._tasks[task.id], now)
         self._session.put_status(task.id, task.status)
 
     def _new_machine(self, task: api.Task, spec: api.ServiceSpec | None) -> TaskStateMachine:
@@ -318,7 +329,7 @@ class AgentCore:
             removed = [task_id for task_id in self._assigned if task_id not in wanted]
         for task_id in removed:
             self._withdraw_task(task_id, now, now_ns)
-        self._take_ingress(assignments)
+        self._network.apply_assignments(assignments)
         if assignments.complete:
             self._has_all_assignments = True
             self._remove_orphans(now, now_ns)
@@ -332,6 +343,7 @@ class AgentCore:
             machine.served = True
             self._tasks[task.id] = machine
             self._journal.put(TASK, task.id, machine.row())
+            self._network.track_task(machine, now)
             self._match_container(task.id, now, now_ns)
             return
         if complete and task.status == machine.status:
@@ -372,22 +384,6 @@ class AgentCore:
         revision = self._revisions.get(_revision_key(task))
         return revision.spec if revision is not None else None
 
-    def _take_ingress(self, assignments: api.Assignments) -> None:
-        if assignments.complete:
-            kept = {service.service_id for service in assignments.ingress}
-            for service_id in [key for key in self._ingress if key not in kept]:
-                del self._ingress[service_id]
-                self._journal.delete(INGRESS, service_id)
-        for service in assignments.ingress:
-            if not (service.ports or service.names):
-                self._ingress.pop(service.service_id, None)
-                self._journal.delete(INGRESS, service.service_id)
-            elif self._ingress.get(service.service_id) != service:
-                self._ingress[service.service_id] = service
-                self._journal.put(INGRESS, service.service_id, service.SerializeToString())
-        if assignments.complete or assignments.ingress:
-            self._out.append(effects.UpdateIngress(assignments.complete, list(assignments.ingress)))
-
     def _subscribe_logs(self, session: int, subscription: api.LogSubscription) -> None:
         for task_id in self._subscriptions.add(session, subscription):
             machine = self._tasks.get(task_id)
@@ -423,6 +419,7 @@ class AgentCore:
             return
         for output in machine.handle(event, now, now_ns):
             self._handle_request(machine, output)
+        self._network.track_task(machine, now)
         self._wakeups.set(task_id, machine.next_wakeup() if task_id in self._tasks else None)
         if self._subscriptions.waits_for(task_id):
             self._show_logs(machine)
@@ -445,6 +442,8 @@ class AgentCore:
             case task_messages.ReportStatus():
                 if machine.id in self._assigned:
                     self._session.put_status(machine.id, machine.status)
+            case task_messages.DrainTask(timeout_s):
+                self._network.drain_task(machine.id, timeout_s)
             case task_messages.ForgetTask():
                 self._forget_task(machine.id)
             case _:
@@ -464,6 +463,13 @@ class AgentCore:
         self._retries.end_pauses(now)
         if listing and not self._retries.is_paused("list"):
             self._out.append(effects.ListRuntime())
+
+    def _serve_network(self, now: float, now_ns: int) -> None:
+        for output in self._network.take_outputs(now):
+            if isinstance(output, task_messages.Connected):
+                self._step_task(output.task_id, output, now, now_ns)
+            else:
+                self._out.append(output)
 
     def _admit_tasks(self, now: float, now_ns: int) -> None:
         for limit in self._limits.values():
@@ -507,7 +513,6 @@ class AgentCore:
         for task_id in list(self._tasks):
             self._step_task(task_id, task_messages.Withdrawn(), now, now_ns)
         self._remove_orphans(now, now_ns)
-        self._ingress.clear()
         self._out.append(effects.UpdateIngress(True, []))
 
     def _finish_stop_all(self) -> None:
@@ -520,9 +525,9 @@ class AgentCore:
         self._out.append(effects.AllStopped())
 
 
-def _node_facts(node_id: str, description: api.NodeDescription, names: bool) -> NodeFacts:
+def _node_facts(node_id: str, description: api.NodeDescription, has_router: bool) -> NodeFacts:
     platform = description.platform
-    return NodeFacts(node_id, description.hostname, platform.architecture, platform.os, names)
+    return NodeFacts(node_id, description.hostname, platform.architecture, platform.os, has_router)
 
 
 def _revision_key(task: api.Task) -> str:

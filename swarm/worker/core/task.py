@@ -23,9 +23,8 @@ from enum import Enum
 
 from swarm import api
 from swarm.model import defaults
-from swarm.model.stacks import stack_of
 from swarm.worker.core import effects, events, task_messages
-from swarm.worker.core.effects import ANY_PORT
+from swarm.worker.core.network.facts import strip_prefix
 from swarm.worker.core.rotation import Rotation
 from swarm.worker.core.run import (
     NodeFacts,
@@ -39,12 +38,12 @@ from swarm.worker.core.status import exit_error, next_status
 from swarm.worker.core.timers import Retries
 from swarm.worker.runtime.port import (
     ContainerState,
-    Endpoint,
     Exit,
     Found,
     HealthStatus,
     RuntimeRefused,
     Started,
+    TaskNetwork,
 )
 
 
@@ -124,6 +123,8 @@ class TaskStateMachine:
         self._times = times
         self._out: list[effects.Effect | task_messages.AgentRequest] = []
         self._rotation = Rotation(task.id, times.announce_s)
+        # The task's networks are None until the node's router is ready for the task.
+        self._networks: tuple[TaskNetwork, ...] | None = None if node.has_router else ()
         self._started: Started | None = None
         self._health: HealthStatus | None = None
         self._fault = ""  # The error to report if the agent itself decides to stop the task.
@@ -160,6 +161,11 @@ class TaskStateMachine:
     def will_have_output(self) -> bool:
         return not self.has_output and self.status.state < api.TASK_STATE_COMPLETE
 
+    @property
+    def needs_links(self) -> bool:
+        """True until the task has ended and its runtime can no longer be creating links for it."""
+        return self.status.state < api.TASK_STATE_COMPLETE or self.phase is Phase.PREPARING
+
     def row(self) -> bytes:
         return self.task.SerializeToString()
 
@@ -184,6 +190,8 @@ class TaskStateMachine:
                 self.withdrawn = True
             case task_messages.Compared(found):
                 self._compared(found, now_ns)
+            case task_messages.Connected(networks=networks):
+                self._networks = networks
             case task_messages.Admitted():
                 self._on_admitted(now_ns)
             case task_messages.TaskSaved():
@@ -225,6 +233,8 @@ class TaskStateMachine:
                     self._fault = error
             case events.PortsDrained():
                 self._rotation.on_drained()
+            case events.TaskQuiet():
+                self._rotation.on_quiet()
 
     def _on_assigned(self, task: api.Task) -> None:
         """Update the task if the manager has advanced its desired state or marked it as ended."""
@@ -298,7 +308,9 @@ class TaskStateMachine:
         if self.phase is Phase.PREPARE_SAVING and not self._is_ending:
             assert self.spec is not None
             try:
-                run = task_run(self.task, self.spec, self._node, self._dependencies)
+                run = task_run(
+                    self.task, self.spec, self._node, self._dependencies, self._networks or ()
+                )
             except RuntimeRefused as error:
                 self._prepare_failed(str(error), True, now_ns)
                 return
@@ -308,9 +320,7 @@ class TaskStateMachine:
         elif self.phase is Phase.START_SAVING and not self._is_ending:
             self.phase = Phase.STARTING
             self._was_started = True
-            assert self.spec is not None
-            nameservers = tuple(self.spec.task.container.dns.nameservers)
-            self._out.append(effects.Start(self.id, nameservers))
+            self._out.append(effects.Start(self.id))
 
     def _on_prepared(self, now_ns: int) -> None:
         if self.phase is Phase.PREPARING:
@@ -404,8 +414,15 @@ class TaskStateMachine:
 
     @property
     def _wants_start(self) -> bool:
-        wanted = self._runs_already or self.task.desired_state == api.TASK_STATE_RUNNING
-        return wanted and not self._retries.is_paused("start")
+        is_due = self.task.desired_state == api.TASK_STATE_RUNNING and self._networks is not None
+        return (self._runs_already or is_due) and not self._retries.is_paused("start")
+
+    @property
+    def _has_routed_clients(self) -> bool:
+        """True if the router may have sent connections to the task."""
+        is_reachable = self.task.addresses or (self.spec and self.spec.endpoint.ports)
+        is_running = self.status.state == api.TASK_STATE_RUNNING
+        return self._node.has_router and is_running and bool(is_reachable)
 
     @property
     def _has_files(self) -> bool:
@@ -430,7 +447,7 @@ class TaskStateMachine:
 
     def _queue_next_step(self, now_ns: int) -> None:
         self._set_state(api.TASK_STATE_ACCEPTED, "accepted", now_ns)
-        if self.phase is Phase.NEW and self._has_files:
+        if self.phase is Phase.NEW and self._has_files and self._networks is not None:
             self.phase = Phase.PREPARE_QUEUED
             self._out.append(task_messages.AcquireLimit("prepare"))
         elif self.phase is Phase.CREATED and self._wants_start:
@@ -460,6 +477,8 @@ class TaskStateMachine:
             return
         if self._started is None:
             return  # The container had already exited, and Wait will report its exit status.
+        if self._networks is None:
+            return  # The agent has restarted and hasn't checked the task's routes yet.
         self._out += self._rotation.enter(self._task_ports())
         if not self._watches_health and not self._retries.is_paused("health"):
             self._watches_health = True
@@ -472,22 +491,22 @@ class TaskStateMachine:
         if self.spec is None or self._started is None:
             return []
         before = {(e.target_port, e.protocol): e.port for e in self.status.endpoints}
+        routed = {strip_prefix(network.address) for network in self._networks or ()}
         ports: list[effects.TaskPort] = []
         for port, host_port in published_ports(self.spec):
             endpoint = self._started.endpoints.get(port)
-            if endpoint is not None:
+            # Other nodes need no listener to reach a task that has an address on a network.
+            if endpoint is not None and (host_port is not None or not self.task.addresses):
                 preferred = before.get((port.target, protocol_number(port)), 0)
-                ports.append(effects.TaskPort(port, endpoint, host_port, preferred))
-        if stack_of(self.spec.annotations.labels) and self._started.address:
-            preferred = before.get((ANY_PORT.target, protocol_number(ANY_PORT)), 0)
-            ports.append(
-                effects.TaskPort(ANY_PORT, Endpoint(self._started.address, 0), None, preferred)
-            )
+                in_router = endpoint.host in routed
+                ports.append(effects.TaskPort(port, endpoint, host_port, preferred, in_router))
         return ports
 
     def _stop_container(self, now: float) -> None:
         if self._stop_began is None:
             self._stop_began = now
+        if self._has_routed_clients:
+            self._rotation.enter_router()
         self._out += self._rotation.leave(now, self._drain_s())
         if self._rotation.has_left and not self._stop_sent and not self._retries.is_paused("stop"):
             self._stop_sent = True

@@ -7,7 +7,7 @@ from typing import Literal
 
 from swarm import api
 from swarm.worker.core.events import TaskEvent
-from swarm.worker.runtime.port import Found
+from swarm.worker.runtime.port import Found, TaskNetwork
 
 LimitName = Literal["prepare", "start", "remove"]
 
@@ -32,6 +32,14 @@ class Compared:
 
 
 @dataclass(frozen=True, slots=True)
+class Connected:
+    """The node's router is ready for the task, whose container gets these `networks`."""
+
+    task_id: str
+    networks: tuple[TaskNetwork, ...]
+
+
+@dataclass(frozen=True, slots=True)
 class Admitted:
     """It is the task's turn to run a step that only a few tasks may run at the same time."""
 
@@ -46,7 +54,7 @@ class Due:
     """The task's timer has fired."""
 
 
-TaskInput = Assigned | Withdrawn | Compared | Admitted | TaskSaved | Due | TaskEvent
+TaskInput = Assigned | Withdrawn | Compared | Connected | Admitted | TaskSaved | Due | TaskEvent
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,8 +80,15 @@ class ReportStatus:
 
 
 @dataclass(frozen=True, slots=True)
+class DrainTask:
+    """Make the router refuse new connections, and send TaskQuiet when the open ones are idle."""
+
+    timeout_s: float
+
+
+@dataclass(frozen=True, slots=True)
 class ForgetTask:
     """Delete the task from the agent's database, because its container is gone."""
 
 
-AgentRequest = AcquireLimit | ReleaseLimit | SaveTask | ReportStatus | ForgetTask
+AgentRequest = AcquireLimit | ReleaseLimit | SaveTask | ReportStatus | DrainTask | ForgetTask

@@ -11,7 +11,7 @@ from swarm import api
 from swarm.node.addresses import Addresses
 from swarm.node.bootstrap import create_cluster
 from swarm.node.config import NodeConfig
-from swarm.node.errors import ListenError
+from swarm.node.errors import AddressError, ListenError
 from swarm.node.identity import NodeIdentity
 from swarm.node.listeners import check_ports_free
 from swarm.node.node import Node
@@ -136,3 +136,21 @@ async def test_worker_remembers_the_address_it_joined(
     await node.join(api.JoinRequest(remote_addresses=["127.0.0.7:3000"]))
     await node.stop()
     assert NodeIdentity(config).state.managers == ("203.0.113.1:2378", "127.0.0.7:3001")
+
+
+@pytest.mark.parametrize(("asked", "used"), [("", "127.0.0.4"), ("lo", "127.0.0.1")])
+def test_data_path_follows_config_unless_init_overrides(
+    config: NodeConfig, asked: str, used: str
+) -> None:
+    identity = NodeIdentity(config)
+    request = api.InitRequest(data_path_address=asked)
+    at = identity.addresses_with("", "")
+    identity.set_identity(*create_cluster(config, identity.folder, at, request))
+    later = NodeIdentity(replace(config, data_path_addr="127.0.0.4"))
+    assert later.resolve_data_path(later.state.data_path_addr) == used
+
+
+@pytest.mark.parametrize("asked", ["0.0.0.0", "127.0.0.1:4789"])
+def test_data_path_without_host_or_with_port_is_refused(config: NodeConfig, asked: str) -> None:
+    with pytest.raises(AddressError, match="--data-path-"):
+        NodeIdentity(config).resolve_data_path(asked)

@@ -10,6 +10,7 @@ import pytest
 
 from swarm import api
 from swarm.worker.core import effects, events
+from swarm.worker.core.network.facts import Fact
 from swarm.worker.core.state_machine import AgentConfig, AgentCore
 from swarm.worker.runtime.port import (
     ContainerState,
@@ -39,6 +40,8 @@ class ManagerSide:
     tasks: dict[str, api.Task] = field(default_factory=dict)
     revisions: dict[str, api.ServiceRevision] = field(default_factory=dict)
     ingress: list[api.IngressService] = field(default_factory=list)
+    networks: list[api.Network] = field(default_factory=list)
+    nodes: list[api.PeerNode] = field(default_factory=list)
     revision: int = 1
     incarnation: int = 1
     acknowledges: bool = True
@@ -73,6 +76,10 @@ class World:
         self.core = AgentCore("node1", self.rng, self.config)
         self.managers = ("m1:2378",)
         self.secrets_at_hello: list[api.Secret] = []
+        # The node has a router if this is set. `kernel` then holds the router's facts.
+        self.data_path: api.DataPath | None = None
+        self.kernel: set[Fact] = set()
+        self.kernel_rejects: Callable[[Fact], bool] = lambda _: False
 
     @property
     def now_ns(self) -> int:
@@ -88,7 +95,9 @@ class World:
                 managers=self.managers,
                 certificate_role=api.NODE_ROLE_WORKER,
                 root_certificate_pem=b"root",
-                description=api.NodeDescription(hostname="host1", volumes=self.volumes.values()),
+                description=api.NodeDescription(
+                    hostname="host1", volumes=self.volumes.values(), data_path=self.data_path
+                ),
                 address="10.0.0.1",
             )
         )
@@ -242,6 +251,18 @@ class World:
         self.open_ports.pop(effect.task_id, None)
         return events.PortsDrained(effect.task_id)
 
+    def _do_ReadRouter(self, _: effects.ReadRouter) -> events.Event:
+        return events.RouterRead(set(self.kernel))
+
+    def _do_ChangeRouter(self, effect: effects.ChangeRouter) -> events.Event:
+        accepted = [step for step in effect.steps if not any(map(self.kernel_rejects, step.added))]
+        for step in accepted:
+            self.kernel = self.kernel - set(step.removed) | set(step.added)
+        return events.RouterChanged() if accepted == effect.steps else events.RouterFailed("no")
+
+    def _do_WaitUntilQuiet(self, effect: effects.WaitUntilQuiet) -> events.Event:
+        return events.TaskQuiet(effect.task_id)
+
     def _do_Connect(self, effect: effects.Connect) -> events.Event | None:
         if not self.manager_up:
             return events.SessionClosed(effect.session, "connection refused")
@@ -309,6 +330,8 @@ class World:
                 tasks=self.manager.tasks.values(),
                 revisions=self.manager.revisions.values(),
                 ingress=self.manager.ingress,
+                networks=self.manager.networks,
+                nodes=self.manager.nodes,
             )
         )
 
@@ -335,6 +358,7 @@ class World:
         task_id: str,
         spec: api.ServiceSpec | None = None,
         desired: api.TaskState.ValueType = api.TASK_STATE_RUNNING,
+        addresses: Sequence[api.NetworkAddress] = (),
     ) -> api.Task:
         spec = spec or api.ServiceSpec()
         spec.annotations.name = "web"
@@ -350,6 +374,7 @@ class World:
             node_id="node1",
             revision=1,
             desired_state=desired,
+            addresses=addresses,
             status=api.TaskStatus(state=api.TASK_STATE_ASSIGNED),
         )
         self.manager.tasks[task_id] = task

@@ -1,0 +1,230 @@
+"""The state machine of a node's network, which `AgentCore` drives.
+
+It tells the plan about assignments, local tasks and silent nodes. Some work must wait until the
+kernel has the resulting facts. A task is created only when the router accepts its packets, and its
+draining starts only when the router refuses new connections to it.
+"""
+
+from __future__ import annotations
+
+import ipaddress
+from collections import deque
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+
+from swarm import api
+from swarm.model.networks import has_networks, ip_of, predefined_network_of
+from swarm.worker.core import effects, events
+from swarm.worker.core.journal import Journal
+from swarm.worker.core.network.facts import Element, link_device, overlay_mtu
+from swarm.worker.core.network.plan import Plan
+from swarm.worker.core.network.router_sync import RouterSync
+from swarm.worker.core.network.stored import StoredNetwork
+from swarm.worker.core.task import TaskStateMachine
+from swarm.worker.core.task_messages import Connected
+from swarm.worker.core.timers import Wakeups
+from swarm.worker.runtime.port import TaskNetwork
+
+# After a task has ended, the router drops new connections to it for this long instead of resetting
+# them. Other nodes learn of the end meanwhile, so a client's next SYN reaches another task.
+LEAVING_AFTER_END_S = 3.0
+
+
+@dataclass(frozen=True, slots=True)
+class _Links:
+    """The addresses of a task on this node, and the host-mode ports that lead to it."""
+
+    addresses: Sequence[api.NetworkAddress]
+    host_ports: Sequence[api.PortConfig]
+
+
+class NetworkCore:
+    """The agent's decisions about its router. Callers may read `plan`, but must not change it."""
+
+    def __init__(self, node_id: str, journal: Journal) -> None:
+        self.plan = Plan(node_id)
+        self.has_router = False
+        self._node_id = node_id
+        self._data_path = api.DataPath()
+        self._stored = StoredNetwork(journal)
+        self._sync = RouterSync(self.plan)
+        self._links_by_task: dict[str, _Links] = {}
+        # Maps each task that waits for its facts to the round of steps that adds them.
+        self._round_by_waiting_task: dict[str, int] = {}
+        # Each of these effects is held back until the round with its number has ended.
+        self._deferred: deque[tuple[int, effects.Effect]] = deque()
+        self._leaving_addresses: set[str] = set()
+        self._leaving_ends = Wakeups()
+        self._watched_id_by_number: dict[int, str] = {}
+        self._out: list[effects.Effect | Connected] = []
+
+    def next_wakeup(self) -> float | None:
+        if not self.has_router:
+            return None
+        times = self._sync.next_wakeup(), self._leaving_ends.earliest()
+        return min((at for at in times if at is not None), default=None)
+
+    def load_rows(self, loaded: events.Loaded) -> None:
+        """Continue with the assignments that the previous agent has stored."""
+        self._data_path = loaded.description.data_path
+        self.has_router = has_networks(self._data_path)
+        stored = self._stored.load_assignments(list(loaded.rows))
+        if stored.ingress or stored.nodes:
+            self._spread_assignments(stored)
+
+    def apply_assignments(self, assignments: api.Assignments) -> None:
+        settings = self._get_router_settings()
+        self._stored.store_assignments(assignments)
+        self._spread_assignments(assignments)
+        self._sync.trust_plan()
+        if settings != self._get_router_settings():
+            self._sync.request_repair()
+
+    def handle_event(self, event: events.NetworkEvent, now: float) -> None:
+        match event:
+            case events.RouterDisturbed():
+                self._trust_stored_rows()
+                self._sync.request_repair()
+            case events.PeersSilent(numbers):
+                watched = self._watched_id_by_number
+                self.plan.set_silent_nodes(watched[each] for each in numbers if each in watched)
+                if numbers:
+                    self._trust_stored_rows()
+            case _:
+                self._out += self._sync.handle_result(event, now)
+
+    def track_task(self, machine: TaskStateMachine, now: float) -> None:
+        """Bring the plan up to date with a task. Call this whenever the task may have changed."""
+        if machine.spec is None or not machine.needs_links:
+            self._remove_task(machine.id, now)
+        elif self.has_router:
+            links = self._links_by_task.get(machine.id) or self._add_task(
+                machine.task, machine.spec
+            )
+            # A task is RUNNING only after the agent has bound its host-mode ports. Redirecting a
+            # port earlier could take it away from another program.
+            is_running = machine.status.state == api.TASK_STATE_RUNNING
+            self.plan.set_task(machine.id, links.addresses, links.host_ports if is_running else ())
+
+    def drain_task(self, task_id: str, timeout_s: float) -> None:
+        """Keep new connections from a task, then wait until its open connections are quiet."""
+        links = self._links_by_task.get(task_id)
+        addresses = [ip_of(link) for link in links.addresses] if links else []
+        self._leaving_addresses.update(addresses)
+        self._trust_stored_rows()
+        self._defer_effect(effects.WaitUntilQuiet(task_id, addresses, timeout_s))
+
+    def take_outputs(self, now: float) -> list[effects.Effect | Connected]:
+        """Return the effects to carry out, and a message for each task that may now be created."""
+        if self.has_router:
+            while (address := self._leaving_ends.pop_due(now)) is not None:
+                self._leaving_addresses.discard(address)
+            if self._leaving_addresses != self.plan.topology.leaving_addresses:
+                self.plan.set_leaving(self._leaving_addresses)
+            self._out += self._sync.start_round(*self._get_router_settings(), now)
+            while self._deferred and self._deferred[0][0] <= self._sync.ended_round:
+                self._out.append(self._deferred.popleft()[1])
+            self._out += self._release_waiting_tasks()
+        outputs, self._out = self._out, []
+        return outputs
+
+    def _get_router_settings(self) -> tuple[int, int]:
+        """Return the node's number and the port for VXLAN. Each is 0 while it is unknown."""
+        own = self._stored.nodes.rows.get(self._node_id)
+        return own.number if own else 0, self._stored.data_path_port
+
+    def _trust_stored_rows(self) -> None:
+        """Let the router follow the database, because a change can't wait for a manager."""
+        if self._stored.nodes.rows:
+            self._sync.trust_plan()
+
+    def _defer_effect(self, effect: effects.Effect) -> None:
+        self._deferred.append((self._sync.next_round, effect))
+
+    def _spread_assignments(self, news: api.Assignments) -> None:
+        """Pass assignments on to the proxy, the DNS server, the plan and the pings."""
+        has_removals = news.complete or news.removed_network_ids or news.removed_node_ids
+        if has_removals or news.networks or news.nodes:
+            networks, nodes = self._stored.networks.rows, self._stored.nodes.rows
+            self._out.append(effects.UpdateTopology([*networks.values()], [*nodes.values()]))
+        if news.complete or news.ingress:
+            self._out.append(effects.UpdateIngress(news.complete, list(news.ingress)))
+        if not self.has_router:
+            return
+        self.plan.apply_assignments(news)
+        watched = {node.number: node.node_id for node in self.plan.list_balanced_nodes()}
+        if watched != self._watched_id_by_number:
+            self._watched_id_by_number = watched
+            self._defer_effect(effects.WatchPeers(sorted(watched)))
+
+    def _add_task(self, task: api.Task, spec: api.ServiceSpec) -> _Links:
+        links = self._links_by_task[task.id] = self._choose_links(task, spec)
+        for address in map(ip_of, links.addresses):
+            # On a small network, the address may belong to a task that has just ended.
+            self._leaving_addresses.discard(address)
+            self._leaving_ends.set(address, None)
+        self._round_by_waiting_task[task.id] = self._sync.next_round
+        nameservers = tuple(spec.task.container.dns.nameservers)
+        self._out.append(effects.SetLocalTask(task.id, links.addresses, nameservers))
+        return links
+
+    def _choose_links(self, task: api.Task, spec: api.ServiceSpec) -> _Links:
+        host_ports = [
+            port
+            for port in spec.endpoint.ports
+            if port.publish_mode == api.PUBLISH_MODE_HOST and port.published_port
+        ]
+        if task.addresses or predefined_network_of(spec.task):
+            return _Links(list(task.addresses), host_ports)
+        address = self._stored.choose_local_address(task.id)
+        if task.status.state < api.TASK_STATE_PREPARING:
+            self._stored.local_addresses.put_row(task.id, address)
+        # A container without a stored address may be older than the router and have no link to it.
+        # The agent's own listeners then serve its host-mode ports.
+        is_linked = task.id in self._stored.local_addresses.rows
+        return _Links([address], host_ports if is_linked else ())
+
+    def _remove_task(self, task_id: str, now: float) -> None:
+        self._stored.local_addresses.delete_row(task_id)
+        links = self._links_by_task.pop(task_id, None)
+        if links is None:
+            return
+        self._round_by_waiting_task.pop(task_id, None)
+        self.plan.remove_task(task_id)
+        in_use = {ip_of(link) for each in self._links_by_task.values() for link in each.addresses}
+        for address in map(ip_of, links.addresses):
+            if address in in_use:
+                self._leaving_addresses.discard(address)
+            else:
+                self._leaving_addresses.add(address)
+                self._leaving_ends.set(address, now + LEAVING_AFTER_END_S)
+        self._trust_stored_rows()
+        self._out.append(effects.SetLocalTask(task_id, (), ()))
+
+    def _release_waiting_tasks(self) -> Iterator[Connected]:
+        for task_id, round_number in list(self._round_by_waiting_task.items()):
+            if round_number > self._sync.ended_round:
+                continue
+            addresses = self._links_by_task[task_id].addresses
+            if any(self._is_link_doubtful(task_id, link) for link in addresses):
+                self._trust_stored_rows()
+            else:
+                del self._round_by_waiting_task[task_id]
+                yield Connected(task_id, tuple(map(self._describe_link, addresses)))
+
+    def _is_link_doubtful(self, task_id: str, link: api.NetworkAddress) -> bool:
+        """Return True if the router may still drop the packets that come from a task's link."""
+        device = link_device(task_id, link.network_id)
+        return self._sync.is_doubtful(Element("own", (device, ip_of(link))))
+
+    def _describe_link(self, link: api.NetworkAddress) -> TaskNetwork:
+        # No row exists for `local`, or for a network that was removed a moment ago.
+        network = self._stored.networks.rows.get(link.network_id, api.Network())
+        return TaskNetwork(
+            network_id=link.network_id,
+            name=network.spec.annotations.name or link.network_id,
+            address=link.address,
+            gateway=network.gateway or str(ipaddress.IPv4Interface(link.address).network[1]),
+            mtu=overlay_mtu(self._data_path, encrypted=network.spec.encrypted),
+            primary=link.primary,
+        )

@@ -1,0 +1,177 @@
+"""The I/O of a node's network: its published ports, its DNS server and its router."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import socket
+from collections.abc import Callable, Coroutine
+from contextlib import suppress
+from typing import Any
+
+from swarm.worker.core import effects, events
+from swarm.worker.core.network.names import NameTable
+from swarm.worker.network.peers import PeerWatcher
+from swarm.worker.network.ports import NodePorts
+from swarm.worker.network.router import Router
+from swarm.worker.network.task_ports import PortError
+
+log = logging.getLogger(__name__)
+
+# A stopping task counts as idle if none of its connections has had a packet for this long.
+QUIET_S = 0.1
+
+
+class NodeNetwork:
+    """Performs the agent's network effects, and passes their results to `deliver`.
+
+    `router` is None if the node can't have networks. The caller must close it.
+    """
+
+    def __init__(
+        self,
+        ports: NodePorts,
+        names: NameTable,
+        router: Router | None,
+        deliver: Callable[[events.Event], None],
+    ) -> None:
+        self._ports = ports
+        self._names = names
+        self._router = router
+        self._deliver = deliver
+        self._peers: PeerWatcher | None = None
+        self._peer_numbers: list[int] = []
+        self._inner_address = ""
+        self._data_path = router.data_path if router else None
+        self._running: set[asyncio.Task[None]] = set()
+        if router is not None:
+            ports.set_router(router.namespace_path, router.inner_address)
+            router.watch(lambda: deliver(events.RouterDisturbed()))
+
+    def perform_effect(self, effect: effects.NetworkEffect) -> None:
+        match effect:
+            case effects.OpenPorts():
+                self._spawn(self._open_ports(effect))
+            case effects.ClosePorts():
+                self._spawn(self._close_ports(effect))
+            case effects.UpdateIngress(complete, services):
+                self._ports.update_services(services, complete=complete)
+                if self._router is not None:
+                    self._names.update_services(services, complete=complete)
+            case effects.UpdateTopology(networks, nodes):
+                self._ports.update_nodes(nodes)
+                self._names.set_networks(networks)
+            case effects.SetLocalTask(task_id, addresses, nameservers):
+                self._names.set_task(task_id, addresses, nameservers)
+            case _:
+                assert self._router is not None
+                self._perform_on_router(self._router, effect)
+
+    async def close(self) -> None:
+        """Close the agent's own sockets. Traffic through the kernel keeps flowing."""
+        for task in self._running:
+            task.cancel()
+        await asyncio.gather(*self._running, return_exceptions=True)
+        if self._peers is not None:
+            self._peers.close()
+        await self._ports.close()
+
+    def _perform_on_router(self, router: Router, effect: effects.RouterEffect) -> None:
+        match effect:
+            case effects.ReadRouter():
+                self._spawn(self._report_result(self._read_router(router, effect)))
+            case effects.ChangeRouter():
+                self._spawn(self._report_result(_change_router(router, effect)))
+            case effects.ForgetConnections():
+                self._spawn(_forget_connections(router, effect))
+            case effects.WaitUntilQuiet():
+                self._spawn(self._wait_until_quiet(router, effect))
+            case effects.WatchPeers(numbers):
+                self._peer_numbers = list(numbers)
+                if self._peers is not None:
+                    self._peers.set_peers(numbers)
+
+    def _spawn(self, work: Coroutine[Any, Any, None]) -> None:
+        task = asyncio.create_task(work)
+        self._running.add(task)
+        task.add_done_callback(self._running.discard)
+
+    async def _open_ports(self, effect: effects.OpenPorts) -> None:
+        try:
+            endpoints = await self._ports.open_task(effect.task_id, effect.ports)
+        except (PortError, OSError) as error:
+            self._deliver(events.PortsFailed(effect.task_id, str(error)))
+        else:
+            self._deliver(events.PortsOpened(effect.task_id, endpoints))
+
+    async def _close_ports(self, effect: effects.ClosePorts) -> None:
+        await self._ports.close_task(effect.task_id, effect.drain_s, cut=effect.cut)
+        self._deliver(events.PortsDrained(effect.task_id))
+
+    async def _report_result(self, request: Coroutine[Any, Any, events.RouterResult]) -> None:
+        """Deliver a result even after a bug, because all later router changes wait for it."""
+        try:
+            result = await request
+        except Exception as error:
+            if not isinstance(error, OSError):
+                log.exception("the router raised an unexpected error")
+            result = events.RouterFailed(str(error))
+        self._deliver(result)
+        if self._router is not None and self._router.data_path != self._data_path:
+            self._data_path = self._router.data_path
+            self._deliver(events.DataPathChanged(self._data_path))
+
+    async def _read_router(self, router: Router, effect: effects.ReadRouter) -> events.RouterRead:
+        await router.configure(effect.number, effect.port)
+        if router.inner_address != self._inner_address:
+            self._ports.set_router(router.namespace_path, router.inner_address)
+            self._restart_pings(router)
+            self._inner_address = router.inner_address
+        return events.RouterRead(await router.read_facts())
+
+    def _restart_pings(self, router: Router) -> None:
+        icmp = router.create_socket(socket.SOCK_RAW, socket.IPPROTO_ICMP)
+        try:
+            icmp.bind((router.inner_address, 0))
+        except OSError:
+            icmp.close()
+            raise
+        if self._peers is not None:
+            self._peers.close()
+        self._peers = PeerWatcher(icmp, self._report_silent_nodes)
+        self._peers.set_peers(self._peer_numbers)
+
+    def _report_silent_nodes(self, numbers: frozenset[int]) -> None:
+        self._deliver(events.PeersSilent(numbers))
+        self._ports.set_silent_nodes(numbers)
+
+    async def _wait_until_quiet(self, router: Router, effect: effects.WaitUntilQuiet) -> None:
+        async def count_packets() -> list[int]:
+            return [await router.count_packets(address) for address in effect.addresses]
+
+        try:
+            # If the time is up or the counters can't be read, the task is stopped anyway.
+            with suppress(TimeoutError, OSError):
+                async with asyncio.timeout(effect.timeout_s):
+                    previous = None
+                    while (counts := await count_packets()) != previous:
+                        previous = counts
+                        await asyncio.sleep(QUIET_S)
+        finally:
+            self._deliver(events.TaskQuiet(effect.task_id))
+
+
+async def _change_router(router: Router, effect: effects.ChangeRouter) -> events.RouterChanged:
+    log.debug("the router performs %d steps: %s", len(effect.steps), effect.steps)
+    await router.perform_steps(effect.steps)
+    return events.RouterChanged()
+
+
+async def _forget_connections(router: Router, effect: effects.ForgetConnections) -> None:
+    try:
+        await router.forget_unanswered(effect.addresses)
+        await router.forget_udp(effect.addresses)
+        for port in effect.udp_ports:
+            await router.forget_udp_port(port)
+    except OSError as error:
+        log.warning("Some clients may keep sending to tasks that have stopped: %s", error)

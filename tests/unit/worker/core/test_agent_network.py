@@ -1,0 +1,244 @@
+"""The agent keeps its router in step with assignments, its own tasks and other nodes' pings."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING
+
+import pytest
+
+from swarm import api
+from swarm.worker.core import effects, events
+from swarm.worker.core.network.facts import DNS_ADDRESS, Element, Forward
+from swarm.worker.core.network.router_sync import REPAIR_PERIOD_S, RETRY_MAX_S
+from swarm.worker.core.network.state_machine import LEAVING_AFTER_END_S
+from swarm.worker.runtime.port import TaskNetwork
+
+if TYPE_CHECKING:
+    from conftest import World
+
+HERE, THERE = "10.0.1.11", "10.0.1.22"
+
+
+def on_front(address: str) -> list[api.NetworkAddress]:
+    return [api.NetworkAddress(network_id="n1", address=f"{address}/24", primary=True)]
+
+
+def make_node(number: int) -> api.PeerNode:
+    path = api.DataPath(address=f"192.0.2.{number}", port=2378, mtu=1500, machine=f"m{number}")
+    return api.PeerNode(node_id=f"node{number}", number=number, data_path=path)
+
+
+def publish_tasks(world: World, *addresses: str) -> None:
+    """Publish UDP port 53 with ready tasks at these addresses. Only HERE is on the agent's node."""
+    service = api.IngressService(service_id="web")
+    service.ports.add(protocol=api.PROTOCOL_UDP, published_port=53, target_port=53)
+    for address in addresses:
+        task_id, node_id = ("t1", "node1") if address == HERE else (address, "node2")
+        service.backends.add(
+            task_id=task_id, node_id=node_id, addresses=on_front(address), ready=True
+        )
+    world.manager.ingress = [service]
+    world.send_complete()
+    world.settle()
+
+
+def list_elements(world: World, name: str) -> list[Element]:
+    return [fact for fact in world.kernel if isinstance(fact, Element) and fact.map == name]
+
+
+def find_balanced(world: World) -> set[str | int]:
+    return {element.value[0] for element in list_elements(world, "port_slots")}
+
+
+def restart_agent(world: World, *, manager_up: bool) -> None:
+    world.crash()
+    world.done.clear()
+    world.held.clear()
+    world.manager_up = manager_up
+    world.start()
+    world.pass_time(1)
+
+
+@pytest.fixture
+def node(new_world: Callable[[int], World]) -> World:
+    """Return a node with a router. A service runs task t1 here, and another task on node 2."""
+    world = new_world(1)
+    world.manager.nodes = [make_node(1), make_node(2)]
+    spec = api.NetworkSpec(annotations=api.Annotations(name="front"))
+    world.manager.networks = [
+        api.Network(id="n1", spec=spec, subnet="10.0.1.0/24", gateway="10.0.1.254")
+    ]
+    world.data_path = make_node(1).data_path
+    world.start()
+    world.settle()
+    world.assign("t1", addresses=on_front(HERE))
+    world.pass_time(1)
+    publish_tasks(world, HERE, THERE)
+    assert find_balanced(world) == {HERE, THERE}
+    world.done.clear()
+    return world
+
+
+def test_task_is_created_only_after_its_facts(node: World) -> None:
+    node.held.add(effects.ChangeRouter)
+    node.assign("t2", addresses=on_front("10.0.1.12"))
+    node.pass_time(1)
+    assert not node.of(effects.Prepare)
+    node.release(effects.ChangeRouter)
+    run = node.of(effects.Prepare)[0].run
+    assert run.networks == (TaskNetwork("n1", "front", "10.0.1.12/24", "10.0.1.254", 1450, True),)
+    assert run.container.dns.nameservers == [DNS_ADDRESS]
+
+
+def test_task_waits_while_the_kernel_rejects_its_facts(node: World) -> None:
+    node.kernel_rejects = lambda _: True
+    node.assign("t2")
+    node.pass_time(60)
+    assert not node.of(effects.Prepare)
+    assert len(node.of(effects.Warn)) == 1
+    assert len(node.of(effects.ReadRouter)) < 20
+    node.kernel_rejects = lambda _: False
+    node.pass_time(RETRY_MAX_S + 1)
+    assert node.status("t2").state == api.TASK_STATE_RUNNING
+
+
+def test_step_that_always_fails_delays_nothing_else(node: World) -> None:
+    node.kernel_rejects = lambda fact: isinstance(fact, Forward)
+    node.manager.nodes.append(make_node(3))
+    node.send_complete()
+    node.pass_time(60)
+    node.assign("t2")
+    publish_tasks(node, HERE)
+    assert node.of(effects.Start)
+    assert find_balanced(node) == {HERE}
+
+
+def test_task_with_an_address_is_rejected_without_a_router(world: World) -> None:
+    world.assign("t1", addresses=on_front(HERE))
+    world.pass_time(1)
+    assert world.status("t1").state == api.TASK_STATE_REJECTED
+
+
+def test_local_addresses_differ_and_survive_a_restart(node: World) -> None:
+    # These two ids have the same CRC-32, so the search for an address starts at the same place.
+    node.assign("plumless")
+    node.assign("buckeroo")
+    node.pass_time(1)
+    assert len({each.run.networks[0].address for each in node.of(effects.Prepare)}) == 2
+    node.exit("plumless", 0)
+    node.pass_time(LEAVING_AFTER_END_S + 1)
+    assert [key for kind, key in node.rows if kind == "local_address"] == ["buckeroo"]
+    restart_agent(node, manager_up=True)
+    assert not node.of(effects.ChangeRouter)
+
+
+def test_host_port_is_redirected_only_once_it_is_bound(node: World) -> None:
+    spec = api.ServiceSpec()
+    spec.endpoint.ports.add(target_port=80, published_port=81, publish_mode=api.PUBLISH_MODE_HOST)
+    node.held.add(effects.OpenPorts)
+    node.assign("t2", spec)
+    node.pass_time(1)
+    assert Element("published", ("tcp", 81)) not in node.kernel
+    node.release(effects.OpenPorts)
+    assert Element("published", ("tcp", 81)) in node.kernel
+
+
+def test_task_is_stopped_after_leaving_and_going_quiet(node: World) -> None:
+    node.held |= {effects.ChangeRouter, effects.WaitUntilQuiet}
+    node.want("t1", api.TASK_STATE_SHUTDOWN)
+    node.pass_time(0.15)
+    assert not node.of(effects.ChangeRouter)
+    node.pass_time(0.1)
+    assert not node.of(effects.WaitUntilQuiet)
+    node.release(effects.ChangeRouter)
+    assert Element("leaving", (HERE,)) in node.kernel
+    assert node.of(effects.WaitUntilQuiet) == [effects.WaitUntilQuiet("t1", [HERE], 5.0)]
+    assert not node.of(effects.Stop)
+    node.release(effects.WaitUntilQuiet)
+    assert node.of(effects.Stop)
+
+
+def test_task_stops_although_the_router_fails(node: World) -> None:
+    node.kernel_rejects = lambda _: True
+    node.want("t1", api.TASK_STATE_SHUTDOWN)
+    node.pass_time(1)
+    assert node.ended("t1")
+
+
+def test_crashed_task_is_avoided_without_a_manager(node: World) -> None:
+    restart_agent(node, manager_up=False)
+    node.exit("t1", 1)
+    node.pass_time(LEAVING_AFTER_END_S - 0.1)
+    assert Element("leaving", (HERE,)) in node.kernel
+    node.pass_time(0.2)
+    assert not list_elements(node, "leaving")
+    assert find_balanced(node) == {THERE}
+
+
+def test_reused_address_gets_connections_immediately(node: World) -> None:
+    node.exit("t1", 1)
+    node.assign("t2", addresses=on_front(HERE))
+    node.settle()
+    assert not list_elements(node, "leaving")
+
+
+def test_silent_node_is_avoided_until_it_answers(node: World) -> None:
+    restart_agent(node, manager_up=False)
+    assert node.of(effects.WatchPeers) == [effects.WatchPeers([2])]
+    node.give(events.PeersSilent({2}))
+    assert not node.of(effects.ForgetConnections)
+    node.settle()
+    assert find_balanced(node) == {HERE}
+    assert node.of(effects.ForgetConnections) == [effects.ForgetConnections([THERE], [])]
+    node.give(events.PeersSilent(set()))
+    node.settle()
+    assert find_balanced(node) == {HERE, THERE}
+
+
+def test_udp_flows_are_forgotten_when_the_first_task_comes(node: World) -> None:
+    publish_tasks(node)
+    node.done.clear()
+    publish_tasks(node, THERE)
+    assert node.of(effects.ForgetConnections) == [effects.ForgetConnections([], [53])]
+
+
+@pytest.mark.parametrize("manager_up", [True, False])
+@pytest.mark.parametrize("database", ["current", "outdated", "lost"])
+def test_restart_performs_no_step(node: World, database: str, manager_up: bool) -> None:
+    node.assign("on-local")
+    node.pass_time(1)
+    if database == "outdated":
+        node.held.add(effects.Save)
+    publish_tasks(node, HERE, "10.0.1.33")
+    if database == "lost":
+        node.rows.clear()
+    restart_agent(node, manager_up=manager_up)
+    node.pass_time(REPAIR_PERIOD_S)
+    assert node.of(effects.ReadRouter)
+    assert not node.of(effects.ChangeRouter)
+
+
+def test_empty_router_is_filled_without_a_manager(node: World) -> None:
+    before, node.kernel = node.kernel, set()
+    restart_agent(node, manager_up=False)
+    assert node.kernel == before
+
+
+def test_stray_facts_go_once_a_manager_answers(node: World) -> None:
+    node.kernel.add(Element("leaving", ("10.0.1.99",)))
+    restart_agent(node, manager_up=False)
+    assert list_elements(node, "leaving")
+    node.manager_up = True
+    node.pass_time(30)
+    assert not list_elements(node, "leaving")
+
+
+def test_damage_is_repaired_on_notice_and_periodically(node: World) -> None:
+    before, node.kernel = node.kernel, set()
+    node.give(events.RouterDisturbed())
+    node.settle()
+    assert node.kernel == before
+    node.kernel = set()
+    node.pass_time(REPAIR_PERIOD_S + 1)
+    assert node.kernel == before
