@@ -66,7 +66,8 @@ class DatagramRelay:
     """Forwards datagrams between the clients of a UDP socket and their backends.
 
     `sock` comes from `bind_datagrams`. `pick` chooses the backend for a new client, or returns None
-    to drop the datagram. `failed` is called when a backend refuses a datagram.
+    to drop the datagram. `failed` is called when a backend refuses a datagram. `create_socket`
+    returns a non-blocking socket that can reach a backend.
     """
 
     def __init__(
@@ -74,10 +75,12 @@ class DatagramRelay:
         sock: socket.socket,
         pick: Callable[[float], Target | None],
         failed: Callable[[Any, float], None],
+        create_socket: Callable[[Any], socket.socket],
     ) -> None:
         self._sock = sock
         self._pick = pick
         self._failed = failed
+        self._create_socket = create_socket
         self._loop = asyncio.get_running_loop()
         # Flows are keyed by client and destination address, with the most recently used one last.
         self._flows: OrderedDict[tuple[Any, bytes], _Flow] = OrderedDict()
@@ -85,10 +88,6 @@ class DatagramRelay:
         self._takes_clients = True
         self._loop.add_reader(sock, self._on_readable)
         self._sweep = self._loop.call_later(IDLE_S / 4, self._expire_flows)
-
-    @property
-    def port(self) -> int:
-        return int(self._sock.getsockname()[1])
 
     def set_targets(self, targets: Container[Target]) -> None:
         """Set the active backends. Removed ones keep their clients while they still answer."""
@@ -102,6 +101,10 @@ class DatagramRelay:
         self._sweep.cancel()
         self._loop.remove_reader(self._sock)
         self._sock.close()
+        self.close_flows()
+
+    def close_flows(self) -> None:
+        """Forget all clients, so that each gets a new backend with its next datagram."""
         for key in list(self._flows):
             self._close_flow(key)
 
@@ -146,9 +149,8 @@ class DatagramRelay:
         target = self._pick(now) if self._takes_clients else None
         if target is None:
             return None
-        family = socket.AF_INET6 if ":" in target.host else socket.AF_INET
         try:
-            sock = socket.socket(family, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
+            sock = self._create_socket(target)
         except OSError:
             return None  # no file descriptor is left
         try:

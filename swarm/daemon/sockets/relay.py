@@ -176,7 +176,13 @@ def _keep_alive(sock: socket.socket) -> None:
 async def connect(host: str, port: int, timeout_s: float) -> socket.socket:
     """Return a connected TCP socket. Raise OSError on failure or timeout."""
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
-    sock = socket.socket(family, socket.SOCK_STREAM)
+    return await connect_socket(socket.socket(family, socket.SOCK_STREAM), host, port, timeout_s)
+
+
+async def connect_socket(
+    sock: socket.socket, host: str, port: int, timeout_s: float
+) -> socket.socket:
+    """Connect a TCP socket and return it. On failure or timeout, close it and raise OSError."""
     try:
         sock.setblocking(False)
         async with asyncio.timeout(timeout_s):

@@ -1,7 +1,7 @@
-"""The node's DNS server, which resolves service names over UDP and TCP.
+"""The router's DNS server, which resolves the names of services and tasks over UDP and TCP.
 
-Other names are forwarded to the container's configured DNS servers, or else to the node's.
-Containers in a stack send their queries to a virtual address that `redirect.py` redirects here.
+The sender's address says which task asks. Other names are forwarded from the machine's namespace,
+to the task's configured DNS servers or else to the node's.
 """
 
 from __future__ import annotations
@@ -9,8 +9,9 @@ from __future__ import annotations
 import asyncio
 import socket
 import struct
-from collections.abc import Callable, Sequence
-from contextlib import suppress
+from collections import Counter
+from collections.abc import Callable, Coroutine, Sequence
+from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Any, cast
 
@@ -23,17 +24,17 @@ import dns.rcode
 import dns.rdatatype
 import dns.rrset
 
-from swarm.worker.network.names import NameTable
+from swarm.worker.core.network.facts import DNS_ADDRESS
+from swarm.worker.core.network.names import REVERSE_DOMAIN, NameTable
 
 # The TTL is short because tasks are replaced often, although a service's address is stable.
 TTL_S = 5
 UPSTREAM_TIMEOUT_S = 2.0
-# Each forwarded query holds a socket, so this limit keeps a container from exhausting the agent's
-# file descriptors. Excess queries are dropped, and clients retry them.
-QUESTIONS_MAX = 256
+# Each forwarded query holds a socket, so these limits keep tasks from exhausting the agent's file
+# descriptors, or each other's share of them. Excess queries are dropped, and clients retry them.
+QUESTIONS_MAX = 2048
+QUESTIONS_PER_TASK_MAX = 256
 _TCP_IDLE_S = 10.0
-# A free TCP port may be in use for UDP, so the server tries several ports.
-_PORTS_TRIED = 5
 _LENGTH = struct.Struct("!H")
 _TCP_BYTES_MAX = 65535
 
@@ -50,7 +51,7 @@ def read_upstreams(resolv_conf: Path = Path("/etc/resolv.conf")) -> list[str]:
 
 
 class DnsServer(asyncio.DatagramProtocol):
-    """A DNS server that listens on a free port for redirected queries.
+    """A DNS server for the tasks of this node.
 
     `servers` is called for every forwarded query, because the node's name servers can change after
     boot or when it moves to another network.
@@ -64,25 +65,23 @@ class DnsServer(asyncio.DatagramProtocol):
         self._transport: asyncio.DatagramTransport | None = None
         self._tcp: asyncio.Server | None = None
         self._answering: set[asyncio.Task[None]] = set()
-        self._conversations = 0
-        self.port = 0
-        # Maps a container's address to its own DNS servers. We must forward its queries to them,
-        # because its resolver won't try another server after we answer that a name doesn't exist.
-        self.servers_of: dict[str, Sequence[str]] = {}
+        self._open_questions_by_sender: Counter[str] = Counter()
 
-    async def start(self, host: str) -> None:
-        """Listen on the same free port for TCP and UDP, or raise OSError."""
-        loop = asyncio.get_running_loop()
-        for left in reversed(range(_PORTS_TRIED)):
-            self._tcp = await asyncio.start_server(self._serve_tcp, host, 0, family=socket.AF_INET)
-            self.port = self._tcp.sockets[0].getsockname()[1]
-            try:
-                await loop.create_datagram_endpoint(lambda: self, local_addr=(host, self.port))
-                return
-            except OSError:
-                self._tcp.close()
-                if not left:
-                    raise
+    async def start(
+        self,
+        create_socket: Callable[[socket.SocketKind], socket.socket],
+        address: tuple[str, int] = (DNS_ADDRESS, 53),
+    ) -> None:
+        """Listen for TCP and UDP on sockets from `create_socket`, or raise OSError."""
+        with ExitStack() as undo:
+            tcp = undo.enter_context(create_socket(socket.SOCK_STREAM))
+            udp = undo.enter_context(create_socket(socket.SOCK_DGRAM))
+            tcp.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            tcp.bind(address)
+            udp.bind(address)
+            undo.pop_all()
+        self._tcp = await asyncio.start_server(self._accept_client, sock=tcp)
+        await asyncio.get_running_loop().create_datagram_endpoint(lambda: self, sock=udp)
 
     async def close(self) -> None:
         if self._transport is not None:
@@ -98,11 +97,32 @@ class DnsServer(asyncio.DatagramProtocol):
         self._transport = cast("asyncio.DatagramTransport", transport)
 
     def datagram_received(self, data: bytes, addr: tuple[str | Any, int]) -> None:
-        if len(self._answering) >= QUESTIONS_MAX:
-            return
-        task = asyncio.create_task(self._answer_datagram(data, addr))
+        if self._has_room(addr[0]):
+            self._spawn_answer(addr[0], self._answer_datagram(data, addr))
+
+    def _accept_client(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        # The peer name is None if the client has already disconnected.
+        sender, *_ = writer.get_extra_info("peername") or ("",)
+        if self._has_room(sender):
+            self._spawn_answer(sender, self._serve_tcp(sender, reader, writer))
+        else:
+            writer.close()
+
+    def _has_room(self, sender: str) -> bool:
+        return (
+            len(self._answering) < QUESTIONS_MAX
+            and self._open_questions_by_sender[sender] < QUESTIONS_PER_TASK_MAX
+        )
+
+    def _spawn_answer(self, sender: str, work: Coroutine[Any, Any, None]) -> None:
+        def on_done(task: asyncio.Task[None]) -> None:
+            self._answering.discard(task)
+            self._open_questions_by_sender -= Counter([sender])
+
+        task = asyncio.create_task(work)
         self._answering.add(task)
-        task.add_done_callback(self._answering.discard)
+        self._open_questions_by_sender[sender] += 1
+        task.add_done_callback(on_done)
 
     async def _answer_datagram(self, data: bytes, addr: tuple[str | Any, int]) -> None:
         answer = await self.answer(data, addr[0])
@@ -111,15 +131,14 @@ class DnsServer(asyncio.DatagramProtocol):
         with suppress(OSError):
             self._transport.sendto(_encode_answer(answer, answer.request_payload or 512), addr)
 
-    async def _serve_tcp(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        # The peer name is None if the client has already disconnected.
-        asker, *_ = writer.get_extra_info("peername") or ("",)
-        self._conversations += 1
+    async def _serve_tcp(
+        self, sender: str, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
+    ) -> None:
         try:
             async with asyncio.timeout(_TCP_IDLE_S):
-                while self._conversations <= QUESTIONS_MAX:
+                while True:
                     (length,) = _LENGTH.unpack(await reader.readexactly(_LENGTH.size))
-                    answer = await self.answer(await reader.readexactly(length), asker)
+                    answer = await self.answer(await reader.readexactly(length), sender)
                     if answer is None:
                         return
                     wire = _encode_answer(answer, _TCP_BYTES_MAX)
@@ -128,28 +147,32 @@ class DnsServer(asyncio.DatagramProtocol):
         except (OSError, TimeoutError, asyncio.IncompleteReadError):
             pass
         finally:
-            self._conversations -= 1
             writer.close()
 
-    async def answer(self, wire: bytes, asker: str = "") -> dns.message.Message | None:
-        """Return the response to a DNS query, or None if the message isn't a valid query."""
+    async def answer(self, wire: bytes, sender: str) -> dns.message.Message | None:
+        """Return the response to a query from the address `sender`, or None if it is invalid."""
         try:
             query = dns.message.from_wire(wire)
         except dns.exception.DNSException:
             return None
         if query.flags & dns.flags.QR or len(query.question) != 1:
             return None
+        asker = self._table.find_asker(sender)
+        if asker is None:
+            return _build_response(query, dns.rcode.REFUSED)
         question = query.question[0]
-        name = question.name.to_text(omit_final_dot=True)
-        addresses = self._table.resolve(name)
-        if addresses is None and not self._table.is_ours(name):
-            return await self._ask_upstreams(query, self.servers_of.get(asker) or self._servers())
-        answer = dns.message.make_response(query, recursion_available=True)
+        name = question.name.to_text(omit_final_dot=True).lower()
+        values = self._table.resolve_name(asker, name)
+        if values is None and self._table.may_ask_outside(asker):
+            return await self._ask_upstreams(query, asker.nameservers or self._servers())
+        answer = _build_response(query, dns.rcode.NXDOMAIN if values is None else dns.rcode.NOERROR)
         answer.flags |= dns.flags.AA
-        if addresses is None:
-            answer.set_rcode(dns.rcode.NXDOMAIN)
-        elif question.rdtype == dns.rdatatype.A and addresses:
-            answer.answer.append(dns.rrset.from_text(question.name, TTL_S, "IN", "A", *addresses))
+        kind = dns.rdatatype.PTR if name.endswith(REVERSE_DOMAIN) else dns.rdatatype.A
+        if values and question.rdtype == kind:
+            # A task's name is left out if it isn't valid in DNS, for example if it is too long.
+            with suppress(dns.exception.DNSException):
+                texts = values if kind == dns.rdatatype.A else [f"{value}." for value in values]
+                answer.answer.append(dns.rrset.from_text(question.name, TTL_S, "IN", kind, *texts))
         return answer
 
     async def _ask_upstreams(
@@ -164,10 +187,15 @@ class DnsServer(asyncio.DatagramProtocol):
                 continue
             answer.request_payload = query.payload
             return answer
-        failed = dns.message.make_response(query, recursion_available=True)
-        # A node without upstream servers reports external names as nonexistent.
-        failed.set_rcode(dns.rcode.SERVFAIL if servers else dns.rcode.NXDOMAIN)
-        return failed
+        # A name without dots was most likely meant as a service, so asking again wouldn't help.
+        may_exist = servers and "." in query.question[0].name.to_text(omit_final_dot=True)
+        return _build_response(query, dns.rcode.SERVFAIL if may_exist else dns.rcode.NXDOMAIN)
+
+
+def _build_response(query: dns.message.Message, code: dns.rcode.Rcode) -> dns.message.Message:
+    response = dns.message.make_response(query, recursion_available=True)
+    response.set_rcode(code)
+    return response
 
 
 def _encode_answer(answer: dns.message.Message, bytes_max: int) -> bytes:

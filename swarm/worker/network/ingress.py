@@ -6,12 +6,14 @@ node delays only a few connections. This module does no I/O.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
-from collections.abc import Set as AbstractSet
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
+from enum import Enum
+from pathlib import Path
 from typing import NamedTuple
 
 from swarm import api
+from swarm.model.networks import primary_ip_of
 
 SUSPECT_S = 3.0
 
@@ -24,15 +26,46 @@ class Published(NamedTuple):
     protocol: api.Protocol.ValueType
     port: int
 
+    @property
+    def is_udp(self) -> bool:
+        return self.protocol == api.PROTOCOL_UDP
+
     def __str__(self) -> str:
         return f"{self.port}/{PROTOCOL_NAMES.get(self.protocol, 'sctp')}"
 
 
+class RouterLocation(NamedTuple):
+    """The node's router. Its inner address is empty until the node has a number."""
+
+    namespace_path: Path
+    inner_address: str
+
+
+@dataclass(frozen=True, slots=True)
+class Paths:
+    """The ways from this node to tasks that have an address on a network."""
+
+    router: RouterLocation | None = None
+    # A node without a router uses the published ports of these nodes, which have one.
+    host_by_node_id: Mapping[str, str] = field(default_factory=dict[str, str])
+    silent_node_numbers: frozenset[int] = frozenset()
+
+
+class Via(Enum):
+    """The kind of address at which the proxy reaches a task."""
+
+    ROUTER = "the task's own address, from inside this node's router"
+    FORWARDER = "a listener that the task's node has opened for this task"
+    PUBLISHED_PORT = "the service's published port on the task's node"
+
+
 class Backend(NamedTuple):
-    """A task's target port, and the address on its node that forwards to it."""
+    """A task's target port, and the host and port that lead to it."""
 
     task_id: str
+    node_number: int
     target_port: int
+    via: Via
     host: str
     port: int
 
@@ -40,13 +73,13 @@ class Backend(NamedTuple):
 @dataclass(slots=True)
 class _Route:
     service_id: str
-    service_name: str
     backends: tuple[Backend, ...]
     turn: int = 0
 
 
 @dataclass(slots=True)
 class IngressTable:
+    paths: Paths = field(default_factory=Paths)
     _routes: dict[Published, _Route] = field(default_factory=dict[Published, _Route])
     _ports_of: dict[str, list[Published]] = field(default_factory=dict[str, list[Published]])
     _suspects: dict[Backend, float] = field(default_factory=dict[Backend, float])
@@ -71,25 +104,16 @@ class IngressTable:
                 last = self._routes.get(published) or before.get(published)
                 self._routes[published] = _Route(
                     service.service_id,
-                    service.service_name,
-                    tuple(_iter_backends(service, port.target_port, port.protocol)),
+                    tuple(self._iter_backends(service, port)),
                     last.turn if last is not None else 0,
                 )
                 self._ports_of.setdefault(service.service_id, []).append(published)
                 touched.add(published)
         return touched
 
-    @property
-    def published(self) -> AbstractSet[Published]:
-        return self._routes.keys()
-
     def service_id(self, published: Published) -> str:
         route = self._routes.get(published)
         return route.service_id if route is not None else ""
-
-    def service_name(self, published: Published) -> str:
-        route = self._routes.get(published)
-        return route.service_name if route is not None else ""
 
     def backends(self, published: Published) -> tuple[Backend, ...]:
         route = self._routes.get(published)
@@ -122,6 +146,8 @@ class IngressTable:
             self._suspects.pop(backend, None)
 
     def _is_suspect(self, backend: Backend, now: float) -> bool:
+        if backend.node_number in self.paths.silent_node_numbers:
+            return True
         if not self._suspects:
             return False
         until = self._suspects.get(backend)
@@ -130,43 +156,25 @@ class IngressTable:
             return False
         return until is not None
 
+    def _iter_backends(
+        self, service: api.IngressService, port: api.PortConfig
+    ) -> Iterator[Backend]:
+        for task in service.backends:
+            if way := self._find_way(task, port):
+                yield Backend(task.task_id, task.node_number, port.target_port, *way)
 
-class IngressDiff:
-    """Filters routing updates from managers down to the services that really changed.
-
-    Each new session resends all routes. With 100,000 tasks, applying them would stall all
-    connections for a second.
-    """
-
-    def __init__(self) -> None:
-        # Maps each service ID to the hash of its latest routing entry.
-        self._hashes: dict[str, int] = {}
-
-    def changed_services(
-        self, *, complete: bool, services: Iterable[api.IngressService]
-    ) -> list[api.IngressService]:
-        """Return the services that changed. A removed service has neither ports nor names."""
-        gone = dict.fromkeys(self._hashes) if complete else {}
-        news: list[api.IngressService] = []
-        for service in services:
-            gone.pop(service.service_id, None)
-            said = hash(service.SerializeToString(deterministic=True))
-            if self._hashes.get(service.service_id) != said:
-                self._hashes[service.service_id] = said
-                news.append(service)
-            if not service.ports and not service.names:
-                del self._hashes[service.service_id]
-        for service_id in gone:
-            del self._hashes[service_id]
-            news.append(api.IngressService(service_id=service_id))
-        return news
-
-
-def _iter_backends(
-    service: api.IngressService, target_port: int, protocol: api.Protocol.ValueType
-) -> Iterator[Backend]:
-    for backend in service.backends:
-        for endpoint in backend.endpoints:
-            if endpoint.target_port == target_port and endpoint.protocol == protocol:
-                yield Backend(backend.task_id, target_port, endpoint.host, endpoint.port)
-                break
+    def _find_way(
+        self, task: api.IngressBackend, port: api.PortConfig
+    ) -> tuple[Via, str, int] | None:
+        """Return how to reach a task's port, or None if the task must get no connections."""
+        # Only ready tasks are listed with endpoints. Managers of older versions never set `ready`.
+        for endpoint in task.endpoints:
+            if endpoint.target_port == port.target_port and endpoint.protocol == port.protocol:
+                return Via.FORWARDER, endpoint.host, endpoint.port
+        address = primary_ip_of(task.addresses)
+        if not task.ready or not address:
+            return None
+        if self.paths.router is not None:
+            return Via.ROUTER, address, port.target_port
+        host = self.paths.host_by_node_id.get(task.node_id)
+        return (Via.PUBLISHED_PORT, host, port.published_port) if host else None

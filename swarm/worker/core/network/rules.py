@@ -93,6 +93,13 @@ table ip swarm {
     type filter hook prerouting priority filter;
     ct direction reply ip saddr @leaving
   }
+  # The proxy connects from inside the router. A refusal lets it try another task immediately.
+  chain proxy {
+    type filter hook output priority filter;
+    ip daddr @leaving ct state new meta l4proto tcp reject with tcp reset
+    oifname "void" ct state new meta l4proto tcp reject with tcp reset
+    oifname "vx0" ip daddr @secret drop
+  }
   chain outside {
     type nat hook postrouting priority srcnat;
     oifname "up" masquerade

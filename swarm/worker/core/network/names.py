@@ -1,0 +1,148 @@
+"""The names of services and tasks, and which of this node's tasks may look them up.
+
+A name exists on a network, and only the tasks on that network see it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass
+
+from swarm import api
+from swarm.model.networks import ip_of
+from swarm.worker.core.network.facts import DNS_ADDRESS, LOCAL_NETWORK
+
+REVERSE_DOMAIN = ".in-addr.arpa"
+
+_Key = tuple[str, str]  # A record is found by its network's id and its lowercase name.
+
+
+@dataclass(frozen=True, slots=True)
+class Asker:
+    """A task on this node. `nameservers` are the DNS servers that its service specifies."""
+
+    task_id: str
+    network_ids: tuple[str, ...]
+    nameservers: tuple[str, ...]
+
+
+class NameTable:
+    """The records of the router's DNS server. A change of a service costs only its own records."""
+
+    def __init__(self) -> None:
+        self._networks_by_id: dict[str, api.Network] = {}
+        self._services_by_id: dict[str, api.IngressService] = {}
+        # Several services can share an alias, so each name holds its values by service id.
+        self._records: dict[_Key, dict[str, list[str]]] = {}
+        self._asker_by_address: dict[str, Asker] = {}
+        self._addresses_by_task: dict[str, list[str]] = {}
+
+    def set_networks(self, networks: Iterable[api.Network]) -> None:
+        self._networks_by_id = {network.id: network for network in networks}
+
+    def update_services(self, services: Iterable[api.IngressService], *, complete: bool) -> None:
+        """Replace the records of these services. If `complete`, all others are removed."""
+        entries: dict[str, api.IngressService | None] = {}
+        if complete:
+            entries = dict.fromkeys(self._services_by_id)
+        entries |= {each.service_id: each if each.networks else None for each in services}
+        for service_id, service in entries.items():
+            old = self._services_by_id.get(service_id)
+            if old == service:
+                continue
+            if old is not None:
+                self._remove_service(old)
+            if service is not None:
+                self._add_service(service)
+
+    def set_task(
+        self, task_id: str, addresses: Iterable[api.NetworkAddress], nameservers: Sequence[str] = ()
+    ) -> None:
+        """Record a task of this node, or forget the task if it has no addresses."""
+        for address in self._addresses_by_task.pop(task_id, ()):
+            # A newer task may already have the address of one that has ended.
+            if (holder := self.find_asker(address)) and holder.task_id == task_id:
+                del self._asker_by_address[address]
+        if network_id_by_address := {ip_of(each): each.network_id for each in addresses}:
+            servers = tuple(server for server in nameservers if server != DNS_ADDRESS)
+            asker = Asker(task_id, tuple(network_id_by_address.values()), servers)
+            self._addresses_by_task[task_id] = list(network_id_by_address)
+            self._asker_by_address |= dict.fromkeys(network_id_by_address, asker)
+
+    def find_asker(self, address: str) -> Asker | None:
+        """Return the task of this node that has an IP address, if any."""
+        return self._asker_by_address.get(address)
+
+    def resolve_name(self, asker: Asker, name: str) -> list[str] | None:
+        """Return the addresses of a name, or None if none of the task's networks has the name.
+
+        If several have it, the first network by name answers. A name in `REVERSE_DOMAIN` leads to
+        a task's name instead of addresses.
+        """
+        name = name.lower()
+        values: list[str] | None = None
+        for network in sorted(self._list_networks(asker), key=_name_network):
+            for spelling in (name, name.removesuffix(f".{_name_network(network).lower()}")):
+                if by_service := self._records.get((network.id, spelling)):
+                    values = [value for each in by_service.values() for value in each]
+                if values:
+                    return values
+        return values
+
+    def may_ask_outside(self, asker: Asker) -> bool:
+        """Return False if all of a task's networks are internal.
+
+        Such a task could otherwise send data out inside of names (CVE-2024-29018).
+        """
+        return LOCAL_NETWORK.id in asker.network_ids or any(
+            not network.spec.internal for network in self._list_networks(asker)
+        )
+
+    def _list_networks(self, asker: Asker) -> list[api.Network]:
+        known = self._networks_by_id
+        return [known[network_id] for network_id in asker.network_ids if network_id in known]
+
+    def _add_service(self, service: api.IngressService) -> None:
+        self._services_by_id[service.service_id] = service
+        for key, values in _build_records(service).items():
+            self._records.setdefault(key, {})[service.service_id] = values
+
+    def _remove_service(self, service: api.IngressService) -> None:
+        del self._services_by_id[service.service_id]
+        for key in _build_records(service):
+            del self._records[key][service.service_id]
+            if not self._records[key]:
+                del self._records[key]
+
+
+def _name_network(network: api.Network) -> str:
+    return network.spec.annotations.name
+
+
+def _build_records(service: api.IngressService) -> dict[_Key, list[str]]:
+    return {
+        (network.network_id, name.lower()): values
+        for network in service.networks
+        for name, values in _list_names(service, network)
+    }
+
+
+def _list_names(
+    service: api.IngressService, network: api.NetworkReference
+) -> Iterator[tuple[str, list[str]]]:
+    """Yield the names of a service and of its ready tasks on one network, with their values."""
+
+    def pick_addresses(addresses: Iterable[api.NetworkAddress]) -> list[str]:
+        return [ip_of(each) for each in addresses if each.network_id == network.network_id]
+
+    task_addresses: list[str] = []
+    for backend in service.backends:
+        for address in pick_addresses(backend.addresses) if backend.ready else ():
+            name = f"{service.service_name}.{backend.slot or backend.node_id}.{backend.task_id}"
+            task_addresses.append(address)
+            yield name, [address]
+            reverse_name = ".".join(reversed(address.split("."))) + REVERSE_DOMAIN
+            yield reverse_name, [f"{name}.{network.network_name}"]
+    for name in (service.service_name, *service.names, *network.aliases):
+        yield name, task_addresses if service.each_task else pick_addresses(service.addresses)
+        yield f"tasks.{name}", task_addresses

@@ -1,0 +1,45 @@
+"""The proxy's outgoing sockets, which start either in the machine's namespace or in the router."""
+
+from __future__ import annotations
+
+import errno
+import socket
+
+from swarm.daemon.sockets.relay import connect_socket
+from swarm.worker.network.ingress import RouterLocation
+from swarm.worker.network.namespace import enter_namespace
+
+_IP_BIND_ADDRESS_NO_PORT = 24  # Python 3.11's socket module lacks this constant.
+
+
+class Dialer:
+    """Creates sockets to tasks. A task's own address is reachable only from inside the router."""
+
+    def __init__(self) -> None:
+        self.router: RouterLocation | None = None
+
+    def create_socket(self, host: str, kind: int, *, in_router: bool) -> socket.socket:
+        """Return a non-blocking socket that can connect to `host`, or raise OSError."""
+        kind |= socket.SOCK_NONBLOCK
+        if not in_router:
+            return socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET, kind)
+        if self.router is None:
+            raise OSError(errno.ENETUNREACH, "this node has no router")
+        with enter_namespace(self.router.namespace_path):
+            sock = socket.socket(socket.AF_INET, kind)
+        try:
+            # Choosing the source port later lets connections to different tasks share a port.
+            sock.setsockopt(socket.IPPROTO_IP, _IP_BIND_ADDRESS_NO_PORT, 1)
+            # The inner address is the router's only address that other nodes have a route to.
+            sock.bind((self.router.inner_address, 0))
+        except OSError:
+            sock.close()
+            raise
+        return sock
+
+    async def connect(
+        self, host: str, port: int, timeout_s: float, *, in_router: bool
+    ) -> socket.socket:
+        """Return a connected TCP socket. Raise OSError on failure or timeout."""
+        sock = self.create_socket(host, socket.SOCK_STREAM, in_router=in_router)
+        return await connect_socket(sock, host, port, timeout_s)

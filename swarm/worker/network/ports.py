@@ -1,0 +1,289 @@
+"""The agent's side of published ports. It binds their sockets and lends them to the proxy process.
+
+The agent never reads from these sockets. As it keeps them open, clients wait in the kernel's queue
+while the proxy starts or restarts, and no task's start has to wait for the proxy.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+import socket
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import ExitStack, suppress
+from dataclasses import replace
+from pathlib import Path
+
+from swarm import api
+from swarm.daemon.sockets.datagrams import bind_datagrams
+from swarm.daemon.sockets.listener import bind
+from swarm.model.networks import has_networks
+from swarm.worker.core.effects import ClosePorts, TaskPort
+from swarm.worker.core.run import protocol_number
+from swarm.worker.network.ingress import Paths, Published, RouterLocation
+from swarm.worker.network.port_holder import holder_of
+from swarm.worker.network.proxy_commands import (
+    Command,
+    Flush,
+    ReleasePort,
+    ServePort,
+    ServeTask,
+    SetRoutes,
+)
+from swarm.worker.network.proxy_process import ProxyProcess
+
+RETRY_BIND_S = 2.0
+REPLY_TIMEOUT_S = 2.0  # A proxy that hangs must not keep a task from stopping.
+# After the last port is removed, open connections get this long before the proxy is stopped.
+IDLE_EXIT_S = 60.0
+
+
+class PortError(Exception):
+    """A task's port can't be bound. The message names the port and the process using it."""
+
+
+class NodePorts:
+    """Holds the node's ports on `listen_host`, and runs a proxy process while there are any."""
+
+    def __init__(
+        self, node_id: str, listen_host: str, advertise_host: str, warn: Callable[[str], None]
+    ) -> None:
+        self._node_id = node_id
+        self._listen_host = listen_host
+        self._advertise_host = advertise_host
+        self._warn = warn
+        self._paths = Paths()
+        self._services_by_id: dict[str, api.IngressService] = {}
+        self._service_id_by_port: dict[Published, str] = {}
+        self._socket_by_port: dict[Published, socket.socket] = {}
+        self._retry_by_port: dict[Published, asyncio.Task[None]] = {}
+        self._sockets_by_task: dict[str, list[tuple[TaskPort, socket.socket]]] = {}
+        self._proxy: ProxyProcess | None = None
+        self._idle_timer: asyncio.TimerHandle | None = None
+        self._closing_proxies: set[asyncio.Task[None]] = set()
+
+    def set_router(self, namespace_path: Path, inner_address: str) -> None:
+        """Let the proxy reach tasks from inside the node's router."""
+        self._set_paths(replace(self._paths, router=RouterLocation(namespace_path, inner_address)))
+
+    def update_nodes(self, nodes: Iterable[api.PeerNode]) -> None:
+        """Replace the list of nodes, through which a node without a router reaches tasks."""
+        hosts = {n.node_id: n.data_path.address for n in nodes if has_networks(n.data_path)}
+        # Nodes that are listed with a router never pass a connection on, so none can go in circles.
+        is_needed = self._paths.router is None and self._node_id not in hosts
+        self._set_paths(replace(self._paths, host_by_node_id=hosts if is_needed else {}))
+
+    def set_silent_nodes(self, numbers: Iterable[int]) -> None:
+        """Replace the nodes that don't answer pings. The proxy tries their tasks last."""
+        self._paths = replace(self._paths, silent_node_numbers=frozenset(numbers))
+        self._send_command(SetRoutes(self._paths))
+
+    def update_services(self, services: Iterable[api.IngressService], *, complete: bool) -> None:
+        """Open and close published ports. If `complete`, all other services are removed."""
+        changed = self._list_changes(services, complete=complete)
+        if not changed:
+            return
+        touched = {port for service in changed for port in self._store_service(service)}
+        self._send_command(SetRoutes(self._paths, changed))
+        for published in touched:
+            if published not in self._service_id_by_port:
+                self._release_port(published)
+            elif published not in self._socket_by_port and published not in self._retry_by_port:
+                try:
+                    self._serve_port(published, self._bind_port(published))
+                except OSError:
+                    self._retry_by_port[published] = asyncio.create_task(
+                        self._retry_port(published)
+                    )
+        self._reconcile_proxy()
+
+    async def open_task(self, task_id: str, ports: Sequence[TaskPort]) -> list[api.PortEndpoint]:
+        """Listen on all of a task's ports, and return the endpoints for other nodes' proxies.
+
+        If one port can't be bound, close the others and raise PortError.
+        """
+        with ExitStack() as undo:
+            bound = [(port, undo.enter_context(await self._bind_task_port(port))) for port in ports]
+            undo.pop_all()
+        self._sockets_by_task[task_id] = bound
+        for port, sock in bound:
+            self._send_command(ServeTask(task_id, port), sock)
+        self._reconcile_proxy()
+        return [
+            api.PortEndpoint(
+                target_port=port.port.target,
+                protocol=protocol_number(port.port),
+                host=self._advertise_host,
+                port=sock.getsockname()[1],
+            )
+            for port, sock in bound
+            if port.host_port is None
+        ]
+
+    async def close_task(self, task_id: str, drain_s: float, *, cut: bool) -> None:
+        """Close a task's listeners, and wait up to `drain_s` seconds for its busy connections.
+
+        If `cut` is True, the remaining connections are then closed.
+        """
+        if task_id not in self._sockets_by_task:
+            return
+        for _, sock in self._sockets_by_task[task_id]:
+            sock.close()
+        self._sockets_by_task[task_id] = []
+        if self._proxy is not None:
+            command = ClosePorts(task_id, drain_s, cut)
+            await self._proxy.run_command(command, drain_s + REPLY_TIMEOUT_S)
+        if cut:
+            self._sockets_by_task.pop(task_id, None)
+            self._reconcile_proxy()
+
+    async def close(self) -> None:
+        """Close all ports and stop the proxy."""
+        if self._idle_timer is not None:
+            self._idle_timer.cancel()
+        self._stop_proxy()
+        retries = list(self._retry_by_port.values())
+        for published in self._service_id_by_port:
+            self._release_port(published)
+        for task_id in self._sockets_by_task:
+            await self.close_task(task_id, 0, cut=False)
+        await asyncio.gather(*retries, *self._closing_proxies, return_exceptions=True)
+
+    def _set_paths(self, paths: Paths) -> None:
+        if paths != self._paths:
+            self._paths = paths
+            self._send_command(SetRoutes(paths, list(self._services_by_id.values())))
+
+    def _list_changes(
+        self, services: Iterable[api.IngressService], *, complete: bool
+    ) -> list[api.IngressService]:
+        """Return the entries that differ from the known ones. A removed service has no ports.
+
+        Each new session resends all services. With 100,000 tasks, applying them all would stall
+        the proxy for a second.
+        """
+        known = self._services_by_id
+        entries = {key: api.IngressService(service_id=key) for key in known} if complete else {}
+        entries |= {service.service_id: service for service in services}
+        return [
+            new for key, new in entries.items() if known.get(key) != (new if new.ports else None)
+        ]
+
+    def _store_service(self, service: api.IngressService) -> list[Published]:
+        """Record a service's entry, and return the ports that it had or has."""
+        old_ports = _list_ports(self._services_by_id.pop(service.service_id, api.IngressService()))
+        for published in old_ports:
+            # Another service may have taken over the port.
+            if self._service_id_by_port.get(published) == service.service_id:
+                del self._service_id_by_port[published]
+        if new_ports := _list_ports(service):
+            self._services_by_id[service.service_id] = service
+            self._service_id_by_port |= dict.fromkeys(new_ports, service.service_id)
+        return old_ports + new_ports
+
+    def _bind_port(self, published: Published) -> socket.socket:
+        return (bind_datagrams if published.is_udp else bind)(self._listen_host, published.port)
+
+    async def _bind_after_proxy(self, published: Published) -> socket.socket:
+        """Bind a port that the proxy may still hold for a service or task that just left."""
+        with suppress(OSError):
+            return self._bind_port(published)
+        if self._proxy is not None:
+            await self._proxy.run_command(Flush(), REPLY_TIMEOUT_S)
+        return self._bind_port(published)
+
+    async def _bind_task_port(self, port: TaskPort) -> socket.socket:
+        protocol = protocol_number(port.port)
+        if port.host_port is None:
+            with suppress(OSError):
+                return self._bind_port(Published(protocol, port.preferred))
+        wanted = Published(protocol, port.host_port or 0)
+        try:
+            return await self._bind_after_proxy(wanted)
+        except OSError as error:
+            if error.errno != errno.EADDRINUSE:
+                message = f"cannot listen on port {wanted} of this node: {error.strerror}"
+                raise PortError(message) from None
+        raise PortError(
+            f"Port {wanted} of this node is used by {await _find_holder(wanted)}. Stop that "
+            "program, or publish another port."
+        )
+
+    def _serve_port(self, published: Published, sock: socket.socket) -> None:
+        self._socket_by_port[published] = sock
+        self._send_command(ServePort(published), sock)
+
+    def _release_port(self, published: Published) -> None:
+        if retry := self._retry_by_port.pop(published, None):
+            retry.cancel()
+        if sock := self._socket_by_port.pop(published, None):
+            sock.close()
+            self._send_command(ReleasePort(published))
+
+    async def _retry_port(self, published: Published) -> None:
+        try:
+            sock = await self._bind_after_proxy(published)
+        except OSError as error:
+            sock = await self._wait_for_port(published, error)
+        del self._retry_by_port[published]
+        self._serve_port(published, sock)
+
+    async def _wait_for_port(self, published: Published, error: OSError) -> socket.socket:
+        """Warn once that a port can't be bound, then retry until it succeeds."""
+        name = self._services_by_id[self._service_id_by_port[published]].service_name
+        is_taken = error.errno == errno.EADDRINUSE
+        reason = f"{await _find_holder(published)} is using it" if is_taken else error.strerror
+        self._warn(
+            f"Service {name} can't be reached on port {published} of {self._listen_host}: "
+            f"{reason}. Trying again every {RETRY_BIND_S:g} s."
+        )
+        while True:
+            await asyncio.sleep(RETRY_BIND_S)
+            with suppress(OSError):
+                sock = self._bind_port(published)
+                self._warn(f"Service {name} can now be reached on port {published}.")
+                return sock
+
+    def _send_command(self, command: Command, sock: socket.socket | None = None) -> None:
+        """Tell a running proxy about a change. One that starts later receives the whole state."""
+        if self._proxy is not None:
+            self._proxy.send_command(command, sock)
+
+    def _reconcile_proxy(self) -> None:
+        """Start the proxy if the node has ports, and otherwise schedule its end."""
+        if self._idle_timer is not None:
+            self._idle_timer.cancel()
+        if not self._services_by_id and not self._sockets_by_task:
+            self._idle_timer = asyncio.get_running_loop().call_later(IDLE_EXIT_S, self._stop_proxy)
+        elif self._proxy is None:
+            self._start_proxy()
+
+    def _start_proxy(self) -> None:
+        self._proxy = ProxyProcess(self._restart_proxy)
+        self._send_command(SetRoutes(self._paths, list(self._services_by_id.values())))
+        for task_id, bound in self._sockets_by_task.items():
+            for port, sock in bound:
+                self._send_command(ServeTask(task_id, port), sock)
+        for published, sock in self._socket_by_port.items():
+            self._send_command(ServePort(published), sock)
+
+    def _restart_proxy(self, reason: str) -> None:
+        if self._proxy is not None:
+            self._warn(f"The proxy for published ports {reason}. Starting it again.")
+            self._stop_proxy()
+            self._reconcile_proxy()
+
+    def _stop_proxy(self) -> None:
+        if self._proxy is not None:
+            closing = asyncio.create_task(self._proxy.close())
+            self._closing_proxies.add(closing)
+            closing.add_done_callback(self._closing_proxies.discard)
+            self._proxy = None
+
+
+def _list_ports(service: api.IngressService) -> list[Published]:
+    return [Published(port.protocol, port.published_port) for port in service.ports]
+
+
+async def _find_holder(published: Published) -> str:
+    return await asyncio.to_thread(holder_of, published.port, udp=published.is_udp)
