@@ -187,10 +187,11 @@ class Agent:
                 | effects.Warn()
             ):
                 self._notify(effect)
-            case _ if isinstance(effect, effects.NetworkEffect):
-                self._network.perform_effect(effect)
             case _:
-                self._perform_on_task(effect)
+                if isinstance(effect, effects.NetworkEffect):
+                    self._network.perform_effect(effect)
+                else:
+                    self._perform_on_task(effect)
 
     def _perform_on_task(self, effect: effects.TaskEffect) -> None:
         match effect:

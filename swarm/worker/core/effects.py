@@ -128,10 +128,6 @@ class Remove:
     task_id: str
 
 
-# A wildcard for all ports of a task. Tasks that connect by service name may use any port.
-ANY_PORT = Port(0, "tcp")
-
-
 @dataclass(frozen=True, slots=True)
 class TaskPort:
     """A port of a task for which the node opens a listening socket.
@@ -144,6 +140,8 @@ class TaskPort:
     endpoint: Endpoint
     host_port: int | None = None
     preferred: int = 0
+    # True if `endpoint` can be reached only from inside the node's router.
+    in_router: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -191,11 +191,12 @@ class AgentCore:
                 self._set_description(description, now, now_ns)
             case events.VolumesListed() | events.VolumesListFailed() | events.VolumesRemoved():
                 pass  # Volumes.handle processes these events.
-            case _ if isinstance(event, events.NetworkEvent):
-                self._network.handle_event(event, now)
             case _:
-                self._warn_of(event)
-                self._step_task(event.task_id, event, now, now_ns)
+                if isinstance(event, events.NetworkEvent):
+                    self._network.handle_event(event, now)
+                else:
+                    self._warn_of(event)
+                    self._step_task(event.task_id, event, now, now_ns)
 
     def _set_description(self, description: api.NodeDescription, now: float, now_ns: int) -> None:
         """Send the node's description to the manager, including the current volumes."""

@@ -12,9 +12,8 @@ from typing import Any
 from swarm.worker.core import effects, events
 from swarm.worker.core.network.names import NameTable
 from swarm.worker.network.peers import PeerWatcher
-from swarm.worker.network.ports import NodePorts
+from swarm.worker.network.ports import NodePorts, PortError
 from swarm.worker.network.router import Router
-from swarm.worker.network.task_ports import PortError
 
 log = logging.getLogger(__name__)
 

@@ -34,7 +34,7 @@ class RouterSync:
         # The changes of the current round, or None if no steps are being performed.
         self._changes: Changes | None = None
         self._is_repair = False
-        # The kernel may lack these facts, because the round that added them failed.
+        # The kernel may lack these facts, because no round has added them successfully yet.
         self._doubtful: set[Fact] = set()
         self._is_plan_trusted = False
         self._has_postponed_repair = False
@@ -91,11 +91,11 @@ class RouterSync:
             case events.RouterRead(facts):
                 return self._start_repair(facts)
             case events.RouterChanged():
+                assert self._changes is not None
+                self._doubtful -= self._changes.added
                 return self._end_round()
             case events.RouterFailed(error):
                 self._is_repair = False
-                if self._changes is not None:
-                    self._doubtful |= self._changes.added
                 return [*self._end_round(), *self._schedule_retry(error, now)]
 
     @property
@@ -125,6 +125,7 @@ class RouterSync:
         if not any(changes):
             return self._end_round()
         self._changes = changes
+        self._doubtful |= changes.added
         return [effects.ChangeRouter(steps(*changes))]
 
     def _end_round(self) -> list[effects.Effect]:

@@ -15,15 +15,6 @@ def restart(world):
     world.pass_time(2)
 
 
-def test_adopted_task_keeps_its_name_servers(world):
-    spec = api.ServiceSpec()
-    spec.task.container.dns.nameservers.append("10.9.9.9")
-    world.assign("t1", spec)
-    world.pass_time(1)
-    restart(world)
-    assert [list(start.nameservers) for start in world.of(effects.Start)] == [["10.9.9.9"]] * 2
-
-
 def test_nothing_is_prepared_or_started_before_it_is_durable(world):
     world.held = {effects.Save}
     world.assign("t1")

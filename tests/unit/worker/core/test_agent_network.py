@@ -133,6 +133,17 @@ def test_local_addresses_differ_and_survive_a_restart(node: World) -> None:
     assert not node.of(effects.ChangeRouter)
 
 
+def test_adopted_task_keeps_its_name_servers(node: World) -> None:
+    spec = api.ServiceSpec()
+    spec.task.container.dns.nameservers.append("10.9.9.9")
+    node.assign("t2", spec)
+    node.pass_time(1)
+    (before,) = node.of(effects.SetLocalTask)
+    assert list(before.nameservers) == ["10.9.9.9"]
+    restart_agent(node, manager_up=False)
+    assert before in node.of(effects.SetLocalTask)
+
+
 def test_host_port_is_redirected_only_once_it_is_bound(node: World) -> None:
     spec = api.ServiceSpec()
     spec.endpoint.ports.add(target_port=80, published_port=81, publish_mode=api.PUBLISH_MODE_HOST)
