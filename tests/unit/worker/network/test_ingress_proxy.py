@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
+import signal
 import socket
 from contextlib import asynccontextmanager
 
@@ -12,11 +13,11 @@ import pytest
 
 from swarm import api
 from swarm.worker.core.effects import TaskPort
-from swarm.worker.network import forwarding, task_ports
-from swarm.worker.network import proxy as proxy_module
+from swarm.worker.network import ports, proxy, proxy_process, task_ports
 from swarm.worker.network.ingress import Published
-from swarm.worker.network.proxy import IngressProxy
-from swarm.worker.network.task_ports import READY, PortError, TaskPorts
+from swarm.worker.network.ports import NodePorts, PortError
+from swarm.worker.network.proxy_commands import Flush
+from swarm.worker.network.task_ports import READY
 from swarm.worker.runtime.port import Endpoint, Port
 
 LOOPBACK = "127.0.0.1"
@@ -29,7 +30,7 @@ def free_port() -> int:
 
 
 @asynccontextmanager
-async def serving(handler):
+async def serving(handler, host=LOOPBACK, port=0):
     """Run a server that calls `handler` for each connection, and yield its endpoint."""
     tasks = set()
 
@@ -40,9 +41,9 @@ async def serving(handler):
         finally:
             writer.close()
 
-    server = await asyncio.start_server(on_connect, LOOPBACK, 0)
+    server = await asyncio.start_server(on_connect, host, port)
     try:
-        yield Endpoint(LOOPBACK, server.sockets[0].getsockname()[1])
+        yield Endpoint(host, server.sockets[0].getsockname()[1])
     finally:
         server.close()
         for task in tasks:
@@ -71,12 +72,11 @@ class Node:
 
     def __init__(self):
         self.warnings = []
-        self.ports = TaskPorts(LOOPBACK, LOOPBACK, self.warnings.append)
-        self.proxy = IngressProxy(LOOPBACK, self.ports, self.warnings.append)
+        self.ports = NodePorts("n1", LOOPBACK, LOOPBACK, self.warnings.append)
 
     async def run_task(self, task_id, endpoint, host_port=None):
         port = TaskPort(Port(80), endpoint, host_port)
-        return await self.ports.open(task_id, [port])
+        return await self.ports.open_task(task_id, [port])
 
     def publish(self, published, backends):
         service = api.IngressService(
@@ -88,15 +88,14 @@ class Node:
                 for task_id, endpoints in backends.items()
             ],
         )
-        self.proxy.update([service])
+        self.ports.update_services([service], complete=False)
 
     async def close(self):
-        await self.proxy.close()
-        await self.ports.close_all()
+        await self.ports.close()
 
 
 @pytest.fixture
-async def nodes():
+async def nodes(inline_proxy):
     made = [Node(), Node()]
     yield made
     for node in made:
@@ -149,7 +148,7 @@ async def test_a_client_waits_a_moment_for_a_task_to_come(nodes):
 
 
 async def test_without_any_task_the_client_is_told(nodes, monkeypatch):
-    monkeypatch.setattr(forwarding, "WAIT_FOR_TASK_S", 0.1)
+    monkeypatch.setattr(proxy, "WAIT_FOR_TASK_S", 0.1)
     here, _ = nodes
     published = free_port()
     here.publish(published, {})
@@ -159,17 +158,17 @@ async def test_without_any_task_the_client_is_told(nodes, monkeypatch):
 
 async def test_no_client_waits_until_each_of_many_tasks_has_failed(nodes, monkeypatch):
     """On a partitioned node, every connection attempt takes a second to time out."""
-    monkeypatch.setattr(forwarding, "WAIT_FOR_TASK_S", 0.1)
-    monkeypatch.setattr(forwarding, "GIVE_UP_S", 0.2)
+    monkeypatch.setattr(proxy, "WAIT_FOR_TASK_S", 0.1)
+    monkeypatch.setattr(proxy, "GIVE_UP_S", 0.2)
     here, _ = nodes
     asked = []
 
-    async def lost(backend):
+    async def lost(_, backend):
         asked.append(backend)
         await asyncio.sleep(0.05)
         raise TimeoutError
 
-    monkeypatch.setattr(here.proxy, "_connect", lost)
+    monkeypatch.setattr(proxy.IngressProxy, "_connect", lost)
     published = free_port()
     elsewhere = [api.PortEndpoint(target_port=80, host=LOOPBACK, port=1)]
     here.publish(published, {f"t{number}": elsewhere for number in range(100)})
@@ -183,11 +182,13 @@ async def test_a_change_of_one_service_looks_at_no_port_of_another(nodes, monkey
     services = [
         api.IngressService(
             service_id=f"s{number}",
-            ports=[api.PortConfig(published_port=number, protocol=api.PROTOCOL_SCTP)],
+            ports=[api.PortConfig(published_port=number)],
         )
-        for number in range(1, 1001)
+        for number in range(1, 101)
     ]
-    here.proxy.update(services)
+    monkeypatch.setattr(here.ports, "_bind_port", lambda _: ports.bind(LOOPBACK, 0))
+    here.ports.update_services(services, complete=False)
+    await here.ports._proxy.run_command(Flush(), 10)
     looked_at = set()
 
     def note(published):
@@ -195,8 +196,10 @@ async def test_a_change_of_one_service_looks_at_no_port_of_another(nodes, monkey
         return tuple.__hash__(published)
 
     monkeypatch.setattr(Published, "__hash__", note)
-    here.proxy.update(services[:1])
-    here.proxy.update([api.IngressService(service_id="s2")])
+    renamed = api.IngressService(service_id="s1", service_name="new", ports=services[0].ports)
+    here.ports.update_services([renamed], complete=False)
+    here.ports.update_services([api.IngressService(service_id="s2")], complete=False)
+    await here.ports._proxy.run_command(Flush(), 10)
     assert looked_at == {1, 2}
 
 
@@ -246,8 +249,8 @@ async def test_a_slow_reader_slows_the_sender_down(nodes):
 async def test_a_thousand_connections_at_once(nodes, monkeypatch):
     """The timeouts are raised so that the test also passes on a slow machine."""
     for module, name in (
-        (forwarding, "CONNECT_TIMEOUT_S"),
-        (forwarding, "WAIT_FOR_TASK_S"),
+        (proxy, "CONNECT_TIMEOUT_S"),
+        (proxy, "WAIT_FOR_TASK_S"),
         (task_ports, "CONNECT_TIMEOUT_S"),
     ):
         monkeypatch.setattr(module, name, 60.0)
@@ -268,10 +271,11 @@ async def test_a_thousand_connections_at_once(nodes, monkeypatch):
 
 async def test_a_request_under_way_holds_up_the_leaving(nodes):
     here, there = nodes
-    go_on = asyncio.Event()
+    has_request, go_on = asyncio.Event(), asyncio.Event()
 
     async def slow(reader, writer):
         await reader.readline()
+        has_request.set()
         await go_on.wait()
         writer.write(b"done\n")
         await writer.drain()
@@ -280,10 +284,8 @@ async def test_a_request_under_way_holds_up_the_leaving(nodes):
         published = free_port()
         here.publish(published, {"b": await there.run_task("b", endpoint)})
         answer = asyncio.create_task(ask(published))
-        while not there.ports._tasks["b"].relays:  # noqa: ASYNC110
-            await asyncio.sleep(0.01)
-        await asyncio.sleep(0.1)
-        leaving = asyncio.create_task(there.ports.close("b", 10, cut=False))
+        await has_request.wait()
+        leaving = asyncio.create_task(there.ports.close_task("b", 10, cut=False))
         await asyncio.sleep(0.8)
         assert not leaving.done()
         go_on.set()
@@ -312,7 +314,7 @@ async def test_an_answer_that_comes_in_pieces_holds_up_the_leaving(nodes):
         reader, writer = await asyncio.open_connection(LOOPBACK, published)
         writer.write(b"GET\n")
         assert await reader.readexactly(6) == b"first "
-        await there.ports.close("b", 10, cut=False)
+        await there.ports.close_task("b", 10, cut=False)
         task_has_ended.set()
         assert await reader.read() == b"second third\n"
         writer.close()
@@ -327,10 +329,10 @@ async def test_an_idle_connection_does_not_hold_up_the_leaving(nodes):
         writer.write(b"x\n")
         assert await reader.readline() == b"x\n"
         async with asyncio.timeout(10):
-            await there.ports.close("b", 30, cut=False)
+            await there.ports.close_task("b", 30, cut=False)
         writer.write(b"y\n")
         assert await reader.readline() == b"y\n", "left to the task itself"
-        await there.ports.close("b", 0, cut=True)
+        await there.ports.close_task("b", 0, cut=True)
         assert await reader.read() == b""
         writer.close()
 
@@ -340,7 +342,7 @@ async def test_connections_made_while_the_listener_closes_are_served(nodes):
     async with serving(names_itself("b")) as endpoint:
         [reported] = await there.run_task("b", endpoint)
         socks = [socket.create_connection((LOOPBACK, reported.port)) for _ in range(20)]
-        await there.ports.close("b", 5, cut=False)
+        await there.ports.close_task("b", 5, cut=False)
         loop = asyncio.get_running_loop()
         for sock in socks:
             sock.setblocking(False)
@@ -353,7 +355,7 @@ async def test_connections_made_while_the_listener_closes_are_served(nodes):
 
 
 async def test_a_published_port_in_use_is_named_and_taken_when_free(nodes, monkeypatch):
-    monkeypatch.setattr(proxy_module, "RETRY_BIND_S", 0.05)
+    monkeypatch.setattr(ports, "RETRY_BIND_S", 0.05)
     here, _ = nodes
     async with serving(names_itself("a")) as endpoint:
         endpoints = await here.run_task("a", endpoint)
@@ -379,7 +381,7 @@ async def test_a_host_port_leads_to_the_task_and_nowhere_else(nodes):
         assert await ask(port) == "a"
         with pytest.raises(PortError, match=f"Port {port}/tcp of this node is used by pid"):
             await there.run_task("b", endpoint, host_port=port)
-        await here.ports.close("a", 0, cut=True)
+        await here.ports.close_task("a", 0, cut=True)
         await there.run_task("b", endpoint, host_port=port)
         assert await ask(port) == "a"
 
@@ -389,8 +391,90 @@ async def test_the_port_of_before_is_taken_again_if_it_is_free(nodes):
     async with serving(echo) as endpoint:
         [first] = await here.run_task("a", endpoint)
         port = TaskPort(Port(80), endpoint, None, first.port)
-        [other] = await there.ports.open("a", [port])
+        [other] = await there.ports.open_task("a", [port])
         assert other.port != first.port
-        await here.ports.close("a", 0, cut=True)
-        [again] = await here.ports.open("a", [port])
+        await here.ports.close_task("a", 0, cut=True)
+        [again] = await here.ports.open_task("a", [port])
         assert again.port == first.port
+
+
+async def test_new_session_sends_only_changes_to_the_proxy(nodes):
+    here, _ = nodes
+    first, second = (
+        api.IngressService(service_id=key, ports=[api.PortConfig(published_port=free_port())])
+        for key in ("s1", "s2")
+    )
+    here.ports.update_services([first, second], complete=True)
+    commands = here.ports._proxy.commands
+    commands.clear()
+    here.ports.update_services([first, second], complete=True)
+    assert not commands
+    here.ports.update_services([first], complete=True)
+    routes, release = commands
+    assert routes.services == [api.IngressService(service_id="s2")]
+    assert release.published.port == second.ports[0].published_port
+
+
+async def test_node_without_router_uses_port_of_tasks_node(nodes):
+    here, _ = nodes
+    port = free_port()
+    address = api.NetworkAddress(address="10.0.1.5/24", primary=True)
+    service = api.IngressService(
+        service_id="s1",
+        ports=[api.PortConfig(target_port=80, published_port=port)],
+        backends=[api.IngressBackend(node_id="n2", ready=True, addresses=[address])],
+    )
+    async with serving(names_itself("n2"), "127.0.0.9", port):
+        here.ports.update_services([service], complete=True)
+        path = api.DataPath(address="127.0.0.9")
+        here.ports.update_nodes([api.PeerNode(node_id="n2", data_path=path)])
+        assert await ask(port) == "n2"
+
+
+@pytest.fixture
+async def real_node(monkeypatch):
+    """Yield a node with a real proxy process. `children` receives each process that it starts."""
+    node, start = Node(), asyncio.create_subprocess_exec
+    node.children = asyncio.Queue()
+
+    async def record_child(*words, **options):
+        node.children.put_nowait(child := await start(*words, **options))
+        return child
+
+    monkeypatch.setattr(asyncio, "create_subprocess_exec", record_child)
+    yield node
+    await node.close()
+
+
+async def test_proxy_process_runs_only_while_ports_exist(real_node, monkeypatch):
+    monkeypatch.setattr(ports, "IDLE_EXIT_S", 0)
+    real_node.ports.update_services([api.IngressService(service_id="db")], complete=True)
+    assert real_node.ports._proxy is None
+    async with serving(names_itself("a")) as endpoint:
+        port = free_port()
+        real_node.publish(port, {"a": await real_node.run_task("a", endpoint)})
+        assert await ask(port) == "a", "a client waits while the process starts"
+    real_node.ports.update_services([], complete=True)
+    await real_node.ports.close_task("a", 0, cut=True)
+    async with asyncio.timeout(30):
+        await (await real_node.children.get()).wait()
+    with pytest.raises(ConnectionRefusedError):
+        await ask(port)
+    assert not real_node.warnings
+
+
+async def test_frozen_proxy_delays_no_task_and_loses_no_client(real_node, monkeypatch):
+    monkeypatch.setattr(ports, "REPLY_TIMEOUT_S", 0.05)
+    monkeypatch.setattr(proxy_process, "RESTART_DELAY_S", 0)
+    async with serving(names_itself("a")) as endpoint, asyncio.timeout(60):
+        port = free_port()
+        real_node.publish(port, {})
+        child = await real_node.children.get()
+        child.send_signal(signal.SIGSTOP)
+        await real_node.run_task("old", endpoint)
+        await real_node.ports.close_task("old", 0, cut=True)
+        real_node.publish(port, {"a": await real_node.run_task("a", endpoint)})
+        child.kill()
+        assert await ask(port) == "a"
+    (warning,) = real_node.warnings
+    assert "exited with status -9" in warning

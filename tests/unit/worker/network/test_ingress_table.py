@@ -2,8 +2,17 @@
 
 from __future__ import annotations
 
+from pathlib import Path
+
 from swarm import api
-from swarm.worker.network.ingress import SUSPECT_S, IngressDiff, IngressTable, Published
+from swarm.worker.network.ingress import (
+    SUSPECT_S,
+    IngressTable,
+    Paths,
+    Published,
+    RouterLocation,
+    Via,
+)
 
 WEB = Published(api.PROTOCOL_TCP, 8080)
 
@@ -66,11 +75,11 @@ def test_changes_replace_what_was_known_of_a_service():
     table.update([service("a"), service("x", service_id="s2", published=9)])
     table.update([service("b")])
     assert order(table) == ["b"]
-    assert table.published == {WEB, Published(api.PROTOCOL_TCP, 9)}
+    assert table._routes.keys() == {WEB, Published(api.PROTOCOL_TCP, 9)}
     table.update([api.IngressService(service_id="s2")])
-    assert table.published == {WEB}
+    assert table._routes.keys() == {WEB}
     table.update([api.IngressService(service_id="s1")])
-    assert table.published == set()
+    assert table._routes.keys() == set()
     assert order(table) == []
 
 
@@ -83,7 +92,7 @@ def test_a_port_that_another_service_has_taken_over_is_that_ones():
     assert order(table) == ["b"]
     assert table.update([api.IngressService(service_id="s2")]) == {WEB}
     assert table.update([api.IngressService(service_id="s1")]) == {other}
-    assert table.published == set()
+    assert table._routes.keys() == set()
 
 
 def test_a_service_may_take_over_a_port_in_one_change():
@@ -91,20 +100,19 @@ def test_a_service_may_take_over_a_port_in_one_change():
     table.update([service("a")])
     table.update([service("b", service_id="s2"), service("a", published=7070)])
     assert order(table) == ["b"]
-    assert table.service_name(WEB) == "name-s2"
+    assert table.service_id(WEB) == "s2"
 
 
-def test_what_a_new_session_says_again_is_no_news():
-    news = IngressDiff()
-    first, second = service("a"), service("x", service_id="s2", published=9)
-    gone = api.IngressService(service_id="s2")
-    assert news.changed_services(complete=True, services=[first, second]) == [first, second]
-    assert news.changed_services(complete=True, services=[first, second]) == []
-    assert news.changed_services(complete=False, services=[service("b")]) == [service("b")]
-    assert news.changed_services(complete=True, services=[first]) == [first, gone]
-    assert news.changed_services(complete=False, services=[second]) == [second]
-    assert news.changed_services(complete=False, services=[gone]) == [gone]
-    assert news.changed_services(complete=True, services=[]) == [
-        api.IngressService(service_id="s1")
-    ]
-    assert news._hashes == {}
+def test_router_reaches_ready_tasks_and_silent_nodes_last():
+    web = service()
+    for number in (1, 2, 3):
+        backend = web.backends.add(node_number=number, ready=number != 3)
+        backend.addresses.add(address=f"10.0.9.{number}/24")
+        backend.addresses.add(address=f"10.0.1.{number}/24", primary=True)
+    table = IngressTable(Paths(RouterLocation(Path(), ""), silent_node_numbers=frozenset({1})))
+    table.update([web])
+    for _ in range(2):
+        assert [(each.via, each.host, each.port) for each in table.candidates(WEB, 0)] == [
+            (Via.ROUTER, "10.0.1.2", 80),
+            (Via.ROUTER, "10.0.1.1", 80),
+        ]

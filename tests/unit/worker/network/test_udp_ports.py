@@ -13,8 +13,8 @@ from swarm import api
 from swarm.daemon.sockets import datagrams
 from swarm.worker.core.effects import TaskPort
 from swarm.worker.network.port_holder import holder_of
-from swarm.worker.network.proxy import IngressProxy
-from swarm.worker.network.task_ports import READY, PortError, TaskPorts
+from swarm.worker.network.ports import NodePorts, PortError
+from swarm.worker.network.task_ports import READY
 from swarm.worker.runtime.port import Endpoint, Port
 
 ANY, LOOPBACK = "0.0.0.0", "127.0.0.1"
@@ -45,8 +45,7 @@ class Program(asyncio.DatagramProtocol):
 class Node:
     def __init__(self) -> None:
         self.warnings: list[str] = []
-        self.ports = TaskPorts(ANY, LOOPBACK, self.warnings.append)
-        self.proxy = IngressProxy(ANY, self.ports, self.warnings.append)
+        self.ports = NodePorts("n1", ANY, LOOPBACK, self.warnings.append)
         self._open: list[Program | Client] = []
 
     async def program(self, name: str) -> Program:
@@ -60,16 +59,15 @@ class Node:
         return client
 
     async def close(self) -> None:
-        await self.proxy.close()
-        await self.ports.close_all()
+        await self.ports.close()
         for each in self._open:
             each.close()
 
     async def run(self, task_id: str, program: Program) -> list[api.PortEndpoint]:
-        return await self.ports.open(task_id, [TaskPort(TARGET, program.endpoint)])
+        return await self.ports.open_task(task_id, [TaskPort(TARGET, program.endpoint)])
 
     def publish(self, port: int, backends: Mapping[str, Sequence[api.PortEndpoint]]) -> None:
-        self.proxy.update([published("s", port, backends)])
+        self.ports.update_services([published("s", port, backends)], complete=False)
 
 
 def published(
@@ -104,7 +102,7 @@ class Client:
 
 
 @pytest.fixture
-async def node() -> AsyncIterator[Node]:
+async def node(inline_proxy: None) -> AsyncIterator[Node]:
     made = Node()
     yield made
     await made.close()
@@ -139,7 +137,7 @@ async def test_clients_of_a_task_that_ends_go_to_another(node: Node) -> None:
     assert await client.ask("1") == "a 1"
     node.publish(port, {"t2": ends["t2"]})
     assert await client.ask("2") == "a 2"  # The draining task still answers its client.
-    await node.ports.close("t1", 0, cut=True)
+    await node.ports.close_task("t1", 0, cut=True)
     assert await client.ask("3") == "b 3"
 
 
@@ -147,10 +145,12 @@ async def test_clients_of_a_port_go_with_it_to_another_service(node: Node) -> No
     """Clients switch even if their old tasks keep running behind another published port."""
     blue, green = [{name: await node.run(name, await node.program(name))} for name in "ab"]
     port, other = free_port(), free_port()
-    node.proxy.update([published("blue", port, blue)])
+    node.ports.update_services([published("blue", port, blue)], complete=False)
     client = node.client(LOOPBACK, port)
     assert await client.ask("1") == "a 1"
-    node.proxy.update([published("blue", other, blue), published("green", port, green)])
+    node.ports.update_services(
+        [published("blue", other, blue), published("green", port, green)], complete=False
+    )
     assert await client.ask("2") == "b 2"
 
 
@@ -181,7 +181,7 @@ async def test_a_client_stays_with_its_task_beyond_a_narrower_road(node: Node) -
     node.publish(port, ends)
     client = node.client(LOOPBACK, port)
     name = (await client.ask("1")).split()[0]
-    (relay,) = node.proxy._listeners.values()
+    (relay,) = node.ports._proxy.ingress._listeners.values()
     assert isinstance(relay, datagrams.DatagramRelay)
     (flow,) = relay._flows.values()
     say_too_large(flow.sock)
@@ -215,7 +215,7 @@ async def test_silent_clients_are_forgotten_the_oldest_first(
     clients = [node.client(LOOPBACK, port) for _ in range(3)]
     names = [(await client.ask("1")).split()[0] for client in clients]
     assert sorted(names) == ["a", "b", "c"]
-    (relay,) = node.proxy._listeners.values()
+    (relay,) = node.ports._proxy.ingress._listeners.values()
     assert isinstance(relay, datagrams.DatagramRelay)
     assert len(relay._flows) == 2
     with monkeypatch.context() as soon:
@@ -232,8 +232,8 @@ async def test_a_port_in_host_mode_that_somebody_has(node: Node) -> None:
         port = taken.getsockname()[1]
         assert holder_of(port, udp=True).startswith("pid ")
         with pytest.raises(PortError, match=f"Port {port}/udp of this node is used by pid"):
-            await node.ports.open("t1", [TaskPort(TARGET, program.endpoint, port)])
-    assert not await node.ports.open("t1", [TaskPort(TARGET, program.endpoint, port)])
+            await node.ports.open_task("t1", [TaskPort(TARGET, program.endpoint, port)])
+    assert not await node.ports.open_task("t1", [TaskPort(TARGET, program.endpoint, port)])
     assert await node.client(LOOPBACK, port).ask("1") == "a 1"
 
 
@@ -244,13 +244,13 @@ async def test_a_port_in_host_mode_is_free_once_its_task_has_ended(node: Node) -
         port = free_port()
         slow = TaskPort(Port(80), Endpoint(*server.getsockname()))
         udp = TaskPort(TARGET, program.endpoint, port)
-        (end,) = await node.ports.open("t1", [slow, udp])
+        (end,) = await node.ports.open_task("t1", [slow, udp])
         with socket.create_connection((end.host, end.port)) as client:
             client.setblocking(False)
             assert await asyncio.get_running_loop().sock_recv(client, 1) == READY
-            closing = asyncio.create_task(node.ports.close("t1", 60, cut=True))
+            closing = asyncio.create_task(node.ports.close_task("t1", 60, cut=True))
             await asyncio.sleep(0)
-            assert not await node.ports.open("t2", [udp])
+            assert not await node.ports.open_task("t2", [udp])
             assert not closing.done()
             closing.cancel()
 
@@ -261,9 +261,14 @@ async def test_over_ipv6_answers_come_from_where_they_were_asked(node: Node) -> 
     except OSError:
         pytest.skip("this machine has no IPv6")
     program = await node.program("a")
-    relay = datagrams.DatagramRelay(sock, lambda _: program.endpoint, lambda *_: None)
+    relay = datagrams.DatagramRelay(
+        sock,
+        lambda _: program.endpoint,
+        lambda *_: None,
+        lambda _: datagrams.bind_datagrams(LOOPBACK, 0),
+    )
     with socket.socket(socket.AF_INET6, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK) as client:
-        client.connect(("::1", relay.port))
+        client.connect(("::1", sock.getsockname()[1]))
         client.send(b"1")
         async with asyncio.timeout(5):
             answer = await asyncio.get_running_loop().sock_recv(client, 100)
