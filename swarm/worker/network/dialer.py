@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import errno
 import socket
+from contextlib import closing
+from pathlib import Path
 
 from swarm.daemon.sockets.relay import connect_socket
 from swarm.worker.network.ingress import RouterLocation
-from swarm.worker.network.namespace import enter_namespace
+from swarm.worker.network.kernel.namespace import Namespace
 
 _IP_BIND_ADDRESS_NO_PORT = 24  # Python 3.11's socket module lacks this constant.
 
@@ -25,7 +27,7 @@ class Dialer:
             return socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET, kind)
         if self.router is None:
             raise OSError(errno.ENETUNREACH, "this node has no router")
-        with enter_namespace(self.router.namespace_path):
+        with closing(Namespace(Path(self.router.namespace_path))) as namespace, namespace.entered():
             sock = socket.socket(socket.AF_INET, kind)
         try:
             # Choosing the source port later lets connections to different tasks share a port.

@@ -9,7 +9,6 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import Enum
-from pathlib import Path
 from typing import NamedTuple
 
 from swarm import api
@@ -37,7 +36,7 @@ class Published(NamedTuple):
 class RouterLocation(NamedTuple):
     """The node's router. Its inner address is empty until the node has a number."""
 
-    namespace_path: Path
+    namespace_path: str
     inner_address: str
 
 

@@ -12,7 +12,6 @@ import socket
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import ExitStack, suppress
 from dataclasses import replace
-from pathlib import Path
 
 from swarm import api
 from swarm.daemon.sockets.datagrams import bind_datagrams
@@ -62,7 +61,7 @@ class NodePorts:
         self._idle_timer: asyncio.TimerHandle | None = None
         self._closing_proxies: set[asyncio.Task[None]] = set()
 
-    def set_router(self, namespace_path: Path, inner_address: str) -> None:
+    def set_router(self, namespace_path: str, inner_address: str) -> None:
         """Let the proxy reach tasks from inside the node's router."""
         self._set_paths(replace(self._paths, router=RouterLocation(namespace_path, inner_address)))
 

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from pathlib import Path
-
 from swarm import api
 from swarm.worker.network.ingress import (
     SUSPECT_S,
@@ -109,7 +107,7 @@ def test_router_reaches_ready_tasks_and_silent_nodes_last():
         backend = web.backends.add(node_number=number, ready=number != 3)
         backend.addresses.add(address=f"10.0.9.{number}/24")
         backend.addresses.add(address=f"10.0.1.{number}/24", primary=True)
-    table = IngressTable(Paths(RouterLocation(Path(), ""), silent_node_numbers=frozenset({1})))
+    table = IngressTable(Paths(RouterLocation("router", ""), silent_node_numbers=frozenset({1})))
     table.update([web])
     for _ in range(2):
         assert [(each.via, each.host, each.port) for each in table.candidates(WEB, 0)] == [
