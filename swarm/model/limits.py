@@ -51,6 +51,12 @@ LISTED_DATA_BYTES_MAX = 16 << 20
 # The number of retained snapshots is capped because each is as large as the whole store.
 SNAPSHOTS_KEPT_MAX = 100
 
+# Networks are capped because every agent knows them all, and each new one is compared with all.
+NETWORKS_MAX = 2_000
+# A service's networks are capped because each task gets one interface for each of them.
+NETWORKS_PER_SERVICE_MAX = 128
+# A service's aliases are sent to agents again whenever one of its tasks starts or stops.
+ALIASES_MAX = 100
 
 # The limit on a node's description leaves room for 2,000 images and 2,000 volumes (370 KiB).
 NODE_DESCRIPTION_BYTES_MAX = 512 << 10
@@ -120,7 +126,13 @@ FROM_USER = FieldLimits(
         "request_id": 128,
         # Names and IDs must be short, because managers store error messages that quote them.
         "reference": 4 << 10,
+        "network_id": 4 << 10,
+        "network_name": 4 << 10,
+        # Managers cache the subnets that they have parsed.
+        "subnet": 64,
     },
+    # The list of all networks must fit into one message.
+    message_bytes={"NetworkSpec": 8 << 10},
 )
 FROM_NODE = FieldLimits(
     # Allow long texts, because a container engine's error message can quote a whole command.

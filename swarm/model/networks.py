@@ -42,6 +42,15 @@ def predefined_network_of(task: api.TaskSpec) -> str:
     return next((n.network_id for n in task.networks if n.network_id in PREDEFINED), "")
 
 
+def overlay_networks_of(task: api.TaskSpec) -> list[api.NetworkReference]:
+    return [network for network in task.networks if network.network_id not in PREDEFINED]
+
+
+def ingress_ports(ports: Iterable[api.PortConfig]) -> list[api.PortConfig]:
+    """Return the ports that are published on every node."""
+    return [port for port in ports if port.publish_mode == api.PUBLISH_MODE_INGRESS]
+
+
 def ip_of(address: api.NetworkAddress) -> str:
     """Return the address without its prefix length, such as "10.0.1.31"."""
     return address.address.partition("/")[0]

@@ -71,6 +71,7 @@ def create_cluster(
         address=addresses.advertise_host,
         member=member_of(node_id, raft_id, addresses),
         now_ns=time.time_ns(),
+        network=request.network,
     )
     store = Store()
     payload = api.LogPayload(proposed_at_ns=time.time_ns(), transactions=[transaction])

@@ -258,7 +258,7 @@ class IngressBackend(_message.Message):
     """The task's slot, which is part of its DNS name. It is 0 in a global service."""
     @_builtins.property
     def endpoints(self) -> _containers.RepeatedCompositeFieldContainer[_task_pb2.PortEndpoint]:
-        """Every endpoint the task reported."""
+        """Every endpoint the task reported. It is empty unless the task is ready."""
 
     @_builtins.property
     def addresses(self) -> _containers.RepeatedCompositeFieldContainer[_network_pb2.NetworkAddress]: ...
@@ -449,9 +449,7 @@ class Assignments(_message.Message):
 
     @_builtins.property
     def networks(self) -> _containers.RepeatedCompositeFieldContainer[_network_pb2.Network]:
-        """New or changed networks. If no task of the node is on one, only its id, its subnet and the
-        flags of its spec are set.
-        """
+        """New or changed networks. Their labels and options are left out."""
 
     @_builtins.property
     def removed_network_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...

@@ -133,6 +133,7 @@ class NetworkReference(_message.Message):
     NETWORK_NAME_FIELD_NUMBER: _builtins.int
     ALIASES_FIELD_NUMBER: _builtins.int
     IMPLICIT_FIELD_NUMBER: _builtins.int
+    ENCRYPTED_FIELD_NUMBER: _builtins.int
     network_id: _builtins.str
     """A request may give an id, a prefix of one, or a name. Managers store the full id. The
     predefined networks have the ids "host" and "none".
@@ -143,6 +144,8 @@ class NetworkReference(_message.Message):
     """The user didn't ask for this network: it is a stack's undeclared `default`. A node that can't
     have networks runs the task without it.
     """
+    encrypted: _builtins.bool
+    """Managers copy this from the network, so that a spec alone tells which nodes can run it."""
     @_builtins.property
     def aliases(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """More names by which other tasks on this network find the service."""
@@ -154,10 +157,11 @@ class NetworkReference(_message.Message):
         network_name: _builtins.str = ...,
         aliases: _abc.Iterable[_builtins.str] | None = ...,
         implicit: _builtins.bool = ...,
+        encrypted: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["aliases", b"aliases", "implicit", b"implicit", "network_id", b"network_id", "network_name", b"network_name"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["aliases", b"aliases", "encrypted", b"encrypted", "implicit", b"implicit", "network_id", b"network_id", "network_name", b"network_name"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -7,6 +7,7 @@ from swarm.manager.api.backup import BackupMethods
 from swarm.manager.api.cluster import ClusterMethods
 from swarm.manager.api.events import EventMethods
 from swarm.manager.api.images import ImageMethods
+from swarm.manager.api.networks import NetworkMethods
 from swarm.manager.api.nodes import NodeMethods
 from swarm.manager.api.plans import PlanMethods
 from swarm.manager.api.secrets_configs import SecretConfigMethods
@@ -24,6 +25,7 @@ class ControlApi(
     ClusterMethods,
     EventMethods,
     ImageMethods,
+    NetworkMethods,
     NodeMethods,
     PlanMethods,
     SecretConfigMethods,

@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial, wraps
 from typing import Protocol, TypeVar, cast
 
@@ -37,6 +37,8 @@ class ControlRequests:
 
     manager: Manager
     forwarding: Forwarding
+    # Requests that create networks take turns. Otherwise they would all choose the same subnet.
+    subnet_lock: asyncio.Lock = field(init=False, default_factory=asyncio.Lock)
 
     @property
     def store(self) -> Store:

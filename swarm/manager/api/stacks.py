@@ -47,7 +47,8 @@ class StackMethods(ControlRequests):
             changes[:] = done
             return transaction
 
-        await self.commit(request.request_id, build)
+        async with self.subnet_lock:
+            await self.commit(request.request_id, build)
         warnings = [
             f"service {spec.annotations.name}: {warning}"
             for spec in request.services

@@ -46,6 +46,8 @@ def _event_of(change: StoreChange, view: View) -> api.ClusterEvent | None:
             return _object_event(change, "secret", row.id, row.spec.annotations.name, {"": ""})
         case api.Config() as row:
             return _object_event(change, "config", row.id, row.spec.annotations.name, {"": ""})
+        case api.Network() as row:
+            return _object_event(change, "network", row.id, row.spec.annotations.name, {"": ""})
         case api.Task() as row:
             return _task_event(change, row, view)
         case _:

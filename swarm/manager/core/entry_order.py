@@ -16,6 +16,11 @@ _KeysOf = Callable[[Any], Iterable[Hashable]]
 
 def keep_entry_order(spec: api.ServiceSpec, earlier: api.ServiceSpec) -> None:
     """Reorder the lists in `spec` to match `earlier` if they differ only in order."""
+    aliases_by_network = {network.network_id: network.aliases for network in earlier.task.networks}
+    for network in spec.task.networks:
+        aliases = aliases_by_network.get(network.network_id, ())
+        if set(network.aliases) == set(aliases):
+            network.aliases[:] = list(aliases)
     lists = zip(_unordered_lists(spec), _unordered_lists(earlier), strict=True)
     for (entries, keys_of), (before, _) in lists:
         if entries != before and _by_key(entries, keys_of) == _by_key(before, keys_of):
@@ -43,6 +48,7 @@ def _unordered_lists(spec: api.ServiceSpec) -> Iterator[tuple[Any, _KeysOf]]:
     yield task.resources.reservations.generic, lambda generic: (generic.kind,)
     yield task.placement.constraints, _text_key
     yield task.placement.platforms, _message_key
+    yield task.networks, lambda network: (network.network_id,)
     yield spec.endpoint.ports, _message_key
     yield spec.depends_on, lambda dependency: (dependency.service_name,)
     yield spec.aliases, _text_key

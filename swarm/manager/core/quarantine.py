@@ -147,8 +147,10 @@ class Quarantine:
         """Set or clear the stored `quarantine` field of objects whose status has changed."""
         for key in self._unwritten:
             row = _marked_row(draft, key)
+            if row is None:
+                continue
             reason = _MESSAGES[key[0]].format(self._reasons[key]) if key in self._reasons else ""
-            if row is None or row.quarantine.reason == reason:
+            if row.quarantine.reason == reason:
                 continue
             changed = copy_with(row)
             changed.ClearField("quarantine")

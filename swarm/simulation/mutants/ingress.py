@@ -6,30 +6,26 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any
 
-from swarm.manager.core.dispatcher import ingress
-from swarm.manager.core.dispatcher.ingress import IngressTable
+from swarm import api
+from swarm.manager.core.dispatcher import reach
+from swarm.manager.core.dispatcher.reach import ReachTable
 from swarm.manager.core.dispatcher.sessions import Sessions
-from swarm.manager.core.store import View
+from swarm.manager.core.store import RowKey, View
 from swarm.simulation.patching import Real, mutant
 from swarm.worker.core import effects as agent_effects
 from swarm.worker.core.network.state_machine import NetworkCore
 
 
-@mutant(IngressTable.refresh)
-def ingress_of_removed(real: Real, self: IngressTable, view: View) -> None:
-    """Drop a removed or unpublished service from the ingress table without telling agents."""
-    for service_id in self._dirty:
-        entry, old = ingress._build_entry(service_id, view), self._entries.get(service_id)
-        if not (entry.ports or entry.names):
-            self._entries.pop(service_id, None)
-        elif old is None or old[1] != entry:
-            self.number += 1
-            self._entries.pop(service_id, None)
-            self._entries[service_id] = (self.number, entry)
-    self._dirty.clear()
+@mutant(ReachTable._publish_entry)
+def ingress_of_removed(real: Real, self: ReachTable, key: RowKey, entry: bytes) -> None:
+    """Drop a removed or unpublished service from the reach table without telling agents."""
+    if entry or key[0] != api.TABLE_SERVICE:
+        real(self, key, entry)
+    else:
+        self._public.pop(key, None)
 
 
-@mutant(ingress._backend_endpoints)
+@mutant(reach._backend_endpoints)
 def ingress_of_first_endpoints(real: Real, task: Any) -> list[Any] | None:
     """Ignore changes to the endpoints of a running task."""
     return None if real(task) is None else []
@@ -50,8 +46,8 @@ def ingress_added_to_old(real: Real, self: NetworkCore, assignments: Any) -> Non
         self._out[-1] = agent_effects.UpdateIngress(False, self._out[-1].services)
 
 
-@mutant(IngressTable.entries_since)
-def ingress_misses_changes(real: Real, self: IngressTable, number: int) -> Iterable[Any]:
+@mutant(ReachTable.entries_since)
+def ingress_misses_changes(real: Real, self: ReachTable, number: int) -> Iterable[Any]:
     """Plant a bug that tells an agent about only one service when the routes of several change."""
     entries = list(real(self, number))
     return entries[:1] if number else entries

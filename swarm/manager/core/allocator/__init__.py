@@ -1,1 +1,1 @@
-"""Allocate published ports and revision numbers for services."""
+"""Allocate published ports, subnets, addresses, node numbers and revision numbers."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from swarm import api
 from swarm.manager.core.allocator import ports
+from swarm.manager.core.allocator.addresses import pick_service_addresses
 from swarm.manager.core.entry_order import keep_entry_order
 from swarm.manager.core.store import View, revision_id
 from swarm.manager.core.store.kinds import image_id_of
@@ -18,10 +19,10 @@ def next_revision(
 ) -> tuple[api.Service, api.ServiceRevision]:
     """Return the updated service and the new revision that holds `spec`.
 
-    Raise PortUnavailable if a published port can't be allocated.
+    Raise PortUnavailable or AddressUnavailable if a port or a virtual address can't be allocated.
     """
     number = max(view.revisions_of_service(current.id)) + 1
-    service = with_ports(view, current, spec)
+    service = with_endpoints(view, current, spec)
     service.revision = number
     service.task_revision = number if is_job(spec) else task_revision(view, current.id, spec)
     service.task_revision = service.task_revision or number
@@ -53,14 +54,17 @@ def _runs_everywhere(view: View, service: api.Service) -> bool:
     )
 
 
-def with_ports(view: View, current: api.Service, spec: api.ServiceSpec) -> api.Service:
-    """Return a copy of the service with ports allocated for `spec`, or raise PortUnavailable."""
+def with_endpoints(view: View, current: api.Service, spec: api.ServiceSpec) -> api.Service:
+    """Return a copy of the service with the ports and virtual addresses that `spec` needs."""
     service = copy_with(current)
     service.ClearField("quarantine")
     start = int(service.id, 36) if service.id.isalnum() else 0
     filled = ports.allocate_ports(view, spec.endpoint.ports, start, current)
     del service.ports[:]
     service.ports.extend(filled)
+    service.ClearField("addresses")
+    if spec.task.networks:
+        service.addresses.extend(pick_service_addresses(view, current, spec))
     return service
 
 

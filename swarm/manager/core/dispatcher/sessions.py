@@ -12,14 +12,16 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 
 from swarm import api
-from swarm.manager.core.dispatcher.ingress import IngressTable
 from swarm.manager.core.dispatcher.liveness import DEFAULT_PERIOD_NS
+from swarm.manager.core.dispatcher.reach import ReachTable
 from swarm.manager.core.dispatcher.reports import Reports
 from swarm.manager.core.dispatcher.secrets_configs import SentDependencies, needed_by
+from swarm.manager.core.dispatcher.subscriptions import Subscriptions
 from swarm.manager.core.effects import SessionSend
 from swarm.manager.core.quarantine import Quarantine, subject_of
 from swarm.manager.core.reverse_index import ReverseIndex
 from swarm.manager.core.store import RowKey, StoreChange, View
+from swarm.model.networks import fill_settings
 from swarm.model.tasks import is_terminal
 
 # Changes for an agent are batched for this many seconds, as in SwarmKit's dispatcher.go.
@@ -65,7 +67,7 @@ class _Session:
     removed_services: dict[str, None] = field(default_factory=dict[str, None])
     sent_revisions: set[tuple[str, int]] = field(default_factory=set[tuple[str, int]])
     dependencies: SentDependencies = field(default_factory=SentDependencies)
-    ingress_number: int = 0
+    reach_number: int = 0
     flushed_at: float = float("-inf")
     # When to send the next message to the agent, or None if there is nothing to send.
     due_at: float | None = None
@@ -73,7 +75,7 @@ class _Session:
     def start_over(self) -> None:
         """Send the agent its full state next time, instead of only the changes."""
         self.owes_info = self.owes_complete = self.owes_duties = True
-        self.ingress_number = 0
+        self.reach_number = 0
         self.sent_revisions.clear()
 
 
@@ -89,12 +91,13 @@ class Sessions:
         self._due: list[tuple[float, str]] = []
         # Tracks objects that raised an exception here, so that each failure is reported once.
         self.quarantine = Quarantine()
-        self._ingress = IngressTable(self.quarantine)
-        # The times of the next and the previous refresh of the ingress table.
-        self._ingress_due: float | None = None
-        self._ingress_done = float("-inf")
+        self._reach = ReachTable(self.quarantine)
+        self._subscriptions = Subscriptions()
+        # The times of the next and the previous refresh of the reach table.
+        self._reach_due: float | None = None
+        self._reach_done = float("-inf")
         # Caches serialized routing updates, so that agents at the same version can share one.
-        self._ingress_deltas: dict[int, bytes] = {}
+        self._reach_deltas: dict[int, bytes] = {}
         self._started = False
         # The ids of sessions whose agent has seen a newer state than this manager has.
         self._behind: dict[str, None] = {}
@@ -123,6 +126,7 @@ class Sessions:
             if self._session_by_node.get(session.node_id) is session:
                 del self._session_by_node[session.node_id]
                 self._slot_volumes.remove_id(session.node_id)
+                self._subscriptions.reset_node(session.node_id)
 
     def apply_changes(self, changes: Sequence[StoreChange], view: View, now: float) -> None:
         """Schedule messages for the agents that are affected by store changes."""
@@ -130,14 +134,14 @@ class Sessions:
             self.quarantine.lift_if_changed(change)
             with self.quarantine.guard(*subject_of(change.row)):
                 self._apply_change(change, view, now)
-        if self._ingress.is_dirty and self._ingress_due is None:
-            self._ingress_due = max(now, self._ingress_done + BATCH_S)
+        if self._reach.is_dirty and self._reach_due is None:
+            self._reach_due = max(now, self._reach_done + BATCH_S)
         for session_id in list(self._behind):
             self._schedule_flush(self._sessions[session_id], now)
 
     def _apply_change(self, change: StoreChange, view: View, now: float) -> None:
         if self._started:
-            self._ingress.apply_change(change, view)
+            self._reach.apply_change(change, view)
         row = change.row
         if isinstance(row, api.Task):
             self._task_changed(change.old, change.new, row, now)
@@ -149,6 +153,9 @@ class Sessions:
             self._node_changed(change.old, change.new, row.id, now)
         elif isinstance(row, api.Image):
             self._image_changed(change.old, change.new, now)
+        elif isinstance(row, api.Network):
+            # Agents must hear of a new network no later than of its first task.
+            self._reach_due = now
         elif isinstance(row, api.Member):
             self._managers = None
             self._resend_info(now)
@@ -190,7 +197,7 @@ class Sessions:
     def flush(self, view: View, now: float) -> Flush:
         """Return the messages for agents that are due, up to a size limit per call."""
         flush = Flush()
-        self._refresh_ingress(view, now)
+        self._refresh_reach(view, now)
         shared = 0
         while (at := self._next_session()) is not None and at <= now:
             if shared > _SHARED_PER_TURN:
@@ -221,6 +228,7 @@ class Sessions:
             return 0
         if session.owes_complete:
             self._index_slot_volumes(node)
+            self._subscriptions.reset_node(node.id, view.tasks_of_node(node.id))
         messages: list[SessionSend] = []
 
         def send(message: api.ManagerMessage, shared: bytes = b"") -> None:
@@ -228,12 +236,12 @@ class Sessions:
 
         if session.owes_info:
             send(api.ManagerMessage(info=self._session_info(session, node, view)))
-        ingress = self._ingress_delta(session)
-        assignments = self._build_assignments(session, view, more=bool(ingress))
+        reach = self._reach_delta(session)
+        assignments = self._build_assignments(session, view, more=bool(reach))
         if assignments is not None:
             for unsent in session.dependencies.unsent_messages(view):
                 send(api.ManagerMessage(dependencies=unsent))
-            send(api.ManagerMessage(assignments=assignments), ingress)
+            send(api.ManagerMessage(assignments=assignments), reach)
         if session.owes_duties:
             for duties in self._new_duties(session, node, view, now):
                 send(duties)
@@ -244,7 +252,7 @@ class Sessions:
         if messages:
             session.flushed_at = now
         flush.messages += messages
-        return len(ingress)
+        return len(reach)
 
     def _task_changed(self, old: object, new: object, row: api.Task, now: float) -> None:
         session = self._session_by_node.get(row.node_id)
@@ -259,6 +267,8 @@ class Sessions:
         is_over = after is None or is_terminal(after)
         if is_over and session.dependencies.has_needs(row.id):
             session.dependencies.set_needs(row.id, ())
+            is_news = True
+        if row.addresses and self._subscriptions.track_task(row.node_id, row.id, after):
             is_news = True
         if is_news or acknowledged:
             self._schedule_flush(session, now)
@@ -315,18 +325,21 @@ class Sessions:
             session.owes_info = True
             self._schedule_flush(session, now)
 
-    def _refresh_ingress(self, view: View, now: float) -> None:
+    def _refresh_reach(self, view: View, now: float) -> None:
         """Recompute the routing table, at most every 100 ms since large services make it slow."""
         if not self._started:
             self._started = True
-            self._ingress.start(view)
-        elif self._ingress_due is None or now < self._ingress_due:
+            self._reach = ReachTable(self.quarantine)
+            self._reach.start(view)
+        elif self._reach_due is None or now < self._reach_due:
             return
-        self._ingress_due, self._ingress_done = None, now
-        before = self._ingress.number
-        self._ingress.refresh(view)
-        self._ingress_deltas.clear()
-        if self._ingress.number != before:
+        self._reach_due, self._reach_done = None, now
+        before = self._reach.number
+        for service_id, network_id in self._reach.refresh(view):
+            for node_id in self._subscriptions.mark_changed(service_id, network_id):
+                self._schedule_flush(self._session_by_node[node_id], now)
+        self._reach_deltas.clear()
+        if self._reach.number != before:
             for session in self._sessions.values():
                 self._schedule_flush(session, now)
 
@@ -372,16 +385,13 @@ class Sessions:
         session.duties = duties
         return [api.ManagerMessage(image_duties=duties)]
 
-    def _ingress_delta(self, session: _Session) -> bytes:
-        """Return the serialized ingress changes that a session hasn't received yet."""
-        since, session.ingress_number = session.ingress_number, self._ingress.number
-        lacking = self._ingress_deltas.get(since)
+    def _reach_delta(self, session: _Session) -> bytes:
+        """Return the serialized reach entries that a session hasn't received yet."""
+        since, session.reach_number = session.reach_number, self._reach.number
+        lacking = self._reach_deltas.get(since)
         if lacking is None:
-            part = api.ManagerMessage()
-            part.assignments.ingress.extend(self._ingress.entries_since(since))
-            lacking = part.SerializeToString() if part.assignments.ingress else b""
-            self._ingress_deltas[since] = lacking
-        return lacking
+            lacking = self._reach_deltas[since] = b"".join(self._reach.entries_since(since))
+        return lacking + self._subscriptions.pop_unsent(session.node_id, self._reach)
 
     def _build_assignments(
         self, session: _Session, view: View, *, more: bool
@@ -427,6 +437,7 @@ class Sessions:
             removed_config_ids=configs,
             removed_login_ids=logins,
             removed_service_ids=services,
+            data_path_port=_data_path_port(view) if complete else 0,
         )
 
 
@@ -467,6 +478,10 @@ def _is_news(old: api.Task | None, new: api.Task | None) -> bool:
 def _incarnation_of(view: View) -> int:
     cluster = view.cluster()
     return cluster.incarnation if cluster is not None else 0
+
+
+def _data_path_port(view: View) -> int:
+    return fill_settings((view.cluster() or api.Cluster()).network).data_path_port
 
 
 def _affects_session_info(old: object, new: object) -> bool:

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from swarm import api
+from swarm.manager.core.allocator.addresses import AddressUnavailable
 from swarm.manager.core.allocator.ports import PortUnavailable
 from swarm.manager.core.allocator.revision import next_revision
 from swarm.manager.core.orchestrator.context import PassContext
@@ -165,7 +166,7 @@ def _roll_back(
         return ". It can't be rolled back, because the service has no previous version"
     try:
         restored, row = next_revision(ctx.draft, service, previous, "reconciler")
-    except PortUnavailable as error:
+    except (PortUnavailable, AddressUnavailable) as error:
         return f". It can't be rolled back: {error}"
     restored.previous_revision = 0
     status.state = api.UPDATE_STATE_ROLLBACK_STARTED

@@ -12,6 +12,7 @@ from swarm import api
 from swarm.manager.core.orchestrator.depends_on import waited_for
 from swarm.manager.core.scheduler.demand import NO_DEMAND, Demand, amounts_of
 from swarm.manager.core.scheduler.explain import (
+    address_shortage,
     advice_for,
     explain_for_task,
     explain_rejection,
@@ -380,7 +381,7 @@ def _waiting_group(view: View, tasks: Sequence[api.Task], nodes: NodeSet) -> api
         tasks=len(tasks),
         slots=slots,
         refusals=_pending_rejections(view, first, nodes),
-        advice=advice_for(view, nodes, first),
+        advice=address_shortage(view, nodes, first) or advice_for(view, nodes, first),
     )
 
 

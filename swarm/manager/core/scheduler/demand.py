@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from swarm import api
+from swarm.manager.core.data_paths import why_no_networks
 from swarm.manager.core.scheduler.constraint import Constraint, matches, parse_all
+from swarm.model.networks import ingress_ports, overlay_networks_of, predefined_network_of
 
 # Maps Go's architecture names to those of `uname`. Images and nodes may use either.
 _ARCHITECTURES = {"amd64": "x86_64", "arm64": "aarch64"}
@@ -36,6 +38,20 @@ class Demand:
     preferences: tuple[str, ...] = ()
     # The names of the node-local volumes. Templates in them are not yet expanded.
     volumes: tuple[str, ...] = ()
+    # The task joins these overlay networks if its node can have networks.
+    networks: tuple[api.NetworkReference, ...] = field(default=(), hash=False)
+    # True if published ports reach the task at an overlay address. Any node can do without one.
+    publishes: bool = field(default=False, compare=False)
+
+    def network_obstacle(self, node: api.Node) -> str:
+        """Return why the node can't connect the task to the networks that it needs, or ""."""
+        for network in self.networks:
+            lacks = "" if network.implicit else why_no_networks(node)
+            if not lacks and network.encrypted and not node.description.data_path.wireguard_key:
+                lacks = "the network is encrypted, and the node has no WireGuard"
+            if lacks:
+                return f"can't join network {network.network_name}: {lacks}"
+        return ""
 
     def allows_node(self, node: api.Node) -> bool:
         """Return True if the node meets all placement constraints."""
@@ -69,6 +85,8 @@ def demand_of(spec: api.ServiceSpec | None) -> Demand:
         platforms=tuple(_platform_key(platform) for platform in placement.platforms),
         max_replicas_per_node=placement.max_replicas_per_node,
         preferences=tuple(p.spread_descriptor for p in placement.preferences),
+        networks=tuple(overlay_networks_of(spec.task)),
+        publishes=bool(ingress_ports(spec.endpoint.ports)) and not predefined_network_of(spec.task),
         volumes=tuple(
             dict.fromkeys(
                 mount.source for mount in spec.task.container.mounts if _is_data_on_node(mount)

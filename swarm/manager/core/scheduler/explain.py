@@ -10,6 +10,7 @@ from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 
 from swarm import api
+from swarm.manager.core.allocator.addresses import AddressUnavailable, pick_task_addresses
 from swarm.manager.core.scheduler import volume_affinity
 from swarm.manager.core.scheduler.constraint import Constraint, value_of
 from swarm.manager.core.scheduler.demand import Demand
@@ -25,6 +26,7 @@ _SUMMARIES = {
     Reason.RESOURCES: "insufficient resources on {}",
     Reason.CONSTRAINTS: "scheduling constraints not satisfied on {}",
     Reason.PLATFORM: "unsupported platform on {}",
+    Reason.NETWORK: "network not available on {}",
     Reason.HOST_PORT: "host-mode port already in use on {}",
     Reason.MAX_REPLICAS: "max replicas per node limit exceed",
     Reason.STILL_STOPPING: "the previous task is still stopping on {}",
@@ -60,6 +62,8 @@ def same_kinds(message: str, other: str) -> bool:
 
 
 def _reason_kinds(message: str) -> tuple[list[str], str]:
+    if "(" not in message:
+        return [], message
     inside, _, advice = message.partition("(")[2].rpartition(")")
     return sorted(_NUMBERS.sub("N", part) for part in inside.split("; ")), advice
 
@@ -70,6 +74,16 @@ def advice_for(view: View, nodes: NodeSet, task: api.Task) -> str:
     if affinity is not None and not volume_affinity.may_go_elsewhere(nodes, task, affinity):
         return _volume_advice(view, affinity)
     return _start_first_advice(view, nodes, task)
+
+
+def address_shortage(view: View, nodes: NodeSet, task: api.Task) -> str:
+    """Return why a pending task can't get its addresses, or "" if it can."""
+    demand = nodes.demand(view, task.service_id, task.revision)
+    try:
+        pick_task_addresses(view, task.id, demand.networks, publishes=demand.publishes)
+    except AddressUnavailable as error:
+        return str(error)
+    return ""
 
 
 def _volume_advice(view: View, affinity: volume_affinity.VolumeAffinity) -> str:
@@ -149,6 +163,8 @@ def explain_rejection(info: NodeInfo, service_id: str, demand: Demand) -> str | 
             return _explain_constraint(failed, info.node)
         case Reason.PLATFORM:
             return _explain_platform(info.node, demand)
+        case Reason.NETWORK:
+            return demand.network_obstacle(info.node)
         case Reason.HOST_PORT:
             taken = next(port for port in demand.host_ports if port in info.ports)
             return f"already uses port {taken[1]}/{_protocol_name(taken[0])}"
@@ -245,6 +261,9 @@ def _what_is_missing(nodes: Sequence[api.Node], demand: Demand, counts: dict[Rea
         parts.append(f"no node meets {names}")
     if Reason.RESOURCES in counts:
         parts.append(f"a task needs {format_reservations(demand)}")
+    if Reason.NETWORK in counts:
+        node = next(node for node in nodes if why_unfit(node, demand) is Reason.NETWORK)
+        parts.append(f"{node.description.hostname} {demand.network_obstacle(node)}")
     if Reason.PLATFORM in counts:
         platforms = ", ".join("/".join(filter(None, platform)) for platform in demand.platforms)
         parts.append(f"the image is for {platforms}")

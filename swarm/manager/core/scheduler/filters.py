@@ -20,10 +20,11 @@ class Reason(IntEnum):
     RESOURCES = 1
     CONSTRAINTS = 2
     PLATFORM = 3
-    HOST_PORT = 4
-    MAX_REPLICAS = 5
+    NETWORK = 4
+    HOST_PORT = 5
+    MAX_REPLICAS = 6
     # An earlier task that uses the same volume is still shutting down on the node.
-    STILL_STOPPING = 6
+    STILL_STOPPING = 7
 
 
 # A node that is rejected for one of these reasons may have room once one of its tasks ends.
@@ -42,6 +43,8 @@ def first_rejection(info: NodeInfo, service_id: str, demand: Demand) -> Reason |
         return Reason.CONSTRAINTS
     if not demand.runs_on_platform(info.node):
         return Reason.PLATFORM
+    if demand.networks and demand.network_obstacle(info.node):
+        return Reason.NETWORK
     if _lacks_port(info, demand):
         return Reason.HOST_PORT
     if _at_max_replicas(info, service_id, demand):
@@ -58,8 +61,13 @@ def rejections_by_node(
 
 
 def is_eligible(info: NodeInfo, demand: Demand) -> bool:
-    """Return True if the node is available and matches the constraints and the platform."""
-    return info.available and demand.allows_node(info.node) and demand.runs_on_platform(info.node)
+    """Return True if the node is available and matches the constraints, platform and networks."""
+    return (
+        info.available
+        and demand.allows_node(info.node)
+        and demand.runs_on_platform(info.node)
+        and not (demand.networks and demand.network_obstacle(info.node))
+    )
 
 
 def has_room(info: NodeInfo, service_id: str, demand: Demand) -> bool:

@@ -127,7 +127,9 @@ class Ranking:
         suitable = [
             info
             for info in self._nodes.find_matching(demand)
-            if info.available and demand.runs_on_platform(info.node)
+            if info.available
+            and demand.runs_on_platform(info.node)
+            and not (demand.networks and demand.network_obstacle(info.node))
         ]
         self._suitable = {info.number for info in suitable}
         self._root.set_ranks(

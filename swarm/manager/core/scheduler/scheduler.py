@@ -14,6 +14,8 @@ from itertools import chain
 from typing import NamedTuple
 
 from swarm import api
+from swarm.manager.core.allocator.addresses import AddressUnavailable, pick_task_addresses
+from swarm.manager.core.data_paths import why_no_networks
 from swarm.manager.core.quarantine import Quarantine
 from swarm.manager.core.scheduler import explain, volume_affinity
 from swarm.manager.core.scheduler.demand import Demand
@@ -25,7 +27,8 @@ from swarm.manager.core.scheduler.filters import (
 )
 from swarm.manager.core.scheduler.nodes import NodeSet
 from swarm.manager.core.scheduler.ranking import Rankings
-from swarm.manager.core.store import Draft, View
+from swarm.manager.core.store import Draft, StoreChange, View
+from swarm.manager.core.store.address_index import addresses_held_by
 from swarm.model.messages import copy_with
 from swarm.model.tasks import SlotKey, is_desired_running, slot_key
 
@@ -64,6 +67,8 @@ class Scheduler:
         self._queue: dict[GroupKey, OrderedDict[str, None]] = {}
         self._blocked: dict[GroupKey, _Blocked] = {}
         self._blocked_of: dict[str, dict[GroupKey, None]] = {}
+        # Maps each task group that is blocked by a full network to the message for the user.
+        self._shortages: dict[GroupKey, str] = {}
         self._group_of: dict[str, GroupKey] = {}
         # Nodes that changed and may now have room for an unschedulable task. The value is True if
         # the node's attributes changed, and False if a task only released resources.
@@ -103,6 +108,18 @@ class Scheduler:
         if task.id in self._group_of:
             self._dequeue_task(task.id)
 
+    def watch_addresses(self, change: StoreChange) -> None:
+        """Retry the tasks that wait for an address if this change may have released one."""
+        if self._shortages:
+            kept = addresses_held_by(change.new)
+            if any(address not in kept for address in addresses_held_by(change.old)):
+                self.retry_shortages()
+
+    def retry_shortages(self) -> None:
+        """Queue the tasks that wait for an address again."""
+        for key in self._shortages:
+            self._queue.setdefault(key, OrderedDict())
+
     def exclude_service(self, service_id: str, view: View) -> None:
         """Stop scheduling a quarantined service and rebuild its reservations from the store."""
         for task_id in [i for i, key in self._group_of.items() if key.service_id == service_id]:
@@ -111,6 +128,8 @@ class Scheduler:
             del self._queue[key]
         for key in self._blocked_of.pop(service_id, ()):
             self._blocked.pop(key, None)
+        self._shortages = {k: v for k, v in self._shortages.items() if k.service_id != service_id}
+        self.retry_shortages()
         self._reasons.pop(service_id, None)
         for revision in view.revisions_of_service(service_id):
             self._rankings.forget_revision((service_id, revision))
@@ -169,6 +188,7 @@ class Scheduler:
     def _unblock_group(self, key: GroupKey) -> _Blocked | None:
         blocked = self._blocked.pop(key, None)
         if blocked is not None:
+            self._shortages.pop(key, None)
             of_service = self._blocked_of[key.service_id]
             del of_service[key]
             if not of_service:
@@ -217,7 +237,7 @@ class Scheduler:
         if not tasks:
             return []
         node_ids = self._choose_nodes(draft, key, tasks, now_ns)
-        placed = [self._assign(draft, t, n, now_ns) for t, n in zip(tasks, node_ids, strict=False)]
+        placed = self._assign_tasks(draft, key, list(zip(tasks, node_ids, strict=False)), now_ns)
         left = tasks[len(placed) :]
         for task in reversed(left):
             waiting[task.id] = None
@@ -263,6 +283,21 @@ class Scheduler:
         info = self.nodes.get(node_id)
         return first_rejection(info, service_id, demand) if info else Reason.NOT_AVAILABLE
 
+    def _assign_tasks(
+        self, draft: Draft, key: GroupKey, choices: Sequence[tuple[api.Task, str]], now_ns: int
+    ) -> list[api.Task]:
+        """Assign each task to its chosen node, stopping at the first that gets no address."""
+        placed: list[api.Task] = []
+        try:
+            for task, node_id in choices:
+                placed.append(self._assign(draft, task, node_id, now_ns))
+        except AddressUnavailable as error:
+            self._shortages[key] = str(error)
+            # Choosing a node has already reserved resources on it.
+            for task, node_id in choices[len(placed) :]:
+                self.nodes.remove_task(copy_with(task, node_id=node_id))
+        return placed
+
     def _assign(self, draft: Draft, task: api.Task, node_id: str, now_ns: int) -> api.Task:
         assigned = copy_with(task, node_id=node_id)
         assigned.status.state = api.TASK_STATE_ASSIGNED
@@ -270,6 +305,10 @@ class Scheduler:
         assigned.status.message = ASSIGNED_MESSAGE
         demand = self.nodes.demand(draft, task.service_id, task.revision)
         info = self.nodes.get(node_id)
+        if (demand.networks or demand.publishes) and info and not why_no_networks(info.node):
+            assigned.addresses.extend(
+                pick_task_addresses(draft, task.id, demand.networks, publishes=demand.publishes)
+            )
         if demand.generic and info is not None:
             assigned.assigned_generic.extend(info.assign_generic(task.id, demand))
         slots = [slot_key(assigned)]
@@ -333,6 +372,9 @@ class Scheduler:
         revision, counts = self._newest_blocked(service_id)
         if not revision:
             return None
+        for key in self._blocked_of[service_id]:
+            if key.revision == revision and key in self._shortages:
+                return api.PendingReason(revision=revision, message=self._shortages[key])
         parts = [explain.explain_counts(counts), self._pending_advice(draft, service_id, revision)]
         return api.PendingReason(revision=revision, message=": ".join(filter(None, parts)))
 

@@ -11,6 +11,7 @@ from typing import Any
 
 from swarm import api
 from swarm.manager.core.store import grouping
+from swarm.manager.core.store.address_index import AddressIndex
 from swarm.manager.core.store.changes import StoreChange
 from swarm.manager.core.store.kinds import (
     KIND_BY_TABLE,
@@ -34,6 +35,7 @@ class Draft(View):
 
     def __init__(self, base: View) -> None:
         self._base = base
+        self.addresses = AddressIndex(base.addresses)
         # The changed rows of each table by id. None marks a deleted row.
         self._rows: dict[int, dict[str, Any]] = {table: {} for table in TABLES}
         self._rows_by_type = {kind.row_type: self._rows[kind.table] for kind in KINDS}
@@ -147,8 +149,10 @@ class Draft(View):
                     self._indexed.setdefault((kind.row_type, index, group), {})[key] = entry
         if table == api.TABLE_TASK:
             self._move_task(key, old, new)
+            self.addresses.move_holder(old, new)
         elif table == api.TABLE_SERVICE:
             self._touched_services[key] = None
+            self.addresses.move_holder(old, new)
         elif table == api.TABLE_SERVICE_REVISION:
             row = new or old
             self._revisions_of.setdefault(row.service_id, {})[row.revision] = new is not None

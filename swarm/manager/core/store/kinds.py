@@ -22,6 +22,7 @@ StoreObject = (
     | api.Secret
     | api.Config
     | api.Image
+    | api.Network
 )
 Row = TypeVar("Row", bound=StoreObject)
 RowKey = tuple[api.Table.ValueType, str]
@@ -73,6 +74,14 @@ def by_readiness(node: api.Node) -> tuple[bool]:
     return (node.status.state == api.NODE_STATE_READY,)
 
 
+def by_number(node: api.Node) -> list[int]:
+    return [node.number] if node.number else []
+
+
+def by_ingress(network: api.Network) -> tuple[bool]:
+    return (network.spec.ingress,)
+
+
 def by_port(service: api.Service) -> list[tuple[int, int, int]]:
     return [
         (p.publish_mode, p.protocol, p.published_port) for p in service.ports if p.published_port
@@ -89,7 +98,7 @@ def by_used_object(revision: api.ServiceRevision) -> list[RowKey]:
 
 KINDS: Sequence[Kind[Any]] = (
     Kind(api.Cluster, api.TABLE_CLUSTER, hidden_field="secrets"),
-    Kind(api.Node, api.TABLE_NODE, indexes=[by_hostname, by_readiness]),
+    Kind(api.Node, api.TABLE_NODE, indexes=[by_hostname, by_readiness, by_number]),
     Kind(
         api.Service,
         api.TABLE_SERVICE,
@@ -123,6 +132,14 @@ KINDS: Sequence[Kind[Any]] = (
         name_taken="Another image was given the name {name} meanwhile. Run the command again.",
         in_use="conflict: unable to remove image '{name}' (cannot be forced) - it is used by the "
         "following {services}",
+    ),
+    Kind(
+        api.Network,
+        api.TABLE_NETWORK,
+        indexes=[by_ingress],
+        names=lambda network: [network.spec.annotations.name],
+        ids_in_spec=lambda spec: [network.network_id for network in spec.task.networks],
+        name_taken="network with name {name} already exists. Choose another name, or remove it.",
     ),
 )
 TABLES = tuple(kind.table for kind in KINDS)

@@ -11,7 +11,8 @@ from swarm.manager.core.store.results import Remembered
 
 FORMAT = 1
 # A snapshot with a higher feature level than this can be read only by a newer swarmd.
-FEATURE_LEVEL = 1
+# Level 2 added networks.
+FEATURE_LEVEL = 2
 # Loading a piece of a snapshot blocks the event loop, so each holds only a few hundred rows.
 PIECE_BYTES_MAX = 64 << 10
 

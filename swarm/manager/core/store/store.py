@@ -5,14 +5,14 @@ transaction is atomic, and its result is returned to the client.
 """
 
 from collections.abc import Container, Iterable
-from typing import cast
 
 from google.protobuf.message import DecodeError
 
 from swarm import api
 from swarm.manager.core.store import objects
+from swarm.manager.core.store.address_index import network_conflict
 from swarm.manager.core.store.changes import Applied, RecentChanges, StoreChange
-from swarm.manager.core.store.kinds import KINDS, TABLES, StoreObject, noun_of
+from swarm.manager.core.store.kinds import KINDS, TABLES, StoreObject, by_number, noun_of
 from swarm.manager.core.store.ports import conflicting_service, port_key, port_taken
 from swarm.manager.core.store.results import Remembered, RequestMemory
 from swarm.manager.core.store.snapshot import FEATURE_LEVEL, FORMAT, StoreImage
@@ -20,6 +20,7 @@ from swarm.manager.core.store.tables import Tables
 
 # Rows of these tables can't be deleted while tasks use them.
 _HELD_TABLES = tuple(kind.table for kind in KINDS if kind.ids_in_spec)
+_ADDRESS_TAKEN = "Another request was given the same address meanwhile. Run the command again."
 
 
 class _Rejected(Exception):  # noqa: N818
@@ -152,6 +153,7 @@ class Store(Tables):
         for required in transaction.preconditions:
             self._require_row(required.table, required.id, required.version)
         deleted_tasks: dict[str, StoreObject] = {}
+        duplicates = self.addresses.duplicates
         for change in transaction.changes:
             operation = change.WhichOneof("operation")
             if deleted_tasks and _depends_on(change, deleted_tasks):
@@ -172,6 +174,8 @@ class Store(Tables):
             else:
                 raise objects.unknown_or_malformed(change, "an operation")
         self._check_ports(done)
+        if self.addresses.duplicates > duplicates:
+            raise _Rejected(api.RESULT_ADDRESS_TAKEN, _ADDRESS_TAKEN)
         self._delete_tasks(deleted_tasks, at_ns, done)
 
     def _check_ports(self, done: Iterable[StoreChange]) -> None:
@@ -255,8 +259,8 @@ class Store(Tables):
         objects.check_id(new)
         if message := self.name_conflict(new):
             raise _Rejected(api.RESULT_NAME_TAKEN, message)
-        if table == api.TABLE_CLUSTER:
-            _check_feature_level(cast("api.Cluster", new).feature_level)
+        if table != api.TABLE_TASK:
+            self._check_row(new)
         meta = new.meta
         meta.version = self._version + 1
         meta.created_at_ns = old.meta.created_at_ns if old is not None else at_ns
@@ -267,6 +271,18 @@ class Store(Tables):
                 meta.spec_version = old.meta.spec_version
         self._swap_row(table, new.id, old, new)
         done.append(StoreChange(self._version + 1, table, old, new, at_ns))
+
+    def _check_row(self, row: StoreObject) -> None:
+        """Check a cluster's feature level, and that a subnet or node number is unique."""
+        if isinstance(row, api.Cluster):
+            _check_feature_level(row.feature_level)
+        elif isinstance(row, api.Node):
+            if any(other.id != row.id for other in self.find(api.Node, by_number, row.number)):
+                raise _Rejected(api.RESULT_ADDRESS_TAKEN, _ADDRESS_TAKEN)
+        elif isinstance(row, api.Network) and (
+            message := network_conflict(row, self.rows(api.Network))
+        ):
+            raise _Rejected(api.RESULT_ADDRESS_TAKEN, message)
 
     def _require_row(
         self, table: api.Table.ValueType, key: str, version: int, any_version: bool = False

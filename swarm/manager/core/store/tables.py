@@ -10,6 +10,7 @@ from itertools import islice
 from typing import Any
 
 from swarm import api
+from swarm.manager.core.store.address_index import AddressIndex
 from swarm.manager.core.store.digests import Digests
 from swarm.manager.core.store.dirty_services import DirtyServices
 from swarm.manager.core.store.kinds import (
@@ -47,6 +48,7 @@ class Tables(View):
         self._digests = Digests(check_mutation)
         self._ids = {table: SortedIds() for table in self._rows}
         self._task_index = TaskIndex()
+        self.addresses = AddressIndex()
         self._task_counts = TaskCounts()
         self._revisions_by_service: dict[str, list[int]] = {}
         self._dirty = DirtyServices()
@@ -180,13 +182,15 @@ class Tables(View):
         self._update_task_state(table, key, old, new)
 
     def _update_task_state(self, table: api.Table.ValueType, key: str, old: Any, new: Any) -> None:
-        """Update the task indexes and per-service task counts after a row has changed."""
+        """Update the task indexes, task counts and addresses in use after a row has changed."""
         if table == api.TABLE_TASK:
             self._task_index.move_task(key, old, new)
             self._task_counts.move_task(old, new)
             self._dirty.move_task(old, new)
+            self.addresses.move_holder(old, new)
         elif table == api.TABLE_SERVICE:
             self._dirty.mark_changed(key)
+            self.addresses.move_holder(old, new)
         elif table == api.TABLE_SERVICE_REVISION:
             self._move_revision(old, new)
         elif table == api.TABLE_NODE:
@@ -237,6 +241,7 @@ class Tables(View):
             "unsettled": self._dirty.unsettled,
             "tallies": self._dirty.tallies,
             "tasks of specs": self._dirty.tasks_of_spec,
+            "addresses": (self.addresses.holders_by_ip, self.addresses.count_by_network),
             "size": self._size,
             "services to prune": self._to_prune,
         }

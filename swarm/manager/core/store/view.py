@@ -4,12 +4,14 @@ from abc import ABC, abstractmethod
 from collections.abc import Collection, Hashable, Sequence
 
 from swarm import api
+from swarm.manager.core.store.address_index import AddressIndex
 from swarm.manager.core.store.kinds import (
     KIND_BY_TYPE,
     Index,
     Row,
     StoreObject,
     by_hostname,
+    by_ingress,
     by_keeper,
     by_port,
     by_readiness,
@@ -24,6 +26,8 @@ class View(ABC):
     Never mutate a returned message. Returned collections may be live, so copy them before the store
     changes. They are in insertion order, which is the same in every replay.
     """
+
+    addresses: AddressIndex
 
     @property
     @abstractmethod
@@ -158,6 +162,9 @@ class View(ABC):
 
     def nodes_not_ready(self) -> Collection[api.Node]:
         return self.find(api.Node, by_readiness, key=False)
+
+    def ingress_network(self) -> api.Network | None:
+        return next(iter(self.find(api.Network, by_ingress, key=True)), None)
 
     def port_holders(self, mode: int, protocol: int, port: int) -> list[str]:
         """Return the ids of the services that publish the port in this publish mode."""

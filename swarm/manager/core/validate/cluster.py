@@ -3,14 +3,16 @@
 import re
 
 from swarm import api
+from swarm.manager.core.allocator.subnets import default_ingress
 from swarm.manager.core.store import View
 from swarm.manager.core.store.snapshot import FEATURE_LEVEL
-from swarm.manager.core.validate import objects
+from swarm.manager.core.validate import networks, objects
 from swarm.manager.core.validate.annotations import check_labels
 from swarm.manager.core.validate.errors import ErrorCode, InvalidRequest, out_of_sequence
 from swarm.manager.core.validate.node import new_node
 from swarm.model.limits import HEARTBEAT_PERIOD_NS_MAX, SNAPSHOTS_KEPT_MAX, time_after
 from swarm.model.messages import copy_with
+from swarm.model.networks import fill_settings
 
 # Docker Swarm gives its cluster object this name too.
 NAME = "default"
@@ -64,8 +66,11 @@ def bootstrap(
     address: str,
     member: api.Member,
     now_ns: int,
+    network: api.NetworkSettings | None = None,
 ) -> api.Transaction:
-    """Build the first transaction, which creates the cluster, its first node and Raft member."""
+    """Build the first transaction, which creates the cluster, its first manager and `ingress`."""
+    network = fill_settings(network or api.NetworkSettings())
+    networks.check_settings(network)
     cluster = api.Cluster(
         id=cluster_id,
         spec=spec,
@@ -73,14 +78,17 @@ def bootstrap(
         secrets=secrets,
         incarnation=1,
         feature_level=FEATURE_LEVEL,
+        network=network,
     )
     node = new_node(node_id, api.NODE_ROLE_MANAGER, description, availability, address, now_ns)
+    node.number = 1
     return api.Transaction(
         who=f"node {node_id}",
         changes=[
             api.Change(create=api.Object(cluster=cluster)),
             api.Change(create=api.Object(node=node)),
             api.Change(create=api.Object(member=member)),
+            api.Change(create=api.Object(network=default_ingress(cluster_id))),
         ],
     )
 

@@ -3,10 +3,12 @@
 from collections.abc import Collection
 
 from swarm import api
+from swarm.manager.core.allocator.addresses import pick_node_number
 from swarm.manager.core.scheduler.demand import demand_of
 from swarm.manager.core.scheduler.volume_affinity import volume_name
 from swarm.manager.core.scheduler.volumes import short_volume_name
 from swarm.manager.core.store import View, precondition
+from swarm.manager.core.upgrade import is_upgrading
 from swarm.manager.core.validate import errors, objects
 from swarm.manager.core.validate.annotations import check_labels
 from swarm.model.messages import copy_with
@@ -27,6 +29,9 @@ def join(
     if present is not None:
         return api.Transaction(who=_author_of(node_id), preconditions=[precondition(present)])
     node = new_node(node_id, role, description, availability, address, now_ns)
+    # Older managers don't reject duplicate numbers, so their stores could diverge.
+    if not is_upgrading(view):
+        node.number = pick_node_number(view, node_id)
     return objects.create(node, _author_of(node_id))
 
 

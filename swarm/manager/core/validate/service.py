@@ -1,13 +1,20 @@
 """Transactions that create, update, roll back and remove services."""
 
 from swarm import api
+from swarm.manager.core.allocator.addresses import AddressUnavailable
 from swarm.manager.core.allocator.ports import PortUnavailable
-from swarm.manager.core.allocator.revision import next_revision, revision_row, with_ports
+from swarm.manager.core.allocator.revision import next_revision, revision_row, with_endpoints
 from swarm.manager.core.entry_order import keep_entry_order
 from swarm.manager.core.store import Ids, View, precondition, revision_id
 from swarm.manager.core.store.kinds import KIND_BY_TABLE, objects_used_by
 from swarm.manager.core.store.retention import prunable_revisions
-from swarm.manager.core.validate import images, objects, secret_config_references, service_spec
+from swarm.manager.core.validate import (
+    images,
+    networks,
+    objects,
+    secret_config_references,
+    service_spec,
+)
 from swarm.manager.core.validate.errors import (
     ErrorCode,
     InvalidRequest,
@@ -34,8 +41,8 @@ def create(view: View, spec: api.ServiceSpec, ids: Ids, now_ns: int, who: str) -
         id=ids.new(), name=name, revision=1, task_revision=1, held=bool(spec.depends_on)
     )
     try:
-        service = with_ports(view, service, spec)
-    except PortUnavailable as error:
+        service = with_endpoints(view, service, spec)
+    except (PortUnavailable, AddressUnavailable) as error:
         raise InvalidRequest(str(error), ErrorCode.FAILED_PRECONDITION) from None
     transaction = api.Transaction(who=who, preconditions=_preconditions_of(view, spec))
     # Fill in the nested protobuf messages in place, because their constructors make slow copies.
@@ -70,8 +77,8 @@ def update(
         if spec != old_spec or is_job(spec):
             service, row = next_revision(view, current, spec, who)
             return _replace_service(view, current, service, row, spec, who)
-        service = with_ports(view, current, spec)
-    except PortUnavailable as error:
+        service = with_endpoints(view, current, spec)
+    except (PortUnavailable, AddressUnavailable) as error:
         raise InvalidRequest(str(error), ErrorCode.FAILED_PRECONDITION) from None
     service.ClearField("update")
     return _replace_service(view, current, service, None, spec, who)
@@ -95,10 +102,11 @@ def rollback(
     earlier = _spec_of(view, current, to) if to else _previous_spec(view, current)
     revision = to or current.previous_revision
     secret_config_references.check_exist(view, current, revision, earlier)
+    networks.check_exist(view, current, revision, earlier)
     images.check_exists(view, current, revision)
     try:
         service, row = next_revision(view, current, earlier, who)
-    except PortUnavailable as error:
+    except (PortUnavailable, AddressUnavailable) as error:
         raise InvalidRequest(str(error), ErrorCode.FAILED_PRECONDITION) from None
     service.previous_revision = current.revision
     status = api.UpdateStatus(
@@ -147,6 +155,7 @@ def normalize_spec(
     """
     spec = defaults.with_defaults(spec)
     secret_config_references.resolve(view, spec.task.container)
+    networks.resolve_references(view, spec)
     service_spec.check(spec)
     images.pin_digest(view, spec.task.container)
     if old_spec is not None:

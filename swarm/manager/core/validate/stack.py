@@ -1,6 +1,6 @@
 """Deploy or remove a stack in one atomic transaction.
 
-Each service, secret and config is validated as if the ones before it were already deployed.
+Each of the stack's objects is validated as if the ones before it were already deployed.
 """
 
 from __future__ import annotations
@@ -19,12 +19,12 @@ from swarm.manager.core.store import Draft, Ids, View, files_of_container, noun_
 from swarm.manager.core.store.kinds import KIND_BY_TABLE
 from swarm.manager.core.store.objects import unwrap
 from swarm.manager.core.store.ports import PortKey, port_key
-from swarm.manager.core.validate import objects, secrets_configs, service, stack_versions
+from swarm.manager.core.validate import networks, objects, secrets_configs, service, stack_versions
 from swarm.manager.core.validate.errors import ErrorCode, InvalidRequest
 from swarm.model.messages import copy_with
 from swarm.model.stacks import STACK_LABEL
 
-_Spec = TypeVar("_Spec", api.ServiceSpec, api.SecretSpec, api.ConfigSpec)
+_Spec = TypeVar("_Spec", api.ServiceSpec, api.NetworkSpec, api.SecretSpec, api.ConfigSpec)
 _NAME = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]*")
 
 
@@ -33,10 +33,14 @@ def deploy(
 ) -> tuple[api.Transaction, list[api.StackChange]]:
     """Return the transaction that deploys a stack, and a summary of its changes.
 
-    Raise InvalidRequest if any service, secret or config is invalid.
+    Raise InvalidRequest if any service, network, secret or config is invalid.
     """
     check_name(request.name)
     work = _Deployment(view, request.name, ids, now_ns, who)
+    # Networks with a given subnet come first, so that it isn't chosen for another network.
+    for network in sorted(request.networks, key=lambda network: not network.subnet):
+        with _prefix_errors(f"network {network.annotations.name}"):
+            work.deploy_network(_of_stack(network, request.name))
     for secret in request.secrets:
         with _prefix_errors(f"secret {secret.annotations.name}"):
             name = work.deploy_version(api.Secret, _of_stack(secret, request.name))
@@ -84,15 +88,15 @@ def remove(view: View, name: str, who: str) -> tuple[api.Transaction, list[api.S
     """Return the transaction that removes a stack, and a summary of its changes.
 
     Raise InvalidRequest if the stack doesn't exist, or if a service outside it uses one of its
-    secrets or configs.
+    networks, secrets or configs.
     """
     work = _Deployment(view, name, None, 0, who)
     for old in services_of(view, name):
         work.remove_service(old)
     gone = {change.name for change in work.done}
-    for row in (*view.rows(api.Secret), *view.rows(api.Config)):
+    for row in (*view.rows(api.Secret), *view.rows(api.Config), *view.rows(api.Network)):
         if row.spec.annotations.labels.get(STACK_LABEL) == name:
-            work.remove_file(row, gone)
+            work.remove_object(row, gone)
     if not work.done:
         raise InvalidRequest(f"nothing found in stack: {name}", ErrorCode.NOT_FOUND)
     return work.to_transaction(), work.done
@@ -137,6 +141,22 @@ class _Deployment:
 
     def __post_init__(self) -> None:
         self.draft = Draft(self.view)
+
+    def deploy_network(self, spec: api.NetworkSpec) -> None:
+        """Create a network, or update its labels and whether it is attachable."""
+        name = spec.annotations.name
+        if spec.ingress:
+            raise InvalidRequest("the ingress network can't be part of a stack")
+        old = self.draft.get_by_name(api.Network, name)
+        if old is None:
+            assert self.ids is not None, "only a deployment creates"
+            self._add_part(networks.create(self.draft, spec, self.ids, self.who))
+            return
+        self._check_ours("network", name, old.spec.annotations.labels.get(STACK_LABEL))
+        if old.spec == spec:
+            self._record_action(old.id, api.TABLE_NETWORK, name, api.STACK_ACTION_UNCHANGED)
+        else:
+            self._add_part(networks.update(old, spec, self.who))
 
     def deploy_version(
         self, row_type: type[api.Secret | api.Config], spec: api.SecretSpec | api.ConfigSpec
@@ -229,8 +249,8 @@ class _Deployment:
     def remove_service(self, old: api.Service) -> None:
         self._add_part(service.remove(self.draft, old.id, self.who))
 
-    def remove_file(self, row: api.Secret | api.Config, gone: set[str]) -> None:
-        """Delete a secret or config that only the removed services in `gone` may still use."""
+    def remove_object(self, row: api.Network | api.Secret | api.Config, gone: set[str]) -> None:
+        """Delete a stack's object that only the removed services in `gone` may still use."""
         table = table_of(row)
         users = [name for name in self.view.services_using(table, row.id) if name not in gone]
         if users:
@@ -287,7 +307,7 @@ class _Deployment:
                 self.done[-1].before.CopyFrom(
                     self.view.spec(old.id, old.revision) or api.ServiceSpec()
                 )
-        elif isinstance(row, api.Secret | api.Config):
+        elif isinstance(row, api.Network | api.Secret | api.Config):
             self._record_action(row.id, table_of(row), row.spec.annotations.name, action)
 
     def _record_action(

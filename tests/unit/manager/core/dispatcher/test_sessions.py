@@ -80,7 +80,7 @@ class Manager:
 
     def next_flush(self):
         """Return the time at which the next message is due, if any is."""
-        times = (self.sessions._next_session(), self.sessions._ingress_due)
+        times = (self.sessions._next_session(), self.sessions._reach_due)
         return min((at for at in times if at is not None), default=None)
 
     def outstanding(self):

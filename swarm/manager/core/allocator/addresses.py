@@ -1,0 +1,102 @@
+"""Choose the addresses of services and tasks, and the numbers of nodes.
+
+Each search starts at a hash of the owner's id. So concurrent requests rarely collide, a released
+value is rarely reused soon, and no counter has to be stored. The store rejects duplicates.
+"""
+
+import hashlib
+from collections.abc import Iterable, Iterator
+
+from swarm import api
+from swarm.manager.core.store import View
+from swarm.manager.core.store.address_index import addresses_held_by, parse_subnet
+from swarm.manager.core.store.kinds import by_number
+from swarm.model.networks import NODE_NUMBER_MAX, overlay_networks_of
+
+# A subnet's first address, its gateway and its last address are never given out.
+_RESERVED_ADDRESSES = 3
+
+
+class AddressUnavailable(Exception):  # noqa: N818  # an expected outcome
+    """A network or address pool is full, or the network no longer exists."""
+
+
+def pick_service_addresses(
+    view: View, service: api.Service, spec: api.ServiceSpec
+) -> list[api.NetworkAddress]:
+    """Return a virtual address for each network of the spec, keeping those that the service has."""
+    networks = _require_networks(view, overlay_networks_of(spec.task))
+    if spec.endpoint.mode == api.ENDPOINT_MODE_DNSRR:
+        return []
+    kept = {address.network_id: address for address in service.addresses}
+    return [kept.get(row.id) or _pick_address(view, row, service.id) for row in networks]
+
+
+def pick_task_addresses(
+    view: View, task_id: str, references: Iterable[api.NetworkReference], *, publishes: bool
+) -> list[api.NetworkAddress]:
+    """Return a task's address on each of its networks, with the primary address first.
+
+    Published ports can't use internal or encrypted networks. If a task that `publishes` has no
+    other network, it also joins the ingress network.
+    """
+    networks = _require_networks(view, references)
+    networks.sort(key=lambda n: (n.spec.internal, n.spec.encrypted, n.spec.annotations.name))
+    if publishes and all(row.spec.internal or row.spec.encrypted for row in networks):
+        networks[:0] = filter(None, [view.ingress_network()])
+    addresses = [_pick_address(view, network, task_id) for network in networks]
+    if addresses:
+        addresses[0].primary = True
+    return addresses
+
+
+def pick_node_number(view: View, node_id: str) -> int:
+    """Return a number that no node has, or 0 if all are taken."""
+    numbers = filter(None, _search_order(node_id, NODE_NUMBER_MAX + 1))
+    return next((number for number in numbers if not view.find(api.Node, by_number, number)), 0)
+
+
+def _require_networks(view: View, references: Iterable[api.NetworkReference]) -> list[api.Network]:
+    networks: list[api.Network] = []
+    for reference in references:
+        network = view.get(api.Network, reference.network_id)
+        if network is None:
+            raise AddressUnavailable(f"network {reference.network_name} was removed")
+        networks.append(network)
+    return networks
+
+
+def _pick_address(view: View, network: api.Network, owner_id: str) -> api.NetworkAddress:
+    subnet = parse_subnet(network.subnet)
+    assert subnet is not None, "a network's subnet is validated when it is created"
+    size = subnet.num_addresses
+    usable = size - _RESERVED_ADDRESSES
+    if view.addresses.count_taken(network.id) < usable:
+        for offset in _search_order(owner_id, size):
+            ip = str(subnet.network_address + offset)
+            if 0 < offset < size - 1 and ip != network.gateway and not view.addresses.is_taken(ip):
+                return api.NetworkAddress(network_id=network.id, address=f"{ip}/{subnet.prefixlen}")
+    raise AddressUnavailable(
+        f"network {network.spec.annotations.name} has no free address: {usable} of {usable} in use"
+        + _down_node_hint(view, network)
+    )
+
+
+def _down_node_hint(view: View, network: api.Network) -> str:
+    """Return a sentence that names an unreachable node with addresses on the network, or ""."""
+    for node in view.nodes_not_ready():
+        held = (a for task in view.tasks_of_node(node.id) for a in addresses_held_by(task))
+        if any(address.network_id == network.id for address in held):
+            name = node.description.hostname or node.id
+            return f". Tasks on node {name} keep theirs until it returns or you remove it"
+    return ""
+
+
+def _search_order(owner_id: str, size: int) -> Iterator[int]:
+    """Yield each number below `size` once. `size` must be a power of two.
+
+    Each owner has its own odd step (double hashing), which keeps searches short in a crowded range.
+    """
+    digest = hashlib.sha256(owner_id.encode()).digest()
+    start, step = int.from_bytes(digest[:4]), int.from_bytes(digest[4:8]) | 1
+    return ((start + turn * step) % size for turn in range(size))

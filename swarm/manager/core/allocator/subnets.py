@@ -1,0 +1,70 @@
+"""Choose the subnets of new networks from the cluster's address pools."""
+
+import hashlib
+from collections.abc import Iterator
+from ipaddress import IPv4Network
+
+from swarm import api
+from swarm.manager.core.allocator.addresses import AddressUnavailable
+from swarm.manager.core.store import View
+from swarm.manager.core.store.address_index import parse_subnet
+from swarm.manager.core.store.ids import id_from_number
+from swarm.model.networks import (
+    INGRESS_NAME,
+    INGRESS_SUBNET,
+    LOCAL_SUBNET,
+    ROUTER_SUBNET,
+    fill_settings,
+)
+
+# Maps each range that no network may overlap to its purpose.
+RESERVED_RANGES = {
+    "0.0.0.0/8": "hosts without an address",
+    LOCAL_SUBNET: "tasks without a network",
+    "127.0.0.0/8": "loopback",
+    "169.254.0.0/16": "link-local addresses",
+    ROUTER_SUBNET: "the nodes' routers",
+    "224.0.0.0/3": "multicast and broadcast",
+}
+
+
+def default_ingress(cluster_id: str) -> api.Network:
+    """Return the ingress network that a cluster starts with."""
+    digest = hashlib.sha256(f"{cluster_id}:{INGRESS_NAME}".encode()).digest()
+    return api.Network(
+        id=id_from_number(int.from_bytes(digest[:16])),
+        spec=api.NetworkSpec(annotations=api.Annotations(name=INGRESS_NAME), ingress=True),
+        subnet=INGRESS_SUBNET,
+        gateway=str(IPv4Network(INGRESS_SUBNET)[1]),
+    )
+
+
+def pick_subnet(view: View, addresses_min: int = 0) -> IPv4Network:
+    """Return the first free subnet of the address pools, or raise AddressUnavailable.
+
+    It has the cluster's default size, unless that is too small for `addresses_min`.
+    """
+    settings = fill_settings((view.cluster() or api.Cluster()).network)
+    length = min(settings.subnet_length, 32 - addresses_min.bit_length())
+    size = 1 << (32 - length)
+    taken = sorted((int(s.network_address), int(s.broadcast_address)) for s in _taken_ranges(view))
+    for pool in map(IPv4Network, settings.address_pools):
+        start = int(pool.network_address)
+        for first, last in taken:
+            if first < start + size and start <= last:
+                start = (last // size + 1) * size
+        if start + size - 1 <= int(pool.broadcast_address):
+            return IPv4Network((start, length))
+    raise AddressUnavailable(
+        f"The address pool {', '.join(settings.address_pools)} has no free /{length} subnet. "
+        "Choose a subnet yourself, or run `swarmctl network prune`."
+    )
+
+
+def _taken_ranges(view: View) -> Iterator[IPv4Network]:
+    texts = [*RESERVED_RANGES, INGRESS_SUBNET, *(row.subnet for row in view.rows(api.Network))]
+    for node in view.nodes():
+        # Nodes report these addresses. With a prefix length, one node could block a whole pool.
+        texts += [f"{node.status.address}/32", f"{node.description.data_path.address}/32"]
+    yield from filter(None, map(parse_subnet, texts))
+    yield from view.addresses.subnets_in_use()

@@ -1,0 +1,234 @@
+"""The table that tells agents how to reach nodes, networks, services and their tasks.
+
+It is computed once per change and shared by all agent sessions. Nodes, networks and services with a
+published port go to every agent. `subscriptions.py` decides who gets the other services.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Container, Iterator
+
+from swarm import api
+from swarm.manager.core.data_paths import describe_peer
+from swarm.manager.core.quarantine import Quarantine
+from swarm.manager.core.reverse_index import ReverseIndex
+from swarm.manager.core.store import RowKey, StoreChange, View, is_down
+from swarm.manager.core.store.address_index import addresses_held_by, subnets_overlap
+from swarm.model.messages import copy_with
+from swarm.model.networks import ingress_ports, overlay_networks_of
+
+
+class ReachTable:
+    """Entries with sequence numbers, so that agents can be sent only the changes.
+
+    Each entry is a serialized ManagerMessage. Protobuf merges messages that are concatenated.
+    """
+
+    def __init__(self, quarantine: Quarantine | None = None) -> None:
+        self._quarantine = quarantine or Quarantine()
+        self._dirty_services: dict[str, None] = {}
+        self._dirty_nodes: dict[str, None] = {}
+        self._dirty_networks: dict[str, None] = {}
+        # The entries for every agent with their numbers, in the order of their last change. An
+        # empty entry marks a deletion.
+        self._public: dict[RowKey, tuple[int, bytes]] = {}
+        self.number = 0
+        # Maps the id of each service without a published port to its entry.
+        self.private: dict[str, bytes] = {}
+        # Maps each service to the ids of the networks that it or its tasks are on.
+        self.members = ReverseIndex[str]()
+        self._subnet_by_network: dict[str, str] = {}
+        # Agents keep a removed network while its tasks stop, so that these can finish their work.
+        self._removed_networks: dict[str, None] = {}
+
+    def start(self, view: View) -> None:
+        """Mark all objects of the store for the first refresh of a new table."""
+        self._dirty_nodes = {node.id: None for node in view.nodes()}
+        self._dirty_networks = {network.id: None for network in view.rows(api.Network)}
+        self._dirty_services = {service.id: None for service in view.services()}
+
+    def apply_change(self, change: StoreChange, view: View) -> None:
+        """Mark the entries that a store change may affect."""
+        row = change.row
+        if isinstance(row, api.Task):
+            is_listed = row.service_id in self.members.values_by_id or row.addresses
+            if is_listed and _backend_state(change.old) != _backend_state(change.new):
+                self._dirty_services[row.service_id] = None
+        elif isinstance(row, api.Service):
+            if row.id in self.members.values_by_id or _is_reachable(row, view):
+                self._dirty_services[row.id] = None
+        elif isinstance(row, api.Network):
+            self._dirty_networks[row.id] = None
+        elif isinstance(row, api.Node):
+            self._node_changed(row.id, change, view)
+
+    def _node_changed(self, node_id: str, change: StoreChange, view: View) -> None:
+        old, new = (row if isinstance(row, api.Node) else None for row in (change.old, change.new))
+        peer_changed = (old and describe_peer(old)) != (new and describe_peer(new))
+        if peer_changed:
+            self._dirty_nodes[node_id] = None
+        if peer_changed or is_down(old) != is_down(new):
+            for task in view.tasks_of_node(node_id):
+                if task.service_id in self.members.values_by_id or task.addresses:
+                    self._dirty_services[task.service_id] = None
+
+    @property
+    def is_dirty(self) -> bool:
+        return bool(self._dirty_services or self._dirty_nodes or self._dirty_networks)
+
+    def refresh(self, view: View) -> list[tuple[str, str]]:
+        """Recompute the entries that are out of date.
+
+        Return a (service id, network id) pair for each old or new network of a changed service.
+        """
+        for node_id in self._dirty_nodes:
+            with self._quarantine.guard(api.TABLE_NODE, node_id):
+                peer = describe_peer(view.node(node_id) or api.Node())
+                entry = _serialize(api.Assignments(nodes=[peer])) if peer else b""
+                self._publish_entry((api.TABLE_NODE, node_id), entry)
+        self._dirty_nodes.clear()
+        self._refresh_networks(view)
+        changed: list[tuple[str, str]] = []
+        for service_id in self._dirty_services:
+            with self._quarantine.guard(api.TABLE_SERVICE, service_id):
+                changed += [(service_id, key) for key in self._refresh_service(service_id, view)]
+        self._dirty_services.clear()
+        for network_id in list(self._removed_networks):
+            if not self.members.ids_with(network_id):
+                self._withdraw_network(network_id)
+        return changed
+
+    def entries_since(self, number: int) -> Iterator[bytes]:
+        """Yield the public entries changed after sequence `number`, or all live ones if it is 0."""
+        for key, (changed_at, entry) in reversed(self._public.items()):
+            if changed_at <= number:
+                return
+            if entry or number:
+                yield entry or serialize_deletion(*key)
+
+    def is_public(self, service_id: str) -> bool:
+        """Return True if every agent gets the service's entry."""
+        return bool(self._public_entry((api.TABLE_SERVICE, service_id)))
+
+    def _public_entry(self, key: RowKey) -> bytes:
+        return self._public.get(key, (0, b""))[1]
+
+    def _publish_entry(self, key: RowKey, entry: bytes) -> None:
+        if entry != self._public_entry(key):
+            self.number += 1
+            self._public.pop(key, None)
+            self._public[key] = (self.number, entry)
+
+    def _refresh_networks(self, view: View) -> None:
+        rows = {key: view.get(api.Network, key) for key in self._dirty_networks}
+        self._dirty_networks.clear()
+        for network_id, network in rows.items():
+            if network is None and network_id in self._subnet_by_network:
+                self._removed_networks[network_id] = None
+        for network in filter(None, rows.values()):
+            # An agent's firewall rules can't hold two networks with overlapping subnets.
+            for removed_id in list(self._removed_networks):
+                if subnets_overlap(network.subnet, self._subnet_by_network[removed_id]):
+                    self._withdraw_network(removed_id)
+            self._subnet_by_network[network.id] = network.subnet
+            entry = _serialize(api.Assignments(networks=[_without_labels(network)]))
+            self._publish_entry((api.TABLE_NETWORK, network.id), entry)
+
+    def _withdraw_network(self, network_id: str) -> None:
+        del self._removed_networks[network_id], self._subnet_by_network[network_id]
+        self._publish_entry((api.TABLE_NETWORK, network_id), b"")
+        self._dirty_services |= dict.fromkeys(self.members.ids_with(network_id))
+
+    def _refresh_service(self, service_id: str, view: View) -> list[str]:
+        """Recompute a service's entry. Return the networks whose agents must hear of it."""
+        service = _build_service(service_id, view, self._subnet_by_network)
+        before = self.members.values_by_id.get(service_id, ())
+        networks = {reference.network_id: None for reference in service.networks}
+        networks |= {a.network_id: None for task in service.backends for a in task.addresses}
+        entry = b""
+        if service.ports or networks:
+            entry = _serialize(api.Assignments(ingress=[service]))
+            self.members.set_values(service_id, networks)
+        else:
+            self.members.remove_id(service_id)
+        # Any node may still carry connections to the published ports of a removed service.
+        is_draining = view.service(service_id) is None and self.is_public(service_id)
+        public, private = (entry, b"") if service.ports or is_draining else (b"", entry)
+        self._publish_entry((api.TABLE_SERVICE, service_id), public)
+        is_changed = self.private.pop(service_id, b"") != private
+        if private:
+            self.private[service_id] = private
+        return list(dict.fromkeys(before) | networks) if is_changed else []
+
+
+def serialize_deletion(table: api.Table.ValueType, key: str) -> bytes:
+    """Return the entry that makes an agent forget a node, a network or a service."""
+    if table == api.TABLE_NODE:
+        return _serialize(api.Assignments(removed_node_ids=[key]))
+    if table == api.TABLE_NETWORK:
+        return _serialize(api.Assignments(removed_network_ids=[key]))
+    return _serialize(api.Assignments(ingress=[api.IngressService(service_id=key)]))
+
+
+def _serialize(assignments: api.Assignments) -> bytes:
+    return api.ManagerMessage(assignments=assignments).SerializeToString()
+
+
+def _without_labels(network: api.Network) -> api.Network:
+    bare = copy_with(network)
+    bare.ClearField("meta")
+    bare.spec.ClearField("options")
+    bare.spec.annotations.ClearField("labels")
+    return bare
+
+
+def _build_service(service_id: str, view: View, network_ids: Container[str]) -> api.IngressService:
+    """Describe a service and its tasks. Addresses outside `network_ids` are left out."""
+    entry = api.IngressService(service_id=service_id)
+    service = view.service(service_id)
+    if service is not None:
+        spec = view.spec(service.id, service.revision) or api.ServiceSpec()
+        entry.service_name = service.name
+        entry.ports.extend(ingress_ports(service.ports))
+        entry.addresses.extend(service.addresses)
+        entry.networks.extend(overlay_networks_of(spec.task))
+        entry.each_task = spec.endpoint.mode == api.ENDPOINT_MODE_DNSRR
+    has_ports = bool(entry.ports)
+    for task in view.tasks_of_service(service_id):
+        node = view.node(task.node_id) if has_ports or task.addresses else None
+        if node is None or (service is None and is_down(node)):
+            continue
+        addresses = [a for a in addresses_held_by(task) if a.network_id in network_ids]
+        ready = service is not None and _is_ready(task) and not is_down(node)
+        if ready or addresses:
+            entry.backends.add(
+                task_id=task.id,
+                node_id=node.id,
+                node_number=node.number,
+                slot=task.slot,
+                addresses=addresses,
+                ready=ready,
+                # Older agents don't know `ready`, and send connections to every endpoint.
+                endpoints=task.status.endpoints if ready else (),
+            )
+    return entry
+
+
+def _is_reachable(service: api.Service, view: View) -> bool:
+    """Return True if the service publishes an ingress port or joins an overlay network."""
+    spec = view.spec(service.id, service.revision)
+    return bool(ingress_ports(service.ports) or (spec and overlay_networks_of(spec.task)))
+
+
+def _is_ready(task: api.Task) -> bool:
+    return task.status.state == api.TASK_STATE_RUNNING == task.desired_state
+
+
+def _backend_state(task: object) -> object:
+    """Return the parts of a task that can change its service's entry, for a comparison."""
+    return _backend_endpoints(task), addresses_held_by(task)
+
+
+def _backend_endpoints(task: object) -> list[api.PortEndpoint] | None:
+    """Return the endpoints at which a task receives traffic, or None if it gets none."""
+    return list(task.status.endpoints) if isinstance(task, api.Task) and _is_ready(task) else None

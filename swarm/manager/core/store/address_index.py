@@ -1,0 +1,112 @@
+"""Tracks the subnets, addresses and node numbers in use, so that none is given out twice."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from functools import lru_cache
+from ipaddress import IPv4Network
+
+from swarm import api
+from swarm.model.limits import NETWORKS_MAX
+from swarm.model.networks import ip_of
+from swarm.model.tasks import is_terminal
+
+
+def holds_addresses(task: api.Task) -> bool:
+    """Return True if the task's addresses are in use.
+
+    A task on a node that is down may still run. It keeps its addresses until it is orphaned.
+    """
+    return not is_terminal(task)
+
+
+def addresses_held_by(row: object) -> list[api.NetworkAddress]:
+    """Return the addresses that a service or task uses. Any other value has none."""
+    if isinstance(row, api.Service) or (isinstance(row, api.Task) and holds_addresses(row)):
+        return list(row.addresses)
+    return []
+
+
+class AddressIndex:
+    """Counts the holders of each IP address. A draft's index builds on that of its `base`.
+
+    Addresses are unique across networks, because the stopping tasks of a removed network may share
+    their subnet with a new network.
+    """
+
+    def __init__(self, base: AddressIndex | None = None) -> None:
+        self._base = base
+        self.holders_by_ip: dict[str, int] = {}
+        self.count_by_network: dict[str, int] = {}
+        # The number of IP addresses with several holders. A transaction must not increase it.
+        self.duplicates = 0
+        # One address of each network is kept, which tells its subnet after the network's removal.
+        self._sample_by_network: dict[str, str] = {}
+
+    def move_holder(
+        self, old: api.Task | api.Service | None, new: api.Task | api.Service | None
+    ) -> None:
+        """Update the counts after a task or service was created, changed or deleted."""
+        if old is not None and old.addresses:
+            self._count_addresses(addresses_held_by(old), -1)
+        if new is not None and new.addresses:
+            self._count_addresses(addresses_held_by(new), +1)
+
+    def is_taken(self, ip: str) -> bool:
+        """Return True if the address is in use, even if an uncommitted change releases it."""
+        in_base = self._base is not None and self._base.is_taken(ip)
+        return in_base or self.holders_by_ip.get(ip, 0) > 0
+
+    def count_taken(self, network_id: str) -> int:
+        in_base = self._base.count_taken(network_id) if self._base is not None else 0
+        return in_base + self.count_by_network.get(network_id, 0)
+
+    def subnets_in_use(self) -> list[IPv4Network]:
+        """Return the subnets in which an address is held, including those of removed networks."""
+        in_base = self._base.subnets_in_use() if self._base is not None else []
+        return [*in_base, *filter(None, map(parse_subnet, self._sample_by_network.values()))]
+
+    def _count_addresses(self, addresses: Iterable[api.NetworkAddress], sign: int) -> None:
+        for address in addresses:
+            holders = _add_count(self.holders_by_ip, ip_of(address), sign)
+            self.duplicates += (holders > 1) - (holders - sign > 1)
+            if _add_count(self.count_by_network, address.network_id, sign):
+                self._sample_by_network.setdefault(address.network_id, address.address)
+            else:
+                del self._sample_by_network[address.network_id]
+
+
+def _add_count(counts: dict[str, int], key: str, sign: int) -> int:
+    count = counts[key] = counts.get(key, 0) + sign
+    if not count:
+        del counts[key]
+    return count
+
+
+@lru_cache(maxsize=4 * NETWORKS_MAX)
+def parse_subnet(text: str) -> IPv4Network | None:
+    """Return the subnet of a text such as "10.0.1.31/24", or None if it isn't valid IPv4."""
+    try:
+        return IPv4Network(text, strict=False)
+    except ValueError:
+        return None
+
+
+def subnets_overlap(one: str, other: str) -> bool:
+    first, second = parse_subnet(one), parse_subnet(other)
+    return first is not None and second is not None and first.overlaps(second)
+
+
+def network_conflict(network: api.Network, others: Iterable[api.Network]) -> str | None:
+    """Return an error message if the network can't exist together with the others."""
+    for other in others:
+        if other.id == network.id:
+            continue
+        if subnets_overlap(network.subnet, other.subnet):
+            return (
+                f"subnet {network.subnet} overlaps with {other.subnet} of network "
+                f"{other.spec.annotations.name}. Choose another subnet, or leave it out."
+            )
+        if network.spec.ingress and other.spec.ingress:
+            return f"ingress network {other.spec.annotations.name} is already present"
+    return None

@@ -1,0 +1,160 @@
+"""Give networks to a cluster that an older version created.
+
+An older manager stops when it reads a network, and an older agent can't connect tasks to one. So
+the leader waits until the nodes are upgraded. It then numbers them, creates the ingress network and
+moves each stack onto its default network. Raising the cluster's feature level ends the upgrade.
+Each step follows from the store, so a new leader continues the work.
+"""
+
+from collections.abc import Sequence
+from itertools import islice
+
+from swarm import api
+from swarm.manager.core.allocator.addresses import pick_node_number
+from swarm.manager.core.allocator.revision import next_revision
+from swarm.manager.core.allocator.subnets import default_ingress, pick_subnet
+from swarm.manager.core.data_paths import why_no_networks
+from swarm.manager.core.quarantine import Quarantine
+from swarm.manager.core.store import Draft, Ids, View, is_down, precondition
+from swarm.manager.core.store.snapshot import FEATURE_LEVEL
+from swarm.model.messages import copy_with
+from swarm.model.modes import is_job
+from swarm.model.stacks import STACK_LABEL, short_name, stack_of
+from swarm.model.tasks import is_desired_running
+
+_LEVEL_BEFORE_NETWORKS = 1
+# The upgrade changes at most this many nodes or services in one pass, to keep each pass short.
+_ROWS_PER_PASS = 20
+
+_Member = tuple[api.Service, api.ServiceSpec]
+
+
+def is_upgrading(view: View) -> bool:
+    """Return True if the cluster can't have networks yet."""
+    cluster = view.cluster()
+    return cluster is not None and cluster.feature_level == _LEVEL_BEFORE_NETWORKS
+
+
+def outdated_nodes(view: View) -> list[api.Node]:
+    """Return the nodes that the upgrade waits for. Workers that are down don't count.
+
+    An upgraded node always reports a data path, even if it only says what the node lacks.
+    """
+    managers = {member.node_id for member in view.members() if not member.removed}
+    return [
+        node
+        for node in view.nodes()
+        if not node.description.HasField("data_path") and (node.id in managers or not is_down(node))
+    ]
+
+
+class Upgrade:
+    """Performs the upgrade on the leader. Call `node_changed` for every node at first."""
+
+    def __init__(self, ids: Ids, quarantine: Quarantine) -> None:
+        self._ids = ids
+        self._quarantine = quarantine
+        self._unnumbered: dict[str, None] = {}
+        self.has_work = False
+
+    def node_changed(self, node_id: str, view: View) -> None:
+        """Check the upgrade again after a node was added, changed or removed."""
+        if _needs_number(view.node(node_id)):
+            self._unnumbered[node_id] = None
+        self.has_work = bool(self._unnumbered) or is_upgrading(view)
+
+    def write_step(self, draft: Draft) -> None:
+        """Write the next step of the upgrade to the draft, if one is possible."""
+        if not self.has_work:
+            return
+        cluster, upgrading = draft.cluster(), is_upgrading(draft)
+        if cluster is None or (upgrading and outdated_nodes(draft.base)):
+            self.has_work = False
+        elif self._unnumbered:
+            self._number_nodes(draft)
+        elif not upgrading:
+            self.has_work = False
+        elif draft.ingress_network() is None:
+            draft.create(default_ingress(cluster.id))
+        elif not self._move_next_stack(draft):
+            draft.replace(copy_with(cluster, feature_level=FEATURE_LEVEL))
+
+    def _number_nodes(self, draft: Draft) -> None:
+        for node_id in list(islice(self._unnumbered, _ROWS_PER_PASS)):
+            del self._unnumbered[node_id]
+            node = draft.node(node_id)
+            if node and _needs_number(node) and (number := pick_node_number(draft, node_id)):
+                draft.replace(copy_with(node, number=number))
+
+    def _move_next_stack(self, draft: Draft) -> bool:
+        """Start moving services onto their stack's network. Return False if none is left.
+
+        This is a rolling update, because tasks without an address can't look up each other's names.
+        """
+        if all(map(why_no_networks, draft.nodes())):
+            return False
+        for stack, members in _members_by_stack(draft).items():
+            # The only service of a stack has nobody to look up, so its tasks keep running.
+            waiting = [m for m in members if len(members) > 1 and self._must_move(draft, *m)]
+            for service, spec in waiting[:_ROWS_PER_PASS]:
+                with self._quarantine.guard(api.TABLE_SERVICE, service.id):
+                    network = draft.get_by_name(api.Network, f"{stack}_default")
+                    if network is None:
+                        draft.create(self._build_network(draft, stack, members))
+                        break
+                    _move_service(draft, service, spec, network)
+            if waiting:
+                return True
+        return False
+
+    def _must_move(self, view: View, service: api.Service, spec: api.ServiceSpec) -> bool:
+        if spec.task.networks or self._quarantine.contains(api.TABLE_SERVICE, service.id):
+            return False
+        # An update would run a job or a finished service again, such as a database migration.
+        tasks = view.tasks_of_service(service.id)
+        return not is_job(spec) and (not tasks or any(map(is_desired_running, tasks)))
+
+    def _build_network(self, view: View, stack: str, members: Sequence[_Member]) -> api.Network:
+        """Return a stack's default network, with room for twice its services and replicas."""
+        nodes = len(view.nodes())
+        subnet = pick_subnet(
+            view, 2 * sum(1 + (s.replicated.replicas or nodes) for _, s in members)
+        )
+        annotations = api.Annotations(name=f"{stack}_default", labels={STACK_LABEL: stack})
+        spec = api.NetworkSpec(annotations=annotations)
+        return api.Network(
+            id=self._ids.new(), spec=spec, subnet=str(subnet), gateway=str(subnet[1])
+        )
+
+
+def _needs_number(node: api.Node | None) -> bool:
+    return node is not None and not node.number and node.description.HasField("data_path")
+
+
+def _members_by_stack(view: View) -> dict[str, list[_Member]]:
+    members: dict[str, list[_Member]] = {}
+    for service in view.services():
+        spec = view.spec(service.id, service.revision)
+        if spec is not None and (stack := stack_of(spec.annotations.labels)):
+            members.setdefault(stack, []).append((service, spec))
+    return members
+
+
+def _move_service(
+    draft: Draft, service: api.Service, spec: api.ServiceSpec, network: api.Network
+) -> None:
+    name = short_name(stack_of(spec.annotations.labels), service.name)
+    spec = copy_with(spec)
+    spec.task.networks.add(
+        network_id=network.id,
+        network_name=network.spec.annotations.name,
+        aliases=dict.fromkeys([name, *spec.aliases]),
+        implicit=True,
+    )
+    spec.ClearField("aliases")
+    moved, revision = next_revision(draft, service, spec, "upgrade")
+    # A rollback would take the service off the network again.
+    moved.previous_revision = 0
+    with draft.group(("upgrade", service.id), [precondition(network)]):
+        draft.replace(moved)
+        draft.create(revision)

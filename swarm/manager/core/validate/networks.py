@@ -1,0 +1,234 @@
+"""Transactions that create and remove networks, and validation of the references to them."""
+
+import re
+from ipaddress import IPv4Address, IPv4Network
+
+from swarm import api
+from swarm.manager.core.allocator.addresses import AddressUnavailable
+from swarm.manager.core.allocator.subnets import RESERVED_RANGES, pick_subnet
+from swarm.manager.core.store import Draft, Ids, View
+from swarm.manager.core.store.address_index import network_conflict, parse_subnet, subnets_overlap
+from swarm.manager.core.upgrade import is_upgrading, outdated_nodes
+from swarm.manager.core.validate import objects, resolve
+from swarm.manager.core.validate.annotations import check_labels, check_name
+from swarm.manager.core.validate.errors import ErrorCode, InvalidRequest
+from swarm.model import networks
+from swarm.model.limits import ALIASES_MAX, NETWORKS_MAX, NETWORKS_PER_SERVICE_MAX, PORT_MAX
+from swarm.model.messages import copy_with
+from swarm.model.stacks import RUN_LABEL
+
+# A /30 subnet has one address for a task, and smaller subnets have none.
+_PREFIX_LENGTH_MAX = 30
+_DATA_PATH_PORT_MIN = 1024
+_ALIAS = re.compile(r"(?=.{1,253}\Z)[A-Za-z0-9_-]{1,63}(\.[A-Za-z0-9_-]{1,63})*")
+
+
+def create(view: View, spec: api.NetworkSpec, ids: Ids, who: str) -> api.Transaction:
+    """Build a transaction that creates a network with the first id from `ids`.
+
+    A new ingress network replaces the current one, unless a service publishes a port.
+    """
+    _check_spec(spec)
+    _check_cluster(view)
+    transaction = api.Transaction()
+    if spec.ingress and (replaced := view.ingress_network()) is not None:
+        transaction = remove(view, replaced.id, who)
+        view = Draft(view)
+        view.delete(api.TABLE_NETWORK, replaced.id)
+    objects.check_name_free(view, api.Network, spec.annotations.name)
+    subnet = _choose_subnet(view, spec)
+    gateway = spec.gateway or str(subnet[1])
+    network = api.Network(id=ids.new(), spec=spec, subnet=str(subnet), gateway=gateway)
+    if message := network_conflict(network, view.rows(api.Network)):
+        raise InvalidRequest(message, ErrorCode.FAILED_PRECONDITION)
+    transaction.MergeFrom(objects.create(network, who))
+    return transaction
+
+
+def remove(view: View, network_id: str, who: str) -> api.Transaction:
+    """Build a transaction that deletes a network. Raise InvalidRequest if services use it.
+
+    Tasks that are stopping don't prevent this. They keep their addresses until they have ended.
+    """
+    if network_id in networks.PREDEFINED:
+        raise InvalidRequest(
+            f"{network_id} is a pre-defined network and cannot be removed",
+            ErrorCode.FAILED_PRECONDITION,
+        )
+    if objects.require(view, api.Network, network_id).spec.ingress:
+        for service in view.services():
+            if networks.ingress_ports(service.ports):
+                raise InvalidRequest(
+                    f"ingress network cannot be removed because service {service.name} depends "
+                    "on it. Remove all published ports first.",
+                    ErrorCode.FAILED_PRECONDITION,
+                )
+    return objects.remove(view, api.Network, network_id, who)
+
+
+def find_network(view: View, reference: str) -> api.Network:
+    """Return the stored or predefined network with this id, name or id prefix."""
+    if reference in networks.PREDEFINED:
+        spec = api.NetworkSpec(annotations=api.Annotations(name=reference))
+        return api.Network(id=reference, spec=spec)
+    return resolve.find_object(view, api.Network, reference)
+
+
+def resolve_references(view: View, spec: api.ServiceSpec) -> None:
+    """Fill in the id and name of each network of a service, and check that it may join them."""
+    if len(spec.task.networks) > NETWORKS_PER_SERVICE_MAX:
+        raise InvalidRequest(f"a service can join at most {NETWORKS_PER_SERVICE_MAX} networks")
+    joined: set[str] = set()
+    for reference in spec.task.networks:
+        network = find_network(view, reference.network_id or reference.network_name)
+        reference.network_id, reference.network_name = network.id, network.spec.annotations.name
+        reference.encrypted = network.spec.encrypted
+        if network.id in joined:
+            raise InvalidRequest(f"service is already attached to network {reference.network_name}")
+        joined.add(network.id)
+        _check_joinable(network, spec)
+        _check_aliases(reference)
+
+
+def check_exist(view: View, service: api.Service, revision: int, earlier: api.ServiceSpec) -> None:
+    """Raise InvalidRequest if a network of the service's earlier revision has been removed."""
+    for reference in networks.overlay_networks_of(earlier.task):
+        if view.get(api.Network, reference.network_id) is None:
+            raise InvalidRequest(
+                f"Service {service.name} can't return to revision {revision}: network "
+                f"{reference.network_name} was removed. See its other revisions with "
+                f"`swarmctl history service {service.name}`.",
+                ErrorCode.FAILED_PRECONDITION,
+            )
+
+
+def update(network: api.Network, spec: api.NetworkSpec, who: str) -> api.Transaction:
+    """Build a transaction that gives a stack's network the spec from a changed stack file.
+
+    Raise InvalidRequest if running tasks would be affected. Docker silently ignores such changes.
+    """
+    _check_spec(spec)
+    differs = {
+        "subnet": spec.subnet not in ("", network.subnet),
+        "gateway": spec.gateway not in ("", network.gateway),
+        "internal": spec.internal != network.spec.internal,
+        "encrypted": spec.encrypted != network.spec.encrypted,
+    }
+    if changed := [setting for setting, is_changed in differs.items() if is_changed]:
+        raise InvalidRequest(
+            f"`{changed[0]}` can't be changed on an existing network. Give the network another "
+            "name in the file, or remove the stack first.",
+            ErrorCode.FAILED_PRECONDITION,
+        )
+    updated = copy_with(network)
+    updated.spec.CopyFrom(spec)
+    return objects.replace(updated, who)
+
+
+def check_settings(settings: api.NetworkSettings) -> None:
+    """Raise InvalidRequest if the network settings of a new cluster are invalid."""
+    for pool in settings.address_pools:
+        shortest = _require_subnet("default-addr-pool", pool).prefixlen
+        if not shortest <= settings.subnet_length <= _PREFIX_LENGTH_MAX:
+            raise InvalidRequest(
+                f"default-addr-pool-mask-length must be from {shortest} to {_PREFIX_LENGTH_MAX} "
+                f"for the pool {pool}"
+            )
+    if not _DATA_PATH_PORT_MIN <= settings.data_path_port <= PORT_MAX:
+        raise InvalidRequest(f"data-path-port must be from {_DATA_PATH_PORT_MIN} to {PORT_MAX}")
+
+
+def _check_spec(spec: api.NetworkSpec) -> None:
+    name = spec.annotations.name
+    check_name("network", name)
+    check_labels("network labels", spec.annotations.labels)
+    if name in networks.PREDEFINED:
+        raise InvalidRequest(f"{name} is a pre-defined network. Choose another name.")
+    if spec.ingress and (spec.attachable or spec.internal or spec.encrypted):
+        raise InvalidRequest("the ingress network can't be attachable, internal or encrypted")
+    if spec.subnet:
+        _check_subnet(spec)
+    elif spec.gateway:
+        raise InvalidRequest("A gateway needs a subnet. Give the subnet too.")
+
+
+def _check_subnet(spec: api.NetworkSpec) -> None:
+    subnet = _require_subnet("subnet", spec.subnet)
+    for reserved, purpose in RESERVED_RANGES.items():
+        if subnets_overlap(spec.subnet, reserved):
+            raise InvalidRequest(
+                f"subnet {subnet} overlaps with {reserved}, which is reserved for {purpose}. "
+                "Choose another subnet."
+            )
+    try:
+        is_inside = not spec.gateway or subnet[0] < IPv4Address(spec.gateway) < subnet[-1]
+    except ValueError:
+        is_inside = False
+    if not is_inside:
+        raise InvalidRequest(f"the gateway must be an address from {subnet[1]} to {subnet[-2]}")
+
+
+def _require_subnet(setting: str, text: str) -> IPv4Network:
+    subnet = parse_subnet(text)
+    if subnet is None or subnet.prefixlen > _PREFIX_LENGTH_MAX:
+        raise InvalidRequest(
+            f"invalid {setting} '{text}'. Give an IPv4 range such as 10.0.9.0/24, with a prefix "
+            f"length of at most {_PREFIX_LENGTH_MAX}."
+        )
+    if str(subnet) != text:
+        raise InvalidRequest(f"invalid {setting} {text}: it should be {subnet}")
+    return subnet
+
+
+def _check_cluster(view: View) -> None:
+    """Raise InvalidRequest if the cluster can't have another network now."""
+    if is_upgrading(view):
+        names = ", ".join(node.description.hostname for node in outdated_nodes(view)[:10])
+        advice = f"Upgrade or remove these nodes: {names}." if names else "Try again in a moment."
+        raise InvalidRequest(
+            f"Networks can't be created until the cluster's upgrade is finished. {advice}",
+            ErrorCode.FAILED_PRECONDITION,
+        )
+    if len(view.rows(api.Network)) >= NETWORKS_MAX:
+        raise InvalidRequest(
+            f"A cluster can have at most {NETWORKS_MAX} networks. Run `swarmctl network prune`.",
+            ErrorCode.FAILED_PRECONDITION,
+        )
+
+
+def _choose_subnet(view: View, spec: api.NetworkSpec) -> IPv4Network:
+    if spec.subnet or spec.ingress:
+        return IPv4Network(spec.subnet or networks.INGRESS_SUBNET)
+    try:
+        return pick_subnet(view)
+    except AddressUnavailable as error:
+        raise InvalidRequest(str(error), ErrorCode.FAILED_PRECONDITION) from None
+
+
+def _check_joinable(network: api.Network, spec: api.ServiceSpec) -> None:
+    name = network.spec.annotations.name
+    if network.spec.ingress:
+        raise InvalidRequest(
+            f'Service cannot be explicitly attached to the ingress network "{name}"'
+        )
+    if network.id in networks.PREDEFINED:
+        if len(spec.task.networks) > 1:
+            raise InvalidRequest(f"network {name} can't be combined with other networks")
+        if network.id == networks.NONE and spec.endpoint.ports:
+            raise InvalidRequest("a service on the network none can't publish ports")
+    elif RUN_LABEL in spec.annotations.labels and not network.spec.attachable:
+        raise InvalidRequest(
+            f"network {name} not manually attachable. Create it with --attachable, or use "
+            "`swarmctl service create`.",
+            ErrorCode.FAILED_PRECONDITION,
+        )
+
+
+def _check_aliases(reference: api.NetworkReference) -> None:
+    if len(reference.aliases) > ALIASES_MAX:
+        raise InvalidRequest(f"a service can have at most {ALIASES_MAX} aliases on a network")
+    for alias in reference.aliases:
+        if not _ALIAS.fullmatch(alias):
+            raise InvalidRequest(
+                f"alias '{alias}' is not a valid DNS name. Use letters, digits, '_', '-' and '.'."
+            )
