@@ -22,7 +22,7 @@ import grpc
 from swarm import api
 from swarm.api.v1.control_pb2_grpc import ControlStub
 from swarm.api.v1.daemon_pb2_grpc import DaemonStub
-from swarm.local.tasks import remove_all
+from swarm.local.tasks import identity_of, remove_all
 from swarm.worker.runtime.monitored.power_failure import kill_node
 
 READY_TIMEOUT_S = 20.0
@@ -311,8 +311,9 @@ class Daemons:
     def close(self) -> None:
         for one in self.all:
             one.stop_hard()
-        # This also removes the tasks' secrets, which are on a tmpfs outside the state folder.
-        remove_all({one.state_dir / "worker" / "runtime": None for one in self.all}, "")
+        # This also removes routers and secrets, which are outside the state folders.
+        states = [one.state_dir for one in self.all]
+        remove_all({state / "worker" / "runtime": identity_of(state) for state in states}, "")
         logs = {one.name: one.log() for one in self.all}
         shutil.rmtree(self.folder, ignore_errors=True)
         if self.check_logs:

@@ -15,6 +15,10 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import TypeVar
 
+from swarm.local.tasks import identity_of
+from swarm.worker.core.network.facts import router_mark
+from swarm.worker.runtime.port import Identity
+
 T = TypeVar("T")
 
 UP_TIMEOUT_S = 120.0
@@ -137,10 +141,12 @@ class Locals:
         return local
 
     def close(self) -> None:
+        identities = [identity_of(path.parent) for path in self._root.glob("*/*/node.json")]
         for local in self._made:
             if local.folder.exists():
                 local.do("local", "down")
         left = [*processes_of(self._root), *mounts_of(self._root), *self._root.iterdir()]
+        left += [path for each in identities if each for path in network_files_of(each)]
         shutil.rmtree(self._root)
         assert not left
 
@@ -161,6 +167,13 @@ def processes_of(folder: Path) -> list[str]:
         if mark in words or any(link.startswith(mark) for link in links):
             found.append(f"{entry.name} {words.decode(errors='replace')}")
     return found
+
+
+def network_files_of(identity: Identity) -> list[Path]:
+    """Return the network namespaces of a node and its tasks, and its Docker plugin's socket."""
+    mark = router_mark(identity.cluster_id, identity.node_id)
+    patterns = (f"netns/*{mark}*", f"netns/*{identity.cluster_id}", f"docker/plugins/*{mark}*")
+    return [path for pattern in patterns for path in Path("/run").glob(pattern)]
 
 
 def mounts_of(folder: Path) -> list[str]:

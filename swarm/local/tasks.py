@@ -1,4 +1,4 @@
-"""Kill or remove a node's tasks while its daemon isn't running.
+"""Kill or remove a node's tasks and its router while its daemon isn't running.
 
 `python -m swarm.local.tasks DIR` removes the tasks of the node whose state folder is DIR.
 """
@@ -7,14 +7,13 @@ from __future__ import annotations
 
 import asyncio
 import json
-import shutil
 import sys
 from collections.abc import Mapping
 from pathlib import Path
 
 from swarm.local.record import LocalNode
 from swarm.model.runtimes import DRIVERS
-from swarm.worker.network.redirect import Redirect, RedirectError
+from swarm.worker.network.router import remove_router
 from swarm.worker.runtime.monitored.power_failure import kill_node
 from swarm.worker.runtime.port import Identity, Runtime, RuntimeConfig, RuntimeFailed
 from swarm.worker.runtime.select import driver_class
@@ -24,7 +23,9 @@ def cut_power(node: LocalNode, docker_host: str) -> None:
     """Kill all tasks of a node whose daemon is already dead, or raise RuntimeFailed."""
     kill_node(node.runtime_dir)
     identity = identity_of(node.state_dir)
-    asyncio.run(_remove_redirect(node.runtime_dir, identity))
+    # The kernel would otherwise keep answering other nodes' pings and forwarding published ports.
+    if problems := _remove_router(identity):
+        raise RuntimeFailed(problems[0])
     for runtime in _used_runtimes(node.runtime_dir, identity, docker_host):
         if runtime.capabilities.has_engine:
             asyncio.run(_kill_containers(runtime))
@@ -39,7 +40,7 @@ async def _kill_containers(runtime: Runtime) -> None:
 
 
 def remove_all(places: Mapping[Path, Identity | None], docker_host: str) -> list[str]:
-    """Remove all tasks in these runtime folders, including their mounts and namespaces.
+    """Remove all tasks in these runtime folders, including their mounts and the nodes' routers.
 
     Return an error message for each removal that failed.
     """
@@ -50,20 +51,18 @@ def remove_all(places: Mapping[Path, Identity | None], docker_host: str) -> list
     return [problem for problems in asyncio.run(remove()) for problem in problems]
 
 
-async def _remove_redirect(folder: Path, identity: Identity | None) -> list[str]:
-    """Remove the nftables rules that a killed agent left behind, and return any errors."""
-    has_containers = any(driver.capabilities.runs_containers for driver in _used_drivers(folder))
-    if identity is None or not has_containers or not shutil.which("nft"):
-        return []
+def _remove_router(identity: Identity | None) -> list[str]:
+    """Remove the node's router if it has one, and return any errors."""
     try:
-        await Redirect(identity.cluster_id, identity.node_id, "").uninstall()
-    except RedirectError as error:
-        return [str(error)]
+        if identity is not None:
+            remove_router(identity)
+    except OSError as error:
+        return [f"cannot remove the node's router: {error}"]
     return []
 
 
 async def _remove_in(folder: Path, identity: Identity | None, docker_host: str) -> list[str]:
-    problems = await _remove_redirect(folder, identity)
+    problems: list[str] = []
     for runtime in _used_runtimes(folder, identity, docker_host):
         try:
             for task in await runtime.list():
@@ -72,7 +71,7 @@ async def _remove_in(folder: Path, identity: Identity | None, docker_host: str) 
             problems.append(str(error))
         finally:
             await runtime.close()
-    return problems
+    return problems + await asyncio.to_thread(_remove_router, identity)
 
 
 def _used_drivers(folder: Path) -> list[type[Runtime]]:
