@@ -122,6 +122,25 @@ swarmctl container attach backup
 # Remove all stopped containers without asking
 swarmctl container prune --force
 
+# Create a network that services and containers on all nodes can join
+swarmctl network create --attachable front
+swarmctl service create --name web --network front swarm/demo
+swarmctl run -d --name tools swarm/demo
+# Let a container reach the services on a network
+swarmctl network connect front tools
+# List the networks
+swarmctl network ls
+# Show a network's subnet, and the addresses of its services and tasks
+swarmctl network inspect --verbose front
+# Take a container off a network
+swarmctl network disconnect front tools
+swarmctl rm --force tools
+swarmctl service rm web
+# Remove a network that no service uses
+swarmctl network rm front
+# Remove all networks that no service uses, without asking
+swarmctl network prune --force
+
 # List the volumes, and the nodes that have them
 swarmctl volume ls
 # Show in which folder a volume keeps its data

@@ -45,13 +45,15 @@ def inspect_command(
     get_json: Callable[[Client, str], Json],
     to_text: Callable[[Json], str] | None = None,
     *,
+    get_pretty_json: Callable[[Client, str], Json] | None = None,
     separator: str = "",
     usage: str | None = None,
 ) -> click.Command:
     """Return an `inspect` command.
 
     With `to_text`, the command offers --pretty and prints an object only once, even if it is named
-    twice. `separator` goes between the pretty-printed objects.
+    twice. `separator` goes between the pretty-printed objects. If `get_pretty_json` is given,
+    --pretty uses it instead of `get_json`.
     """
     summary = f"Display detailed information on one or more {noun}s"
 
@@ -64,10 +66,12 @@ def inspect_command(
     ) -> None:
         if pretty and format:
             raise CliError("--format is incompatible with human friendly format")
-        objects, errors = find_each(references, partial(get_json, session.client))
+        pretty = pretty or format == "pretty"
+        lookup = get_pretty_json if pretty and get_pretty_json else get_json
+        objects, errors = find_each(references, partial(lookup, session.client))
         if to_text:
             objects = list({item["ID"]: item for item in objects}.values())
-        if to_text and (pretty or format == "pretty"):
+        if to_text and pretty:
             click.echo(separator.join(map(to_text, objects)), nl=False)
             if errors:
                 raise CliError("\n".join(errors))

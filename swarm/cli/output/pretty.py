@@ -24,6 +24,8 @@ def service_text(service: Json, now_ns: int) -> str:
     lines += _container_lines(task["ContainerSpec"])
     lines += _log_driver(task.get("LogDriver"))
     lines += _resource_lines(task.get("Resources"))
+    if "Networks" in task:
+        lines.append(f"Networks: {' '.join(joined['Target'] for joined in task['Networks'])}")
     lines.append(f"Endpoint Mode:\t{spec.get('EndpointSpec', {}).get('Mode', '')}")
     lines += _port_lines(service["Endpoint"].get("Ports", []))
     lines += _health_lines(task["ContainerSpec"].get("Healthcheck"))
@@ -264,6 +266,7 @@ def node_text(node: Json) -> str:
         f" CPUs:\t\t\t{resources.get('NanoCPUs', 0) // units.NANO_CPUS}",
         f" Memory:\t\t{units.bytes_size(resources.get('MemoryBytes', 0))}",
     ]
+    lines += _data_path_lines(description.get("DataPath", {}))
     lines += _engine_lines(description.get("Engine", {}))
     lines += _tls_lines(description.get("TLSInfo"))
     return "\n".join(lines) + "\n"
@@ -283,6 +286,19 @@ def _manager_lines(manager: Json | None) -> list[str]:
         f" Address:\t\t{manager.get('Addr', '')}",
         f" Raft Status:\t\t{manager['Reachability'].capitalize()}",
         f" Leader:\t\t{'Yes' if manager.get('Leader') else 'No'}",
+    ]
+
+
+def _data_path_lines(path: Json) -> list[str]:
+    if "Lacks" in path:
+        return ["Networks:", f" Unavailable:\t\t{path['Lacks']}"]
+    if "Addr" not in path:
+        return []
+    return [
+        "Networks:",
+        f" Data Path Address:\t{path['Addr']}",
+        f" MTU:\t\t\t{path.get('MTU', 0)}",
+        f" Encryption:\t\t{'WireGuard' if 'WireguardKey' in path else 'Unavailable'}",
     ]
 
 

@@ -18,8 +18,10 @@ from swarm.cli.output.names import display_image, matches_prefixes, natural_key
 from swarm.cli.output.pretty import service_text
 from swarm.cli.output.tables import Column, print_list
 from swarm.cli.service.tasks import list_tasks, task_flags
+from swarm.client import Client
 from swarm.model.docker.enum_names import PROTOCOL
-from swarm.model.docker.service import service_to_json
+from swarm.model.docker.json_values import Json
+from swarm.model.docker.service import readable_spec_to_json, service_to_json
 from swarm.model.units import truncate_id
 
 FILTERS = ("id", "label", "mode", "name")
@@ -125,10 +127,18 @@ def ps(session: Session, services: tuple[str, ...], **flags: Any) -> None:
         raise CliError("\n".join(error.removeprefix("Error: ") for error in errors))
 
 
+def _get_readable_json(client: Client, reference: str) -> Json:
+    view = client.services.get(reference)
+    shown = service_to_json(view)
+    shown["Spec"] |= readable_spec_to_json(view.spec)
+    return shown
+
+
 inspect = inspect_command(
     "service",
     lambda client, name: service_to_json(client.services.get(name)),
     lambda service: service_text(service, time.time_ns()),
+    get_pretty_json=_get_readable_json,
 )
 
 

@@ -30,6 +30,7 @@ class Cluster:
     """The state shared by the fake managers. `place` stands in for the reconciler."""
 
     nodes: dict[str, api.NodeView] = field(default_factory=dict)
+    networks: dict[str, api.Network] = field(default_factory=dict)
     previous: dict[str, api.ServiceSpec] = field(default_factory=dict)
     services: dict[str, api.Service] = field(default_factory=dict)
     specs: dict[str, api.ServiceSpec] = field(default_factory=dict)
@@ -371,6 +372,32 @@ class Manager(ControlServicer, DaemonServicer):
             return api.RemoveServiceResponse(service_id=found)
 
         return self._once(request, context, act)
+
+    def _find_network(self, reference: str, context: Any) -> str:
+        networks = self.cluster.networks
+        return self._find(
+            "network", networks, reference, context, lambda n: n.spec.annotations.name
+        )
+
+    def CreateNetwork(self, request: Any, context: Any) -> Any:
+        self._enter("CreateNetwork", request, context)
+        network = api.Network(id=f"id-{request.spec.annotations.name}", spec=request.spec)
+        self.cluster.networks[network.id] = network
+        return api.CreateNetworkResponse(network=network)
+
+    def GetNetwork(self, request: Any, context: Any) -> Any:
+        self._enter("GetNetwork", request, context)
+        network_id = self._find_network(request.reference, context)
+        return api.GetNetworkResponse(network=self.cluster.networks[network_id])
+
+    def ListNetworks(self, request: Any, context: Any) -> Any:
+        self._enter("ListNetworks", request, context)
+        return api.ListNetworksResponse(networks=self.cluster.networks.values())
+
+    def RemoveNetwork(self, request: Any, context: Any) -> Any:
+        self._enter("RemoveNetwork", request, context)
+        del self.cluster.networks[self._find_network(request.reference, context)]
+        return api.RemoveNetworkResponse()
 
     def _task_view(self, task: api.Task) -> api.TaskView:
         view = api.TaskView(task=task, spec=self.cluster.specs[task.service_id])

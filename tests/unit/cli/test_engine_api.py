@@ -18,23 +18,15 @@ from swarm.model.stacks import STACK_LABEL
 
 
 @pytest.mark.parametrize(
-    ("networks", "aliases"),
-    [
-        ([], ["database"]),
-        ([{"Target": "shop_default"}], []),
-        ([{"Target": "shop_default", "Aliases": ["api", "front"]}], ["front"]),
-    ],
+    ("target", "implicit"), [("shop_default", True), ("id1", True), ("shop_back", False)]
 )
-def test_aliases_are_changed_by_who_names_networks(
-    networks: list[object], aliases: list[str]
-) -> None:
-    current = api.ServiceSpec(annotations=api.Annotations(name="shop_api"), aliases=["database"])
-    body = {
-        "Name": "shop_api",
-        "Labels": {STACK_LABEL: "shop"},
-        "TaskTemplate": {"Networks": networks},
-    }
-    assert updated_spec(body, current).aliases == aliases
+def test_only_default_network_of_stack_is_implicit(target: str, implicit: bool) -> None:
+    current = api.ServiceSpec()
+    current.task.networks.add(network_id="id1", implicit=True, aliases=["old"])
+    networks = [{"Target": target, "Aliases": ["api"]}]
+    body = {"Labels": {STACK_LABEL: "shop"}, "TaskTemplate": {"Networks": networks}}
+    expected = api.NetworkReference(network_id=target, aliases=["api"], implicit=implicit)
+    assert list(updated_spec(body, current).task.networks) == [expected]
 
 
 def test_a_task_names_the_container_that_clients_find() -> None:

@@ -57,7 +57,6 @@ def test_every_field_of_a_service_outlives_an_update() -> None:
     current = _full()
     spec = service_spec_from_json(_written(current))
     preserve_service_fields(spec, current)
-    spec.aliases.extend(current.aliases)
     assert spec == current
 
 
