@@ -42,6 +42,10 @@ commands: venv  ## write docs/reference/commands from the help texts
 test-long:  ## the tests that take minutes: machines in namespaces, the guide word for word, whole stacks
 	@./tests/run -m long
 
+.PHONY: test-networks
+test-networks:  ## the network tests at full size, as root (45 minutes): [ARGS="-k churn"]
+	@SWARM_TEST_FULL_SIZE=1 ./tests/run -m long --timeout 1800 tests/e2e/networks $(ARGS)
+
 .PHONY: protos-check
 protos-check: venv  ## whether swarm/api/v1 is what protos/ says
 	@$(BIN)/python deploy/check_protos.py
@@ -93,3 +97,6 @@ bench:  ## measure beside Docker Swarm and etcd, as root: ROUNDS=N [OUT=folder f
 	$(BIN)/python -m benchmarks.failover --silent --rounds $(or $(ROUNDS),3) --worker-rounds $(or $(ROUNDS),3) $(if $(OUT),--json $(OUT)/silent.json)
 	$(BIN)/python -m benchmarks.restart $(if $(OUT),--json $(OUT)/restart.json)
 	$(BIN)/python -m benchmarks.snapshot --rounds $(or $(ROUNDS),3) $(if $(OUT),--json $(OUT)/snapshot.json)
+	for part in speed delays scale; do \
+	  $(BIN)/python -m benchmarks.networks $$part --rounds $(or $(ROUNDS),3) $(if $(OUT),--json $(OUT)/networks-$$part.json) || exit; \
+	done

@@ -27,9 +27,15 @@ OUTSIDE_NAME = "outside.example"
 SERVER = Path(__file__).with_name("server.py")
 STATE = "/var/lib/swarm"
 WAIT_S = 90.0
+# These modules appear in the command lines of swarmd and of its agent.
+SWARMD, AGENT = "swarm.node.main", "swarm.worker.main"
 
 _SOCKET = "/run/swarm/swarmd.sock"
 _SWARMCTL = f"{sys.executable} -m swarm.cli"
+_CUT_OFF = """table ip cut {
+  chain in { type filter hook prerouting priority raw; iifname eth0 drop; }
+  chain out { type filter hook postrouting priority raw; oifname eth0 drop; }
+}"""
 
 
 @dataclass(frozen=True)
@@ -74,13 +80,44 @@ class Machine(Caller):
     def start_swarmd(self, runtime: str, prefix: str = "") -> None:
         """Start swarmd without waiting for it. `prefix` is a wrapper command, such as setpriv."""
         flags = f"--runtime {runtime} --advertise-addr eth0 --state-dir {STATE}/node"
-        self.spawn("swarmd", f"{prefix} {sys.executable} -m swarm.node.main {flags}")
+        self.spawn("swarmd", f"{prefix} {sys.executable} -m {SWARMD} {flags}")
+
+    def restart_swarmd(self, runtime: str) -> None:
+        """Kill swarmd and start it again. Its tasks keep running."""
+        self.signal_processes(SWARMD)
+        until(lambda: not self.find_processes(SWARMD), WAIT_S, "swarmd has ended")
+        self.start_swarmd(runtime)
+
+    @contextmanager
+    def paused(self) -> Generator[None]:
+        """Freeze swarmd during the block. Its agent keeps running."""
+        self.signal_processes(SWARMD, "STOP")
+        try:
+            yield
+        finally:
+            self.signal_processes(SWARMD, "CONT")
+
+    @contextmanager
+    def cut_off(self) -> Generator[None]:
+        """Silently drop all IP packets to and from other machines during the block."""
+        self.run(f"nft '{_CUT_OFF}'")
+        try:
+            yield
+        finally:
+            self.run("nft delete table ip cut")
 
     def start_dockerd(self) -> None:
         """Start a Docker Engine with its usual firewall rules, and wait until it answers."""
         self.spawn("dockerd", f"dockerd --data-root {STATE}/docker --log-level warn")
         ping = "curl -s --unix-socket /run/docker.sock http://docker/_ping || true"
         until(lambda: self.shell(ping) == "OK", WAIT_S, f"dockerd answers on {self.name}")
+
+    def break_wireguard(self) -> None:
+        """Kill wireguard-go, or delete the device if the kernel has its own WireGuard."""
+        if self.find_processes("wireguard"):
+            self.signal_processes("wireguard")
+        else:
+            self.run_in_router("ip link delete wg")
 
     def find_router(self) -> str:
         """Return the name of the network namespace that is this node's router."""

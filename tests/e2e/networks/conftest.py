@@ -8,8 +8,19 @@ from collections.abc import Iterator
 import pytest
 
 from tests.daemons import check_log
-from tests.e2e.networks.cluster import Cluster, start_cluster, start_local_cluster
+from tests.e2e.networks.cluster import Cluster, Machine, start_cluster, start_local_cluster
 from tests.engine import missing_for_engine
+
+
+def start_node(node: Machine, runtime: str) -> None:
+    """Start swarmd. The machine n4 has a smaller MTU than the others, and n5 lacks wireguard-go."""
+    # With offloads, virtual links carry packets of any size and hide mistakes with the MTU.
+    node.run("ethtool --offload eth0 tx off gso off")
+    if node.name == "n4":
+        node.run("ip link set eth0 mtu 1400")
+    if node.name == "n5":
+        node.shell("rm -f /usr/bin/wireguard /usr/bin/wireguard-go")
+    node.start_swarmd(runtime)
 
 
 @pytest.fixture(scope="package")

@@ -1,0 +1,198 @@
+"""Requests keep succeeding while tasks, agents, managers, machines and firewalls fail."""
+
+from __future__ import annotations
+
+import itertools
+import random
+import socket
+import time
+from collections.abc import Generator
+from contextlib import ExitStack, closing, contextmanager, suppress
+
+import pytest
+
+from swarm.worker.network.kernel.namespace import Namespace
+from tests.e2e.networks.cluster import AGENT, WAIT_S, Cluster, Machine
+from tests.e2e.networks.kernel_state import read_settled_state, wait_for_state
+from tests.e2e.networks.settings import FULL_SIZE, runs_on
+from tests.e2e.networks.traffic import (
+    Outcome,
+    Target,
+    list_published,
+    send_traffic,
+    wait_for_more,
+    wait_until_balanced,
+)
+from tests.local_clusters import until
+
+pytestmark = pytest.mark.long
+
+REQUESTS_PER_S = 200 if FULL_SIZE else 50
+CHURN_S = 600 if FULL_SIZE else 1
+CUT_OFF_S = 20 if FULL_SIZE else 3
+FLUSHES = 50 if FULL_SIZE else 3
+
+NETLINK_NETFILTER = 12
+# These netlink groups report changes of links, IPv4 addresses, routes and rules, and of nftables.
+GROUPS_BY_PROTOCOL = {socket.NETLINK_ROUTE: 0x01 | 0x10 | 0x40 | 0x80, NETLINK_NETFILTER: 0x40}
+
+
+def start_web(cluster: Cluster) -> tuple[list[Target], list[Target]]:
+    """Start a task of `web` on each node. Return the ways to it by name and by published port.
+
+    The tasks that call `web` by name run on the managers.
+    """
+    cluster.swarmctl("network create -d overlay front")
+    cluster.create_service("web", "--replicas 5 --network front -p 8080:80 --update-monitor 1s")
+    cluster.create_service(
+        "caller", "--mode global --network front --constraint node.role==manager"
+    )
+    by_name = [Target(caller, "web") for caller in cluster.wait_for_tasks("caller", 3)]
+    published = list_published(cluster)
+    wait_until_balanced(by_name + published, cluster.wait_for_tasks("web", 5))
+    return by_name, published
+
+
+def list_failures(outcomes: list[Outcome]) -> list[Outcome]:
+    failures = [outcome for outcome in outcomes if outcome.error]
+    slowest_s = max(outcome.duration_s for outcome in outcomes)
+    print(
+        f"{len(failures)} of {len(outcomes)} requests failed. The slowest took {slowest_s:.2f} s."
+    )
+    return failures
+
+
+def wait_until_healthy(cluster: Cluster) -> None:
+    """Wait until all agents answer, and `network doctor` finds their routers as they should be."""
+    cluster.wait_for_nodes()
+    with suppress(AssertionError):
+        until(lambda: not cluster.swarmctl("network doctor >&2 || echo faults"), WAIT_S)
+        return
+    cluster.swarmctl("network doctor")
+
+
+@runs_on("oci", "docker")
+def test_churn_fails_only_requests_to_killed_tasks(cluster: Cluster) -> None:
+    empty_states = {node: read_settled_state(node) for node in cluster.nodes}
+    by_name, published = start_web(cluster)
+    deaths: list[tuple[float, float]] = []
+    deadline = time.monotonic() + CHURN_S
+
+    with send_traffic(5 * by_name + 3 * published, REQUESTS_PER_S) as outcomes:
+        while not deaths or time.monotonic() < deadline:
+            change_web_during_crashes(cluster)
+            wait_until_healthy(cluster)
+            deaths.append(kill_task(cluster))
+
+    assert not [
+        failure
+        for failure in list_failures(outcomes)
+        if not any(start - failure.duration_s <= failure.started_at <= end for start, end in deaths)
+    ], f"tasks died during {deaths}"
+    wait_until_healthy(cluster)
+    cluster.remove_everything()
+    for node, state in empty_states.items():
+        wait_for_state(node, state)
+
+
+def change_web_during_crashes(cluster: Cluster) -> None:
+    """Scale `web` to 2, update it, scale it to 8 and drain a node. Kill the leader and an agent."""
+    cluster.scale_service("web", 2)
+    cluster.find_leader().restart_swarmd(cluster.runtime)
+    cluster.wait_for_tasks("web", 2)
+    cluster.swarmctl("service update --quiet --force web")
+    cluster.scale_service("web", 8)
+    random.choice(cluster.nodes).signal_processes(AGENT)
+    cluster.wait_for_tasks("web", 8)
+    worker = random.choice(cluster.nodes[3:])
+    cluster.swarmctl(f"node update --availability drain {worker.name}")
+    try:
+        until(lambda: all(task.node != worker for task in cluster.wait_for_tasks("web", 8)), WAIT_S)
+    finally:
+        cluster.swarmctl(f"node update --availability active {worker.name}")
+
+
+def kill_task(cluster: Cluster) -> tuple[float, float]:
+    """Kill one of the 8 tasks of `web`. Return when it died, and when its router stopped using it."""
+    task = random.choice(cluster.wait_for_tasks("web", 8))
+    killed_at = time.time()
+    task.kill()
+    slot = f": {task.address_by_network['front']} . 80"
+    until(lambda: slot not in task.node.run_in_router("nft list map swarm port_slots"), WAIT_S)
+    noticed_at = time.time()
+    until(lambda: task not in cluster.wait_for_tasks("web", 8), WAIT_S, "the task is replaced")
+    return killed_at, noticed_at
+
+
+@runs_on("oci", "docker")
+def test_flushed_firewalls_fail_no_request_by_name(cluster: Cluster) -> None:
+    by_name, _ = start_web(cluster)
+    states = {node: read_settled_state(node) for node in cluster.nodes}
+
+    with ExitStack() as stack, send_traffic(by_name, REQUESTS_PER_S) as outcomes:
+        for node in cluster.nodes:
+            # Later tests need Docker's rules, which Docker doesn't restore by itself.
+            stack.callback(node.host.run, "iptables-restore", stdin=node.shell("iptables-save"))
+        for _, node in itertools.product(range(FLUSHES), cluster.nodes):
+            node.run("nft flush ruleset")
+            wait_for_state(node, states[node])
+            assert cluster.outside.ask(node.address, 8080).client == cluster.outside.address
+
+    assert not list_failures(outcomes)
+
+
+@runs_on("oci")
+@pytest.mark.parametrize("managers", ["running", "frozen"])
+def test_connections_avoid_a_node_that_is_cut_off(cluster: Cluster, managers: str) -> None:
+    by_name, published = start_web(cluster)
+    lost = cluster.nodes[-1]
+    assert cluster.wait_for_tasks("web", 5)[-1].node == lost
+
+    with ExitStack() as stack:
+        for node in cluster.managers if managers == "frozen" else ():
+            stack.enter_context(node.paused())
+        with lost.cut_off(), send_traffic(by_name + published[:-1], REQUESTS_PER_S) as outcomes:
+            wait_for_more(outcomes, CUT_OFF_S * REQUESTS_PER_S)
+
+    assert not list_failures(outcomes)
+    wait_until_healthy(cluster)
+    wait_until_balanced(by_name + published, cluster.wait_for_tasks("web", 5))
+
+
+@runs_on("oci")
+def test_restarts_of_agent_and_leader_change_no_kernel(cluster: Cluster) -> None:
+    start_web(cluster)
+    for node in cluster.nodes:
+        read_settled_state(node)
+
+    with ExitStack() as stack:
+        changes = {node.name: stack.enter_context(record_changes(node)) for node in cluster.nodes}
+        cluster.nodes[-1].signal_processes(AGENT)
+        cluster.find_leader().restart_swarmd(cluster.runtime)
+        wait_until_healthy(cluster)
+    with record_changes(cluster.nodes[0]) as changes_by_scaling:
+        cluster.scale_service("web", 1)
+        cluster.wait_for_tasks("web", 1)
+        wait_until_healthy(cluster)
+
+    assert changes == {node.name: [] for node in cluster.nodes}
+    assert changes_by_scaling
+
+
+@contextmanager
+def record_changes(node: Machine) -> Generator[list[bytes]]:
+    """Yield a list that, after the block, holds the kernel's reports of changes in the router."""
+    with ExitStack() as stack:
+        monitors = []
+        router = Namespace(node.path(f"/run/netns/{node.find_router()}"))
+        with closing(router), router.entered():
+            for protocol, groups in GROUPS_BY_PROTOCOL.items():
+                monitor = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, protocol)
+                monitors.append(stack.enter_context(monitor))
+                monitor.bind((0, groups))
+        reports: list[bytes] = []
+        yield reports
+        for monitor in monitors:
+            with suppress(BlockingIOError):
+                while True:
+                    reports.append(monitor.recv(1 << 16, socket.MSG_DONTWAIT))

@@ -1,0 +1,153 @@
+"""Clients and tasks reach services through published ports, names and virtual addresses."""
+
+from __future__ import annotations
+
+import itertools
+import os
+import socket
+import time
+from collections import Counter
+from contextlib import ExitStack
+
+import pytest
+
+from tests.e2e.networks.callers import TIMEOUT_S, send_request
+from tests.e2e.networks.cluster import WAIT_S, Cluster
+from tests.e2e.networks.settings import FULL_SIZE, runs_on
+from tests.e2e.networks.traffic import Target, list_published, send_datagrams, wait_until_balanced
+from tests.local_clusters import until
+
+pytestmark = pytest.mark.long
+
+PORTS = "-p 8080:80 -p 8080:80/udp"
+# Docker Swarm forgets a connection after 15 idle minutes.
+IDLE_S = 16 * 60 if FULL_SIZE else 1
+
+
+@runs_on("oci", "docker", "local")
+def test_published_ports_balance_and_keep_client_address(cluster: Cluster) -> None:
+    cluster.swarmctl("network create -d overlay front")
+    cluster.create_service("web", f"--replicas 3 --network front {PORTS}")
+    tasks = cluster.wait_for_tasks("web", 3)
+    wait_until_balanced(list_published(cluster), tasks)
+
+    for node, udp in itertools.product(cluster.nodes, (False, True)):
+        answers = [cluster.outside.ask(node.address, 8080, udp=udp) for _ in range(300)]
+
+        counts = Counter(answer.task_id for answer in answers)
+        assert min(counts[task.id] for task in tasks) >= 60
+        # A client on the node's own machine is served by the proxy, which hides its address.
+        if cluster.outside.host is not node.host:
+            assert {answer.client for answer in answers} == {cluster.outside.address}
+
+
+@runs_on("oci")
+def test_one_client_port_reaches_a_task_through_all_nodes(cluster: Cluster) -> None:
+    cluster.create_service("web", PORTS)
+    wait_until_balanced(list_published(cluster), cluster.wait_for_tasks("web", 1))
+
+    with ExitStack() as stack, cluster.outside.entered():
+        connections = []
+        for kind, node in itertools.product((socket.SOCK_STREAM, socket.SOCK_DGRAM), cluster.nodes):
+            connection = stack.enter_context(socket.socket(type=kind))
+            connection.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            connection.settimeout(TIMEOUT_S)
+            connection.bind(("", 20000))
+            connection.connect((node.address, 8080))
+            connections.append(connection)
+
+        for connection in 2 * connections:
+            assert send_request(connection).client == cluster.outside.address
+
+
+@runs_on("oci", "docker", "local")
+def test_all_names_answer_by_tcp_udp_and_ping(cluster: Cluster) -> None:
+    cluster.swarmctl("network create -d overlay front")
+    cluster.create_service("web", "--replicas 3 --network name=front,alias=shop")
+    cluster.create_service("caller", "--mode global --network front")
+    tasks = cluster.wait_for_tasks("web", 3)
+    callers = [*cluster.wait_for_tasks("caller", 5), tasks[0]]
+    wait_until_balanced([Target(caller, "web") for caller in callers], tasks)
+    virtual = cluster.find_virtual_address("web", "front")
+    addresses = sorted(task.address_by_network["front"] for task in tasks)
+
+    for caller in callers:
+        assert sorted(caller.resolve("tasks.web")) == addresses
+        for name in ("web", "web.front", "shop"):
+            assert caller.resolve(name) == [virtual]
+        for host in ("web", "web.front", "shop", "tasks.web", virtual):
+            for udp in (False, True):
+                assert caller.ask(host, udp=udp).task_id in {task.id for task in tasks}
+            # Inside the container's file system, ping looks the name up with the C library.
+            caller.run(f"chroot {caller.process}/root /bin/busybox ping -c 1 {host}")
+
+
+@runs_on("oci")
+def test_idle_connection_to_virtual_address_stays_open(cluster: Cluster) -> None:
+    cluster.swarmctl("network create -d overlay front")
+    cluster.create_service("web", "--replicas 3 --network front --constraint node.role==manager")
+    cluster.create_service("caller", "--network front --constraint node.role==worker")
+    (caller,) = cluster.wait_for_tasks("caller", 1)
+    wait_until_balanced([Target(caller, "web")], cluster.wait_for_tasks("web", 3))
+
+    with caller.connect("web") as connection:
+        first = send_request(connection)
+        time.sleep(IDLE_S)
+
+        entry = caller.node.run_in_router(
+            f"conntrack -L -p tcp --sport {connection.getsockname()[1]} --state ESTABLISHED"
+        )
+        expires_in_s = int(entry.split()[2])
+        assert expires_in_s > 24 * 3600
+        assert send_request(connection) == first
+
+
+@runs_on("oci")
+def test_udp_senders_reach_new_task_after_scaling_to_zero(cluster: Cluster) -> None:
+    cluster.swarmctl("network create -d overlay front")
+    cluster.create_service("web", f"--replicas 0 --network front {PORTS}")
+    cluster.create_service("caller", "--network front")
+    (caller,) = cluster.wait_for_tasks("caller", 1)
+    targets = [
+        *list_published(cluster),
+        Target(caller, cluster.find_virtual_address("web", "front")),
+    ]
+
+    with send_datagrams(targets) as first_answers:
+        for replicas in (3, 0, 1):
+            cluster.scale_service("web", replicas)
+            tasks = cluster.wait_for_tasks("web", replicas)
+            until(lambda: all(first_answers), WAIT_S, "all senders get answers")
+
+        until(
+            lambda: all(tasks[0].id in seen for seen in first_answers), WAIT_S, "all senders move"
+        )
+
+
+@runs_on("docker")
+def test_docker_shows_addresses_and_adds_no_gateway_bridge(cluster: Cluster) -> None:
+    cluster.swarmctl("network create -d overlay front")
+    cluster.swarmctl("network create -d overlay --internal back")
+    cluster.create_service("web", "--network front --network back")
+    (task,) = cluster.wait_for_tasks("web", 1)
+
+    template = "{{range .NetworkSettings.Networks}}{{.IPAddress}} {{end}}"
+    shown = task.node.shell(f"docker inspect --format '{template}' {task.container_id}")
+    assert sorted(shown.split()) == sorted(task.address_by_network.values())
+    assert "docker_gwbridge" not in task.node.shell("docker network ls; ip link")
+    assert task.ask(cluster.outside.address).client == task.node.address
+
+
+@runs_on("oci")
+def test_large_transfers_pass_a_node_with_a_smaller_mtu(cluster: Cluster) -> None:
+    cluster.swarmctl("network create -d overlay front")
+    cluster.create_service("web", "--mode global --network front -p 8080:80 -p 8007:7")
+    tasks = cluster.wait_for_tasks("web", 5)
+    wait_until_balanced(list_published(cluster), tasks)
+    data = os.urandom(10_000_000 if FULL_SIZE else 500_000)
+
+    for caller, task in itertools.permutations(tasks, 2):
+        assert caller.echo(task.address_by_network["front"], 7, data) == data
+    # Each connection reaches a random task, so it takes several to cover most pairs of nodes.
+    for node in 5 * cluster.nodes:
+        assert cluster.outside.echo(node.address, 8007, data) == data

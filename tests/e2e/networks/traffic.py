@@ -1,0 +1,117 @@
+"""Send requests in the background and record what happens to each."""
+
+from __future__ import annotations
+
+import itertools
+import threading
+import time
+from collections.abc import Generator, Iterable, Sequence
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import contextmanager, suppress
+from typing import NamedTuple
+
+from tests.e2e.networks.callers import Caller, send_request
+from tests.e2e.networks.cluster import WAIT_S, Cluster, Task
+from tests.local_clusters import until
+
+
+class Target(NamedTuple):
+    caller: Caller
+    host: str
+    port: int = 80
+
+
+class Outcome(NamedTuple):
+    """The result of one request. It has either the id of the task that answered, or an error."""
+
+    host: str
+    # This is wall-clock time, so that it can be compared with the times in the store and in logs.
+    started_at: float
+    duration_s: float
+    task_id: str
+    error: str
+
+
+def list_published(cluster: Cluster, port: int = 8080) -> list[Target]:
+    """Return the published port of each node, as the outside client reaches it."""
+    return [Target(cluster.outside, node.address, port) for node in cluster.nodes]
+
+
+def wait_until_balanced(targets: Iterable[Target], tasks: Sequence[Task]) -> None:
+    """Wait until each of the tasks has answered through each target."""
+    deadline = time.monotonic() + WAIT_S
+    for caller, host, port in targets:
+        missing = {task.id for task in tasks}
+        while missing:
+            assert time.monotonic() < deadline, f"{missing} never answered at {host}:{port}"
+            if answer := caller.try_asking(host, port):
+                missing.discard(answer.task_id)
+            else:
+                time.sleep(0.02)
+
+
+def wait_for_more(outcomes: Sequence[Outcome], count: int) -> None:
+    """Wait until `count` more requests have ended."""
+    goal = len(outcomes) + count
+    until(lambda: len(outcomes) >= goal, WAIT_S, f"{count} more requests end")
+
+
+@contextmanager
+def send_traffic(targets: Sequence[Target], per_second: int) -> Generator[list[Outcome]]:
+    """Call the targets in turn during the block, and yield the growing list of outcomes.
+
+    Each request has a new connection. A slow request doesn't delay the following ones.
+    """
+    outcomes: list[Outcome] = []
+    requests: list[Future[None]] = []
+    stopped = threading.Event()
+
+    def send_one(target: Target) -> None:
+        started_at, task_id, error = time.time(), "", ""
+        try:
+            task_id = target.caller.ask(target.host, target.port).task_id
+        except OSError as failure:
+            error = repr(failure)
+        outcomes.append(Outcome(target.host, started_at, time.time() - started_at, task_id, error))
+
+    def send_all() -> None:
+        due = time.monotonic()
+        for target in itertools.cycle(targets):
+            due += 1 / per_second
+            if stopped.wait(due - time.monotonic()):
+                return
+            requests.append(pool.submit(send_one, target))
+
+    with ThreadPoolExecutor(500) as pool:
+        sender = pool.submit(send_all)
+        try:
+            yield outcomes
+        finally:
+            stopped.set()
+            sender.result()
+    for request in requests:
+        request.result()
+
+
+@contextmanager
+def send_datagrams(targets: Sequence[Target]) -> Generator[list[dict[str, float]]]:
+    """Keep sending to each target from a single UDP socket during the block.
+
+    Yield a dictionary for each target, with the wall-clock time of each task's first answer.
+    """
+    first_answers: list[dict[str, float]] = [{} for _ in targets]
+    stopped = threading.Event()
+
+    def keep_sending(target: Target, time_by_task: dict[str, float]) -> None:
+        with target.caller.connect(target.host, target.port, udp=True, timeout_s=0.02) as sender:
+            while not stopped.wait(0.01):
+                with suppress(OSError):
+                    time_by_task.setdefault(send_request(sender).task_id, time.time())
+
+    with ThreadPoolExecutor(len(targets)) as pool:
+        senders = pool.map(keep_sending, targets, first_answers)
+        try:
+            yield first_answers
+        finally:
+            stopped.set()
+            list(senders)
