@@ -232,9 +232,10 @@ class WatchPeers:
 
 @dataclass(frozen=True, slots=True)
 class WaitUntilQuiet:
-    """Wait until a task's connections carry no more packets. The result is TaskQuiet."""
+    """Wait until a task has answered its clients and they are silent. The result is TaskQuiet."""
 
     task_id: str
+    pid: int
     addresses: Sequence[str]
     timeout_s: float
 

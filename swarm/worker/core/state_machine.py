@@ -444,7 +444,7 @@ class AgentCore:
                 if machine.id in self._assigned:
                     self._session.put_status(machine.id, machine.status)
             case task_messages.DrainTask(timeout_s):
-                self._network.drain_task(machine.id, timeout_s)
+                self._network.drain_task(machine.task, timeout_s)
             case task_messages.ForgetTask():
                 self._forget_task(machine.id)
             case _:

@@ -23,6 +23,7 @@ from enum import Enum
 
 from swarm import api
 from swarm.model import defaults
+from swarm.model.networks import predefined_network_of
 from swarm.worker.core import effects, events, task_messages
 from swarm.worker.core.network.facts import strip_prefix
 from swarm.worker.core.rotation import Rotation
@@ -420,9 +421,10 @@ class TaskStateMachine:
     @property
     def _has_routed_clients(self) -> bool:
         """True if the router may have sent connections to the task."""
-        is_reachable = self.task.addresses or (self.spec and self.spec.endpoint.ports)
-        is_running = self.status.state == api.TASK_STATE_RUNNING
-        return self._node.has_router and is_running and bool(is_reachable)
+        if self.spec is None or predefined_network_of(self.spec.task) or not self._node.has_router:
+            return False
+        is_reachable = bool(self.task.addresses or self.spec.endpoint.ports)
+        return is_reachable and self.status.state == api.TASK_STATE_RUNNING
 
     @property
     def _has_files(self) -> bool:

@@ -11,6 +11,7 @@ from typing import Any
 
 from swarm.worker.core import effects, events
 from swarm.worker.core.network.names import NameTable
+from swarm.worker.network.kernel.open_requests import has_open_requests
 from swarm.worker.network.peers import PeerWatcher
 from swarm.worker.network.ports import NodePorts, PortError
 from swarm.worker.network.router import Router
@@ -145,17 +146,11 @@ class NodeNetwork:
         self._ports.set_silent_nodes(numbers)
 
     async def _wait_until_quiet(self, router: Router, effect: effects.WaitUntilQuiet) -> None:
-        async def count_packets() -> list[int]:
-            return [await router.count_packets(address) for address in effect.addresses]
-
         try:
-            # If the time is up or the counters can't be read, the task is stopped anyway.
+            # If the time is up or the kernel gives no answer, the task is stopped anyway.
             with suppress(TimeoutError, OSError):
                 async with asyncio.timeout(effect.timeout_s):
-                    previous = None
-                    while (counts := await count_packets()) != previous:
-                        previous = counts
-                        await asyncio.sleep(QUIET_S)
+                    await _wait_for_clients(router, effect)
         finally:
             self._deliver(events.TaskQuiet(effect.task_id))
 
@@ -164,6 +159,17 @@ async def _change_router(router: Router, effect: effects.ChangeRouter) -> events
     log.debug("the router performs %d steps: %s", len(effect.steps), effect.steps)
     await router.perform_steps(effect.steps)
     return events.RouterChanged()
+
+
+async def _wait_for_clients(router: Router, effect: effects.WaitUntilQuiet) -> None:
+    previous = None
+    while True:
+        is_working = await asyncio.to_thread(has_open_requests, effect.pid)
+        counts = [await router.count_packets(address) for address in effect.addresses]
+        if counts == previous and not is_working:
+            return
+        previous = counts
+        await asyncio.sleep(QUIET_S)
 
 
 async def _forget_connections(router: Router, effect: effects.ForgetConnections) -> None:

@@ -106,13 +106,14 @@ class NetworkCore:
             is_running = machine.status.state == api.TASK_STATE_RUNNING
             self.plan.set_task(machine.id, links.addresses, links.host_ports if is_running else ())
 
-    def drain_task(self, task_id: str, timeout_s: float) -> None:
+    def drain_task(self, task: api.Task, timeout_s: float) -> None:
         """Keep new connections from a task, then wait until its open connections are quiet."""
-        links = self._links_by_task.get(task_id)
+        links = self._links_by_task.get(task.id)
         addresses = [ip_of(link) for link in links.addresses] if links else []
         self._leaving_addresses.update(addresses)
         self._trust_stored_rows()
-        self._defer_effect(effects.WaitUntilQuiet(task_id, addresses, timeout_s))
+        pid = task.status.container.pid
+        self._defer_effect(effects.WaitUntilQuiet(task.id, pid, addresses, timeout_s))
 
     def take_outputs(self, now: float) -> list[effects.Effect | Connected]:
         """Return the effects to carry out, and a message for each task that may now be created."""

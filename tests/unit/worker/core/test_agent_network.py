@@ -164,7 +164,7 @@ def test_task_is_stopped_after_leaving_and_going_quiet(node: World) -> None:
     assert not node.of(effects.WaitUntilQuiet)
     node.release(effects.ChangeRouter)
     assert Element("leaving", (HERE,)) in node.kernel
-    assert node.of(effects.WaitUntilQuiet) == [effects.WaitUntilQuiet("t1", [HERE], 5.0)]
+    assert node.of(effects.WaitUntilQuiet) == [effects.WaitUntilQuiet("t1", 4711, [HERE], 5.0)]
     assert not node.of(effects.Stop)
     node.release(effects.WaitUntilQuiet)
     assert node.of(effects.Stop)

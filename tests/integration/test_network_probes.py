@@ -1,0 +1,82 @@
+"""The agent asks a real kernel which nodes answer, and whether a task has open requests."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import socket
+import subprocess
+import time
+from collections.abc import Generator, Iterator
+from contextlib import closing, contextmanager
+from pathlib import Path
+
+import pytest
+
+from swarm.worker.core.network.facts import inner_address
+from swarm.worker.network.kernel.namespace import Namespace
+from swarm.worker.network.kernel.open_requests import has_open_requests
+from swarm.worker.network.peers import PeerWatcher
+from tests.local_clusters import until
+
+pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="network namespaces need root")
+
+KERNEL_TICK_MAX_S = 0.01
+
+
+@pytest.fixture
+def pid() -> Iterator[int]:
+    """Yield a process that has a network namespace of its own."""
+    command = ["unshare", "--net", "sh", "-c", "ip link set lo up; echo; exec cat"]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
+        assert process.stdout is not None
+        process.stdout.readline()
+        yield process.pid
+
+
+@contextmanager
+def enter_network(pid: int) -> Generator[None]:
+    with closing(Namespace(Path(f"/proc/{pid}/ns/net"))) as namespace, namespace.entered():
+        yield
+
+
+def change_node_address(pid: int, verb: str, number: int) -> None:
+    with enter_network(pid):
+        subprocess.run(
+            ["ip", "address", verb, f"{inner_address(number)}/32", "dev", "lo"], check=True
+        )
+
+
+@pytest.mark.parametrize("family", [socket.AF_INET, socket.AF_INET6])
+def test_request_is_open_until_the_server_answers(pid: int, family: int) -> None:
+    with enter_network(pid):
+        both = family == socket.AF_INET6
+        listener = socket.create_server(("", 80), family=family, dualstack_ipv6=both)
+        client = socket.create_connection(("127.0.0.1", 80))
+    with listener, client, listener.accept()[0] as server:
+        assert not has_open_requests(pid)
+        for _ in range(3):
+            client.sendall(b"request")
+            server.recv(100)
+            assert has_open_requests(pid)
+            time.sleep(2 * KERNEL_TICK_MAX_S)  # The server works on the request.
+            assert has_open_requests(pid)
+            server.sendall(b"answer")
+            client.recv(100)
+            until(lambda: not has_open_requests(pid), 3, "the connection is idle")
+
+
+async def test_node_is_silent_only_while_it_does_not_answer(pid: int) -> None:
+    change_node_address(pid, "add", 2)
+    change_node_address(pid, "add", 300)
+    with enter_network(pid):
+        icmp = socket.socket(type=socket.SOCK_RAW | socket.SOCK_NONBLOCK, proto=socket.IPPROTO_ICMP)
+    reports: asyncio.Queue[frozenset[int]] = asyncio.Queue()
+    with closing(PeerWatcher(icmp, reports.put_nowait)) as watcher:
+        watcher.set_peers([2, 300])
+        async with asyncio.timeout(30):
+            assert await reports.get() == set()
+            change_node_address(pid, "delete", 300)
+            assert await reports.get() == {300}
+            change_node_address(pid, "add", 300)
+            assert await reports.get() == set()
