@@ -17,7 +17,7 @@ RUN python3 /src/deploy/environment.py --venv /opt/swarm
 FROM ${BASE}
 RUN apt-get update -qq \
     && apt-get install -y -qq --no-install-recommends \
-        busybox-static iproute2 nftables python3 runc tini \
+        busybox-static iproute2 nftables python3 runc tini wireguard-tools \
     && rm -rf /var/lib/apt/lists/* \
     && ln -s /opt/swarm/bin/swarmd /opt/swarm/bin/swarmctl /usr/local/bin/
 COPY --from=build /opt/swarm /opt/swarm

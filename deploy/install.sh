@@ -124,16 +124,17 @@ has_static_busybox() {
     command -v busybox >/dev/null && ! ldd "$(command -v busybox)" >/dev/null 2>&1
 }
 
-# The image swarm/demo needs a static busybox, and names of services need nft. Without Docker and
-# Podman, runc runs containers, skopeo pulls images and buildah builds them.
+# The image swarm/demo needs a static busybox. Networks need nft and ip, and wg if they are encrypted.
+# Without Docker and Podman, runc runs containers, skopeo pulls images and buildah builds them.
 install_packages() {
     [ $packages = yes ] || return 0
     wanted=""
     command -v nft >/dev/null || wanted=" nftables"
+    command -v ip >/dev/null || wanted="$wanted iproute"
+    command -v wg >/dev/null || wanted="$wanted wireguard-tools"
     has_static_busybox || wanted="$wanted busybox"
     if ! command -v docker >/dev/null && ! command -v podman >/dev/null; then
         command -v runc >/dev/null || command -v crun >/dev/null || wanted="$wanted runc"
-        command -v ip >/dev/null || wanted="$wanted iproute"
         command -v skopeo >/dev/null || wanted="$wanted skopeo"
         command -v buildah >/dev/null || wanted="$wanted buildah"
     fi

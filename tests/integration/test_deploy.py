@@ -152,7 +152,7 @@ def test_packages_that_are_installed_leave_the_token_alone(tmp_path: Path) -> No
     )
     assert (done.returncode, done.stdout) == (0, b"token")
     (asked,) = (tmp_path / "asked").read_text().splitlines()
-    assert asked.endswith(" nftables busybox-static runc iproute2 skopeo buildah")
+    assert asked.endswith(" nftables iproute2 wireguard-tools busybox-static runc skopeo buildah")
 
 
 def test_no_environment_is_made_in_place_of_something_else(tmp_path: Path) -> None:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import socket
 from collections.abc import Callable, Collection
-from typing import Any
+from typing import Any, cast
 
 from pyroute2.netlink.nfnetlink.nfctsocket import IPS_SEEN_REPLY, NFCTAttrTuple, NFCTSocket
 
@@ -65,7 +65,7 @@ def _delete_entries(
     `kernel_filter` only saves time. Kernels before 5.15 ignore some filters and return everything.
     """
     with namespace.entered(), netlink_errors("conntrack"):
-        conntrack: Any = NFCTSocket()
+        conntrack = cast("Any", NFCTSocket())
         with conntrack:
             for entry in list(filter(matches, conntrack.dump(**kernel_filter))):
                 key = NFCTAttrTuple.from_netlink(socket.AF_INET, entry.get("CTA_TUPLE_ORIG"))

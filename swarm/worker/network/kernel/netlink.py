@@ -94,7 +94,7 @@ class Netlink:
         """Return the kernel's message about a device, with attributes such as IFLA_MTU."""
         return self.request("link", "get", index=self.index_of(device))[0]
 
-    def set_device(self, device: str, **settings: object) -> None:
+    def set_device(self, device: str, **settings: Any) -> None:
         self.request("link", "set", index=self.index_of(device), **settings)
 
     def delete_device(self, device: str) -> None:

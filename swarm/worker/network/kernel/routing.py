@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import socket
 from collections.abc import Iterator, Mapping
+from typing import Any
 
 from swarm.worker.core.network import facts
 from swarm.worker.core.network.facts import Forward, Neighbour, Port, Route, Rule
@@ -56,7 +57,7 @@ def add_fact(netlink: Netlink, fact: RoutingFact) -> None:
                 netlink.request(noun, "replace", ignore=MISSING, **arguments)
     else:
         noun, arguments = _describe_entry(fact, netlink.index_of(fact.device))
-        netlink.request(noun, "replace", ignore=(), **arguments)
+        netlink.request(noun, "replace", **arguments)
 
 
 def remove_fact(netlink: Netlink, fact: RoutingFact) -> None:
@@ -103,7 +104,7 @@ def _describe_rule(rule: Rule, priority: int = _NODE_RULE_PRIORITY) -> dict[str,
 
 def _describe_entry(
     fact: Neighbour | Forward | Route, device_index: int
-) -> tuple[str, dict[str, object]]:
+) -> tuple[str, dict[str, Any]]:
     """Return pyroute2's noun and arguments for a fact that belongs to a device."""
     if isinstance(fact, Route):
         return "route", _describe_route(fact, device_index)

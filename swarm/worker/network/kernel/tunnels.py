@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass
+from typing import Any
 
 from swarm import api
 from swarm.worker.core.network import facts
@@ -75,7 +76,7 @@ class Tunnels:
         )
         self.router.set_device(ENCRYPTED_VXLAN, mtu=mtu, state="up")
 
-    def _ensure_vxlan(self, creator: Netlink, device: str, **settings: object) -> None:
+    def _ensure_vxlan(self, creator: Netlink, device: str, **settings: Any) -> None:
         """Put a VXLAN device into the router. Its UDP socket is in the namespace of `creator`."""
         if self.router.find_index(device):
             # The kernel doesn't report the unspecified address "::".
@@ -86,7 +87,6 @@ class Tunnels:
         creator.request(
             "link",
             "add",
-            ignore=(),
             kind="vxlan",
             ifname=device,
             net_ns_fd=self.router.namespace.descriptor,
